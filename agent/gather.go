@@ -7,6 +7,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
+	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/vfs"
@@ -25,6 +26,8 @@ func (a *Agent) Status() *status.Document {
 		MQTT:    a.mqttStatus(),
 		Kafka:   a.kafkaStatus(),
 		Sources: a.sourceStatus(),
+
+		Violations: invariant.All(),
 	}
 	received := d.MQTT.Received
 	for i := range d.Sources {

@@ -31,6 +31,11 @@ func (c *Checker) Check(h *Health, d *Document) {
 	defer c.mu.Unlock()
 	c.checkDrain(h, d)
 	checkLost(h, d)
+	var violations []string
+	for _, v := range d.Violations {
+		violations = append(violations, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))
+	}
+	h.Update(AssertionFailed, len(violations) > 0, "%s", joinNames(violations))
 	slow := d.slowCards()
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
 	givenUp := d.givenUp()

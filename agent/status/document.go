@@ -6,6 +6,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
+	"cistern/gossip/invariant"
 	"cistern/segstore"
 )
 
@@ -28,6 +29,8 @@ type Document struct {
 
 	Settings   *SettingsState `json:"settings,omitempty"`  // nil if the site has no settings of its own
 	Quarantine *Quarantine    `json:"set_aside,omitempty"` // nil if the quarantine is empty
+
+	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the start of the process
 }
 
 // Gateway identifies the gateway that made the Document.

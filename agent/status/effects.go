@@ -5,7 +5,7 @@ var (
 	// UnsafeCodes: messages are not confirmed, or confirmed ones were lost.
 	UnsafeCodes = []Code{
 		StoreLatched, DiskFullRefusing, MessagesUnconfirmed, GatewayRemoved, RecordsGivenUp,
-		RecordsLost, RecordsDropped,
+		RecordsLost, RecordsDropped, AssertionFailed,
 	}
 	// DelayCodes: records can't be drained now.
 	DelayCodes = []Code{

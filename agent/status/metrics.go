@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/metric"
+	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
 )
 
@@ -63,6 +64,13 @@ func (e *exposition) gateway(d *Document) {
 	for _, w := range Warnings { // also inactive ones, so that alerts can refer to every code
 		on := slices.ContainsFunc(d.Health, func(a ActiveWarning) bool { return a.Code == w.Code })
 		e.Add("cistern_warning", "1 while the warning with this code is active.", on, "code", string(w.Code), "severity", string(w.Severity))
+	}
+	failed := map[invariant.Rule]int64{}
+	for _, v := range d.Violations {
+		failed[v.Rule] = v.Count
+	}
+	for _, rule := range invariant.Rules {
+		e.Add("cistern_assertions_failed_total", "Violations of a rule between two parts of Cistern. Each is a bug.", failed[rule], "rule", string(rule))
 	}
 	s := &d.Storage
 	e.Add("cistern_storage_used_bytes", "Flash in use by the journal.", s.UsedBytes)

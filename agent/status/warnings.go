@@ -64,6 +64,8 @@ var (
 		"Switch it off, or let it join again with its records: stop it, run `cistern site forget` and start it. Until then devices can't connect to it, and have to use another gateway.")
 	CertificateUnusable = define(mqtt.CertificateUnusable, Failing, "devices can't connect with TLS: a listener's certificate can't be used",
 		"Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once.")
+	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern has found a fault in itself: records may be lost, or arrive twice",
+		"Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart.")
 	GatewayDead = define("GATEWAY_DEAD", Warn, "a gateway is dead: the others of its site can't reach it",
 		"Check its power, its card and its network. Its devices have to use the other gateways until then.")
 	CardFailing = define("CARD_FAILING", Warn, "the card is worn out or refuses writes",

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"cistern/gossip/invariant"
 )
 
 // outputBytesMax is the size of the kept end of a process's output.
@@ -31,6 +33,7 @@ func Start(first chan<- string, name string, args ...string) (*Process, error) {
 		output: &tail{max: outputBytesMax},
 		exited: make(chan struct{}),
 	}
+	p.cmd.Env = append(os.Environ(), invariant.FatalEnv+"=1")
 	p.cmd.Stderr = p.output
 	p.cmd.SysProcAttr = ChildAttributes()
 	stdout, err := p.cmd.StdoutPipe()
@@ -54,6 +57,9 @@ func (p *Process) wait(stdout io.Reader, first chan<- string) {
 	}
 	_, _ = io.Copy(p.output, lines) // ends with the process
 	p.err = p.cmd.Wait()
+	if _, rest, ok := strings.Cut(p.Output(), invariant.PanicPrefix); ok {
+		panic(p.cmd.String() + ": " + invariant.PanicPrefix + rest) // a test that restarts its gateways would not notice
+	}
 	close(p.exited)
 }
 
