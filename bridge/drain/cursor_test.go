@@ -120,6 +120,7 @@ func TestRecordFits(t *testing.T) {
 	r := record{Version: recordVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
 		Live: flowRecord{most, most, true, c}, Older: slices.Repeat([]flowRecord{{most, most, true, c}}, FlowsMax),
 		Drained: slices.Repeat([]flowRecord{{most, most, true, c}}, DrainedMax)}
+	r.Fork = &fork{At: most, Flows: r.Drained}
 	if n := len(r.encode()); n > segstore.StateValueMax || n > controller.CursorBytesMax {
 		t.Errorf("the largest record has %d bytes, the limits are %d and %d", n, segstore.StateValueMax, controller.CursorBytesMax)
 	}

@@ -234,6 +234,7 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.logger.Warn("the centre has records that are missing in this log: the card was restored from an older image, or flash lost the end of the log", "first", f.end, "records", n)
 		f.mu.Lock()
 		f.counts.Abandoned.add(oneRange(n), 1)
+		f.fork = f.fork.withProven(flowRecord{From: f.from, End: f.end, Cursor: f.cursor}) // another replica may have them
 		f.mu.Unlock()
 		f.cursor.Position = f.end
 	}

@@ -103,6 +103,7 @@ var steps = []step{
 	{"flash loses a batch", 1, (*simulation).stepFlash},
 	{"flash loses a batch that a replica has", 2, (*simulation).stepFlashReplica},
 	{"unclean election", 2, (*simulation).stepUnclean},
+	{"a gateway with a short log leads for a moment", 3, (*simulation).stepShortLeader},
 	{"pause", 1, (*simulation).stepPause},
 	{"skip", 2, (*simulation).stepSkip},
 	{"an image is taken", 2, (*simulation).stepImage},
@@ -332,6 +333,28 @@ func (w *simulation) stepUnclean() {
 	for range w.rng.IntN(4) {
 		w.stepAppend()
 	}
+}
+
+// stepShortLeader: after a power cut, gateways lead whose cards have lost the end of the log. They append nothing.
+func (w *simulation) stepShortLeader() {
+	if w.plan.alone {
+		return
+	}
+	w.endAll()
+	whole := w.log
+	for range 1 + w.rng.IntN(2) {
+		w.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, hw: whole.hw, end: whole.end, epoch: whole.epoch}
+		w.log.truncate(whole.start + w.rng.Int64N(whole.end-whole.start+1))
+		w.logf("its log ends at %d", w.log.end)
+		w.restart()
+		for range w.rng.IntN(4) {
+			time.Sleep(time.Second)
+			w.deliver()
+		}
+		w.endAll()
+		whole.epoch = w.log.epoch + 1
+	}
+	w.log = whole
 }
 
 func (w *simulation) stepPause() {

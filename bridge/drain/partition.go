@@ -45,6 +45,7 @@ type partition struct {
 	live      *flow        // the record's Live
 	older     []*flow      // ranges, oldest first
 	drained   []flowRecord // the record's Drained
+	fork      *fork        // the record's
 	history   history      // whether the centre still has them
 	checked   int64        // Drainer.requestedChecks at the last check of the centre; -1: not checked yet
 	putFailed bool         // the last PutSync failed: the stored record may be the old or the new one
@@ -94,7 +95,7 @@ func (p *partition) load() error {
 	}
 	begun := r.begin(p.term, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
-	p.times = r.Times
+	p.times, p.fork = r.Times, r.Fork
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.show() // the status depends on end
@@ -109,7 +110,7 @@ func (p *partition) load() error {
 
 // record returns the record to store. The caller holds p.mu.
 func (p *partition) record() *record {
-	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times}
+	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

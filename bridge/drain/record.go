@@ -8,6 +8,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
 // recordVersion is the version of a stored record. Older versions can be read. Newer ones are refused: without
@@ -39,6 +40,8 @@ type record struct {
 	// has lost them.
 	Drained []flowRecord    `msgpack:"-"`
 	Stored  []drainedRecord `msgpack:"drained,omitempty"` // Drained in its stored form
+	// Fork is the beginning of the live flow's term; nil: it can't be undone.
+	Fork *fork `msgpack:"fork,omitempty"`
 }
 
 // flowRecord is one flow with the offsets [From, End). End is 0 for the live flow, which has no end.
@@ -142,6 +145,10 @@ func (r *record) encode() []byte {
 	b, err := msgpack.Marshal(&stored)
 	if err != nil { // impossible: the struct has only plain fields
 		panic("drain: encoding a cursor: " + err.Error())
+	}
+	if len(b) > segstore.StateValueMax && r.Fork != nil { // the drain would stop if the record were refused
+		stored.Fork = nil
+		return stored.encode()
 	}
 	return b
 }

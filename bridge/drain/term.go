@@ -49,14 +49,17 @@ func (r *record) begin(t Term, log Log) bool {
 	if t.Epoch == EpochStored || r.Live.LogEpoch == t.Epoch && !t.Alone {
 		return false
 	}
+	r.undoTerm(log)
+	r.Seeds.learn(t.Epoch, t.Seed)
+	former := *r
+	r.Fork = nil
 	at := max(r.endOf(log), log.StartOffset())
 	if r.Seeds.Seed == 0 && t.Folder != "" && r.lacksProducer() && r.assignProducer(t.Folder, log) {
 		at = log.HighWatermark()
 	}
-	counts := r.Counts
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
-		r.Counts = counts // the log is new: its former records were set aside, not lost
+		r.Counts = former.Counts // the log is new: its former records were set aside, not lost
 	}
 	if old := r.Live; old.From < at {
 		old.End, old.Skip = at, min(old.Skip, at) // from at on the log may have other records now
@@ -69,10 +72,13 @@ func (r *record) begin(t Term, log Log) bool {
 	}
 	r.Live = flowRecord{From: at, Cursor: r.Live.next(at)}
 	r.Live.LogEpoch = t.Epoch
-	if r.Seeds.learn(t.Epoch, t.Seed); r.Seeds.Seed != 0 {
+	if r.Seeds.Seed != 0 {
 		r.splitByEpoch(t.Epoch, log)
 	}
 	r.Seeds = seeds{Seed: r.Seeds.at(t.Epoch)} // the records of earlier epochs have their flows
+	if !t.Alone && t.Epoch != EpochForeign {
+		r.Fork = r.forkOf(&former, at, log)
+	}
 	return true
 }
 

@@ -1,0 +1,114 @@
+package drain
+
+import "slices"
+
+// fork is the offset at which the live flow's term began. A later leader may have records of earlier terms behind it: the
+// term's leader had lost the end of its log, or its card was restored from an older image. These records keep the producer
+// ids of their own terms, since the centre may have them. So the fork has the state that begin needs to undo the term.
+//
+//	offsets        0                At
+//	term's leader  ├── id 1 ────────┤ id 2: no record
+//	next leader    ├── id 1 ────────┴───────┤ id 3
+type fork struct {
+	At int64 `msgpack:"at"`
+	// Flows are the flows that reached beyond At, oldest first. The last one was the live flow. It is empty if the flow
+	// before At only has to be continued.
+	Flows     []flowRecord `msgpack:"flows,omitempty"`
+	Seeds     seeds        `msgpack:",inline"`
+	Abandoned Tally        `msgpack:"aban,omitempty"` // the count without Flows
+}
+
+// forkOf returns the fork of a term that has just begun. former is the record before, and end the offset behind the last
+// record of its live flow's term. forkOf returns nil if the live flow also has records of other terms.
+func (r *record) forkOf(former *record, end int64, log Log) *fork {
+	k := &fork{At: r.Live.From, Seeds: former.Seeds, Abandoned: r.Counts.Abandoned}
+	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
+		return nil
+	}
+	switch {
+	case former.isUnused() && former.Fork.At == k.At:
+		return former.Fork
+	case end == k.At && (former.Live.From >= end || former.Live.Position > end):
+		k.Flows = slices.DeleteFunc(former.ranges(), func(f flowRecord) bool { return f.End <= end })
+		k.Flows, k.Abandoned = append(k.Flows, former.Live), former.Counts.Abandoned
+	}
+	return k
+}
+
+// isUnused reports whether the live flow's term has a fork, and has neither sent nor given up a record.
+func (r *record) isUnused() bool {
+	return r.Fork != nil && r.Live.From == r.Fork.At && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
+}
+
+// ranges returns the drained and undrained ranges, oldest first.
+func (r *record) ranges() []flowRecord {
+	all := slices.Concat(r.Drained, r.Older)
+	slices.SortFunc(all, flowRecord.compare)
+	return all
+}
+
+// undoTerm makes the flow before the fork the live one again, if log has records of earlier terms behind the fork. It also
+// does so if log ends before the fork of an unused term, since the record has room for only one fork.
+func (r *record) undoTerm(log Log) {
+	k := r.Fork
+	if k == nil {
+		return
+	}
+	_, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1)
+	isShorter := max(r.endOf(log), log.StartOffset()) < k.At
+	if earlier <= k.At && !(isShorter && r.isUnused()) {
+		return
+	}
+	u := *r
+	u.Fork, u.Seeds, u.Counts.Abandoned = nil, k.Seeds, k.Abandoned
+	u.Seeds.learn(r.Live.LogEpoch, r.Seeds.Seed)
+	u.Seeds.learn(r.Seeds.Since, r.Seeds.Next)
+	u.removeMissing(k.At, 0) // the term's own records
+	flows := k.join(u.ranges(), r.Live.Target)
+	u.Live, u.Older, u.Drained = flows[len(flows)-1], nil, nil
+	for _, f := range flows[:len(flows)-1] {
+		if f.Position >= f.End {
+			u.remember(f)
+		} else if !u.add(f) {
+			return // too many ranges: the term keeps the records
+		}
+	}
+	*r = u
+}
+
+// join returns the ranges below the fork and the flows behind it. The last one has no end. A flow that was cut at the fork
+// is whole again, with the progress of both parts.
+func (k *fork) join(below []flowRecord, to Target) []flowRecord {
+	behind, n := slices.Clone(k.Flows), len(below)-1
+	isCut := len(behind) == 0 || behind[0].From < k.At
+	if len(behind) == 0 {
+		behind = []flowRecord{{From: k.At, Cursor: NewCursor(k.At)}}
+		behind[0].Target = to
+	}
+	rest := &behind[0]
+	switch {
+	case isCut && n >= 0 && below[n].End == k.At:
+		front := below[n]
+		if front.Position < k.At || rest.Position <= k.At || rest.Producer != front.Producer {
+			rest.Cursor, rest.InDoubt = front.Cursor, true
+		}
+		rest.From, rest.Beside, below = front.From, rest.Beside || front.Beside, below[:n]
+	case rest.Position < k.At:
+		rest.Skip = max(rest.Skip, k.At) // an operator has skipped the range below the fork
+	}
+	return append(below, behind...)
+}
+
+// withProven returns the fork with f, a range for which the centre has records behind the end.
+func (k *fork) withProven(f flowRecord) *fork {
+	if k == nil || f.End != k.At || len(k.Flows) > 0 && k.Flows[0].From >= k.At {
+		return k
+	}
+	with := *k
+	with.Flows = slices.Clone(k.Flows)
+	if len(with.Flows) == 0 {
+		with.Flows = []flowRecord{{From: f.From}}
+	}
+	with.Flows[0].Cursor = f.Cursor
+	return &with
+}
