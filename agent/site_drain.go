@@ -144,6 +144,7 @@ func logSeed(image *metadata.Image, p metadata.PartitionID) int64 {
 
 // assignedDrains returns the partitions that this gateway has to drain: it leads them, or the site has assigned them to it.
 // The replica here has to be in the same leader epoch. Only then all records below its high watermark are confirmed.
+// A leader that is unsure waits: it would count the records that only other replicas have as lost.
 func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
 	image, assigned := s.quorum.Image(), map[metadata.PartitionID]drainEpochs{}
 	self, _ := s.replicas.Self()
@@ -158,7 +159,7 @@ func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
 			if by != self || by == metadata.NoNode || !canDrainForOthers && image.Partition(p).Leader != self {
 				continue
 			}
-			if at, role := s.replicas.RoleOf(p); at == leader && role != replica.RoleIdle {
+			if at, role := s.replicas.RoleOf(p); at == leader && role != replica.RoleIdle && !s.replicas.IsUnsure(p) {
 				assigned[p] = drainEpochs{leader, epoch}
 			}
 		}

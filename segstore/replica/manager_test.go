@@ -3,8 +3,10 @@ package replica
 import (
 	"errors"
 	"sync"
+	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -240,6 +242,28 @@ func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
 		}
 		if _, role := g.m.RoleOf(testPartition); role != RoleFollower {
 			t.Errorf("role %v, want follower", role)
+		}
+	})
+}
+
+// After a restart of the whole site, the leader is unsure until all in-sync followers are back.
+func TestLeaderIsUnsureAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 1, 2)
+		site.fill(&fakeProducer{id: 1}, 1)
+		for _, g := range site.gateways {
+			g.kill()
+		}
+		for started := 1; started <= 3; started++ {
+			g := site.leader(testPartition) // its registration makes another one the leader
+			if !g.dead {
+				g = site.gateways[slices.IndexFunc(site.gateways, func(g *fakeGateway) bool { return g.dead })]
+			}
+			g.start()
+			time.Sleep(2 * time.Second)
+			if g = site.leader(testPartition); started > 1 && g.m.IsUnsure(testPartition) != (started == 2) {
+				t.Errorf("%d gateways run: the leader is unsure: %v", started, started != 2)
+			}
 		}
 	})
 }
