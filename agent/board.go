@@ -30,6 +30,9 @@ var errRestart = errors.New("the gateway has to start again")
 // Faults of the board are only warnings.
 func Run(ctx context.Context, c config.Config, folder *settings.Folder, version string, log *slog.Logger) error {
 	a := New(c, version, log)
+	if err := a.checkDataFolder(); err != nil {
+		return err
+	}
 	a.folder = folder
 	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
 	stopHeartbeat := a.startHeartbeat()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/status"
 )
 
 const configHelp = `Config prints a sample configuration: every key with its meaning and its
@@ -93,6 +95,10 @@ func newConfigCheck() *cobra.Command {
 				var errs []error
 				if running, errs = agent.CheckStart(conf); len(errs) > 0 {
 					return startError(name, errs)
+				}
+				if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
+					warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
+						conf.Gateway.Data, kind, status.DataInMemory.Warning().Advice))
 				}
 			}
 			if err := writeLine(c.OutOrStdout(), "%s is fine", name); err != nil {

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent"
 	"cistern/firmware/machine/machinetest"
 	"cistern/gossip/await"
 	"cistern/gossip/port"
@@ -43,7 +44,13 @@ import (
 // tests.
 const runProgram = "CISTERN_TEST_MAIN"
 
+// checkMemory is an environment variable. Without it, no folder counts as being in memory: /tmp may be a tmpfs.
+const checkMemory = "CISTERN_TEST_MEMORY"
+
 func TestMain(m *testing.M) {
+	if os.Getenv(checkMemory) == "" {
+		agent.InMemory = func(string) string { return "" }
+	}
 	if os.Getenv(runProgram) != "" {
 		main()
 	}
@@ -70,10 +77,11 @@ func TestScripts(t *testing.T) {
 // script is a running script.
 type script struct {
 	*testing.T
-	dir            string // short, since the path of a unix socket has a limit
-	stdin          string // of the next command
-	stdout, stderr string // of the last command
-	exit           int    // code of the last command
+	dir            string   // short, since the path of a unix socket has a limit
+	env            []string // for all commands
+	stdin          string   // of the next command
+	stdout, stderr string   // of the last command
+	exit           int      // code of the last command
 	agent          *exec.Cmd
 	log            bytes.Buffer // of the agent
 	fake           *fakeAgent
@@ -222,7 +230,7 @@ func (s *script) cistern(wantFailure bool, args []string) error {
 	var out, err bytes.Buffer
 	c := exec.CommandContext(await.Context(s), os.Args[0], args...)
 	c.Dir, c.Stdin, c.Stdout, c.Stderr = s.dir, strings.NewReader(s.stdin), &out, &err
-	c.Env = environment()
+	c.Env = environment(s.env...)
 	failure := c.Run()
 	s.stdin, s.stdout, s.stderr, s.exit = "", out.String(), err.String(), c.ProcessState.ExitCode()
 	if (failure != nil) != wantFailure {
@@ -248,7 +256,7 @@ func (s *script) start(args []string) error {
 	defer notify.Close()
 	s.agent = exec.Command(os.Args[0], append([]string{"run"}, args...)...)
 	s.agent.Dir, s.agent.Stderr = s.dir, &s.log
-	s.agent.Env = environment("NOTIFY_SOCKET=" + filepath.Join(s.dir, "n"))
+	s.agent.Env = append(environment(s.env...), "NOTIFY_SOCKET="+filepath.Join(s.dir, "n"))
 	if err := s.agent.Start(); err != nil {
 		return err
 	}

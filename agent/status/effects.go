@@ -2,10 +2,10 @@ package status
 
 // Codes of the warnings that a summary names, by their effect on messages.
 var (
-	// UnsafeCodes: messages are not confirmed, or confirmed ones were lost.
+	// UnsafeCodes: messages are not confirmed, or confirmed ones were lost or are not on flash.
 	UnsafeCodes = []Code{
 		StoreLatched, DiskFullRefusing, MessagesUnconfirmed, GatewayRemoved, RecordsGivenUp,
-		RecordsLost, RecordsDropped, AssertionFailed,
+		RecordsLost, RecordsDropped, AssertionFailed, DataInMemory,
 	}
 	// DelayCodes: records can't be drained now.
 	DelayCodes = []Code{

@@ -66,6 +66,8 @@ var (
 		"Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once.")
 	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern has found a fault in itself: records may be lost, or arrive twice",
 		"Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart.")
+	DataInMemory = define("DATA_IN_MEMORY", Warn, "the data folder is in memory, and a power cut deletes its records",
+		"Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot.")
 	GatewayDead = define("GATEWAY_DEAD", Warn, "a gateway is dead: the others of its site can't reach it",
 		"Check its power, its card and its network. Its devices have to use the other gateways until then.")
 	CardFailing = define("CARD_FAILING", Warn, "the card is worn out or refuses writes",

@@ -128,6 +128,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: devices can't connect with TLS: a listener's certificate can't be used"
           description: "Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once. `cistern status` has the details."
+      - alert: CisternAssertionFailed
+        expr: cistern_warning{code="ASSERTION_FAILED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: Cistern has found a fault in itself: records may be lost, or arrive twice"
+          description: "Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart. `cistern status` has the details."
+      - alert: CisternDataInMemory
+        expr: cistern_warning{code="DATA_IN_MEMORY"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the data folder is in memory, and a power cut deletes its records"
+          description: "Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot. `cistern status` has the details."
       - alert: CisternGatewayDead
         expr: cistern_warning{code="GATEWAY_DEAD"} == 1
         for: 15m
