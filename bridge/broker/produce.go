@@ -28,6 +28,7 @@ const (
 // replica.Standalone on a gateway without a site.
 type Leader interface {
 	// Deliver does not wait for the leader. Each Append is answered once. Batches of one partition keep their order.
+	// Each gets at least the acks of its stream, so a client's record survives the same failures as an MQTT message.
 	Deliver(batches []*replica.Append)
 }
 
@@ -67,7 +68,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 			answer.Partition, answer.BaseOffset = in.Partitions[j].Partition, -1
 			answer.LogStartOffset = 0 // with -1, Java clients wait for a better answer to UNKNOWN_PRODUCER_ID
 			id := metadata.PartitionID{Stream: in.Topic, Partition: answer.Partition}
-			acks, err := requestedAcks(req, image, id)
+			err := checkTarget(req, image, id)
 			if err == nil {
 				s.producing.checks <- struct{}{}
 				err = check.check(in.Topic, records)
@@ -78,7 +79,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 				continue
 			}
 			answer.ErrorCode = kerr.RequestTimedOut.Code // until the batch is done
-			batches = append(batches, &replica.Append{Partition: id, Batch: records, Acks: acks, Done: func(a *replica.Append) { p.done(a, answer) }})
+			batches = append(batches, &replica.Append{Partition: id, Batch: records, Acks: metadata.Acks(req.Acks), Done: func(a *replica.Append) { p.done(a, answer) }})
 		}
 	}
 	if p.waiting = len(batches); p.waiting == 0 {
@@ -90,25 +91,19 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	s.cfg.Leader.Deliver(batches)
 }
 
-// requestedAcks returns the acks for a batch: at least those of its stream, so that each acknowledged record
-// survives what MQTT messages survive. It returns an error if clients may not write to the partition.
-func requestedAcks(req *kmsg.ProduceRequest, image *metadata.Image, id metadata.PartitionID) (metadata.Acks, error) {
-	stream := image.Streams[id.Stream]
+// checkTarget returns an error if the request may not write to the partition.
+func checkTarget(req *kmsg.ProduceRequest, image *metadata.Image, id metadata.PartitionID) error {
 	switch {
 	case req.Acks < -1 || req.Acks > 1:
-		return 0, refuse(kerr.InvalidRequiredAcks, "acks is %d, want -1, 0 or 1", req.Acks)
+		return refuse(kerr.InvalidRequiredAcks, "acks is %d, want -1, 0 or 1", req.Acks)
 	case req.TransactionID != nil:
-		return 0, refuse(kerr.TransactionalIDAuthorizationFailed, "transactions are not supported")
+		return refuse(kerr.TransactionalIDAuthorizationFailed, "transactions are not supported")
 	case metadata.IsReserved(id.Stream):
-		return 0, refuse(kerr.InvalidTopicException, "only gateways write to %q", id.Stream)
-	case stream == nil || image.Partition(id) == nil:
-		return 0, refuse(kerr.UnknownTopicOrPartition, "there is no partition %s", id)
+		return refuse(kerr.InvalidTopicException, "only gateways write to %q", id.Stream)
+	case image.Partition(id) == nil:
+		return refuse(kerr.UnknownTopicOrPartition, "there is no partition %s", id)
 	}
-	acks := metadata.Acks(req.Acks)
-	if acks == metadata.AcksLeader && stream.Config.Acks == metadata.AcksAll {
-		acks = metadata.AcksAll
-	}
-	return acks, nil
+	return nil
 }
 
 // pendingProduce is a Produce request whose batches are being stored. It is answered once: when all batches are done, or

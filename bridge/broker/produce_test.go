@@ -250,7 +250,7 @@ func TestProduceResponses(t *testing.T) {
 		want    *kerr.Error
 	}{
 		{"acks=all", nil, 9, -1, nil, metadata.AcksAll, nil},
-		{"acks=1 gets the acks of the stream", nil, 9, 1, nil, metadata.AcksAll, nil},
+		{"acks=1", nil, 9, 1, nil, metadata.AcksLeader, nil},
 		{"oldest version", nil, 3, -1, nil, metadata.AcksAll, nil},
 		{"old record format", nil, 2, -1, nil, 5, kerr.UnsupportedForMessageFormat},
 		{"invalid acks", nil, 9, 2, nil, 5, kerr.InvalidRequiredAcks},

@@ -54,6 +54,14 @@ const (
 	AcksLeader Acks = 1  // the leader
 )
 
+// Stronger returns a or o, whichever waits for more replicas.
+func (a Acks) Stronger(o Acks) Acks {
+	if a == AcksNone || o == AcksAll {
+		return o
+	}
+	return a
+}
+
 // WhenFull selects the records that are dropped when the flash is full.
 type WhenFull uint8
 
@@ -154,9 +162,7 @@ func (c StreamConfig) Drains() bool { return !bool(c.SiteOnly) && !IsTable(c.Nam
 
 // Safest returns c with the retention of c or o, whichever keeps records for longer, and with the stronger acks.
 func (c StreamConfig) Safest(o StreamConfig) StreamConfig {
-	if c.Acks == AcksNone || o.Acks == AcksAll {
-		c.Acks = o.Acks
-	}
+	c.Acks = c.Acks.Stronger(o.Acks)
 	c.SiteOnly = c.SiteOnly && o.SiteOnly
 	c.DropUndrained = c.DropUndrained && o.DropUndrained
 	c.WhenFull = min(c.WhenFull, o.WhenFull)

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/invariant"
+	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
@@ -24,7 +26,7 @@ func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Ef
 		if i >= 0 {
 			q.backoff, q.cause, q.parkErr = 0, nil, nil
 		}
-		q.handleTaken(a.Item, offset)
+		q.handleTaken(a, offset)
 	case i >= 0:
 		q.handleError(now, a, err)
 	}
@@ -33,7 +35,8 @@ func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Ef
 
 // handleTaken handles a batch that the leader has. The leader also has all batches before it, since it
 // takes them in order.
-func (q *Queue) handleTaken(it *Item, offset int64) {
+func (q *Queue) handleTaken(a *Attempt, offset int64) {
+	it := a.Item
 	q.freeNumber = batch.Producer{}
 	if it.nextNumber() == q.numberer.next {
 		q.inDoubt = false
@@ -43,6 +46,9 @@ func (q *Queue) handleTaken(it *Item, offset int64) {
 	for i := slices.Index(q.window, it); i >= 0; i-- {
 		first := q.window[0]
 		q.window = pop(q.window)
+		if first.Acks == metadata.AcksAll && a.Acks != metadata.AcksAll {
+			invariant.Replicated.Violated("%s: a batch with acks=all is confirmed by the answer to one with acks=%d, at offset %d", q.partition, a.Acks, offset)
+		}
 		switch {
 		case first.next > 0: // read back from flash
 			q.counts.HandedOver++

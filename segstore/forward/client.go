@@ -15,15 +15,21 @@ import (
 // A batch with a producer id goes to the leader as it is. After an error its client sends it again, and the leader
 // recognises it. A batch without one is treated like those of devices: it gets this gateway's numbers, is sent until the
 // leader has it, and is parked if its leader does not answer.
+//
+// Each batch gets at least the acks of its stream. A batch that only the leader has may be lost in an election. That would
+// leave a gap in this gateway's numbers, and the batches of devices behind it could be stored twice.
 func (f *Forwarder) Deliver(batches []*replica.Append) {
 	numbered := make([]*replica.Append, 0, len(batches))
 	for _, a := range batches {
+		if c, ok := f.Stream(a.Partition.Stream); ok {
+			a.Acks = a.Acks.Stronger(c.Acks)
+		}
 		h, err := batch.ParseHeader(a.Batch)
 		if err != nil || h.Producer.ID >= 0 {
 			numbered = append(numbered, a)
 			continue
 		}
-		if err := f.checkClient(a.Partition); err != nil {
+		if err := f.checkClient(a.Partition, a.Acks); err != nil {
 			a.BaseOffset, a.Err = -1, fmt.Errorf("%s: %w", a.Partition, err)
 			a.Done(a)
 			continue
@@ -41,7 +47,7 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 
 // checkClient returns an error if a batch would wait in memory until other gateways are back, since it can't be parked.
 // Its client would send it again meanwhile, and each copy would be stored.
-func (f *Forwarder) checkClient(id metadata.PartitionID) error {
+func (f *Forwarder) checkClient(id metadata.PartitionID, acks metadata.Acks) error {
 	p := f.cfg.Image().Partition(id)
 	if p == nil {
 		return replica.ErrUnknownPartition
@@ -50,7 +56,7 @@ func (f *Forwarder) checkClient(id metadata.PartitionID) error {
 		return leaderError(err)
 	}
 	switch {
-	case f.confirmsParked(id):
+	case f.confirmsParked(id, acks):
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader

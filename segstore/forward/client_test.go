@@ -3,7 +3,9 @@ package forward
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 	"testing"
+	"testing/synctest"
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -11,9 +13,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// deliver sends record n as a batch of a Kafka client.
-func (g *testGateway) deliver(p metadata.PartitionID, n int64, producer batch.Producer) *replica.Append {
-	g.t.Helper()
+// batch returns a batch of a Kafka client with record n.
+func (g *testGateway) batch(n int64, producer batch.Producer) []byte {
 	b := batch.NewBuilder(metadata.CodecNone)
 	if _, err := b.Append(&batch.Record{Value: binary.BigEndian.AppendUint64(nil, uint64(n))}); err != nil {
 		g.t.Fatal(err)
@@ -22,8 +23,14 @@ func (g *testGateway) deliver(p metadata.PartitionID, n int64, producer batch.Pr
 	if err != nil {
 		g.t.Fatal(err)
 	}
+	return one
+}
+
+// deliver sends record n as a batch of a Kafka client.
+func (g *testGateway) deliver(p metadata.PartitionID, n int64, producer batch.Producer) *replica.Append {
+	g.t.Helper()
 	done := make(chan *replica.Append, 1)
-	g.f.Deliver([]*replica.Append{{Partition: p, Batch: one, Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a }}})
+	g.f.Deliver([]*replica.Append{{Partition: p, Batch: g.batch(n, producer), Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a }}})
 	return await.Value(g.t, done, "an answer to a batch")
 }
 
@@ -77,5 +84,59 @@ func TestClientsWithoutReplicas(t *testing.T) {
 			t.Errorf("unknown stream: %v, want ErrUnknownPartition", a.Err)
 		}
 		g.wantRecords(p, 1)
+	})
+}
+
+// send submits a batch with record n. The channel gets its answer.
+func (g *testGateway) send(p metadata.PartitionID, n int64, acks metadata.Acks) <-chan *replica.Append {
+	done := make(chan *replica.Append, 1)
+	g.f.Deliver([]*replica.Append{{Partition: p, Batch: g.batch(n, batch.NoProducer), Acks: acks, Done: func(a *replica.Append) { done <- a }}})
+	return done
+}
+
+// The answer to a batch confirms the batches before it. So no attempt has weaker acks than an earlier batch, or than the stream.
+func TestAcksAreNeverWeakened(t *testing.T) {
+	const none, leader, all = metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll
+	for _, c := range []struct {
+		stream        metadata.Acks
+		clients, want []metadata.Acks
+	}{
+		{all, []metadata.Acks{none, leader, all}, []metadata.Acks{all, all, all}},
+		{leader, []metadata.Acks{none, all, none, leader}, []metadata.Acks{leader, all, all, all}},
+		{none, []metadata.Acks{none, leader, none}, []metadata.Acks{none, leader, leader}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGateway(t, 2, "s")
+			synctest.Wait()
+			stream := g.image.Streams["s"]
+			stream.Config.Acks, stream.Partitions[0].Leader, stream.Partitions[0].ISR = c.stream, 1, []metadata.NodeID{1, 2}
+			g.setLeaderError(errNoAnswer)
+			var got []metadata.Acks
+			for i, acks := range c.clients {
+				g.send(metadata.PartitionID{Stream: "s"}, int64(i+1), acks)
+				got = append(got, g.pending[i].Acks)
+			}
+			if !slices.Equal(got, c.want) {
+				t.Errorf("stream with acks %d, clients with %v: sent with %v, want %v", c.stream, c.clients, got, c.want)
+			}
+		})
+	}
+}
+
+// A client with acks=all writes to a stream with acks = 1, whose batches are parked. One gateway is not enough for it.
+func TestParkingDoesNotConfirmAcksAll(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		g := newGateway(t, 2, "s")
+		synctest.Wait()
+		p, stream := metadata.PartitionID{Stream: "s"}, g.image.Streams["s"]
+		stream.Config.Acks, stream.Partitions[0].Leader, stream.Partitions[0].ISR = metadata.AcksLeader, 1, []metadata.NodeID{1, 2}
+		g.setLeaderError(replica.ErrUnreachable)
+		strong, weak := g.send(p, 1, metadata.AcksAll), g.send(p, 2, metadata.AcksLeader)
+		if a := await.Value(t, weak, "the answer for acks=1"); a.Err != nil {
+			t.Errorf("acks=1: %v", a.Err)
+		}
+		if a := await.Value(t, strong, "the answer for acks=all"); !errors.Is(a.Err, replica.ErrNotEnoughReplicas) {
+			t.Errorf("acks=all: %v, want ErrNotEnoughReplicas", a.Err)
+		}
 	})
 }

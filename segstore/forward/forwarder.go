@@ -172,11 +172,11 @@ func (f *Forwarder) Submit(batches []*ingest.Batch) {
 	f.outbox.flush()
 }
 
-// confirmsParked reports whether records of p may be confirmed when they are on flash on this
+// confirmsParked reports whether records of p with these acks may be confirmed when they are on flash on this
 // gateway only.
-func (f *Forwarder) confirmsParked(p metadata.PartitionID) bool {
-	c, known := f.Stream(p.Stream)
-	return known && (c.Acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
+func (f *Forwarder) confirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
+	_, known := f.Stream(p.Stream)
+	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }
 
 // newProducerID returns a random id of 62 bits, with the bit above them set. The ids that the

@@ -26,6 +26,8 @@ type Item struct {
 	sent     bool  // since the last error
 	attempts int   // number of attempts without an answer
 	next     int64 // for a batch from the parked log: the offset after it; else 0
+
+	needsReplicas bool // it is being parked, which does not confirm it
 }
 
 // InFlight reports whether an attempt has no answer, and may still read Data.

@@ -2,16 +2,18 @@ package forward
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"cistern/segstore"
+	"cistern/segstore/replica"
 )
 
 var errLeaderTimeout = errors.New("its leader has not answered in time")
 
 // park moves all batches in memory to the parked log when the oldest has waited for ParkAfter.
 // While other batches are parked and the leader does not answer, new ones are parked at once. If
-// parked records can't be confirmed, batches stay in memory.
+// parking would confirm none of them, batches stay in memory.
 func (q *Queue) park(now time.Time) {
 	waiting := q.oldest()
 	if len(*waiting) == 0 || len(q.parking) > 0 || now.Before(q.parkAgain) {
@@ -21,7 +23,7 @@ func (q *Queue) park(now time.Time) {
 	if !atOnce && now.Before((*waiting)[0].since.Add(q.policy.ParkAfter)) {
 		return
 	}
-	if !q.confirmsParked() {
+	if !slices.ContainsFunc(q.waiting(), func(it *Item) bool { return q.confirmsParked(it.Acks) }) {
 		q.parkErr, q.parkAgain = nil, now.Add(parkRetry)
 		return
 	}
@@ -40,6 +42,9 @@ func (q *Queue) park(now time.Time) {
 		}
 	}
 	q.fresh = nil
+	for _, it := range q.parking {
+		it.needsReplicas = !q.confirmsParked(it.Acks)
+	}
 	q.effects.Park = q.parking
 }
 
@@ -63,8 +68,7 @@ func (q *Queue) Parked(now time.Time, results []Parked) *Effects {
 			}
 			q.end = r.Base + int64(it.Records)
 			q.counts.Parked++
-			q.counts.Confirmed += int64(it.Records)
-			q.answer(it, -1, nil)
+			q.answerParked(it)
 		case errors.Is(r.Err, segstore.ErrTooLarge):
 			q.answer(it, -1, r.Err)
 		default:
@@ -74,6 +78,17 @@ func (q *Queue) Parked(now time.Time, results []Parked) *Effects {
 	}
 	q.parking, q.fresh = nil, append(failed, q.fresh...)
 	return q.step(now)
+}
+
+// answerParked answers a batch that is in the parked log. A Kafka client may have asked for more replicas than its stream
+// promises. Its batch has its place among the others, so it is stored, but not confirmed.
+func (q *Queue) answerParked(it *Item) {
+	if it.needsReplicas {
+		q.answer(it, -1, replica.ErrNotEnoughReplicas)
+		return
+	}
+	q.counts.Confirmed += int64(it.Records)
+	q.answer(it, -1, nil)
 }
 
 // refuse answers batches with an error if they can't be parked and have waited for RefuseAfter. The

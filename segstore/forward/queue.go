@@ -17,7 +17,7 @@ type Queue struct {
 	numberer  numberer
 	effects   Effects // of the last event
 
-	confirmsParked func() bool // reports whether parked batches are confirmed
+	confirmsParked func(metadata.Acks) bool // reports whether a batch with these acks is confirmed when it is parked
 
 	// Batches in memory, oldest first.
 	window  []*Item // sent, or to be sent next; if batches are parked, these are read back from flash
@@ -72,9 +72,9 @@ type Effects struct {
 }
 
 // NewQueue returns a queue. The parked batches with the offsets pos to end-1 are not handed over
-// yet. newID returns a new, unique producer id. confirmsParked reports whether records may be
-// confirmed when they are parked.
-func NewQueue(p metadata.PartitionID, policy Policy, newID func() int64, confirmsParked func() bool, pos, end int64, remap Remap, now time.Time) *Queue {
+// yet. newID returns a new, unique producer id. confirmsParked reports whether a batch with the given acks
+// may be confirmed when it is parked.
+func NewQueue(p metadata.PartitionID, policy Policy, newID func() int64, confirmsParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
 	policy.setDefaults()
 	return &Queue{partition: p, policy: policy, numberer: numberer{newID: newID}, confirmsParked: confirmsParked, pos: pos, end: end, remap: remap, since: now}
 }
@@ -194,13 +194,16 @@ func (q *Queue) assignNumber(it *Item) bool {
 }
 
 // send sends the batches of the window. All batches in flight have the same producer id, since the
-// leader does not keep the order between two.
+// leader does not keep the order between two. The answer to a batch also confirms those before it, so its
+// attempt has the strongest acks of them all.
 func (q *Queue) send() {
 	limit := InFlightMax
 	if q.cause != nil {
 		limit = 1
 	}
+	acks := metadata.AcksNone
 	for i, it := range q.window {
+		acks = acks.Stronger(it.Acks)
 		if it.sent {
 			continue
 		}
@@ -208,7 +211,7 @@ func (q *Queue) send() {
 			return
 		}
 		a := &Attempt{Item: it, first: i == 0 && len(q.inFlight)+q.stale == 0}
-		a.Partition, a.Batch, a.Acks = q.partition, it.Data, it.Acks
+		a.Partition, a.Batch, a.Acks = q.partition, it.Data, acks
 		it.sent = true
 		it.attempts++
 		q.inFlight = append(q.inFlight, a)

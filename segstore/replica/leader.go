@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -75,9 +76,29 @@ func (p *Partition) advance() {
 				ends = append(ends, f.end)
 			}
 		}
-		p.hw = watermark(p.hw, ends, len(p.state.ISR), minInsync)
+		if hw := watermark(p.hw, ends, len(p.state.ISR), minInsync); hw != p.hw {
+			p.hw = hw
+			p.assertReplicated()
+		}
 	case RoleFollower:
 		p.hw = max(p.hw, min(p.bound, p.syncedEnd()))
+	}
+}
+
+// assertReplicated counts the replicas that have reported the records below the high watermark as synced. It does not
+// use the ISR, so it checks the commit rule.
+func (p *Partition) assertReplicated() {
+	synced := 0
+	if p.log.EndOffset() >= p.hw {
+		synced++
+	}
+	for _, f := range p.followers {
+		if f.end >= p.hw {
+			synced++
+		}
+	}
+	if synced < p.minInsync && !p.without(WithoutAssertions) {
+		invariant.Replicated.Violated("%s: records below offset %d are confirmed on %d replicas, min_insync is %d", p.id, p.hw, synced, p.minInsync)
 	}
 }
 
