@@ -102,10 +102,6 @@ func (l *standaloneLog) admit(h *batch.Header, base int64) (epoch int32, err err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.producers.End() > base { // the last commit has failed
-		l.producers.Rollback(base)
-		l.producers.Restore(NewProducers())
-	}
 	if err := l.producers.check(h); err != nil {
 		return 0, err
 	}
@@ -115,6 +111,9 @@ func (l *standaloneLog) admit(h *batch.Header, base int64) (epoch int32, err err
 
 // appended is called when the journal has written or refused a batch.
 func (l *standaloneLog) appended(a *Append, e *segstore.Entry) {
+	if e.Err != nil {
+		l.rollback()
+	}
 	var dup *DuplicateError
 	switch {
 	case errors.As(e.Err, &dup) && dup.End <= l.log.EndOffset():
@@ -126,6 +125,17 @@ func (l *standaloneLog) appended(a *Append, e *segstore.Entry) {
 	default:
 		l.saveSoon()
 		a.answer(e.BaseOffset, nil)
+	}
+}
+
+// rollback removes the batches of a failed commit from the table. It runs on the lane before the next commit, in which
+// records of devices may take their offsets.
+func (l *standaloneLog) rollback() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if end := l.log.EndOffset(); l.producers != nil && l.producers.End() > end {
+		l.producers.Rollback(end)
+		l.producers.Restore(NewProducers())
 	}
 }
 
@@ -144,7 +154,8 @@ func (l *standaloneLog) save() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.saving = false
-	t := l.producers.upTo(l.log.EndOffset())
-	t.end, t.epoch = l.log.EndOffset(), l.log.LastEpoch() // the batches without a producer count too
+	end := l.log.EndOffset() // read once: a commit may move it
+	t := l.producers.upTo(end)
+	t.end, t.epoch = end, epochBefore(l.log, end) // the batches without a producer count too
 	checkpoint{producers: t.Encode()}.put(l.store.State(), l.log.Partition())
 }

@@ -2,7 +2,10 @@ package replica
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"runtime"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -138,4 +141,54 @@ func TestStandaloneStoresProducers(t *testing.T) {
 		}
 		g.store.Close()
 	})
+}
+
+// A commit with a client's batch fails, and records of devices get its offsets. The client's retry is no duplicate.
+func TestStandaloneForgetsFailedBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		flash := vfstest.NewFaulty(vfstest.NewPowerCut())
+		store, err := segstore.Open(segstore.Config{Dir: "store", FS: flash, MaxBytes: 64 << 20})
+		if err == nil {
+			err = store.PutStream(metadata.DefaultStreamConfig(testPartition.Stream))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		defer func() { stop(); running.Wait(); store.Close() }()
+		running.Go(func() { store.Run(ctx) })
+		g, log := &standaloneGateway{t: t, store: store, s: NewStandalone(store)}, store.Log(testPartition)
+		client, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
+		g.deliverOne(client.batch(t, 1))
+		synctest.Wait()
+		second := client.batch(t, 1)
+		flash.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Fail: 1})
+		if a := g.deliverOne(second); !errors.Is(a.Err, ErrJournal) {
+			t.Fatalf("while the sync fails: %v, want ErrJournal", a.Err)
+		}
+		await.True(t, func() bool { return log.Condition() == segstore.Ready }, "the repair of the journal")
+		g.deliverOne(device.batch(t, 5))
+		if a := g.deliverOne(second); a.Err != nil || a.BaseOffset != 6 {
+			t.Errorf("the retry has offset %d, error %v; want offset 6", a.BaseOffset, a.Err)
+		}
+	})
+}
+
+// A stored table has all batches below its end, also if a commit ends while it is made.
+func TestStandaloneSavesDuringCommits(t *testing.T) {
+	g := newStandaloneGateway(t)
+	defer g.store.Close()
+	d := &fakeProducer{id: NewClientID()}
+	g.deliverOne(d.batch(t, 1))
+	l := g.s.log(g.store.Log(testPartition))
+	for range 5000 {
+		for done := g.deliver(d.batch(t, 1)); len(done) == 0; runtime.Gosched() {
+			l.save()
+			c, _ := loadCheckpoint(g.store.State(), testPartition)
+			if p, err := DecodeProducers(c.producers); err != nil || p.byID[d.id].lastEnd() != p.End() {
+				t.Fatalf("the stored table lacks a batch below its end: %+v, %v", p, err)
+			}
+		}
+	}
 }

@@ -76,18 +76,18 @@ func (p *Partition) Missing() int64 { return p.missing }
 // are read from the log.
 func (p *Partition) Producers() *Producers {
 	t := p.producers.upTo(p.hw)
-	t.epoch = p.epochBefore(t.end)
+	t.epoch = epochBefore(p.log, t.end)
 	return t
 }
 
 // epochBefore returns the epoch of the record before offset, -1 if the log does not have it.
-func (p *Partition) epochBefore(offset int64) int32 {
-	if offset <= p.log.StartOffset() {
+func epochBefore(log Log, offset int64) int32 {
+	if offset <= log.StartOffset() {
 		return -1
 	}
-	epoch := p.log.LastEpoch()
+	epoch := log.LastEpoch()
 	for {
-		older, end := p.log.EndOffsetForEpoch(epoch - 1)
+		older, end := log.EndOffsetForEpoch(epoch - 1)
 		if end < offset {
 			return epoch
 		}

@@ -107,6 +107,6 @@ func (p *Partition) clearUnsure() {
 	case p.role == RoleLeader:
 		p.unsure = p.mustWait()
 	case p.role == RoleFollower && p.bound > 0 && p.hw >= p.bound:
-		p.unsure = p.epochBefore(p.hw) != p.epoch
+		p.unsure = epochBefore(p.log, p.hw) != p.epoch
 	}
 }
