@@ -69,10 +69,10 @@ func (s *Store) Losses() (out []Loss) {
 }
 
 // AddLoss adds records to Losses: no replica has them any more. It leaves out records that are in Losses already,
-// or were drained or dropped.
+// were drained or dropped, or are not confirmed.
 func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 	if g := s.Log(p); g != nil {
-		g.reportLoss(loss{Ref: g.ref, First: first, Last: last, GivenUp: false})
+		g.reportLoss(loss{Ref: g.ref, First: first, Last: min(last, g.HighWatermark()-1), GivenUp: false})
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 // appends none.
 //
 // Errors: ErrOffsetOutOfRange if offset is below the start or above the high watermark;
-// *CorruptError if flash has lost the batch.
+// *CorruptError if flash has lost the batch. After any other error the caller should try again.
 func (g *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	return g.readTo(g.visible, offset, buf, sizeMax)
 }
@@ -58,6 +58,7 @@ func (g *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		case err != nil && after.start > max(offset, b.start):
 			buf = out[:len(buf)] // not lost: the record has expired since b was taken, and its segment was freed
 		default:
+			err = g.store.readFailures.judge(g, offset, err)
 			if err != nil {
 				g.reportUnreadable(err)
 			}

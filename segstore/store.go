@@ -101,6 +101,8 @@ type Store struct {
 	patches patchSet
 	pacer   pacer
 
+	readFailures readFailures
+
 	alone     atomic.Bool  // see SetWithoutSite
 	lossesMu  sync.Mutex   // held while Losses are changed
 	lossesNew atomic.Bool  // some Losses are not durable yet

@@ -371,3 +371,34 @@ func offsetsOf(run []byte) (all []int64) {
 	}
 	return all
 }
+
+// Records that no replica has are no loss unless they were confirmed. Once they are, other replicas are asked again.
+func TestUnconfirmedRecordsAreNotLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 1, 2)
+		d := &fakeProducer{id: 1}
+		site.fill(d, 1)
+		site.awaitEqualLogs(testPartition, 10)
+		leader := site.leader(testPartition)
+		for _, g := range site.others(leader) {
+			g.flash.blockSyncs.Store(true)
+		}
+		one := d.batch(t, 10)
+		leader.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(*Append) {}}})
+		await.True(t, func() bool { return leader.store.Log(testPartition).EndOffset() == 20 }, "the leader's commit")
+		leader.damage(one)
+		if got := leader.awaitMend(10, 19); got != Nowhere {
+			t.Errorf("before the followers have the records: %d, want Nowhere", got)
+		}
+		for _, g := range site.others(leader) {
+			close(g.flash.unblock)
+		}
+		leader.awaitEnd(testPartition, 20)
+		if got := leader.awaitMend(10, 19); got != Mended {
+			t.Errorf("after the confirmation: %d, want Mended", got)
+		}
+		if lost := leader.store.Losses(); len(lost) > 0 {
+			t.Errorf("losses %+v, want none", lost)
+		}
+	})
+}

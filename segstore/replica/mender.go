@@ -57,8 +57,12 @@ type loss struct {
 	retry         time.Duration // the next back-off
 	ended         time.Duration // when due became never
 	nowhere       int64         // no other replica has the records from first to nowhere-1
+	hw            int64         // the log's high watermark at since
 	blocked
 }
+
+// isConfirmedSince reports whether records that no other replica had were confirmed later. Then others may have them now.
+func (e *loss) isConfirmedSince(hw int64) bool { return e.nowhere > max(e.first, e.hw) && hw > e.hw }
 
 const never time.Duration = math.MaxInt64
 
@@ -165,8 +169,12 @@ func (d *mender) schedule(k lossKey, last int64) Mending {
 			return Underway
 		}
 	}
-	if e == nil || e.due == never && (last > e.last || now-e.ended > mendKept) {
-		e = &loss{lossKey: k, last: last, since: now, due: now, retry: mendRetryMin, nowhere: k.first}
+	log, hw := d.m.cfg.Store.Log(k.id), int64(0)
+	if log != nil {
+		hw = log.HighWatermark()
+	}
+	if e == nil || e.due == never && (last > e.last || now-e.ended > mendKept || e.isConfirmedSince(hw)) {
+		e = &loss{lossKey: k, last: last, since: now, due: now, retry: mendRetryMin, nowhere: k.first, hw: hw}
 		d.losses[k] = e
 		d.wakeUp()
 	}
@@ -181,7 +189,7 @@ func (d *mender) schedule(k lossKey, last int64) Mending {
 	}
 	e.due = now // flash may have room again
 	d.wakeUp()
-	if log := d.m.cfg.Store.Log(k.id); log != nil && log.IsInMemory(e.nowhere) {
+	if log != nil && log.IsInMemory(e.nowhere) {
 		return Mended
 	}
 	return Underway

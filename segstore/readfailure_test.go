@@ -1,0 +1,51 @@
+package segstore
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// Records count as lost only if the device fails to read them for longer than readGrace.
+func TestShortReadFailureLosesNothing(t *testing.T) {
+	flash, now := vfstest.NewFaulty(vfstest.NewPowerCut()), time.Duration(0)
+	s, err := Open(Config{Dir: "store", FS: flash, MaxBytes: 64 << 20, Clock: Clock{Wall: time.Now, Mono: func() time.Duration { return now }}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutSite()); err != nil {
+		t.Fatal(err)
+	}
+	g := s.Log(metadata.PartitionID{Stream: "s"})
+	if err := appendValue(s, g, t, "reading"); err != nil {
+		t.Fatal(err)
+	}
+	isLostAfter := func(d time.Duration) bool {
+		flash.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*.seg"})
+		defer flash.Clear()
+		_, _ = g.Read(0, nil, 1)
+		now += d
+		_, err := g.Read(0, nil, 1)
+		_, isCorrupt := errors.AsType[*CorruptError](err)
+		if !errors.Is(err, syscall.EIO) || isCorrupt != (len(s.Losses()) > 0) {
+			t.Fatalf("error %v with the losses %+v", err, s.Losses())
+		}
+		return isCorrupt
+	}
+	for range 3 {
+		if isLostAfter(readGrace - time.Second) {
+			t.Fatal("the record counts as lost after a short failure")
+		}
+		if _, err := g.Read(0, nil, 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !isLostAfter(readGrace) {
+		t.Error("the record does not count as lost after a long failure")
+	}
+}
