@@ -147,6 +147,6 @@ func (c *recordTransfer) drainerFor(log *segstore.Log, move bool) (*drain.Draine
 // storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.
 func storedDrainer(log *segstore.Log, state drain.State, term drain.Term) (*drain.Drainer, error) {
 	d := drain.New(drain.Config{State: state, Logger: slog.New(slog.DiscardHandler),
-		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetDrained(offset) }})
+		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetCursor(offset) }})
 	return d, d.Add(log, term)
 }

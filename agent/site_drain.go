@@ -13,7 +13,6 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
-	"cistern/segstore/replica"
 )
 
 // drainEpochs are the epochs in which the site has assigned a partition's drain to this gateway. If one of them changes,
@@ -120,14 +119,15 @@ func (c *cursors) stop(p metadata.PartitionID, d *draining) {
 	})
 }
 
+// begin begins a drain at the site's cursor. That may be lower than the drained offset here, if the former drainer has found
+// that the centre lost records.
 func (c *cursors) begin(log *segstore.Log, term drain.Term) {
 	p := log.Partition()
+	if at, err := drain.DrainedOffset(c.Get(drainKey(p)), log); err == nil {
+		c.site.replicas.SetCursor(log, at)
+	}
 	if err := c.site.a.addDrain(log, term); err != nil {
 		c.site.a.log.Error("partition is not drained", "partition", p, "error", err)
-		return
-	}
-	if at, ok := c.site.a.drain.Cursor(p); ok { // a log that was opened again has no drained offset
-		log.SetDrained(at)
 	}
 }
 
@@ -144,7 +144,6 @@ func logSeed(image *metadata.Image, p metadata.PartitionID) int64 {
 
 // assignedDrains returns the partitions that this gateway has to drain: it leads them, or the site has assigned them to it.
 // The replica here has to be in the same leader epoch. Only then all records below its high watermark are confirmed.
-// A leader that is unsure waits: it would count the records that only other replicas have as lost.
 func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
 	image, assigned := s.quorum.Image(), map[metadata.PartitionID]drainEpochs{}
 	self, _ := s.replicas.Self()
@@ -159,7 +158,7 @@ func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
 			if by != self || by == metadata.NoNode || !canDrainForOthers && image.Partition(p).Leader != self {
 				continue
 			}
-			if at, role := s.replicas.RoleOf(p); at == leader && role != replica.RoleIdle && !s.replicas.IsUnsure(p) {
+			if at, ok := s.replicas.Drains(p); ok && at == leader {
 				assigned[p] = drainEpochs{leader, epoch}
 			}
 		}
@@ -181,15 +180,16 @@ func (s *site) canDrainForOthers() bool {
 	return self || leader != ""
 }
 
-// updateDrained sets the drained offset of each log from the site's cursors, since another gateway may drain it.
+// updateDrained sets the drained offset of each log from the site's cursors, if neither a drain here nor another replica
+// provides it.
 func (s *site) updateDrained(before, image *metadata.Image) {
 	for p, x := range image.Drains {
 		log := s.a.store.Log(p)
 		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {
 			continue
 		}
-		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil {
-			log.SetDrained(at) // never beyond its end
+		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !s.a.drainsHere(p) {
+			s.replicas.SetCursor(log, at)
 		}
 	}
 }

@@ -109,9 +109,7 @@ func (a *Agent) drainConfig() drain.Config {
 				a.quarantine.wake()
 				return
 			}
-			log := a.store.Log(p)
-			log.ResetDrained(offset)
-			log.SetDrained(offset)
+			a.setCursor(a.store.Log(p), offset)
 		},
 	}
 	if a.site != nil {
@@ -121,6 +119,15 @@ func (a *Agent) drainConfig() drain.Config {
 		c.Order = drain.OrderLiveFirst
 	}
 	return c
+}
+
+// setCursor sets the drained offset of a log from a cursor of the drain.
+func (a *Agent) setCursor(log *segstore.Log, offset int64) {
+	if a.site == nil {
+		log.SetCursor(offset)
+		return
+	}
+	a.site.replicas.SetCursor(log, offset)
 }
 
 // newGate returns the gate that limits the uplink's rate, hours and daily bytes. It reads the sink's state for the

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )
@@ -31,6 +32,7 @@ type Log struct {
 	epoch    int32 // stamped on batches that are appended here
 	epochs   epochCache
 	drained  int64 // the centre has the records below this offset
+	cursor   int64 // see SetCursor; -1: not set
 	bytes    int64 // size of the log's batches in all segments
 	extents  []extent
 	flight   []inFlight // the batches that are being written, if the log is replicated
@@ -178,6 +180,22 @@ func (g *Log) ResetDrained(offset int64) {
 	g.drained = max(g.start, min(g.drained, offset))
 }
 
+// SetCursor sets the drained offset to the cursor of this gateway's drain, which may be lower. Until ForgetCursor no other
+// caller may raise the drained offset: retention asserts that.
+func (g *Log) SetCursor(offset int64) {
+	g.mu.Lock()
+	g.cursor, g.drained = offset, max(g.start, min(g.drained, offset))
+	g.mu.Unlock()
+	g.SetDrained(offset)
+}
+
+// ForgetCursor is called when this gateway's drain does not own the drained offset any more.
+func (g *Log) ForgetCursor() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.cursor = -1
+}
+
 // Condition shows whether a log accepts batches. It may change before a batch is submitted.
 type Condition int
 
@@ -321,6 +339,9 @@ func (g *Log) advanceStart(offset, bytes int64) (dropped int64) {
 	g.bytes -= bytes
 	if offset <= g.start {
 		return 0
+	}
+	if asDrained := min(offset, g.drained); g.cursor >= 0 && asDrained > max(g.start, g.cursor) {
+		invariant.Freed.Violated("%s: records below offset %d are freed as drained, the centre has confirmed those below %d", g.Partition(), asDrained, g.cursor)
 	}
 	if from := max(g.start, g.drainedEnd()); from < offset {
 		dropped = offset - from - g.store.lostBetween(g.ref, from, offset)

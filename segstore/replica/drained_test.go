@@ -3,35 +3,37 @@ package replica
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/metadata"
 )
 
-// A follower drains. The leader gets the drained offset with its requests, and sends it to the other follower. So
-// retention can free records on each gateway.
-func TestDrainedOffsetReachesAllReplicas(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 3, 1, 2)
-		d := &fakeProducer{id: 1}
-		leader := site.leader(testPartition)
-		drainer := site.gateways[leader.node%3]
-		for round := range int64(3) {
-			for range 10 {
-				site.produce(d.batch(t, 2), testPartition)
+// The drained offset of the drainer reaches all replicas, also when it falls because the centre has lost records. The drain of a
+// gateway that is not the drainer changes nothing.
+func TestDrainedOffsetFollowsTheDrainer(t *testing.T) {
+	for name, pick := range map[string]func(site *fakeSite) *fakeGateway{
+		"leader":   func(site *fakeSite) *fakeGateway { return site.leader(testPartition) },
+		"follower": func(site *fakeSite) *fakeGateway { return site.others(site.leader(testPartition))[0] },
+	} {
+		t.Run(name, inBubble(func(t *testing.T) {
+			site := newFakeSite(t, 3, 1, 2)
+			site.fill(&fakeProducer{id: 1}, 10)
+			site.awaitEqualLogs(testPartition, 100)
+			drainer := pick(site)
+			site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})
+			for _, cursor := range []int64{95, 40, 0, 60} {
+				drainer.m.SetCursor(drainer.store.Log(testPartition), cursor)
+				for _, g := range site.others(drainer) {
+					g.m.SetCursor(g.store.Log(testPartition), 100)
+				}
+				time.Sleep(3 * FetchWaitMax)
+				synctest.Wait()
+				for _, g := range site.gateways {
+					if got := g.store.Log(testPartition).Drained(); got != cursor {
+						t.Fatalf("gateway %d has the drained offset %d, want %d", g.node, got, cursor)
+					}
+				}
 			}
-			end := 24*round + 20
-			site.awaitEqualLogs(testPartition, end)
-			drainer.store.Log(testPartition).SetDrained(end - 5)
-			for range 2 { // each record ends the open requests of followers
-				site.produce(d.batch(t, 2), testPartition)
-				site.awaitEqualLogs(testPartition, end+2)
-				end += 2
-			}
-			end -= 4
-			for _, g := range site.gateways {
-				await.True(t, func() bool { return g.store.Log(testPartition).Drained() == end-5 },
-					"gateway %d to have the drained offset %d", g.node, end-5)
-			}
-		}
-	})
+		}))
+	}
 }

@@ -365,9 +365,9 @@ func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure 
 		e = l.p.Synced(l.m.now())
 	}
 	l.unsaved = l.unsaved || len(entries) > 0
-	l.finish(e)
-	if failure == nil {
-		l.log.SetDrained(min(c.step.Drained, l.log.EndOffset()))
+	if failure == nil && c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() {
+		l.learnDrained(l.p.Leader(), c.step.Drained)
 	}
+	l.finish(e)
 	return failure
 }

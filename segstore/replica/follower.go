@@ -24,7 +24,8 @@ type FollowerStep struct {
 	Restart     bool   // empty the log, and continue at Offset; then call Restarted
 	Offset      int64  // of Truncate or Restart
 	Records     []byte // whole batches to append verbatim; then call Synced or Failed
-	Drained     int64  // all records below are drained
+	Agrees      bool   // the log is the beginning of the leader's
+	Drained     int64  // if Agrees: all records below are drained
 	Lost        int64  // confirmed records that the step removes, after an unclean election
 	Err         error  // the leader refused, or its answer is invalid: fetch again later; or ErrDiverged
 	Effects
@@ -73,7 +74,7 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *Fetche
 			p.hw = max(p.hw, min(a.HighWatermark, p.syncedEnd()))
 		}
 	default:
-		s.Drained = a.Drained
+		s.Agrees, s.Drained = true, a.Drained
 		p.bound = max(p.bound, a.HighWatermark)
 		p.append(&s, a)
 	}

@@ -24,6 +24,7 @@ type local struct {
 	waiting            []waiting                 // appends, ordered by end
 	polls              map[*poll]int             // open requests that include this partition, with its index there
 	drainedSent        map[metadata.NodeID]int64 // the drained offset that each follower was sent last
+	drainer            metadata.NodeID           // from the site's metadata: see drainedSource
 	saved              time.Duration             // when the checkpoint was last stored
 	unsaved            bool
 	broken             bool          // the partition has stopped, and an error was logged
@@ -80,6 +81,8 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	role, leader, epoch := l.p.Role(), l.p.Leader(), l.p.LeaderEpoch()
 	l.left = state == nil && (l.left || l.p.HasReplica())
 	e := l.p.ApplyImage(l.m.now(), state, image.Incarnation, minInsync)
+	drainer, _, _ := image.Drainer(l.id)
+	l.setDrainer(drainer)
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
 		l.m.log.Info("partition has another leader, epoch or role", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
 		if l.p.Role() == RoleLeader {

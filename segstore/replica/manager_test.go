@@ -246,7 +246,7 @@ func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
 	})
 }
 
-// After a restart of the whole site, the leader is unsure until all in-sync followers are back.
+// After a restart of the whole site, the leader is unsure, and does not drain, until all in-sync followers are back.
 func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -261,8 +261,8 @@ func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 			}
 			g.start()
 			time.Sleep(2 * time.Second)
-			if g = site.leader(testPartition); started > 1 && g.m.IsUnsure(testPartition) != (started == 2) {
-				t.Errorf("%d gateways run: the leader is unsure: %v", started, started != 2)
+			if _, drains := site.leader(testPartition).m.Drains(testPartition); started > 1 && drains != (started == 3) {
+				t.Errorf("%d gateways run: the leader drains: %v", started, drains)
 			}
 		}
 	})

@@ -216,7 +216,7 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer 
 	l.mu.Lock()
 	answer, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
 	if answer.Err == nil && answer.Diverging == nil { // both logs agree, so its drained offset counts
-		l.log.SetDrained(min(fp.Drained, answer.HighWatermark))
+		l.learnDrained(r.Node, fp.Drained)
 	}
 	answer.Drained = l.log.Drained()
 	changed = answer.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.drainedSent[r.Node] != answer.Drained)

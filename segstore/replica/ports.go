@@ -47,8 +47,7 @@ type FetchPartition struct {
 	// HighWatermark is the follower's. The leader answers if its own is higher, even without
 	// records (KIP-1166).
 	HighWatermark int64
-	// Drained is the drained offset that the follower knows. If the follower drains the partition, the
-	// leader passes the offset to the other followers.
+	// Drained is the follower's drained offset. It counts only if the follower is the partition's drainer.
 	Drained int64
 	// HasSubscribers means that subscribers read the follower's log. They get a record when the
 	// follower knows that it is confirmed, so the leader sends a new high watermark at once.

@@ -68,17 +68,6 @@ func (m *Manager) Leads(p metadata.PartitionID) (epoch int32, ok bool) {
 	return l.p.LeaderEpoch(), l.p.Role() == RoleLeader
 }
 
-// IsUnsure reports whether this gateway leads p, but an in-sync replica may still turn out to have a longer log.
-func (m *Manager) IsUnsure(p metadata.PartitionID) bool {
-	l := m.local(p)
-	if l == nil {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.p.Role() == RoleLeader && l.p.mustWait()
-}
-
 // Since returns how long ago a moment of the protocol's clock was.
 func (m *Manager) Since(moment time.Duration) time.Duration { return m.now() - moment }
 
