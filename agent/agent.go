@@ -113,6 +113,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
 	}
+	if err := a.restoreDrained(); err != nil {
+		return errors.Join(err, a.close())
+	}
 	parts := newSupervisor(a.log)
 	a.heartbeat.expect(stuckAfter, partJournal, partWatch)
 	a.start(parts)
@@ -154,7 +157,7 @@ func (a *Agent) start(parts *supervisor) {
 		parts.start("retries", a.retryQuarantined)
 	}
 	if a.drain != nil && a.site != nil {
-		parts.start("drain assignments", a.site.cursors.run)
+		parts.start("drain assignments", a.site.cursors.Run)
 	}
 	if a.settings != nil {
 		parts.start("settings", a.settings.run)
@@ -171,9 +174,6 @@ func (a *Agent) start(parts *supervisor) {
 // serve starts the status server, waits for the site, and starts the MQTT server and the readers of external
 // brokers. So operators can see the status while the gateway waits.
 func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
-	if err := a.restoreDrained(); err != nil {
-		return err
-	}
 	a.listenToOperators()
 	if err := a.status.Listen(); err != nil {
 		return explainListen(keyHTTP, err)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/agent/centre"
 	"cistern/agent/operator"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
@@ -254,19 +255,15 @@ func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
 }
 
 // restoreDrained sets the drained offset of each log after a start, so that retention can delete drained and exported
-// records. On a site it uses the cursors that this gateway has saved; the site may have later ones.
+// records. It runs before the drain and the replicas, which own that offset afterwards.
 func (a *Agent) restoreDrained() error {
 	for _, log := range a.store.Logs() {
 		if !a.isForCentre(log) {
 			continue
 		}
 		if p := log.Partition(); a.site != nil && !a.site.isOutside() && !metadata.IsForeign(p.Stream) {
-			if saved := a.store.State().Get(drainKey(p)); len(saved) > 0 && !metadata.IsReserved(p.Stream) {
-				next, err := drain.DrainedOffset(saved, log)
-				if err != nil {
-					return fmt.Errorf("%s: %w", p, err)
-				}
-				log.SetDrained(next)
+			if err := centre.RestoreDrained(a.store, log); err != nil {
+				return err
 			}
 			continue
 		}

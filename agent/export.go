@@ -141,7 +141,7 @@ func (c *recordTransfer) drainerFor(log *segstore.Log, move bool) (*drain.Draine
 	case move:
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
-	return storedDrainer(log, newCursors(c.site), drain.Term{Epoch: drain.EpochStored})
+	return storedDrainer(log, c.site.cursors, drain.Term{Epoch: drain.EpochStored})
 }
 
 // storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.

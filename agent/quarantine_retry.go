@@ -42,7 +42,7 @@ func (f *quarantineFile) identity() int64 {
 
 // isSent reports whether a file is being sent again.
 func (q *quarantine) isSent(f *quarantineFile) bool {
-	return q.state != nil && len(q.state.Get(drainKey(f.sentAs()))) > 0
+	return q.state != nil && len(q.state.Get(drain.StateKey(f.sentAs()))) > 0
 }
 
 // startRetry starts to send the files of a partition again, and returns the number of records. to is the target of the
@@ -63,7 +63,7 @@ func (q *quarantine) startRetry(p metadata.PartitionID, to drain.Target) (record
 		f.isOpen = false
 		c := drain.NewCursor(0)
 		c.Target, c.LogEpoch, c.Seed, c.Producer = to, drain.EpochForeign, f.identity(), f.identity()
-		if err := q.state.PutSync(drainKey(f.sentAs()), drain.EncodeCursor(c)); err != nil {
+		if err := q.state.PutSync(drain.StateKey(f.sentAs()), drain.EncodeCursor(c)); err != nil {
 			return records, err
 		}
 		records += f.records
@@ -116,7 +116,7 @@ func (a *Agent) advanceRetries() error {
 		<-a.drain.Remove(id)
 	}
 	for _, f := range due {
-		if drain.IsPaused(a.drainState().Get(drainKey(f.partition))) { // perhaps at another gateway
+		if drain.IsPaused(a.drainState().Get(drain.StateKey(f.partition))) { // perhaps at another gateway
 			<-a.drain.Remove(f.sentAs())
 			a.quarantine.forget(f.sentAs())
 			continue
@@ -190,7 +190,7 @@ func (q *quarantine) openRetry(f *quarantineFile) (*quarantineLog, error) {
 	if err != nil {
 		return nil, err
 	}
-	at, err := drain.DrainedOffset(q.state.Get(drainKey(l.id)), l)
+	at, err := drain.DrainedOffset(q.state.Get(drain.StateKey(l.id)), l)
 	if err != nil {
 		return nil, err
 	}
@@ -216,7 +216,7 @@ func (q *quarantine) remove(f *quarantineFile) error {
 	if err := q.delete(f); err != nil {
 		return err
 	}
-	key := drainKey(f.sentAs())
+	key := drain.StateKey(f.sentAs())
 	delete(q.sent, f.sentAs())
 	_, err := q.state.Drop(key, func(other string) bool { return other == key })
 	return err
@@ -414,7 +414,7 @@ func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err e
 
 // liveTarget returns the target of a partition's live flow.
 func (a *Agent) liveTarget(p metadata.PartitionID) drain.Target {
-	c, err := drain.DecodeCursor(a.drainState().Get(drainKey(p)))
+	c, err := drain.DecodeCursor(a.drainState().Get(drain.StateKey(p)))
 	if err != nil {
 		return drain.Target{} // it was never drained
 	}

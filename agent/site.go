@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/agent/centre"
 	"cistern/agent/config"
 	"cistern/bridge/peer"
 	"cistern/gossip"
@@ -39,7 +40,7 @@ type site struct {
 	forward  *forward.Forwarder
 	users    *siteUsers
 	saltKey  []byte // see users.Verifier
-	cursors  *cursors
+	cursors  *centre.Cursors
 	lastStop *metadata.Image // the metadata at the last stop
 	removal  *removal
 
@@ -152,7 +153,7 @@ func (a *Agent) newActivity() func() bool {
 }
 
 // allowsRareHeartbeats returns quorum.Config.RareHeartbeats. With live_first, a gateway that drains for others has to
-// notice at once that it is cut off; see canDrainForOthers.
+// notice at once that it is cut off; see centre.Config.LiveFirst.
 func (a *Agent) allowsRareHeartbeats() bool { return a.config.Uplink.Order != config.OrderLiveFirst }
 
 // openReplicas makes the parts that replicate records.
@@ -167,6 +168,11 @@ func (s *site) openReplicas() {
 	s.forward = forward.New(forward.Config{
 		Store: a.store, Leader: s.replicas, Image: s.image, Changed: s.replicas.Watch, MinInsync: s.minInsync, Logger: a.log,
 		Policy: forward.Policy{ParkAfter: a.config.Site.ParkAfter},
+	})
+	s.cursors = centre.NewCursors(centre.Config{
+		Store: a.store, Replicas: s.replicas, Quorum: s.quorum, Propose: s.propose, Settings: s.settingsHere, Logger: a.log,
+		Add: a.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return a.drain.Remove(p) },
+		LiveFirst: a.config.Uplink.Order == config.OrderLiveFirst,
 	})
 }
 

@@ -65,7 +65,7 @@ func (s *site) run(ctx context.Context) error {
 func (s *site) apply(before, image *metadata.Image) {
 	s.noteReplicaError(s.replicas.Apply(image))
 	s.dropFenced(before, image) // after Apply, so that requests which it ends are retried at the new leader
-	s.updateDrained(before, image)
+	s.cursors.UpdateDrained(before, image)
 	s.disconnectDevices(before, image)
 	if image != before {
 		s.a.saveCursors(image)

@@ -51,7 +51,7 @@ func TestPauseOnSite(t *testing.T) {
 	wantPaused("by g0", 2, 2)
 	for _, a := range []*Agent{g0, g1.Agent} { // each of them may have quarantined records of all partitions
 		for n := range int32(4) {
-			key := drainKey(metadata.PartitionID{Stream: "mqtt", Partition: n})
+			key := drain.StateKey(metadata.PartitionID{Stream: "mqtt", Partition: n})
 			await.True(t, func() bool { return drain.IsPaused(a.drainState().Get(key)) }, "%s to know that partition %d is paused", a.config.Gateway.Name, n)
 		}
 	}

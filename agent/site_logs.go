@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/agent/centre"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -124,15 +124,13 @@ func (a *Agent) addParkedCursors() error {
 	}
 	for _, log := range a.store.Logs() {
 		if p := log.Partition(); strings.HasPrefix(p.Stream, metadata.ParkedPrefix) {
-			if err := a.store.State().PutSync(drainKey(p), drain.EncodeCursor(drain.NewCursor(log.Drained()))); err != nil {
+			if err := a.store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Drained()))); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
 }
-
-func drainKey(p metadata.PartitionID) string { return "drain/" + p.String() }
 
 // saveLastCursors calls saveCursors with the metadata in the quorum's file, if that is of the site that owns the logs. It is
 // for a stopped quorum.
@@ -146,54 +144,11 @@ func (a *Agent) saveLastCursors(of *logOwner) {
 	}
 }
 
-// saveCursors saves the site's drain cursors in the store. If this gateway leaves the site, or loses the quorum's file, its
-// drain goes on from there with the same producer ids. These are computed from the log's seed, so a new seed is made
-// durable at once.
+// saveCursors calls centre.SaveCursors.
 func (a *Agent) saveCursors(image *metadata.Image) {
-	state, hasNewSeed := a.store.State(), false
-	self, _ := image.Member(a.config.Gateway.Name)
-	for _, log := range a.store.Logs() {
-		p := log.Partition()
-		partition := image.Partition(p)
-		if partition == nil {
-			continue
-		}
-		key, drained := drainKey(p), image.Drains[p]
-		if !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch() && len(state.Get(key)) > 0 {
-			continue // the site may have gone on without some of these records, and has given their offsets to others
-		}
-		cursor := a.siteCursor(image, p, 0)
-		lacksSeed := isOfEarlierEra(drained, partition.LeaderEpoch)
-		if lacksSeed {
-			cursor = drain.LearnSeed(cursor, partition.LeaderEpoch, logSeed(image, p))
-		}
-		if !bytes.Equal(state.Get(key), cursor) {
-			state.Put(key, cursor)
-			hasNewSeed = hasNewSeed || lacksSeed
-		}
-	}
-	if !hasNewSeed {
-		return
-	}
-	if err := a.store.SaveFacts(); err != nil {
+	if err := centre.SaveCursors(a.store, a.config.Gateway.Name, image); err != nil {
 		a.log.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", "error", err)
 	}
-}
-
-// siteCursor returns the site's drain cursor of a partition. If the site has none, it returns a new one that begins at
-// start, with the seeds that this gateway has saved. So gateways that have left the site send the same records with the
-// same producer ids.
-func (a *Agent) siteCursor(image *metadata.Image, p metadata.PartitionID, start int64) []byte {
-	if cursor := image.Drains[p].Cursor; len(cursor) > 0 {
-		return cursor
-	}
-	return drain.Undrained(a.store.State().Get(drainKey(p)), start)
-}
-
-// isOfEarlierEra reports whether the site has no cursor of a partition, or one from before the site was formed again. Such a
-// cursor lacks the log's current seed.
-func isOfEarlierEra(d metadata.Drain, leaderEpoch int32) bool {
-	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
 }
 
 func (a *Agent) quorumDir() string { return filepath.Join(a.config.Gateway.Data, "quorum") }

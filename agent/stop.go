@@ -101,9 +101,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 		send(ctx)
 	}
 	drainErr := parts.stop(limits.part, "drain assignments", "drain")
-	if a.site.cursors != nil {
-		withTimeout(a.site.cursors.writeLast)
-	}
+	withTimeout(a.site.cursors.WriteLast)
 	siteErr := parts.stop(limits.part, "site")
 	if image := a.site.quorum.Image(); image.Site != "" && image.Site == a.site.owner.Site {
 		a.saveCursors(image)

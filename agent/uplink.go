@@ -32,8 +32,7 @@ func (a *Agent) openDrain() error {
 	c := a.drainConfig()
 	c.Sink, c.Quarantine = sink, a.quarantine
 	if a.site != nil {
-		a.site.cursors = newCursors(a.site)
-		c.CutOff = a.site.cursors.isCutOff
+		c.CutOff = a.site.cursors.IsCutOff
 	}
 	c.State, a.quarantine.state = a.drainState(), a.store.State()
 	a.drain = drain.New(c)

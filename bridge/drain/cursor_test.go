@@ -103,7 +103,7 @@ func TestRecordEncoding(t *testing.T) {
 	if _, err = decodeRecord(r.encode()); err == nil {
 		t.Error("ranges in the wrong order: got no error")
 	}
-	if key := stateKey(metadata.PartitionID{Stream: "a.b", Partition: 12}); key != "drain/a.b/12" {
+	if key := StateKey(metadata.PartitionID{Stream: "a.b", Partition: 12}); key != "drain/a.b/12" {
 		t.Errorf("got key %q, want drain/a.b/12", key)
 	}
 }

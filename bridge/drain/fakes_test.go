@@ -161,7 +161,7 @@ func (m *fakeState) record(t *testing.T) record {
 	t.Helper()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r, err := decodeRecord(m.values[stateKey(testPartition)])
+	r, err := decodeRecord(m.values[StateKey(testPartition)])
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -320,7 +320,7 @@ func (p *partition) put(change func() (undo func())) error {
 	undo := change()
 	b := p.record().encode()
 	p.mu.Unlock()
-	err := p.d.cfg.State.PutSync(stateKey(p.id), b)
+	err := p.d.cfg.State.PutSync(StateKey(p.id), b)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.putFailed = err != nil
@@ -340,7 +340,7 @@ func (f *flow) saveLazily() {
 	f.stored.Cursor = f.cursor
 	b := f.record().encode()
 	f.mu.Unlock()
-	f.d.cfg.State.Put(stateKey(f.id), b)
+	f.d.cfg.State.Put(StateKey(f.id), b)
 }
 
 // isStored reports whether the last PutSync has succeeded. Otherwise the stored record may be the new or the

@@ -242,7 +242,7 @@ func TestSkipInDoubt(t *testing.T) {
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
 		c.Position, c.InDoubt = 20, true
-		b.state.Put(stateKey(testPartition), EncodeCursor(c))
+		b.state.Put(StateKey(testPartition), EncodeCursor(c))
 		again := startDrainWith(t, b.log, b.state, Term{}, Config{Sink: b.sink})
 		again.state.setError(errors.New("fenced"))
 		if _, err := again.Skip(t.Context(), testPartition, 100, "a test", false); err == nil {

@@ -76,7 +76,7 @@ func TestReplacedTerm(t *testing.T) {
 			b = startDrainWith(t, short, b.state, Term{Epoch: 1, Seed: 7}, Config{Sink: sink})
 			b.drainAll()
 			b.stop()
-			if at, err := DrainedOffset(b.state.Get(stateKey(testPartition)), whole); at != 40 || err != nil {
+			if at, err := DrainedOffset(b.state.Get(StateKey(testPartition)), whole); at != 40 || err != nil {
 				t.Errorf("got the drained offset %d, %v; want 40", at, err)
 			}
 			got := startDrainWith(t, whole, b.state, term, Config{Sink: sink}).drainAll()

@@ -86,7 +86,7 @@ func newPartition(d *Drainer, log Log, term Term) (*partition, error) {
 
 func (p *partition) load() error {
 	r := newRecord(p.log.StartOffset())
-	stored := p.d.cfg.State.Get(stateKey(p.id))
+	stored := p.d.cfg.State.Get(StateKey(p.id))
 	if stored != nil {
 		var err error
 		if r, err = decodeRecord(stored); err != nil {
@@ -103,7 +103,7 @@ func (p *partition) load() error {
 		p.older = append(p.older, newFlow(p, Backfill, o))
 	}
 	if begun { // also for an empty log: the next term needs the seed of this one
-		p.d.cfg.State.Put(stateKey(p.id), p.record().encode())
+		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
 	}
 	return nil
 }
@@ -256,7 +256,7 @@ func (p *partition) moveToDrained(f *flow) {
 	p.drained = r.Drained
 	b := r.encode()
 	p.mu.Unlock()
-	p.d.cfg.State.Put(stateKey(p.id), b)
+	p.d.cfg.State.Put(StateKey(p.id), b)
 	p.saving.Unlock()
 	p.logger.Info("backlog drained", "first", f.from, "next", f.end)
 	p.notifyCursor()

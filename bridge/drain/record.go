@@ -131,7 +131,8 @@ func (t *Tallies) add(o Tallies, sign int64) {
 	t.Abandoned.add(o.Abandoned, sign)
 }
 
-func stateKey(p metadata.PartitionID) string {
+// StateKey returns the key of a partition's record in State.
+func StateKey(p metadata.PartitionID) string {
 	return fmt.Sprintf("drain/%s/%d", p.Stream, p.Partition)
 }
 

@@ -61,7 +61,7 @@ func TestSequenceWraps(t *testing.T) {
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
 		c.Position, c.AckedAt = pos, time.Now().UnixMilli()
-		state := &fakeState{values: map[string][]byte{stateKey(testPartition): EncodeCursor(c)}}
+		state := &fakeState{values: map[string][]byte{StateKey(testPartition): EncodeCursor(c)}}
 		b := startDrain(t, log, state)
 		want := []int32{1<<31 - 15, 1<<31 - 5, 5}
 		var got []int32
@@ -288,7 +288,7 @@ func TestAddRefuses(t *testing.T) {
 	newer := newRecord(0)
 	newer.Version = recordVersion + 1
 	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode()} {
-		state := &fakeState{values: map[string][]byte{stateKey(testPartition): stored}}
+		state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 		d := New(Config{Sink: &fakeSink{}, State: state, Quarantine: noQuarantine{}})
 		if err := d.Add(newFakeLog(t, 0, 1), Term{}); err == nil || !strings.Contains(err.Error(), "s/0") {
 			t.Errorf("%s: got error %v, want one that names the partition", name, err)

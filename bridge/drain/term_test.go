@@ -180,7 +180,7 @@ func TestForeign(t *testing.T) {
 					term = Term{Epoch: log.epoch, Seed: 9}
 				}
 				if c.later { // records of two leaders, before the drain has begun a term
-					leftState.Put(stateKey(testPartition), LearnSeed(leftState.Get(stateKey(testPartition)), log.epoch, 9))
+					leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
 					log.grow(t, 3)
 					log.epoch++
 					log.grow(t, 3)
@@ -205,7 +205,7 @@ func TestForeignFirstTerm(t *testing.T) {
 		log.grow(t, 3)
 		saved := LearnSeed(nil, log.epoch, 7)
 		producersOf := func(stored []byte, term Term) map[int64]int64 {
-			state := &fakeState{values: map[string][]byte{stateKey(testPartition): stored}}
+			state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 			return startDrainWith(t, log, state, term, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
 		}
 		left := producersOf(saved, Term{Epoch: EpochForeign})

@@ -1,12 +1,21 @@
-package agent
+package centre
 
 import (
 	"fmt"
 	"testing"
 	"time"
 
+	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+	"cistern/segstore/vfs/vfstest"
 )
+
+// emptyQuorum has no cursors.
+type emptyQuorum struct{ Quorum }
+
+func (emptyQuorum) Image() *metadata.Image { return metadata.NewImage() }
 
 // TestFollowAssignments: a gateway stops draining at once when the site assigns a partition to another one. It also begins at
 // once, but after a pause if the former drainer is alive.
@@ -18,22 +27,22 @@ func TestFollowAssignments(t *testing.T) {
 
 func testFollowAssignments(t *testing.T, leader int32) {
 	const partitions = 200
-	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\npartitions = %d\n[uplink.kafka]\nbrokers = ['127.0.0.1:1']", partitions))
-	c, image, now := newCursors(&site{a: a}), metadata.NewImage(), time.Now()
+	store := newStore(t, vfstest.NewPowerCut(), partitions)
+	drainer := drain.New(drain.Config{State: store.State()})
+	c := NewCursors(Config{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Remove: drainer.Remove,
+		Add: func(log *segstore.Log, term drain.Term) error { return drainer.Add(log, term) }})
+	image, now := metadata.NewImage(), time.Now()
 	all := func(d drainEpochs) map[metadata.PartitionID]drainEpochs {
 		assigned := map[metadata.PartitionID]drainEpochs{}
 		for n := range int32(partitions) {
-			assigned[metadata.PartitionID{Stream: "mqtt", Partition: n}] = d
+			assigned[metadata.PartitionID{Stream: "s", Partition: n}] = d
 		}
 		return assigned
-	}
-	for p := range all(drainEpochs{}) {
-		<-a.drain.Remove(p) // open has added it, since there is no site
 	}
 	step := func(name string, assigned map[metadata.PartitionID]drainEpochs, at time.Duration, want int) {
 		t.Helper()
 		c.follow(image, assigned, now.Add(at))
-		if n := len(a.drain.Status().Partitions); n != want {
+		if n := len(drainer.Status().Partitions); n != want {
 			t.Errorf("%s: %d partitions are drained, want %d", name, n, want)
 		}
 		c.ending.Wait()

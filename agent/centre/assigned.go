@@ -1,14 +1,10 @@
-package agent
+package centre
 
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
-	"fmt"
 	"time"
 
-	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
@@ -23,16 +19,19 @@ type drainEpochs struct{ leader, epoch int32 } // leader epoch and drain epoch
 // has stopped, and its last batches were answered or have timed out.
 const handOverPause = drain.StopGrace
 
-// run drains the partitions that the site assigns to this gateway, until ctx ends.
-func (c *cursors) run(ctx context.Context) error {
-	changed, cancel := c.site.quorum.Watch()
+// checkInterval is how often Run checks the assignments and the cursors while the metadata does not change.
+const checkInterval = time.Second
+
+// Run drains the partitions that the site assigns to this gateway, until ctx ends.
+func (c *Cursors) Run(ctx context.Context) error {
+	changed, cancel := c.cfg.Quorum.Watch()
 	defer cancel()
-	tick := retry.NewTicker(siteInterval)
+	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
 	defer c.ending.Wait()
 	for {
 		c.noteLeader(time.Now())
-		c.follow(c.site.quorum.Image(), c.site.assignedDrains(), time.Now())
+		c.follow(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
 		select {
 		case <-ctx.Done():
 			return nil
@@ -49,16 +48,16 @@ func (c *cursors) run(ctx context.Context) error {
 const cutOffAfter = 5 * time.Second
 
 // noteLeader notes the time if this gateway knows the raft leader.
-func (c *cursors) noteLeader(now time.Time) {
-	if leader, _ := c.site.quorum.Leader(); leader != "" {
+func (c *Cursors) noteLeader(now time.Time) {
+	if leader, _ := c.cfg.Quorum.Leader(); leader != "" {
 		c.mu.Lock()
 		c.leaderAt = now
 		c.mu.Unlock()
 	}
 }
 
-// isCutOff reports whether this gateway has had no raft leader for cutOffAfter.
-func (c *cursors) isCutOff() bool {
+// IsCutOff reports whether this gateway has had no raft leader for cutOffAfter.
+func (c *Cursors) IsCutOff() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return time.Since(c.leaderAt) > cutOffAfter
@@ -66,7 +65,7 @@ func (c *cursors) isCutOff() bool {
 
 // follow ends the drains that are no longer assigned to this gateway, and begins the assigned ones. It does not wait for
 // them.
-func (c *cursors) follow(image *metadata.Image, assigned map[metadata.PartitionID]drainEpochs, now time.Time) {
+func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionID]drainEpochs, now time.Time) {
 	var begun []*segstore.Log
 	c.mu.Lock()
 	for p, d := range c.drains {
@@ -75,7 +74,7 @@ func (c *cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 		}
 	}
 	for p, epochs := range assigned {
-		d, log := c.drains[p], c.site.a.store.Log(p)
+		d, log := c.drains[p], c.cfg.Store.Log(p)
 		if d == nil {
 			d = &draining{drainEpochs: epochs, from: now}
 			if isHandedOver(image.Drains[p], epochs) {
@@ -102,13 +101,13 @@ func isHandedOver(x metadata.Drain, now drainEpochs) bool {
 
 // stop ends a drain. Its last cursor has the drain's epochs, so the site refuses it if another gateway has begun. The
 // caller holds c.mu.
-func (c *cursors) stop(p metadata.PartitionID, d *draining) {
+func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 	if !d.isBegun {
 		delete(c.drains, p)
 		return
 	}
 	d.isEnding = true
-	ended := c.site.a.drain.Remove(p)
+	ended := c.cfg.Remove(p)
 	c.ending.Go(func() {
 		<-ended
 		c.end(p)
@@ -121,35 +120,24 @@ func (c *cursors) stop(p metadata.PartitionID, d *draining) {
 
 // begin begins a drain at the site's cursor. That may be lower than the drained offset here, if the former drainer has found
 // that the centre lost records.
-func (c *cursors) begin(log *segstore.Log, term drain.Term) {
+func (c *Cursors) begin(log *segstore.Log, term drain.Term) {
 	p := log.Partition()
-	if at, err := drain.DrainedOffset(c.Get(drainKey(p)), log); err == nil {
-		c.site.replicas.SetCursor(log, at)
+	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
+		c.cfg.Replicas.SetCursor(log, at)
 	}
-	if err := c.site.a.addDrain(log, term); err != nil {
-		c.site.a.log.Error("partition is not drained", "partition", p, "error", err)
+	if err := c.cfg.Add(log, term); err != nil {
+		c.cfg.Logger.Error("partition is not drained", "partition", p, "error", err)
 	}
-}
-
-// logSeed returns the number from which the drain computes the producer ids for a partition of a site. All replicas can
-// compute it, also after they have left the site.
-func logSeed(image *metadata.Image, p metadata.PartitionID) int64 {
-	s := image.Streams[p.Stream]
-	if s == nil {
-		return 0
-	}
-	sum := sha256.Sum256(fmt.Append(nil, image.Site, " ", image.Salt, " ", s.ID, " ", p.Partition))
-	return int64(binary.BigEndian.Uint64(sum[:]) >> 1)
 }
 
 // assignedDrains returns the partitions that this gateway has to drain: it leads them, or the site has assigned them to it.
 // The replica here has to be in the same leader epoch. Only then all records below its high watermark are confirmed.
-func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
-	image, assigned := s.quorum.Image(), map[metadata.PartitionID]drainEpochs{}
-	self, _ := s.replicas.Self()
-	canDrainForOthers := s.canDrainForOthers()
+func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
+	image, assigned := c.cfg.Quorum.Image(), map[metadata.PartitionID]drainEpochs{}
+	self, _ := c.cfg.Replicas.Self()
+	canDrainForOthers := c.canDrainForOthers()
 	for name, st := range image.Streams {
-		if !s.settingsHere(st.Config).Drains() {
+		if !c.cfg.Settings(st.Config).Drains() {
 			continue
 		}
 		for n := range st.Partitions {
@@ -158,7 +146,7 @@ func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
 			if by != self || by == metadata.NoNode || !canDrainForOthers && image.Partition(p).Leader != self {
 				continue
 			}
-			if at, ok := s.replicas.Drains(p); ok && at == leader {
+			if at, ok := c.cfg.Replicas.Drains(p); ok && at == leader {
 				assigned[p] = drainEpochs{leader, epoch}
 			}
 		}
@@ -172,24 +160,30 @@ func (s *site) assignedDrains() map[metadata.PartitionID]drainEpochs {
 // With a strict order that does no harm, since the centre takes each record once. With live_first, the next drainer uses
 // another producer id for new records. So a follower without a raft leader has to stop. The next drainer begins only
 // seconds later.
-func (s *site) canDrainForOthers() bool {
-	if s.a.config.Uplink.Order != config.OrderLiveFirst {
+func (c *Cursors) canDrainForOthers() bool {
+	if !c.cfg.LiveFirst {
 		return true
 	}
-	leader, self := s.quorum.Leader()
+	leader, self := c.cfg.Quorum.Leader()
 	return self || leader != ""
 }
 
-// updateDrained sets the drained offset of each log from the site's cursors, if neither a drain here nor another replica
+// UpdateDrained sets the drained offset of each log from the site's cursors, if neither a drain here nor another replica
 // provides it.
-func (s *site) updateDrained(before, image *metadata.Image) {
+func (c *Cursors) UpdateDrained(before, image *metadata.Image) {
 	for p, x := range image.Drains {
-		log := s.a.store.Log(p)
+		log := c.cfg.Store.Log(p)
 		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {
 			continue
 		}
-		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !s.a.drainsHere(p) {
-			s.replicas.SetCursor(log, at)
+		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !c.isBegun(p) {
+			c.cfg.Replicas.SetCursor(log, at)
 		}
 	}
+}
+
+func (c *Cursors) isBegun(p metadata.PartitionID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.drains[p] != nil && c.drains[p].isBegun
 }

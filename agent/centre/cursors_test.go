@@ -1,11 +1,10 @@
-package agent
+package centre
 
 import (
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,11 +13,12 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/vfs/vfstest"
 )
 
 // TestUnwrittenPositions: positions are divided into changes below the size limits. After a write, only newer ones remain.
 func TestUnwrittenPositions(t *testing.T) {
-	c := &cursors{drains: map[metadata.PartitionID]*draining{}}
+	c := &Cursors{drains: map[metadata.PartitionID]*draining{}}
 	if changes := c.unwritten(); len(changes) != 0 {
 		t.Fatalf("without a drain: got %d changes, want none", len(changes))
 	}
@@ -73,7 +73,7 @@ func TestUnwrittenPositions(t *testing.T) {
 // TestWriteLastPositions: the last positions are written once at a stop. If that fails, they are kept.
 func TestWriteLastPositions(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s"}
-	c := &cursors{drains: map[metadata.PartitionID]*draining{p: {}}}
+	c := &Cursors{drains: map[metadata.PartitionID]*draining{p: {}}}
 	c.Put("drain/s/0", []byte("at"))
 	writes := 0
 	for _, err := range []error{errors.New("no majority"), nil, nil} {
@@ -112,7 +112,7 @@ func TestPositionIntervals(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCursors(nil)
+				c := NewCursors(Config{})
 				p := metadata.PartitionID{Stream: "s"}
 				c.drains[p] = &draining{}
 				var writes []time.Duration
@@ -149,16 +149,14 @@ func TestSavedCursors(t *testing.T) {
 		"behind another leader's": {2, 1, "own"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := open(t, "[gateway]\nname = 'a'")
-			p := metadata.PartitionID{Stream: metadata.DefaultStream}
-			a.append(t, p, batch.Record{Value: []byte("v")})
-			a.store.State().Put(drainKey(p), []byte("own"))
+			store, p := newStore(t, vfstest.NewPowerCut(), 1), metadata.PartitionID{Stream: "s"}
+			store.State().Put(drain.StateKey(p), []byte("own"))
 			image := metadata.NewImage()
 			image.Members[1] = metadata.Member{ID: 1, Name: "a"}
 			image.Streams[p.Stream] = &metadata.StreamState{Partitions: []metadata.PartitionState{{ISR: []metadata.NodeID{test.isr}}}}
 			image.Drains[p] = metadata.Drain{LeaderEpoch: test.leader, Cursor: []byte("the site's")}
-			a.saveCursors(image)
-			if got := string(a.store.State().Get(drainKey(p))); got != test.want {
+			save(t, store, image)
+			if got := string(store.State().Get(drain.StateKey(p))); got != test.want {
 				t.Errorf("got cursor %q, want %q", got, test.want)
 			}
 		})
@@ -174,9 +172,8 @@ func TestSavedSeed(t *testing.T) {
 }
 
 func testSavedSeed(t *testing.T, isDrained bool) {
-	a := open(t, "[gateway]\nname = 'a'")
-	p := metadata.PartitionID{Stream: metadata.DefaultStream}
-	a.append(t, p, batch.Record{Value: []byte("v")})
+	flash := vfstest.NewPowerCut()
+	store, p := newStore(t, flash, 1), metadata.PartitionID{Stream: "s"}
 	image := metadata.NewImage()
 	image.Site = "x"
 	image.Members[1] = metadata.Member{ID: 1, Name: "a"}
@@ -185,14 +182,14 @@ func testSavedSeed(t *testing.T, isDrained bool) {
 	var stored []byte
 	for salt := range uint64(3) {
 		image.Salt = salt
-		a.saveCursors(image)
+		save(t, store, image)
 		stored = drain.LearnSeed(stored, state.Partitions[0].LeaderEpoch, logSeed(image, p))
-		if got := a.afterPowerCut(t).Get(drainKey(p)); !bytes.Equal(got, stored) {
+		if got := openStore(t, flash.Crash(0, vfstest.Tear{})).State().Get(drain.StateKey(p)); !bytes.Equal(got, stored) {
 			t.Errorf("after the site was formed %d times: got cursor %x, want %x", salt+1, got, stored)
 		}
-		commits := a.store.Stats().Commits
-		a.saveCursors(image)
-		if a.store.Stats().Commits != commits {
+		commits := store.Stats().Commits
+		save(t, store, image)
+		if store.Stats().Commits != commits {
 			t.Error("an unchanged seed was saved again")
 		}
 		if isDrained {
@@ -202,19 +199,35 @@ func testSavedSeed(t *testing.T, isDrained bool) {
 	}
 }
 
-// afterPowerCut returns the state of the store after a restart, as if power had been cut now.
-func (a *Agent) afterPowerCut(t *testing.T) *segstore.State {
+func save(t *testing.T, store *segstore.Store, image *metadata.Image) {
 	t.Helper()
-	c := a.storeConfig()
-	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(c.Dir)); err != nil {
+	if err := SaveCursors(store, "a", image); err != nil {
 		t.Fatal(err)
 	}
-	c.Dir = dir
-	store, err := segstore.Open(c)
+}
+
+func openStore(t *testing.T, flash *vfstest.PowerCut) *segstore.Store {
+	t.Helper()
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: flash, MaxBytes: 64 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { store.Close() })
-	return store.State()
+	return store
+}
+
+// newStore returns a store with the stream "s", whose first partition has a record.
+func newStore(t *testing.T, flash *vfstest.PowerCut, partitions int32) *segstore.Store {
+	t.Helper()
+	store, c, b := openStore(t, flash), metadata.DefaultStreamConfig("s"), batch.NewBuilder(metadata.CodecNone)
+	c.Partitions = partitions
+	_, appendErr := b.Append(&batch.Record{Value: []byte("v")})
+	one, err := b.AppendTo(nil, batch.NoProducer)
+	if err = errors.Join(appendErr, err, store.PutStream(c)); err == nil {
+		_, err = store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: "s"}), Batch: one})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return store
 }

@@ -1,8 +1,11 @@
-package agent
+// Package centre connects the drain of a gateway with its site. It starts and stops the drains of the partitions that the
+// site assigns to this gateway, and keeps their cursors in the site's metadata. Begin with [Cursors].
+package centre
 
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
@@ -10,6 +13,8 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
 )
 
 // How often drain positions are written to the site's metadata. After a crash the next drainer searches the centre for
@@ -26,14 +31,37 @@ const (
 	cursorPause   = 10 * time.Second
 )
 
-// cursors keeps the drain's cursors in the site's metadata, so that the next drainer of a
+// Quorum is the site's metadata. quorum.Quorum implements it.
+type Quorum interface {
+	Image() *metadata.Image
+	Watch() (changed <-chan struct{}, cancel func())
+	Leader() (name string, self bool) // of raft; "" if none is known
+}
+
+// Config of Cursors.
+type Config struct {
+	Store    *segstore.Store
+	Replicas *replica.Manager
+	Quorum   Quorum
+	// Propose makes a change of the site's metadata. It returns an error if the change was refused, or may not be made.
+	Propose func(context.Context, metadata.Change) (metadata.Result, error)
+	// Settings returns the settings with which this gateway stores a stream of the site.
+	Settings func(metadata.StreamConfig) metadata.StreamConfig
+	// Add and Remove are those of the drain.Drainer. Only Run calls them.
+	Add       func(*segstore.Log, drain.Term) error
+	Remove    func(metadata.PartitionID) (ended <-chan struct{})
+	LiveFirst bool // the drain has drain.OrderLiveFirst
+	Logger    *slog.Logger
+}
+
+// Cursors keeps the drain's cursors in the site's metadata, so that the next drainer of a
 // partition goes on where this gateway stopped. It implements drain.State.
 //
 // PutSync proposes a change at once, with both epochs of the drainer: if two gateways drain a partition, the site refuses
-// the change of the former one. Put waits for the next write. Retention does not need these writes, since a follower that
-// drains sends its position with each fetch.
-type cursors struct {
-	site   *site
+// the change of the former one. Put waits for the next write. Retention does not need these writes, since the replicas get
+// the drained offset with each fetch.
+type Cursors struct {
+	cfg    Config
 	ending sync.WaitGroup // drains that are being stopped
 	ended  chan struct{}  // gets a value when one has stopped
 
@@ -62,12 +90,13 @@ type draining struct {
 	isFirst bool // the site has no cursor of the partition yet, or one of an earlier era
 }
 
-func newCursors(s *site) *cursors {
+// NewCursors returns the cursors of a gateway. Without Run it drains nothing.
+func NewCursors(cfg Config) *Cursors {
 	now := time.Now()
-	return &cursors{site: s, ended: make(chan struct{}, 1), drains: map[metadata.PartitionID]*draining{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
+	return &Cursors{cfg: cfg, ended: make(chan struct{}, 1), drains: map[metadata.PartitionID]*draining{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
 }
 
-// partitionOf is the inverse of the drain's key, "drain/stream/partition".
+// partitionOf is the inverse of drain.StateKey.
 func partitionOf(key string) (metadata.PartitionID, error) {
 	stream, number, ok := strings.Cut(strings.TrimPrefix(key, "drain/"), "/")
 	n, err := strconv.ParseInt(number, 10, 32)
@@ -78,13 +107,13 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 }
 
 // Get implements drain.State.
-func (c *cursors) Get(key string) []byte {
+func (c *Cursors) Get(key string) []byte {
 	p, err := partitionOf(key)
 	switch {
 	case err != nil:
 		return nil
 	case metadata.IsForeign(p.Stream): // the stream belongs to this gateway
-		return c.site.a.store.State().Get(key)
+		return c.cfg.Store.State().Get(key)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,17 +121,17 @@ func (c *cursors) Get(key string) []byte {
 		return d.latest
 	}
 	start := int64(0)
-	if log := c.site.a.store.Log(p); log != nil {
+	if log := c.cfg.Store.Log(p); log != nil {
 		start = log.StartOffset()
 	}
-	return c.site.a.siteCursor(c.site.quorum.Image(), p, start)
+	return siteCursor(c.cfg.Store, c.cfg.Quorum.Image(), p, start)
 }
 
 // Put implements drain.State.
-func (c *cursors) Put(key string, value []byte) {
+func (c *Cursors) Put(key string, value []byte) {
 	p, err := partitionOf(key)
 	if metadata.IsForeign(p.Stream) {
-		c.site.a.store.State().Put(key, value)
+		c.cfg.Store.State().Put(key, value)
 		return
 	}
 	c.mu.Lock()
@@ -117,13 +146,13 @@ func (c *cursors) Put(key string, value []byte) {
 }
 
 // PutSync implements drain.State. Cursors have sequence numbers, so the site refuses an older one that arrives later.
-func (c *cursors) PutSync(key string, value []byte) error {
+func (c *Cursors) PutSync(key string, value []byte) error {
 	p, err := partitionOf(key)
 	if err != nil {
 		return err
 	}
 	if metadata.IsForeign(p.Stream) {
-		return c.site.a.store.State().PutSync(key, value)
+		return c.cfg.Store.State().PutSync(key, value)
 	}
 	c.mu.Lock()
 	d := c.drains[p]
@@ -135,7 +164,7 @@ func (c *cursors) PutSync(key string, value []byte) error {
 	d.latest = nil // it is older than value
 	put := d.change(p, value, d.seq)
 	c.mu.Unlock()
-	_, err = c.site.propose(context.Background(), metadata.Change{PutDrain: &put})
+	_, err = c.cfg.Propose(context.Background(), metadata.Change{PutDrain: &put})
 	return err
 }
 
@@ -144,14 +173,14 @@ func (d *draining) change(p metadata.PartitionID, value []byte, seq int64) metad
 }
 
 // end forgets a partition that another gateway drains.
-func (c *cursors) end(p metadata.PartitionID) {
+func (c *Cursors) end(p metadata.PartitionID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.drains, p)
 }
 
 // writeDue writes positions to the site when it is time.
-func (c *cursors) writeDue(ctx context.Context) {
+func (c *Cursors) writeDue(ctx context.Context) {
 	c.countDrained()
 	if c.isTime(time.Now()) {
 		c.writeAll(ctx, c.writeToSite)
@@ -159,7 +188,7 @@ func (c *cursors) writeDue(ctx context.Context) {
 }
 
 // isTime reports whether to write positions now. If so, it sets the next deadline.
-func (c *cursors) isTime(now time.Time) bool {
+func (c *Cursors) isTime(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -175,7 +204,7 @@ func (c *cursors) isTime(now time.Time) bool {
 }
 
 // isQuiet reports whether there are positions to write, and none has changed for a while.
-func (c *cursors) isQuiet(now time.Time) bool {
+func (c *Cursors) isQuiet(now time.Time) bool {
 	for _, d := range c.drains {
 		if d.latest != nil {
 			return now.Sub(c.lastPut) >= cursorQuiet
@@ -184,19 +213,19 @@ func (c *cursors) isQuiet(now time.Time) bool {
 	return false
 }
 
-// writeLast writes the last positions at a stop, after the drains have ended. Without them, the next drainer would send
+// WriteLast writes the last positions at a stop, after the drains have ended. Without them, the next drainer would send
 // records again to a centre that can't be searched.
-func (c *cursors) writeLast(ctx context.Context) { c.writeAll(ctx, c.writeToSite) }
+func (c *Cursors) WriteLast(ctx context.Context) { c.writeAll(ctx, c.writeToSite) }
 
-func (c *cursors) writeToSite(ctx context.Context, puts []metadata.PutDrain) error {
-	_, err := c.site.propose(ctx, metadata.Change{PutDrains: &metadata.PutDrains{Drains: puts}})
+func (c *Cursors) writeToSite(ctx context.Context, puts []metadata.PutDrain) error {
+	_, err := c.cfg.Propose(ctx, metadata.Change{PutDrains: &metadata.PutDrains{Drains: puts}})
 	if err != nil {
-		c.site.a.log.Debug("drain positions were not written to the site", "error", err)
+		c.cfg.Logger.Debug("drain positions were not written to the site", "error", err)
 	}
 	return err
 }
 
-func (c *cursors) writeAll(ctx context.Context, write func(context.Context, []metadata.PutDrain) error) {
+func (c *Cursors) writeAll(ctx context.Context, write func(context.Context, []metadata.PutDrain) error) {
 	for _, puts := range c.unwritten() {
 		if write(ctx, puts) != nil {
 			return
@@ -206,11 +235,11 @@ func (c *cursors) writeAll(ctx context.Context, write func(context.Context, []me
 }
 
 // countDrained adds the records that were drained since the last count.
-func (c *cursors) countDrained() {
+func (c *Cursors) countDrained() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for p, d := range c.drains {
-		log := c.site.a.store.Log(p)
+		log := c.cfg.Store.Log(p)
 		if log == nil || d.latest == nil {
 			continue
 		}
@@ -230,7 +259,7 @@ const (
 )
 
 // unwritten returns the positions that the site does not have, divided into changes.
-func (c *cursors) unwritten() (changes [][]metadata.PutDrain) {
+func (c *Cursors) unwritten() (changes [][]metadata.PutDrain) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	size := putBytesMax
@@ -249,7 +278,7 @@ func (c *cursors) unwritten() (changes [][]metadata.PutDrain) {
 }
 
 // markWritten removes positions after they were written, unless there are newer ones.
-func (c *cursors) markWritten(puts []metadata.PutDrain) {
+func (c *Cursors) markWritten(puts []metadata.PutDrain) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range puts {
@@ -260,4 +289,4 @@ func (c *cursors) markWritten(puts []metadata.PutDrain) {
 	}
 }
 
-var _ drain.State = (*cursors)(nil)
+var _ drain.State = (*Cursors)(nil)
