@@ -42,7 +42,7 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	step := func(name string, assigned map[metadata.PartitionID]drainEpochs, at time.Duration, want int) {
 		t.Helper()
 		c.follow(image, assigned, now.Add(at))
-		if n := len(drainer.Status().Partitions); n != want {
+		if n := countDrains(drainer, partitions); n != want {
 			t.Errorf("%s: %d partitions are drained, want %d", name, n, want)
 		}
 		c.ending.Wait()
@@ -56,4 +56,13 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handOverPause, partitions)
 	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handOverPause, 0)
 	step("the drain of the former epoch has ended", all(drainEpochs{leader + 1, 2}), handOverPause, partitions)
+}
+
+func countDrains(d *drain.Drainer, partitions int32) (n int) {
+	for i := range partitions {
+		if _, ok := d.Cursor(metadata.PartitionID{Stream: "s", Partition: i}); ok {
+			n++
+		}
+	}
+	return n
 }
