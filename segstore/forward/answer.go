@@ -81,7 +81,9 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		// When this batch was sent, the leader had answered all earlier ones. So it has
 		// forgotten the producer id.
 		q.mustRenew = true
-	case (a.first || !isGap(err)) && !now.Before(q.retryAt):
+	case (a.first || q.stale > 0 || !isGap(err)) && !now.Before(q.retryAt):
+		// A gap usually follows from the error of an earlier batch, which has set the backoff. But while a
+		// former leader has not answered, the gap may last.
 		q.backOff(now)
 	}
 	if q.cause == nil || !isGap(err) {

@@ -283,3 +283,17 @@ func TestFlashIsFull(t *testing.T) {
 	m.finish()
 	m.check()
 }
+
+// The new leader does not know the producer id, and the former one has not answered yet. The batch can't get new numbers before
+// it does. Until then it is not sent again without a pause.
+func TestGapWhileFormerLeaderIsSilent(t *testing.T) {
+	m := newReliableModel(t)
+	m.submit()
+	m.finish()
+	m.submit()
+	m.elect()
+	m.reply(m.inFlight()[0], replica.ErrUnknownProducer)
+	if n := len(m.inFlight()); n > 0 {
+		t.Errorf("%d batches were sent again at once", n)
+	}
+}
