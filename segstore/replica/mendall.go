@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -63,6 +64,8 @@ func (l *local) mendAll(ctx context.Context) {
 	for at := int64(0); ctx.Err() == nil; {
 		first, last, ok, err := l.log.Hole(at)
 		switch {
+		case errors.Is(err, segstore.ErrReadFailed):
+			first = at
 		case err != nil || !ok:
 			l.endMendAll(nowhere, err)
 			return

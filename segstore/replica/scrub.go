@@ -85,6 +85,8 @@ func (s *scrubber) read(p place, sizeMax int) (next place, read int64) {
 	case errors.As(err, &lost):
 		s.m.Mend(p.id, lost.FirstOffset, lost.LastOffset)
 		return place{p.id, lost.LastOffset + 1}, read
+	case errors.Is(err, segstore.ErrReadFailed): // until the records can be read, or count as lost
+		return place{p.id, max(p.offset, 1)}, 0
 	case errors.Is(err, segstore.ErrOffsetOutOfRange): // it expired meanwhile
 		return place{p.id, max(l.log.StartOffset(), 1)}, read
 	case err != nil: // not a damaged record
