@@ -60,8 +60,8 @@ func (m *Manager) SetCursor(log *segstore.Log, offset int64) {
 	}
 }
 
-// Drains reports whether the replica here is the drainer of p, and returns its leader epoch. A leader that is unsure
-// does not drain yet: it would count the records that only other replicas have as lost.
+// Drains reports whether the replica here is the drainer of p, and returns its leader epoch. It drains only when it has all
+// records of earlier epochs: the term of the drain begins behind them, and other replicas must find the same offset.
 func (m *Manager) Drains(p metadata.PartitionID) (epoch int32, ok bool) {
 	l := m.local(p)
 	if l == nil {
@@ -69,6 +69,5 @@ func (m *Manager) Drains(p metadata.PartitionID) (epoch int32, ok bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isReady := l.p.Role() == RoleFollower || l.p.Role() == RoleLeader && !l.p.mustWait()
-	return l.p.LeaderEpoch(), isReady && l.drainer == l.p.opt.Self
+	return l.p.LeaderEpoch(), l.drainer == l.p.opt.Self && l.p.hasEarlierEpochs()
 }

@@ -37,3 +37,31 @@ func TestDrainedOffsetFollowsTheDrainer(t *testing.T) {
 		}))
 	}
 }
+
+// The drain begins its term behind the records of earlier epochs. So a follower drains only when it has them all, also if no
+// new record comes.
+func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 1, 2)
+		d := &fakeProducer{id: 1}
+		site.fill(d, 1)
+		site.awaitEqualLogs(testPartition, 10)
+		former := site.leader(testPartition)
+		next, drainer := site.others(former)[0], site.others(former)[1]
+		drainer.flash.blockSyncs.Store(true)
+		for range 2 { // the drainer is still writing the first batch when the second one comes
+			former.m.Deliver([]*Append{{Partition: testPartition, Batch: d.batch(t, 10), Acks: metadata.AcksAll, Done: func(*Append) {}}})
+			synctest.Wait()
+		}
+		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: next.node, PartitionEpoch: site.state(testPartition).PartitionEpoch}})
+		site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})
+		if _, drains := drainer.m.Drains(testPartition); drains {
+			t.Error("the follower drains while it lacks records of the former epoch")
+		}
+		close(drainer.flash.unblock)
+		time.Sleep(time.Second)
+		if _, drains := drainer.m.Drains(testPartition); !drains || drainer.store.Log(testPartition).EndOffset() != 30 {
+			t.Errorf("the follower drains: %v, with %d of 30 records", drains, drainer.store.Log(testPartition).EndOffset())
+		}
+	})
+}

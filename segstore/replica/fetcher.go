@@ -365,7 +365,7 @@ func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure 
 		e = l.p.Synced(l.m.now())
 	}
 	l.unsaved = l.unsaved || len(entries) > 0
-	if failure == nil && c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() {
+	if c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() { // also after a failure: a full flash needs it to make room
 		l.learnDrained(l.p.Leader(), c.step.Drained)
 	}
 	l.finish(e)

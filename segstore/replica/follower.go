@@ -13,6 +13,7 @@ import (
 type followState struct {
 	bound       int64 // the leader's high watermark, from an answer that proved that both logs agree
 	truncations int   // truncations and restarts in this epoch
+	caughtUp    bool  // an answer has shown that the log had all records of the leader
 }
 
 // FollowerStep is the follower's next step after an answer: at most one of Truncate, Restart and
@@ -35,6 +36,15 @@ type FollowerStep struct {
 
 // follow begins an epoch.
 func (p *Partition) follow() { p.followState = followState{} }
+
+// hasEarlierEpochs reports whether the log is known to have all records of the epochs before this one. A follower may
+// still have to fetch some, and an unsure leader may lack some.
+func (p *Partition) hasEarlierEpochs() bool {
+	if p.role == RoleLeader {
+		return !p.mustWait()
+	}
+	return p.role == RoleFollower && (p.caughtUp || p.log.LastEpoch() == p.epoch && p.log.EndOffset() == p.log.PlacedOffset())
+}
 
 // NextFetch returns the next request to the leader. ok is false while there is no leader to follow,
 // or while placed batches are not synced yet.
@@ -75,7 +85,7 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *Fetche
 		}
 	default:
 		s.Agrees, s.Drained = true, a.Drained
-		p.bound = max(p.bound, a.HighWatermark)
+		p.bound, p.caughtUp = max(p.bound, a.HighWatermark), p.caughtUp || len(a.Records) == 0
 		p.append(&s, a)
 	}
 	s.Effects = p.act(now, s.Effects)

@@ -234,7 +234,11 @@ func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 	if l.mustMendAll || l.m.now() < l.mendAllUntil {
 		return metadata.NoNode, FetchPartition{}, false
 	}
-	return l.p.NextFetch()
+	leader, r, ok := l.p.NextFetch()
+	if !l.p.caughtUp {
+		r.HighWatermark = -1 // so the leader answers, even if it has no records
+	}
+	return leader, r, ok
 }
 
 // save stores the checkpoint. It reaches flash with the next commit.

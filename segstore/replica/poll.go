@@ -194,7 +194,7 @@ func (a *answerBuilder) add(i int) {
 	switch {
 	case answer.Err != nil || answer.Diverging != nil || len(answer.Records) > 0:
 		a.put(i, answer, true)
-	case changed || a.all:
+	case changed || a.all && a.left > 0:
 		a.put(i, answer, changed && fp.HasSubscribers)
 	}
 }
@@ -220,7 +220,9 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer 
 	}
 	answer.Drained = l.log.Drained()
 	changed = answer.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.drainedSent[r.Node] != answer.Drained)
-	read = read && sizeMax > 0
+	if read && sizeMax <= 0 { // an answer without records would mean that the follower has them all
+		read, changed = false, false
+	}
 	if read {
 		l.p.Serve(r.Node, Reading)
 	}

@@ -45,7 +45,7 @@ type FetchPartition struct {
 	Offset      int64 // the follower's synced end: all below is on its flash
 	LastEpoch   int32 // of the follower's last record, -1 if it has none
 	// HighWatermark is the follower's. The leader answers if its own is higher, even without
-	// records (KIP-1166).
+	// records (KIP-1166). With -1 it always does.
 	HighWatermark int64
 	// Drained is the follower's drained offset. It counts only if the follower is the partition's drainer.
 	Drained int64
