@@ -186,3 +186,27 @@ func TestRecreatedTopicWithFewerPartitions(t *testing.T) {
 		c.expect("smaller", 0, log.id, offsets(0, 60))
 	})
 }
+
+// A gateway takes a drain over. Its metadata is from before the topic was created again, and the cursor from after that.
+func TestTakeoverWithStaleMetadata(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := fakeCentre(t, kfake.SeedTopics(2, "stale"))
+		log, other := newLog("stale", 0).fill(t, 3, 10), newLog("stale", 1).fill(t, 1, 1)
+		next := c.gateway(setup{}, other)
+		next.awaitDrained(other)
+		<-next.drainer.Remove(other.id)
+		c.remove("stale")
+		c.create("stale", 2)
+		first := c.gateway(setup{state: next.state}, log)
+		first.awaitDrained(log)
+		first.stop()
+		if err := next.drainer.Add(log.fill(t, 1, 10), drain.Term{Epoch: logEpoch}); err != nil {
+			t.Fatal(err)
+		}
+		next.awaitDrained(log)
+		c.expect("stale", 0, log.id, offsets(0, 40))
+		if _, cursor := cursorOf(t, next.state, log); cursor.Target.TopicID != c.fake.TopicInfo("stale").TopicID {
+			t.Error("the cursor has the id of the deleted topic")
+		}
+	})
+}

@@ -15,7 +15,8 @@ import (
 // to the flow's position at the centre. It implements drain.Sink.
 func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
 	name := s.topicOf(p, c)
-	cluster, topic, err := s.topic(ctx, name, metadata.Origin(p.Stream))
+	// The cursor of another gateway may be newer than this one's metadata. Its topic would look like a deleted one.
+	cluster, topic, err := s.topic(ctx, name, metadata.Origin(p.Stream), opening.First)
 	if err != nil {
 		return nil, err
 	}

@@ -81,14 +81,14 @@ func (t *topics) clearStale(state *topicState) bool {
 
 // topic returns the metadata of a topic and its cluster. It refreshes stale metadata, and creates a missing
 // topic if Config.CreateTopics allows this.
-func (s *Sink) topic(ctx context.Context, name, stream string) (*kafka.Cluster, kafka.Topic, error) {
+func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*kafka.Cluster, kafka.Topic, error) {
 	state := s.topics.state(name)
 	cluster, err := s.uplink.Await(ctx)
 	if err != nil {
 		return nil, kafka.Topic{}, err
 	}
 	topic, known := cluster.Topics[name]
-	if !known || topic.Err != nil || s.topics.clearStale(state) {
+	if !known || topic.Err != nil || s.topics.clearStale(state) || isStale {
 		if cluster, err = s.uplink.Refresh(ctx); err != nil {
 			return nil, kafka.Topic{}, err
 		}
