@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 )
 
@@ -108,6 +109,7 @@ func (f *flow) checkDrained(ctx context.Context) error {
 		return cmp.Or(f.sendAgain(lost), errOlder)
 	}
 	f.setHistory(historyComplete)
+	f.keepFrom(math.MaxInt64)
 	return nil
 }
 
@@ -148,14 +150,26 @@ func (f *flow) findLost(ctx context.Context, drained []flowRecord) (again []flow
 	return again, nil
 }
 
+// keepFrom keeps retention from freeing the records from an offset on: the centre has lost them, and they have no flow yet.
+func (p *partition) keepFrom(offset int64) {
+	p.mu.Lock()
+	p.lostFrom = offset
+	p.mu.Unlock()
+	p.notifyCursor()
+}
+
 // sendAgain adds lost ranges to the flows. If there is no room for all, it adds the oldest ones, which are at
 // the end of lost.
 func (p *partition) sendAgain(lost []flowRecord) error {
+	p.keepFrom(lost[len(lost)-1].Position) // the write may take long, or fail
 	room := FlowsMax - p.ranges()
 	if room <= 0 {
 		return fmt.Errorf("the centre has lost records: they are sent again when one of %d older ranges is drained", FlowsMax)
 	}
-	lost = lost[max(0, len(lost)-room):]
+	later := int64(math.MaxInt64) // the first range without room
+	if len(lost) > room {
+		later, lost = lost[len(lost)-room-1].Position, lost[len(lost)-room:]
+	}
 	var flows []*flow
 	for _, r := range lost {
 		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too
@@ -174,7 +188,7 @@ func (p *partition) sendAgain(lost []flowRecord) error {
 	if err != nil {
 		return err
 	}
-	p.notifyCursor()
+	p.keepFrom(later)
 	select {
 	case p.more <- struct{}{}:
 	default:

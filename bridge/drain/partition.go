@@ -47,6 +47,7 @@ type partition struct {
 	drained   []flowRecord // the record's Drained
 	fork      *fork        // the record's
 	history   history      // whether the centre still has them
+	lostFrom  int64        // the first offset that the centre has lost, until its range is stored; else math.MaxInt64
 	checked   int64        // Drainer.requestedChecks at the last check of the centre; -1: not checked yet
 	putFailed bool         // the last PutSync failed: the stored record may be the old or the new one
 	notified  int64        // the offset of the last call of OnCursor
@@ -75,6 +76,7 @@ func newPartition(d *Drainer, log Log, term Term) (*partition, error) {
 		admin:  make(chan struct{}, 1),
 
 		checking: make(chan struct{}, 1),
+		lostFrom: math.MaxInt64,
 		checked:  -1,
 	}
 	if err := p.load(); err != nil {
@@ -120,9 +122,9 @@ func (p *partition) record() *record {
 // lowest returns the lowest offset that is neither at the centre nor given up. The caller holds p.mu.
 func (p *partition) lowest() int64 {
 	if len(p.older) > 0 {
-		return p.older[0].view.Position
+		return min(p.lostFrom, p.older[0].view.Position)
 	}
-	return p.live.view.Position
+	return min(p.lostFrom, p.live.view.Position)
 }
 
 func (p *partition) position() int64 {
