@@ -324,7 +324,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes}
+	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep}
 	var out []slotInfo
 	for _, name := range names {
 		if slot, ok := parseName(name, slotSuffix); ok {

@@ -26,6 +26,7 @@ type pool struct {
 	dir      string
 	size     int64 // of a new segment
 	maxBytes int64
+	sleep    func(time.Duration)
 
 	makeMu  sync.Mutex   // one file is made at a time
 	waiting atomic.Int32 // calls of take that wait for makeMu: refill then makes no pauses
@@ -259,7 +260,7 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 			if err := f.Sync(); err != nil {
 				return err
 			}
-			time.Sleep(pause)
+			p.sleep(pause)
 		}
 	}
 	return f.Sync()

@@ -43,6 +43,8 @@ type Config struct {
 type Clock struct {
 	Wall func() time.Time
 	Mono func() time.Duration // since any fixed moment
+	// Sleep makes the pauses while a spare segment is zeroed.
+	Sleep func(time.Duration)
 }
 
 // Store has the records and small facts of a gateway. Each lane has a journal, each partition a
@@ -143,6 +145,9 @@ func (c *Config) setDefaults() error {
 	}
 	if c.Clock.Wall == nil {
 		c.Clock.Wall = time.Now
+	}
+	if c.Clock.Sleep == nil {
+		c.Clock.Sleep = time.Sleep
 	}
 	if c.Clock.Mono == nil {
 		start := time.Now()

@@ -29,7 +29,8 @@
 //	make sim                                                  20,000 new seeds
 //	CISTERN_SIM_SEED=7 go test -run TestSeed -v ./cross/sim   one seed, with every step
 //
-// Raft and the format on flash are not simulated; gossip/quorum and segstore test them.
+// Raft and the format on flash are not simulated; gossip/quorum and segstore test them. Package seams
+// simulates the protocol with its neighbours: the drain and a centre, Kafka clients, and a table.
 //
 // Begin with Run in run_test.go.
 package sim

@@ -1,0 +1,197 @@
+package seams
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"testing/synctest"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// checkDrained checks that retention can't free records that a drainer still has to send.
+func (s *site) checkDrained() {
+	for _, g := range s.gateways {
+		p := g.running()
+		if p == nil {
+			continue
+		}
+		for _, id := range s.partitions() {
+			_, isDrainer := p.replicas.Drains(id)
+			cursor, isRunning := p.drain.Cursor(id)
+			if log := p.store.Log(id); isDrainer && isRunning && log.Drained() > max(cursor, log.StartOffset()) && !s.t.Failed() {
+				s.t.Errorf("gateway %s, %s: the drained offset is %d, the drain's cursor %d", g.name, id, log.Drained(), cursor)
+			}
+		}
+	}
+}
+
+// settleTime is how long the site has to be idle: an idle drain notices within this time that the centre has lost records.
+const settleTime = 12 * time.Second
+
+// settle waits until the site has been idle for settleTime. If that takes too long, it returns the reason.
+func (s *site) settle() (err error) {
+	for limit, idleSince := time.Now().Add(settleWithin), time.Now(); time.Since(idleSince) < settleTime; time.Sleep(time.Second) {
+		s.repair() // a gateway stops to set its logs aside
+		synctest.Wait()
+		s.checkDrained()
+		if err = s.whyBusy(); err != nil {
+			idleSince = time.Now()
+		}
+		if err != nil && time.Now().After(limit) {
+			return err
+		}
+	}
+	return nil
+}
+
+// whyBusy returns an error unless all replicas have all records, and know that they are drained.
+func (s *site) whyBusy() error {
+	image := s.image()
+	if !s.isInSync() {
+		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
+	}
+	var errs []error
+	for _, g := range s.gateways {
+		p := g.running()
+		if p == nil {
+			return fmt.Errorf("gateway %s is down", g.name)
+		}
+		for _, f := range p.forward.Status().Partitions {
+			if f.Parked+f.Held > 0 {
+				errs = append(errs, fmt.Errorf("gateway %s has batches for a leader: %+v", g.name, f))
+			}
+		}
+		for _, d := range p.drain.Status().Partitions {
+			if d.Lag > 0 || d.State != drain.StateIdle {
+				errs = append(errs, fmt.Errorf("gateway %s drains %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
+			}
+		}
+		m, _ := image.Member(g.name)
+		for _, id := range s.partitions() {
+			if log := p.store.Log(id); image.Partition(id).IsReplica(m.ID) && (log == nil || log.Drained() != log.EndOffset()) {
+				errs = append(errs, fmt.Errorf("gateway %s has records of %s that it does not know as drained", g.name, id))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func indexOf(value []byte) int {
+	n, _ := strconv.Atoi(string(value))
+	return n
+}
+
+// check compares the centre and the table with the ledger.
+func (s *site) check() {
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	arrived := s.centre.read()
+	s.checkOnce(arrived)
+	if s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone) {
+		return // segstore/replica/DESIGN.md 11: confirmed records may be lost
+	}
+	s.checkNoneLost(arrived)
+	s.checkTable()
+	for _, g := range s.gateways {
+		if lost := g.running().store.Losses(); len(lost) > 0 {
+			s.t.Errorf("gateway %s reports lost records: %+v", g.name, lost)
+		}
+	}
+}
+
+// checkOnce checks that no record is at the centre twice, or behind a later one of its origin.
+func (s *site) checkOnce(arrived []*kgo.Record) {
+	if s.stream.Acks != metadata.AcksAll || s.hasCounted(logsSetAside) {
+		return // leaders have lost batches, and their producers' sequence numbers with them
+	}
+	seen, last := map[int]*kgo.Record{}, map[record]int{}
+	for _, r := range arrived {
+		n := indexOf(r.Value)
+		from := s.ledger.records[n]
+		from.isConfirmed = false
+		if first := seen[n]; first != nil {
+			s.t.Errorf("record %d (%s) is in partition %d at the offsets %d and %d, of the producers %d and %d", n, from.origin, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID)
+			return
+		}
+		if n < last[from] && !s.hasCounted(centreLost) {
+			s.t.Errorf("record %d (%s) is behind record %d", n, from.origin, last[from])
+			return
+		}
+		seen[n], last[from] = r, n
+	}
+}
+
+// checkNoneLost checks that each confirmed record is at the centre. If the centre has lost it, it may be missing unless all
+// replicas still have it: retention may have freed it before the drain knew.
+func (s *site) checkNoneLost(arrived []*kgo.Record) {
+	isThere, onFlash := map[int]bool{}, s.recordsOnAllReplicas()
+	for _, r := range s.centre.lost {
+		isThere[indexOf(r.Value)] = !onFlash[indexOf(r.Value)]
+	}
+	for _, r := range arrived {
+		isThere[indexOf(r.Value)] = true
+	}
+	var missing []int
+	for n, r := range s.ledger.records {
+		if r.isConfirmed {
+			s.count("confirmed records")
+		}
+		if r.isConfirmed && !isThere[n] {
+			missing = append(missing, n)
+		}
+	}
+	if len(missing) > 0 {
+		s.t.Errorf("%d confirmed records are not at the centre, the first of %+v: %v", len(missing), s.ledger.records[missing[0]], missing)
+	}
+}
+
+// recordsOnAllReplicas returns the records that no gateway has freed.
+func (s *site) recordsOnAllReplicas() map[int]bool {
+	found := map[int]bool{}
+	for _, id := range s.partitions() {
+		at := int64(0)
+		for _, g := range s.gateways {
+			if log := g.running().store.Log(id); log != nil {
+				at = max(at, log.StartOffset())
+			}
+		}
+		image := s.image()
+		log := s.gatewayOf(image.Members[image.Partition(id).Leader]).running().store.Log(id)
+		for at < log.HighWatermark() {
+			one, err := log.Read(at, nil, 1)
+			if err != nil {
+				s.t.Fatal(err)
+			}
+			for r, err := range batch.Records(one, 1<<20) {
+				if err != nil {
+					s.t.Fatal(err)
+				}
+				found[indexOf(r.Value)], at = true, r.Offset+1
+			}
+		}
+	}
+	return found
+}
+
+// checkTable checks that all gateways have the same values, and none that is older than a confirmed one.
+func (s *site) checkTable() {
+	first := maps.Collect(s.gateways[0].running().table.Range(""))
+	for _, g := range s.gateways[1:] {
+		if values := maps.Collect(g.running().table.Range("")); !maps.EqualFunc(first, values, slices.Equal) {
+			s.t.Errorf("gateway %s has the table %s, the first one has %s", g.name, values, first)
+		}
+	}
+	for key, confirmed := range s.ledger.values {
+		if got := indexOf(first[key]); got < confirmed && !s.hasCounted(logsSetAside) { // tables that were set aside are not merged
+			s.t.Errorf("key %s has the value %d, but %d was confirmed", key, got, confirmed)
+		}
+	}
+}

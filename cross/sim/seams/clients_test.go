@@ -1,0 +1,180 @@
+package seams
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
+	"cistern/segstore/batch"
+	"cistern/segstore/replica"
+)
+
+// record is a message of a client. Its value is its index in the ledger.
+type record struct {
+	origin      string // records of one origin stay in order
+	partition   metadata.PartitionID
+	isConfirmed bool // with acks=all
+}
+
+// ledger has all that clients have sent.
+type ledger struct {
+	mu      sync.Mutex
+	records []record
+	values  map[string]int // of the table: the last confirmed one of each key
+}
+
+// add notes a new record, and returns it with its index.
+func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.records = append(l.records, record{origin: origin, partition: p})
+	n := len(l.records) - 1
+	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
+}
+
+// confirm notes a confirmation, unless the process has died before it could send it.
+func (p *process) confirm(n int, acks metadata.Acks) {
+	if p.g.running() != p || acks.Stronger(p.s.stream.Acks) != metadata.AcksAll {
+		return
+	}
+	l := &p.s.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.records[n].isConfirmed = true
+}
+
+// startClients starts a device and a writer of the table at each gateway, and Kafka clients of all kinds.
+func (s *site) startClients(ctx context.Context) {
+	s.ledger.values = map[string]int{}
+	every := func(d time.Duration, do func()) {
+		s.running.Go(func() {
+			for retry.Sleep(ctx, s.upTo(2*d)) == nil {
+				do()
+			}
+		})
+	}
+	for _, g := range s.gateways {
+		every(250*time.Millisecond, g.publish)
+		value := 0
+		every(time.Second, func() { value++; g.put(value) })
+	}
+	for _, acks := range []metadata.Acks{metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll} {
+		every(400*time.Millisecond, func() { s.produceWithoutID(acks) })
+		c := &producer{s: s, acks: acks, partition: s.anyPartition()}
+		every(600*time.Millisecond, c.produce)
+	}
+}
+
+func (s *site) anyPartition() metadata.PartitionID {
+	return s.partitions()[s.pick(int(s.stream.Partitions))]
+}
+
+// publish publishes a message of the gateway's device. It does not wait for the confirmation.
+func (g *gateway) publish() {
+	if p := g.running(); p != nil {
+		id := g.s.anyPartition()
+		r, n := g.s.ledger.add(fmt.Sprint("device at ", g.name, " ", p.start), id)
+		_ = p.ingest.Append(p.ctx, id, r, device{p}, uint64(n)) // a refused message is not confirmed
+	}
+}
+
+// device implements ingest.Completion.
+type device struct{ p *process }
+
+func (d device) Flush() {}
+
+func (d device) Complete(n uint64, _ int64, err error) bool {
+	if err == nil {
+		d.p.confirm(int(n), metadata.AcksNone)
+	}
+	return false
+}
+
+// put sets one of the gateway's keys in the table.
+func (g *gateway) put(value int) {
+	p := g.running()
+	if p == nil {
+		return
+	}
+	key := fmt.Sprint(g.name, g.s.pick(4))
+	if p.table.Put(p.ctx, key, []byte(strconv.Itoa(value))) == nil && g.running() == p {
+		l := &g.s.ledger
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.values[key] = value
+	}
+}
+
+// newBatch returns a batch with a new record, and the record's index.
+func (s *site) newBatch(origin string, id metadata.PartitionID, by batch.Producer) ([]byte, int) {
+	r, n := s.ledger.add(origin, id)
+	b := batch.NewBuilder(metadata.CodecNone)
+	_, appendErr := b.Append(r)
+	one, err := b.AppendTo(nil, by)
+	if err := errors.Join(appendErr, err); err != nil {
+		panic(err)
+	}
+	return one, n
+}
+
+// deliver sends the batch with record n as bridge/broker does. The channel gets the answer.
+func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metadata.Acks) <-chan error {
+	done := make(chan error, 1)
+	p.forward.Deliver([]*replica.Append{{Partition: id, Batch: slices.Clone(one), Acks: acks, Done: func(a *replica.Append) {
+		if a.Err == nil && acks != metadata.AcksNone { // acks=0 has no response
+			p.confirm(n, acks)
+		}
+		done <- a.Err
+	}}})
+	return done
+}
+
+// produceWithoutID sends a batch of a Kafka client without a producer id, once.
+func (s *site) produceWithoutID(acks metadata.Acks) {
+	if p, id := s.anyGateway().running(), s.anyPartition(); p != nil {
+		one, n := s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
+		p.deliver(id, one, n, acks)
+	}
+}
+
+// producer is a Kafka client with a producer id. It sends its batch again, through any gateway, until it is confirmed.
+type producer struct {
+	s         *site
+	acks      metadata.Acks
+	partition metadata.PartitionID
+	next      batch.Producer
+	batch     []byte // not confirmed yet
+	n         int    // index of its record
+}
+
+func (c *producer) produce() {
+	p := c.s.anyGateway().running()
+	if p == nil {
+		return
+	}
+	if c.next.ID == 0 {
+		c.next = batch.Producer{ID: replica.NewClientID()}
+	}
+	if c.batch == nil {
+		c.batch, c.n = c.s.newBatch(fmt.Sprint("producer ", c.next.ID), c.partition, c.next)
+	}
+	select {
+	case <-p.ctx.Done():
+	case <-time.After(requestTimeout):
+	case err := <-p.deliver(c.partition, c.batch, c.n, c.acks):
+		switch {
+		case err == nil:
+			c.batch = nil
+			c.next.Sequence++
+		case errors.Is(err, replica.ErrOutOfOrderSequence), errors.Is(err, replica.ErrUnknownProducer): // the client reports it to its program
+			c.s.count("producers that lost their sequence")
+			c.batch, c.next = nil, batch.Producer{}
+		}
+	}
+}

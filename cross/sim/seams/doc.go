@@ -1,0 +1,23 @@
+// Package seams simulates a site with the real parts of the core together. Its faults lie between parts that are each right
+// beside a model of their neighbours.
+//
+//	devices ─▶ ingest ─┐                                      ┌─▶ drain ─▶ kafkasink ─▶ kfake
+//	table ───▶ ingest ─┼─▶ forward ─▶ replica ─▶ segstore ────┤     ▲
+//	Kafka clients ─────┘                 ▲                    │  agent/centre
+//	                                     └── controller ◀─────┴─────┘
+//
+// Only clock (testing/synctest), network, flash, raft and failure detector are simulated. A seed gives the site, its
+// clients and its faults. At the end all faults are repaired. Then the centre must have each confirmed record once and in
+// order, and all gateways must have the same table. The assertions of gossip/invariant are on.
+//
+// Unlike in package sim, the parts run in their own goroutines. So a seed may need some attempts to repeat a violation.
+//
+//	go test ./cross/sim/seams                                              a fixed set of seeds
+//	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 go test ./cross/sim/seams   3,000 new ones
+//	CISTERN_SIM_SEED=7 go test -count=10 ./cross/sim/seams                 one seed; a violation prints the gateways' logs
+//
+// Flash takes no time here: virtual time stands still while a goroutine waits for a mutex, and the journal holds one during a
+// flush. Package sim has slow cards.
+//
+// Begin with run in site_test.go.
+package seams

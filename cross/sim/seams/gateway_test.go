@@ -1,0 +1,312 @@
+package seams
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/agent/centre"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/kafka"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/forward"
+	"cistern/segstore/ingest"
+	"cistern/segstore/replica"
+	"cistern/segstore/table"
+	"cistern/segstore/vfs"
+	"cistern/segstore/vfs/vfstest"
+)
+
+const logsSetAside = "logs set aside"
+
+// gateway has the state that outlives a process. site.mu guards it.
+type gateway struct {
+	s    *site
+	name string
+
+	process    *process          // nil while it is down
+	card       *vfstest.PowerCut // of the running process, or for the next one
+	logs       int               // counts new cards, and logs that were set aside
+	starts     uint64
+	mustAside  bool // the next process sets its logs aside
+	lastImage  *metadata.Image
+	cut        map[*gateway]bool
+	isUplinkUp bool
+}
+
+func newGateway(s *site, name string) *gateway {
+	return &gateway{s: s, name: name, card: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}, isUplinkUp: true}
+}
+
+// running returns the gateway's process, nil if it is down.
+func (g *gateway) running() *process {
+	g.s.mu.Lock()
+	defer g.s.mu.Unlock()
+	return g.process
+}
+
+// process has the parts of a gateway, connected as in package agent.
+type process struct {
+	s    *site
+	g    *gateway
+	ctx  context.Context
+	stop context.CancelFunc
+	log  *slog.Logger
+
+	flash      *vfstest.Faulty
+	duringSync atomic.Pointer[func()] // is called once, in the next flush
+	store      *segstore.Store
+	replicas   *replica.Manager
+	forward    *forward.Forwarder
+	ingest     *ingest.Accumulator
+	table      *table.Table
+	cursors    *centre.Cursors
+	drain      *drain.Drainer
+
+	storeID  string
+	start    uint64
+	lastStop *metadata.Image
+	lost     []metadata.PartitionID // partitions with lost records that the site does not know yet
+
+	mu       sync.Mutex
+	image    *metadata.Image
+	watchers []chan struct{}
+	arrivals map[*gateway]time.Time
+	uplinks  []net.Conn
+}
+
+// boot starts a process on the gateway's card, unless one runs.
+func (g *gateway) boot() {
+	s := g.s
+	s.mu.Lock()
+	if g.process != nil {
+		s.mu.Unlock()
+		return
+	}
+	g.starts++
+	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), flash: vfstest.NewFaulty(g.card), storeID: fmt.Sprint(g.name, g.logs), start: g.starts,
+		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{}}
+	mustAside := g.mustAside
+	g.mustAside = false
+	s.mu.Unlock()
+	p.ctx, p.stop = context.WithCancel(context.Background())
+	p.log.Info("boots")
+	p.openStore(mustAside)
+	p.openReplicas()
+	p.openDrain()
+	s.mu.Lock()
+	g.process = p
+	s.mu.Unlock()
+	s.running.Go(p.run)
+}
+
+func (p *process) must(err error) {
+	if err != nil && p.ctx.Err() == nil {
+		p.s.t.Errorf("gateway %s: %v", p.g.name, err)
+	}
+}
+
+func (p *process) openStore(mustAside bool) {
+	var err error
+	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFlash{p.flash, p}, MaxBytes: p.s.flash, SegmentBytes: segstore.SegmentBytesMin,
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}, Logger: p.log})
+	if err != nil {
+		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
+	}
+	for _, c := range p.store.Streams() {
+		if mustAside && !metadata.IsOfGateway(c.Name) && !strings.HasPrefix(c.Name, metadata.ParkedPrefix) {
+			_, err := replica.FreeName(p.store, c.Name)
+			p.must(err)
+		}
+	}
+	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsForeign(id.Stream) })
+}
+
+func (p *process) openReplicas() {
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Logger: p.log})
+	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync, Logger: p.log})
+	p.ingest = ingest.New(ingest.Config{Store: p.store, Journal: p.forward, Logger: p.log})
+	p.table = table.New(table.Config{Name: tableName, Store: p.store, Records: p.ingest, Replicas: p.replicas, Logger: p.log})
+}
+
+// latestImage returns the metadata of the last stop until the process has newer ones.
+func (p *process) latestImage() *metadata.Image {
+	if image := p.Image(); image.Index >= p.lastStop.Index {
+		return image
+	}
+	return p.lastStop
+}
+
+func (p *process) minInsync(id metadata.PartitionID) int {
+	if metadata.IsTable(id.Stream) {
+		return 2
+	}
+	return p.s.stream.MinInsync
+}
+
+func (p *process) openDrain() {
+	sink, err := kafkasink.New(kafkasink.Config{Client: kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}, Logger: p.log})
+	p.must(err)
+	p.cursors = centre.NewCursors(centre.Config{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
+		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
+		Add:      func(log *segstore.Log, term drain.Term) error { return p.drain.Add(log, term) },
+		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})
+	p.drain = drain.New(drain.Config{Sink: sink, State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Mender: p.replicas, Logger: p.log,
+		OnCursor: func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
+	for _, log := range p.store.Logs() {
+		switch c, _ := p.store.Stream(log.Partition().Stream); {
+		case !c.Drains():
+		case metadata.IsForeign(c.Name):
+			p.must(p.drain.Add(log, drain.Term{Epoch: drain.EpochForeign, Folder: p.storeID}))
+		default:
+			p.must(centre.RestoreDrained(p.store, log))
+		}
+	}
+}
+
+// run runs all parts until the process ends.
+func (p *process) run() {
+	var parts sync.WaitGroup
+	for _, part := range []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.follow} {
+		parts.Go(func() { p.must(part(p.ctx)) })
+	}
+	parts.Wait()
+	p.ingest.Close()
+	_ = p.store.Close() // its card has no power
+}
+
+// follow registers the process, and applies the site's metadata.
+func (p *process) follow(ctx context.Context) error {
+	changed, _ := p.Watch()
+	var node metadata.NodeID
+	var incarnation, storeIncarnation uint64
+	for before := p.Image(); ctx.Err() == nil; {
+		p.receive(p.s.image())
+		image := p.Image()
+		if p.replicas.Diverged() {
+			p.setAside()
+			return nil
+		}
+		if err := p.replicas.Apply(image); err != nil {
+			p.log.Warn("a replica can't be opened", "error", err)
+		}
+		p.cursors.UpdateDrained(before, image)
+		if image != before {
+			_ = centre.SaveCursors(p.store, p.g.name, image) // the next change repeats it
+		}
+		before = image
+		m, r := image.Members[node], p.registration()
+		isDue := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
+		if isDue && image.Index > 0 && !p.store.Stats().Latched {
+			if result, err := p.register(ctx, r); err == nil {
+				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
+				continue
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-time.After(500 * time.Millisecond):
+		}
+	}
+	return nil
+}
+
+func (p *process) registration() metadata.Register {
+	return metadata.Register{Name: p.g.name, Address: p.g.name, Weight: 1, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Latches)}
+}
+
+func (p *process) isRegisteredAs(m metadata.Member) bool {
+	r := p.registration()
+	return m.StoreID == r.StoreID && m.StoreIncarnation == r.StoreIncarnation
+}
+
+func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
+	r.Unclean = len(p.lost) > 0
+	result, err := p.order(ctx, metadata.Change{Register: &r})
+	if err == nil && r.Unclean {
+		p.s.count("unclean starts")
+		if err = p.replicas.MarkMissing(p.lost); err == nil {
+			p.lost, err = nil, p.store.ForgetUnclean()
+		}
+	}
+	if err == nil {
+		_ = p.replicas.Registered(result.Node, result.Incarnation) // follow repeats Apply
+	}
+	return result, err
+}
+
+// setAside restarts the gateway with empty logs. It drains the old ones.
+func (p *process) setAside() {
+	p.s.count(logsSetAside)
+	_ = p.store.SaveFacts()
+	if !p.crash(false) {
+		return
+	}
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	p.g.mustAside = true
+	p.g.logs++
+}
+
+// crash ends the gateway's process, if it runs.
+func (g *gateway) crash(isPowerCut bool) bool {
+	p := g.running()
+	return p != nil && p.crash(isPowerCut)
+}
+
+// crash ends the process at once: its goroutines reach neither flash nor the network from now on. A power cut may lose writes
+// that were not synced.
+func (p *process) crash(isPowerCut bool) bool {
+	p.log.Info("dies", "power_cut", isPowerCut)
+	tear := vfstest.Tear{Unsynced: vfstest.Kept}
+	if isPowerCut {
+		tear.Unsynced = vfstest.Mixed
+	}
+	image, g := p.latestImage(), p.g
+	p.s.mu.Lock()
+	isRunning := g.process == p
+	if isRunning {
+		g.card.CutAfter(0)
+		g.process, g.card, g.lastImage = nil, g.card.Crash(p.s.rng.Uint64(), tear), image
+	}
+	p.s.mu.Unlock()
+	p.stop()
+	p.closeUplinks()
+	return isRunning
+}
+
+// watchedFlash calls process.duringSync.
+type watchedFlash struct {
+	vfs.FS
+	p *process
+}
+
+func (w watchedFlash) Open(name string) (vfs.File, error) {
+	f, err := w.FS.Open(name)
+	return watchedFile{f, w.p}, err
+}
+
+type watchedFile struct {
+	vfs.File
+	p *process
+}
+
+func (f watchedFile) Sync() error {
+	if do := f.p.duringSync.Swap(nil); do != nil {
+		runtime.Gosched() // followers may fetch the commit
+		(*do)()
+	}
+	return f.File.Sync()
+}

@@ -1,0 +1,179 @@
+package seams
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/table"
+)
+
+const (
+	tableName = "values"
+	// settleWithin is the time limit from the end of the faults until all records are at the centre.
+	settleWithin = 3 * time.Minute
+)
+
+// options are the conditions of a run. They follow from the seed.
+type options struct {
+	gateways  int
+	stream    metadata.StreamConfig
+	flash     int64         // bytes of each card
+	delay     time.Duration // of a message, at most
+	faultTime time.Duration
+	intervals map[string]time.Duration // between faults of a kind, average; kinds without one never occur
+}
+
+func randomOptions(seed uint64) options {
+	r := rand.New(rand.NewPCG(seed, 0x5ea3))
+	ms := func(low, high int) time.Duration { return time.Duration(low+r.IntN(high-low+1)) * time.Millisecond }
+	c := metadata.DefaultStreamConfig(fmt.Sprint("seed-", seed)) // a failed assertion names the stream
+	c.Codec = metadata.CodecNone                                 // encoders are pooled, and can't be used in another bubble
+	c.Partitions, c.Replicas, c.MinInsync = 1+r.Int32N(2), 3, 2
+	c.CommitWindow, c.RetentionTime = ms(0, 40), ms(1000, 20000)
+	o := options{gateways: 3 + r.IntN(2), flash: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
+	switch r.IntN(8) {
+	case 0:
+		c.MinInsync = 1
+	case 1:
+		c.Replicas, c.MinInsync = 2, 1+r.IntN(2)
+	case 2:
+		c.Acks = metadata.AcksLeader
+	case 3:
+		o.flash = 1 << 20
+	}
+	for _, f := range faults {
+		if r.IntN(3) == 0 {
+			o.intervals[f.name] = ms(3000, 15000)
+		}
+	}
+	o.stream = c
+	return o
+}
+
+// site is one run.
+type site struct {
+	options
+	t        *testing.T
+	gateways []*gateway
+	quorum   quorum
+	centre   *kafkaCentre
+	ledger   ledger
+	log      *slog.Logger
+	running  sync.WaitGroup // all goroutines that close waits for
+
+	mu     sync.Mutex // guards the following, and the fields of gateways
+	rng    *rand.Rand
+	counts map[string]int
+	trace  bytes.Buffer
+}
+
+// run simulates a seed. With isTraced, a violation prints the logs of all gateways.
+func run(t *testing.T, seed uint64, isTraced bool) *site {
+	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}, log: slog.New(slog.DiscardHandler)}
+	if isTraced {
+		s.log = slog.New(slog.NewTextHandler(s, nil))
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	defer s.close(stop)
+	s.form(ctx)
+
+	clients, stopClients := context.WithCancel(ctx)
+	s.startClients(clients)
+	s.injectFaults()
+	s.repair()
+	stopClients()
+	if err := s.settle(); err != nil {
+		t.Errorf("%s after the last repair: %v", settleWithin, err)
+		return s
+	}
+	s.check()
+	return s
+}
+
+// form starts the centre and the gateways, and makes the streams.
+func (s *site) form(ctx context.Context) {
+	s.centre = newCentre(s)
+	s.quorum.image = metadata.NewImage()
+	s.commit(metadata.Change{Form: &metadata.Form{Site: s.stream.Name}})
+	for n := range s.options.gateways {
+		s.gateways = append(s.gateways, newGateway(s, string(rune('A'+n))))
+	}
+	for _, g := range s.gateways {
+		g.boot()
+	}
+	s.running.Go(func() { s.control(ctx) })
+	for len(s.image().Members) < len(s.gateways) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	values := table.Stream(tableName)
+	values.Codec = metadata.CodecNone
+	for _, c := range []metadata.StreamConfig{s.stream, values} {
+		if r := s.commit(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
+			s.t.Fatal(r.Err())
+		}
+	}
+	time.Sleep(time.Second)
+}
+
+// close ends all goroutines.
+func (s *site) close(stop context.CancelFunc) {
+	stop()
+	for _, g := range s.gateways {
+		g.crash(false)
+	}
+	s.running.Wait()
+	s.centre.cluster.Close()
+	time.Sleep(time.Minute) // requests in flight arrive or time out
+	if s.t.Failed() {
+		s.t.Logf("%+v\n%v\n%s", s.options, s.counts, &s.trace)
+	}
+}
+
+// Write adds a line to the trace.
+func (s *site) Write(line []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.trace.Write(line)
+}
+
+func (s *site) count(event string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counts[event]++
+}
+
+func (s *site) hasCounted(event string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.counts[event] > 0
+}
+
+// pick returns a number below n.
+func (s *site) pick(n int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.rng.IntN(n)
+}
+
+// upTo returns a duration above 0, and at most d.
+func (s *site) upTo(d time.Duration) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return 1 + time.Duration(s.rng.Int64N(int64(d)))
+}
+
+func (s *site) anyGateway() *gateway { return s.gateways[s.pick(len(s.gateways))] }
+
+func (s *site) partitions() (all []metadata.PartitionID) {
+	for n := range s.stream.Partitions {
+		all = append(all, metadata.PartitionID{Stream: s.stream.Name, Partition: n})
+	}
+	return all
+}
