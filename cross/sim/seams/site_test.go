@@ -119,7 +119,7 @@ func (s *site) form(ctx context.Context) {
 			s.t.Fatal(r.Err())
 		}
 	}
-	time.Sleep(time.Second)
+	time.Sleep(3 * time.Second)
 }
 
 // close ends all goroutines.
