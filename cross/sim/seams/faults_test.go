@@ -130,7 +130,11 @@ func (s *site) lie(*gateway) func() {
 // replaceCard gives a gateway an empty card, if two others have all confirmed records and can go on without it.
 func (s *site) replaceCard(g *gateway) func() {
 	_, lies := s.intervals[lyingCard]
-	isAway := func(g *gateway) bool { p := g.running(); return p == nil || !p.hasQuorum() }
+	isAway := func(g *gateway) bool {
+		m, _ := s.image().Member(g.name)
+		p := g.running()
+		return p == nil || !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
+	}
 	if lies || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newCard) || !s.isInSync() || slices.ContainsFunc(s.gateways, isAway) {
 		return nil
 	}
