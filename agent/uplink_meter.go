@@ -4,6 +4,8 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
+
+	"cistern/gossip/port"
 )
 
 // connMeter counts the bytes on all connections of a sink, with the overhead of TLS. It does not see TCP and IP headers,
@@ -19,7 +21,7 @@ func (m *connMeter) counts() (written, read int64) { return m.written.Load(), m.
 func (m *connMeter) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	dial := m.dialer
 	if dial == nil {
-		dial = new(net.Dialer).DialContext
+		dial = (&net.Dialer{Control: port.LimitSegments}).DialContext
 	}
 	c, err := dial(ctx, network, address)
 	if err != nil {

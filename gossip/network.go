@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"syscall"
+
+	"cistern/gossip/port"
 )
 
 // bindAttempts limits the search for a port that is free for both TCP and UDP.
@@ -44,8 +46,8 @@ func bindBoth(addr netip.AddrPort) (net.Listener, packetConn, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	port := uint16(tcp.Addr().(*net.TCPAddr).Port)
-	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr.Addr(), port)))
+	number := uint16(tcp.Addr().(*net.TCPAddr).Port)
+	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr.Addr(), number)))
 	if err != nil {
 		tcp.Close()
 		return nil, nil, err
@@ -54,5 +56,5 @@ func bindBoth(addr netip.AddrPort) (net.Listener, packetConn, error) {
 }
 
 func (kernelNetwork) dial(ctx context.Context, addr string) (net.Conn, error) {
-	return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	return (&net.Dialer{Control: port.LimitSegments}).DialContext(ctx, "tcp", addr)
 }

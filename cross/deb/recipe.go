@@ -31,6 +31,7 @@ func (b *build) files(a arch) ([]file, error) {
 		// The systemd tools of Debian 11 do not search /usr/lib.
 		{b.packageFile("cistern.service"), "/lib/systemd/system/cistern.service", "0644", ""},
 		{b.packageFile("sysusers.conf"), "/usr/lib/sysusers.d/cistern.conf", "0644", ""},
+		{b.packageFile("sysctl.conf"), "/usr/lib/sysctl.d/60-cistern.conf", "0644", ""},
 		{b.docsFolder() + "/bash/cistern", "/usr/share/bash-completion/completions/cistern", "0644", ""},
 		{b.docsFolder() + "/fish/cistern.fish", "/usr/share/fish/vendor_completions.d/cistern.fish", "0644", ""},
 		{b.docsFolder() + "/zsh/_cistern", "/usr/share/zsh/vendor-completions/_cistern", "0644", ""},

@@ -26,7 +26,11 @@ func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error
 	if closed {
 		return nil, fmt.Errorf("site port: %s at %s: %w", protocol, addr, net.ErrClosed)
 	}
-	return p.dialer.Dial(ctx, addr, protocol)
+	c, err := p.dialer.dial(ctx, addr, protocol, p.links.noteDial(addr))
+	if isAnswer(err) {
+		p.links.noteAnswer(addr)
+	}
+	return c, err
 }
 
 // Dialer connects to site ports. An operator's machine uses it without a Port.
@@ -61,12 +65,17 @@ func NewDialerOf(own ed25519.PrivateKey, name string, keys []sitekey.Key) (*Dial
 
 // Dial is like [Port.Dial].
 func (d *Dialer) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
+	return d.dial(ctx, addr, protocol, segmentBytes)
+}
+
+// dial connects with TCP segments of at most that many bytes.
+func (d *Dialer) dial(ctx context.Context, addr, protocol string, segment int) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.limit)
 	defer cancel()
 	var err error
 	for _, c := range d.keys {
 		var t *tls.Conn
-		if t, err = c.dial(ctx, addr, protocol); err == nil {
+		if t, err = c.dial(ctx, addr, protocol, segment); err == nil {
 			return t, nil
 		}
 		if !errors.Is(err, sitekey.ErrKeysDiffer) {
@@ -76,8 +85,8 @@ func (d *Dialer) Dial(ctx context.Context, addr, protocol string) (net.Conn, err
 	return nil, fmt.Errorf("site port: %s at %s: %w", protocol, addr, err)
 }
 
-func (c *credentials) dial(ctx context.Context, addr, protocol string) (*tls.Conn, error) {
-	raw, err := (&net.Dialer{KeepAliveConfig: keepAlive}).DialContext(ctx, "tcp", addr)
+func (c *credentials) dial(ctx context.Context, addr, protocol string, segment int) (*tls.Conn, error) {
+	raw, err := (&net.Dialer{KeepAliveConfig: keepAlive, Control: limitSegments(segment)}).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +97,9 @@ func (c *credentials) dial(ctx context.Context, addr, protocol string) (*tls.Con
 	err = t.HandshakeContext(ctx)
 	if err == nil && t.ConnectionState().NegotiatedProtocol != protocol || isRemoteALPN(err) {
 		err = ErrUnknownProtocol
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w: %w", errHandshake, err)
 	}
 	if err != nil {
 		raw.Close()

@@ -22,7 +22,7 @@
 // within milliseconds, so it can connect even during a flood from other addresses.
 //
 // TCP closes a connection after SilenceMax without an answer from the peer's machine,
-// also if the connection is idle.
+// also if the connection is idle. [Port.Probe] finds out why a link does not work.
 package port
 
 import (
@@ -65,6 +65,7 @@ type Port struct {
 	gate   gate
 	recent logLimiter
 	stats  stats
+	links  links
 
 	mu        sync.Mutex
 	closed    bool
@@ -83,7 +84,7 @@ func Listen(addr string, key sitekey.Key, name string, older ...sitekey.Key) (*P
 	if err != nil {
 		return nil, fmt.Errorf("site port: %w", err)
 	}
-	return &Port{dialer: *dialer, ln: ln.(*net.TCPListener),
+	return &Port{dialer: *dialer, ln: ln.(*net.TCPListener), links: links{dialing: map[string]time.Time{}, small: map[string]bool{}},
 		listeners: map[string]*listener{}, conns: map[*conn]struct{}{}}, nil
 }
 
