@@ -19,8 +19,9 @@ var errConnTooLong = errors.New("gossip: a peer sent more than any site needs")
 // limitedConn is a TCP connection of gossip. It can be read up to connBytesMax.
 type limitedConn struct {
 	net.Conn
-	left     int         // bytes that may still be read; used by the reading goroutine only
-	answered atomic.Bool // something was read
+	left     int           // bytes that may still be read; used by the reading goroutine only
+	answered atomic.Bool   // something was read
+	extra    time.Duration // is added to deadlines
 	closing  sync.Once
 	closed   func(answered bool) // called once, by Close
 }
@@ -41,6 +42,9 @@ func (s *limitedConn) Read(b []byte) (int, error) {
 	}
 	return n, err
 }
+
+// SetDeadline implements net.Conn.
+func (s *limitedConn) SetDeadline(t time.Time) error { return s.Conn.SetDeadline(t.Add(s.extra)) }
 
 // Close implements net.Conn. The first call reports whether anything was read.
 func (s *limitedConn) Close() error {
@@ -84,17 +88,27 @@ func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 // connections for push/pull, and for members that have not answered a UDP probe. So if
 // there is no answer over TCP either, the member can't be reached from here.
 func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(t.ctx, timeout)
-	defer cancel()
 	if _, err := netip.ParseAddrPort(a.Addr); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err) // host names are resolved by the joiner
 	}
+	ended := func(answered bool) {
+		t.noteReached(a.Name, answered)
+		if isProbe := timeout != t.paths.profile.StreamTimeout; isProbe {
+			t.paths.noteTCPProbe(a.Addr, answered)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.ctx, timeout+t.paths.extraTime(a.Addr))
+	defer cancel()
+	began := time.Now()
 	c, err := t.network.dial(ctx, a.Addr)
 	if err != nil {
-		t.noteReached(a.Name, false)
+		ended(false)
 		return nil, err
 	}
-	return newLimitedConn(c, func(answered bool) { t.noteReached(a.Name, answered) }), nil
+	t.paths.use(a.Addr, func(p *path) { p.measured(time.Since(began)) })
+	s := newLimitedConn(c, ended)
+	s.extra = t.paths.extraTime(a.Addr)
+	return s, nil
 }
 
 func (t *transport) noteReached(name string, ok bool) {

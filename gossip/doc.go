@@ -33,6 +33,9 @@
 // here. It has Left if it announced that before it stopped. A member becomes Alive
 // again from every state.
 //
+// The site also works with members that are distant, or behind a firewall that drops UDP:
+// see paths.go.
+//
 // # Joining
 //
 // The configured addresses are tried for ever, and host names are resolved again and

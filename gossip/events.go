@@ -51,7 +51,8 @@ func (e events) NotifyConflict(existing, other *memberlist.Node) {
 }
 
 // NotifyPingComplete implements memberlist.PingDelegate: a member has answered a probe.
-func (e events) NotifyPingComplete(n *memberlist.Node, _ time.Duration, mark []byte) {
+func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, mark []byte) {
+	e.m.transport.paths.noteUDPAnswer(addrOf(n), roundTrip)
 	e.m.roster.reached(n.Name, true)
 	e.m.restarts.setMark(n.Name, addrOf(n), mark)
 	e.m.pauseProbes()

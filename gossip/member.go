@@ -35,6 +35,10 @@ type Member struct {
 	State State
 	Since time.Time // when it entered State; with the monotonic clock
 	Meta  Meta      // the last one received
+
+	// The path from this gateway to the member. Watch does not report its changes.
+	RoundTrip  time.Duration // 0: not measured yet
+	UDPBlocked bool          // it answers only by TCP, although it is near enough for UDP
 }
 
 // Conflict is two gateways with one name. The first one remains a member. The others

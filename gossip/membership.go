@@ -109,7 +109,7 @@ func (m *Membership) prepare() (err error) {
 	m.transport.advertise = advertise
 	m.lines, m.restarts = newLines(c.Logger), newRestartDetector()
 	m.roster = newRoster(Member{Name: c.Name, Addr: advertise.String(), State: Alive, Since: time.Now(), Meta: m.meta})
-	m.transport.reached = m.roster.reached
+	m.transport.reached, m.transport.paths = m.roster.reached, newPaths(c.Profile)
 	return nil
 }
 
@@ -135,7 +135,13 @@ func (m *Membership) advertise() (netip.AddrPort, error) {
 func (m *Membership) Addr() string { return m.transport.advertise.String() }
 
 // Members returns all known members sorted by name, including this gateway and the dead ones.
-func (m *Membership) Members() []Member { return m.roster.list() }
+func (m *Membership) Members() []Member {
+	all := m.roster.list()
+	for i := range all {
+		m.transport.paths.describe(&all[i])
+	}
+	return all
+}
 
 // Watch returns a channel that gets a value when Members or Conflicts have
 // changed, and a function that ends the watch.
@@ -206,6 +212,7 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.Delegate, c.Events, c.Conflict, c.Alive, c.Ping = e, e, e, e, e
 	c.Logger = log.New(m.lines, "", 0)
 	c.EnableCompression = false // packets are small, and encryption follows
+	c.UDPBufferSize = 1200      // passes tunnels: see port.LimitSegments
 
 	c.ProbeInterval, c.ProbeTimeout, c.IndirectChecks = p.ProbeInterval, p.ProbeTimeout, p.IndirectChecks
 	c.SuspicionMult, c.SuspicionMaxTimeoutMult, c.AwarenessMaxMultiplier = p.SuspicionMult, p.SuspicionMaxMult, p.AwarenessMax

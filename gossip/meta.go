@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/hashicorp/memberlist"
 	"github.com/vmihailenco/msgpack/v5"
@@ -24,17 +25,38 @@ type Meta struct {
 	Incarnation   uint64 `msgpack:"i,omitempty" json:"-"`                 // see metadata.Member.Incarnation
 	Uplink        string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the centre
 	FlashFree     int64  `msgpack:"ff,omitempty" json:"flash_free_bytes"`
-	FlashLatched  bool   `msgpack:"fl,omitempty" json:"flash_latched"` // its flash has failed, so it confirms no records
-	FlushSeconds  int    `msgpack:"fs,omitempty" json:"flush_seconds"` // duration of a flush, rounded down; 0 with a good card
-	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`             // the card stalls during flushes, or did so in the last two minutes
-	DrainStopped  bool   `msgpack:"ds,omitempty" json:"drain_stopped"` // records that it drains do not reach the centre
-	HasQuarantine bool   `msgpack:"sa,omitempty" json:"set_aside"`     // its quarantine has records that the centre refused
-	Keys          string `msgpack:"k,omitempty" json:"keys"`           // the site keys that it accepts, as the beginnings of their fingerprints
-	NoMajority    bool   `msgpack:"nm,omitempty" json:"-"`             // it has no raft leader, because too few voters are in reach
-	Voter         bool   `msgpack:"vo,omitempty" json:"-"`             // a voter of the quorum
+	FlashLatched  bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its flash has failed, so it confirms no records
+	FlushSeconds  int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
+	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`                             // the card stalls during flushes, or did so in the last two minutes
+	DrainStopped  bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // records that it drains do not reach the centre
+	HasQuarantine bool   `msgpack:"sa,omitempty" json:"set_aside"`                     // its quarantine has records that the centre refused
+	Keys          string `msgpack:"k,omitempty" json:"keys"`                           // the site keys that it accepts, as the beginnings of their fingerprints
+	NoMajority    bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader, because too few voters are in reach
+	Voter         bool   `msgpack:"vo,omitempty" json:"-"`                             // a voter of the quorum
+	Unreached     Names  `msgpack:"un,omitempty" json:"unreached,omitempty"`           // gateways that are alive, but to whose site port it can't connect
+	LosesLarge    Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
 	// RareHeartbeats: see quorum.Config.
 	RareHeartbeats bool `msgpack:"rh,omitempty" json:"-"`
 	Leaving        bool `msgpack:"l,omitempty" json:"-"` // it is about to stop; set by Run
+}
+
+// Names is a list of gateway names, separated by commas. It is a string so that Meta can be compared.
+type Names string
+
+// namesBytesMax leaves room for two lists in a Meta.
+const namesBytesMax = 130
+
+// With returns the list with one more name, or unchanged if it is full.
+func (n Names) With(name string) Names {
+	if longer := strings.TrimPrefix(string(n)+","+name, ","); len(longer) <= namesBytesMax {
+		return Names(longer)
+	}
+	return n
+}
+
+// List returns the names.
+func (n Names) List() []string {
+	return strings.FieldsFunc(string(n), func(r rune) bool { return r == ',' })
 }
 
 // leavingBytes is the encoded size of Leaving. Room for it is always kept free.

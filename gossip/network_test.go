@@ -7,6 +7,9 @@ import (
 	"net/netip"
 	"sync"
 	"syscall"
+	"time"
+
+	"cistern/gossip/retry"
 )
 
 // memoryNetwork connects gateways of one process. Data arrives at once, or not at all if a gateway is disconnected.
@@ -15,6 +18,16 @@ type memoryNetwork struct {
 	sockets  map[netip.AddrPort]*memorySocket
 	cut      map[netip.AddrPort]bool
 	lastPort uint16 // the last one for port 0
+
+	noUDP     netip.AddrPort // the gateway whose packets are dropped
+	roundTrip time.Duration  // of packets and of dials
+}
+
+// change calls f, which changes the network.
+func (n *memoryNetwork) change(f func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	f()
 }
 
 func newMemoryNetwork() *memoryNetwork {
@@ -66,6 +79,11 @@ func (h *memoryHost) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if !connected {
 		<-ctx.Done()
 		return nil, ctx.Err()
+	}
+	var roundTrip time.Duration
+	h.change(func() { roundTrip = h.roundTrip })
+	if err := retry.Sleep(ctx, roundTrip); err != nil {
+		return nil, err
 	}
 	if to == nil {
 		return nil, syscall.ECONNREFUSED
@@ -129,12 +147,23 @@ func (s *memorySocket) WriteToUDPAddrPort(b []byte, addr netip.AddrPort) (int, e
 		return 0, net.ErrClosed
 	default:
 	}
-	if to, connected := s.host.find(s.host.addr, addr); to != nil && connected {
+	to, connected := s.host.find(s.host.addr, addr)
+	packet := memoryPacket{append([]byte(nil), b...), s.host.addr}
+	deliver := func() {
 		select {
-		case to.packets <- memoryPacket{append([]byte(nil), b...), s.host.addr}:
+		case to.packets <- packet:
 		default: // lost
 		}
 	}
+	s.host.change(func() {
+		switch n := s.host; {
+		case to == nil || !connected || n.noUDP == addr || n.noUDP == n.addr:
+		case n.roundTrip > 0:
+			time.AfterFunc(n.roundTrip/2, deliver)
+		default:
+			deliver()
+		}
+	})
 	return len(b), nil
 }
 

@@ -42,6 +42,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	m.list.Store(list)
 	parts.Go(func() { m.keepJoined(ctx, list) })
 	parts.Go(func() { m.joinRestarted(ctx, list) })
+	parts.Go(func() { m.transport.paths.keepExchanging(ctx, list) })
 	parts.Go(func() { m.keepPublished(ctx, list) })
 	parts.Go(func() { m.keepSpreading(ctx, list) })
 	parts.Go(func() { m.keepDiscovering(ctx) })
@@ -137,6 +138,11 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 	err := m.UpdateMeta(func(meta *Meta) { meta.Leaving = true })
 	if err == nil {
 		err = m.spread(list, list.UpdateNode, m.config.Profile.LeaveTimeout)
+	}
+	for _, x := range m.Members() {
+		if x.UDPBlocked && x.State.Present() && time.Now().Before(end) {
+			_, _ = list.Join([]string{x.Addr}) // after an error it takes the stop for a death
+		}
 	}
 	if err == nil {
 		err = m.spread(list, list.Leave, max(time.Until(end), time.Millisecond)) // 0 would mean no timeout

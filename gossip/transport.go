@@ -33,6 +33,7 @@ type transport struct {
 	udp       packetConn
 	tcp       net.Listener
 	advertise netip.AddrPort
+	paths     *paths
 	// reached is called after each TCP connection to a member, with whether the member has answered.
 	reached func(name string, ok bool)
 
