@@ -36,7 +36,7 @@ func (g *gateway) fetch() {
 	}
 	node, incarnation, process := g.id, g.incarnation, g.process
 	g.later(fetchTimeout, again)
-	g.s.send(g, to, func() {
+	g.s.request(g, to, func() {
 		to.serve(node, incarnation, r, g.s.now+fetchWait, func(a replica.FetchedPartition) {
 			g.s.reply(to, g, process, func() {
 				g.handleFetched(r, a, again)

@@ -171,7 +171,7 @@ func (g *gateway) apply(img *metadata.Image) {
 // open makes the replica from the data on the card.
 func (g *gateway) open() {
 	c := g.card
-	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, ReplicaLagMax: g.s.LagMax, Without: g.s.Rules})
+	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, ReplicaLagMax: g.s.LagMax, Unreached: g.isUnreached, Without: g.s.Rules})
 	producers := replica.NewProducers()
 	if c.producers != nil {
 		var err error

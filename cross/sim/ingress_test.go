@@ -174,7 +174,7 @@ func (in *ingress) send(a *forward.Attempt) {
 		return
 	}
 	g.later(s.randomBetween(time.Second, 2*time.Second), func() { answer(-1, replica.ErrUnreachable) })
-	s.send(g, to, func() {
+	s.request(g, to, func() {
 		to.produce(bytes, a.Acks, func(base int64, err error) {
 			s.reply(to, g, process, func() { answer(base, err) })
 		})

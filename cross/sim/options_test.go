@@ -32,6 +32,7 @@ type Options struct {
 	Replace       time.Duration // until replicas of a failed gateway move to others; if 0, never
 	Unclean       bool          // the operator makes unclean elections for a partition without a leader
 	LyingCard     bool          // the first gateway's card confirms flushes that it has not made
+	BreakLinks    bool          // the leader is cut off after the other faults; see linkFault
 	LeaveOne      bool          // all gateways but one stay evacuated after the faults
 	MayDiverge    bool          // with LyingCard: logs may diverge if no confirmed record is lost
 

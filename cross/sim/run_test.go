@@ -33,6 +33,7 @@ type Simulation struct {
 	gateways    []*gateway
 	cut         [][]bool          // connections that are cut, by sender and receiver
 	lastArrival [][]time.Duration // of messages that are not late, by sender and receiver
+	link        linkFault
 	quorum      quorum
 	check       *checker
 	uids        int64 // last uid of a batch
@@ -126,6 +127,7 @@ func (s *Simulation) end() {
 	if !inSync && s.Violation == nil {
 		s.violate("L", "%v after the last repair: %s", s.UntilInSync, s.describeState())
 	}
+	s.breakLinks()
 	s.producing = false
 	s.awaitAllConfirmed()
 	s.UntilConfirmed = s.now - s.faultsEnded

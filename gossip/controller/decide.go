@@ -21,6 +21,8 @@ type Liveness struct {
 	// Stalls means that flushes of its card take seconds, so that others wait for them. Such a gateway leads only
 	// partitions that no other gateway can lead.
 	Stalls bool
+	// Unreached has the names of members to whose site port this one can't connect, although they are alive.
+	Unreached []string
 
 	Uplink    Uplink        // as announced by the member
 	UplinkFor time.Duration // how long Uplink has had this value
@@ -102,12 +104,12 @@ func (d *decider) fences() {
 }
 
 // leaders proposes elections for partitions without a leader, and for those with a
-// leader that is evacuated or has a card that stalls. Apply elects a new leader by itself
+// leader that is evacuated or has a handicap. Apply elects a new leader by itself
 // if one is available. If there was none, it may be available now, for example because a
 // follower has caught up.
 func (d *decider) leaders() {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		if n := d.fasterLeader(p); n != metadata.NoNode {
+		if n := d.betterLeader(id, p); n != metadata.NoNode {
 			d.elect(id, p, n)
 			return
 		}
@@ -115,27 +117,11 @@ func (d *decider) leaders() {
 		if n == metadata.NoNode || n == p.Leader {
 			return
 		}
-		if p.Leader == metadata.NoNode || d.img.Members[p.Leader].Evacuated && !d.img.Members[n].Evacuated {
+		if p.Leader == metadata.NoNode || d.img.Members[p.Leader].Evacuated && !d.img.Members[n].Evacuated && !d.isCutOff(id, p, n) {
 			d.elect(id, p, n)
 		}
 	})
 }
-
-// fasterLeader returns the replica that should replace a leader with a card that stalls. It returns NoNode if
-// the leader's card does not stall, or if there is no better replica.
-func (d *decider) fasterLeader(p *metadata.PartitionState) metadata.NodeID {
-	if p.Leader == metadata.NoNode || !d.stalls(p.Leader) {
-		return metadata.NoNode
-	}
-	for _, n := range p.Replicas {
-		if m := d.img.Members[n]; mayLead(d.img, p, n) && d.usable(&m) && !d.stalls(n) {
-			return n
-		}
-	}
-	return metadata.NoNode
-}
-
-func (d *decider) stalls(n metadata.NodeID) bool { return d.live[d.img.Members[n].Name].Stalls }
 
 func (d *decider) elect(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) bool {
 	return d.propose(metadata.Change{Elect: &metadata.Elect{Partition: id, Node: n, PartitionEpoch: p.PartitionEpoch}})

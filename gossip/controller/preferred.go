@@ -15,13 +15,13 @@ func (d *decider) preferred() {
 			return
 		}
 		first := p.Replicas[0]
-		if n := d.fewest(p, leads); n != first && (leads[first]-leads[n] >= 2 || d.isGone(first)) {
+		if n := d.fewest(id, p, leads); n != first && (leads[first]-leads[n] >= 2 || d.isGone(first)) {
 			if d.reassign(id, p, append([]metadata.NodeID{n}, without(p.Replicas, n)...)) {
 				leads[first], leads[n], left = leads[first]-1, leads[n]+1, left-1
 			}
 			return
 		}
-		if p.Leader != first && d.mayTakeOver(p, first) && d.elect(id, p, first) {
+		if p.Leader != first && d.mayTakeOver(id, p, first) && d.elect(id, p, first) {
 			left--
 		}
 	})
@@ -29,10 +29,10 @@ func (d *decider) preferred() {
 
 // fewest returns the replica that is the preferred leader of the fewest partitions, among
 // those that may lead. It returns the current preferred leader if no other is better.
-func (d *decider) fewest(p *metadata.PartitionState, leads map[metadata.NodeID]int) metadata.NodeID {
+func (d *decider) fewest(id metadata.PartitionID, p *metadata.PartitionState, leads map[metadata.NodeID]int) metadata.NodeID {
 	best := p.Replicas[0]
 	for _, n := range p.Replicas[1:] {
-		if d.mayTakeOver(p, n) && (leads[n] < leads[best] || best == p.Replicas[0] && d.isGone(best)) {
+		if d.mayTakeOver(id, p, n) && (leads[n] < leads[best] || best == p.Replicas[0] && d.isGone(best)) {
 			best = n
 		}
 	}
@@ -40,7 +40,7 @@ func (d *decider) fewest(p *metadata.PartitionState, leads map[metadata.NodeID]i
 }
 
 // mayTakeOver reports whether n may lead a partition, and has been alive long enough to get it.
-func (d *decider) mayTakeOver(p *metadata.PartitionState, n metadata.NodeID) bool {
+func (d *decider) mayTakeOver(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) bool {
 	m := d.img.Members[n]
-	return mayLead(d.img, p, n) && d.steady(&m) && !d.stalls(n)
+	return mayLead(d.img, p, n) && d.steady(&m) && d.handicap(id, p, n) == 0
 }

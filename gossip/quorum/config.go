@@ -32,7 +32,7 @@ const (
 
 	forwardTimeoutMax = 30 * time.Second // for a forwarded change at the leader
 	requestTimeout    = 2 * time.Second  // for an invitation or a status request
-	dialTimeout       = 2 * time.Second
+	dialTimeout       = 3 * time.Second  // two round trips
 	connIdle          = 30 * time.Second // after which the client dials again
 	connIdleServer    = 2 * connIdle     // longer than the client's, so that no request meets a closing connection
 )

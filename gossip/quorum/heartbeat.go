@@ -34,10 +34,10 @@ type heartbeats struct {
 	leaderSeen chan struct{}  // gets a value when leader is updated; buffers one
 
 	mu       sync.Mutex
-	agreed   map[raft.ServerID]bool    // followers that are alive and accept rare heartbeats
-	answered map[raft.ServerID]contact // followers' last answers
-	leader   contact                   // its last message
-	last     raft.AppendEntriesRequest // of the leader, as a heartbeat
+	agreed   map[raft.ServerID]time.Duration // round trips of the followers that are alive and accept rare heartbeats
+	answered map[raft.ServerID]contact       // followers' last answers
+	leader   contact                         // its last message
+	last     raft.AppendEntriesRequest       // of the leader, as a heartbeat
 }
 
 // contact is the time and term of a gateway's last message.
@@ -49,7 +49,7 @@ type contact struct {
 func newHeartbeats(c *Config) heartbeats {
 	step := min(stepMax, c.Profile.Heartbeat/2, c.Profile.Lease/2)
 	return heartbeats{rare: c.RareHeartbeats, step: step, leaderSeen: make(chan struct{}, 1),
-		agreed: map[raft.ServerID]bool{}, answered: map[raft.ServerID]contact{}}
+		agreed: map[raft.ServerID]time.Duration{}, answered: map[raft.ServerID]contact{}}
 }
 
 func isHeartbeat(r *raft.AppendEntriesRequest) bool {
@@ -57,18 +57,23 @@ func isHeartbeat(r *raft.AppendEntriesRequest) bool {
 }
 
 // agree notes whether heartbeats to a follower may be rare from now on.
-func (h *heartbeats) agree(name string, yes bool) {
+func (h *heartbeats) agree(name string, yes bool, roundTrip time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.agreed[raft.ServerID(name)] = yes && h.rare
+	delete(h.agreed, raft.ServerID(name))
+	if yes && h.rare {
+		h.agreed[raft.ServerID(name)] = roundTrip
+	}
 }
 
-// mayRest reports whether a heartbeat need not be sent: the follower has recently answered another message.
+// mayRest reports whether a heartbeat need not be sent: the follower has recently answered another message. Raft sends one
+// every 1 to 2 s, so a distant follower never gets a heartbeat. The leader's lease would end while it waits for the answer.
 func (h *heartbeats) mayRest(to raft.ServerID, term uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	last := h.answered[to]
-	return h.agreed[to] && last.term == term && time.Since(last.at) < heartbeatEvery
+	roundTrip, agreed := h.agreed[to]
+	return agreed && last.term == term && time.Since(last.at) < heartbeatEvery+3*roundTrip
 }
 
 // noteAnswer notes that a follower has answered.
@@ -78,11 +83,13 @@ func (h *heartbeats) noteAnswer(of raft.ServerID, term uint64) {
 	h.answered[of] = contact{time.Now(), term}
 }
 
-// resume makes raft send every heartbeat to a gateway again, until the gateway answers.
+// resume makes raft send every heartbeat to a gateway again, until the gateway answers. Distant gateways get none: see mayRest.
 func (h *heartbeats) resume(to raft.ServerID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	delete(h.answered, to)
+	if h.agreed[to] < h.step {
+		delete(h.answered, to)
+	}
 }
 
 // noteLeader notes a message of the raft leader.

@@ -42,6 +42,7 @@ type Keeper struct {
 	// Used by keepImage only.
 	leading       time.Time            // when this gateway became raft leader; zero: it is not
 	unregistered  map[string]time.Time // when a member was first seen alive in an unregistered incarnation
+	unreached     map[string]time.Time // when a gateway last reported that it can't connect to a member
 	uplinks       uplinks
 	shownConflict string // the conflict that was logged last
 
@@ -52,7 +53,7 @@ type Keeper struct {
 
 // Run works until ctx ends.
 func (k *Keeper) Run(ctx context.Context) error {
-	k.unregistered, k.uplinks = map[string]time.Time{}, uplinks{}
+	k.unregistered, k.unreached, k.uplinks = map[string]time.Time{}, map[string]time.Time{}, uplinks{}
 	if k.Policy == (controller.Policy{}) {
 		k.Policy = controller.DefaultPolicy()
 	}
@@ -111,10 +112,14 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	members := k.Members()
 	for _, m := range members {
 		k.Quorum.SetAddress(m.Name, m.Meta.Address)
-		k.Quorum.trans.heartbeats.agree(m.Name, m.State == gossip.Alive && m.Meta.RareHeartbeats)
+		k.Quorum.trans.heartbeats.agree(m.Name, m.State == gossip.Alive && m.Meta.RareHeartbeats, m.RoundTrip)
+		if len(failingAt(m.Name, members)) > 0 {
+			k.unreached[m.Name] = time.Now()
+		}
 	}
 	k.watchConflict(members)
 	k.uplinks.update(time.Now(), members)
+	k.adaptTimeouts(members)
 	k.replaceLeader(members)
 	if !k.lead(ctx) {
 		return true
@@ -193,7 +198,10 @@ func (k *Keeper) liveness(img *metadata.Image, members []gossip.Member) []contro
 			}
 			continue
 		}
-		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Stalls: stalls(g)}
+		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Stalls: stalls(g), Unreached: g.Meta.Unreached.List()}
+		if last, ok := k.unreached[m.Name]; ok && l.Alive { // a link that comes and goes must not take leaders with it
+			l.For = min(l.For, now.Sub(last))
+		}
 		l.Unregistered = k.unregisteredFor(now, &m, g)
 		l.Uplink, l.UplinkFor = k.uplinks.of(now, m.Name)
 		list = append(list, l)

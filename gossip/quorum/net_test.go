@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // network is an in-memory network with any text as an address. Gateways can be disconnected, and can move to other
@@ -17,6 +19,8 @@ type network struct {
 	ports    map[string]*fakePort // by address
 	cut      map[string]bool      // by gateway
 	silenced map[string]bool      // by gateway
+
+	delay time.Duration // of each write; set before the first gateway starts
 
 	writes atomic.Int64 // sent messages, answers included
 }
@@ -74,6 +78,8 @@ type fakeConn struct {
 	net.Conn
 	peer string
 	port *fakePort
+
+	written atomic.Pointer[chan struct{}] // closed when the last delayed write is done
 }
 
 func (c *fakeConn) Close() error {
@@ -86,6 +92,19 @@ func (c *fakeConn) Close() error {
 func (c *fakeConn) Write(b []byte) (int, error) {
 	c.port.net.writes.Add(1)
 	if c.port.net.dropsData(c.port.name, c.peer) {
+		return len(b), nil
+	}
+	if delay := c.port.net.delay; delay > 0 {
+		data := slices.Clone(b)
+		done := make(chan struct{})
+		before := c.written.Swap(&done)
+		time.AfterFunc(delay, func() {
+			defer close(done)
+			if before != nil {
+				<-*before
+			}
+			_, _ = c.Conn.Write(data)
+		})
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
@@ -153,7 +172,7 @@ func (p *fakePort) connect(addr, protocol string) (here, there *fakeConn, at *fa
 		return nil, nil, nil
 	}
 	near, far := net.Pipe()
-	here, there = &fakeConn{near, to.name, p}, &fakeConn{far, p.name, to}
+	here, there = &fakeConn{Conn: near, peer: to.name, port: p}, &fakeConn{Conn: far, peer: p.name, port: to}
 	p.conns[here], to.conns[there] = struct{}{}, struct{}{}
 	return here, there, to.listeners[protocol]
 }

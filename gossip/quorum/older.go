@@ -103,7 +103,11 @@ func (e entryID) isBefore(o entryID) bool {
 
 // queryAll returns the answers of the gateways in reach that have a log of this site.
 func (q *Quorum) queryAll(names []string) (answers []answer) {
-	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
+	timeout := queryTimeout
+	if r, ok := q.running(); ok { // see Keeper.adaptTimeouts
+		timeout += r.ReloadableConfig().ElectionTimeout - q.c.Profile.Election
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	all := make([]answer, len(names))

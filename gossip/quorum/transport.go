@@ -97,7 +97,11 @@ func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft
 		*a = raft.RequestVoteResponse{RPCHeader: gateHeader, Term: term}
 		return nil
 	}
-	return t.NetworkTransport.RequestVote(id, to, r, a)
+	err := t.NetworkTransport.RequestVote(id, to, r, a)
+	if err == nil && a.Granted {
+		t.heartbeats.noteAnswer(id, r.Term) // the first answer of a distant follower would come after the end of the lease
+	}
+	return err
 }
 
 // startElection makes this gateway's raft stand for election at once, like the target of a

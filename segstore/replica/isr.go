@@ -65,19 +65,22 @@ func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 // wantedISR returns the replicas that should be in sync. Members leave if they have lagged for too
 // long or have lost confirmed records. Replicas that have caught up join.
 func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
-	var isr []metadata.NodeID
+	var isr, joining []metadata.NodeID
+	for _, n := range p.state.Replicas {
+		if f := p.followers[n]; f != nil && !p.state.InISR(n) && p.mayJoin(now, n, f) {
+			joining = append(joining, n)
+		}
+	}
 	for _, n := range p.state.ISR {
 		f := p.followers[n]
 		if f == nil || !p.lost(f) && (!p.late(now, f) || p.waitsForRead(now, f)) {
 			isr = append(isr, n)
 		}
 	}
-	for _, n := range p.state.Replicas {
-		if f := p.followers[n]; f != nil && !p.state.InISR(n) && p.mayJoin(now, n, f) {
-			isr = append(isr, n)
-		}
+	if len(isr)+len(joining) < p.minInsync && p.keepsSuccessors() {
+		isr = slices.DeleteFunc(slices.Clone(p.state.ISR), func(n metadata.NodeID) bool { return n != p.opt.Self && p.lost(p.followers[n]) })
 	}
-	return isr
+	return append(isr, joining...)
 }
 
 // lost reports whether a follower lacks records that it had confirmed.

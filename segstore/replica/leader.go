@@ -147,8 +147,11 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		*f = follower{incarnation: incarnation, end: -1, caughtUp: f.caughtUp}
 	}
 	if p.hasMore(node, r) {
-		a.Err, f.caughtUp = fmt.Errorf("%w any more: this log lacks records that yours has", ErrNotLeader), now
-		fx.Elect = p.electOther(now, node)
+		a.Err = fmt.Errorf("%w any more: this log lacks records that yours has", ErrNotLeader)
+		// A follower that can't be reached would get the leadership and lose it again. It leaves the ISR like a silent one.
+		if p.opt.Unreached == nil || !p.opt.Unreached(node) {
+			f.caughtUp, fx.Elect = now, p.electOther(now, node)
+		}
 		return a, false, p.act(now, fx)
 	}
 	if p.mustWait() && !p.state.InISR(node) {

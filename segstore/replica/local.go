@@ -58,7 +58,7 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	}
 	log.Replicate(l.placed)
 	self, incarnation := m.Self()
-	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, IsNeeded: l.isStillNeeded})
+	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached, IsNeeded: l.isStillNeeded})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err

@@ -46,6 +46,7 @@ type Config struct {
 	Settings      func(metadata.StreamConfig) metadata.StreamConfig
 	ReplicaLagMax time.Duration
 	Slow          func(metadata.NodeID) bool // see Options
+	Unreached     func(metadata.NodeID) bool // see Options
 	ScrubEvery    time.Duration              // how long a scrub of all replicas takes; 0: no scrubbing
 	Logger        *slog.Logger
 }

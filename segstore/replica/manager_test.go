@@ -2,8 +2,8 @@ package replica
 
 import (
 	"errors"
-	"sync"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"

@@ -25,6 +25,8 @@ type Options struct {
 	ReplicaLagMax time.Duration // how long a follower may be behind; 0: ReplicaLagMaxDefault
 	// Slow reports whether a gateway's card takes seconds for each flush; nil: none does.
 	Slow func(metadata.NodeID) bool
+	// Unreached reports whether this gateway can't connect to another one that is alive; nil: it can.
+	Unreached func(metadata.NodeID) bool
 	// IsNeeded reports whether partitions need this gateway as their last in-sync replica for long, so that it can't set its
 	// logs aside. Then it truncates confirmed records after an unclean election. nil: it is needed.
 	IsNeeded func() bool

@@ -20,6 +20,7 @@ const (
 	WithoutProducerCheck                      // append duplicates
 	WithoutProducerRollback                   // remember batches that were cut off
 	WithoutSuccession                         // a leader that lost its log's end, or can't read it, does not resign
+	WithoutSuccessors                         // a leader that is cut off removes all followers from the ISR, so that none can replace it
 	WithoutAssertions                         // broken invariants do not stop the partition: the simulator has to find them
 )
 

@@ -167,17 +167,18 @@ func TestLateAnswerOfFormerLeader(t *testing.T) {
 // cut could lose the records.
 func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	testRule(t, WithoutMinISRWatermark, func(site *manualSite) string {
-		site.elect(A, allGateways, allGateways...)
+		site.state.Replicas = []metadata.NodeID{A, B} // with a third one, B would stay in the ISR: see keepsSuccessors
+		site.elect(A, site.state.Replicas, A, B)
 		site.append(A)
 		site.sync(A)
-		site.follow(A, B, C)
+		site.follow(A, B)
 		site.append(A)
 		site.sync(A)
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 		site.now += 2*ReplicaLagMaxDefault + 1
 		site.handleEffects(A, site.gateways[A].Altered(site.now, site.gateways[A].requestedISR, site.grant(A), nil))
 		if n := len(site.state.ISR); n != 1 {
-			return fmt.Sprintf("%d replicas are in sync, want 1: B and C sent no requests", n)
+			return fmt.Sprintf("%d replicas are in sync, want 1: B sent no requests", n)
 		}
 		if hw := site.gateways[A].HighWatermark(); hw != 1 {
 			return fmt.Sprintf("high watermark of A: %d, want 1", hw)

@@ -43,6 +43,20 @@ func (p *Partition) cantLead(now time.Duration) bool {
 	return false
 }
 
+// keepsSuccessors reports whether late followers stay in the ISR if it would fall below min_insync without them. No record
+// is confirmed either way. But the fault may be in this leader's network, and only an in-sync replica can replace it.
+// That needs min_insync replicas besides this one.
+//
+// An unsure leader lets no replica catch up while it waits. So it gives up the silent followers if another one asks.
+func (p *Partition) keepsSuccessors() bool {
+	for n, f := range p.followers {
+		if f.incarnation != 0 && !p.state.InISR(n) && p.mustWait() {
+			return false
+		}
+	}
+	return len(p.state.Replicas) > p.minInsync && !p.without(WithoutSuccessors)
+}
+
 // Serving is the state of reading the records that a follower requested.
 type Serving uint8
 

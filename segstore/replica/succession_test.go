@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"cistern/gossip/metadata"
@@ -65,6 +66,7 @@ func TestUnsureLeaderTruncatesNoFollower(t *testing.T) {
 // Leader A can't read the records that its followers request. They stay in the ISR as long as they send requests.
 func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 	site := newManualSite(t, 0)
+	site.minInsync = 1
 	site.elect(A, allGateways, allGateways...)
 	site.append(A)
 	site.sync(A)
@@ -86,5 +88,49 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if g := site.gateways[A]; g.requestedISR == nil || len(g.requestedISR.ISR) != 1 {
 		t.Errorf("A requests the ISR %+v, want A alone", g.requestedISR)
+	}
+}
+
+// No follower reaches leader A. They stay in the ISR, since one of them has to replace A. With enough replicas left, a
+// late one leaves.
+func TestLeaderThatIsCutOffKeepsSuccessors(t *testing.T) {
+	testRule(t, WithoutSuccessors, func(site *manualSite) string {
+		site.elect(A, allGateways, allGateways...)
+		site.append(A)
+		site.sync(A)
+		site.now += 100 * ReplicaLagMaxDefault
+		site.handleEffects(A, site.gateways[A].Tick(site.now))
+		if r := site.gateways[A].requestedISR; r != nil {
+			return fmt.Sprintf("A requests the ISR %v, want no change", r.ISR)
+		}
+		site.follow(A, B)
+		if isr := site.grant(A).Partition.ISR; !slices.Equal(isr, []metadata.NodeID{A, B}) {
+			return fmt.Sprintf("A requests the ISR %v, want A and B", isr)
+		}
+		return ""
+	})
+}
+
+// B replaces A, which can still connect to B and has an unconfirmed record more. B does not give the leadership back, and
+// does not wait for A for ever: C has to catch up.
+func TestUnsureLeaderGoesOnWithoutUnreachedFollower(t *testing.T) {
+	site := newManualSite(t, 0)
+	b := site.gateways[B]
+	b.opt.Unreached = func(n metadata.NodeID) bool { return n == A }
+	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
+	site.append(A)
+	site.sync(A)
+	site.follow(A, B)
+	site.append(A)
+	site.sync(A)
+	b.unsure = true
+	site.elect(B, []metadata.NodeID{A, B}, allGateways...)
+	for range unsureLagFactor + 1 {
+		site.now += ReplicaLagMaxDefault
+		site.fetch(B, A)
+		site.fetch(B, C)
+	}
+	if b.requestedLeader != nil || b.requestedISR == nil || !slices.Equal(b.requestedISR.ISR, []metadata.NodeID{B}) {
+		t.Errorf("B requests the leader %+v and the ISR %+v, want no other leader, and B alone", b.requestedLeader, b.requestedISR)
 	}
 }

@@ -1,0 +1,112 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/replica"
+)
+
+// WithoutLinkReports switches off the reports of gateways that can't connect to another one.
+const WithoutLinkReports Mutation = -1
+
+// linkFault is a fault of one gateway's site port: no connection to it works, while gossip calls it alive. Its
+// proposals and the metadata still pass, as small packets do.
+type linkFault struct {
+	victim   *gateway // nil: no fault
+	isOneWay bool     // the victim can still fetch from others
+	reported time.Duration
+}
+
+// Times of a linkFault.
+const (
+	linkFaultTime   = 40 * time.Second
+	linkSettledFrom = 25 * time.Second // from then on batches are confirmed, and the leader stays
+)
+
+// blocks reports whether a gateway can't connect to another one.
+func (f *linkFault) blocks(from, to *gateway) bool {
+	return from != to && (to == f.victim || from == f.victim && !f.isOneWay)
+}
+
+// request is like send, for a message over a connection that the sender has made.
+func (s *Simulation) request(from, to *gateway, do func()) {
+	if !s.link.blocks(from, to) {
+		s.send(from, to, do)
+	}
+}
+
+// unreached returns the gateways that g reports as unreached.
+func (s *Simulation) unreached(g *gateway) (names []string) {
+	for _, o := range s.gateways {
+		if s.link.blocks(g, o) && s.now >= s.link.reported && !s.isOff(WithoutLinkReports) {
+			names = append(names, o.name)
+		}
+	}
+	return names
+}
+
+// isUnreached is replica.Options.Unreached.
+func (g *gateway) isUnreached(n metadata.NodeID) bool {
+	return g.s.link.blocks(g, g.s.byID(n)) && len(g.s.unreached(g)) > 0
+}
+
+// breakLinks cuts the leader off after all other faults have ended. If the other replicas are enough for min_insync, the
+// partition must go on, under one leader.
+func (s *Simulation) breakLinks() {
+	p := s.partitionState()
+	if !s.BreakLinks || s.Violation != nil || s.LeaveOne || len(p.Replicas) <= s.MinInsync {
+		return
+	}
+	s.count("leaders with broken links")
+	if s.chance(0.5) { // a leader that has just started, with followers that are unsure as well
+		for _, g := range s.gateways {
+			s.restart(g, true, 10*time.Millisecond)
+		}
+		s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || s.gateways[0].up && s.insync() })
+	}
+	began, hasViolation := s.now, func() bool { return s.Violation != nil }
+	s.link = linkFault{victim: s.leader(), isOneWay: s.chance(0.5), reported: s.now + s.randomBetween(time.Second, 12*time.Second)}
+	s.trace("links to %s break, one way: %v", s.link.victim.name, s.link.isOneWay)
+	s.until(began+linkSettledFrom, hasViolation)
+	confirmed, epoch := len(s.check.committed), s.partitionState().LeaderEpoch
+	s.until(began+linkFaultTime, hasViolation)
+	switch {
+	case hasViolation():
+	case len(s.check.committed) == confirmed:
+		s.violate("L", "nothing is confirmed while %s is cut off: %s", s.link.victim.name, s.describeState())
+	case s.partitionState().LeaderEpoch != epoch:
+		s.violate("L", "the leader changes again and again while %s is cut off: %s", s.link.victim.name, s.describeState())
+	}
+	s.link = linkFault{}
+}
+
+// A leader whose links pass nothing is replaced, and no record is lost. That needs the reports of the other gateways, and
+// in-sync replicas that the leader has not removed.
+func TestLeaderWithBrokenLinks(t *testing.T) {
+	t.Parallel()
+	run := func(seed uint64, change func(*Options)) *Violation {
+		o := RandomOptions(seed)
+		o.BreakLinks, o.LeaveOne, o.FaultTime = true, false, o.FaultTime/4
+		change(&o)
+		return Run(seed, o, nil).Violation
+	}
+	for seed := range env(t, "CISTERN_SIM_SEEDS", 200) / 10 {
+		if v := run(seed, func(*Options) {}); v != nil {
+			t.Errorf("seed %d: %s", seed, v)
+		}
+	}
+	for name, change := range map[string]func(*Options){
+		"reports":    func(o *Options) { o.Mutation = WithoutLinkReports },
+		"successors": func(o *Options) { o.Rules = replica.WithoutSuccessors },
+	} {
+		var v *Violation
+		for seed := uint64(0); v == nil && seed < 100; seed++ {
+			v = run(seed, change)
+		}
+		if v == nil || v.Invariant != "L" {
+			t.Errorf("without %s: got %v, want a partition that confirms nothing", name, v)
+		}
+	}
+}

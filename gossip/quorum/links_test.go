@@ -1,0 +1,70 @@
+package quorum
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/gossip"
+	"cistern/gossip/metadata"
+)
+
+// The raft leader still sends heartbeats, but the others can't connect to it, and so can't propose changes.
+func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		s.start("a", "b", "c")
+		s.formed("a", "b", "c")
+		first, term := s.leader(), s.term()
+		others := slices.DeleteFunc([]string{"a", "b", "c"}, func(name string) bool { return name == first })
+		report := func(name string) {
+			s.set(name, func(m *gossip.Member) { m.Meta.Unreached = gossip.Names(first) })
+			time.Sleep(5 * keeperTick)
+		}
+		report(others[0])
+		if s.term() != term {
+			t.Fatal("the report of one gateway has caused an election")
+		}
+		report(others[1])
+		if s.leader() == first {
+			t.Fatalf("%s still leads, want another gateway", first)
+		}
+		term = s.term()
+		time.Sleep(time.Minute)
+		if s.term() != term {
+			t.Errorf("the term has risen from %d to %d, want no more elections", term, s.term())
+		}
+	})
+}
+
+// A round trip takes twice as long as raft's lease, and as its timeout for elections.
+func TestDistantVotersKeepTheirLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		s.net.delay = 500 * time.Millisecond
+		for _, name := range []string{"a", "b", "c"} {
+			s.set(name, func(m *gossip.Member) { m.RoundTrip = 2 * s.net.delay })
+			s.start(name)
+		}
+		time.Sleep(time.Minute)
+		s.formed("a", "b", "c")
+		s.leader()
+		term := s.term()
+		time.Sleep(time.Minute)
+		s.propose("b", putStream("s"))
+		if s.term() != term {
+			t.Errorf("the term has risen from %d to %d, want no more elections", term, s.term())
+		}
+	})
+}
+
+// A gateway gets leaders back only when no other one has failed to reach it for RebalanceAfter.
+func TestReportedGatewayIsNotSteady(t *testing.T) {
+	k := Keeper{unreached: map[string]time.Time{"a": time.Now()}}
+	img := metadata.NewImage()
+	img.Members[1] = metadata.Member{ID: 1, Name: "a"}
+	live := k.liveness(img, []gossip.Member{{Name: "a", Since: time.Now().Add(-24 * time.Hour)}})
+	if !live[0].Alive || live[0].For > time.Hour {
+		t.Errorf("got %+v, want a gateway that counts as alive since the last report", live[0])
+	}
+}
