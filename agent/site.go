@@ -162,7 +162,7 @@ func (s *site) openReplicas() {
 	s.peers = peer.New(peer.Config{Name: a.config.Gateway.Name, Dial: s.port.Dial, OnReset: s.checkPeer, Logger: a.log})
 	s.replicas = replica.NewManager(replica.Config{
 		Store: a.store, Peers: s.peers, Controller: s.quorum, MinInsync: controller.MinInsync, Settings: s.settingsHere,
-		ReplicaLagMax: a.config.Site.ReplicaLagMax, Slow: s.isSlow, ScrubEvery: a.config.Storage.ScrubEvery, Logger: a.log,
+		ReplicaLagMax: a.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: a.config.Storage.ScrubEvery, Logger: a.log,
 	})
 	s.server = &peer.Server{Service: s.replicas, Logger: a.log}
 	s.forward = forward.New(forward.Config{
@@ -235,6 +235,7 @@ func (s *site) start(parts *supervisor) {
 	parts.start("forwarder", s.forward.Run)
 	parts.start("site", s.run)
 	parts.start("card", s.reportStalls)
+	parts.start("links", s.reportLinks)
 }
 
 // runQuorum runs the quorum. If raft does not stop in time that is no error, since all agreed changes are on flash.

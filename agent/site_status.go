@@ -100,6 +100,7 @@ func (s *site) members(image *metadata.Image, q quorum.Status) []status.Member {
 			byName[g.Name] = m
 		}
 		m.State, m.Since, m.Meta = g.State.String(), g.Since, g.Meta
+		m.RoundTripSeconds, m.UDPBlocked = g.RoundTrip.Seconds(), g.UDPBlocked
 	}
 	all := make([]status.Member, 0, len(byName))
 	for _, m := range byName {

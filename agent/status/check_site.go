@@ -36,6 +36,7 @@ func checkSite(h *Health, d *Document) {
 	h.Update(NoOperators, s.NoOperators, "")
 	h.Update(UsersIgnored, len(s.UsersIgnored) > 0, "%s", joinNames(s.UsersIgnored))
 	h.Update(UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", joinNames(s.UsersUnsigned))
+	checkLinks(h, s, d.Gateway.Name)
 	checkParked(h, d)
 	h.Update(MendingWaits, len(s.Mending) > 0, "%s", joinNames(s.mendingTexts()))
 	h.Update(RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))

@@ -26,11 +26,16 @@ const electionGrace = 10 * time.Second
 // cardGrace is the time for a card's internal garbage collection.
 const cardGrace = 3 * time.Second
 
+// linkGrace is the time for a second probe of a link. A single one may fail by chance.
+const linkGrace = 5 * time.Second
+
 // grace returns how long a state has to last until it is reported as a warning.
 func (c Code) grace() time.Duration {
 	switch c {
 	case CardSlow:
 		return cardGrace
+	case LinkBroken, LargePacketsLost, LinkSlow:
+		return linkGrace
 	case SiteForming, GatewayUnregistered, GatewayBehind, GatewayFenced, SiteNoQuorum, UnderReplicated, PartitionLeaderless:
 		return electionGrace
 	}

@@ -101,6 +101,10 @@ type Member struct {
 	Voter        bool      `json:"voter"`
 	QuorumLeader bool      `json:"quorum_leader"`
 
+	// The path from this gateway to the member.
+	RoundTripSeconds float64 `json:"round_trip_seconds,omitempty"`
+	UDPBlocked       bool    `json:"udp_blocked,omitempty"`
+
 	ID          metadata.NodeID `json:"id"`
 	Incarnation uint64          `json:"incarnation"`
 	Fenced      bool            `json:"fenced"`    // taken for dead: leads no partition, and is in no ISR

@@ -70,6 +70,14 @@ var (
 		"Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot.")
 	GatewayDead = define("GATEWAY_DEAD", Warn, "a gateway is dead: the others of its site can't reach it",
 		"Check its power, its card and its network. Its devices have to use the other gateways until then.")
+	LinkBroken = define("LINK_BROKEN", Warn, "a gateway is alive, but others can't connect to its site port",
+		"Allow TCP to the address that is named, in both directions. If large packets vanish, correct the MTU of the tunnel or router, and let ICMP pass.")
+	LargePacketsLost = define("LARGE_PACKETS_LOST", Warn, "large packets vanish between gateways",
+		"Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower.")
+	LinkSlow = define("LINK_SLOW", Warn, "gateways are too far apart for one site",
+		"Check whether other traffic fills this link, or give each place a site of its own. With round trips above 0.5 s replicas fall out of sync, and devices wait long or get no confirmation.")
+	UDPBlocked = define("UDP_BLOCKED", Warn, "UDP does not pass between gateways",
+		"Allow UDP to the port of gossip in [site], in both directions. Until then the gateways use TCP instead, which takes more packets and notices a failure later.")
 	CardFailing = define("CARD_FAILING", Warn, "the card is worn out or refuses writes",
 		"Replace it now: stop the gateway and copy its data folder to a new card. On a site, remove the gateway instead, and let it join again with an empty card.")
 	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "confirmed records were given up",

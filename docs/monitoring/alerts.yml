@@ -149,6 +149,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a gateway is dead: the others of its site can't reach it"
           description: "Check its power, its card and its network. Its devices have to use the other gateways until then. `cistern status` has the details."
+      - alert: CisternLinkBroken
+        expr: cistern_warning{code="LINK_BROKEN"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a gateway is alive, but others can't connect to its site port"
+          description: "Allow TCP to the address that is named, in both directions. If large packets vanish, correct the MTU of the tunnel or router, and let ICMP pass. `cistern status` has the details."
+      - alert: CisternLargePacketsLost
+        expr: cistern_warning{code="LARGE_PACKETS_LOST"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: large packets vanish between gateways"
+          description: "Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower. `cistern status` has the details."
+      - alert: CisternLinkSlow
+        expr: cistern_warning{code="LINK_SLOW"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: gateways are too far apart for one site"
+          description: "Check whether other traffic fills this link, or give each place a site of its own. With round trips above 0.5 s replicas fall out of sync, and devices wait long or get no confirmation. `cistern status` has the details."
+      - alert: CisternUdpBlocked
+        expr: cistern_warning{code="UDP_BLOCKED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: UDP does not pass between gateways"
+          description: "Allow UDP to the port of gossip in [site], in both directions. Until then the gateways use TCP instead, which takes more packets and notices a failure later. `cistern status` has the details."
       - alert: CisternCardFailing
         expr: cistern_warning{code="CARD_FAILING"} == 1
         for: 15m
