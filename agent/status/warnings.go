@@ -64,7 +64,7 @@ var (
 		"Switch it off, or let it join again with its records: stop it, run `cistern site forget` and start it. Until then devices can't connect to it, and have to use another gateway.")
 	CertificateUnusable = define(mqtt.CertificateUnusable, Failing, "devices can't connect with TLS: a listener's certificate can't be used",
 		"Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once.")
-	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern has found a fault in itself: records may be lost, or arrive twice",
+	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern found a fault in itself: records may be lost, or arrive twice",
 		"Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart.")
 	DataInMemory = define("DATA_IN_MEMORY", Warn, "the data folder is in memory, and a power cut deletes its records",
 		"Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot.")

@@ -133,7 +133,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: Cistern has found a fault in itself: records may be lost, or arrive twice"
+          summary: "{{ $labels.instance }}: Cistern found a fault in itself: records may be lost, or arrive twice"
           description: "Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart. `cistern status` has the details."
       - alert: CisternDataInMemory
         expr: cistern_warning{code="DATA_IN_MEMORY"} == 1
