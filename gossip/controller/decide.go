@@ -18,7 +18,7 @@ type Liveness struct {
 	// gateway with a new card can register only after its old incarnation is fenced.
 	Unregistered time.Duration
 
-	// Stalls means that flushes of its card take seconds, so that others wait for them. Such a gateway leads only
+	// Stalls means that flushes of its card take seconds, so that others wait for them, or fail. Such a gateway leads only
 	// partitions that no other gateway can lead.
 	Stalls bool
 	// Unreached has the names of members to whose site port this one can't connect, although they are alive.

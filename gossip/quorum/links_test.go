@@ -68,3 +68,13 @@ func TestReportedGatewayIsNotSteady(t *testing.T) {
 		t.Errorf("got %+v, want a gateway that counts as alive since the last report", live[0])
 	}
 }
+
+// A gateway whose journal has stopped gets no leaderships back.
+func TestLatchedGatewayCountsAsStalling(t *testing.T) {
+	img := metadata.NewImage()
+	img.Members[1] = metadata.Member{ID: 1, Name: "a"}
+	live := new(Keeper).liveness(img, []gossip.Member{{Name: "a", Meta: gossip.Meta{FlashLatched: true}}})
+	if !live[0].Stalls {
+		t.Errorf("got %+v, want Stalls", live[0])
+	}
+}
