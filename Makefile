@@ -63,6 +63,13 @@ test-timed: ## tests that measure time, and a crash of the drain at every step, 
 	$(GO) test -tags timed -count=1 -p 1 -timeout 30m -run '^TestTimed' -v $(addprefix ./,$(sort $(dir $(shell git ls-files '*_timed_test.go'))))
 	CISTERN_THOROUGH=1 $(GO) test -count=1 -timeout 30m -v ./bridge/drain/kafkasink ./bridge/drain/mqttsink
 
+FUZZTIME ?= 5s
+fuzz: ## every Fuzz function, for FUZZTIME=5s each
+	@failed=; for found in $$(grep -rEo --include='*_test.go' '^func Fuzz\w+' agent bridge cross firmware gossip segstore | sed 's|/[^/]*:func |:|'); do \
+		echo "$$found"; \
+		$(GO) test -run '^$$' -fuzz "^$${found#*:}$$" -fuzztime $(FUZZTIME) "./$${found%:*}" || failed="$$failed $$found"; \
+	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
+
 conformance: ## public test suites for MQTT brokers (python3, make suites)
 	$(GO) test -tags verify -count=1 -timeout 30m -parallel 4 -v ./cross/conformance
 

@@ -267,11 +267,3 @@ func (s *state) afterCrash() *state {
 	defer s.mu.Unlock()
 	return &state{durable: maps.Clone(s.durable), latest: maps.Clone(s.durable)}
 }
-
-// newProducer returns a new producer id.
-func newProducer(t *testing.T, b *Broker) (int64, error) {
-	client := bridge.New(bridge.Config{Brokers: []string{b.Addr()}})
-	defer client.Close()
-	id, _, err := client.InitProducerID(await.Context(t))
-	return id, err
-}

@@ -5,55 +5,30 @@ package kafka
 import (
 	"testing"
 
-	"github.com/vmihailenco/msgpack/v5"
-
 	"cistern/bridge/drain"
 )
 
 // Sequence numbers of a producer have 31 bits. The drain continues with 0 after the highest one, even if it
 // crashes there.
 func TestSequenceNumbersWrap(t *testing.T) {
-	const last = 1<<31 - 1
-	log := newBacklog(newTopic(t, sharedBroker(t), "wrap"), last-205)
-	st := newState()
-	log.fill(t, 1, 10)
-	g := drainTo(t, sharedBroker(t), log, st, nil)
-	g.awaitDrained()
-	g.stop()
-	began := log.HighWatermark()
+	const start = 1<<31 - 206
+	log := newBacklog(newTopic(t, sharedBroker(t), "wrap"), start)
 
-	// Store the state of a drain that has sent almost 2^31 records: a new producer id with base offset 0. Use
-	// the format of the first release.
-	key := "drain/" + log.id.String()
-	var stored struct {
-		Live struct {
-			drain.Cursor `msgpack:",inline"`
-		} `msgpack:"live"`
-	}
-	must(t, msgpack.Unmarshal(st.Get(key), &stored))
-	c := stored.Live.Cursor
-	if c.Position != began || c.Producer < 0 {
-		t.Fatalf("the stored cursor is %+v, want position %d", c, began)
-	}
-	id, err := newProducer(t, sharedBroker(t))
-	must(t, err)
-	c.Producer, c.Epoch, c.Base, c.InDoubt = id, 0, 0, true
-	b, err := msgpack.Marshal(&struct {
-		Version      uint8 `msgpack:"v"`
-		drain.Cursor `msgpack:",inline"`
-	}{1, c})
-	must(t, err)
-	must(t, st.PutSync(key, b))
+	// The flow has sent almost 2^31 records to another centre. Its records keep their sequence numbers at this one.
+	key, st := "drain/"+log.id.String(), newState()
+	c := drain.NewCursor(0)
+	c.Position, c.LogEpoch, c.Fresh, c.Target = start, 3, false, drain.Target{Cluster: "former", Topic: log.id.Stream}
+	must(t, st.PutSync(key, drain.EncodeCursor(c)))
 
-	for _, batches := range []int{15, 4, 2, 20} { // the third round passes the highest number
+	for _, batches := range []int{16, 4, 2, 20} { // the third round passes the highest number
 		log.fill(t, batches, 10)
-		g = drainTo(t, sharedBroker(t), log, st, nil)
+		g := drainTo(t, sharedBroker(t), log, st, nil)
 		g.awaitDrained()
 		st = g.state.afterCrash()
 		g.stop()
 	}
-	if p := g.d.Status().Partitions[0]; p.ProducerID != id {
-		t.Errorf("got producer id %d at the end, want %d", p.ProducerID, id)
+	if c, err := drain.DecodeCursor(st.Get(key)); err != nil || c.Base != 0 {
+		t.Errorf("the sequence numbers have begun again: got the cursor %+v, %v; want base 0", c, err)
 	}
-	checkReceived(t, sharedBroker(t), log, last-205)
+	checkReceived(t, sharedBroker(t), log, start)
 }

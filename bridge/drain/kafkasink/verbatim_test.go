@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/await"
@@ -20,8 +21,8 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 		log.append(t, 50, codec)
 		log.append(t, 1, codec)
 	}
-	// This batch is larger than the drain's read buffer.
-	log.appendAt(t, 1, metadata.CodecNone, 1700000000000, 900_000)
+	// This batch is larger than the drain's read buffer. An old one would be retimed for a real broker's retention.ms.
+	log.appendAt(t, 1, metadata.CodecNone, time.Now().UnixMilli(), 900_000)
 	for name, opts := range releases {
 		run(t, name, func(t *testing.T) {
 			c := newCentre(t, opts...)

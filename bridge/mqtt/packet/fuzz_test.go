@@ -31,6 +31,7 @@ func FuzzDecode(f *testing.F) {
 // is at most twice as large as the received data.
 func FuzzReader(f *testing.F) {
 	f.Add([]byte("\x30\x03\x00\x01a\xc0\x00"), 3)
+	f.Add([]byte("\x30\x80\x80\x30abc"), 0) // too large
 	f.Fuzz(func(t *testing.T, b []byte, chunk int) {
 		chunk = 1 + max(0, chunk%64)
 		whole := NewReader(bytes.NewReader(b), 1<<16, nil)
@@ -38,6 +39,10 @@ func FuzzReader(f *testing.F) {
 		for {
 			h, body, err := whole.Next()
 			h2, body2, err2 := chunked.Next()
+			if err != nil { // the body of a packet that is too large is the part that was received until then
+				n := min(len(body), len(body2))
+				body, body2 = body[:n], body2[:n]
+			}
 			if h != h2 || !bytes.Equal(body, body2) || (err == nil) != (err2 == nil) {
 				t.Fatalf("read at once: %v % x %v; read in chunks: %v % x %v", h, body, err, h2, body2, err2)
 			}
