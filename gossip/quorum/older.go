@@ -21,7 +21,7 @@ import (
 // everything from the raft leader, like a gateway with a new card.
 var ErrDiverged = errors.New("the site has agreed on other changes than this gateway has applied")
 
-// eraTerms is the number of raft terms in an era. A site has fewer elections than that between the day
+// eraTerms is the number of raft terms in an era. A site has fewer elections than half of that between the day
 // when the image of a card is taken and the day when it is restored.
 const eraTerms = 1 << 16
 
@@ -38,6 +38,9 @@ type freshness struct {
 	// firstTerm is the first term in which this gateway has certainly not voted. 0: any term is safe, because
 	// the log was found equal to a raft leader's, or is empty.
 	firstTerm atomic.Uint64
+	// spread is added to firstTerm for a candidate that has to begin the era. Restored gateways may begin an era that a newer
+	// copy has seen already. With the same terms, raft would take different entries for equal.
+	spread uint64
 
 	longest  atomic.Pointer[ballot] // the last candidate that had the longest log in reach
 	standing atomic.Bool            // a goroutine of mayStand is running
@@ -48,7 +51,7 @@ type freshness struct {
 
 // begin reads the state from the store. It is called before raft runs.
 func (f *freshness) begin(s *store) error {
-	f.began = time.Now()
+	f.began, f.spread = time.Now(), rand.Uint64N(eraTerms/2)
 	last, err := s.LastIndex()
 	kept, listErr := snapshots{s}.List()
 	term, termErr := s.GetUint64(keyTerm)
@@ -72,11 +75,12 @@ func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
 	first := q.fresh.firstTerm.Load()
 	switch {
 	case q.raft.LastIndex() == 0:
-		return q.promise.includes(b.candidate), 0
+		// After ErrDiverged the term here may be far ahead. Each leader would step down until the site has reached it.
+		return q.promise.includes(b.candidate), q.raft.CurrentTerm()
 	case first == 0:
 		return true, 0
 	case !b.pre && b.term < first:
-		return false, first
+		return false, first + q.fresh.spread
 	}
 	return time.Since(q.fresh.began) > longestFirst || q.hasLongest(b), 0
 }
@@ -125,8 +129,11 @@ func (q *Quorum) queryAll(names []string) (answers []answer) {
 
 // compareEntries returns ErrDiverged if a raft leader's entries contradict those applied here.
 func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
-	if a.PrevLogEntry == 0 || a.Term < q.raft.CurrentTerm() {
-		return nil // a heartbeat, the very first entry, or a former leader, which raft refuses
+	if a.Term < q.raft.CurrentTerm() {
+		return q.compareFormer(a.Term, a.LeaderCommitIndex)
+	}
+	if a.PrevLogEntry == 0 {
+		return nil // a heartbeat, or the very first entry
 	}
 	applied := q.raft.AppliedIndex()
 	known, err := q.agrees(entryID{a.PrevLogEntry, a.PrevLogTerm}, applied)
@@ -137,6 +144,17 @@ func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 	}
 	if err == nil && known && len(a.Entries) == 0 && a.PrevLogEntry >= a.LeaderCommitIndex {
 		q.fresh.firstTerm.Store(0)
+	}
+	return err
+}
+
+// compareFormer checks a raft leader of an earlier term, which raft refuses. Entries of later terms always follow the ones that
+// it has committed. Otherwise restored gateways have continued without this one, which must not replace their leader.
+func (q *Quorum) compareFormer(term, committed uint64) error {
+	index := min(committed, q.raft.LastIndex())
+	here, err := q.store.termOf(index)
+	if err == nil && here > term {
+		return fmt.Errorf("%w: its leader of term %d has committed %d entries, but entry %d here is of term %d", ErrDiverged, term, committed, index, here)
 	}
 	return err
 }
@@ -158,7 +176,10 @@ func (q *Quorum) agrees(theirs entryID, applied uint64) (bool, error) {
 
 // compareSnapshot returns ErrDiverged for a snapshot that ends before this gateway's log. Raft can't go back.
 func (q *Quorum) compareSnapshot(r *raft.InstallSnapshotRequest) error {
-	if last := q.raft.LastIndex(); r.LastLogIndex < last && r.Term >= q.raft.CurrentTerm() {
+	if r.Term < q.raft.CurrentTerm() {
+		return q.compareFormer(r.Term, r.LastLogIndex)
+	}
+	if last := q.raft.LastIndex(); r.LastLogIndex < last {
 		return fmt.Errorf("%w: its snapshot ends at %d, the log of this gateway at %d", ErrDiverged, r.LastLogIndex, last)
 	}
 	return nil
@@ -181,7 +202,7 @@ func (q *Quorum) mayStand(term uint64) (yes bool, first uint64) {
 			_ = q.trans.startElection(ctx) // if it fails, raft starts an election itself a little later
 		})
 	}
-	return term >= first, first
+	return term >= first, first + q.fresh.spread
 }
 
 // diverge ends Run, which drops the log and returns ErrDiverged.

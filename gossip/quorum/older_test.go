@@ -97,6 +97,7 @@ func allRestored(t *testing.T, changes int) {
 		if !errors.Is(n.err, ErrDiverged) {
 			t.Fatalf("c ended with %v, want %v", n.err, ErrDiverged)
 		}
+		n.crash()
 		s.boot("c", "c:9000", n.dir)
 	}
 	s.await("the present streams at c", func() bool { return s.hasStream("c", "other") && !s.hasStream("c", "newer") })
@@ -164,7 +165,7 @@ func TestEntriesOfFormerLeader(t *testing.T) {
 			if err := q.compareEntries(other); !errors.Is(err, c.want) {
 				t.Errorf("entries of term %d in %d: got %v, want %v", c.of, term, err, c.want)
 			}
-			if err := q.compareSnapshot(&raft.InstallSnapshotRequest{Term: c.of, LastLogIndex: last - 1}); !errors.Is(err, c.want) {
+			if err := q.compareSnapshot(&raft.InstallSnapshotRequest{Term: c.of, LastLogIndex: 1}); !errors.Is(err, c.want) {
 				t.Errorf("a snapshot of term %d in %d: got %v, want %v", c.of, term, err, c.want)
 			}
 		}
@@ -190,4 +191,39 @@ func TestDropUnsupported(t *testing.T) {
 			t.Errorf("%d changes, answers %+v: %d are left, want %d", len(c.due), c.answers, len(got), c.want)
 		}
 	}
+}
+
+// The newest copy was made after a restart of the site. The older ones start first, and begin the same era once more. Their
+// changes must not get the terms and indexes of those in the newest copy: raft would take them for the same.
+func TestRestoredSiteRepeatsAnEra(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		s.start("a", "b", "c")
+		s.formed("a", "b", "c")
+		s.propose("a", putStream("old"))
+		older := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b")}
+		same := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b"), "c": s.copyFolder("c")}
+		restart := func(copies map[string]string, streams ...string) {
+			s.crashAll()
+			for name, dir := range copies {
+				s.boot(name, name+":9000", dir)
+			}
+			s.leader()
+			for _, name := range streams {
+				s.propose("a", putStream(name))
+			}
+		}
+		restart(same, "newer")
+		s.await("the newer stream at c", func() bool { return s.hasStream("c", "newer") })
+		newest := s.copyFolder("c")
+		restart(older, "other", "more", "last")
+		n := s.boot("c", "c:9000", newest)
+		s.await("c to follow, or to end", func() bool { return n.ended() || s.hasStream("c", "last") })
+		if n.ended() { // with ErrDiverged
+			n.crash()
+			s.boot("c", "c:9000", n.dir)
+		}
+		s.await("the present streams at c", func() bool { return s.hasStream("c", "last") && !s.hasStream("c", "newer") })
+		s.awaitEqualImages()
+	})
 }

@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -178,6 +179,9 @@ func (n *node) register(ctx context.Context) {
 		r, err := n.q.Propose(once, metadata.Change{Register: &metadata.Register{Name: n.name, Address: n.addr, Weight: 1,
 			StoreID: n.name, StoreIncarnation: uint64(time.Now().UnixNano())}})
 		cancel()
+		if errors.Is(err, ErrStopped) {
+			return
+		}
 		if err == nil && r.Err() == nil {
 			n.site.set(n.name, func(m *gossip.Member) { m.Meta.Incarnation = r.Incarnation })
 			return
