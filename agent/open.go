@@ -191,6 +191,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 	c := mqtt.Config{
 		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.shares, Version: a.version, Metrics: a.sets[0], Logger: a.log,
+		Origin: a.origin, LoopOf: a.loopOf,
 	}
 	c.Limits.MemoryBytes = deviceMemory()
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {

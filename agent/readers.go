@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 
@@ -32,7 +33,11 @@ func (a *Agent) openReaders() error {
 func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	for _, s := range a.config.MQTT.Sources {
 		r := &reader{config: s, make: func() (*source.Source, error) {
-			return source.New(s, config.ReadSecret, a.router(), to, a.log)
+			src, err := source.New(s, config.ReadSecret, a.router(), to, a.log)
+			if m := &a.config.Uplink.MQTT; err == nil && a.config.Uplink.Centre() == config.CentreMQTT {
+				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: a.isUplinkV311})
+			}
+			return src, err
 		}}
 		if _, err := r.make(); err != nil { // report mistakes at the start
 			return nil, err
@@ -40,6 +45,17 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 		all = append(all, r)
 	}
 	return all, nil
+}
+
+// loopOf implements mqtt.Config.LoopOf. It does not matter which gateway of the site reads the source.
+func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter string) string {
+	for _, c := range a.config.MQTT.Sources {
+		s, err := source.New(c, config.ReadSecret, nil, nil, a.log)
+		if err == nil && s.Loops(ctx, source.Bridge{Address: bridge, Notice: notice}, filter) {
+			return c.URL
+		}
+	}
+	return ""
 }
 
 // readBrokers reads external brokers until ctx ends.

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"fmt"
+
 	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/mqttsink"
@@ -12,6 +14,7 @@ func (a *Agent) newMQTTSink() (drain.Sink, error) {
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: m.ClientID, User: m.User,
 		Site: a.config.Gateway.Site, Prefix: m.Prefix, QoS: m.QoS, Window: m.Window, Dial: a.uplinkMeter.dial, Logger: a.log,
+		Origin: a.origin,
 	}
 	if c.ClientID == "" {
 		c.ClientID = "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name
@@ -24,4 +27,20 @@ func (a *Agent) newMQTTSink() (drain.Sink, error) {
 		return nil, err
 	}
 	return mqttsink.New(c)
+}
+
+// origin implements message.Origin. Copies of a card share the store ID, but have other names.
+func (a *Agent) origin() string {
+	if a.site != nil {
+		if id := a.site.quorum.Site(); id != "" {
+			return id
+		}
+	}
+	return fmt.Sprintf("%x/%s", a.store.ID(), a.config.Gateway.Name)
+}
+
+// isUplinkV311 reports whether the uplink leads to a broker that supports only MQTT 3.1.1.
+func (a *Agent) isUplinkV311() bool {
+	sink, ok := a.reports.poster.(*mqttsink.Sink)
+	return ok && sink.IsV311()
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -48,8 +49,9 @@ func (a *Agent) checkWarnings(d *status.Document) {
 		problem := sessions.Problem()
 		h.Update(status.SessionsNotKept, problem != "", "%s", problem)
 	}
-	noInput := inputWarning(&a.config)
+	noInput, loop := inputWarning(&a.config), ""
 	for _, src := range d.Sources {
+		loop = cmp.Or(loop, src.Loop)
 		if !src.Connected && src.Error != "" {
 			noInput = src.Error
 		}
@@ -60,6 +62,7 @@ func (a *Agent) checkWarnings(d *status.Document) {
 		}
 	}
 	h.Update(status.SourceDown, noInput != "", "%s", noInput)
+	h.Update(status.SourceLoop, loop != "", "%s", loop)
 }
 
 // backlogShare estimates the share of max_bytes that undrained records take. Drained records can be deleted.

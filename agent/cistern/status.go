@@ -282,7 +282,7 @@ func sourceLine(s *status.Source) string {
 		count int64
 		text  string
 	}{
-		{s.SkippedRetained, "retained messages skipped"}, {s.Rejected, "rejected"},
+		{s.SkippedRetained, "retained messages skipped"}, {s.Returned, "came back from the uplink"}, {s.Rejected, "rejected"},
 		{s.DroppedQoS0, "with QoS 0 dropped"}, {s.SessionsLost, "sessions lost"},
 	} {
 		if n.count > 0 {

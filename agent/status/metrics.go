@@ -103,6 +103,7 @@ func (e *exposition) sources(all []Source) {
 	for _, s := range all {
 		e.Add("cistern_source_connected", "1 while the external broker is connected.", s.Connected, "url", s.URL)
 		e.Add("cistern_source_messages_total", "Messages read from the external broker.", s.Committed, "url", s.URL)
+		e.Add("cistern_source_returned_total", "The site's own records that came back from the external broker, and were not stored again.", s.Returned, "url", s.URL)
 		const lost, help = "cistern_source_lost_total", "Messages of the external broker that never became records."
 		e.Add(lost, help, s.Rejected, "url", s.URL, "reason", "rejected")
 		e.Add(lost, help, s.DroppedQoS0, "url", s.URL, "reason", "qos0")

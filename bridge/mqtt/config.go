@@ -12,6 +12,7 @@ import (
 
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -93,6 +94,12 @@ type Config struct {
 	Shares   fanout.Site                                    // nil if only clients of this gateway share subscriptions
 	Sessions session.Store                                  // nil if sessions end with this process
 	Access   Access                                         // nil if every client may use every topic
+
+	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.
+	Origin message.Origin
+	// LoopOf returns the URL of a source that would read again the messages that a bridge gets for filter, or "". notice
+	// is the topic of the bridge's state, or "". LoopOf may be nil.
+	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string
 
 	// UserAsClientID replaces the client id of each client by its user name. Then a user has one connection.
 	UserAsClientID bool

@@ -34,7 +34,8 @@ type conn struct {
 
 	// Known after CONNECT, then constant.
 	version   packet.Version
-	isBridge  bool // a Mosquitto bridge
+	isBridge  bool   // a Mosquitto bridge with MQTT 3.1 or 3.1.1
+	notice    string // the topic on which a Mosquitto bridge reports its state, else ""
 	client    string
 	user      string        // as the client sent it, or from its certificate
 	certified bool          // user is from the certificate

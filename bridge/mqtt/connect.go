@@ -78,6 +78,9 @@ func (c *conn) readConnect() (*packet.Connect, error) {
 	c.version = p.Version
 	if err == nil {
 		c.isBridge = p.Bridge
+		if topic := string(p.Will.Topic); isNotice(topic) {
+			c.notice = topic
+		}
 		c.mu.Lock()
 		c.clientLimits.set(&p.Properties)
 		c.mu.Unlock()

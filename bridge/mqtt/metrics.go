@@ -25,6 +25,7 @@ type counters struct {
 	bytesOut        *metrics.Counter
 	confirmed       *metrics.Counter
 	refused         *metrics.Counter
+	returned        *metrics.Counter
 	postponed       *metrics.Counter
 	dropped         *metrics.Counter
 	duplicates      *metrics.Counter
@@ -53,6 +54,7 @@ func newCounters(set *metrics.Set) *counters {
 		bytesOut:        count("network_sent_bytes_total", "Bytes to clients, without TLS."),
 		confirmed:       count("confirmed_total", "QoS 1 and 2 messages that were stored and confirmed."),
 		refused:         count("refused_total", "Messages that can never be stored."),
+		returned:        count("returned_total", "The site's own records that a client brought back, and that were not stored again."),
 		postponed:       count("postponed_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
 		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and are lost."),
 		duplicates:      count("duplicates_total", "Repeated PUBLISH packets that were not stored again."),

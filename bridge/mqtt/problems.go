@@ -34,6 +34,7 @@ const (
 	MessagesRefused = "MESSAGES_REFUSED"
 
 	SubscriptionsRefused = "SUBSCRIPTIONS_REFUSED"
+	BridgeLoop           = "BRIDGE_LOOP"
 
 	FileWrong           = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
 	CertificateExpires  = "CERTIFICATE_EXPIRES"  // it expires soon

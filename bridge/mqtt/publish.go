@@ -52,6 +52,13 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		c.refuseMessage(p, wrong, len(p.Payload)+h.Length-len(body), seq)
 		return nil
 	}
+	if c.s.config.Origin.IsOwn(p) {
+		c.s.count.returned.Inc()
+		if p.QoS > 0 {
+			c.settle(seq, packet.Success)
+		}
+		return nil
+	}
 	d := c.routed.find(p.Topic, c.router, c.client)
 	if p.QoS == 0 {
 		c.appendUnconfirmed(d, p)

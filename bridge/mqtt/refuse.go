@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -31,13 +32,45 @@ var (
 
 // refusal returns the reason why the topic has no route.
 func (d *destination) refusal() error {
-	switch notice, isNotice := strings.CutPrefix(d.topic, "$SYS/broker/connection/"); {
-	case isNotice && strings.HasSuffix(notice, "/state"):
+	switch {
+	case isNotice(d.topic):
 		return errNotice
 	case d.topic[0] == '$':
 		return errReserved
 	}
 	return errUnrouted
+}
+
+// isNotice reports whether a Mosquitto bridge reports its state on this topic.
+func isNotice(topic string) bool {
+	client, ok := strings.CutPrefix(topic, "$SYS/broker/connection/")
+	return ok && strings.HasSuffix(client, "/state")
+}
+
+// refuseLoop ends the connection of a bridge that subscribes to topics which the gateway reads from the bridge's broker. Each
+// message would circle, and nothing marks it. Without the bridge, the source stores each message of that broker once.
+func (c *conn) refuseLoop(p *packet.Subscribe) error {
+	if c.s.config.LoopOf == nil || !c.isBridge && c.notice == "" {
+		return nil
+	}
+	from, _ := netip.ParseAddrPort(c.net.RemoteAddr().String())
+	for b := range p.Filters() {
+		filter := string(b)
+		url := c.s.config.LoopOf(c.ctx, from.Addr().Unmap(), c.notice, filter)
+		if url == "" {
+			continue
+		}
+		if _, isKnown := c.subscriptions[filter]; isKnown { // or the session would deliver after each CONNECT
+			c.reader.Unsubscribe(filter)
+			delete(c.subscriptions, filter)
+			c.saveSubscriptions()
+		}
+		why := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
+		c.report(Problem{Kind: BridgeLoop, Reason: why})
+		c.end(packet.ImplementationSpecificError, why)
+		return errEnded
+	}
+	return nil
 }
 
 // isFinal reports whether a message can never be stored. Other errors are temporary, like full flash or too few in-sync

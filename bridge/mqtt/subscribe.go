@@ -17,6 +17,9 @@ func (c *conn) subscribe(body []byte) error {
 	if err := p.Decode(c.version, body); err != nil {
 		return err
 	}
+	if err := c.refuseLoop(&p); err != nil {
+		return err
+	}
 	c.awaitPublished()
 	c.mu.Lock()
 	c.subscribing = true

@@ -464,6 +464,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: nothing is read from an external MQTT broker"
           description: "Check [[mqtt.source]] and the broker. It keeps messages for this gateway up to its own limits. `cistern status` has the details."
+      - alert: CisternSourceLoop
+        expr: cistern_warning{code="SOURCE_LOOP"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the site's own records may come back from an external MQTT broker"
+          description: "Set prefix in [uplink.mqtt] to topics that no [[mqtt.source]] reads, or name only the topics of commands in topics. `cistern status` has the details."
+      - alert: CisternBridgeLoop
+        expr: cistern_warning{code="BRIDGE_LOOP"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a bridge is refused: messages would circle between it and the gateway"
+          description: "Keep one of both: remove the [[mqtt.source]], or the bridge. Or give them topics that don't overlap. The warning ends ten minutes after the last attempt. `cistern status` has the details."
       - alert: CisternAnonymousListener
         expr: cistern_warning{code="ANONYMOUS_LISTENER"} == 1
         for: 15m

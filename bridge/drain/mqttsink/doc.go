@@ -15,6 +15,9 @@
 // valid MQTT string is encoded in base64, and the name of its property ends with -base64. MQTT 3.1.1 has
 // no place for any of this.
 //
+// The user property cistern.origin lets the site recognise a message that comes back. A record that was read from this
+// broker is not published, and counts as drained. See "Loops" in package source.
+//
 // The message expiry interval is reduced by the age of the record. An expired record is sent without one, or
 // the broker would delete it. Readers can detect expired records by mqtt.expiry (seconds) and cistern.time.
 //

@@ -38,6 +38,7 @@ func (l *publisher) message(r *recordsink.Record, topic string, now time.Time) *
 		addUser(p, shape.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
 	}
 	addUser(p, shape.HeaderID, fmt.Appendf(nil, "%s/%d/%d", l.name, r.Epoch, r.Offset))
+	l.conn.sink.cfg.Origin.Mark(p)
 	return p
 }
 

@@ -72,7 +72,9 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 		return err
 	}
 	f := &flight{topic: topic, answer: make(chan error, 1)}
-	c.publish(&packet.Publish{QoS: c.qos, Retain: c.retains, Topic: []byte(topic), Payload: value}, f)
+	report := &packet.Publish{QoS: c.qos, Retain: c.retains, Topic: []byte(topic), Payload: value}
+	s.cfg.Origin.Mark(report) // MQTT 3.1.1 leaves it out
+	c.publish(report, f)
 	c.flush()
 	defer context.AfterFunc(ctx, func() { c.net.Close() })() // ends await
 	if err = c.await(f); err == nil || ctx.Err() != nil {

@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/recordsink"
+	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
@@ -61,11 +62,16 @@ func (l *publisher) Publish(q *recordsink.Queue) error {
 	return cmp.Or(failed, context.Cause(l.conn.ctx))
 }
 
-// send publishes a record, unless it is too large for the broker, or held until a later one was sent. It returns
-// an error only when ctx ends.
+// send publishes a record, unless it came from the broker, is too large for it, or is held until a later one was sent. It
+// returns an error only when ctx ends.
 func (l *publisher) send(ctx context.Context, r *recordsink.Record) (f *flight, err error) {
 	c, s := l.conn, l.conn.sink
 	f = &flight{offset: r.Offset, topic: s.topicOf(l.partition, r.Key), answer: make(chan error, 1)}
+	if mqttmessage.IsFrom(&r.Record, s.cfg.URL) {
+		f.mode = omitted
+		f.answer <- nil
+		return f, nil
+	}
 	var cause error
 	if l.held >= 0 {
 		f.mode, cause = s.suspects.modeBehind(l.partition, l.held, r.Offset)
@@ -113,7 +119,9 @@ func (l *publisher) handleAnswers(q *recordsink.Queue, flights <-chan *flight, s
 		l.conn.window.release(f.credit) // after stop, or the next record could be sent
 		switch refused, _ := err.(*refusal); {
 		case err == nil:
-			suspects.arrived(l.partition, f.offset, first == nil)
+			if f.mode != omitted {
+				suspects.arrived(l.partition, f.offset, first == nil)
+			}
 			if first == nil { // otherwise it is sent again, behind the failed one
 				q.Arrived(f.offset+1, -1)
 			}

@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/recordsink"
+	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/gossip/human"
@@ -48,6 +49,8 @@ type Config struct {
 	Prefix   string      // of all topics
 	QoS      byte        // 1 or 2
 	Window   int         // messages that may be unacknowledged, up to 65535
+
+	Origin mqttmessage.Origin // marks the messages; nil: they have no mark
 
 	Dial   recordsink.Dialer
 	Logger *slog.Logger
@@ -125,6 +128,9 @@ func (s *Sink) open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	}
 	return &publisher{conn: conn, partition: p, name: c.FlowName(s.cfg.Site, p)}, -1, nil
 }
+
+// IsV311 reports whether the broker supports only MQTT 3.1.1.
+func (s *Sink) IsV311() bool { return s.Sink.Uplink().ModeWhy == whyV311 }
 
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() drain.Uplink {

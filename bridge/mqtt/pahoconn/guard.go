@@ -39,6 +39,9 @@ type guard struct {
 	client *Client
 	in     *bufio.Reader
 
+	v5        *V5           // nil: the broker gets MQTT 3.1.1
+	keepAlive time.Duration // of the CONNECT
+
 	hasConnack bool   // paho has got CONNACK
 	packet     []byte // the last packet from the broker
 	unread     []byte // the part of packet that paho has not read
@@ -48,22 +51,25 @@ type guard struct {
 }
 
 func newGuard(nc net.Conn, c *Client) *guard {
-	g := &guard{Conn: nc, client: c, in: bufio.NewReaderSize(nc, guardBufferBytes)}
+	g := &guard{Conn: nc, client: c, v5: c.config.V5, in: bufio.NewReaderSize(nc, guardBufferBytes)}
 	g.readable, g.ended = context.WithCancel(context.Background())
 	return g
 }
 
 // Write writes one whole packet.
 func (g *guard) Write(p []byte) (int, error) {
-	n := 0
-	err := g.SetWriteDeadline(time.Now().Add(writeTimeout))
+	out, err := p, g.SetWriteDeadline(time.Now().Add(writeTimeout))
+	if err == nil && g.v5 != nil {
+		out, err = g.toV5(p)
+	}
 	if err == nil {
-		n, err = g.Conn.Write(p)
+		_, err = g.Conn.Write(out)
 	}
 	if err != nil {
 		g.client.lost(fmt.Errorf("write: %w", err))
+		return 0, err
 	}
-	return n, err
+	return len(p), nil
 }
 
 // Close closes the connection. Paho calls it after an error, after DISCONNECT, or if PINGRESP is missing.
@@ -102,7 +108,7 @@ func (g *guard) readPacket() error {
 	if err != nil {
 		return err
 	}
-	if !g.hasConnack && (first != packets.Connack<<4 || length != 2) {
+	if !g.hasConnack && (first != packets.Connack<<4 || length != 2 && g.v5 == nil) {
 		return fmt.Errorf("%w: the first packet is no CONNACK of MQTT 3.1.1", ErrProtocol)
 	}
 	size := min(length, PacketBytesMax)
@@ -117,6 +123,13 @@ func (g *guard) readPacket() error {
 	g.packet = append(g.packet, make([]byte, size)...)
 	if _, err := io.ReadFull(g.in, g.packet[start:]); err != nil {
 		return err
+	}
+	if g.v5 != nil {
+		if g.packet, err = g.fromV5(first, g.packet[start:], size < length); err != nil {
+			return err
+		}
+		_, n := binary.Uvarint(g.packet[1:])
+		start = 1 + n
 	}
 	if !g.check(first, g.packet[start:]) {
 		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", ErrProtocol, first>>4, first&0x0f, length)
@@ -140,7 +153,7 @@ func (g *guard) check(first byte, body []byte) bool {
 	case packets.Connack << 4: // paho treats unknown return codes as success
 		isFirst := !g.hasConnack
 		g.hasConnack = true
-		return isFirst && body[0] <= 1 && body[1] <= packets.ErrRefusedNotAuthorised
+		return isFirst && len(body) == 2 && body[0] <= 1 && body[1] <= packets.ErrRefusedNotAuthorised
 	case packets.Pubrel<<4 | 2:
 		return len(body) == 2
 	case packets.Suback << 4:

@@ -6,6 +6,7 @@
 //   - Paho keeps a copy of every message. Here it does not.
 //   - Paho trusts the broker: a packet can make it allocate 256 MiB, or panic (paho.mqtt.golang #758, open in v1.5.1).
 //     Here a guard checks all packets first.
+//   - Paho knows only MQTT 3.1.1. Here the guard can translate it to MQTT 5.
 package pahoconn
 
 import (
@@ -32,6 +33,8 @@ type Config struct {
 	User     string // empty for none
 	Password string
 	TLS      *tls.Config // nil for plain TCP
+
+	V5 *V5 // nil: MQTT 3.1.1. It is also used if the broker does not support MQTT 5
 
 	Timeout      time.Duration // for TCP and TLS together, and again for CONNACK
 	CloseTimeout time.Duration // for the broker to close the connection after DISCONNECT
@@ -98,11 +101,30 @@ type Client struct {
 	guard  atomic.Pointer[guard] // nil before the dial
 	clean  atomic.Bool           // guard.Close waits until the broker closes the connection
 
+	isAccepted atomic.Bool  // the broker has accepted MQTT 5
 	subscribed atomic.Int32 // number of return codes in the next SUBACK, 0 if none is expected
 }
 
 // Dial connects to the broker. setOptions sets paho's other options. ctx may end after Dial has returned.
 func Dial(ctx context.Context, config Config, setOptions func(*mqtt.ClientOptions)) (*Client, error) {
+	if config.V5 == nil {
+		return connect(ctx, config, setOptions)
+	}
+	c, err := connect(ctx, config, setOptions)
+	if retry.HungUp(err) { // some old brokers close the connection without an answer, but so does one that starts
+		c, err = connect(ctx, config, setOptions)
+	}
+	if errors.Is(err, errNoV5) || retry.HungUp(err) {
+		config.V5 = nil
+		return connect(ctx, config, setOptions)
+	}
+	return c, err
+}
+
+// IsV5 reports whether the connection uses MQTT 5.
+func (c *Client) IsV5() bool { return c.config.V5 != nil }
+
+func connect(ctx context.Context, config Config, setOptions func(*mqtt.ClientOptions)) (*Client, error) {
 	c := &Client{config: config}
 	options := mqtt.NewClientOptions().
 		AddBroker("tcp://" + config.Address).
@@ -155,6 +177,9 @@ func (c *Client) advice(err error) string {
 // lost reports the reason for the end of the connection. In MQTT 3.1.1 a broker can't send its reason, so
 // lost adds the likely ones.
 func (c *Client) lost(err error) {
+	if c.IsV5() && !c.isAccepted.Load() {
+		return // Dial tries again, or returns the error
+	}
 	if retry.HungUp(err) {
 		err = fmt.Errorf("the broker ended the connection; if this repeats, read its log for the reason, such as another client with the id %q, a forbidden topic, or a message that is too large (%w)", c.config.ClientID, err)
 	}

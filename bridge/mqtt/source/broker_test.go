@@ -241,3 +241,26 @@ func write(t *testing.T, path string, b []byte) {
 		t.Fatal(err)
 	}
 }
+
+// With an MQTT uplink the source uses MQTT 5. It continues its session of MQTT 3.1.1, and keeps it.
+func TestMosquittoWithMQTT5(t *testing.T) {
+	m := startMosquitto(t, "")
+	p, a := m.publisher(), &fakeAppender{}
+	config := m.config()
+	config.QoS = 2
+	for round, isV5 := range []bool{false, true, true} {
+		s := newTestSource(t, config, a)
+		if isV5 {
+			s.SetUplink(Uplink{URL: "mqtt://127.0.0.1:1", Origin: func() string { return "site" }})
+		}
+		stop := run(t, s)
+		await.True(t, isConnected(s), "connection")
+		waitForToken(t, p.Publish("plant/large", 2, false, make([]byte, 2<<20)))
+		await.True(t, func() bool { st := s.Status(); return st.Rejected == 1 && st.InWindow == 0 }, "the large message")
+		stop()
+		if st := s.Status(); st.isV311 == isV5 || st.Committed != int64(min(round, 1)*10) {
+			t.Errorf("round %d: got %+v, want the 10 messages that have waited", round, st)
+		}
+		publish(t, p, "plant/temp", 1, 10, false)
+	}
+}

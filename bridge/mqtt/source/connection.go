@@ -21,6 +21,8 @@ type connection struct {
 	window *window
 	client *pahoconn.Client
 
+	isFromUplink bool // the broker is that of the uplink
+
 	// ctx ends with the connection; its cause is the reason. No
 	// message is put into the window or appended after that.
 	ctx  context.Context
@@ -28,7 +30,7 @@ type connection struct {
 }
 
 func newConnection(ctx context.Context, s *Source) *connection {
-	c := &connection{Source: s, window: newWindow(s.config.Window)}
+	c := &connection{Source: s, window: newWindow(s.config.Window), isFromUplink: s.isUplinkBroker(ctx)}
 	c.ctx, c.fail = context.WithCancelCause(ctx)
 	c.window.onStored = func() { s.state.committed.Add(1) }
 	c.window.onLostQoS0 = func(error) { s.state.dropped.Add(1) }
@@ -71,6 +73,9 @@ func (c *connection) open() error {
 		return err
 	}
 	settings.Lost = c.fail
+	if c.uplink != nil {
+		settings.V5 = &pahoconn.V5{ReceiveMaximum: c.config.Window, IsOwn: c.uplink.Origin.IsOwn}
+	}
 	c.client, err = pahoconn.Dial(c.ctx, settings, func(o *mqtt.ClientOptions) {
 		o.SetCleanSession(false).SetAutoAckDisabled(true).SetOrderMatters(true)
 		o.SetDefaultPublishHandler(c.handle) // set before the connect, since a resumed session sends messages at once
@@ -92,6 +97,7 @@ func (c *connection) setConnected(present bool) {
 	c.hadSession = true
 	c.state.set(func(s *Status) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
+		s.isV311, s.isFromUplink = !c.client.IsV5(), c.isFromUplink
 		if lost {
 			s.SessionsLost++
 		}

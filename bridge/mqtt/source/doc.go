@@ -33,8 +33,18 @@
 //     acknowledged, so that the next ones can follow.
 //   - Retained messages that the broker sends after SUBSCRIBE, unless Config.Retained is RetainedIngest. A new message
 //     with the retain flag is stored.
+//   - The site's own records, which it has drained to this broker or to one that passes them on.
 //
-// [Status] counts all three.
+// [Status] counts all four.
+//
+// # Loops
+//
+// If the site drains to an MQTT broker ([Uplink]), its records may come back. With MQTT 5 they have a mark
+// (message.Origin), which all gateways of the site recognise, whatever name the broker has. MQTT 3.1.1 has no place for a
+// mark, and equal payloads prove nothing, since devices repeat them. So a second rule needs no mark: a message of the
+// uplink's broker is not drained back to it. Then an own record is stored twice, but it does not circle.
+//
+// A bridge of the source's broker also brings records back, without a mark. The gateway refuses it: see [Source.Loops].
 //
 // # Settings of the broker
 //

@@ -28,6 +28,8 @@ func (c *connection) handle(_ mqtt.Client, m mqtt.Message) {
 	c.state.received.Add(1)
 	canAck := true // without storing the message
 	switch {
+	case m.Topic() == pahoconn.OwnTopic:
+		c.state.returned.Add(1)
 	case len(m.Topic())+len(m.Payload()) > messageBytesMax:
 		c.reject(m, errTooLarge)
 	case m.Retained() && c.config.Retained != RetainedIngest:
@@ -53,6 +55,7 @@ func (c *connection) feed() {
 		record = batch.Record{Headers: record.Headers[:0]}
 		partition, err := c.router.Map(m.Topic(), m.Payload(), m.Qos(), m.Retained(), m.Duplicate(), &record)
 		if err == nil {
+			c.markSource(m.Topic(), &record)
 			err = c.append(partition, &record, m.Qos(), seq)
 		}
 		switch {

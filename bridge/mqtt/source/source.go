@@ -38,6 +38,7 @@ type Source struct {
 	timing     timing
 	dialNet    func(ctx context.Context, network, address string) (net.Conn, error)
 	state      state
+	uplink     *Uplink // nil: the site does not drain to an MQTT broker
 
 	hadSession bool                  // whether the source was connected before; used only by Run's goroutine
 	rejected   *admission.LogLimiter // for messages that can't be stored
@@ -52,6 +53,7 @@ type timing struct {
 	windowFull  time.Duration // timeout of the handler for space in the window
 	lastAcks    time.Duration // timeout for running commits when the source stops
 	disconnect  time.Duration // timeout after DISCONNECT
+	probe       time.Duration // timeout of hasNotice
 	retryMin    time.Duration // shortest pause before a refused append is retried
 	retryMax    time.Duration
 	backoffMin  time.Duration // shortest pause between connections
@@ -66,6 +68,7 @@ var defaultTiming = timing{
 	windowFull:  10 * time.Second,
 	lastAcks:    time.Second,
 	disconnect:  time.Second,
+	probe:       5 * time.Second,
 	retryMin:    50 * time.Millisecond,
 	retryMax:    2 * time.Second,
 	backoffMin:  500 * time.Millisecond,

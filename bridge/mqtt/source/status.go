@@ -25,10 +25,14 @@ type Status struct {
 	Received        int64  `json:"received"`
 	Committed       int64  `json:"messages"`
 	SkippedRetained int64  `json:"skipped_retained"`
+	Returned        int64  `json:"returned"`     // the site's own records, which are not stored again
 	Rejected        int64  `json:"rejected"`     // acknowledged messages that can't become a record
 	DroppedQoS0     int64  `json:"dropped_qos0"` // QoS 0 messages that the gateway has refused
 	LastRejected    string `json:"last_rejected,omitempty"`
 	InWindow        int    `json:"in_window"` // unacknowledged messages
+
+	Loop                 string `json:"loop,omitempty"` // set if the site's own records may come back without being recognised
+	isV311, isFromUplink bool   // of the last connection
 }
 
 // Subscription is a topic filter with the broker's answer.
@@ -41,7 +45,7 @@ type Subscription struct {
 
 // state has the data for Status. The counters are atomic, not behind mu, since each message changes them.
 type state struct {
-	received, committed, skipped, rejected, dropped atomic.Int64
+	received, committed, skipped, returned, rejected, dropped atomic.Int64
 
 	mu     sync.Mutex
 	status Status  // without the counters
@@ -64,6 +68,7 @@ func (s *Source) Status() Status {
 	st.Received = s.state.received.Load()
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
+	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(st.isV311, st.isFromUplink)
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
 	return st

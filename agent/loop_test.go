@@ -1,0 +1,207 @@
+package agent
+
+import (
+	"bufio"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/agent/status"
+	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/gossip/await"
+	"cistern/gossip/porttest"
+)
+
+// observer is an MQTT client that subscribes to plant/#.
+type observer struct {
+	t        *testing.T
+	client   mqtt.Client
+	received chan string
+}
+
+func observe(t *testing.T, address string) *observer {
+	o := &observer{t: t, received: make(chan string, 1000)}
+	o.client = mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetClientID(rand.Text()).SetConnectTimeout(await.Limit))
+	o.wait(o.client.Connect())
+	t.Cleanup(func() { o.client.Disconnect(0) })
+	o.wait(o.client.Subscribe("plant/#", 1, func(_ mqtt.Client, m mqtt.Message) {
+		select {
+		case o.received <- string(m.Payload()):
+		default: // a loop
+		}
+	}))
+	return o
+}
+
+func (o *observer) wait(token mqtt.Token) {
+	o.t.Helper()
+	await.Value(o.t, token.Done(), "the broker's answer")
+	if err := token.Error(); err != nil {
+		o.t.Fatal(err)
+	}
+}
+
+func (o *observer) publish(payloads ...string) {
+	o.t.Helper()
+	for _, p := range payloads {
+		o.wait(o.client.Publish("plant/a", 1, false, p))
+	}
+}
+
+// until returns the payloads before the first one that is last, sorted.
+func (o *observer) until(last string) string {
+	o.t.Helper()
+	var all []string
+	for {
+		p := await.Value(o.t, o.received, "the message %s", last)
+		if p == last {
+			slices.Sort(all)
+			return strings.Join(all, " ")
+		}
+		all = append(all, p)
+	}
+}
+
+// proxyTo returns another address of a broker. With isV311 it refuses MQTT 5, as an old broker does.
+func proxyTo(t *testing.T, broker string, isV311 bool) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	pass := func(c net.Conn) {
+		defer c.Close()
+		in := bufio.NewReader(c)
+		if head, _ := in.Peek(10); isV311 && strings.Contains(string(head), "MQTT\x05") {
+			c.Write([]byte{0x20, 2, 0, 1})
+			io.Copy(io.Discard, in)
+		} else if b, err := net.Dial("tcp", broker); err == nil {
+			go func() { io.Copy(b, in); b.Close() }()
+			io.Copy(c, b)
+		}
+	}
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			go pass(c)
+		}
+	}()
+	return l.Addr().String()
+}
+
+// startReading runs a gateway that reads plant/# from a broker, and returns its address too.
+func startReading(t *testing.T, broker, more string) (*Agent, string) {
+	next := fakeManager(t)
+	a := newAgent(t, fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'in'\ntopics = ['plant/#']\n%s", broker, more))
+	run(t, a)
+	next() // the gateway is ready
+	a.awaitSource(t, func(s *status.Source) bool { return len(s.Subscriptions) > 0 })
+	return a, a.Status().MQTT.Listeners[0].Address
+}
+
+func (a *Agent) awaitSource(t *testing.T, is func(*status.Source) bool) {
+	t.Helper()
+	await.True(t, func() bool { s := a.sourceStatus(); return len(s) > 0 && is(&s[0]) }, "the state of the source")
+}
+
+func (a *Agent) hasWarning(code status.Code) bool {
+	return slices.ContainsFunc(a.Status().Health, func(w status.ActiveWarning) bool { return w.Code == code })
+}
+
+// The uplink's broker is also a source. Both sides repeat a payload, and send the same one.
+func TestCentreIsAlsoSource(t *testing.T) {
+	localhost := func(address string) string { return strings.Replace(address, "127.0.0.1", "localhost", 1) }
+	for name, c := range map[string]struct {
+		isV311, hasOtherPort bool
+		returned             int64
+		atCentre, onSite     string
+	}{
+		"MQTT 5":       {returned: 2, atCentre: "open x x x", onSite: "open x x x"},
+		"another port": {hasOtherPort: true, returned: 4, atCentre: "open open x x x x", onSite: "open x x x"},
+		"MQTT 3.1.1":   {isV311: true, atCentre: "open x x x", onSite: "open x x x x x"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			broker := mosquittotest.Start(t, "").Address
+			uplink := proxyTo(t, broker, c.isV311)
+			source := localhost(uplink)
+			if c.hasOtherPort {
+				source = broker
+			}
+			a, address := startReading(t, source, fmt.Sprintf("[uplink]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", uplink))
+			centre, device := observe(t, broker), observe(t, address)
+			device.publish("x", "x")
+			centre.publish("open", "x")
+			a.awaitSource(t, func(s *status.Source) bool {
+				return s.Returned == c.returned && s.Committed == int64(len(strings.Fields(c.onSite))-2)
+			})
+			device.publish("end")
+			if got := centre.until("end"); got != c.atCentre {
+				t.Errorf("at the centre: got %q, want %q", got, c.atCentre)
+			}
+			if got := device.until("end"); got != c.onSite {
+				t.Errorf("on site: got %q, want %q", got, c.onSite)
+			}
+			if got := a.hasWarning(status.SourceLoop); got != c.isV311 {
+				t.Errorf("%s is active: %v", status.SourceLoop, got)
+			}
+		})
+	}
+}
+
+// A bridge of the uplink's broker brings the site's own records back with MQTT 5. They are not stored again.
+func TestBridgeBringsRecordsBack(t *testing.T) {
+	address := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+	broker := mosquittotest.Start(t, bridgeTo(address, "topic plant/# out 1\nbridge_protocol_version mqttv50"))
+	broker.Stop(syscall.SIGKILL) // until the gateway listens: a bridge waits for seconds after a failure
+	next := fakeManager(t)
+	a := newAgent(t, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'\n[uplink]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", address, broker.Address))
+	run(t, a)
+	next()
+	broker.Restart()
+	await.True(t, func() bool { return a.Status().MQTT.Clients > 0 }, "the bridge")
+	centre, device := observe(t, broker.Address), observe(t, address)
+	device.publish("x")
+	centre.until("x")
+	centre.publish("end")
+	if got := device.until("end"); got != "x" {
+		t.Errorf("on site: got %q, want x once", got)
+	}
+}
+
+func bridgeTo(address, more string) string {
+	return fmt.Sprintf("connection gateway\naddress %s\n%s", address, more)
+}
+
+// A bridge "both ways" of a source's broker is refused. The bridge of another broker on the same machine is not.
+func TestBridgeOfSource(t *testing.T) {
+	for name, options := range map[string]string{"MQTT 3.1.1": "", "MQTT 5": "bridge_protocol_version mqttv50", "no notices": "notifications false"} {
+		t.Run(name, func(t *testing.T) {
+			address := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+			broker := mosquittotest.Start(t, bridgeTo(address, "topic # both 1\n"+options))
+			a, _ := startReading(t, broker.Address, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'", address))
+			broker.Stop(syscall.SIGKILL) // its bridge may wait for seconds, since it came too early
+			broker.Restart()
+			a.awaitSource(t, func(s *status.Source) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
+			await.True(t, func() bool { return a.hasWarning(status.BridgeLoop) }, "the warning")
+			there, device := observe(t, broker.Address), observe(t, address)
+			there.publish("x", "end")
+			if got := device.until("end"); got != "x" {
+				t.Errorf("on site: got %q, want x once", got)
+			}
+		})
+	}
+	t.Run("another broker", func(t *testing.T) {
+		broker := mosquittotest.Start(t, "").Address
+		_, address := startReading(t, broker, "")
+		other := observe(t, mosquittotest.Start(t, bridgeTo(address, "topic # in 1")).Address)
+		device := observe(t, address)
+		device.wait(device.client.Publish("plant/a", 1, true, "x")) // retained: the bridge may subscribe later
+		other.until("x")
+	})
+}
