@@ -120,7 +120,7 @@ func TestRecordFits(t *testing.T) {
 	r := record{Version: recordVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
 		Live: flowRecord{most, most, true, c}, Older: slices.Repeat([]flowRecord{{most, most, true, c}}, FlowsMax),
 		Drained: slices.Repeat([]flowRecord{{most, most, true, c}}, DrainedMax)}
-	r.Fork = &fork{At: most, Flows: r.Drained}
+	r.Fork, r.Proof = &fork{At: most, Flows: r.Drained}, proof{From: most, To: most, Epoch: math.MaxInt32, Producer: most}
 	if n := len(r.encode()); n > segstore.StateValueMax || n > controller.CursorBytesMax {
 		t.Errorf("the largest record has %d bytes, the limits are %d and %d", n, segstore.StateValueMax, controller.CursorBytesMax)
 	}

@@ -182,7 +182,11 @@ func (f *flow) session(ctx context.Context) error {
 	before := f.cursor
 	requestedChecks, checkDue := f.d.currentCheck()
 	sender, err := f.d.cfg.Sink.Open(ctx, f.id, &f.cursor, f.opening)
-	if lost, ok := errors.AsType[*LostError](err); ok {
+	lost, isLost := errors.AsType[*LostError](err)
+	if isLost || f.cursor.Position < before.Position {
+		f.dropProof()
+	}
+	if isLost {
 		return f.resend(before, lost.First)
 	}
 	if before.IsOpened() && f.cursor.Producer != before.Producer {
@@ -235,8 +239,9 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.mu.Lock()
 		f.counts.Abandoned.add(oneRange(n), 1)
 		f.fork = f.fork.withProven(flowRecord{From: f.from, End: f.end, Cursor: f.cursor}) // another replica may have them
+		f.store()
+		f.cursor.Position, f.stored.Position = f.end, f.end
 		f.mu.Unlock()
-		f.cursor.Position = f.end
 	}
 	if f.cursor.Position >= f.end {
 		return errDrained
@@ -302,9 +307,9 @@ var errState = errors.New("the cursor can't be saved")
 func (f *flow) saveSync(counted Tallies) error {
 	err := f.put(func() (undo func()) {
 		was := f.stored
-		f.stored.Cursor = f.cursor
+		f.store()
 		f.counts.add(counted, 1)
-		return func() { f.stored = was; f.counts.add(counted, -1) }
+		return func() { f.stored, f.proof = was, proof{}; f.counts.add(counted, -1) }
 	})
 	if err == nil {
 		f.durable, f.storedInDoubt = f.cursor.identity(), f.cursor.InDoubt
@@ -337,7 +342,7 @@ func (f *flow) saveLazily() {
 	f.saving.Lock()
 	defer f.saving.Unlock()
 	f.mu.Lock()
-	f.stored.Cursor = f.cursor
+	f.store()
 	b := f.record().encode()
 	f.mu.Unlock()
 	f.d.cfg.State.Put(StateKey(f.id), b)

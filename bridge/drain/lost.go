@@ -170,6 +170,7 @@ func (p *partition) sendAgain(lost []flowRecord) error {
 	if len(lost) > room {
 		later, lost = lost[len(lost)-room-1].Position, lost[len(lost)-room:]
 	}
+	p.dropProof()
 	var flows []*flow
 	for _, r := range lost {
 		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too

@@ -50,7 +50,7 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 		w.broker.brokerLimits.age = 0
 	}
 	if m.earlySplit {
-		w.order, w.plan.alone = OrderLiveFirst, false
+		w.order, w.plan = OrderLiveFirst, plan{window: w.plan.window} // the former drainer goes on after a takeover
 	}
 	return w
 }

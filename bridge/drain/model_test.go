@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/shape"
+	"cistern/gossip/invariant"
 )
 
 // mutants has known errors for TestMutants. The model has to find each of them.
@@ -376,6 +377,7 @@ func TestModel(t *testing.T) {
 
 // TestMutants: the model finds known errors.
 func TestMutants(t *testing.T) {
+	defer invariant.Catch(func(invariant.Rule, string) {})() // the model has to find them at the centre
 	for name, m := range map[string]mutants{
 		"PutSync is not durable":                   {unsyncedPutSync: true},
 		"position not read after a failure":        {noPositionCheck: true},

@@ -46,6 +46,7 @@ type partition struct {
 	older     []*flow      // ranges, oldest first
 	drained   []flowRecord // the record's Drained
 	fork      *fork        // the record's
+	proof     proof        // the record's
 	history   history      // whether the centre still has them
 	lostFrom  int64        // the first offset that the centre has lost, until its range is stored; else math.MaxInt64
 	checked   int64        // Drainer.requestedChecks at the last check of the centre; -1: not checked yet
@@ -97,12 +98,15 @@ func (p *partition) load() error {
 	}
 	begun := r.begin(p.term, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
-	p.times, p.fork = r.Times, r.Fork
+	p.times, p.fork, p.proof = r.Times, r.Fork, r.Proof
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.show() // the status depends on end
 	for _, o := range r.Older {
 		p.older = append(p.older, newFlow(p, Backfill, o))
+	}
+	for _, f := range append(slices.Clone(p.older), p.live) {
+		f.assertCursor()
 	}
 	if begun { // also for an empty log: the next term needs the seed of this one
 		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
@@ -112,7 +116,7 @@ func (p *partition) load() error {
 
 // record returns the record to store. The caller holds p.mu.
 func (p *partition) record() *record {
-	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork}
+	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}
@@ -252,6 +256,7 @@ func (p *partition) oldest() *flow {
 func (p *partition) moveToDrained(f *flow) {
 	p.saving.Lock()
 	p.mu.Lock()
+	f.store()
 	p.older = slices.DeleteFunc(slices.Clone(p.older), func(o *flow) bool { return o == f })
 	r := p.record()
 	r.remember(flowRecord{From: f.from, End: f.end, Beside: f.stored.Beside, Cursor: f.cursor})

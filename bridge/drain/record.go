@@ -41,7 +41,8 @@ type record struct {
 	Drained []flowRecord    `msgpack:"-"`
 	Stored  []drainedRecord `msgpack:"drained,omitempty"` // Drained in its stored form
 	// Fork is the beginning of the live flow's term; nil: it can't be undone.
-	Fork *fork `msgpack:"fork,omitempty"`
+	Fork  *fork `msgpack:"fork,omitempty"`
+	Proof proof `msgpack:"proof,omitempty"`
 }
 
 // flowRecord is one flow with the offsets [From, End). End is 0 for the live flow, which has no end.

@@ -240,6 +240,7 @@ func (s *session) send() {
 		memory:  p.memory,
 		pass:    s.gate.use(),
 	}
+	s.assertProducer(f.first(), f.next())
 	s.flights = append(s.flights, f)
 	f.memory.inFlight++
 	s.next = f.next()

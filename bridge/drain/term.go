@@ -57,6 +57,9 @@ func (r *record) begin(t Term, log Log) bool {
 	if r.Seeds.Seed == 0 && t.Folder != "" && r.lacksProducer() && r.assignProducer(t.Folder, log) {
 		at = log.HighWatermark()
 	}
+	if t.Alone {
+		r.Proof.To = min(r.Proof.To, at) // new records may get the epoch and offsets of lost ones
+	}
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
 		r.Counts = former.Counts // the log is new: its former records were set aside, not lost
