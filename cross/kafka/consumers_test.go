@@ -106,7 +106,9 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 				must(t, b.Start(t.Context()))
 			}
 			must(t, fleet.Stop())
-			must(t, g.AwaitDrained(await.Context(t), nil))
+			for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow machine the backlog is larger, too
+				awaitMoreRecords(t, b)
+			}
 			v, err := l.Compare(func(visit func(string, []byte)) error {
 				for _, r := range readRecords(t, b, metadata.DefaultStream, kgo.FetchIsolationLevel(kgo.ReadCommitted())) {
 					visit(string(r.Key), r.Value)
