@@ -163,7 +163,7 @@ var (
 	SourceLoop = define("SOURCE_LOOP", Warn, "the site's own records may come back from an external MQTT broker",
 		"Set prefix in [uplink.mqtt] to topics that no [[mqtt.source]] reads, or name only the topics of commands in topics.")
 	BridgeLoop = define(mqtt.BridgeLoop, Warn, "a bridge is refused: messages would circle between it and the gateway",
-		"Keep one of both: remove the [[mqtt.source]], or the bridge. Or give them topics that don't overlap. The warning ends ten minutes after the last attempt.")
+		"Remove the [[mqtt.source]] or the bridge, or give them topics that do not overlap. The warning ends ten minutes after the last attempt.")
 	AnonymousListener = define("ANONYMOUS_LISTENER", Warn, "anybody on the network may publish",
 		"Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, add `--file FILE`, and name that file in password_file of [mqtt].")
 	ClockUnset = define("CLOCK_UNSET", Warn, "the clock was never set",

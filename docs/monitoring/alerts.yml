@@ -477,7 +477,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a bridge is refused: messages would circle between it and the gateway"
-          description: "Keep one of both: remove the [[mqtt.source]], or the bridge. Or give them topics that don't overlap. The warning ends ten minutes after the last attempt. `cistern status` has the details."
+          description: "Remove the [[mqtt.source]] or the bridge, or give them topics that do not overlap. The warning ends ten minutes after the last attempt. `cistern status` has the details."
       - alert: CisternAnonymousListener
         expr: cistern_warning{code="ANONYMOUS_LISTENER"} == 1
         for: 15m
