@@ -27,7 +27,7 @@ func (a *Agent) openTables() (err error) {
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
 	c := retained.Config{Store: a.store, Logs: a.findLog, Metrics: a.sets[0], Logger: a.log,
-		Table: a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax})}
+		Table: a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax})}
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {
 			_, leads := a.site.replicas.Leads(p)

@@ -49,6 +49,10 @@ func (a *Agent) checkWarnings(d *status.Document) {
 		problem := sessions.Problem()
 		h.Update(status.SessionsNotKept, problem != "", "%s", problem)
 	}
+	if a.retained != nil {
+		problem := a.retained.Problem()
+		h.Update(status.RetainedNotKept, problem != "", "%s", problem)
+	}
 	noInput, loop := inputWarning(&a.config), ""
 	for _, src := range d.Sources {
 		loop = cmp.Or(loop, src.Loop)

@@ -429,6 +429,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: sessions of devices are not kept"
           description: "These devices can connect, but miss messages while they are away. If there are too many sessions, let clients that use a new id at each start connect with clean start. `cistern status` has the details."
+      - alert: CisternRetainedNotKept
+        expr: cistern_warning{code="RETAINED_NOT_KEPT"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: retained messages are not kept: there is no room for them"
+          description: "Delete retained messages that nobody needs: `mosquitto_pub -r -n -t TOPIC`. Then let the device publish its message again. The warning ends a day after the last such message. `cistern status` has the details."
       - alert: CisternMessagesRefused
         expr: cistern_warning{code="MESSAGES_REFUSED"} == 1
         for: 15m

@@ -60,7 +60,7 @@ func (t *Table) PutAll(ctx context.Context, changes []Change) {
 
 // reserveChange reserves the bytes of a new value. A deletion needs none.
 func (t *Table) reserveChange(c *Change) (more int, err error) {
-	if err := checkSize(c.Key, c.Value); err != nil || len(c.Value) == 0 {
+	if err := t.checkSize(c.Key, c.Value); err != nil || len(c.Value) == 0 {
 		return 0, err
 	}
 	return t.reserve(c.Key, c.Value)

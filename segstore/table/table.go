@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ import (
 // Limits of a table.
 const (
 	BytesMax      = 4 << 20  // of all live keys and values, each with entryBytes
-	ValueBytesMax = 64 << 10 // of one key and its value
+	ValueBytesMax = 64 << 10 // of one key and its value, by default
 	entryBytes    = 64       // memory for a key and its value, besides their bytes
 )
 
@@ -58,6 +59,8 @@ type Config struct {
 	Replicas *replica.Manager // nil if the gateway has no site
 	BytesMax int              // 0 for the constant BytesMax
 	Logger   *slog.Logger
+
+	ValueBytesMax int // 0 for the constant ValueBytesMax
 
 	// Make creates the table's stream before the first value is stored. If the stream exists, it does
 	// nothing. Nil if the stream is created elsewhere.
@@ -101,9 +104,8 @@ type Table struct {
 
 // New returns a table with the values that this gateway has on flash.
 func New(c Config) *Table {
-	if c.BytesMax == 0 {
-		c.BytesMax = BytesMax
-	}
+	c.BytesMax = cmp.Or(c.BytesMax, BytesMax)
+	c.ValueBytesMax = cmp.Or(c.ValueBytesMax, ValueBytesMax)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -160,7 +162,7 @@ func (t *Table) Range(prefix string) iter.Seq2[string, []byte] {
 // Put sets the value of a key, and returns when that is confirmed. An empty value deletes the key. After
 // an error of the context the value may still be set.
 func (t *Table) Put(ctx context.Context, key string, value []byte) error {
-	if err := checkSize(key, value); err != nil {
+	if err := t.checkSize(key, value); err != nil {
 		return err
 	}
 	if err := t.makeReady(ctx); err != nil {
@@ -206,9 +208,9 @@ func (t *Table) Create(ctx context.Context) error {
 	return nil
 }
 
-func checkSize(key string, value []byte) error {
-	if n := len(key) + len(value); n > ValueBytesMax {
-		return fmt.Errorf("%w: key and value have %d bytes, at most %d are allowed", ErrTooLarge, n, ValueBytesMax)
+func (t *Table) checkSize(key string, value []byte) error {
+	if n := len(key) + len(value); n > t.c.ValueBytesMax {
+		return fmt.Errorf("%w: key and value have %d bytes, at most %d are allowed", ErrTooLarge, n, t.c.ValueBytesMax)
 	}
 	return nil
 }

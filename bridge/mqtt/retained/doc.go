@@ -32,8 +32,8 @@
 //
 // # Limits
 //
-// Messages that are too large for the table (table.ValueBytesMax) stay in the log. For these, the
-// table has only the place of the record, and the message ends when retention deletes the record.
-// When the table is full ([TableBytesMax]), messages of further topics are not retained. They are
-// counted, and a warning names the topic.
+// Large messages may fill half of the table. Of further ones the table has only the place of the
+// record, and the message ends when retention deletes the record. When the table is full
+// ([TableBytesMax]), messages of further topics are not retained. Messages that end or are not
+// retained are counted, and [Index.Problem] names the topic.
 package retained

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"iter"
 	"log/slog"
 	"slices"
@@ -26,7 +27,14 @@ import (
 
 // Limits of retained messages.
 const (
-	TableBytesMax   = 8 << 20 // size of the table: topics, payloads, and about 100 bytes for each
+	TableBytesMax = 16 << 20               // size of the table: topics, payloads, and about 100 bytes for each
+	ValueBytesMax = metadata.BatchBytesMax // of one message in the table: each record fits
+
+	// Messages above smallBytesMax are large. They may fill only a part of the table, so that the pictures
+	// of some cameras don't take the room of all other topics.
+	smallBytesMax = 64 << 10
+	largeBytesMax = TableBytesMax / 2
+
 	recentBytesMax  = 8 << 20 // size of recent
 	recentInlineMax = 4 << 10 // larger payloads are not in recent: they are read from the log when they are delivered
 )
@@ -61,7 +69,10 @@ type Index struct {
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
 	topics []string         // of recent, sorted
 	bytes  int              // size of recent
-	warned time.Time        // when refuse has logged last
+	warned time.Time        // when noteProblem has logged last
+
+	problem   string // the last message without room
+	problemAt time.Time
 
 	// Only Run uses these.
 	led  map[metadata.PartitionID]*progress // of the partitions that this gateway leads
@@ -165,14 +176,33 @@ func (x *Index) Observe(m *message.Message) {
 // entryBytes is the memory for a topic in recent, in addition to its text.
 const entryBytes = 100
 
-// refuse counts a message that can't be retained, and logs at most one in a minute. The mutex is
-// held.
+// refuse counts a message that can't be retained. The mutex is held.
 func (x *Index) refuse(topic, why string) {
 	x.refused.Inc()
-	if now := time.Now(); now.Sub(x.warned) >= time.Minute {
+	x.noteProblem(topic, "is not retained: "+why)
+}
+
+// noteProblem keeps a message without room for Problem, and logs at most one in a minute. The mutex is held.
+func (x *Index) noteProblem(topic, text string) {
+	now := time.Now()
+	x.problem, x.problemAt = fmt.Sprintf("the message of %.200q %s", topic, text), now
+	if now.Sub(x.warned) >= time.Minute {
 		x.warned = now
-		x.c.Logger.Warn("mqtt: a message is stored, but not retained: "+why, "topic", topic, "refused", x.refused.Get())
+		x.c.Logger.Warn("mqtt: "+x.problem, "refused", x.refused.Get())
 	}
+}
+
+// problemShown is how long Problem returns a message. Devices may publish their retained messages rarely.
+const problemShown = 24 * time.Hour
+
+// Problem names the last message for which there was no room, or returns "".
+func (x *Index) Problem() string {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.problem == "" || time.Since(x.problemAt) >= problemShown {
+		return ""
+	}
+	return fmt.Sprintf("%s (not retained since the start: %d)", x.problem, x.refused.Get())
 }
 
 // prune removes the messages from recent that the table has.

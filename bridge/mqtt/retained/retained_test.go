@@ -1,6 +1,7 @@
 package retained
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -16,7 +17,6 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
-	"cistern/segstore/table"
 )
 
 // inSite runs a test with a site, in virtual time.
@@ -158,12 +158,12 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 	}
 }
 
-// A message that is too large for the table is read from the log.
+// A large message stays when retention has deleted its record.
 func TestLargeMessage(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
 		defer g.stop()
-		picture := strings.Repeat("x", table.ValueBytesMax)
+		picture := strings.Repeat("x", 900_000)
 		s.publish(0, "camera", picture)
 		for range 2 { // before and after the update of the table
 			if got := g.retained("camera"); got["camera"] != picture {
@@ -171,7 +171,57 @@ func TestLargeMessage(t *testing.T) {
 			}
 			time.Sleep(2 * updateInterval)
 		}
+		s.expireRecords()
+		if got := g.retained("camera"); got["camera"] != picture || g.Problem() != "" {
+			t.Errorf("got %d bytes and the problem %q, want %d bytes and none", len(got["camera"]), g.Problem(), len(picture))
+		}
 	})
+}
+
+// Large messages beyond their part of the table end with their records. They are named before, and counted then.
+func TestTooManyLargeMessages(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
+		defer g.stop()
+		picture := strings.Repeat("x", 900_000)
+		fit := largeBytesMax / len(picture)
+		for n := range fit + 1 {
+			s.publish(0, fmt.Sprint("camera/", n), picture)
+			time.Sleep(2 * updateInterval)
+		}
+		last := fmt.Sprint("camera/", fit)
+		if got := g.retained("camera/+"); len(got) != fit+1 || !strings.Contains(g.Problem(), last) {
+			t.Errorf("got %d messages and the problem %q, want %d and %s", len(got), g.Problem(), fit+1, last)
+		}
+		s.expireRecords()
+		if got := g.retained("camera/+"); len(got) != fit || g.refused.Get() != 1 || !strings.Contains(g.Problem(), last) {
+			t.Errorf("got %d messages, %d refused, the problem %q; want %d, 1, %s", len(got), g.refused.Get(), g.Problem(), fit, last)
+		}
+		time.Sleep(problemShown)
+		if p := g.Problem(); p != "" {
+			t.Errorf("a day later the problem is %q, want none", p)
+		}
+	})
+}
+
+// expireRecords lets retention delete the records of partition 0.
+func (s *site) expireRecords() {
+	log := s.store.Log(metadata.PartitionID{Stream: "mqtt"})
+	end := log.EndOffset()
+	for range 2 { // the segment with the last records has to be full
+		s.publish(1, "noise", strings.Repeat("x", 900_000), func(p *packet.Publish) { p.Retain = false })
+	}
+	c, _ := s.store.Stream("mqtt")
+	c.RetentionTime, c.SiteOnly = time.Minute, true
+	if err := s.store.PutStream(c); err != nil {
+		s.t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*sweepInterval)
+	defer cancel()
+	_ = s.store.Run(ctx) // it returns when ctx ends
+	if start := log.StartOffset(); start < end {
+		s.t.Fatalf("the log begins at %d, want %d", start, end)
+	}
 }
 
 // A large message is in a partition that can't be read now. It is counted as missed.

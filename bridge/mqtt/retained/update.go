@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"time"
 
 	"cistern/bridge/mqtt/message"
@@ -12,6 +13,7 @@ import (
 	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/table"
 )
 
@@ -233,9 +235,6 @@ func (c *collector) add(m *message.Message) {
 		kind = deleted
 	}
 	v := encode(m, kind)
-	if len(m.Topic)+len(v) > table.ValueBytesMax {
-		v = encode(m, inLog)
-	}
 	c.bytes += len(m.Topic) + len(v) - len(c.last[m.Topic])
 	c.last[m.Topic] = v
 }
@@ -248,18 +247,28 @@ func (x *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	// The first change is the position from which this update was read. If the update arrives late, the position is set
 	// back with it, and the new leader reads all later records again: see Order in doc.go.
 	changes := []table.Change{positionChange(p, g.next)}
+	var large []string
 	for topic, v := range found {
-		if x.needs(topic, v) {
+		switch {
+		case !x.needs(topic, v):
+		case len(v) > smallBytesMax:
+			large = append(large, topic)
+		default:
 			changes = append(changes, x.changeOf(topic, v))
 		}
 	}
-	written := x.c.Store.Stats().BytesWritten
-	if len(changes) > 1 {
+	written, hasMessages := x.c.Store.Stats().BytesWritten, len(changes) > 1 || len(large) > 0
+	if hasMessages {
 		if err := x.putAll(ctx, changes); err != nil {
 			return err
 		}
 	}
-	if len(changes) > 1 || written-g.savedAt >= updateBytes {
+	for _, topic := range large {
+		if err := x.putLarge(ctx, changes[0], topic, found[topic]); err != nil {
+			return err
+		}
+	}
+	if hasMessages || written-g.savedAt >= updateBytes {
 		if err := x.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
@@ -270,6 +279,40 @@ func (x *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	}
 	g.next = next
 	return nil
+}
+
+// putLarge writes a large message to the table, in a batch of its own, since two may not fit a segment. position is the
+// first change of the update. If there is no room for the message, the table gets the place of its record.
+func (x *Index) putLarge(ctx context.Context, position table.Change, topic string, v value) error {
+	used := len(v)
+	for other, stored := range x.c.Table.Range("") {
+		if len(stored) > smallBytesMax && other != topic {
+			used += len(stored)
+		}
+	}
+	if used <= largeBytesMax {
+		changes := []table.Change{position, {Key: topic, Value: v}}
+		x.c.Table.PutAll(ctx, changes)
+		if err := changes[1].Err; !hasNoRoom(err) {
+			return err
+		}
+	}
+	x.noteInLog(topic)
+	p, _ := v.header()
+	p.kind = inLog
+	return x.putAll(ctx, []table.Change{position, {Key: topic, Value: p.append(nil)}})
+}
+
+// noteInLog notes a message of which the table has only the place.
+func (x *Index) noteInLog(topic string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.noteProblem(topic, fmt.Sprintf("ends with the retention of its stream: messages above %d KiB have %d MiB together", smallBytesMax>>10, largeBytesMax>>20))
+}
+
+// hasNoRoom reports whether the table has refused a value because of its size.
+func hasNoRoom(err error) bool {
+	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge) || errors.Is(err, ingest.ErrTooLarge)
 }
 
 func positionChange(p metadata.PartitionID, offset int64) table.Change {
@@ -313,7 +356,7 @@ func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
 	for _, c := range changes {
 		switch {
 		case c.Err == nil:
-		case !isPosition(c.Key) && (errors.Is(c.Err, table.ErrFull) || errors.Is(c.Err, table.ErrTooLarge)):
+		case !isPosition(c.Key) && len(c.Value) > 0 && hasNoRoom(c.Err):
 			x.mu.Lock()
 			x.refuse(c.Key, c.Err.Error())
 			x.mu.Unlock()
@@ -392,8 +435,11 @@ func (x *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 	case p.kind == inLog && p.offset < log.StartOffset():
 		x.mu.Lock()
 		defer x.mu.Unlock()
-		x.refuse(topic, "it is too large for the table of retained messages, and retention has deleted its record")
+		x.refuse(topic, "there was no room for it, and retention has deleted its record")
 		return true
+	case p.kind == inLog:
+		x.noteInLog(topic)
+		return false
 	case p.kind != whole || p.flags&expires == 0:
 		return false
 	}

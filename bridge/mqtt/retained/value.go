@@ -22,7 +22,7 @@ type value []byte
 // Kinds of values. Unknown kinds, of later versions, are ignored.
 const (
 	whole   = 1 // the message
-	inLog   = 2 // only the place of the record, since the message is large
+	inLog   = 2 // only the place of the record, since there is no room for the message
 	deleted = 3 // the topic has no retained message any more
 
 	kindMask   = 0x0f
