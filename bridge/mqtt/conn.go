@@ -75,7 +75,7 @@ type conn struct {
 	incoming     incoming    // QoS 2 messages from the client
 	output       output
 	deliveries   *deliveries // nil without subscriptions
-	subscribing  bool        // deliveries wait for the SUBACK
+	isPaused     bool        // deliveries wait for a SUBACK, or for the next connection
 	isRestored   bool        // the session is complete: see state
 	clientLimits clientLimits
 	reason       packet.Reason

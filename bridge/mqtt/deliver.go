@@ -23,6 +23,9 @@ type deliveries struct {
 	unsent   []session.Delivery // unacknowledged deliveries of earlier connections that are not sent again yet, see resend
 	lastID   uint16
 
+	hasSession bool // the session stays after the connection
+	held       held
+
 	aliases    map[string]uint32 // topic aliases towards the client
 	aliasBytes int               // size of aliases, reserved from Server.memory
 }
@@ -62,11 +65,11 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 // Messages of all QoS keep their order. The mutex is held.
 func (c *conn) fillOutput() {
 	d := c.deliveries
-	if d == nil || c.ended.Load() || c.subscribing || len(d.unsent) > 0 {
+	if d == nil || c.ended.Load() || c.isPaused || len(d.unsent) > 0 {
 		return
 	}
 	moved := 0
-	for moved < len(d.queue) && c.output.size() < deliverHigh {
+	for moved < len(d.queue) && !c.isOutputFull() {
 		q := d.queue[moved]
 		if q.delivery.QoS > 0 && len(d.unacked) >= c.clientLimits.receiveMaximum {
 			break
@@ -136,9 +139,8 @@ func (c *conn) writePublish(m *message.Message, flags *packet.Publish, subscript
 	if alias == 0 && size+aliasBytes <= c.clientLimits.packetBytes {
 		c.addAlias(&p, m.Topic)
 	}
-	b := c.output.open()
+	b := c.openDelivery(p.QoS)
 	b.b = p.AppendTo(b.b, c.version)
-	c.s.count.packetsOut.Inc()
 	return true
 }
 
@@ -212,8 +214,13 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 		return &packet.Error{Reason: packet.ProtocolError, Detail: t.String() + " for a delivery that expects " + u.Expected().String()}
 	}
 	if t == packet.TypePubrec && !p.Reason.Failed() {
-		u.Received = true
-		c.ack(packet.TypePubrel, p.PacketID, packet.Success)
+		switch {
+		case !u.Received:
+			u.Received = true
+			c.release(p.PacketID)
+		case !d.held.isActive: // otherwise the first PUBREL may wait for the session to be saved
+			c.ack(packet.TypePubrel, p.PacketID, packet.Success)
+		}
 		return nil
 	}
 	d.unacked = slices.Delete(d.unacked, i, i+1)

@@ -166,7 +166,7 @@ func (c *conn) saveSession() {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
 	defer cancel()
-	if err := c.s.sessions.Save(ctx, c.client, c.state()); err != nil {
+	if err := c.s.sessions.Save(ctx, c.client, c.state); err != nil {
 		c.incoming.saveRetryAt = time.Now().Add(saveRetry)
 		c.s.limiter.Warn("mqtt: a session is not saved, so QoS 2 messages may be stored twice if this gateway fails", "client", c.client, "error", err)
 	}
@@ -180,7 +180,7 @@ func (c *conn) checkOwner() error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
 	defer cancel()
-	if err := c.s.sessions.Save(ctx, c.client, c.state()); err != nil {
+	if err := c.s.sessions.Save(ctx, c.client, c.state); err != nil {
 		return &packet.Error{Reason: packet.ServerBusy, Detail: "its QoS 2 messages were read late, and it may have sent them to another gateway: " + err.Error()}
 	}
 	c.clock.isOverdue = false

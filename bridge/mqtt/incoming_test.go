@@ -61,8 +61,12 @@ func (s *gatewaySessions) Open(_ context.Context, c *session.Client) (*session.S
 	return state, nil
 }
 
-func (s *gatewaySessions) Save(_ context.Context, id string, state *session.State) error {
-	return s.put(id, state, true)
+func (s *gatewaySessions) Save(_ context.Context, id string, state func() *session.State) error {
+	now := state()
+	if now == nil {
+		return errors.New("the connection has ended")
+	}
+	return s.put(id, now, true)
 }
 
 func (s *gatewaySessions) Close(id string, e session.End) { s.put(id, e.State, false) }

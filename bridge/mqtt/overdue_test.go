@@ -15,7 +15,7 @@ import (
 // movedSessions is a Store. All clients have connected to other gateways, so it saves no session.
 type movedSessions struct{ session.Memory }
 
-func (*movedSessions) Save(context.Context, string, *session.State) error {
+func (*movedSessions) Save(context.Context, string, func() *session.State) error {
 	return errors.New("the client is not connected here any more")
 }
 

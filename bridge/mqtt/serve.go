@@ -74,6 +74,7 @@ func (c *conn) finish(err error) {
 	defer c.s.forget(c)
 	c.freeScratch()
 	if errors.Is(err, errStopping) {
+		c.finishDeliveries()
 		c.awaitLastAcks()
 	} else {
 		_, isBroken := errors.AsType[*packet.Error](err)

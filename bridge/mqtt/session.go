@@ -73,6 +73,7 @@ func (c *conn) restore(s *session.State) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isRestored = true
+	c.changed.Broadcast()
 	return nil
 }
 
@@ -112,7 +113,7 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 		return
 	}
 	for len(d.unsent) > 0 {
-		for !c.ended.Load() && (len(d.unacked) >= c.clientLimits.receiveMaximum || c.output.size() >= deliverHigh) {
+		for !c.ended.Load() && (len(d.unacked) >= c.clientLimits.receiveMaximum || c.isOutputFull()) {
 			c.flush()
 			c.changed.Wait()
 		}
@@ -150,10 +151,14 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 func (c *conn) repeat(d session.Delivery, m *message.Message, subscriptions []packet.Subscription) {
 	switch {
 	case d.Received:
-		c.ack(packet.TypePubrel, d.PacketID, packet.Success)
+		c.release(d.PacketID)
 	case m == nil:
 		c.s.count.deliveryMissed.Inc()
-		return
+		if d.QoS == 1 {
+			return
+		}
+		d.Received = true // the client may know the packet id, and would take the next message with it for a repetition
+		c.release(d.PacketID)
 	default:
 		p := packet.Publish{QoS: d.QoS, Retain: d.Retain, PacketID: d.PacketID, Dup: true}
 		if !c.writePublish(m, &p, identifiers(subscriptions, m.Topic)) {
@@ -249,7 +254,7 @@ func (c *conn) saveSubscriptions() error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
 	defer cancel()
-	err := c.s.sessions.Save(ctx, c.client, c.state())
+	err := c.s.sessions.Save(ctx, c.client, c.state)
 	if err != nil {
 		c.s.limiter.Warn("mqtt: the subscriptions of a session are not saved", "client", c.client, "error", err)
 	}

@@ -260,7 +260,7 @@ func TestMaximumPacketSizeOfClient(t *testing.T) {
 // failingSessions is a Store that can't save sessions.
 type failingSessions struct{ session.Memory }
 
-func (*failingSessions) Save(context.Context, string, *session.State) error {
+func (*failingSessions) Save(context.Context, string, func() *session.State) error {
 	return errors.New("no room")
 }
 
@@ -291,7 +291,7 @@ type blockedSessions struct {
 	saving, saved chan struct{}
 }
 
-func (s *blockedSessions) Save(context.Context, string, *session.State) error {
+func (s *blockedSessions) Save(context.Context, string, func() *session.State) error {
 	s.saving <- struct{}{}
 	<-s.saved
 	return nil

@@ -22,7 +22,7 @@ func (c *conn) subscribe(body []byte) error {
 	}
 	c.awaitPublished()
 	c.mu.Lock()
-	c.subscribing = true
+	c.isPaused = true
 	c.mu.Unlock()
 	changed := map[int]string{} // new subscriptions: the filters, by their index in the packet
 	ack := packet.Suback{PacketID: p.PacketID}
@@ -139,7 +139,7 @@ func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	c.reader, c.subscriptions = c.s.fanout.Join(c, c.client, positions), map[string]packet.Subscription{}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.deliveries = &deliveries{reader: c.reader}
+	c.deliveries = &deliveries{reader: c.reader, hasSession: c.expiry != 0}
 }
 
 // unsubscribe handles an UNSUBSCRIBE. The UNSUBACK has a reason for each filter.
@@ -175,7 +175,7 @@ func (c *conn) answerAll(ack *packet.Suback, t packet.Type, why string) {
 		why = ""
 	}
 	c.answerWithReason(&ack.Properties, why, func(b []byte) []byte { return ack.AppendTo(b, c.version, t) })
-	c.subscribing = false
+	c.isPaused = false
 	c.fillOutput()
 }
 

@@ -101,7 +101,7 @@ func TestSessionMovesToAnotherGateway(t *testing.T) {
 	await.True(t, func() bool { return v.count() == messages }, "all commands")
 	var stored map[string]int
 	await.True(t, func() bool {
-		stored = readingsAt(t, s.Gateways[1])
+		stored = storedPayloads(t, s.Gateways[1], "readings")
 		return len(stored) == messages
 	}, "all readings")
 	for n := range messages {
@@ -120,9 +120,10 @@ func TestSessionMovesToAnotherGateway(t *testing.T) {
 	control.Disconnect(0)
 }
 
-func readingsAt(t *testing.T, g *Gateway) map[string]int {
+// storedPayloads returns how often each payload is stored.
+func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 	t.Helper()
-	out, err := g.Run("tail", "readings", "--from", "beginning", "--follow=false", "--json")
+	out, err := g.Run("tail", filter, "--from", "beginning", "--follow=false", "--json")
 	must(t, err)
 	stored := map[string]int{}
 	for line := range strings.Lines(out) {

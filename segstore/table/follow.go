@@ -54,13 +54,7 @@ func (v *values) set(r *batch.Record) (changes bool) {
 	}
 	key := string(r.Key)
 	old, isKnown := v.byKey[key]
-	choice := Replace
-	if v.choose != nil {
-		choice = v.choose(key, old.value, r.Value)
-	}
-	if choice == Replace && len(r.Value) == 0 {
-		choice = Remove
-	}
+	choice := choose(v.choose, key, old.value, r.Value)
 	if choice == Keep {
 		return false
 	}
@@ -78,6 +72,18 @@ func (v *values) set(r *batch.Record) (changes bool) {
 	v.byKey[key] = e
 	v.bytes += e.size(key)
 	return !bytes.Equal(old.value, e.value)
+}
+
+// choose returns the effect of a new value. f is Config.Choose.
+func choose(f func(key string, old, new []byte) Choice, key string, old, new []byte) Choice {
+	choice := Replace
+	if f != nil {
+		choice = f(key, old, new)
+	}
+	if choice == Replace && len(new) == 0 {
+		return Remove
+	}
+	return choice
 }
 
 // withPrefix returns the keys that begin with prefix, sorted. Table.mu is held.
@@ -188,6 +194,8 @@ func (t *Table) skipLost(v *values, err error) bool {
 	}
 	t.c.Logger.Error("values of a table may be lost or old: flash lost records that no other gateway has",
 		"table", t.c.Name, "first", lost.FirstOffset, "last", lost.LastOffset)
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	v.next = lost.LastOffset + 1
 	return true
 }

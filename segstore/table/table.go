@@ -94,6 +94,8 @@ type Table struct {
 	reserved int           // bytes of values that are not confirmed yet
 	watchers map[*watcher]struct{}
 
+	unread unread // see Newest
+
 	creating chan struct{} // a lock: has a value while a Put creates the stream
 	created  chan struct{} // wakes Run when the stream was created
 

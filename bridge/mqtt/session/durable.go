@@ -74,6 +74,8 @@ type client struct {
 	err     error         // of the last change, if it will not be written
 	outcome chan struct{} // closed after the next write; nil if no caller waits
 
+	saving sync.Mutex // held by Save while it gets a state and sets it; locked before Durable.mu
+
 	successor  *entry      // a newer entry of another gateway, which ends the connection here; usually nil
 	answer     chan *entry // gets the entry with the session from the former gateway; nil if none is expected
 	isTaken    bool        // a new connection to this gateway has ended the last one
@@ -254,8 +256,13 @@ func (s *Durable) stored(id string) (*entry, bool) {
 
 // find returns the newest entry of a client, or nil if it has none. mu is held.
 func (s *Durable) find(id string) *entry {
-	e, ok := s.stored(id)
-	if cl := s.clients[id]; cl != nil && (!ok || !cl.entry.isReplacedBy(e)) {
+	e, _ := s.stored(id)
+	return s.orOwn(id, e)
+}
+
+// orOwn returns e, the entry of a client in the table, unless this gateway has a newer one. Both may be nil. mu is held.
+func (s *Durable) orOwn(id string, e *entry) *entry {
+	if cl := s.clients[id]; cl != nil && (e == nil || !cl.entry.isReplacedBy(e)) {
 		own := cl.entry
 		if own.isEmpty() {
 			return nil

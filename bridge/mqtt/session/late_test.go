@@ -54,10 +54,10 @@ func TestSaveAtFormerGatewayFails(t *testing.T) {
 		time.Sleep(time.Second)
 		s.Heal(s.stores[0].gateway)
 		s.Decide()
-		if err := s.stores[0].Save(t.Context(), d.ID, d.session()); !errors.Is(err, errElsewhere) {
+		if err := s.stores[0].Save(t.Context(), d.ID, d.session); !errors.Is(err, errElsewhere) {
 			t.Errorf("the former gateway: got %v, want errElsewhere", err)
 		}
-		if err := s.stores[1].Save(t.Context(), d.ID, d.session()); err != nil {
+		if err := s.stores[1].Save(t.Context(), d.ID, d.session); err != nil {
 			t.Errorf("the new gateway: %v", err)
 		}
 	})
@@ -152,7 +152,7 @@ func TestFullTable(t *testing.T) {
 		st.start()
 		wantSession(t, first.connect(st), 1)
 		first.setReceived(2)
-		if err := st.Save(t.Context(), first.ID, first.session()); err != nil {
+		if err := st.Save(t.Context(), first.ID, first.session); err != nil {
 			t.Error(err)
 		}
 	})

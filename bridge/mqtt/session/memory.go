@@ -55,7 +55,8 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 }
 
 // Save implements Store.
-func (m *Memory) Save(_ context.Context, id string, s *State) error {
+func (m *Memory) Save(_ context.Context, id string, state func() *State) error {
+	s := state()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if r := m.all[id]; r != nil {

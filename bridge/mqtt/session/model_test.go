@@ -102,7 +102,7 @@ func (m *model) step() {
 		d.count++
 		d.setReceived(d.count)
 		if kind < 17 {
-			if err := d.at.Save(m.t.Context(), d.ID, d.session()); err != nil {
+			if err := d.at.Save(m.t.Context(), d.ID, d.session); err != nil {
 				m.t.Errorf("%s: %v", d.ID, err)
 			}
 			d.saved = d.count

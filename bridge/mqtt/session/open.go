@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"cistern/segstore/table"
 )
 
 const (
@@ -22,8 +20,12 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		return nil, ctx.Err()
 	case <-s.ready:
 	}
+	newest := s.newest(ctx, c)
 	s.mu.Lock()
 	old := s.find(c.ID)
+	if newest != nil && (old == nil || old.isOlder(newest.version)) {
+		old = s.orOwn(c.ID, newest)
+	}
 	state := s.sessionOf(old)
 	if old != nil && (state != nil || old.Connected) && c.MayUseSession != nil && !c.MayUseSession(old.Owner) {
 		s.mu.Unlock()
@@ -63,6 +65,19 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		s.awaitNew(ctx, cl, number)
 	}
 	return nil, nil
+}
+
+// newest returns the last entry that another gateway has saved for a client that continues its session, or nil. The
+// client may have seen its effects before this gateway knows that the entry is confirmed.
+func (s *Durable) newest(ctx context.Context, c *Client) *entry {
+	if c.CleanStart {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, flashWait)
+	defer cancel()
+	s.c.Table.AwaitInSync(ctx)
+	e, _ := decodeEntry(s.c.Table.Newest(c.ID))
+	return e
 }
 
 // isElsewhere reports whether a client is connected to another gateway that is alive. mu is held.
@@ -160,8 +175,7 @@ func (s *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 	err := s.await(ctx, cl, number)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isRefused := errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge)
-	if err == nil || !isRefused && len(s.dirty)+len(s.failed) < unwrittenMax {
+	if err == nil || !HasNoRoom(err) && len(s.dirty)+len(s.failed) < unwrittenMax {
 		return
 	}
 	cl.conn.Expiry = 0
@@ -171,25 +185,41 @@ func (s *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 var errElsewhere = errors.New("the client is not connected here any more")
 
 // Save implements Store.
-func (s *Durable) Save(ctx context.Context, id string, state *State) error {
+func (s *Durable) Save(ctx context.Context, id string, state func() *State) error {
 	s.mu.Lock()
 	cl := s.clients[id]
-	if cl == nil || cl.conn == nil || cl.successor != nil {
-		s.mu.Unlock()
+	s.mu.Unlock()
+	if cl == nil {
 		return errElsewhere
 	}
-	if cl.entry.State == nil || state == nil {
-		s.mu.Unlock()
-		return nil // the session ends with the connection, or has ended
+	number, err := s.setState(ctx, cl, state)
+	if number == 0 {
+		return err
 	}
-	cl.entry.State, cl.entry.Idle = encodeState(state), false
-	s.change(cl)
-	number := cl.changes
-	s.mu.Unlock()
 	if err := s.await(ctx, cl, number); err != nil {
 		return err
 	}
 	return s.checkOwner(cl)
+}
+
+// setState replaces the session of a connected client. It returns the number of the change, or 0 without one.
+func (s *Durable) setState(ctx context.Context, cl *client, state func() *State) (number int, err error) {
+	cl.saving.Lock()
+	defer cl.saving.Unlock()
+	encoded := encodeState(state())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case ctx.Err() != nil: // the client may have a new connection
+		return 0, ctx.Err()
+	case cl.conn == nil || cl.successor != nil || encoded == nil:
+		return 0, errElsewhere
+	case cl.entry.State == nil: // the session ends with the connection
+		return 0, nil
+	}
+	cl.entry.State, cl.entry.Idle = encoded, false
+	s.change(cl)
+	return cl.changes, nil
 }
 
 // checkOwner returns an error if the client is connected to another gateway. A gateway that was

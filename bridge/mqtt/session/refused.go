@@ -20,8 +20,13 @@ const (
 	failureMin   = time.Minute      // Problem ignores shorter failures, such as the election of a leader
 )
 
+// HasNoRoom reports whether an error of Save means that the session does not fit. Waiting does not help then.
+func HasNoRoom(err error) bool {
+	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge)
+}
+
 func (r *refused) note(client string, err error) {
-	if errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge) {
+	if HasNoRoom(err) {
 		*r = refused{client, err, time.Now()}
 	}
 }

@@ -148,8 +148,9 @@ type Store interface {
 	Open(ctx context.Context, c *Client) (*State, error)
 
 	// Save replaces the session of a connected client. It returns when the session is on flash.
-	// After a crash of this gateway, the client continues with it.
-	Save(ctx context.Context, id string, s *State) error
+	// After a crash of this gateway, the client continues with it. Save calls state once. Several
+	// goroutines may call Save: an older state never replaces a newer one.
+	Save(ctx context.Context, id string, state func() *State) error
 
 	// Close is called when a connection has ended. It does not wait for flash. The next Open
 	// returns the session in e.

@@ -235,7 +235,7 @@ func (d *device) subscribe(filter string) {
 	d.state.Subscriptions = append(slices.Clone(d.state.Subscriptions), subscription(filter))
 	d.state.Positions = map[metadata.PartitionID]int64{partition: d.conn.at.live.Load()}
 	d.mu.Unlock()
-	if err := d.conn.at.Save(context.Background(), d.ID, d.session()); err != nil {
+	if err := d.conn.at.Save(context.Background(), d.ID, d.session); err != nil {
 		d.t.Fatalf("%s: %v", d.ID, err)
 	}
 }

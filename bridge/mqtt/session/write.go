@@ -170,7 +170,7 @@ func (s *Durable) noteWritten(clients []*client, numbers []int, changes []table.
 	var failure error
 	for i, cl := range clients {
 		err := changes[i].Err
-		hasNoRoom := errors.Is(err, table.ErrTooLarge) || errors.Is(err, table.ErrFull)
+		hasNoRoom := HasNoRoom(err)
 		if err != nil && cl.changes == numbers[i] {
 			s.refused.note(cl.id, err)
 		}

@@ -1,0 +1,127 @@
+package mqtt
+
+import (
+	"errors"
+	"io"
+	"os"
+	"slices"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
+	"cistern/gossip/retry"
+)
+
+// A client with a session gets a QoS 2 message once, also if its gateway fails and it continues at another one.
+//
+// The session is saved before the PUBLISH leaves: so the next gateway repeats the message with the same packet id, and the
+// client recognises it. The session is saved again before the PUBREL leaves, since the client forgets the packet id then.
+// One save serves all packets that wait. Deliveries behind them wait too, to keep their order. Answers don't wait.
+
+// held has the packets for a subscriber that wait until its session is saved.
+type held struct {
+	output
+	needsSave bool // output has a QoS 2 packet
+	saving    int  // size of the packets for which the session is being saved
+	isActive  bool // sendHeld runs
+}
+
+// openDelivery returns the buffer for the next PUBLISH or PUBREL. The mutex is held.
+func (c *conn) openDelivery(qos byte) *buffer {
+	d := c.deliveries
+	if qos == 2 && d.hasSession {
+		d.held.needsSave = true
+		if !d.held.isActive {
+			d.held.isActive = true
+			c.s.serving.Go(func() { c.sendHeld(&d.held) })
+		}
+	}
+	c.s.count.packetsOut.Inc()
+	if d.held.isActive {
+		return d.held.open()
+	}
+	return c.output.open()
+}
+
+// release queues the PUBREL of a delivery. The mutex is held.
+func (c *conn) release(id uint16) {
+	b := c.openDelivery(2)
+	b.b = packet.AppendAck(b.b, c.version, packet.TypePubrel, id, packet.Success)
+}
+
+// isOutputFull reports whether further deliveries have to wait. The mutex is held.
+func (c *conn) isOutputFull() bool {
+	h := &c.deliveries.held
+	return c.output.size()+h.size()+h.saving >= deliverHigh
+}
+
+// sendHeld saves the session and sends the held packets, until there are none. If the connection ends before, the next one
+// repeats them.
+func (c *conn) sendHeld(h *held) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for !c.isRestored && !c.ended.Load() { // an incomplete session can't be saved
+		c.changed.Wait()
+	}
+	for h.size() > 0 && !c.ended.Load() {
+		b, needsSave := h.take(), h.needsSave
+		h.saving, h.needsSave = len(b.b), false
+		if needsSave {
+			c.mu.Unlock()
+			c.saveDeliveries()
+			c.mu.Lock()
+		}
+		if !c.ended.Load() {
+			out := c.output.open()
+			out.b = append(out.b, b.b...)
+		}
+		h.saving = 0
+		b.free()
+		c.flush()
+	}
+	h.isActive = false
+}
+
+// saveDeliveries returns when the session is saved, or the connection has ended. A session for which there is no room
+// does not delay its deliveries: the gateway's status names it.
+func (c *conn) saveDeliveries() {
+	for {
+		err := c.s.sessions.Save(c.ctx, c.client, c.state)
+		if err == nil || session.HasNoRoom(err) || retry.Sleep(c.ctx, time.Second) != nil {
+			return
+		}
+	}
+}
+
+// finishDeliveries completes the QoS 2 deliveries that have begun, for commitWait at most, before the server stops. Some
+// libraries pass a repeated PUBLISH to their program although they know its packet id. Packets other than
+// acknowledgements are dropped without an answer, so the client sends them again.
+func (c *conn) finishDeliveries() {
+	if !c.awaitsPubcomp() {
+		return
+	}
+	in := packet.NewReader(io.MultiReader(c.in.Rest(), c.net), c.s.limits.PacketBytes, nil)
+	for end := time.Now().Add(commitWait); c.awaitsPubcomp() && time.Now().Before(end); {
+		c.net.SetReadDeadline(end)
+		h, body, err := in.Next()
+		if err == nil && (h.Type == packet.TypePuback || h.Type == packet.TypePubrec || h.Type == packet.TypePubcomp) {
+			err = c.acked(h.Type, body)
+		}
+		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) { // wake sets a deadline, too
+			return
+		}
+	}
+}
+
+// awaitsPubcomp stops new deliveries to a client with a session, and reports whether one at QoS 2 is unfinished.
+func (c *conn) awaitsPubcomp() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	d := c.deliveries
+	if d == nil || !d.hasSession || c.ended.Load() {
+		return false
+	}
+	c.isPaused = true
+	c.flush()
+	return slices.ContainsFunc(d.unacked, func(u session.Delivery) bool { return u.QoS == 2 })
+}
