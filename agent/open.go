@@ -194,6 +194,9 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 		Origin: a.origin, LoopOf: a.loopOf,
 	}
 	c.Limits.MemoryBytes = deviceMemory()
+	if a.site != nil {
+		c.WasAway, c.IsAvailable = a.site.contact.wasAway, a.site.isAvailable
+	}
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
 		c.Auth = a.users
 	}

@@ -24,6 +24,7 @@ import (
 	"cistern/gossip/sitekey"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
+	"cistern/segstore/table"
 )
 
 // site has the parts that a gateway needs only if it has a site.
@@ -43,6 +44,9 @@ type site struct {
 	cursors  *centre.Cursors
 	lastStop *metadata.Image // the metadata at the last stop
 	removal  *removal
+
+	parkedSessions *table.Table // see session.Config.Parked
+	contact        contact
 
 	ownStreams map[string]metadata.StreamConfig // in this gateway's configuration, by name
 

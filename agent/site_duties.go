@@ -52,6 +52,7 @@ func (s *site) run(ctx context.Context) error {
 			}
 		}
 		s.gossip.UpdateMeta(s.gossipUpdate())
+		s.contact.note(time.Now(), s.seesMajority())
 		select {
 		case <-ctx.Done():
 			return nil
@@ -83,11 +84,14 @@ func (s *site) noteReplicaError(err error) {
 	}
 }
 
-// dropFenced ends requests to gateways that were just fenced. Otherwise they would wait for a timeout.
+// dropFenced ends requests to and from gateways that were just fenced. Otherwise they would wait for a timeout.
 func (s *site) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {
 		if m, ok := image.Members[id]; !was.Fenced && (!ok || m.Fenced) || ok && m.Incarnation != was.Incarnation {
 			s.peers.Drop(id)
+		}
+		if m, ok := image.Members[id]; !was.Fenced && (!ok || m.Fenced) {
+			s.server.Drop(was.Name)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 func (a *Agent) openTables() (err error) {
 	a.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
 	if a.site != nil {
+		a.site.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
 		if a.site.users, err = a.openSiteUsers(); err != nil {
 			return err
 		}
@@ -40,11 +41,22 @@ func (a *Agent) openRetained() {
 // openTable opens a table of the site, or of a gateway without one. c has only the settings of this table. The table's
 // stream is made with the first value.
 func (a *Agent) openTable(c table.Config) *table.Table {
-	c.Store, c.Records, c.Logger = a.store, a.ingest, a.log
-	c.Make = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
-	if a.site != nil {
-		c.Replicas, c.Make = a.site.replicas, a.site.makeTable
+	if a.site == nil {
+		return a.openOwnTable(c)
 	}
+	c.Records, c.Replicas, c.Make = a.ingest, a.site.replicas, a.site.makeTable
+	return a.addTable(c)
+}
+
+// openOwnTable opens a table that only this gateway has.
+func (a *Agent) openOwnTable(c table.Config) *table.Table {
+	c.Records = a.refused.records // it writes to the journal of this gateway, also on a site
+	c.Make = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
+	return a.addTable(c)
+}
+
+func (a *Agent) addTable(c table.Config) *table.Table {
+	c.Store, c.Logger = a.store, a.log
 	t := table.New(c)
 	a.tables = append(a.tables, t)
 	return t

@@ -101,6 +101,11 @@ type Config struct {
 	// is the topic of the bridge's state, or "". LoopOf may be nil.
 	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string
 
+	// WasAway reports whether this gateway has been out of touch with its site after a time. IsAvailable reports whether a
+	// partition has the leader and the replicas to confirm records. Both are nil without a site.
+	WasAway     func(since time.Time) bool
+	IsAvailable func(metadata.PartitionID) bool
+
 	// UserAsClientID replaces the client id of each client by its user name. Then a user has one connection.
 	UserAsClientID bool
 

@@ -30,6 +30,7 @@ type conn struct {
 	idReleased chan struct{}        // closed when c accepts no more messages, see releaseID
 	ended      atomic.Bool          // set with the mutex held, see end
 	isClosing  atomic.Bool          // the client is being disconnected, see Server.DisconnectClients
+	isStalled  atomic.Bool          // see numbered.Withdraws
 	successor  atomic.Pointer[conn] // the connection that took over the client id
 
 	// Known after CONNECT, then constant.
@@ -186,10 +187,11 @@ const (
 	shrinkAfter = time.Second // used instead if the read buffer has grown
 )
 
-// noteOverdue sets isOverdue if no bytes were read for longer than the keep alive. Then the client may have connected to
-// another gateway.
+// noteOverdue sets isOverdue if no bytes were read for longer than the keep alive, or while this gateway was away from its
+// site. Then the client may have connected to another gateway.
 func (c *conn) noteOverdue(now time.Time) {
-	if c.keepAlive > 0 && now.Sub(c.clock.lastRead) >= c.keepAlive {
+	silence, wasAway := now.Sub(c.clock.lastRead), c.s.config.WasAway
+	if c.keepAlive > 0 && silence >= c.keepAlive || silence >= settleTime && wasAway != nil && !c.clock.lastRead.IsZero() && wasAway(c.clock.lastRead) {
 		c.clock.isOverdue = true
 	}
 }

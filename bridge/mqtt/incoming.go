@@ -11,6 +11,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -20,6 +21,20 @@ import (
 // packet id again after a PUBREL. Before the PUBREL is answered, the session is saved without the packet id. So after a
 // crash, the client has not released the messages with higher numbers than the one in the saved session. Their packet ids
 // are read from the log.
+//
+// No record may reach the log after this search. So the first gateway withdraws the records that it could not send in time,
+// see numbered, and checks that the client is still its own before it takes late messages, see checkOwner.
+
+// numbered is the Completion for the QoS 2 messages of a client with a session.
+type numbered struct{ *conn }
+
+// Withdraws implements ingest.Withdrawer. A withdrawn message ends the connection, and the client repeats it.
+func (n numbered) Withdraws(isStalled bool) bool {
+	if isStalled {
+		n.isStalled.Store(true)
+	}
+	return n.isStalled.Load() || n.ended.Load()
+}
 
 // incoming is the state of a client's QoS 2 messages.
 type incoming struct {
@@ -172,8 +187,8 @@ func (c *conn) saveSession() {
 	}
 }
 
-// checkOwner returns an error if the client may have connected to another gateway. If a gateway has hung for longer than the
-// keep alive, its sockets contain messages that the client has sent again to another gateway. They would be stored twice.
+// checkOwner returns an error if the client may have connected to another gateway. If a gateway has hung, or its cable was out,
+// it may read messages that the client has sent again to another gateway. They would be stored twice.
 func (c *conn) checkOwner() error {
 	if !c.clock.isOverdue || c.expiry == 0 {
 		return nil
@@ -191,7 +206,7 @@ func (c *conn) checkOwner() error {
 // crash, the search for stored messages begins there.
 func (c *conn) addSearchStart(d *destination) {
 	in := &c.incoming
-	if _, known := in.searchStarts[d.partition]; known || c.expiry == 0 || d.route == nil || len(in.searchStarts) >= searchStartsMax {
+	if _, known := in.searchStarts[d.partition]; known || d.route == nil || len(in.searchStarts) >= searchStartsMax {
 		return
 	}
 	end, ok := c.s.highWatermark(d.partition)
@@ -311,8 +326,7 @@ func (c *conn) registerUnsettled() (settle func()) {
 	}
 }
 
-// awaitUnsettled waits for the results of records from the client's earlier connections to this gateway. If there are none, the
-// records are from a failed gateway, and it waits for settleTime.
+// awaitUnsettled waits for the results of records from the client's earlier connections to this gateway.
 func (c *conn) awaitUnsettled(ctx context.Context) {
 	c.s.mu.Lock()
 	open := slices.Clone(c.s.unsettled[c.client])
@@ -323,13 +337,6 @@ func (c *conn) awaitUnsettled(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
-	if len(open) > 0 {
-		return
-	}
-	select {
-	case <-time.After(settleTime):
-	case <-ctx.Done():
-	}
 }
 
 // recoverIDs searches the logs for packet ids that are missing in the saved session.
@@ -337,6 +344,12 @@ func (c *conn) recoverIDs(s *session.State) {
 	ctx, cancel := context.WithTimeout(c.ctx, recoverTime)
 	defer cancel()
 	c.awaitUnsettled(ctx)
+	// A gateway that can save the session is in touch with its site, and finds all records.
+	if err := c.s.sessions.Save(ctx, c.client, func() *session.State { return s }); err != nil && !session.HasNoRoom(err) {
+		c.end(packet.ServerBusy, "its QoS 2 messages can't be searched now: "+err.Error())
+		return
+	}
+	_ = retry.Sleep(ctx, settleTime) // scan reports the end of ctx
 	in := &c.incoming
 	for p, from := range s.Published {
 		c.s.awaitCommitted(ctx, p)
@@ -362,8 +375,10 @@ func (c *conn) recoverIDs(s *session.State) {
 }
 
 // awaitCommitted waits until the current records of a partition are committed. After a failure of a gateway, this takes
-// until the site has removed it from the in-sync replicas.
+// until the site has removed it from the in-sync replicas, and the partition has a leader.
 func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
+	for s.config.IsAvailable != nil && !s.config.IsAvailable(p) && retry.Sleep(ctx, settleTime) == nil {
+	}
 	log, err := s.config.Logs(p)
 	if err != nil {
 		return

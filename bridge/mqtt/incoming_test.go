@@ -85,6 +85,9 @@ func (s *gatewaySessions) put(id string, state *session.State, isOpen bool) erro
 }
 
 func copyState(s *session.State) *session.State {
+	if s == nil {
+		return nil
+	}
 	c := *s
 	c.Received, c.Published = slices.Clone(s.Received), maps.Clone(s.Published)
 	return &c
@@ -298,4 +301,59 @@ func TestStopWithUnconfirmedRecords(t *testing.T) {
 		}
 		g.stop()
 	})
+}
+
+// The records of a client's QoS 2 messages are withdrawn when one is stalled, or when the connection has ended.
+func TestQoS2RecordsAreWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := start(t, inMemory)
+		defer g.store.commit(-1)
+		publish := func(c *client, qos byte) (w ingest.Withdrawer) {
+			c.publish("a", qos, uint16(qos))
+			g.store.await(1)
+			w, _ = g.store.waiting[len(g.store.waiting)-1].done.(ingest.Withdrawer)
+			return w
+		}
+		stalled, _ := g.resume(packet.V311, "stalled")
+		if publish(stalled, 1) != nil || publish(g.connect(packet.V311, "clean"), 2) != nil {
+			t.Error("a message at QoS 1 or without a session can be withdrawn")
+		}
+		if w := publish(stalled, 2); w.Withdraws(false) || !w.Withdraws(true) || !w.Withdraws(false) {
+			t.Error("want records to be withdrawn from the first stalled one on")
+		}
+		gone, _ := g.resume(packet.V311, "gone")
+		w := publish(gone, 2)
+		gone.nc.Close()
+		time.Sleep(2 * commitWait)
+		if !w.Withdraws(false) {
+			t.Error("the record of a connection that has ended is not withdrawn")
+		}
+	})
+}
+
+// A gateway does not take repeated QoS 2 messages while its search could miss their records: while it can't reach its site,
+// or their partition has no leader.
+func TestSearchWaitsForSite(t *testing.T) {
+	for _, isCutOff := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			p := metadata.PartitionID{Stream: "mqtt"}
+			site := &siteSessions{isOpen: map[string]bool{"dev": true},
+				states: map[string]*session.State{"dev": {Published: map[metadata.PartitionID]int64{p: 0}}}}
+			leaderAt := time.Now().Add(recoverTime / 2)
+			g := autoCommit(start(t, inMemory, func(c *setup) {
+				c.Sessions = &gatewaySessions{siteSessions: site, hasFailed: isCutOff}
+				c.IsAvailable = func(metadata.PartitionID) bool { return !time.Now().Before(leaderAt) }
+			}))
+			c, _ := g.resume(packet.V311, "dev")
+			if isCutOff {
+				c.expectClosed()
+				return
+			}
+			c.publish("a", 2, 1)
+			c.expectAck(packet.TypePubrec)
+			if early := time.Until(leaderAt); early > 0 {
+				t.Errorf("the message was taken %s before the partition had a leader", early)
+			}
+		})
+	}
 }

@@ -29,14 +29,16 @@ func TestOverdueMessages(t *testing.T) {
 		expiry     uint32
 		late       time.Duration
 		isAccepted bool
+		wasAway    bool
 	}{
-		{"in time", &movedSessions{}, 3600, time.Minute - 1, true},
-		{"late", &movedSessions{}, 3600, time.Minute, false},
-		{"late, but still connected here", &session.Memory{}, 3600, time.Minute, true},
-		{"late, without a session", &movedSessions{}, 0, time.Minute, true},
+		{"in time", &movedSessions{}, 3600, time.Minute - 1, true, false},
+		{"late", &movedSessions{}, 3600, time.Minute, false, false},
+		{"after the gateway was away", &movedSessions{}, 3600, settleTime, false, true},
+		{"late, but still connected here", &session.Memory{}, 3600, time.Minute, true, false},
+		{"late, without a session", &movedSessions{}, 0, time.Minute, true, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			g := start(t, func(c *setup) { c.Sessions = tc.sessions })
+			g := start(t, func(c *setup) { c.Sessions, c.WasAway = tc.sessions, func(time.Time) bool { return tc.wasAway } })
 			clientEnd, serverEnd := net.Pipe()
 			defer clientEnd.Close()
 			defer serverEnd.Close()

@@ -148,10 +148,11 @@ func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 		c.postpone(d, seq, errBehind)
 		return
 	}
-	if p.QoS == 2 {
-		c.addSearchStart(d)
-	}
 	done := ingest.Completion(c)
+	if p.QoS == 2 && c.expiry != 0 {
+		c.addSearchStart(d)
+		done = numbered{c}
+	}
 	isConfirmed := d.route != nil && d.route.Acks == metadata.AcksNone
 	if isConfirmed {
 		done = nil

@@ -94,6 +94,9 @@ func (c *conn) restoreState(s *session.State) error {
 			return err
 		}
 		c.subscriptions[sub.Filter] = sub
+		if s.IsUnsaved {
+			c.subscriptions[sub.Filter] = packet.Subscription{} // the next SUBSCRIBE saves it
+		}
 		c.noLocal = c.noLocal || sub.Options.NoLocal()
 	}
 	c.reader.Restored()
@@ -247,15 +250,29 @@ func (c *conn) closeSession(err error) {
 	c.s.sessions.Close(c.client, end)
 }
 
+// subscribeTime limits the time in which a SUBSCRIBE waits for its session to be saved. It is enough for an election, and for
+// a new site to create its table of sessions. Many programs ignore a SUBACK with an error.
+const subscribeTime = 8 * time.Second
+
+var errNoRoom = errors.New("there is no room for the session")
+
 // saveSubscriptions saves the session, and returns when it is on flash. A session that ends with the connection is not saved.
 func (c *conn) saveSubscriptions() error {
-	if c.expiry == 0 {
+	switch {
+	case c.hasNoRoom && c.version != packet.V5: // only the CONNACK of MQTT 5 has the expiry
+		return errNoRoom
+	case c.expiry == 0:
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
+	timeout := subscribeTime
+	if time.Now().Before(c.incoming.saveRetryAt) { // a client may send hundreds of SUBSCRIBEs
+		timeout = saveTime
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
 	err := c.s.sessions.Save(ctx, c.client, c.state)
 	if err != nil {
+		c.incoming.saveRetryAt = time.Now().Add(saveRetry)
 		c.s.limiter.Warn("mqtt: the subscriptions of a session are not saved", "client", c.client, "error", err)
 	}
 	return err

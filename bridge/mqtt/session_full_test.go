@@ -29,3 +29,37 @@ func TestSessionEndsWithoutRoom(t *testing.T) {
 	c.write(p.AppendTo(nil, packet.V5))
 	c.expectClosed()
 }
+
+// The CONNACK of MQTT 3.1.1 can't report that the session ends with the connection. So the SUBACK has an error.
+func TestSubackWithoutRoom(t *testing.T) {
+	g := start(t, func(c *setup) { c.Sessions = &fullSessions{} })
+	for v, isRefused := range map[packet.Version]bool{packet.V311: true, packet.V5: false} {
+		c, _ := g.resume(v, v.String())
+		if r := c.subscribe("a", 1); r.Failed() != isRefused {
+			t.Errorf("%s: got %s, want an error: %v", v, r, isRefused)
+		}
+	}
+}
+
+// unsavedSessions is a Store whose sessions are only in memory.
+type unsavedSessions struct{ failingSessions }
+
+func (s *unsavedSessions) Open(ctx context.Context, c *session.Client) (*session.State, error) {
+	state, err := s.failingSessions.Open(ctx, c)
+	if state != nil {
+		state.IsUnsaved = true
+	}
+	return state, err
+}
+
+// A subscription that can't be saved gets an error also at the client's next connection.
+func TestSubackOfUnsavedSession(t *testing.T) {
+	g := start(t, func(c *setup) { c.Sessions = &unsavedSessions{} })
+	for n := range 2 {
+		c, _ := g.resume(packet.V311, "valve")
+		if r := c.subscribe("a", 1); !r.Failed() {
+			t.Errorf("connection %d: got %s, want an error", n, r)
+		}
+		c.leave(packet.Disconnect{})
+	}
+}

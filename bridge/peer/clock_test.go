@@ -43,6 +43,24 @@ func TestDialBackoff(t *testing.T) {
 	})
 }
 
+// TestLateDial: a batch that has waited long for a connection is refused. The next one uses this connection.
+func TestLateDial(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		to, _ := start(t, &Server{Service: &service{produce: confirm}, Logger: quiet}, 1)
+		p := startPeers(t, Config{Dial: func(ctx context.Context, addr, protocol string) (net.Conn, error) {
+			time.Sleep(dialLate + time.Second)
+			return dialPlain(ctx, addr, protocol)
+		}})
+		o := newAnswers(t)
+		for n, want := range []error{errDialLate, nil} {
+			p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, n)})
+			if a := <-o.all; !errors.Is(a.Err, want) {
+				t.Errorf("batch %d: got %v, want %v", n, a.Err, want)
+			}
+		}
+	})
+}
+
 // TestIdleConnection: the connection for Produce is closed after idleAfter without a batch. That
 // does not call OnReset. The next batch opens a new connection.
 func TestIdleConnection(t *testing.T) {

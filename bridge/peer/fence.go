@@ -43,6 +43,15 @@ func (g *fence) run(c *kafka.ServerConn, f func()) bool {
 	return true
 }
 
+// end closes the connection on which a gateway has produced last.
+func (g *fence) end(name string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if last := g.newest[name]; last != nil {
+		last.End()
+	}
+}
+
 // remember stores c as the newest connection. At connsMax entries it deletes the others, most of
 // which belong to gateways that are gone.
 func (g *fence) remember(name string, c *kafka.ServerConn) {

@@ -47,6 +47,25 @@ func TestLateProduce(t *testing.T) {
 	})
 }
 
+// TestProduceOfDeadGateway: batches that were on their way when their gateway was declared dead are refused.
+func TestProduceOfDeadGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Server{Service: &service{produce: confirm}, Logger: quiet}
+		local, remote := serveTLS(t, s)
+		old := produceTo(t, local, remote)
+		if err := old(1); err != nil {
+			t.Fatal(err)
+		}
+		s.Drop("local")
+		if err := old(2); err == nil {
+			t.Error("the batch was accepted")
+		}
+		if err := produceTo(t, local, remote)(3); err != nil {
+			t.Errorf("a new connection: %v", err)
+		}
+	})
+}
+
 // produceTo opens a connection. It returns a function that produces batch n on it and waits for the
 // answer.
 func produceTo(t *testing.T, local dialer, remote metadata.Member) func(n int) error {

@@ -130,6 +130,10 @@ type dialer func(ctx context.Context, addr, protocol string) (net.Conn, error)
 // startTLS serves s as gateway remote, with the TLS of a site port. It returns the dialer of
 // gateway local.
 func startTLS(t testing.TB, s replica.Service) (local dialer, remote metadata.Member) {
+	return serveTLS(t, &Server{Service: s, Logger: quiet})
+}
+
+func serveTLS(t testing.TB, s *Server) (local dialer, remote metadata.Member) {
 	key, err := sitekey.Generate()
 	if err != nil {
 		t.Fatal(err)
@@ -143,7 +147,7 @@ func startTLS(t testing.TB, s replica.Service) (local dialer, remote metadata.Me
 	}
 	ln, client := listen(), config("local")
 	server := tls.NewListener(ln, config("remote"))
-	background(t, func(ctx context.Context) error { return (&Server{Service: s, Logger: quiet}).Serve(ctx, server) })
+	background(t, func(ctx context.Context) error { return s.Serve(ctx, server) })
 	local = func(ctx context.Context, addr, protocol string) (net.Conn, error) {
 		nc, err := dialPlain(ctx, addr, protocol)
 		if err != nil {

@@ -12,7 +12,14 @@ import (
 	"cistern/segstore/replica"
 )
 
-var errQueueFull = errors.New("too many batches are waiting for it")
+var (
+	errQueueFull = errors.New("too many batches are waiting for it")
+	errDialLate  = errors.New("connecting to it has taken long")
+)
+
+// dialLate is the duration of a dial after which the queued batches are refused, although the connection works. Their
+// sender checks whether records are withdrawn, and sends them again.
+const dialLate = 2 * time.Second
 
 // sender sends batches to one gateway. It has a queue, and a goroutine with one connection.
 type sender struct {
@@ -55,10 +62,14 @@ func (s *sender) wakeUp() {
 // run sends batches until ctx ends. It connects only when a batch is queued.
 func (s *sender) run(ctx context.Context) {
 	for s.await(ctx) {
+		began := time.Now()
 		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(bytesInFlight+metadata.BatchBytesMax))
 		if err != nil {
 			s.refuseQueued(err)
 			continue
+		}
+		if time.Since(began) > dialLate {
+			s.refuseQueued(errDialLate)
 		}
 		err = s.send(ctx, conn)
 		conn.Close()

@@ -55,6 +55,10 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return k.Serve(ctx, ln)
 }
 
+// Drop refuses the batches that are on their way from a gateway that was declared dead. TCP would deliver them when the
+// network works again. By then their devices may have repeated the messages at another gateway.
+func (s *Server) Drop(gateway string) { s.fence.end(gateway) }
+
 func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 	fetch := req.(*kmsg.FetchRequest)
 	if isRead(fetch) {

@@ -167,7 +167,9 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 	}
 	sent, received := 0, map[string]int{}
 	for _, d := range devices {
-		await.True(t, d.isDone, "the last messages of %s", d.name)
+		for end := time.Now().Add(30 * time.Second); !d.isDone() && time.Now().Before(end); {
+			time.Sleep(50 * time.Millisecond)
+		}
 		d.mu.Lock()
 		sent, repeated = sent+d.sent, repeated+d.repeated
 		maps.Copy(received, d.received)
@@ -179,8 +181,8 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 		storedAgain, receivedAgain = storedAgain+n-1, receivedAgain+max(0, received[payload]-n)
 	}
 	t.Logf("%d messages, %d repeated PUBLISHes", sent, repeated)
-	if len(stored) != sent || storedAgain+receivedAgain > 0 {
-		t.Errorf("of %d messages %d are stored, %d are stored again, and %d were received again", sent, len(stored), storedAgain, receivedAgain)
+	if len(stored) != sent || len(received) != sent || storedAgain+receivedAgain > 0 {
+		t.Errorf("of %d messages %d are stored, %d again; %d were received, %d again", sent, len(stored), storedAgain, len(received), receivedAgain)
 	}
 	return repeated
 }

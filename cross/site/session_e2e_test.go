@@ -133,3 +133,26 @@ func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 	}
 	return stored
 }
+
+// In a site of two with one gateway away, a new session is kept like a message. Its subscriber gets the messages that were
+// confirmed meanwhile, although its gateway is killed. (8 s)
+func TestSessionInSiteOfTwo(t *testing.T) {
+	s := startSite(t, 2, Stream(2, 1))
+	here, away := s.Gateways[0], s.Gateways[1]
+	away.Kill()
+	v := newSessionClient(t, s, "valve", here)
+	subscribed := v.Subscribe("valve/set", 1, nil).(*mqtt.SubscribeToken)
+	awaitToken(t, subscribed)
+	if code := subscribed.Result()["valve/set"]; code != 1 {
+		t.Fatalf("the SUBACK has the code %#x, want 1", code)
+	}
+	v.Disconnect(0)
+	control := newSessionClient(t, s, "control", here)
+	awaitToken(t, control.Publish("valve/set", 1, false, "open"))
+	control.Disconnect(0)
+	here.Kill()
+	startAll(t, s, here, away)
+	v = newSessionClient(t, s, "valve", here)
+	defer v.Disconnect(0)
+	await.True(t, func() bool { return v.count() == 1 }, "the command")
+}

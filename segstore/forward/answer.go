@@ -145,6 +145,8 @@ func (q *Queue) resume(now time.Time) {
 		q.renumber()
 	}
 	q.mustRenew, q.freeNumber, q.paused = false, batch.Producer{}, false
+	q.failedAt = now
+	q.window = slices.DeleteFunc(q.window, func(it *Item) bool { return q.withdraw(now, it) })
 	for _, it := range q.window {
 		if it.sent {
 			it.sent = false

@@ -29,7 +29,7 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 			numbered = append(numbered, a)
 			continue
 		}
-		if err := f.checkClient(a.Partition, a.Acks); err != nil {
+		if err := f.CheckAvailable(a.Partition, a.Acks); err != nil {
 			a.BaseOffset, a.Err = -1, fmt.Errorf("%s: %w", a.Partition, err)
 			a.Done(a)
 			continue
@@ -45,9 +45,9 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 	f.outbox.flush()
 }
 
-// checkClient returns an error if a batch would wait in memory until other gateways are back, since it can't be parked.
-// Its client would send it again meanwhile, and each copy would be stored.
-func (f *Forwarder) checkClient(id metadata.PartitionID, acks metadata.Acks) error {
+// CheckAvailable returns an error if a batch would wait in memory until other gateways are back, since it can't be parked.
+// A Kafka client would send it again meanwhile, and each copy would be stored.
+func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) error {
 	p := f.cfg.Image().Partition(id)
 	if p == nil {
 		return replica.ErrUnknownPartition
@@ -56,7 +56,7 @@ func (f *Forwarder) checkClient(id metadata.PartitionID, acks metadata.Acks) err
 		return leaderError(err)
 	}
 	switch {
-	case f.confirmsParked(id, acks):
+	case f.ConfirmsParked(id, acks):
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader

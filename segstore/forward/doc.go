@@ -45,12 +45,18 @@
 // The position in the parked log becomes durable with a later commit. So after a restart
 // some batches are handed over twice, and the leader recognises them.
 //
+// # Withdrawn records
+//
+// A device that gets no confirmation repeats its message, perhaps at another gateway. So before each attempt, the sender
+// of a record may withdraw it: see ingest.Withdrawer. The other records of its batch are sent. Parked records are
+// confirmed, and never withdrawn.
+//
 // # Limits
 //
 //   - Order is kept for batches that pass through one gateway. A device that moves to
 //     another one may overtake its own records that are still parked here.
 //   - If a device does not wait for the confirmation, and publishes its record again on
-//     another connection, the record is stored twice.
+//     another connection, the record is stored twice, unless it was withdrawn in time.
 //   - A batch is stored twice if its answer was lost, and it is sent again after the leader
 //     has forgotten the producer. The same happens if a request reaches a leader after this
 //     gateway has given the batch new numbers.

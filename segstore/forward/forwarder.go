@@ -172,9 +172,9 @@ func (f *Forwarder) Submit(batches []*ingest.Batch) {
 	f.outbox.flush()
 }
 
-// confirmsParked reports whether records of p with these acks may be confirmed when they are on flash on this
+// ConfirmsParked reports whether records of p with these acks may be confirmed when they are on flash on this
 // gateway only.
-func (f *Forwarder) confirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
+func (f *Forwarder) ConfirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
 	_, known := f.Stream(p.Stream)
 	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }

@@ -16,6 +16,9 @@ type Item struct {
 	Acks    metadata.Acks
 	Owner   any // the caller's; the queue does not use it
 
+	// Withdraw is like ingest.Batch.Withdraw, or nil. An item without remaining records is answered without an error.
+	Withdraw func(isStalled bool) (rest []byte, records int32, isChanged bool)
+
 	// Set when the item is in Effects.Answer.
 	Offset int64 // at the leader, -1 if not known
 	Err    error

@@ -26,6 +26,7 @@ const (
 	SequenceMax  = 1 << 30         // of a producer id; after that a new id is used
 	ReadBytesMax = 256 << 10       // of one read of a parked log; a larger batch is read alone
 	ReadersMax   = 8               // partitions that have parked batches in memory
+	StalledAfter = 2 * time.Second // a batch that an error has delayed for so long is stalled: see ingest.Withdrawer
 	parkRetry    = time.Second     // between attempts to park
 )
 

@@ -28,10 +28,11 @@ type Queue struct {
 	stale    int        // attempts without an answer at former leaders
 
 	// After an error, the queue is paused: it sends nothing until inFlight is empty and the backoff is over.
-	paused  bool
-	retryAt time.Time     // end of the backoff
-	backoff time.Duration // duration of the last backoff; 0 after a success
-	cause   error         // last error of the leader; nil after a success. While it is set, one batch at a time is sent
+	paused   bool
+	failedAt time.Time     // when the last pause ended
+	retryAt  time.Time     // end of the backoff
+	backoff  time.Duration // duration of the last backoff; 0 after a success
+	cause    error         // last error of the leader; nil after a success. While it is set, one batch at a time is sent
 
 	mustRenew  bool           // the leader does not know the producer id, so the batches need a new one
 	freeNumber batch.Producer // the number of a batch that the leader refused for good: the next batch gets it; ID 0: no such number
@@ -161,7 +162,7 @@ func (q *Queue) step(now time.Time) *Effects {
 	q.park(now)
 	q.resume(now)
 	if !q.paused {
-		q.fillWindow()
+		q.fillWindow(now)
 		q.send()
 		q.readMore()
 	}
@@ -170,14 +171,39 @@ func (q *Queue) step(now time.Time) *Effects {
 }
 
 // fillWindow moves submitted batches to the window.
-func (q *Queue) fillWindow() {
+func (q *Queue) fillWindow(now time.Time) {
 	for q.isDirect() && len(q.fresh) > 0 && len(q.window) < InFlightMax {
 		it := q.fresh[0]
 		q.fresh = pop(q.fresh)
-		if it.sent = false; q.assignNumber(it) {
+		it.sent = false
+		if !q.withdraw(now, it) && q.assignNumber(it) {
 			q.window = append(q.window, it)
 		}
 	}
+}
+
+// withdraw removes the records from a batch that their senders withdraw. If none remains, it answers the batch, and
+// returns true.
+//
+// A batch keeps its first sequence number. So a leader that has the whole batch recognises the rest of it. Any other
+// leader finds a gap before the next batch, which then gets a new producer id.
+func (q *Queue) withdraw(now time.Time, it *Item) (isAnswered bool) {
+	if it.Withdraw == nil {
+		return false
+	}
+	rest, records, isChanged := it.Withdraw(q.failedAt.After(it.since) && now.Sub(it.since) >= StalledAfter)
+	if !isChanged {
+		return false
+	}
+	if records == 0 {
+		q.answer(it, -1, nil)
+		return true
+	}
+	it.Data, it.Records = rest, records
+	if it.numbered {
+		_ = it.setProducer(it.producer) // can't fail, since the batch was just built
+	}
+	return false
 }
 
 // assignNumber gives a batch its producer id and sequence number. It returns false if the batch is

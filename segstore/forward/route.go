@@ -51,7 +51,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	if r.hadParked = pos < end; r.hadParked {
 		f.log.Warn("forward: found parked batches of an earlier process", "partition", id, "records", end-pos)
 	}
-	r.q = NewQueue(id, f.cfg.Policy, newProducerID, func(acks metadata.Acks) bool { return f.confirmsParked(id, acks) }, pos, end, remap, time.Now())
+	r.q = NewQueue(id, f.cfg.Policy, newProducerID, func(acks metadata.Acks) bool { return f.ConfirmsParked(id, acks) }, pos, end, remap, time.Now())
 	r.timer = time.AfterFunc(time.Hour, r.wake)
 	r.timer.Stop()
 	f.routes[id] = r
@@ -71,7 +71,7 @@ func (r *route) step(event func(*Queue, time.Time) *Effects) {
 func (r *route) submit(b *ingest.Batch) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Owner: b, Offset: -1}
+	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Owner: b, Withdraw: b.Withdraw, Offset: -1}
 	if r.closed || r.f.stopped.Load() {
 		it.Err = ingest.ErrUnavailable
 		r.answer(it)
@@ -180,7 +180,7 @@ func (r *route) logChanges() {
 	c := r.q.Counts()
 	log := r.f.log
 	if c.Renewed > r.lastCounts.Renewed {
-		log.Warn("forward: the leader has forgotten the producer id; using a new one", "partition", r.id)
+		log.Warn("forward: the leader has forgotten the producer id, or records were withdrawn; using a new id", "partition", r.id)
 	}
 	if c.Lost > r.lastCounts.Lost {
 		log.Error("forward: flash has lost parked records", "partition", r.id, "records", c.Lost-r.lastCounts.Lost)

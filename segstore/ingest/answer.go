@@ -76,6 +76,9 @@ func (u *collector) answered(s *sent) {
 	if err != nil && len(s.waiters) > 0 && !errors.Is(err, ErrFull) {
 		u.acc.cfg.Logger.Error("records not stored", "partition", s.Partition, "records", len(s.waiters), "error", err)
 	}
+	if s.withdrawn > 0 {
+		u.failWithdrawn(s)
+	}
 	u.completeAll(s, s.BaseOffset, err)
 }
 
@@ -159,7 +162,7 @@ func (u *collector) recycle(s *sent) {
 	if cap(s.waiters) > waitersKeep {
 		s.waiters = nil
 	}
-	s.partition, s.group = nil, nil
+	s.partition, s.group, s.withdrawable = nil, nil, nil
 	s.BaseOffset, s.Err = 0, nil
 	if len(u.freeSent) < freeBatchesMax {
 		u.freeSent = append(u.freeSent, s)

@@ -38,4 +38,7 @@ type Batch struct {
 
 	BaseOffset int64
 	Err        error
+
+	withdrawable []withdrawable
+	withdrawn    int // their number with isWithdrawn
 }

@@ -115,6 +115,7 @@ func (u *collector) takeBatches(g *group) {
 		s.partition, s.bytes = b.partition, b.bytes+batchOverhead
 		s.Partition, s.Acks, s.Records = b.partition.id, b.partition.config.Acks, len(b.waiters)
 		s.waiters, b.waiters = b.waiters, s.waiters
+		s.noteWithdrawable(s.waiters)
 		u.held += batchOverhead
 		u.lastNumber++
 		s.number = u.lastNumber

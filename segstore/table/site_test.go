@@ -155,3 +155,21 @@ func TestWrite(t *testing.T) {
 		}
 	})
 }
+
+// Newest has the values that are on flash here, also before this gateway has read them as confirmed.
+func TestNewest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 3, table.Config{Name: "test"})
+		defer s.Close()
+		writer := s.Gateways[0].Table
+		behind := table.New(table.Config{Name: "test", Store: s.Gateways[1].Store}) // it does not run
+		for _, value := range []string{"1", "2", ""} {
+			if err := put(t, writer, "a", value); err != nil {
+				t.Fatal(err)
+			}
+			if got := string(behind.Newest("a")); got != value {
+				t.Errorf("got %q, want %q", got, value)
+			}
+		}
+	})
+}

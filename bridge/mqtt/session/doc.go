@@ -38,6 +38,13 @@
 // [ReturnTime]. The will stays in the entry until its record is on flash. So after a further crash
 // it may be published twice, but it is never lost.
 //
+// # A site that can't be reached
+//
+// A site of two confirms messages while one gateway is away, but its tables take nothing then. So where messages are
+// parked, sessions are too: after stallTime, their entries are also written to a table of this gateway alone
+// ([Config.Parked]), and count as saved. They are written to the site's table later, by this process or the next one.
+// Until then other gateways don't know them. Elsewhere Save waits, and [Durable.Problem] names the sessions.
+//
 // # Room
 //
 // If the table has no room for a new session, the session ends with its connection. If it has no

@@ -20,6 +20,12 @@ type Config struct {
 	Publish Publish                   // publishes wills
 	Logger  *slog.Logger
 
+	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil without a site.
+	// MayPark reports whether an entry counts as saved there, since the site also confirms messages that only one
+	// gateway has.
+	Parked  *table.Table
+	MayPark func() bool
+
 	// Live returns the positions of the live tails. Idle clients have all records below them, see
 	// Client.IsIdle. If Live is nil, only Save and Close save positions.
 	Live func() map[metadata.PartitionID]int64
@@ -36,10 +42,11 @@ const (
 
 // Durable is a Store with a table on all gateways of the site.
 type Durable struct {
-	c       Config
-	process uint32        // random id of this process
-	ready   chan struct{} // closed when the table is up to date, or after readyWait
-	work    chan struct{} // has a value when there is something to write
+	c        Config
+	process  uint32        // random id of this process
+	ready    chan struct{} // closed when the table is up to date, or after readyWait
+	work     chan struct{} // has a value when there is something to write
+	parkWork chan struct{} // has a value when Config.Parked may need changes
 
 	mu        sync.Mutex
 	clock     clock
@@ -47,8 +54,8 @@ type Durable struct {
 	processes map[uint32]*process // by Durable.process
 	dirty     []*client           // their entries have to be written; the oldest change is the first
 	failed    []*client           // their entries could not be written, and follow at the next tick
-	failing   time.Time           // when writing began to fail; zero while it works
-	failure   error               // the first error since failing
+	stalledAt time.Time           // when writing began to fail, or to take long; zero while it works
+	failure   error               // the first error since stalledAt, or nil
 	due       map[string]uint64   // by client id: when the will has to be published, or the session ends; only of clients that are away
 	nextDue   uint64              // the earliest time in due, or before
 	oldWills  map[string]*Will    // by client id: wills that publishOld could not store yet; at most unwrittenMax
@@ -70,6 +77,7 @@ type client struct {
 	entry   entry
 	changes int           // number of the last change of entry
 	written int           // number of the last change in the table
+	parked  int           // number of the last change in Config.Parked
 	isDirty bool          // in Durable.dirty
 	err     error         // of the last change, if it will not be written
 	outcome chan struct{} // closed after the next write; nil if no caller waits
@@ -82,6 +90,9 @@ type client struct {
 	wasAway    bool        // the client was connected to another gateway, which may still write its old entry
 	publishing version     // version of the entry whose will is being published
 }
+
+// kept returns the number of the last change that is on flash.
+func (cl *client) kept() int { return max(cl.written, cl.parked) }
 
 // isPublishing reports whether the will of a client is being published.
 func (cl *client) isPublishing() bool { return cl.publishing == cl.entry.version }
@@ -98,8 +109,12 @@ func New(c Config) *Durable {
 	if c.IsAlive == nil {
 		c.IsAlive = func(string) bool { return false }
 	}
-	return &Durable{c: c, process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
+	s := &Durable{c: c, parkWork: make(chan struct{}, 1), process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
+	if c.Parked != nil {
+		s.loadParked()
+	}
+	return s
 }
 
 // Run keeps the sessions until ctx ends. Then it writes the last changes.
@@ -111,6 +126,7 @@ func (s *Durable) Run(ctx context.Context) error {
 			s.handleChange(key)
 		}
 	})
+	others.Go(func() { s.park(following) })
 	running.Go(func() { s.write(ctx) })
 	running.Go(func() { s.savePositions(ctx) })
 	tick := time.NewTicker(tickInterval)
@@ -137,6 +153,7 @@ func (s *Durable) Run(ctx context.Context) error {
 func (s *Durable) tick() {
 	s.retry()
 	s.findDead()
+	signal(s.parkWork)
 	s.mu.Lock()
 	now := s.clock.now()
 	if len(s.due) > 0 && now >= s.processWrittenAt+ms(clockInterval) && s.c.Table.Leads() {

@@ -3,14 +3,19 @@ package session
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/retry"
 )
 
 const (
-	flashWait  = 3 * time.Second  // for a new session to be on flash
-	answerWait = time.Second      // for the former gateway to send the session
-	keepAnswer = 10 * time.Second // how long a gateway keeps a session in memory after its client has left
-	keepEnded  = 10 * time.Minute // how long the entry of an ended session stays if another gateway may still write an old one
+	flashWait    = 3 * time.Second       // for a new session to be on flash
+	answerWait   = time.Second           // for the former gateway to send the session
+	catchUpPause = 50 * time.Millisecond // between checks whether the table here has caught up
+	keepAnswer   = 10 * time.Second      // how long a gateway keeps a session in memory after its client has left
+	keepEnded    = 10 * time.Minute      // how long the entry of an ended session stays if another gateway may still write an old one
 )
 
 // Open implements Store.
@@ -43,6 +48,7 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		s.mu.Unlock()
 		return nil, nil // without a session and a will, there is no entry
 	}
+	isUnsaved := s.hasUnsavedSubscriptions(c.ID)
 	cl := s.connect(c, old, state)
 	if s.isElsewhere(old) {
 		cl.entry.step = stepClaim
@@ -59,7 +65,11 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	isNew := cl.entry.Clean
 	s.mu.Unlock()
 	if !isNew {
-		return decodeState(state), nil
+		found := decodeState(state)
+		if found != nil {
+			found.IsUnsaved = isUnsaved
+		}
+		return found, nil
 	}
 	if c.Expiry > 0 {
 		s.awaitNew(ctx, cl, number)
@@ -78,6 +88,27 @@ func (s *Durable) newest(ctx context.Context, c *Client) *entry {
 	s.c.Table.AwaitInSync(ctx)
 	e, _ := decodeEntry(s.c.Table.Newest(c.ID))
 	return e
+}
+
+// hasUnsavedSubscriptions reports whether a client has subscriptions that only the memory of this gateway has. mu is held.
+func (s *Durable) hasUnsavedSubscriptions(id string) bool {
+	cl := s.clients[id]
+	if cl == nil || cl.kept() == cl.changes {
+		return false
+	}
+	saved, ok := s.stored(id)
+	if cl.parked > cl.written {
+		value, _ := s.c.Parked.Get(id)
+		saved, ok = decodeEntry(value)
+	}
+	return !ok || !slices.Equal(subscriptionsOf(saved), subscriptionsOf(&cl.entry))
+}
+
+func subscriptionsOf(e *entry) []packet.Subscription {
+	if state := decodeState(e.State); state != nil {
+		return state.Subscriptions
+	}
+	return nil
 }
 
 // isElsewhere reports whether a client is connected to another gateway that is alive. mu is held.
@@ -161,13 +192,13 @@ func (s *Durable) awaitAnswer(ctx context.Context, cl *client, answer chan *entr
 	cl.entry = *e
 }
 
-// awaitNew waits until a new session is on flash, but at most flashWait, counted from the first
-// failed write. If the table has no room, the session ends with the connection.
+// awaitNew waits until a new session is on flash, but at most flashWait, counted from the stall
+// of the table unless the session can be parked. If the table has no room, the session ends with the connection.
 func (s *Durable) awaitNew(ctx context.Context, cl *client, number int) {
+	timeout, mayPark := flashWait, s.c.Parked != nil && s.c.MayPark()
 	s.mu.Lock()
-	timeout := flashWait
-	if !s.failing.IsZero() {
-		timeout = max(0, flashWait-time.Since(s.failing))
+	if !s.stalledAt.IsZero() && !mayPark {
+		timeout = max(0, flashWait-time.Since(s.stalledAt))
 	}
 	s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -192,18 +223,18 @@ func (s *Durable) Save(ctx context.Context, id string, state func() *State) erro
 	if cl == nil {
 		return errElsewhere
 	}
-	number, err := s.setState(ctx, cl, state)
+	number, saved, err := s.setState(ctx, cl, state)
 	if number == 0 {
 		return err
 	}
 	if err := s.await(ctx, cl, number); err != nil {
 		return err
 	}
-	return s.checkOwner(cl)
+	return s.checkOwner(ctx, cl, saved)
 }
 
-// setState replaces the session of a connected client. It returns the number of the change, or 0 without one.
-func (s *Durable) setState(ctx context.Context, cl *client, state func() *State) (number int, err error) {
+// setState replaces the session of a connected client. It returns the number and the version of the change, or 0.
+func (s *Durable) setState(ctx context.Context, cl *client, state func() *State) (number int, v version, err error) {
 	cl.saving.Lock()
 	defer cl.saving.Unlock()
 	encoded := encodeState(state())
@@ -211,27 +242,36 @@ func (s *Durable) setState(ctx context.Context, cl *client, state func() *State)
 	defer s.mu.Unlock()
 	switch {
 	case ctx.Err() != nil: // the client may have a new connection
-		return 0, ctx.Err()
+		return 0, v, ctx.Err()
 	case cl.conn == nil || cl.successor != nil || encoded == nil:
-		return 0, errElsewhere
+		return 0, v, errElsewhere
 	case cl.entry.State == nil: // the session ends with the connection
-		return 0, nil
+		return 0, v, nil
 	}
 	cl.entry.State, cl.entry.Idle = encoded, false
 	s.change(cl)
-	return cl.changes, nil
+	return cl.changes, cl.entry.version, nil
 }
 
 // checkOwner returns an error if the client is connected to another gateway. A gateway that was
-// disconnected has the current entries again when it has written to the table.
-func (s *Durable) checkOwner(cl *client) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e, ok := s.stored(cl.id)
-	if cl.successor != nil || ok && e.Connected && e.Process != s.process && cl.entry.isReplacedBy(e) {
-		return errElsewhere
+// disconnected has the current entry again when its table has the version that it has saved, or a newer one.
+func (s *Durable) checkOwner(ctx context.Context, cl *client, saved version) error {
+	for {
+		s.mu.Lock()
+		e, ok := s.stored(cl.id)
+		isElsewhere := cl.successor != nil || ok && e.Connected && e.Process != s.process && cl.entry.isReplacedBy(e)
+		isCurrent := ok && !e.isOlder(saved) || cl.parked > cl.written
+		s.mu.Unlock()
+		if isElsewhere {
+			return errElsewhere
+		}
+		if isCurrent {
+			return nil
+		}
+		if err := retry.Sleep(ctx, catchUpPause); err != nil {
+			return err
+		}
 	}
-	return nil
 }
 
 // Close implements Store.

@@ -42,7 +42,7 @@ const (
 // announce writes the entry of this process, in the background. mu is held.
 func (s *Durable) announce() {
 	s.mustWriteProcess = true
-	s.wake()
+	signal(s.work)
 }
 
 // announceNow writes the entry of this process. After that, this gateway's table is up to date.

@@ -1,10 +1,13 @@
 package session
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"cistern/gossip/human"
 	"cistern/segstore/table"
 )
 
@@ -17,7 +20,7 @@ type refused struct {
 
 const (
 	refusedShown = 10 * time.Minute // how long Problem returns a refused session
-	failureMin   = time.Minute      // Problem ignores shorter failures, such as the election of a leader
+	failureMin   = 5 * time.Second  // Problem ignores shorter failures, such as the election of a leader
 )
 
 // HasNoRoom reports whether an error of Save means that the session does not fit. Waiting does not help then.
@@ -31,6 +34,8 @@ func (r *refused) note(client string, err error) {
 	}
 }
 
+var errStalled = errors.New("too few gateways of the site have confirmed it")
+
 // Problem returns the reason why sessions are not kept, or "" if all are.
 func (s *Durable) Problem() string {
 	s.mu.Lock()
@@ -38,8 +43,18 @@ func (s *Durable) Problem() string {
 	if r := &s.refused; r.err != nil && time.Since(r.at) < refusedShown {
 		return fmt.Sprintf("client %q: %s", r.client, r.err)
 	}
-	if !s.failing.IsZero() && time.Since(s.failing) >= failureMin {
-		return s.failure.Error()
+	if s.stalledAt.IsZero() || time.Since(s.stalledAt) < failureMin {
+		return ""
 	}
-	return ""
+	var unsaved []string
+	for id, cl := range s.clients {
+		if cl.kept() < cl.changes && cl.entry.State != nil {
+			unsaved = append(unsaved, id)
+		}
+	}
+	if len(unsaved) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s can't be saved now, such as that of client %q: %s", human.Plural(len(unsaved), "session"), slices.Min(unsaved),
+		cmp.Or(s.failure, errStalled))
 }

@@ -113,11 +113,11 @@ func TestStopWritesRefusedSessions(t *testing.T) {
 func TestStopIsNoFailure(t *testing.T) {
 	s := New(Config{})
 	s.noteFailure(fmt.Errorf("not confirmed yet: %w", context.Canceled))
-	if !s.failing.IsZero() {
+	if !s.stalledAt.IsZero() {
 		t.Errorf("a cancelled write counts as a failure: %v", s.failure)
 	}
 	s.noteFailure(context.DeadlineExceeded)
-	if s.failing.IsZero() {
+	if s.stalledAt.IsZero() {
 		t.Error("a timeout does not count as a failure")
 	}
 }

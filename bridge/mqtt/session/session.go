@@ -42,6 +42,9 @@ type State struct {
 	// Interrupted means that Received may lack packet ids. Open also sets it if Close was not
 	// called for the last connection, since its gateway has crashed or can't be reached.
 	Interrupted bool
+
+	// IsUnsaved means that the subscriptions are not on flash yet. Only Open sets it.
+	IsUnsaved bool
 }
 
 // Received is a QoS 2 message that is stored.

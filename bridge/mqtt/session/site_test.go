@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/segstore/ingest"
 	"cistern/segstore/table"
 	"cistern/segstore/table/tabletest"
 )
@@ -31,6 +32,7 @@ type site struct {
 	delay time.Duration // until publish has a result
 
 	attempts atomic.Int64 // calls of publish
+	mayPark  atomic.Bool
 }
 
 // store is the Store of one gateway. It ends with the gateway.
@@ -66,7 +68,13 @@ func (st *store) start() {
 	if !st.gateway.IsOn() {
 		st.site.Start(st.gateway)
 	}
-	st.Durable = New(Config{Table: st.gateway.Table, Gateway: st.gateway.Name, Publish: st.site.publish,
+	own := st.gateway.Store
+	records := ingest.New(ingest.Config{Store: own})
+	parked := table.New(table.Config{Name: "parked", Store: own, Records: records, Make: func(_ context.Context, c metadata.StreamConfig) error {
+		c.Codec = metadata.CodecNone // encoders are pooled, and can't be used in another bubble
+		return own.PutStream(c)
+	}})
+	st.Durable = New(Config{Table: st.gateway.Table, Parked: parked, MayPark: st.site.mayPark.Load, Gateway: st.gateway.Name, Publish: st.site.publish,
 		IsAlive: func(name string) bool {
 			m, ok := st.site.Image().Member(name)
 			return ok && !m.Fenced
@@ -78,9 +86,15 @@ func (st *store) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = st.Run(ctx) })
+	following, stopFollowing := context.WithCancel(context.Background())
+	var follower sync.WaitGroup
+	follower.Go(func() { _ = parked.Run(following) })
 	st.stop = func() {
 		cancel()
 		running.Wait()
+		stopFollowing()
+		follower.Wait()
+		records.Close()
 	}
 }
 

@@ -39,19 +39,23 @@ func (s *Durable) put(cl *client) {
 	cl.changes++
 	cl.err = nil
 	s.queue(cl)
+	if !s.stalledAt.IsZero() {
+		signal(s.parkWork)
+	}
 }
 
 func (s *Durable) queue(cl *client) {
 	if !cl.isDirty {
 		cl.isDirty = true
 		s.dirty = append(s.dirty, cl)
-		s.wake()
+		signal(s.work)
 	}
 }
 
-func (s *Durable) wake() {
+// signal wakes the goroutine that reads c.
+func signal(c chan<- struct{}) {
 	select {
-	case s.work <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -93,7 +97,9 @@ const flushWait = 3 * time.Second
 // need it to read those of the clients. writeNext returns false if there is nothing to write.
 func (s *Durable) writeNext(ctx context.Context) bool {
 	if s.mustAnnounce() {
+		end := s.watchWrite()
 		err := s.announceNow(ctx)
+		end()
 		s.mu.Lock()
 		s.noteFailure(err)
 		s.mu.Unlock()
@@ -109,7 +115,9 @@ func (s *Durable) writeNext(ctx context.Context) bool {
 		return false
 	}
 	timed, cancel := context.WithTimeout(ctx, writeTimeout)
+	end := s.watchWrite()
 	s.c.Table.PutAll(timed, changes)
+	end()
 	cancel()
 	s.noteWritten(clients, numbers, changes)
 	return true
@@ -192,9 +200,10 @@ func (s *Durable) noteFailure(err error) {
 	switch {
 	case errors.Is(err, context.Canceled): // the gateway stops, and Run tries again at the end
 	case err == nil:
-		s.failing = time.Time{}
-	case s.failing.IsZero():
-		s.failing, s.failure = time.Now(), err
+		s.stalledAt, s.failure = time.Time{}, nil
+	case s.failure == nil:
+		s.noteStall()
+		s.failure = err
 		s.c.Logger.Warn("mqtt: sessions can't be saved now: a device that connects to another gateway may not find its session", "error", err)
 	}
 }
@@ -230,6 +239,11 @@ func (cl *client) finish(number int, err error) {
 	case cl.changes == number:
 		cl.err = err
 	}
+	cl.notify()
+}
+
+// notify wakes the callers of await. Durable.mu is held.
+func (cl *client) notify() {
 	if cl.outcome != nil {
 		close(cl.outcome)
 		cl.outcome = nil
@@ -240,7 +254,7 @@ func (cl *client) finish(number int, err error) {
 func (s *Durable) await(ctx context.Context, cl *client, number int) error {
 	for {
 		s.mu.Lock()
-		written, err := cl.written >= number, cl.err
+		written, err := cl.kept() >= number, cl.err
 		if cl.outcome == nil {
 			cl.outcome = make(chan struct{})
 		}

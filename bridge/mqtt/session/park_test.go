@@ -1,0 +1,76 @@
+package session
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A gateway can't reach the table, but may park. Sessions, and the end of a session, are there after a power cut. Later the
+// other gateways have them.
+func TestParkedSessions(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.mayPark.Store(true)
+		st := s.stores[0]
+		ended := s.device("ended", Forever)
+		ended.connect(st)
+		ended.subscribe("a")
+		ended.leave(End{})
+		time.Sleep(time.Second)
+		s.Cut(st.gateway)
+		s.Decide()
+
+		d := s.device("valve", Forever)
+		d.connect(st)
+		d.subscribe("valve/set")
+		ended.CleanStart, ended.Expiry = true, 0
+		ended.connect(st)
+		ended.leave(End{})
+		time.Sleep(time.Minute)
+		if p := st.Problem(); p != "" {
+			t.Errorf("got the problem %q, want none", p)
+		}
+		st.crash()
+		s.Start(st.gateway)
+		s.Cut(st.gateway)
+		st.start()
+		found := d.connect(st)
+		if wantSession(t, found); found.IsUnsaved {
+			t.Error("a parked session counts as not saved")
+		}
+		d.leave(End{})
+
+		s.Heal(st.gateway)
+		s.Decide()
+		time.Sleep(time.Minute)
+		if st.c.Parked.Share() > 0 {
+			t.Error("sessions are still parked")
+		}
+		wantSession(t, d.connect(s.stores[1]))
+		ended.CleanStart, ended.Expiry = false, Forever
+		if found := ended.connect(s.stores[1]); found != nil {
+			t.Errorf("a session that has ended is back: %+v", found)
+		}
+	})
+}
+
+// A gateway can neither reach the table nor park. Save does not succeed, and Problem names the client within seconds.
+func TestUnsavedSessionIsNamed(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		st := s.stores[0]
+		d := s.device("valve", Forever)
+		d.connect(st)
+		s.Cut(st.gateway)
+		d.state.Subscriptions = append(d.state.Subscriptions, subscription("valve/set"))
+		ctx, cancel := context.WithTimeout(t.Context(), 2*failureMin)
+		defer cancel()
+		if err := st.Save(ctx, d.ID, d.session); err == nil || !strings.Contains(st.Problem(), "valve") {
+			t.Errorf("got the error %v and the problem %q, want an error and the client id", err, st.Problem())
+		}
+		d.leave(End{})
+		if found := d.connect(st); found == nil || !found.IsUnsaved {
+			t.Errorf("got %+v, want a session with IsUnsaved", found)
+		}
+	})
+}

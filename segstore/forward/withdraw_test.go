@@ -1,0 +1,78 @@
+package forward
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// withdrawer is a Completion that withdraws its records when one is stalled.
+type withdrawer struct {
+	answers
+	isWithdrawn atomic.Bool
+}
+
+func (w *withdrawer) Withdraws(isStalled bool) bool {
+	if isStalled {
+		w.isWithdrawn.Store(true)
+	}
+	return w.isWithdrawn.Load()
+}
+
+// Records that an outage has delayed are withdrawn, from batches in flight and from those that wait. The other records of
+// these batches are stored once and in order, whichever batches the leader has got before the outage.
+func TestWithdrawnRecords(t *testing.T) {
+	for arrived := range 4 {
+		for _, outage := range []time.Duration{StalledAfter / 2, 2 * StalledAfter} {
+			t.Run(fmt.Sprint(arrived, " arrived, ", outage), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) { withdrawAfterOutage(t, arrived, outage) })
+			})
+		}
+	}
+}
+
+func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
+	const records = 40
+	g := newGateway(t, 2, "s")
+	g.setLeaderError(errNoAnswer)
+	plain, w := &answers{}, &withdrawer{}
+	isPlain := func(n int64) bool { return n%3 == 0 && n%8 < 4 } // every second batch has no such record
+	for n := int64(1); n <= records; n++ {
+		if isPlain(n) {
+			g.publish(p0, n, n, plain)
+		} else {
+			g.publish(p0, n, n, w)
+		}
+		if n%4 == 3 {
+			time.Sleep(60 * time.Millisecond) // the next records are in another batch
+		}
+	}
+	g.mu.Lock()
+	for _, a := range g.pending[:arrived] {
+		_ = g.leader(p0).take(a.Batch) // the answer is lost
+	}
+	g.mu.Unlock()
+	want := g.recordsOf(p0)
+	for n := int64(len(want) + 1); n <= records+1; n++ {
+		if isPlain(n) || outage < StalledAfter || n > records {
+			want = append(want, n)
+		}
+	}
+	time.Sleep(outage)
+	g.setLeaderError(nil)
+	g.failPending()
+	g.publish(p0, records+1, records+1, plain)
+	time.Sleep(time.Minute)
+	synctest.Wait()
+	if got := g.recordsOf(p0); !slices.Equal(got, want) {
+		t.Errorf("the leader has %v, want %v", got, want)
+	}
+	answered, failed := plain.count()
+	asked, withdrawn := w.count()
+	if answered+asked != records+1 || failed > 0 || outage > StalledAfter && withdrawn != asked || outage < StalledAfter && withdrawn > 0 {
+		t.Errorf("%d of %d plain records have failed, and %d of %d others", failed, answered, withdrawn, asked)
+	}
+}

@@ -1,0 +1,98 @@
+package ingest
+
+import (
+	"fmt"
+
+	"cistern/segstore/batch"
+)
+
+// Withdrawer is a Completion for records that must not be stored late, since their sender may have repeated them at another
+// gateway. A Journal asks it each time before it sends them. Withdrawn records are completed with ErrUnavailable. A leader
+// may have them from an earlier attempt.
+type Withdrawer interface {
+	// Withdraws reports whether its unconfirmed records are withdrawn. isStalled means that an error has delayed one of
+	// them for seconds. After true it has to return true for all later records, to keep their order. It must not block.
+	Withdraws(isStalled bool) bool
+}
+
+var errWithdrawn = fmt.Errorf("%w: its leader was not reached in time", ErrUnavailable)
+
+// withdrawable is a record of a Batch whose Completion is a Withdrawer.
+type withdrawable struct {
+	Withdrawer
+	index       int // in the batch
+	isWithdrawn bool
+}
+
+// noteWithdrawable notes the records that can be withdrawn.
+func (b *Batch) noteWithdrawable(waiters []waiter) {
+	b.withdrawable, b.withdrawn = nil, 0
+	for i := range waiters {
+		if w, ok := waiters[i].c.(Withdrawer); ok {
+			b.withdrawable = append(b.withdrawable, withdrawable{Withdrawer: w, index: i})
+		}
+	}
+}
+
+// Withdraw asks the Withdrawers of the batch. If they withdraw further records, it returns a new batch with the remaining
+// ones, and their number. Data does not change.
+func (b *Batch) Withdraw(isStalled bool) (rest []byte, records int32, isChanged bool) {
+	for i := range b.withdrawable {
+		if w := &b.withdrawable[i]; !w.isWithdrawn && w.Withdraws(isStalled) {
+			w.isWithdrawn, isChanged = true, true
+			b.withdrawn++
+		}
+	}
+	if !isChanged || b.withdrawn == b.Records {
+		return nil, 0, isChanged
+	}
+	rest, err := without(b.Data, b.withdrawnRecords())
+	if err != nil { // the batch is damaged, and its leader refuses it
+		return nil, 0, false
+	}
+	return rest, int32(b.Records - b.withdrawn), true
+}
+
+// withdrawnRecords reports for each record whether it is withdrawn.
+func (b *Batch) withdrawnRecords() []bool {
+	all := make([]bool, b.Records)
+	for _, w := range b.withdrawable {
+		all[w.index] = w.isWithdrawn
+	}
+	return all
+}
+
+// without returns a copy of a batch without the records that are marked.
+func without(data []byte, isMarked []bool) ([]byte, error) {
+	h, err := batch.ParseHeader(data)
+	if err != nil {
+		return nil, err
+	}
+	rest := batch.NewBuilder(h.Codec())
+	defer rest.Reset()
+	if h.ClockUnset() {
+		rest.MarkClockUnset()
+	}
+	for r, err := range batch.Records(data, batch.DecodedBytesMax) {
+		if err == nil && !isMarked[r.Offset-h.BaseOffset] {
+			_, err = rest.Append(&r) // it is not full, since all records have fitted
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return rest.AppendTo(nil, h.Producer)
+}
+
+// failWithdrawn completes the withdrawn records of an answered batch.
+func (u *collector) failWithdrawn(s *sent) {
+	for i, isWithdrawn := range s.withdrawnRecords()[:len(s.waiters)] {
+		if w := &s.waiters[i]; isWithdrawn {
+			if w.c.Complete(w.seq, -1, errWithdrawn) {
+				u.flushes = append(u.flushes, w.c)
+			}
+			w.c = nil
+		}
+	}
+	s.BaseOffset = -1 // the leader may have the batch with or without them
+}
