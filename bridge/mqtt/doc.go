@@ -16,7 +16,7 @@
 // conn.postpone.
 //
 // A QoS 2 message of a client with a session is stored once, also if the client continues at another gateway: see
-// incoming.go.
+// incoming.go. Such a client also gets each QoS 2 message once: see outgoing.go.
 //
 // # Access
 //

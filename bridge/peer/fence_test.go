@@ -57,6 +57,7 @@ func TestProduceOfDeadGateway(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.Drop("local")
+		synctest.Wait()
 		if err := old(2); err == nil {
 			t.Error("the batch was accepted")
 		}

@@ -428,7 +428,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: sessions of devices are not kept"
-          description: "These devices can connect, but miss messages while they are away. If there are too many sessions, let clients that use a new id at each start connect with clean start. `cistern status` has the details."
+          description: "These devices can connect, but may miss messages while they are away, and new subscriptions get an error. If gateways of the site are missing, bring them back. If there are too many sessions, let clients that use a new id at each start connect with clean start. `cistern status` has the details."
       - alert: CisternRetainedNotKept
         expr: cistern_warning{code="RETAINED_NOT_KEPT"} == 1
         for: 15m

@@ -137,7 +137,7 @@ func (f *fetcher) request() *FetchRequest {
 			r.MaxWait = min(r.MaxWait, refused.until-f.m.now())
 			continue
 		}
-		p.Drained, p.HasSubscribers = l.log.Drained(), f.m.remote.hasWatchers(p.Partition)
+		p.Drained, p.HasSubscribers = l.log.Drained(), f.m.remote.hasWatchers(p.Partition) || metadata.IsTable(p.Partition.Stream)
 		r.Partitions = append(r.Partitions, p)
 	}
 	return r

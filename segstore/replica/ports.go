@@ -49,7 +49,7 @@ type FetchPartition struct {
 	HighWatermark int64
 	// Drained is the follower's drained offset. It counts only if the follower is the partition's drainer.
 	Drained int64
-	// HasSubscribers means that subscribers read the follower's log. They get a record when the
+	// HasSubscribers means that subscribers or a table read the follower's log. They get a record when the
 	// follower knows that it is confirmed, so the leader sends a new high watermark at once.
 	HasSubscribers bool
 }

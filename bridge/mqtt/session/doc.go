@@ -22,7 +22,7 @@
 //	   ├──────── answer ──────────▶│──────────────────────────▶│  CONNACK
 //
 // If A has died, or does not answer within answerWait, B continues with the session that was
-// written last.
+// written last. It reads this from its flash, since it may not know yet that the write is confirmed.
 //
 // Entries have versions. With [Choose], all gateways ignore an entry that reaches the log after a
 // newer one. So a gateway that was disconnected can't replace a session with an old one.
