@@ -149,9 +149,9 @@ var (
 	ClientIDShared = define(mqtt.ClientIDShared, Warn, "devices with the same client id disconnect each other",
 		"Give each device a client id of its own: only one connection can have it.")
 	SessionsNotKept = define("SESSIONS_NOT_KEPT", Warn, "sessions of devices are not kept",
-		"These devices can connect, but may miss messages while they are away, and new subscriptions get an error. If gateways of the site are missing, bring them back. If there are too many sessions, let clients that use a new id at each start connect with clean start.")
+		"These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start.")
 	RetainedNotKept = define("RETAINED_NOT_KEPT", Warn, "retained messages are not kept: there is no room for them",
-		"Delete retained messages that nobody needs: `mosquitto_pub -r -n -t TOPIC`. Then let the device publish its message again. The warning ends a day after the last such message.")
+		"Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room.")
 	MessagesRefused = define(mqtt.MessagesRefused, Warn, "messages of devices are refused",
 		"Correct the reason that is named; other messages are stored. `cistern tail --stream cistern.refused --from beginning` shows the latest refused messages.")
 	SubscriptionsRefused = define(mqtt.SubscriptionsRefused, Warn, "subscriptions of devices are refused",

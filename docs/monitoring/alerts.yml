@@ -428,14 +428,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: sessions of devices are not kept"
-          description: "These devices can connect, but may miss messages while they are away, and new subscriptions get an error. If gateways of the site are missing, bring them back. If there are too many sessions, let clients that use a new id at each start connect with clean start. `cistern status` has the details."
+          description: "These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start. `cistern status` has the details."
       - alert: CisternRetainedNotKept
         expr: cistern_warning{code="RETAINED_NOT_KEPT"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: retained messages are not kept: there is no room for them"
-          description: "Delete retained messages that nobody needs: `mosquitto_pub -r -n -t TOPIC`. Then let the device publish its message again. The warning ends a day after the last such message. `cistern status` has the details."
+          description: "Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room. `cistern status` has the details."
       - alert: CisternMessagesRefused
         expr: cistern_warning{code="MESSAGES_REFUSED"} == 1
         for: 15m
