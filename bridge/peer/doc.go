@@ -49,7 +49,7 @@
 //	follower's high watermark HighWatermark, a tagged field of KIP-1166 (version 18)
 //	diverging                 DivergingEpoch (tag 0)
 //	high watermark, log start fields of the answer
-//	drained                   a tagged field of our own, see drainedTag
+//	drained, producers        tagged fields of our own, see drainedTag
 //
 // A gateway that has lost records on flash fetches them from another replica with
 // replica id -1, like a consumer (KIP-392). Any replica answers, not only the leader.

@@ -28,7 +28,7 @@ func TestFetch(t *testing.T) {
 				{Partition: r0, LastEpoch: -1, HasSubscribers: true},
 				{Partition: s1, LeaderEpoch: 1, Offset: 2, LastEpoch: 3}}}
 		want := &replica.FetchAnswer{Partitions: []replica.FetchedPartition{
-			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Drained: 1 << 39, Records: []byte("records")},
+			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Drained: 1 << 39, Producers: make([]byte, replica.ProducersBytesMax), Records: []byte("records")},
 			{Partition: r0, LeaderEpoch: 0, HighWatermark: 5, Diverging: &replica.Divergence{Epoch: -1, EndOffset: 0}},
 			{Partition: s1, LeaderEpoch: -1, Drained: -1, Diverging: &replica.Divergence{Epoch: 4, EndOffset: 1 << 41}},
 		}}

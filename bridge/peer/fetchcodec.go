@@ -12,12 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Tagged fields of a partition in a Fetch request or answer. Each has 8 bytes, big-endian, and is
+// Tagged fields of a partition in a Fetch request or answer. A number has 8 bytes, big-endian, and is
 // left out if it is 0. Kafka's own tags in these structures are 0 to 2.
 const (
 	drainedTag     = 0x6373 // offset below which every record is at the centre
 	resumeTag      = 0x6374 // if the replica lacks the requested records: the next offset that it has
 	subscribersTag = 0x6375 // 1 if subscribers read the follower's log
+	producersTag   = 0x6376 // bytes: see replica.FetchedPartition.Producers
 )
 
 // setOffset sets a tagged field, unless offset is 0.
@@ -27,14 +28,22 @@ func setOffset(tags *kmsg.Tags, tag uint32, offset int64) {
 	}
 }
 
-// offsetOf returns a tagged field, or 0 if it is missing.
-func offsetOf(tags *kmsg.Tags, tag uint32) (offset int64) {
+// offsetOf returns a tagged field with a number, or 0 if it is missing.
+func offsetOf(tags *kmsg.Tags, tag uint32) int64 {
+	if b := bytesOf(tags, tag); len(b) == 8 {
+		return int64(binary.BigEndian.Uint64(b))
+	}
+	return 0
+}
+
+// bytesOf returns a tagged field, or nil if it is missing.
+func bytesOf(tags *kmsg.Tags, tag uint32) (b []byte) {
 	tags.Each(func(key uint32, value []byte) {
-		if key == tag && len(value) == 8 {
-			offset = int64(binary.BigEndian.Uint64(value))
+		if key == tag {
+			b = value
 		}
 	})
-	return offset
+	return b
 }
 
 func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
@@ -146,6 +155,9 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = d.Epoch, d.EndOffset
 	}
 	setOffset(&p.UnknownTags, drainedTag, f.Drained)
+	if len(f.Producers) > 0 {
+		p.UnknownTags.Set(producersTag, f.Producers)
+	}
 	p.RecordBatches = f.Records
 	return p
 }
@@ -162,6 +174,7 @@ func decodeFetchAnswer(resp *kmsg.FetchResponse, gateway string) *replica.FetchA
 			LogStart:      p.LogStartOffset,
 			Drained:       offsetOf(&p.UnknownTags, drainedTag),
 			Records:       p.RecordBatches,
+			Producers:     bytesOf(&p.UnknownTags, producersTag),
 		}
 		if d := p.DivergingEpoch; d.Epoch != -1 || d.EndOffset != -1 { // both are -1 if the field is missing
 			f.Diverging = &replica.Divergence{Epoch: d.Epoch, EndOffset: d.EndOffset}

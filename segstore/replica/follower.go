@@ -31,7 +31,8 @@ type FollowerStep struct {
 	Err         error  // the leader refused, or its answer is invalid: fetch again later; or ErrDiverged
 	Effects
 
-	request FetchPartition
+	request   FetchPartition
+	producers []byte // for Restart: see FetchedPartition.Producers
 }
 
 // follow begins an epoch.
@@ -77,6 +78,7 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *Fetche
 	case p.without(WithoutEpochTruncation) && p.truncations == 0 && p.hw < request.Offset:
 		p.setTruncation(&s, p.hw)
 	case outOfRange:
+		s.producers = a.Producers
 		p.restart(&s, a.LogStart)
 	case a.Diverging != nil:
 		p.cutDiverging(&s, a)
@@ -201,7 +203,7 @@ func (p *Partition) AdmitTruncation(s *FollowerStep) error {
 	if !p.without(WithoutTruncationCheck) && (p.role != RoleFollower || !p.isCurrent(s.request)) {
 		return fmt.Errorf("%s: the cut to %d, from epoch %d, comes too late: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
 	}
-	p.truncating, p.truncateTo = true, s.Offset
+	p.truncating, p.truncateTo, p.restartProducers = true, s.Offset, s.producers
 	p.rollback(s.Offset)
 	return nil
 }
@@ -217,6 +219,9 @@ func (p *Partition) Truncated(to int64) Effects {
 func (p *Partition) Restarted(at int64) Effects {
 	p.truncating = false
 	p.producers = NewProducers()
+	if t, err := DecodeProducers(p.restartProducers); err == nil && t.End() <= at { // older versions send none
+		p.producers = t
+	}
 	fx := Effects{}
 	if !p.without(WithoutRestartTogether) {
 		fx.Moved = p.hw != at

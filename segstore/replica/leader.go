@@ -160,6 +160,9 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 	}
 	if a.Diverging, a.Err = p.compare(r); a.Diverging != nil || a.Err != nil {
 		f.end = -1
+		if a.Err != nil {
+			a.Producers = p.producers.below(a.LogStart).Encode()
+		}
 		return a, false, p.act(now, fx)
 	}
 	p.noteFetch(now, f, r.Offset)

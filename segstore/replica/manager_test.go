@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -10,6 +11,7 @@ import (
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
 func TestReplicasAreEqual(t *testing.T) {
@@ -264,6 +266,40 @@ func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 			if _, drains := site.leader(testPartition).m.Drains(testPartition); started > 1 && drains != (started == 3) {
 				t.Errorf("%d gateways run: the leader drains: %v", started, drains)
 			}
+		}
+	})
+}
+
+// A gateway with an empty card begins at the leader's log start. When it leads, it still recognises the retry of a batch before that.
+func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSiteWithSegments(t, segstore.SegmentBytesMin, 3, 1, 2)
+		p := site.addStream("r", 3)
+		leader := site.leader(p)
+		away, other := &fakeProducer{id: 1}, &fakeProducer{id: 2}
+		retried := away.batch(t, 1)
+		site.produce(retried, p)
+		for range 40 {
+			site.produce(other.batch(t, 1), p)
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		var retention sync.WaitGroup
+		retention.Go(func() { leader.store.Run(ctx) })
+		log := leader.store.Log(p)
+		log.SetDrained(41)
+		await.True(t, func() bool { return log.StartOffset() > 0 }, "retention")
+		stop()
+		retention.Wait()
+
+		g := site.others(leader)[0]
+		g.kill()
+		site.fence(g)
+		g.startEmpty()
+		await.True(t, func() bool { state := site.state(p); return state.InISR(g.node) }, "the new card to be in sync")
+		site.change(metadata.Change{Elect: &metadata.Elect{Partition: p, Node: g.node, PartitionEpoch: site.state(p).PartitionEpoch}})
+		site.produce(retried, p)
+		if end := g.store.Log(p).EndOffset(); end != 41 {
+			t.Errorf("the log has %d records after the retry, want 41", end)
 		}
 	})
 }

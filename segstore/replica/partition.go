@@ -71,6 +71,8 @@ type Partition struct {
 	truncating bool  // a truncation or restart is placed and not yet synced
 	truncateTo int64 // the synced end is at most this until then
 
+	restartProducers []byte // the encoded table of producers after the restart that is placed
+
 	leadState   // while role is RoleLeader
 	followState // while role is RoleFollower
 }

@@ -69,6 +69,8 @@ type FetchedPartition struct {
 	Drained       int64       // all records below are drained
 	Diverging     *Divergence // the logs differ: truncate and fetch again; Records is empty then
 	Records       []byte      // whole batches; the first contains the requested offset
+	// Producers comes with ErrOffsetOutOfRange: the encoded table of the batches below LogStart, which the follower can't fetch.
+	Producers []byte
 }
 
 // Divergence means that the logs of leader and follower are equal at most up to EndOffset. That is the

@@ -279,6 +279,13 @@ func (t *Producers) upTo(offset int64) *Producers {
 	return c
 }
 
+// below returns a table of the producers that have known batches below offset.
+func (t *Producers) below(offset int64) *Producers {
+	c := t.upTo(offset)
+	c.Restore(NewProducers())
+	return c
+}
+
 // Align empties a stored table that does not match the log. After an unclean election the log may
 // have other records, and all have to be observed again.
 func (t *Producers) Align(log Log) {
