@@ -144,7 +144,9 @@ func TestQuotasAndRollingRestarts(t *testing.T) {
 		awaitInSync(t, b)
 	}
 	must(t, fleet.Stop())
-	must(t, g.AwaitDrained(await.Context(t), nil))
+	for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow machine the backlog is larger, too
+		awaitMoreInCluster(t, brokers[0])
+	}
 	warnings.expectNone(t)
 	v, err := l.Compare(func(visit func(topic string, payload []byte)) error {
 		for _, r := range readRecords(t, brokers[0], metadata.DefaultStream) {

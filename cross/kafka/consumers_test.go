@@ -5,6 +5,7 @@ package kafka
 import (
 	"fmt"
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -56,7 +57,11 @@ func TestConsumersReadPublishedMessages(t *testing.T) {
 		compare(t, string(out), want)
 	})
 	t.Run("the Java console consumer", func(t *testing.T) {
-		out, err := libs.Tool(await.Context(t), "org.apache.kafka.tools.consumer.ConsoleConsumer",
+		class := "org.apache.kafka.tools.consumer.ConsoleConsumer"
+		if strings.HasPrefix(os.Getenv("KAFKA_VERSION"), "2.") {
+			class = "kafka.tools.ConsoleConsumer"
+		}
+		out, err := libs.Tool(await.Context(t), class,
 			"--bootstrap-server", sharedBroker(t).Addr(), "--topic", metadata.DefaultStream, "--from-beginning",
 			"--max-messages", fmt.Sprint(messages), "--consumer-property", "check.crcs=true", "--property", "print.key=true",
 			"--property", "print.headers=true", "--property", "key.separator=|", "--property", "headers.separator=,").Output()
