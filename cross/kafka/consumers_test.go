@@ -5,7 +5,6 @@ package kafka
 import (
 	"fmt"
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -58,7 +57,7 @@ func TestConsumersReadPublishedMessages(t *testing.T) {
 	})
 	t.Run("the Java console consumer", func(t *testing.T) {
 		class := "org.apache.kafka.tools.consumer.ConsoleConsumer"
-		if strings.HasPrefix(os.Getenv("KAFKA_VERSION"), "2.") {
+		if isKafka2() {
 			class = "kafka.tools.ConsoleConsumer"
 		}
 		out, err := libs.Tool(await.Context(t), class,

@@ -97,8 +97,12 @@ func TestRecordsLostByBrokerAreSentAgain(t *testing.T) {
 	for _, c := range cases {
 		t.Run("the drain "+c, func(t *testing.T) {
 			g := drains[c]
-			ends, err := admin(t, b).ListEndOffsets(await.Context(t), g.log.id.Stream)
-			must(t, errors.Join(err, ends.Error()))
+			var ends kadm.ListedOffsets
+			await.True(t, func() bool { // Kafka 2 answers before it knows its topics
+				var err error
+				ends, err = admin(t, b).ListEndOffsets(await.Context(t), g.log.id.Stream)
+				return errors.Join(err, ends.Error()) == nil
+			}, "the end of topic %s", g.log.id.Stream)
 			if end, _ := ends.Lookup(g.log.id.Stream, 0); end.Offset != 150 {
 				t.Fatalf("got %d records at the broker, want 150", end.Offset)
 			}
@@ -131,8 +135,10 @@ func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 		must(t, err)
 		return !topics.Has(log.id.Stream)
 	}, "the deletion of topic %s", log.id.Stream)
-	_, err = a.CreateTopic(await.Context(t), 1, 1, nil, log.id.Stream)
-	must(t, err)
+	await.True(t, func() bool { // Kafka 2 is still deleting a topic that it no longer lists
+		_, err = a.CreateTopic(await.Context(t), 1, 1, nil, log.id.Stream)
+		return err == nil
+	}, "the new topic %s", log.id.Stream)
 	log.fill(t, 10, 10)
 	g.awaitDrained()
 	g.stop()
