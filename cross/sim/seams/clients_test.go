@@ -7,11 +7,13 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 )
 
@@ -49,7 +51,7 @@ func (p *process) confirm(n int, acks metadata.Acks) {
 	l.records[n].isConfirmed = true
 }
 
-// startClients starts a device and a writer of the table at each gateway, and Kafka clients of all kinds.
+// startClients starts two devices and a writer of the table at each gateway, and Kafka clients of all kinds.
 func (s *site) startClients(ctx context.Context) {
 	s.ledger.values = map[string]int{}
 	every := func(d time.Duration, do func()) {
@@ -60,7 +62,12 @@ func (s *site) startClients(ctx context.Context) {
 		})
 	}
 	for _, g := range s.gateways {
-		every(250*time.Millisecond, g.publish)
+		every(250*time.Millisecond, func() {
+			if p := g.running(); p != nil {
+				p.publish(fmt.Sprint("device at ", g.name, " ", p.start), device{p})
+			}
+		})
+		every(400*time.Millisecond, g.withdrawingPublisher())
 		value := 0
 		every(time.Second, func() { value++; g.put(value) })
 	}
@@ -75,13 +82,11 @@ func (s *site) anyPartition() metadata.PartitionID {
 	return s.partitions()[s.pick(int(s.stream.Partitions))]
 }
 
-// publish publishes a message of the gateway's device. It does not wait for the confirmation.
-func (g *gateway) publish() {
-	if p := g.running(); p != nil {
-		id := g.s.anyPartition()
-		r, n := g.s.ledger.add(fmt.Sprint("device at ", g.name, " ", p.start), id)
-		_ = p.ingest.Append(p.ctx, id, r, device{p}, uint64(n)) // a refused message is not confirmed
-	}
+// publish publishes a message of a device. It does not wait for the confirmation.
+func (p *process) publish(origin string, c ingest.Completion) {
+	id := p.s.anyPartition()
+	r, n := p.s.ledger.add(origin, id)
+	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a refused message is not confirmed
 }
 
 // device implements ingest.Completion.
@@ -94,6 +99,36 @@ func (d device) Complete(n uint64, _ int64, err error) bool {
 		d.p.confirm(int(n), metadata.AcksNone)
 	}
 	return false
+}
+
+// withdrawingDevice is the connection of a device with QoS 2. It implements ingest.Withdrawer.
+type withdrawingDevice struct {
+	device
+	isEnded atomic.Bool
+}
+
+func (d *withdrawingDevice) Withdraws(isStalled bool) bool {
+	if isStalled && !d.isEnded.Swap(true) {
+		d.p.s.count("connections with withdrawn records")
+	}
+	return d.isEnded.Load()
+}
+
+// withdrawingPublisher returns a function that publishes with QoS 2. It connects again when its connection has ended.
+func (g *gateway) withdrawingPublisher() func() {
+	var d *withdrawingDevice
+	connections := 0
+	return func() {
+		p := g.running()
+		if p == nil {
+			return
+		}
+		if d == nil || d.p != p || d.isEnded.Load() {
+			d = &withdrawingDevice{device: device{p}}
+			connections++
+		}
+		p.publish(fmt.Sprint("device with QoS 2 at ", g.name, " ", connections), d)
+	}
 }
 
 // put sets one of the gateway's keys in the table.
