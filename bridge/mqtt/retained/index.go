@@ -275,11 +275,18 @@ func (x *Index) Match(filter string) (topics []string) {
 		}
 		return topics
 	}
+	topics = x.matchRecent(prefix, filter) // first: an update may move a topic from recent to the table meanwhile
+	recent := topics
 	for topic := range x.c.Table.Range(prefix) {
-		if !isPosition(topic) && packet.Match(filter, topic) {
+		if _, isRecent := slices.BinarySearch(recent, topic); !isRecent && !isPosition(topic) && packet.Match(filter, topic) {
 			topics = append(topics, topic)
 		}
 	}
+	return topics
+}
+
+// matchRecent returns the topics of recent that begin with prefix and match filter, sorted.
+func (x *Index) matchRecent(prefix, filter string) (topics []string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	first, _ := slices.BinarySearch(x.topics, prefix)
@@ -287,7 +294,7 @@ func (x *Index) Match(filter string) (topics []string) {
 		if !strings.HasPrefix(topic, prefix) {
 			break
 		}
-		if _, isStored := x.c.Table.Get(topic); !isStored && packet.Match(filter, topic) {
+		if packet.Match(filter, topic) {
 			topics = append(topics, topic)
 		}
 	}

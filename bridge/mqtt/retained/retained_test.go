@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/segstore/table"
 )
 
 // inSite runs a test with a site, in virtual time.
@@ -155,6 +156,19 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 	time.Sleep(2 * updateInterval)
 	for name, g := range all {
 		check(g, "at the end, at "+name)
+	}
+}
+
+// The table gets a topic while a subscription looks its topics up.
+func TestMatchDuringUpdate(t *testing.T) {
+	f := &fakeTable{s: &site{values: map[string][]byte{}}}
+	x, m := New(Config{Table: f}), &message.Message{Topic: "a/1", Payload: []byte("on")}
+	x.Observe(m)
+	f.afterRange = func(string) { f.PutAll(t.Context(), []table.Change{{Key: m.Topic, Value: encode(m, whole)}}) }
+	for range 2 { // the second time, both parts have it
+		if got := x.Match("a/+"); len(got) != 1 {
+			t.Errorf("got the topics %q, want a/1", got)
+		}
 	}
 }
 

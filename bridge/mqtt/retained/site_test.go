@@ -178,6 +178,8 @@ type fakeTable struct {
 	s      *site
 	isCut  bool           // the gateway is disconnected
 	parked []table.Change // its changes since then
+
+	afterRange func(prefix string) // is called when Range has read the table
 }
 
 func (f *fakeTable) Get(key string) ([]byte, bool) {
@@ -192,6 +194,9 @@ func (f *fakeTable) Range(prefix string) iter.Seq2[string, []byte] {
 	f.s.mu.Lock()
 	all := maps.Clone(f.s.values)
 	f.s.mu.Unlock()
+	if f.afterRange != nil {
+		f.afterRange(prefix)
+	}
 	return func(yield func(string, []byte) bool) {
 		for _, k := range slices.Sorted(maps.Keys(all)) {
 			if strings.HasPrefix(k, prefix) && !yield(k, all[k]) {
