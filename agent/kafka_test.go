@@ -176,6 +176,9 @@ func TestKafkaGroupsOfSite(t *testing.T) {
 func commitThroughEach(t *testing.T, gateways []*Agent) {
 	t.Helper()
 	ctx := await.Context(t)
+	for _, a := range gateways { // clients learn the addresses of all
+		await.True(t, func() bool { return a.mqtt.Load() != nil }, "each gateway to serve clients")
+	}
 	offsetOf := func(a *Agent) int64 {
 		offsets, err := adminClient(t, a).FetchOffsets(ctx, "group")
 		if err != nil {

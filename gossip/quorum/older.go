@@ -187,8 +187,8 @@ func (q *Quorum) compareSnapshot(r *raft.InstallSnapshotRequest) error {
 
 // mayStand implements gatekeeper. If the term is too low, this gateway stands for election again as soon as
 // raft has reached the first term that is allowed.
-func (q *Quorum) mayStand(term uint64) (yes bool, first uint64) {
-	first = q.fresh.firstTerm.Load()
+func (q *Quorum) mayStand(term uint64) (yes bool, next uint64) {
+	first := q.fresh.firstTerm.Load()
 	if term < first && q.fresh.standing.CompareAndSwap(false, true) {
 		q.tasks.spawn(func() {
 			defer q.fresh.standing.Store(false)
