@@ -38,12 +38,16 @@ func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Ef
 func (q *Queue) handleTaken(a *Attempt, offset int64) {
 	it := a.Item
 	q.freeNumber = batch.Producer{}
-	if it.nextNumber() == q.numberer.next {
+	i := slices.Index(q.window, it)
+	switch {
+	case i < 0:
+		// The batch has left the window to be parked, and is sent again later. A full leader then refuses it, although it
+		// has it. The next batch must not get its number.
+		q.inDoubt = true
+	case it.nextNumber() == q.numberer.next:
 		q.inDoubt = false
 	}
-	// A batch that was parked meanwhile is not in the window. It is handed over later, and the leader
-	// recognises it.
-	for i := slices.Index(q.window, it); i >= 0; i-- {
+	for ; i >= 0; i-- {
 		first := q.window[0]
 		q.window = pop(q.window)
 		if first.Acks == metadata.AcksAll && a.Acks != metadata.AcksAll {

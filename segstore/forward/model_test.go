@@ -240,7 +240,7 @@ func (m *model) deliver() {
 		m.answers = append(m.answers, answer{a, replica.ErrNotEnoughReplicas})
 	case outcome == noLeader:
 		m.answers = append(m.answers, answer{a, replica.ErrNoLeader})
-	case outcome == full && !m.has(a.Batch):
+	case outcome == full: // the journal checks for space before it recognises a duplicate
 		m.answers = append(m.answers, answer{a, replica.ErrFull})
 	case outcome == delayed:
 		m.answers = append(m.answers, answer{a, replica.ErrUnreachable})

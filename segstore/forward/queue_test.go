@@ -117,6 +117,22 @@ func TestRefusedByNewLeader(t *testing.T) {
 	m.check()
 }
 
+// The leader takes a batch while it is being parked, and parking fails. A full leader refuses the next attempt. It has the
+// batch, so the next one does not get its sequence number.
+func TestRefusedAfterTaken(t *testing.T) {
+	m := newReliableModel(t)
+	m.submit()
+	first := m.inFlight()[0]
+	m.sleep(ParkAfterDefault)
+	m.reply(first, nil)
+	m.parking = nil
+	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
+	m.reply(m.inFlight()[0], replica.ErrFull)
+	m.submit()
+	m.finish()
+	m.check()
+}
+
 // The leader forgets the producer id. The batches are sent again with a new one.
 func TestForgottenProducer(t *testing.T) {
 	m := newReliableModel(t)
