@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -115,6 +116,9 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 	p.rollback(base)
 	if !p.without(WithoutProducerCheck) {
 		err = p.producers.check(h)
+	}
+	if isGap := errors.Is(err, ErrOutOfOrderSequence) || errors.Is(err, ErrUnknownProducer); isGap && p.followerMayDiffer() {
+		err = fmt.Errorf("an in-sync replica may have more batches of producer %d: %w", h.Producer.ID, ErrNoLeader)
 	}
 	// The batches that follow a refused one get the same error. A gap in the sequence would be a fatal error for some clients.
 	if n := len(p.state.ISR); acks == metadata.AcksAll && n < p.minInsync && !isDuplicate(err) {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -205,6 +206,32 @@ func TestProducersAfterFailover(t *testing.T) {
 			return ""
 		})
 	})
+}
+
+// A has two batches that B lacks, and the first one is withdrawn. B must not report the gap while A may lead again: the
+// sender would give the second batch a new number, and A would confirm it twice.
+func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
+	site := newManualSite(t, 0)
+	send := func(n metadata.NodeID, sequence int32) error {
+		return site.tryAppend(n, metadata.AcksAll, batch.Producer{ID: 1 << 62, Sequence: sequence})
+	}
+	site.elect(A, allGateways, allGateways...)
+	err := send(A, 0)
+	site.sync(A)
+	site.follow(A, B, C)
+	if err := errors.Join(err, send(A, 1), send(A, 2)); err != nil {
+		t.Fatal(err)
+	}
+	site.sync(A)
+	site.elect(B, allGateways, allGateways...)
+	site.follow(B, C)
+	if err := send(B, 2); !errors.Is(err, ErrNoLeader) {
+		t.Errorf("while A has the batch: %v, want ErrNoLeader", err)
+	}
+	site.follow(B, A)
+	if err := send(B, 2); !errors.Is(err, ErrOutOfOrderSequence) {
+		t.Errorf("after A has truncated its log: %v, want ErrOutOfOrderSequence", err)
+	}
 }
 
 // The flash of follower B lost confirmed records. B notices it at its start, since its log ends below the stored high

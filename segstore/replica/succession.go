@@ -95,9 +95,14 @@ func (p *Partition) hasMore(node metadata.NodeID, r *FetchPartition) bool {
 // which may have more records. Until then the leader appends no batch, since a record of its epoch would
 // count as proof that its log is complete. It also makes no follower truncate its log.
 func (p *Partition) mustWait() bool {
-	return p.unsure && !p.without(WithoutSuccession) && slices.ContainsFunc(p.state.ISR, func(n metadata.NodeID) bool {
-		return n != p.opt.Self && !p.hasFetched(n)
-	})
+	return p.unsure && !p.without(WithoutSuccession) && p.followerMayDiffer()
+}
+
+// followerMayDiffer reports whether an in-sync follower may still have batches that this leader lacks. They would be
+// confirmed if that follower led next. So until then, a gap in a producer's sequence does not prove that its batch can
+// get a new number.
+func (p *Partition) followerMayDiffer() bool {
+	return slices.ContainsFunc(p.state.ISR, func(n metadata.NodeID) bool { return n != p.opt.Self && !p.hasFetched(n) })
 }
 
 // hasNoFetches reports whether no in-sync follower has sent a request in this epoch.
