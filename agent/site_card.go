@@ -19,11 +19,11 @@ func (s *site) isSlow(n metadata.NodeID) bool {
 	return slices.ContainsFunc(s.gossip.Members(), func(m gossip.Member) bool { return m.Name == name && m.Meta.FlushSeconds > 0 })
 }
 
-// reportStalls reports by gossip whether this gateway's card stalls, so that other gateways lead in its place. It has
-// its own goroutine, since run may wait for the card.
+// reportStalls reports by gossip whether this gateway's card stalls or fails, so that other gateways lead in its place. It
+// has its own goroutine, since run may wait for the card.
 func (s *site) reportStalls(ctx context.Context) error {
 	for {
-		stalls := s.a.store.FlushStalls() || s.quorum.FlushStalls()
+		stalls := s.a.store.FlushStalls() || s.quorum.FlushStalls() || s.replicas.GaveUpLead(s.a.config.Site.RebalanceAfter)
 		_ = s.gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls = stalls }) // run logs an error
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
 			return nil

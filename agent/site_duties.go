@@ -151,7 +151,7 @@ func (s *site) mustRegister(image *metadata.Image) bool {
 
 // noteRemoved notes that the site has removed this gateway.
 func (s *site) noteRemoved() {
-	if s.removal.remove(s.quorum.Site()) {
+	if s.removal.remove(s.quorum.Site(), s.quorum.RemovedCleanly()) {
 		s.a.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site forget` and start it")
 	}
 }

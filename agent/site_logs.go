@@ -79,6 +79,11 @@ func (a *Agent) claimLogsWithoutSite() error {
 // ID for these.
 func (a *Agent) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
 	isComplete := o.IsSite && len(replica.Unclean(a.store)) == 0
+	if o.IsSite && isRemovedCleanly(a.store.State(), o.Site) {
+		if err := replica.TruncateUnconfirmed(a.store); err != nil {
+			return err
+		}
+	}
 	if err := a.setAside(keep); err != nil {
 		return err
 	}

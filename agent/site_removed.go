@@ -11,6 +11,14 @@ import (
 // other one that could report that.
 const removedKey = "site/removed"
 
+// cleanRemovalKey has a value if the site in removedKey had all confirmed records without this gateway.
+const cleanRemovalKey = "site/removed-cleanly"
+
+// isRemovedCleanly reports whether a site has removed this gateway, and needs none of its records.
+func isRemovedCleanly(state *segstore.State, site string) bool {
+	return site != "" && string(state.Get(removedKey)) == site && len(state.Get(cleanRemovalKey)) > 0
+}
+
 // removal stores whether the site has removed this gateway. Devices can't connect to a removed gateway.
 type removal struct {
 	state *segstore.State
@@ -41,13 +49,18 @@ func (r *removal) isRemoved() bool {
 }
 
 // remove notes that site has removed this gateway, and reports whether that is new.
-func (r *removal) remove(site string) (isNew bool) {
+func (r *removal) remove(site string, isClean bool) (isNew bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.removed {
 		return false
 	}
 	r.removed = true
+	var clean []byte
+	if isClean {
+		clean = []byte{1}
+	}
+	r.state.Put(cleanRemovalKey, clean)
 	r.state.Put(removedKey, []byte(site))
 	close(r.gone)
 	return true

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"net"
 	"path/filepath"
 	"slices"
@@ -8,7 +9,9 @@ import (
 
 	"cistern/agent/status"
 	"cistern/gossip/await"
+	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
+	"cistern/segstore/batch"
 )
 
 // TestRemovedGatewayRefusesDevices: devices can't connect to a gateway that was removed, also after a restart, and there is
@@ -55,8 +58,33 @@ func TestRemovalSurvivesRestart(t *testing.T) {
 		if err != nil || r.isRemoved() != start.want {
 			t.Errorf("start %d with site %q: got removed %v (%v), want %v", i, start.site, r.isRemoved(), err, start.want)
 		}
-		if i == 0 && !r.remove("x") {
+		if i == 0 && !r.remove("x", false) {
 			t.Error("the first removal from site x: got false, want true")
+		}
+	}
+}
+
+// A removed gateway drains its unconfirmed records only if the site may lack them.
+func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
+	for isClean, want := range map[bool]int64{true: 2, false: 3} {
+		a := open(t, "")
+		p := metadata.PartitionID{Stream: "mqtt"}
+		for range 3 {
+			a.append(t, p, batch.Record{Value: []byte("v")})
+		}
+		log, state := a.store.Log(p), a.store.State()
+		state.Put("replica/mqtt/0", []byte{1, 0, 0, 0, 0, 0, 0, 0, 2}) // the checkpoint: version, high watermark
+		r, err := newRemoval(state, "x")
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.remove("x", isClean)
+		owner := logOwner{IsSite: true, Site: "x"}
+		if err := errors.Join(owner.save(state), a.claimLogsWithoutSite()); err != nil {
+			t.Fatal(err)
+		}
+		if !metadata.IsForeign(log.Partition().Stream) || log.EndOffset() != want {
+			t.Errorf("clean removal %v: %s ends at %d, want a log that is set aside and ends at %d", isClean, log.Partition(), log.EndOffset(), want)
 		}
 	}
 }

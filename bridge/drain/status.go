@@ -137,6 +137,9 @@ func (p *partition) status(now time.Time) PartitionStatus {
 		Quarantined: p.counts.Quarantined.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
 		Retimed: p.counts.Retimed.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
 		ProducerID: p.live.view.producer, Times: p.times}
+	if metadata.IsForeign(p.id.Stream) {
+		s.Abandoned = 0 // its site has gone on with the same producer id
+	}
 	for i, f := range append(slices.Clone(p.older), p.live) {
 		v := f.view.FlowStatus
 		v.Kind, v.To = f.kind, f.end

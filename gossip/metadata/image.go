@@ -166,6 +166,16 @@ func NewImage() *Image {
 		Sources: map[string]NodeID{}, Clocks: map[string]Clock{}, NextID: 1}
 }
 
+// IsComplete reports whether the site has never given up confirmed records by an unclean election.
+func (m *Image) IsComplete() bool {
+	for _, s := range m.Streams {
+		if slices.ContainsFunc(s.Partitions, func(p PartitionState) bool { return p.Unclean > 0 }) {
+			return false
+		}
+	}
+	return true
+}
+
 // Clone returns a copy with its own maps. It shares the streams: before you change
 // one, replace it by its StreamState.Clone.
 func (m *Image) Clone() *Image {

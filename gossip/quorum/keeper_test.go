@@ -82,7 +82,7 @@ func TestRemovedGateway(t *testing.T) {
 		s.await("the gateway to notice its removal", func() bool { return s.nodes[gone].q.Removed() })
 		s.nodes[gone].stop()
 		again := s.boot(gone, s.nodes[gone].addr, s.nodes[gone].dir)
-		s.await("the gateway to notice its removal after a restart", func() bool { return again.q.Removed() })
+		s.await("the gateway to notice its removal after a restart", func() bool { return again.q.RemovedCleanly() })
 		if a, b := s.nodes[rest[0]].q, s.nodes[rest[1]].q; a.Removed() || b.Removed() || len(a.Servers()) != 2 {
 			t.Errorf("the other gateways count as removed: %v, %v, with %d servers; want false, false, 2", a.Removed(), b.Removed(), len(a.Servers()))
 		}

@@ -38,7 +38,7 @@ type Quorum struct {
 	suspecting atomic.Bool
 	conflict   atomic.Pointer[string]
 	forming    atomic.Pointer[string] // see Status.Forming
-	removed    atomic.Bool
+	removal    atomic.Pointer[answer] // of the raft leader, if it has removed this gateway
 	tasks      tasks
 }
 

@@ -19,14 +19,20 @@ const removedInterval = keeperTick
 // Raft does not notify a gateway that was absent when it was removed: the leader sends
 // messages only to its servers, and the voters ignore candidates that are not servers. The
 // gateway can't distinguish this from a site without a majority. So it sends requests to the others.
-func (q *Quorum) Removed() bool { return q.removed.Load() }
+func (q *Quorum) Removed() bool { return q.removal.Load() != nil }
+
+// RemovedCleanly is Removed for a site that has all confirmed records without this gateway.
+func (q *Quorum) RemovedCleanly() bool {
+	a := q.removal.Load()
+	return a != nil && a.Complete
+}
 
 // checkRemoved checks whether this gateway was removed from its site, if it knows no raft
 // leader. It sends a request to the other gateways of the site.
 func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, leader string) {
 	q := k.Quorum
 	if leader != "" {
-		q.removed.Store(false)
+		q.removal.Store(nil)
 		return
 	}
 	site := q.Site()
@@ -44,7 +50,7 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 		wg.Go(func() {
 			a, err := q.client.call(ctx, m.Name, request{Kind: kindStatus})
 			if err == nil && a.Status == statusOK && a.Site == site && a.Removed {
-				q.removed.Store(true)
+				q.removal.Store(&a)
 				q.watch.wake()
 			}
 		})

@@ -86,7 +86,9 @@ func (q *Quorum) answer(ctx context.Context, peer string, r *request) answer {
 	case kindStatus:
 		last := q.raft.LastIndex()
 		term, _ := q.store.termOf(last) // 0 if it can't be read
-		return answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
+		a := answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
+		a.Complete = a.Removed && q.Image().IsComplete()
+		return a
 	}
 	return answer{Status: statusUnknownKind, Detail: "unknown kind of request"}
 }

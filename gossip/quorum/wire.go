@@ -53,6 +53,7 @@ type answer struct {
 	LastTerm uint64 `msgpack:"lt,omitempty"`
 	Site     string `msgpack:"site,omitempty"`
 	Removed  bool   `msgpack:"gone,omitempty"` // the client was removed from Site; only set by the raft leader
+	Complete bool   `msgpack:"all,omitempty"`  // with Removed: no partition has had an unclean election
 }
 
 // wait returns the time limit for answering r, at most forwardTimeoutMax.

@@ -3,7 +3,9 @@ package replica
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -51,6 +53,29 @@ func FreeName(store *segstore.Store, stream string) (aside string, err error) {
 		return store.SetAside(stream)
 	}
 	return "", err
+}
+
+// TruncateUnconfirmed truncates the replicas in a store to their stored high watermarks. It is for a gateway that was
+// removed from a site with all confirmed records, and no Manager may run. The site has the records behind the high
+// watermark, perhaps at other offsets, or has never confirmed them. Streams without acks=all keep all records.
+func TruncateUnconfirmed(store *segstore.Store) error {
+	for _, log := range store.Logs() {
+		id := log.Partition()
+		stream, _ := store.Stream(id.Stream)
+		c, err := loadCheckpoint(store.State(), id)
+		if err != nil {
+			return err
+		}
+		to := max(c.HighWatermark, log.StartOffset())
+		isReplica := !metadata.IsOfGateway(id.Stream) && !strings.HasPrefix(id.Stream, metadata.ParkedPrefix)
+		if !isReplica || stream.Acks != metadata.AcksAll || to >= log.EndOffset() {
+			continue
+		}
+		if _, err := store.Commit(segstore.Entry{Log: log, Truncate: true, Offset: to}); err != nil {
+			return fmt.Errorf("removing the unconfirmed end of %s: %w", id, err)
+		}
+	}
+	return nil
 }
 
 // setAside closes a stream's replicas here, and frees the stream's name.

@@ -76,7 +76,8 @@ type Manager struct {
 	watchers    map[chan struct{}]struct{}
 	wg          sync.WaitGroup
 
-	isNeeded atomic.Bool // a partition needs this gateway as its last in-sync replica
+	isNeeded atomic.Bool  // a partition needs this gateway as its last in-sync replica
+	gaveUpAt atomic.Int64 // time of the last request for any other leader, as a time.Duration; 0: there was none
 
 	mender *mender
 	remote *remote
@@ -395,6 +396,9 @@ func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
 // handOver requests another leader from the controller, once. Partition.Tick repeats the request until
 // there is one.
 func (m *Manager) handOver(e *metadata.Elect) {
+	if e.Node == metadata.NoNode {
+		m.gaveUpAt.Store(int64(m.now()))
+	}
 	m.background(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
@@ -406,6 +410,13 @@ func (m *Manager) handOver(e *metadata.Elect) {
 			m.log.Warn("this gateway can't lead a partition, and no other leader was elected", "partition", e.Partition, "error", err)
 		}
 	})
+}
+
+// GaveUpLead reports whether this gateway was unable to lead a partition within the given time. The controller has to
+// know it. Otherwise it would elect a preferred leader again at once, although its card still fails.
+func (m *Manager) GaveUpLead(within time.Duration) bool {
+	at := time.Duration(m.gaveUpAt.Load())
+	return at > 0 && m.now()-at < within
 }
 
 // background runs fn in a goroutine that stop waits for. It returns false if the manager does not

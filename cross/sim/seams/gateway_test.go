@@ -76,6 +76,7 @@ type process struct {
 
 	storeID  string
 	start    uint64
+	booted   time.Time
 	dialled  time.Time // its first requests to other gateways wait until then
 	lastStop *metadata.Image
 	lost     []metadata.PartitionID // partitions with lost records that the site does not know yet
@@ -102,7 +103,7 @@ func (g *gateway) boot() {
 	g.mustAside = false
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	p.dialled = time.Now().Add(s.upTo(2500 * time.Millisecond))
+	p.booted, p.dialled = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
 	p.log.Info("boots")
 	p.openStore(mustAside)
 	p.openReplicas()

@@ -15,6 +15,7 @@ import (
 const (
 	proposeTimeout = 2 * time.Second
 	controlEvery   = 200 * time.Millisecond
+	rebalanceAfter = 5 * time.Second
 
 	// Events that the checks need to know.
 	lyingCardAlone = "lying card alone in sync"
@@ -63,7 +64,7 @@ func (s *site) commit(c metadata.Change) metadata.Result {
 // control runs the failure detector and the controller.
 func (s *site) control(ctx context.Context) {
 	policy := controller.DefaultPolicy()
-	policy.FenceAfter, policy.RegisterWithin, policy.RebalanceAfter, policy.ReplaceAfter = time.Second, 2*time.Second, 5*time.Second, 8*time.Second
+	policy.FenceAfter, policy.RegisterWithin, policy.RebalanceAfter, policy.ReplaceAfter = time.Second, 2*time.Second, rebalanceAfter, 8*time.Second
 	policy.DrainAfter, policy.DrainBackAfter = 2*time.Second, 3*time.Second
 	live := make([]controller.Liveness, len(s.gateways))
 	for retry.Sleep(ctx, controlEvery) == nil {
@@ -85,11 +86,11 @@ func (s *site) control(ctx context.Context) {
 func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
-	now.Stalls = now.Alive && p.store.Stats().Latched
+	now.Stalls = now.Alive && (p.store.Stats().Latched || p.replicas.GaveUpLead(rebalanceAfter))
 	if now.Alive && p.drain.Status().Uplink.State == drain.UplinkUp {
 		now.Uplink = controller.UplinkUp
 	}
-	if now.Alive == before.Alive {
+	if now.Alive == before.Alive && (p == nil || time.Since(p.booted) > controlEvery) {
 		now.For = before.For + controlEvery
 	}
 	if now.Uplink == before.Uplink {
