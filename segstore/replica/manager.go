@@ -77,7 +77,7 @@ type Manager struct {
 	wg          sync.WaitGroup
 
 	isNeeded atomic.Bool  // a partition needs this gateway as its last in-sync replica
-	gaveUpAt atomic.Int64 // time of the last request for any other leader, as a time.Duration; 0: there was none
+	gaveUpAt atomic.Int64 // time of the last request for another leader, as a time.Duration
 
 	mender *mender
 	remote *remote
@@ -396,9 +396,7 @@ func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
 // handOver requests another leader from the controller, once. Partition.Tick repeats the request until
 // there is one.
 func (m *Manager) handOver(e *metadata.Elect) {
-	if e.Node == metadata.NoNode {
-		m.gaveUpAt.Store(int64(m.now()))
-	}
+	m.gaveUpAt.Store(int64(m.now()))
 	m.background(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
@@ -412,11 +410,12 @@ func (m *Manager) handOver(e *metadata.Elect) {
 	})
 }
 
-// GaveUpLead reports whether this gateway was unable to lead a partition within the given time. The controller has to
-// know it. Otherwise it would elect a preferred leader again at once, although its card still fails.
-func (m *Manager) GaveUpLead(within time.Duration) bool {
+// GaveUpLead reports whether this gateway was unable to lead a partition during the last rebalanceAfter. The controller
+// has to know it, or it would elect a preferred leader again at once. Requests soon after the start don't count: they are
+// normal after a power cut, and the controller waits then anyway.
+func (m *Manager) GaveUpLead(rebalanceAfter time.Duration) bool {
 	at := time.Duration(m.gaveUpAt.Load())
-	return at > 0 && m.now()-at < within
+	return at > rebalanceAfter && m.now()-at < rebalanceAfter
 }
 
 // background runs fn in a goroutine that stop waits for. It returns false if the manager does not

@@ -19,13 +19,5 @@
 // Flash takes no time here: virtual time stands still while a goroutine waits for a mutex, and the journal holds one during a
 // flush. Package sim has slow cards.
 //
-// # Open findings
-//
-// About one in 150 seeds with the fault "topic created again" fails, so the fixed set leaves these seeds out:
-//
-//   - A record is at the centre twice (99066293413152). Probably it was in flight: see Known limits in kafkasink/DESIGN.md.
-//   - With 1 MiB of flash, a follower does not get back in sync (99066293413794), or leaders change without end (99066293412172).
-//   - The last in-sync replica gets a new card, or sets its log aside, and the partition stays without a leader (99066293412202).
-//
 // Begin with run in site_test.go.
 package seams

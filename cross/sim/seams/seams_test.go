@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	seedsDefault = 32
+	seedsDefault = 24
 	seedsShort   = 6
 )
 
@@ -45,7 +45,6 @@ func TestSeams(t *testing.T) {
 	if isTraced {
 		first, n = env(t, "CISTERN_SIM_SEED", 0), 1
 	}
-	isFixedSet := !isTraced && os.Getenv("CISTERN_SIM_SEEDS") == ""
 	var mu sync.Mutex
 	counts := map[string]int{}
 	t.Cleanup(func() {
@@ -60,9 +59,6 @@ func TestSeams(t *testing.T) {
 		}
 	})
 	for seed := first; seed < first+n; seed++ {
-		if isFixedSet && randomOptions(seed).intervals[centreLost] > 0 {
-			continue // see Open findings in doc.go
-		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
