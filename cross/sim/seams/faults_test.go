@@ -140,9 +140,12 @@ func (s *site) replaceCard(g *gateway) func() {
 	}
 	g.crash(true)
 	time.Sleep(2 * time.Second) // until it is fenced
+	if s.isInISR(g) {
+		return g.boot // it has become the last in-sync replica: with a new card, only an operator could elect a leader
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.card, g.lastImage = vfstest.NewPowerCut(), metadata.NewImage()
+	g.card, g.lastImage, g.aside = vfstest.NewPowerCut(), metadata.NewImage(), nil
 	g.logs++
 	return g.boot
 }
@@ -157,6 +160,17 @@ func (s *site) isInSync() bool {
 		}
 	}
 	return true
+}
+
+func (s *site) isInISR(g *gateway) bool {
+	image := s.image()
+	m, _ := image.Member(g.name)
+	for _, stream := range image.Streams {
+		if slices.ContainsFunc(stream.Partitions, func(p metadata.PartitionState) bool { return p.InISR(m.ID) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // cut cuts the connections between g and others.

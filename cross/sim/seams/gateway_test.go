@@ -39,7 +39,8 @@ type gateway struct {
 	card       *vfstest.PowerCut // of the running process, or for the next one
 	logs       int               // counts new cards, and logs that were set aside
 	starts     uint64
-	mustAside  bool // the next process sets its logs aside
+	mustAside  bool            // the next process sets its logs aside
+	aside      []metadata.Logs // logs that were set aside on this card
 	lastImage  *metadata.Image
 	cut        map[*gateway]bool
 	isUplinkUp bool
@@ -79,6 +80,7 @@ type process struct {
 	booted   time.Time
 	dialled  time.Time // its first requests to other gateways wait until then
 	lastStop *metadata.Image
+	aside    []metadata.Logs
 	lost     []metadata.PartitionID // partitions with lost records that the site does not know yet
 
 	mu       sync.Mutex
@@ -98,7 +100,7 @@ func (g *gateway) boot() {
 	}
 	g.starts++
 	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), flash: vfstest.NewFaulty(g.card), storeID: fmt.Sprint(g.name, g.logs), start: g.starts,
-		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{}}
+		lastStop: g.lastImage, aside: g.aside, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{}}
 	mustAside := g.mustAside
 	g.mustAside = false
 	s.mu.Unlock()
@@ -236,7 +238,7 @@ func (p *process) isRegisteredAs(m metadata.Member) bool {
 }
 
 func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
-	r.Unclean = len(p.lost) > 0
+	r.Unclean, r.SetAside = len(p.lost) > 0, p.aside
 	result, err := p.order(ctx, metadata.Change{Register: &r})
 	if err == nil && r.Unclean {
 		p.s.count("unclean starts")
@@ -260,6 +262,7 @@ func (p *process) setAside() {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	p.g.mustAside = true
+	p.g.aside = append(p.g.aside, metadata.Logs{Store: p.storeID, Incarnation: (p.start + 1) * metadata.StartStep})
 	p.g.logs++
 }
 
