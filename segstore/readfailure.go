@@ -13,6 +13,8 @@ const (
 	// readGrace is how long the device may fail to read a record before it counts as lost. A card with a loose contact, or a
 	// USB disk that resets, comes back. Readers would have skipped the records by then.
 	readGrace = 10 * time.Second
+	// readPauseMax is how much of the time between two failed reads counts. The device may have worked in between.
+	readPauseMax = 3 * time.Second
 	// readFailureKept is how long a failed read is remembered. Readers retry more often.
 	readFailureKept = 30 * time.Second
 )
@@ -24,9 +26,6 @@ var ErrReadFailed = errors.New("flash can't be read now")
 type readFailures struct {
 	mu     sync.Mutex
 	failed map[readPlace]readFailure
-	// Until this time there is no grace, since another record has outlasted its own. So a card with a thousand bad sectors does not
-	// delay a reader a thousand times.
-	isBadUntil time.Duration
 }
 
 type readPlace struct {
@@ -34,7 +33,14 @@ type readPlace struct {
 	offset int64
 }
 
-type readFailure struct{ first, last time.Duration }
+// anyOffset is the place of a log in which a record has outlasted its grace. Other records of that log get none, so a
+// thousand bad sectors don't delay a reader a thousand times.
+const anyOffset = -1
+
+type readFailure struct {
+	lasted time.Duration
+	last   time.Duration // time of the last failed read
+}
 
 // judge returns the result of a read for its caller. During the grace it replaces a CorruptError that is an error of
 // the device by ErrReadFailed. A wrong checksum counts at once.
@@ -50,16 +56,16 @@ func (f *readFailures) judge(g *Log, offset int64, err error) error {
 	now := g.store.cfg.Clock.Mono()
 	maps.DeleteFunc(f.failed, func(_ readPlace, r readFailure) bool { return now-r.last > readFailureKept })
 	r, isKnown := f.failed[at]
-	if !isKnown {
-		r.first = now
-	}
-	if now-r.first >= readGrace || now < f.isBadUntil {
-		f.isBadUntil = now + readFailureKept
-		return err
+	if isKnown {
+		r.lasted += min(now-r.last, readPauseMax)
 	}
 	if f.failed == nil {
 		f.failed = map[readPlace]readFailure{}
 	}
-	f.failed[at] = readFailure{r.first, now}
+	if _, isBad := f.failed[readPlace{g, anyOffset}]; isBad || r.lasted >= readGrace {
+		f.failed[readPlace{g, anyOffset}] = readFailure{last: now}
+		return err
+	}
+	f.failed[at] = readFailure{r.lasted, now}
 	return fmt.Errorf("%s: offset %d: %w: %w", g.Partition(), offset, ErrReadFailed, c.Cause)
 }

@@ -28,8 +28,9 @@ func TestShortReadFailureLosesNothing(t *testing.T) {
 	isLostAfter := func(d time.Duration) bool {
 		flash.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*.seg"})
 		defer flash.Clear()
-		_, _ = g.Read(0, nil, 1)
-		now += d
+		for end := now + d; now < end; now += time.Second {
+			_, _ = g.Read(0, nil, 1)
+		}
 		_, err := g.Read(0, nil, 1)
 		_, isCorrupt := errors.AsType[*CorruptError](err)
 		if !errors.Is(err, syscall.EIO) || isCorrupt != (len(s.Losses()) > 0) {
@@ -44,6 +45,11 @@ func TestShortReadFailureLosesNothing(t *testing.T) {
 		if _, err := g.Read(0, nil, 1); err != nil {
 			t.Fatal(err)
 		}
+	}
+	isLostAfter(time.Second)
+	now += 2 * readGrace
+	if isLostAfter(time.Second) {
+		t.Fatal("the record counts as lost after two short failures without a read between them")
 	}
 	if !isLostAfter(readGrace) {
 		t.Error("the record does not count as lost after a long failure")
