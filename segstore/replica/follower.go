@@ -39,10 +39,11 @@ type FollowerStep struct {
 func (p *Partition) follow() { p.followState = followState{} }
 
 // hasEarlierEpochs reports whether the log is known to have all records of the epochs before this one. A follower may
-// still have to fetch some, and an unsure leader may lack some.
+// still have to fetch some, and an unsure leader may lack some. A new leader's journal may also have admitted a batch or
+// a truncation that the log does not show yet.
 func (p *Partition) hasEarlierEpochs() bool {
 	if p.role == RoleLeader {
-		return !p.mustWait()
+		return !p.mustWait() && !p.truncating && p.log.PlacedOffset() >= min(p.admittedBefore, p.producers.End())
 	}
 	return p.role == RoleFollower && (p.caughtUp || p.log.LastEpoch() == p.epoch && p.log.EndOffset() == p.log.PlacedOffset())
 }

@@ -17,6 +17,8 @@ type leadState struct {
 	prevEpoch  int32 // the epoch of the log's last record then, -1: it was empty
 	followers  map[metadata.NodeID]*follower
 	alter      alter
+
+	admittedBefore int64 // offset behind the last batch that was admitted before the epoch began
 }
 
 // follower is a replica as its leader sees it, in this epoch.
@@ -37,6 +39,7 @@ func (p *Partition) lead(now time.Duration) {
 	}
 	p.unsure = p.unsure && p.epoch > 0 // nothing was confirmed before the first epoch
 	p.leadState = leadState{epochStart: p.log.PlacedOffset(), prevEpoch: p.log.LastEpoch(), followers: map[metadata.NodeID]*follower{}}
+	p.admittedBefore = p.producers.End()
 	p.updateFollowers(now)
 }
 

@@ -208,6 +208,25 @@ func TestProducersAfterFailover(t *testing.T) {
 	})
 }
 
+// A new epoch begins between Admit and the placement of a batch. The drain's term has to begin behind that batch, or
+// the next drainer would send it again with another producer id.
+func TestDrainWaitsForAdmittedBatch(t *testing.T) {
+	site := newManualSite(t, 0)
+	site.elect(A, allGateways, allGateways...)
+	g, b := site.gateways[A], oneRecord(1, noProducer)
+	h, _ := batch.ParseHeader(b)
+	epoch, err := g.Admit(&h, 0, metadata.AcksAll)
+	site.state.LeaderEpoch++
+	site.elect(A, allGateways, allGateways...)
+	if err != nil || g.LeaderEpoch() == epoch || g.hasEarlierEpochs() {
+		t.Fatalf("error %v, epochs %d and %d, may drain: %v; want a new epoch in which A may not drain yet", err, epoch, g.LeaderEpoch(), g.hasEarlierEpochs())
+	}
+	g.log.place(b, epoch)
+	if !g.hasEarlierEpochs() {
+		t.Error("A may not drain after the batch was placed")
+	}
+}
+
 // A has two batches that B lacks, and the first one is withdrawn. B must not report the gap while A may lead again: the
 // sender would give the second batch a new number, and A would confirm it twice.
 func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
