@@ -189,6 +189,8 @@ type fakeSink struct {
 	at   int64 // the position that the next Open finds; 0: that of the cursor
 	ups  int64 // number of times that the uplink came up
 	lost byte  // number of times that the centre has lost all records
+
+	cluster string // suffix of the cluster's id
 }
 
 // loseAll makes the centre lose all records.
@@ -237,7 +239,10 @@ func (s *fakeSink) Open(_ context.Context, _ metadata.PartitionID, c *Cursor, op
 	if s.fail != nil {
 		return nil, s.fail
 	}
-	to := Target{Cluster: "c", Topic: "t", TopicID: [16]byte{s.lost}}
+	to := Target{Cluster: "c" + s.cluster, Topic: "t", TopicID: [16]byte{s.lost}}
+	if c.IsOpened() && s.cluster != "" && c.Target.IsElsewhere(to) {
+		c.MoveTo(time.Now(), to, 0)
+	}
 	if c.IsOpened() && c.Target != to {
 		c.Target = to
 		return nil, &LostError{First: c.Position}

@@ -223,8 +223,8 @@ func (f *flow) checkPosition(before Cursor) error {
 	if f.isDrainedElsewhere(before.Position) {
 		return errElsewhere
 	}
-	if before.Target != f.cursor.Target && !before.Target.IsElsewhere(f.cursor.Target) {
-		f.recheckDrained() // the topic was deleted and created again
+	if f.cursor.Target != before.Target {
+		f.refusedPosition = -1 // a refusal at the former target says nothing about this one
 	}
 	if f.cursor.Position < before.Position {
 		f.d.requestCheck() // it has lost records, probably of other partitions too

@@ -94,7 +94,7 @@ func (f *flow) checkDrained(ctx context.Context) error {
 	if f.history == historyUnchecked && f.inOrder(drained) && f.cursor.Position > f.from && !f.cursor.IsUnacknowledged() {
 		f.history = historyComplete
 	}
-	known := f.history == historyComplete
+	known := f.history == historyComplete && !slices.ContainsFunc(drained, f.isInFormerTopic)
 	isFull := len(f.older) >= FlowsMax
 	f.mu.Unlock()
 	if known || isFull && f.kind == Backfill { // there is no room for lost ranges until this one is drained
@@ -113,9 +113,14 @@ func (f *flow) checkDrained(ctx context.Context) error {
 	return nil
 }
 
-// inOrder reports whether the drained records reached the centre in the order of their offsets.
-func (p *partition) inOrder(drained []flowRecord) bool {
-	return p.isStrict() && !slices.ContainsFunc(drained, func(r flowRecord) bool { return r.Beside })
+// inOrder reports whether the drained records reached the flow's topic in the order of their offsets.
+func (f *flow) inOrder(drained []flowRecord) bool {
+	return f.isStrict() && !slices.ContainsFunc(drained, func(r flowRecord) bool { return r.Beside || f.isInFormerTopic(r) })
+}
+
+// isInFormerTopic reports whether a range was drained before the flow's topic was deleted and created again.
+func (f *flow) isInFormerTopic(r flowRecord) bool {
+	return r.Target != f.cursor.Target && !r.Target.IsElsewhere(f.cursor.Target)
 }
 
 func (p *partition) setHistory(h history) {

@@ -260,6 +260,40 @@ func TestLongOutage(t *testing.T) {
 	})
 }
 
+// The topic is created again between a range and the live flow, whose cursor has no target yet.
+func TestTopicCreatedAgainBetweenFlows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 1)
+		r := newRecord(log.EndOffset())
+		r.Live.LogEpoch, r.Older = 0, []flowRecord{{End: log.EndOffset(), Cursor: NewCursor(0)}}
+		b := startDrain(t, log, &fakeState{values: map[string][]byte{StateKey(testPartition): r.encode()}})
+		sent := b.sink.take()
+		b.sink.loseAll()
+		b.answer(sent)
+		wantBases(t, "in the new topic", b.sink.take(), 0)
+	})
+}
+
+// Two clusters in a row refuse the same position once each. The partition does not stop.
+func TestRefusalOfFormerTargetIsForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrain(t, newFakeLog(t, 0, 1), nil)
+		refuse := func() {
+			b.sink.take()[0].done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})
+			synctest.Wait()
+		}
+		refuse()
+		b.sink.mu.Lock()
+		b.sink.cluster = "another"
+		b.sink.mu.Unlock()
+		time.Sleep(BackoffMax)
+		refuse()
+		if s := b.Status().Partitions[0]; s.State != StateRetrying {
+			t.Errorf("got state %q, want %q", s.State, StateRetrying)
+		}
+	})
+}
+
 // TestRetryNow: RetryNow ends a long back-off.
 func TestRetryNow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
