@@ -22,6 +22,7 @@ var siteSteps = []string{"form-site", "join-site", "leave-site", "forget-site", 
 var knownFaults = []knownFault{
 	{rig.Duplicated, siteSteps, "undrained records may get other producer ids if their site is formed again, or if a card with parked records is copied. So the centre does not recognise duplicates"},
 	{rig.Disordered, siteSteps, "a device's records may arrive after newer ones if several gateways have changed their sites"},
+	{rig.Disordered, []string{"delete-topic"}, "a Produce request names its topic, so a running gateway may send new records to one that was created again, before it sends the old ones again"},
 }
 
 // knownReasons returns the reasons if all faults of the outcome are known, else "".

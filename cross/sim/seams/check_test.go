@@ -94,10 +94,10 @@ func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	arrived := s.centre.read()
-	s.checkOnce(arrived)
 	if s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone) {
-		return // segstore/replica/DESIGN.md 11: confirmed records may be lost
+		return // segstore/replica/DESIGN.md 11: confirmed records may be lost. A client repeats one that the centre has already.
 	}
+	s.checkOnce(arrived)
 	s.checkNoneLost(arrived)
 	s.checkTable()
 	for _, g := range s.gateways {
