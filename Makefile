@@ -170,7 +170,7 @@ test-kafka-all: ## all tests of the drain with three versions of Apache Kafka
 		KAFKA_VERSION=$$version $(GO) test -tags kafka,verify -count=1 -timeout 60m -parallel 4 -v ./cross/kafka; \
 	done
 
-sim: ## simulate the replication protocol with random faults: 20,000 new seeds, for hours
+sim: ## simulate the replication protocol with random faults: 20,000 new seeds
 	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=20000 $(GO) test -count=1 -timeout 30m -v ./cross/sim
 
 sim-seams: ## the same with the real journal, drain, table and clients together: 3,000 new seeds

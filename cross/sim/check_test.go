@@ -123,6 +123,9 @@ func (c *checker) checkHighWatermark(g *gateway) {
 		g.checked = hw // these batches will be lost
 		return
 	}
+	if n := len(c.committed); c.diverged && n > 0 && log.LastEpoch() < c.committed[n-1].epoch {
+		return // this log may have diverged earlier: it is set aside, or checked when the site goes on with it
+	}
 	for i := log.find(max(g.checked, log.start)); i < len(log.batches) && log.batches[i].next <= hw; i++ {
 		c.checkCommitted(g, &log.batches[i])
 	}
@@ -132,9 +135,6 @@ func (c *checker) checkHighWatermark(g *gateway) {
 // checkCommitted checks a batch below a replica's high watermark. It must be equal to the committed
 // batch at its offset, or be the next one.
 func (c *checker) checkCommitted(g *gateway, b *stored) {
-	if n := len(c.committed); c.diverged && n > 0 && g.card.log.LastEpoch() < c.committed[n-1].epoch {
-		return // this log may have diverged earlier, and will then be set aside
-	}
 	if b.base < int64(len(c.committed)) {
 		p := c.committed[b.base]
 		if c.s.MayDiverge && !p.is(b) {

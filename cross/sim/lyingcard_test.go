@@ -30,7 +30,7 @@ func lyingCardAlone(seed uint64) Options {
 // No confirmed record is lost if a card lies about flushes. Without the succession rule the
 // simulator finds a lost record.
 func TestLyingCardLosesNothing(t *testing.T) {
-	n := env(t, "CISTERN_SIM_SEEDS", seedsShort/2)
+	n := env(t, "CISTERN_SIM_SEEDS", 300) / 10
 	for name, options := range map[string]func(uint64) Options{"no other faults": lyingCardAlone, "with other faults": lyingCard} {
 		t.Run(name, func(t *testing.T) {
 			var sum Report

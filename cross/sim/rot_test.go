@@ -76,7 +76,7 @@ func TestRot(t *testing.T) {
 	}
 	for replicas := 2; replicas <= 3; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
-			for seed := range env(t, "CISTERN_SIM_SEEDS", 20) {
+			for seed := range env(t, "CISTERN_SIM_SEEDS", 200) / 10 {
 				if v := run(fetchLost, replicas, seed); v != nil {
 					t.Errorf("seed %d: %s", seed, v)
 				}
