@@ -350,7 +350,7 @@ func (c *Coordinator) completeJoin(g *group) {
 // joined returns the answer to a member that is in the present generation. The leader gets the list of members.
 func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
 	r := req.ResponseKind().(*kmsg.JoinGroupResponse)
-	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, &g.protocolType, &g.protocol, g.leader, m.id
+	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, kmsg.StringPtr(g.protocolType), kmsg.StringPtr(g.protocol), g.leader, m.id
 	if m.id != g.leader || g.state == stable {
 		return r
 	}

@@ -286,7 +286,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 // synced returns the assignment of a member.
 func (g *group) synced(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupResponse {
 	resp := r.ResponseKind().(*kmsg.SyncGroupResponse)
-	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = &g.protocolType, &g.protocol, m.assignment
+	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = kmsg.StringPtr(g.protocolType), kmsg.StringPtr(g.protocol), m.assignment
 	return resp
 }
 
