@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -60,6 +61,11 @@ func (s *Simulation) breakLinks() {
 		return
 	}
 	s.count("leaders with broken links")
+	committed := int64(len(s.check.committed))
+	isBehind := func(n metadata.NodeID) bool { return s.byID(n).card.log.EndOffset() < committed } // a new card that has not registered yet
+	s.until(s.now+insyncWithin, func() bool {
+		return s.Violation != nil || s.insync() && !slices.ContainsFunc(s.partitionState().ISR, isBehind)
+	})
 	if s.chance(0.5) { // a leader that has just started, with followers that are unsure as well
 		for _, g := range s.gateways {
 			s.restart(g, true, 10*time.Millisecond)
