@@ -126,12 +126,12 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 		t.Fatal(err)
 	}
 	g := sinktest.Start(t, s, sinktest.Setup{}, logs...)
-	times := map[string]string{}
+	times, random := map[string]string{}, rand.New(rand.NewPCG(seed, 1))
 	for time.Now().Before(b.reliableFrom.Add(time.Minute)) {
 		for _, l := range logs {
-			l.AppendRecords(t, 1+b.random.IntN(4), func(r *batch.Record) { times[string(r.Value)] = fmt.Sprint(r.Timestamp) })
+			l.AppendRecords(t, 1+random.IntN(4), func(r *batch.Record) { times[string(r.Value)] = fmt.Sprint(r.Timestamp) })
 		}
-		time.Sleep(time.Duration(b.random.IntN(20_000)) * time.Millisecond)
+		time.Sleep(time.Duration(random.IntN(20_000)) * time.Millisecond)
 	}
 	for range 30 { // the last refused records may need some more failures
 		time.Sleep(time.Minute)
