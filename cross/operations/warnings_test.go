@@ -39,6 +39,10 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 				g.w.note("%s waits for %d gateways, but its site has %d now: change bootstrap_expect", g.Name, g.expect, n)
 				return g.restart(ctx)
 			}
+			if strings.Contains(d.Site.WaitsFor, "cistern site forget") && slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) {
+				g.w.note("%s began to form a site with a gateway that has left: cistern site forget", g.Name)
+				return forget(ctx, g)
+			}
 		}
 	}
 	if d.Site != nil && d.Site.Quorum.HasQuorum {
@@ -47,11 +51,15 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	return nil
 }
 
+// hasLeft reports whether no gateway of this one's site has the name.
+func (g *gateway) hasLeft(name string) bool {
+	return !slices.ContainsFunc(g.w.members(g.site), func(o *gateway) bool { return o.Name == name })
+}
+
 // removeFormerMembers runs cistern site remove for gateways that have left the site.
 func (g *gateway) removeFormerMembers(s *status.Site) {
 	for _, m := range s.Members {
-		hasLeft := !slices.ContainsFunc(g.w.members(g.site), func(o *gateway) bool { return o.Name == m.Name })
-		if !hasLeft || m.ID == 0 || m.State == status.MemberAlive {
+		if !g.hasLeft(m.Name) || m.ID == 0 || m.State == status.MemberAlive {
 			continue
 		}
 		if _, err := g.Run("site", "remove", m.Name); err == nil { // after an error, the next call tries again

@@ -3,6 +3,7 @@ package quorum
 import (
 	"fmt"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -27,6 +28,21 @@ func TestFormAfterPowerCut(t *testing.T) {
 			})
 		})
 	}
+}
+
+// One of two founders is gone for good, after any write. The other one goes on alone, or says what it waits for.
+func TestFounderLeaves(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		for i, cards := range formAndCopy(t, []string{"a", "b"}) {
+			s := newSite(t, 1)
+			q := s.boot("a", "a:9000", cards["a"]).q
+			s.await(fmt.Sprintf("a site or a reason, after write %d", i), func() bool {
+				status := q.Status()
+				return status.Site != "" || strings.Contains(status.Forming, "with a, b")
+			})
+			s.stopAll()
+		}
+	})
 }
 
 // formAndCopy forms a site. Before each write it copies the folders of all gateways. It returns the copies by gateway.

@@ -52,7 +52,7 @@ func (k *promiseKeeper) give(p *promise) error {
 	defer k.mu.Unlock()
 	if g := k.given; g != nil {
 		if g.Inviter != p.Inviter && !slices.Contains(p.Agreed, g.Inviter) {
-			return fmt.Errorf("it has promised to form a site with %s: start these gateways, or stop this one and run `cistern site forget`", strings.Join(g.Members, ", "))
+			return errPromised(g.Members)
 		}
 		if g.Inviter == p.Inviter && slices.Equal(g.Members, p.Members) {
 			return nil
@@ -68,6 +68,11 @@ func (k *promiseKeeper) give(p *promise) error {
 	}
 	k.given = given
 	return nil
+}
+
+// errPromised says that a gateway can form a site only with these members.
+func errPromised(members []string) error {
+	return fmt.Errorf("it has promised to form a site with %s: start these gateways, or stop this one and run `cistern site forget`", strings.Join(members, ", "))
 }
 
 // includes reports whether this gateway has promised to form a site with another one.

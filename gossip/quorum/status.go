@@ -40,6 +40,9 @@ func (q *Quorum) Status() Status {
 	if r.State() == raft.Leader {
 		s.Self = "leader"
 	}
+	if s.Site == "" && s.Leader == "" && len(s.Voters) > 1 { // bootstrap_expect no longer counts: raft waits for a first election
+		s.Forming = errPromised(s.Voters).Error()
+	}
 	return s
 }
 
