@@ -36,7 +36,7 @@ func TestRecoverAndForget(t *testing.T) {
 ! cistern site recover
 exit 1
 stderr 'the site has no gateway "'
-stderr '^hint: it has gateway-1; name this gateway.s configuration with --config$'
+stderr '^hint: it has gateway-1; name this gateway.s configuration with --config. If this gateway was still joining'
 
 cistern site recover --config c.toml --dry-run
 stdout '^gateway-1 has the metadata of the site plant-7 \(id [0-9a-f]{16}\) up to log entry \d+ of term \d+\.$'

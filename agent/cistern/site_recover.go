@@ -143,7 +143,8 @@ func (s *stoppedMember) self() (quorum.Server, error) {
 		names = append(names, x.Name)
 	}
 	return quorum.Server{}, withHint(fmt.Errorf("the site has no gateway %q", name),
-		"it has "+strings.Join(names, ", ")+"; name this gateway's configuration with --config")
+		"it has "+strings.Join(names, ", ")+"; name this gateway's configuration with --config. If this gateway was still joining, recover "+
+			"at another one. If there is none, run `cistern site forget` on all: they form a new site and keep their records")
 }
 
 // plan describes the effect of a recovery, and lists the partitions without an in-sync replica here.

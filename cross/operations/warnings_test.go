@@ -2,7 +2,6 @@ package operations
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -97,7 +96,7 @@ func (g *gateway) seesAll(s *status.Site) bool {
 }
 
 // recoverSite runs cistern site recover on the gateway with the newest raft log, and cistern
-// site forget on the others.
+// site forget on the others. A gateway that was still joining can't recover the site.
 func (w *walk) recoverSite(ctx context.Context, site string) error {
 	w.note("site %s has no majority: cistern site recover", site)
 	var best *gateway
@@ -108,12 +107,10 @@ func (w *walk) recoverSite(ctx context.Context, site string) error {
 			return err
 		}
 		r, err := quorum.Inspect(filepath.Join(g.data(), "quorum"))
-		if err == nil && r.LogIndex > 0 && (r.Term > newest.Term || r.Term == newest.Term && r.LogIndex > newest.LogIndex) {
+		isMember := slices.ContainsFunc(r.Servers, func(s quorum.Server) bool { return s.Name == g.Name })
+		if err == nil && isMember && (r.Term > newest.Term || r.Term == newest.Term && r.LogIndex > newest.LogIndex) {
 			best, newest = g, r
 		}
-	}
-	if best == nil {
-		return errors.New("no gateway has a raft log")
 	}
 	for _, g := range members {
 		if g != best {
