@@ -55,11 +55,14 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 }
 
 // Save implements Store.
-func (m *Memory) Save(_ context.Context, id string, state func() *State) error {
+func (m *Memory) Save(ctx context.Context, id string, state func() *State) error {
 	s := state()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if r := m.all[id]; r != nil {
+	if err := ctx.Err(); err != nil { // the client may have a new connection
+		return err
+	}
+	if r := m.all[id]; r != nil && s != nil {
 		r.state = s
 	}
 	return nil
