@@ -124,17 +124,18 @@ func (s *site) mustAnnounce(image *metadata.Image) bool {
 	if leader, _ := s.quorum.Leader(); leader == "" {
 		return false
 	}
-	return s.mustRegister(image) || len(s.newStreams(image)) > 0
+	return s.mustRegister() || len(s.newStreams(image)) > 0
 }
 
 // mustRegister reports whether this gateway has to register, for the first time or again. It also notes whether the site
 // has removed the gateway.
-func (s *site) mustRegister(image *metadata.Image) bool {
+func (s *site) mustRegister() bool {
 	want, ready := s.storeIdentity()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.registered
-	m, isMember := image.Members[r.node]
+	// The image is read with mu held, since two goroutines come here. An older image after a newer one would look like a removal.
+	m, isMember := s.quorum.Image().Members[r.node]
 	switch {
 	case isMember:
 		s.joined = true
@@ -181,7 +182,7 @@ func (s *site) registrar(ctx context.Context, wake <-chan struct{}) {
 
 // announce registers this gateway if necessary, and makes the streams that the site lacks.
 func (s *site) announce(ctx context.Context) error {
-	if s.mustRegister(s.quorum.Image()) {
+	if s.mustRegister() {
 		s.awaitLeader(ctx)
 		if err := s.register(ctx); err != nil {
 			return err

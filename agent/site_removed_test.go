@@ -47,6 +47,19 @@ func TestRemovedGatewayRefusesDevices(t *testing.T) {
 	}
 }
 
+// TestOldImageIsNoRemoval: site.run may still work with an image from before the registration, when the registrar has
+// seen a newer one.
+func TestOldImageIsNoRemoval(t *testing.T) {
+	g := startSite(t)
+	defer g.g0.removeG1(t)
+	s := g.site
+	s.mustAnnounce(s.quorum.Image())
+	s.mustAnnounce(metadata.NewImage())
+	if s.removal.isRemoved() {
+		t.Error("a member counts as removed")
+	}
+}
+
 // TestRemovalSurvivesRestart: a gateway counts as removed at each start until it has forgotten the site.
 func TestRemovalSurvivesRestart(t *testing.T) {
 	state := open(t, "").store.State()
