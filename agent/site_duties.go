@@ -134,7 +134,7 @@ func (s *site) mustRegister() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.registered
-	// The image is read with mu held, since two goroutines come here. An older image after a newer one would look like a removal.
+	// The image is read with mu held, since run and registrar both call this. An older image would look like a removal.
 	m, isMember := s.quorum.Image().Members[r.node]
 	switch {
 	case isMember:

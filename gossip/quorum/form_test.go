@@ -30,7 +30,7 @@ func TestFormAfterPowerCut(t *testing.T) {
 	}
 }
 
-// One of two founders is gone for good, after any write. The other one goes on alone, or says what it waits for.
+// Gateway b is gone for good after any write of their new site. Gateway a then has a site, or its status names b.
 func TestFounderLeaves(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		for i, cards := range formAndCopy(t, []string{"a", "b"}) {
