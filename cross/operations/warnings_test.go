@@ -38,6 +38,10 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 				g.w.note("%s waits for %d gateways, but its site has %d now: change bootstrap_expect", g.Name, g.expect, n)
 				return g.restart(ctx)
 			}
+			if strings.Contains(d.Site.WaitsFor, "restart this gateway") && g.seesAll(d.Site) {
+				g.w.note("%s waits for the site of a gateway that has left: restart", g.Name)
+				return g.restart(ctx)
+			}
 			if strings.Contains(d.Site.WaitsFor, "cistern site forget") && slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) {
 				g.w.note("%s began to form a site with a gateway that has left: cistern site forget", g.Name)
 				return forget(ctx, g)

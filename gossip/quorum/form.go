@@ -62,7 +62,7 @@ func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	q := k.Quorum
 	servers := founders(members)
 	if len(servers) == 0 || servers[0].Name != q.c.Name || len(servers) > metadata.MembersMax {
-		k.noteForming("")
+		k.noteForming(absentSite(members))
 		return
 	}
 	p := promise{Inviter: q.c.Name}
@@ -81,6 +81,27 @@ func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	if err := q.await(ctx, func() raft.Future { return q.raft.BootstrapCluster(configurationOf(servers)) }); err != nil {
 		k.Logger.Error("a site can't be formed", "error", err)
 	}
+}
+
+// absentSite returns the reason why no site is formed if only absent gateways have one, and "" otherwise. Gossip
+// remembers an absent gateway until this process ends, and only an operator knows whether it will be back.
+func absentSite(members []gossip.Member) string {
+	var names []string
+	for _, m := range members {
+		if m.Meta.Formed == "" {
+			continue
+		}
+		if present(m) {
+			return ""
+		}
+		names = append(names, m.Name)
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	slices.Sort(names)
+	return fmt.Sprintf("a site exists already, but its gateways are away: start %s. If they are gone for good, or have other names now: restart this gateway",
+		strings.Join(names, ", "))
 }
 
 // noteForming notes why a site can't be formed, and logs each reason once.

@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
+
+	"cistern/gossip"
 )
 
 // Gateways lose power while they form a site. After their next start they form it, whatever write was the last one.
@@ -41,6 +43,22 @@ func TestFounderLeaves(t *testing.T) {
 				return status.Site != "" || strings.Contains(status.Forming, "with a, b")
 			})
 			s.stopAll()
+		}
+	})
+}
+
+// A gateway that has a site is away, perhaps for `cistern site recover`. The others form no second site, and name it.
+func TestSiteIsAway(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.start("a")
+		s.await("a site in gossip", func() bool { return s.list()[0].Meta.Formed != "" })
+		s.nodes["a"].crash()
+		s.set("a", func(m *gossip.Member) { m.State = gossip.Dead })
+		s.start("b")
+		s.await("a reason", func() bool { return strings.Contains(s.nodes["b"].q.Status().Forming, "start a.") })
+		if s.nodes["b"].q.Bootstrapped() {
+			t.Error("b has formed a second site")
 		}
 	})
 }

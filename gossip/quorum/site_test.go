@@ -162,9 +162,10 @@ func (n *node) run(c Config) {
 	s.nodes[name] = n
 }
 
-// announce updates the gossip state with the site ID and FlushStalls, as the agent does.
+// announce updates the gossip state with the site ID and FlushStalls, as often as the agent does. TestTimedIdle
+// counts its wake-ups too.
 func (n *node) announce(ctx context.Context, q *Quorum) {
-	for site, stalls := q.Site(), false; ctx.Err() == nil; _ = retry.Sleep(ctx, 20*time.Millisecond) {
+	for site, stalls := "", false; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(250*time.Millisecond)) {
 		if q.Site() != site || q.FlushStalls() != stalls {
 			site, stalls = q.Site(), q.FlushStalls()
 			n.site.set(n.name, func(m *gossip.Member) { m.Meta.Formed, m.Meta.FlushStalls = site, stalls })
