@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -238,7 +239,7 @@ func (s *Store) Logs() []*Log {
 // Run zeroes spare segments, applies retention and repairs latched lanes, until ctx
 // ends.
 func (s *Store) Run(ctx context.Context) error {
-	tick := time.NewTicker(retentionInterval)
+	tick := retry.NewTicker(retentionInterval)
 	defer tick.Stop()
 	failing := false // the last search for losses ended with an error
 	for {

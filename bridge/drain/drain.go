@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Limits of a session.
@@ -248,7 +249,7 @@ const uplinkInterval = 5 * time.Second
 // watchUplink calls requestCheck each time the uplink comes up again: during the outage the centre may have
 // been restored from a backup.
 func (d *Drainer) watchUplink(ctx context.Context) {
-	tick := time.NewTicker(uplinkInterval)
+	tick := retry.NewTicker(uplinkInterval)
 	defer tick.Stop()
 	ups := int64(1) // the first sessions check the centre anyway
 	for {

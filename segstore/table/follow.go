@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -106,7 +107,7 @@ func (v *values) findOldest() {
 
 // Run reads new records, and rewrites old values, until ctx ends.
 func (t *Table) Run(ctx context.Context) error {
-	tick := time.NewTicker(checkInterval)
+	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
 	isDue := true
 	for ctx.Err() == nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/table"
 )
 
@@ -129,7 +130,7 @@ func (s *Durable) Run(ctx context.Context) error {
 	others.Go(func() { s.park(following) })
 	running.Go(func() { s.write(ctx) })
 	running.Go(func() { s.savePositions(ctx) })
-	tick := time.NewTicker(tickInterval)
+	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		select {
