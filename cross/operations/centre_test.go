@@ -92,5 +92,6 @@ func replaceCentre(ctx context.Context, w *walk, _ []string) error {
 }
 
 func deleteTopic(ctx context.Context, w *walk, _ []string) error {
+	defer w.uplink.Hold()() // or the topic gets records that seenAtCentre never has
 	return w.trackDestroyed(ctx, func() error { return central.NewReader(w.centre.Address()).Delete(ctx, stream) })
 }

@@ -16,6 +16,7 @@ type Uplink struct {
 	up     bool
 	open   map[net.Conn]struct{}
 
+	held    sync.RWMutex // locked by Hold
 	running sync.WaitGroup
 }
 
@@ -54,6 +55,24 @@ func (u *Uplink) Cut() {
 	for c := range u.open {
 		_ = c.Close()
 	}
+}
+
+// Hold delays all data on its way to the centre until release is called. Connections stay open.
+func (u *Uplink) Hold() (release func()) {
+	u.held.Lock()
+	return u.held.Unlock
+}
+
+// heldWriter is a writer that waits during Hold.
+type heldWriter struct {
+	io.Writer
+	held *sync.RWMutex
+}
+
+func (w heldWriter) Write(b []byte) (int, error) {
+	w.held.RLock()
+	defer w.held.RUnlock()
+	return w.Writer.Write(b)
 }
 
 // Close cuts the uplink, closes its listener and waits for its goroutines.
@@ -97,7 +116,7 @@ func (u *Uplink) proxy(near net.Conn) {
 		_, _ = io.Copy(near, far)
 		_ = near.Close()
 	})
-	_, _ = io.Copy(far, near)
+	_, _ = io.Copy(heldWriter{far, &u.held}, near)
 	_ = far.Close()
 	back.Wait()
 }
