@@ -90,6 +90,7 @@ func (h *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
 type openGate struct{}
 
 func (openGate) mayVote(ballot) (bool, uint64)  { return true, 0 }
+func (openGate) hasPassed(uint64) bool          { return false }
 func (openGate) mayStand(uint64) (bool, uint64) { return true, 0 }
 func (openGate) compareEntries(r *raft.AppendEntriesRequest) error {
 	for _, l := range r.Entries {

@@ -126,6 +126,9 @@ func (h *heartbeats) lastOfLeader() (raft.AppendEntriesRequest, bool) {
 
 // AppendEntries implements raft.Transport. A heartbeat that need not be sent counts as answered.
 func (t *transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+	if t.gate.hasPassed(r.Term) {
+		return errFormerTerm
+	}
 	if isHeartbeat(r) && t.heartbeats.mayRest(id, r.Term) {
 		select {
 		case <-time.After(retry.UntilNext(t.heartbeats.step)):

@@ -218,6 +218,12 @@ func (q *Quorum) follows(term uint64) bool {
 	return q.raft.State() == raft.Follower && q.raft.CurrentTerm() == term
 }
 
+// hasPassed implements gatekeeper.
+func (q *Quorum) hasPassed(term uint64) bool {
+	r, ok := q.running()
+	return ok && r.CurrentTerm() > term
+}
+
 func (q *Quorum) hasDiverged() bool {
 	select {
 	case <-q.fresh.diverged:

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -167,6 +168,31 @@ func TestEntriesOfFormerLeader(t *testing.T) {
 			}
 			if err := q.compareSnapshot(&raft.InstallSnapshotRequest{Term: c.of, LastLogIndex: 1}); !errors.Is(err, c.want) {
 				t.Errorf("a snapshot of term %d in %d: got %v, want %v", c.of, term, err, c.want)
+			}
+		}
+	})
+}
+
+// Raft's goroutines of a former leader may send once more: with their old term, but with the present log and commit index.
+func TestLateRequestsOfFormerLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		s.start("a", "b", "c")
+		s.formed("a", "b", "c")
+		synctest.Wait()
+		a, b := s.nodes["a"].q, s.nodes["b"]
+		to, former, last := raft.ServerAddress(joinPeer(b.name, b.addr)), a.raft.CurrentTerm()-1, a.raft.LastIndex()
+		for name, send := range map[string]func() error{
+			"entries": func() error {
+				return a.trans.AppendEntries("b", to, &raft.AppendEntriesRequest{RPCHeader: gateHeader, Term: former, LeaderCommitIndex: last}, new(raft.AppendEntriesResponse))
+			},
+			"snapshot": func() error {
+				r := &raft.InstallSnapshotRequest{RPCHeader: gateHeader, Term: former, LastLogIndex: last, Configuration: raft.EncodeConfiguration(configurationOf(a.Servers()))}
+				return a.trans.InstallSnapshot("b", to, r, new(raft.InstallSnapshotResponse), strings.NewReader(""))
+			},
+		} {
+			if err := send(); b.q.hasDiverged() {
+				t.Fatalf("%s: b has dropped its log: %v", name, err)
 			}
 		}
 	})

@@ -2,6 +2,8 @@ package quorum
 
 import (
 	"context"
+	"errors"
+	"io"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -32,6 +34,8 @@ type gatekeeper interface {
 	diverge(why error)
 	// follows reports whether this gateway's raft is a follower in a term.
 	follows(term uint64) bool
+	// hasPassed reports whether this gateway's raft has reached a later term.
+	hasPassed(term uint64) bool
 }
 
 // rpcsInFlight is 1, which disables raft's pipelining. With pipelining, raft 1.8
@@ -102,6 +106,18 @@ func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft
 		t.heartbeats.noteAnswer(id, r.Term) // the first answer of a distant follower would come after the end of the lease
 	}
 	return err
+}
+
+// errFormerTerm ends a request that raft has made for a term in which this gateway led. Such a request has the present
+// commit index, so its receiver would take it for a contradiction: see compareFormer.
+var errFormerTerm = errors.New("this gateway is in a later term")
+
+// InstallSnapshot implements raft.Transport.
+func (t *transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+	if t.gate.hasPassed(r.Term) {
+		return errFormerTerm
+	}
+	return t.NetworkTransport.InstallSnapshot(id, to, r, a, data)
 }
 
 // startElection makes this gateway's raft stand for election at once, like the target of a
