@@ -92,7 +92,8 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	awaitPartitions(t, s, func(q *status.Partition) bool {
 		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
 	})
-	awaitConfirmed(t, s, 300) // with one replica
+	awaitConfirmed(t, s, 300)   // with one replica
+	time.Sleep(3 * time.Second) // until its checkpoint has some of them: segstore/replica/DESIGN.md 12
 	must(t, f.Stop())
 	last.Kill()
 	must(t, s.Net.EndCuts())
