@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"sync"
 	"time"
 
 	"cistern/agent/users"
@@ -41,7 +40,7 @@ type Files struct {
 type Gate struct {
 	users    *users.Verifier
 	certs    *certs.Keeper
-	table    admission.Table
+	table    *admission.Table
 	failures *admission.Failures
 }
 
@@ -55,7 +54,7 @@ func Open(f Files) (*Gate, error) {
 	if _, err := keeper.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Gate{users: v, certs: keeper, table: admission.Table{PendingMax: strangersMax, ClientsMax: clientsMax},
+	return &Gate{users: v, certs: keeper, table: admission.NewTable(strangersMax, clientsMax, "", "", nil),
 		failures: admission.NewFailures(failureRate, failureBurst)}, nil
 }
 
@@ -112,7 +111,9 @@ func (g *Gate) checkUser(r *http.Request, c *conn) error {
 	if err := g.users.Authenticate(ctx, c.address, user, []byte(password)); err != nil {
 		return err
 	}
-	c.loggedIn.Do(func() { c.slot.LogIn(user) })
+	if !c.slot.LogIn(user, false) {
+		c.Close()
+	}
 	return nil
 }
 
@@ -135,7 +136,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			continue
 		}
 		c := &conn{Conn: raw, address: from.Addr()}
-		c.slot, _ = l.gate.table.Add(c.address, func() { raw.Close() })
+		c.slot = l.gate.table.Add(c.address, func() { raw.Close() })
 		return c, nil
 	}
 }
@@ -143,9 +144,8 @@ func (l *listener) Accept() (net.Conn, error) {
 // conn is a connection in the table.
 type conn struct {
 	net.Conn
-	address  netip.Addr
-	slot     *admission.Conn
-	loggedIn sync.Once
+	address netip.Addr
+	slot    *admission.Conn
 }
 
 // Close implements net.Conn.

@@ -145,7 +145,9 @@ var (
 	UsersUnsigned = define("USERS_UNSIGNED", Warn, "users of the site are older than its operators, and not signed yet",
 		"Run `cistern user sign` once. These users can log in at this gateway, but not at a new one.")
 	DevicesLimited = define(mqtt.DevicesLimited, Warn, "devices can't connect: a limit is reached",
-		"If a key of [mqtt] is named, and these are your devices, raise it. If one address has more connections than devices, check what runs there.")
+		"Correct the reason that is named. If an address is named, check what runs there.")
+	ShareUsedUp = define(mqtt.ShareUsedUp, Warn, "a limit is reached, and the user or address with the most is refused",
+		"Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure.")
 	ClientIDShared = define(mqtt.ClientIDShared, Warn, "devices with the same client id disconnect each other",
 		"Give each device a client id of its own: only one connection can have it.")
 	SessionsNotKept = define("SESSIONS_NOT_KEPT", Warn, "sessions of devices are not kept",

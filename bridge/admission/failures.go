@@ -4,19 +4,9 @@ import (
 	"net/netip"
 	"sync"
 	"time"
-)
 
-// Network returns the address for which a client's connections are counted. In IPv6 it is the /64 network, since each
-// customer of a provider has one.
-func Network(a netip.Addr) netip.Addr {
-	a = a.Unmap()
-	if a.Is6() {
-		if p, err := a.WithZone("").Prefix(64); err == nil {
-			return p.Addr()
-		}
-	}
-	return a
-}
+	"cistern/gossip/share"
+)
 
 // Failures counts the connections from each address that ended before the login. If there are too many, further connections
 // from the address are refused for a while.
@@ -24,7 +14,7 @@ type Failures struct {
 	rate, burst float64 // allowed failures per second, and at once
 
 	mu   sync.Mutex
-	from map[netip.Addr]*bucket // by Network
+	from map[netip.Addr]*bucket // by share.Network
 }
 
 // bucket has a token for each failure that is allowed.
@@ -44,7 +34,7 @@ func NewFailures(rate, burst int) *Failures {
 func (f *Failures) Allows(a netip.Addr, now time.Time) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := f.from[Network(a)]
+	b := f.from[share.Network(a)]
 	return b == nil || f.refill(b, now) >= 1
 }
 
@@ -52,7 +42,7 @@ func (f *Failures) Allows(a netip.Addr, now time.Time) bool {
 func (f *Failures) Add(a netip.Addr, now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	a = Network(a)
+	a = share.Network(a)
 	b := f.from[a]
 	if b == nil {
 		if len(f.from) >= failuresMax {

@@ -25,9 +25,6 @@ func TestFailureRate(t *testing.T) {
 	if !f.Allows(a, now.Add(100*time.Millisecond)) {
 		t.Error("refused after 100 ms, want room for one more")
 	}
-	if x, y := Network(netip.MustParseAddr("2001:db8::1")), Network(netip.MustParseAddr("2001:db8::2")); x != y {
-		t.Error("two addresses of an IPv6 /64 network count as two")
-	}
 }
 
 func TestFailuresAreBounded(t *testing.T) {

@@ -1,129 +1,142 @@
 package admission
 
 import (
-	"cmp"
+	"fmt"
+	"iter"
 	"net/netip"
-	"slices"
 	"sync"
+
+	"cistern/gossip/share"
 )
 
-// Table has the connections of a server. At a limit it ends a connection of the holder with the most, and does not refuse
-// the next client. Before the login, the holder of a connection is its address. After it, it is the user if there is one.
+// Table has the connections of a server. At a limit, a connection of the holder with the most ends: see package share.
+// Before the login, the holder of a connection is its address. After it, it is the user if there is one.
 type Table struct {
-	PendingMax int // connections before the login
-	ClientsMax int // connections after the login
-
-	mu     sync.Mutex
-	conns  map[*Conn]struct{}
-	number uint64 // of the last connection
+	mu      sync.Mutex
+	pending pool  // connections before the login
+	clients pool  // connections after the login
+	number  int64 // increases with each event that changes a rank
 }
 
-// Conn is a connection in a Table.
+type pool struct {
+	share.Limit
+	conns map[*Conn]struct{}
+}
+
+// NewTable returns a Table for pendingMax connections before the login, and clientsMax after it. name describes the
+// connections, and setting names the second limit, such as "connections_max = 100 in [mqtt]". report may be nil.
+func NewTable(pendingMax, clientsMax int, name, setting string, report func(share.Shortage)) *Table {
+	return &Table{
+		pending: pool{share.Limit{Thing: fmt.Sprintf("%s that do not log in (at most %d)", name, pendingMax),
+			Max: int64(pendingMax), Spare: int64(pendingMax), Report: report}, map[*Conn]struct{}{}},
+		clients: pool{share.Limit{Thing: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
+	}
+}
+
+// Conn is a connection in a Table. The table's mutex guards it.
 type Conn struct {
-	table    *Table
-	number   uint64 // in the order of Add
-	holder   holder
-	isClient bool // after the login
-	end      func()
+	table *Table
+	pool  *pool // nil after the end
+	from  netip.Addr
+	user  string
+	rank  int64
+	end   func()
 }
 
-type holder struct {
-	user    string
-	address netip.Addr // used if user is ""
-}
-
-// closedShare is the share of a holder's connections that end at once (1/closedShare), so that a flood causes few searches.
-const closedShare = 16
-
-// Add adds a connection before its login. end ends it, and must not block. If there are too many such connections, Add ends
-// the oldest ones of the address that has the most, and returns their number.
-func (t *Table) Add(from netip.Addr, end func()) (c *Conn, ended int) {
+// Add adds a connection before its login. end ends it, and must not block. If there are too many such connections, the
+// oldest ones of the address with the most end.
+func (t *Table) Add(from netip.Addr, end func()) *Conn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.conns == nil {
-		t.conns = map[*Conn]struct{}{}
-	}
 	t.number++
-	c = &Conn{table: t, number: t.number, holder: holder{address: Network(from)}, end: end}
-	t.conns[c] = struct{}{}
-	if t.count(false) > t.PendingMax {
-		most := t.most(false)
-		ended = (len(most) + closedShare - 1) / closedShare
-		t.endAll(most[:ended])
+	c := &Conn{table: t, from: from, rank: -t.number, end: end}
+	c.moveTo(&t.pending)
+	if int64(len(t.pending.conns)) > t.pending.Max {
+		t.pending.Trim(t.pending.claims())
 	}
-	return c, ended
+	return c
 }
 
-// LogIn counts c for its user. user is "" if it has no name. If there are too many clients, LogIn ends the newest connection of
-// the holder with the most, which may be c.
-func (c *Conn) LogIn(user string) (ended int) {
+// EndPending ends the oldest connections before the login of the address with the most, although the limit is not reached.
+// A server calls it when it has no file descriptors left.
+func (t *Table) EndPending() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	lower := t.pending.Limit
+	lower.Max = int64(max(0, len(t.pending.conns)-1))
+	lower.Trim(t.pending.claims())
+}
+
+// BeginLogin is called when the client has sent its credentials. After a power cut all devices connect at once, and the
+// login may take long. So silent connections end before this one.
+func (c *Conn) BeginLogin() {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	c.rank -= 1 << 62
+}
+
+// LogIn counts c for its user, or for its address if user is "". It returns false if c has ended, or has to end since
+// its holder has the most connections. isReplacement means that another connection is about to end for c.
+func (c *Conn) LogIn(user string, isReplacement bool) bool {
 	t := c.table
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, ok := t.conns[c]; !ok {
-		return 0 // it has ended
+	if c.pool != &t.pending {
+		return c.pool != nil
 	}
-	c.isClient = true
-	if user != "" {
-		c.holder = holder{user: user}
+	t.number++
+	c.user, c.rank = user, t.number
+	isFull := !isReplacement && int64(len(t.clients.conns)) >= t.clients.Max
+	if isFull && !t.clients.Admit(c.claim(), t.clients.claims()) {
+		c.user = ""
+		return false
 	}
-	if t.count(true) > t.ClientsMax {
-		most := t.most(true)
-		ended = 1
-		t.endAll(most[len(most)-1:])
-	}
-	return ended
+	c.moveTo(&t.clients)
+	return true
 }
 
 // Remove removes a connection that has ended.
 func (c *Conn) Remove() {
 	c.table.mu.Lock()
 	defer c.table.mu.Unlock()
-	delete(c.table.conns, c)
+	c.moveTo(nil)
 }
 
 // Clients returns the number of connections after the login.
 func (t *Table) Clients() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.count(true)
+	return len(t.clients.conns)
 }
 
-// count returns the number of connections before or after the login.
-func (t *Table) count(isClient bool) (n int) {
-	for c := range t.conns {
-		if c.isClient == isClient {
-			n++
-		}
+func (c *Conn) moveTo(p *pool) {
+	if c.pool != nil {
+		delete(c.pool.conns, c)
 	}
-	return n
+	c.pool = p
+	if p != nil {
+		p.conns[c] = struct{}{}
+	}
 }
 
-// most returns the connections of the holder with the most, the oldest first. Of several such holders it chooses the one
-// whose connection endAll would end: the oldest before the login, the newest after it.
-func (t *Table) most(isClient bool) (most []*Conn) {
-	of := map[holder][]*Conn{}
-	for c := range t.conns {
-		if c.isClient == isClient {
-			of[c.holder] = append(of[c.holder], c)
-		}
-	}
-	for _, conns := range of {
-		slices.SortFunc(conns, func(a, b *Conn) int { return cmp.Compare(a.number, b.number) })
-		isChosen := len(conns) > len(most)
-		if len(conns) == len(most) {
-			isChosen = isClient && conns[len(conns)-1].number > most[len(most)-1].number || !isClient && conns[0].number < most[0].number
-		}
-		if isChosen {
-			most = conns
-		}
-	}
-	return most
-}
-
-func (t *Table) endAll(conns []*Conn) {
-	for _, c := range conns {
-		delete(t.conns, c)
+// claim returns the claim of c. Of a user's connections, those of the address with the most give way first.
+func (c *Conn) claim() share.Claim {
+	claim := share.Claim{Holder: share.HolderOf(c.user, c.from), Size: 1, Rank: c.rank, End: func() {
+		c.moveTo(nil)
 		c.end()
+	}}
+	if c.user != "" {
+		claim.Name = c.from.String()
+	}
+	return claim
+}
+
+func (p *pool) claims() iter.Seq[share.Claim] {
+	return func(yield func(share.Claim) bool) {
+		for c := range p.conns {
+			if !yield(c.claim()) {
+				return
+			}
+		}
 	}
 }

@@ -8,11 +8,10 @@ import (
 
 // An address with many silent connections loses its own, and no others.
 func TestSilentConnections(t *testing.T) {
-	table := Table{PendingMax: 100, ClientsMax: 10}
+	table := NewTable(100, 10, "", "", nil)
 	var ended []string
 	add := func(name, address string) *Conn {
-		c, _ := table.Add(netip.MustParseAddr(address), func() { ended = append(ended, name) })
-		return c
+		return table.Add(netip.MustParseAddr(address), func() { ended = append(ended, name) })
 	}
 	waiting := []*Conn{add("device", "10.0.0.1"), add("device", "10.0.0.2"), add("device", "10.0.0.2")}
 	for range 1000 {
@@ -22,8 +21,8 @@ func TestSilentConnections(t *testing.T) {
 		t.Errorf("ended %d connections of the flood, and a device: %v", len(ended), slices.Contains(ended, "device"))
 	}
 	for _, c := range waiting {
-		if n := c.LogIn("adam"); n != 0 {
-			t.Errorf("a login ended %d connections", n)
+		if !c.LogIn("adam", false) {
+			t.Error("a login was refused")
 		}
 	}
 	if n := table.Clients(); n != len(waiting) {
@@ -33,11 +32,13 @@ func TestSilentConnections(t *testing.T) {
 
 // With too many clients, the user with the most connections loses the newest one.
 func TestManyClients(t *testing.T) {
-	table := Table{PendingMax: 100, ClientsMax: 4}
+	table := NewTable(100, 4, "", "", nil)
 	var ended []string
 	logIn := func(name, user string) *Conn {
-		c, _ := table.Add(netip.MustParseAddr("10.0.0.1"), func() { ended = append(ended, name) })
-		c.LogIn(user)
+		c := table.Add(netip.MustParseAddr("10.0.0.1"), func() { ended = append(ended, name) })
+		if !c.LogIn(user, false) {
+			ended = append(ended, name)
+		}
 		return c
 	}
 	first := logIn("greedy 1", "greedy")
@@ -54,5 +55,17 @@ func TestManyClients(t *testing.T) {
 	first.Remove()
 	if n := table.Clients(); n != 3 {
 		t.Errorf("%d clients after one left, want 3", n)
+	}
+}
+
+// Each silent connection has an address of its own. The oldest ones end.
+func TestSilentConnectionsOfManyAddresses(t *testing.T) {
+	table := NewTable(10, 10, "", "", nil)
+	var ended []byte
+	for i := range byte(13) {
+		table.Add(netip.AddrFrom4([4]byte{10, 0, 0, i}), func() { ended = append(ended, i) })
+	}
+	if want := []byte{0, 1, 2}; !slices.Equal(ended, want) {
+		t.Errorf("ended %v, want %v", ended, want)
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/port"
+	"cistern/gossip/share"
 )
 
 // Limits before the login.
@@ -75,11 +76,8 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 		s.report(c, mqtt.DevicesLimited, "", fmt.Sprintf("more than %d logins of Kafka clients a second fail", failureRate))
 		return nil
 	}
-	slot, ended := s.table.Add(c.address(), conn.End)
+	slot := s.table.Add(c.address(), conn.End)
 	c.login.slot = slot
-	if ended > 0 {
-		s.report(c, mqtt.DevicesLimited, "", "too many connections of Kafka clients do not log in")
-	}
 	late := time.AfterFunc(loginTime, func() {
 		if c.login.who.Load() == nil {
 			conn.End()
@@ -161,8 +159,8 @@ func (s *Server) logIn(c *client, user string, certified bool) {
 	}
 	c.login.who.Store(who)
 	s.count.connects.Inc()
-	if ended := c.login.slot.LogIn(user); ended > 0 {
-		s.report(c, mqtt.DevicesLimited, "", fmt.Sprintf("more than %d Kafka clients are connected", connsMax))
+	if !c.login.slot.LogIn(s.holderOf(c).User, false) {
+		c.End()
 	}
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Recovered("", user, c.address().String())
@@ -300,6 +298,22 @@ func (s *Server) report(c *client, kind, user, reason string) {
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Report(mqtt.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
 	}
+}
+
+// reportShortage is the share.Limit.Report of all limits of the server.
+func (s *Server) reportShortage(shortage share.Shortage) {
+	if s.cfg.Problems != nil {
+		s.cfg.Problems.Report(mqtt.ShareProblem(shortage))
+	}
+}
+
+// holderOf returns the holder of a client. Without users, a name proves nothing unless it is in a certificate.
+func (s *Server) holderOf(c *client) share.Holder {
+	user := ""
+	if who := c.login.who.Load(); who != nil && (who.certified || s.cfg.Auth != nil) {
+		user = who.user
+	}
+	return share.HolderOf(user, c.address())
 }
 
 // address returns the client's IP address.

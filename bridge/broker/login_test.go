@@ -394,7 +394,7 @@ func TestFloods(t *testing.T) {
 	for range 2 * strangersMax {
 		dialRaw(t, address)
 	}
-	await.True(t, func() bool { return seen.has(mqtt.DevicesLimited) }, "the limit to be reached")
+	await.True(t, func() bool { return seen.has(mqtt.ShareUsedUp) }, "the limit to be reached")
 	from := func(ip string) kgo.Opt {
 		return kgo.Dialer((&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}).DialContext)
 	}

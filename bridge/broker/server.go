@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"net"
 
@@ -92,7 +93,7 @@ type Server struct {
 	kafka    *kafka.Server
 	ln       net.Listener
 	certs    *certs.Keeper // nil without encryption
-	table    admission.Table
+	table    *admission.Table
 	failures *admission.Failures
 	quotas   quotas
 	count    counters
@@ -105,7 +106,8 @@ type Server struct {
 
 // New returns a server for cfg.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, table: admission.Table{PendingMax: strangersMax, ClientsMax: connsMax}, failures: admission.NewFailures(failureRate, failureBurst)}
+	s := &Server{cfg: cfg, failures: admission.NewFailures(failureRate, failureBurst)}
+	s.table = admission.NewTable(strangersMax, connsMax, "Kafka connections", fmt.Sprint("at most ", connsMax), s.reportShortage)
 	s.kafka = kafka.NewServer(kafka.ServerConfig{
 		ConnsMax:   2 * (connsMax + strangersMax), // more than the table allows, which ends others instead of new ones
 		PendingMax: pendingMax, PendingBytesMax: pendingBytesMax, Logger: cfg.Logger, Opened: s.opened, Admit: s.admit,

@@ -1,184 +1,82 @@
 package mqtt
 
 import (
-	"cmp"
 	"fmt"
+	"math"
 	"net"
-	"net/netip"
 	"slices"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/share"
 )
 
-// Clients share the limits for connections and memory. When a limit is reached, the server closes a connection of the holder
-// with the most, and does not refuse the next client. Before the login, the holder of a connection is its address. After the
-// login it is the user, since thousands of devices may have the same address.
+// Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
 
-// holder is the user or the address that a connection is counted for.
-type holder struct {
-	user    string
-	address netip.Addr // used if user is ""
-}
-
-func (h holder) String() string {
-	if h.user != "" {
-		return fmt.Sprintf("user %q", displayName(h.user))
+// holder returns the holder of c. Before the login it is the address. Without users, a user name proves nothing unless it is in
+// a certificate.
+func (c *conn) holder() share.Holder {
+	user := ""
+	if c.isClient.Load() && (c.certified || c.s.config.Auth != nil) {
+		user = c.user
 	}
-	return "address " + h.address.String()
+	return share.HolderOf(user, addressOf(c.net.RemoteAddr()))
 }
 
-// holderAt returns the holder for an address.
-func holderAt(a netip.Addr) holder { return holder{address: admission.Network(a)} }
-
-// phase is the phase of a connection.
-type phase byte
-
-const (
-	phaseEnded  phase = iota // the connection is not counted: it is new, or about to end
-	phaseLogin               // the client has not logged in: the connection is pending
-	phaseClient              // the client has logged in
-)
-
-// connCounts has the numbers of connections.
-type connCounts struct {
-	pending  int            // connections before the login
-	clients  int            // connections after the login
-	byHolder map[holder]int // connections after the login
-}
-
-// setPhase changes the phase of c, and updates the numbers.
-func (n *connCounts) setPhase(c *conn, p phase) {
-	switch c.phase {
-	case phaseLogin:
-		n.pending--
-	case phaseClient:
-		n.clients--
-		n.byHolder[c.holder]--
-		if n.byHolder[c.holder] == 0 {
-			delete(n.byHolder, c.holder)
-		}
-	}
-	c.phase = p
-	switch p {
-	case phaseLogin:
-		n.pending++
-	case phaseClient:
-		n.clients++
-		n.byHolder[c.holder]++
-	}
-}
-
-// most returns the holder that would have the most connections if h had one more.
-func (n *connCounts) most(h holder) holder {
-	most := n.byHolder[h] + 1
-	for other, count := range n.byHolder {
-		if count > most {
-			h, most = other, count
-		}
-	}
-	return h
-}
-
-// admit starts to serve a new connection, and returns false if the server stops. Limits.Connections is also the limit for
-// pending connections.
+// admit starts to serve a new connection, and returns false if the server stops.
 func (s *Server) admit(nc net.Conn, anonymous bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping.Load() {
 		return false
 	}
-	if s.connCounts.pending >= s.limits.Connections {
-		s.closePending()
-	}
 	c := newConn(s, nc, anonymous)
 	s.conns[c] = struct{}{}
 	s.connected.Add(1)
-	s.connCounts.setPhase(c, phaseLogin)
 	if !s.idle.add(c, c.clock.handshakeEnd) {
 		s.serving.Go(c.serve)
 	}
 	return true
 }
 
-// closePending closes 1/closedShare of an address's pending connections at once, so that it runs rarely.
-const closedShare = 16
-
-// closePending closes pending connections of the address that has the most of them, those with the lowest conn.priority first.
-// mu is held.
-func (s *Server) closePending() {
-	from := map[holder][]*conn{}
-	var most []*conn
-	for c := range s.conns {
-		if c.phase != phaseLogin {
-			continue
-		}
-		from[c.holder] = append(from[c.holder], c)
-		if all := from[c.holder]; len(all) > len(most) {
-			most = all
-		}
-	}
-	if len(most) == 0 {
-		return
-	}
-	slices.SortFunc(most, func(a, b *conn) int { return cmp.Compare(a.priority.Load(), b.priority.Load()) })
-	s.problems.add(Problem{Kind: DevicesLimited, Address: most[0].address(), Reason: "it has too many connections that do not log in"})
-	for _, c := range most[:(len(most)+closedShare-1)/closedShare] {
-		s.connCounts.setPhase(c, phaseEnded)
-		s.count.connectsRefused(refusedPending).Inc()
-		c.mu.Lock()
-		c.killLocked(packet.QuotaExceeded, "its address has the most connections that have not logged in")
-		c.mu.Unlock()
-	}
-}
-
-// admitClient counts c for its user, after the login. If there are too many clients, it closes the newest connection of the
-// holder with the most. If that is c, it returns an error.
+// admitClient counts c for its holder, after the login. It returns an error if c has to give way.
 func (s *Server) admitClient(c *conn) error {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	if c.phase != phaseLogin {
+	replacesOther := s.clients[c.client] != nil
+	s.mu.Unlock()
+	c.isClient.Store(true)
+	switch {
+	case c.slot.LogIn(c.holder().User, replacesOther):
+		return nil
+	case c.ended.Load():
 		return errEnded
 	}
-	h := c.holder
-	if c.user != "" {
-		h = holder{user: c.user}
-	}
-	replacesOther := s.clients[c.client] != nil // c replaces the client's other connection
-	if s.connCounts.clients >= s.limits.Connections && !replacesOther {
-		reason := s.connectionsReached()
-		s.count.connectsRefused(refusedLimit).Inc()
-		s.problems.add(Problem{Kind: DevicesLimited, Reason: reason})
-		most := s.connCounts.most(h)
-		if most == h {
-			return &packet.Error{Reason: packet.QuotaExceeded, Detail: reason}
-		}
-		newest := s.newest(most)
-		s.connCounts.setPhase(newest, phaseEnded)
-		newest.end(packet.QuotaExceeded, reason+", and "+most.String()+" has the most connections")
-	}
-	s.connCounts.setPhase(c, phaseEnded)
-	c.holder = h
-	s.connCounts.setPhase(c, phaseClient)
-	return nil
+	s.count.connectsRefused(refusedLimit).Inc()
+	return &packet.Error{Reason: packet.QuotaExceeded, Detail: s.connectionsReached()}
 }
 
-// newest returns the newest connection of a holder, which has at least one. mu is held.
-func (s *Server) newest(h holder) (last *conn) {
-	for c := range s.conns {
-		if c.phase == phaseClient && c.holder == h && (last == nil || c.priority.Load() > last.priority.Load()) {
-			last = c
-		}
+// giveWay ends a connection whose holder has the most of them.
+func (c *conn) giveWay() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClient.Load() {
+		c.s.count.connectsRefused(refusedLimit).Inc()
+		c.endLocked(packet.QuotaExceeded, c.s.connectionsReached())
+		return
 	}
-	return last
+	c.s.count.connectsRefused(refusedPending).Inc()
+	c.killLocked(packet.QuotaExceeded, "its address has the most connections that have not logged in")
+}
+
+func (s *Server) connectionsReached() string {
+	return fmt.Sprintf("connections_max = %d in [mqtt] is reached, and this user or address has the most", s.limits.Connections)
 }
 
 // forget removes a connection that is closed.
 func (s *Server) forget(c *conn) {
+	c.slot.Remove()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.connCounts.setPhase(c, phaseEnded)
 	if _, ok := s.conns[c]; ok {
 		delete(s.conns, c)
 		s.connected.Done()
@@ -202,7 +100,7 @@ func (b *budget) Await(n int) bool {
 		if tooLong == nil {
 			tooLong = time.After(roomWait)
 		}
-		c.s.makeRoom(c)
+		c.s.makeRoom(c, n)
 		select {
 		case <-freed:
 		case <-time.After(stalledAfter): // perhaps others have stalled by now
@@ -242,9 +140,9 @@ const (
 // connections, and thousands of clients may need memory at the same time.
 const searchPause = 10
 
-// makeRoom ends a connection to free memory for c. It chooses the holder with the most memory, and the connection whose packet
-// has been incomplete for the longest time.
-func (s *Server) makeRoom(c *conn) {
+// makeRoom ends connections to free n bytes for a packet of c. Of the holder with the most, the largest stalled packet gives
+// way first. A packet that still arrives gives way only to other holders.
+func (s *Server) makeRoom(c *conn, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	began := time.Now()
@@ -252,34 +150,23 @@ func (s *Server) makeRoom(c *conn) {
 		return
 	}
 	defer func() { s.nextSearch = time.Now().Add(searchPause * time.Since(began)) }()
-	held, conns := map[holder]int64{}, map[holder]int64{}
+	var claims []share.Claim
 	for o := range s.conns {
-		n := o.bytes.Load()
-		if n == 0 {
+		size := o.bytes.Load()
+		if size == 0 {
 			continue
 		}
 		if o.ended.Load() {
 			return // its memory will be free soon
 		}
-		held[o.holder] += n
-		conns[o.holder]++
-	}
-	most := c.holder
-	for h, n := range held {
-		if n > held[most] {
-			most = h
+		silence := began.Sub(time.Unix(0, o.grownAt.Load()))
+		rank := size>>12<<32 + min(silence.Milliseconds(), math.MaxInt32) // of equal sizes the oldest
+		if silence < stalledAfter {
+			rank += math.MinInt64
 		}
+		claims = append(claims, share.Claim{Holder: o.holder(), Size: size, Rank: rank, End: func() {
+			o.end(packet.QuotaExceeded, "there is no memory left, and this user or address has the most unfinished messages")
+		}})
 	}
-	var victim *conn
-	for o := range s.conns {
-		isLarge := o.bytes.Load()*2*conns[most] >= held[most] // half the average, at least
-		if o.holder == most && isLarge && (victim == nil || o.grownAt.Load() < victim.grownAt.Load()) {
-			victim = o
-		}
-	}
-	if victim == nil || most == c.holder && time.Since(time.Unix(0, victim.grownAt.Load())) < stalledAfter {
-		return
-	}
-	s.reportNoMemory()
-	victim.end(packet.QuotaExceeded, "there is no memory left, and "+most.String()+" has the most unfinished messages")
+	s.packets.Admit(share.Claim{Holder: c.holder(), Size: int64(n)}, slices.Values(claims))
 }

@@ -68,7 +68,7 @@ func TestTooManyPendingConnections(t *testing.T) {
 		if !silent[0].isClosed() || silent[len(silent)-1].isClosed() {
 			t.Error("the oldest connection was not closed, or the newest was")
 		}
-		if n := g.connCounts.pending; n > 20 {
+		if n := g.Connections() - g.connections.Clients(); n > 20 {
 			t.Errorf("%d pending connections, want at most 20", n)
 		}
 	})
@@ -162,13 +162,13 @@ func TestManyClientsWithoutMemory(t *testing.T) {
 	clientEnd, serverEnd := net.Pipe()
 	defer clientEnd.Close()
 	c := newConn(g.Server, serverEnd, true)
-	g.makeRoom(c)
+	g.makeRoom(c, 1)
 	if g.nextSearch.IsZero() {
 		t.Error("no pause after a search, want one")
 	}
 	pauseEnd := time.Now().Add(time.Hour)
 	g.nextSearch = pauseEnd
-	g.makeRoom(c)
+	g.makeRoom(c, 1)
 	if g.nextSearch != pauseEnd {
 		t.Error("makeRoom searched all connections during the pause")
 	}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
@@ -86,10 +87,9 @@ type conn struct {
 
 	descriptor int // guarded by idle.mu
 
-	// For the limits of connections and memory, see admit.go. Server.mu guards phase and holder.
-	phase    phase
-	holder   holder
-	priority atomic.Int64 // Unix time in ns of its accept, or a later one after its CONNECT; pending connections with the lowest are closed first
+	// For the limits of connections and memory, see admit.go.
+	slot     *admission.Conn
+	isClient atomic.Bool  // the client has logged in, so its names are constant
 	bytes    atomic.Int64 // reserved from Server.memory
 	grownAt  atomic.Int64 // Unix time in ns of the last increase of bytes
 }
@@ -109,9 +109,8 @@ func newConn(s *Server, nc net.Conn, anonymous bool) *conn {
 	c.changed.L = &c.mu
 	c.in = packet.NewReader((*source)(c), connectBytesMax, (*budget)(c))
 	c.activity.begin(time.Since(s.began))
-	c.holder = holderAt(addressOf(nc.RemoteAddr()))
-	c.priority.Store(time.Now().UnixNano())
 	c.clientLimits.set(&packet.Properties{})
+	c.slot = s.connections.Add(addressOf(nc.RemoteAddr()), c.giveWay)
 	return c
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/share"
 )
 
 // clientIDMax is the largest size of a client id. MQTT 3.1.1 requires at least 23 bytes.
@@ -28,9 +29,7 @@ func (c *conn) connect() (*session.State, error) {
 		c.refuse(err)
 		return nil, err
 	}
-	// After a power cut all devices connect at once, and the login may take long. A connection without a CONNECT is closed
-	// before this one.
-	c.priority.Store(time.Now().Add(loginTime).UnixNano())
+	c.slot.BeginLogin()
 	ctx, cancel := context.WithTimeout(c.ctx, loginTime)
 	defer cancel()
 	assigned, err := c.identify(ctx, p)
@@ -146,7 +145,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	if auth == nil {
 		return nil // without users every name is accepted
 	}
-	err = auth.Authenticate(ctx, c.holder.address, string(p.UserName), p.Password)
+	err = auth.Authenticate(ctx, share.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
 	switch {
 	case err == nil:
 		return nil

@@ -124,9 +124,6 @@ func TestLateHandshake(t *testing.T) {
 	dev.nc.Close()
 
 	dev, c = dialTLS()
-	g.mu.Lock()
-	g.connCounts.setPhase(c, phaseLogin)
-	g.mu.Unlock()
 	g.serving.Go(c.serve)
 	if ack := dev.sendConnect("press-7"); ack.Reason != packet.Success {
 		t.Errorf("got %+v, want success", ack)

@@ -82,9 +82,7 @@ func (s *Server) accept(l *listener) {
 			return
 		default:
 			s.count.acceptErrors.Inc()
-			s.mu.Lock()
-			s.closePending()
-			s.mu.Unlock()
+			s.connections.EndPending()
 			s.problems.add(Problem{Kind: DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
 			if backoff.Sleep(s.connCtx) != nil {
 				return

@@ -33,6 +33,7 @@ type counters struct {
 	delivered       *metrics.Counter
 	deliveryDropped *metrics.Counter
 	deliveryMissed  *metrics.Counter
+	shortages       *metrics.Counter
 }
 
 func newCounters(set *metrics.Set) *counters {
@@ -61,6 +62,7 @@ func newCounters(set *metrics.Set) *counters {
 		reservedNames:   count("reserved_properties_total", "User properties that were not stored, since their names begin with mqtt. or cistern."),
 		delivered:       count("delivered_total", "PUBLISH packets sent to subscribers."),
 		deliveryDropped: count("delivery_dropped_total", "Messages that were too large for a subscriber."),
+		shortages:       metric.Counter(set, "cistern_share_used_up_total", "Times that a shared limit was reached, and the user or address with the most gave way."),
 		deliveryMissed:  fanout.MissedCounter(set),
 	}
 	for qos := range c.received {

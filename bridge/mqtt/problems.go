@@ -23,13 +23,15 @@ type Problem struct {
 	First   time.Time `json:"first,omitzero"`
 	Last    time.Time `json:"last,omitzero"`
 
-	isUncertain bool // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
+	limit       string // of a ShareUsedUp: each limit has its own entry
+	isUncertain bool   // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
 }
 
 // The kinds of Problem. Each is the code of a warning.
 const (
 	DevicesRefused  = "DEVICES_REFUSED"
 	DevicesLimited  = "DEVICES_LIMITED"
+	ShareUsedUp     = "SHARE_USED_UP"
 	ClientIDShared  = "CLIENT_ID_SHARED"
 	MessagesRefused = "MESSAGES_REFUSED"
 
@@ -82,7 +84,7 @@ func (s *problemTable) add(t Problem) {
 // entry returns the entry for t. If there are too many devices with problems, further devices of an address share an entry,
 // and then all further devices.
 func (s *problemTable) entry(t *Problem) *Problem {
-	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address}
+	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.limit}
 	if t.Kind == DevicesLimited {
 		key.limit = t.Reason
 	}

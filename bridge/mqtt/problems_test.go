@@ -185,8 +185,8 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			c.nc.Close()
 			await.True(t, func() bool { return g.Connections() == 2 }, "the end of the refused connection")
 		}
-		if got := g.wantProblem(); got.Kind != DevicesLimited || got.Count != 3 || got.Reason != "connections_max = 2 in [mqtt] is reached, more than half of them from 127.0.0.1" {
-			t.Errorf("got %+v, want %s, count 3, with connections_max and the address", got, DevicesLimited)
+		if got := g.wantProblem(); got.Kind != ShareUsedUp || got.Count != 3 || got.Address != "127.0.0.1" || got.Reason != "it has the most connections (connections_max = 2 in [mqtt])" {
+			t.Errorf("got %+v, want %s, count 3, with connections_max and the address", got, ShareUsedUp)
 		}
 	})
 	t.Run("failures", func(t *testing.T) {

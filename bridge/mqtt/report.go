@@ -3,24 +3,16 @@ package mqtt
 import (
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/share"
 )
 
 // Problems returns the reasons why devices or their messages are refused now. The most frequent reason comes first.
 func (s *Server) Problems() []Problem {
 	list := s.problems.list()
-	for i := range list {
-		if list[i].Reason != s.connectionsReached() {
-			continue
-		}
-		if a := s.busiestAddress(); a.IsValid() {
-			list[i].Reason += fmt.Sprintf(", more than half of them from %s", a)
-		}
-	}
 	if s.config.Auth != nil {
 		if err := s.config.Auth.Problem(); err != nil {
 			list = slices.Insert(list, 0, Problem{Kind: DevicesRefused, Reason: err.Error()})
@@ -29,31 +21,24 @@ func (s *Server) Problems() []Problem {
 	return append(list, s.fileProblems(time.Now())...)
 }
 
-// Report adds a problem of a Kafka client, which has the same users.
-func (s *Server) Report(p Problem) { s.problems.add(p) }
+// Report adds a problem that another part has found, such as one of a Kafka client.
+func (s *Server) Report(p Problem) {
+	if p.Kind == ShareUsedUp {
+		s.count.shortages.Inc()
+		s.limiter.Warn("mqtt: a limit is reached, and the user or address with the most gives way", "user", displayName(p.User), "address", p.Address, "why", p.Reason)
+	}
+	s.problems.add(p)
+}
+
+func (s *Server) reportShortage(shortage share.Shortage) { s.Report(ShareProblem(shortage)) }
+
+// ShareProblem returns the problem of a holder that has given way.
+func ShareProblem(s share.Shortage) Problem {
+	return Problem{Kind: ShareUsedUp, User: s.Holder.User, Address: s.Holder.Address, Reason: s.String(), limit: s.Thing}
+}
 
 // Recovered removes the problems of a refused client that has now logged in.
 func (s *Server) Recovered(client, user, address string) { s.problems.connected(client, user, address) }
-
-// connectionsReached returns the reason for a refused connection when Limits.Connections is reached.
-func (s *Server) connectionsReached() string {
-	return fmt.Sprintf("connections_max = %d in [mqtt] is reached", s.limits.Connections)
-}
-
-// busiestAddress returns the address with more than half of the connections, or the zero Addr if there is none.
-func (s *Server) busiestAddress() netip.Addr {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	from := map[netip.Addr]int{}
-	for c := range s.conns {
-		a := addressOf(c.net.RemoteAddr())
-		from[a]++
-		if from[a] > s.limits.Connections/2 {
-			return a
-		}
-	}
-	return netip.Addr{}
-}
 
 func (c *conn) address() string { return addressText(c.net) }
 

@@ -16,26 +16,28 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/share"
 )
 
 // Server is an MQTT server. Listen opens the listeners. Run serves clients until its context ends.
 type Server struct {
-	config    Config
-	limits    Limits
-	began     time.Time
-	count     *counters
-	log       *slog.Logger
-	limiter   *admission.LogLimiter
-	problems  *problemTable
-	failures  *admission.Failures
-	broken    brokenPublishes
-	memory    *memory
-	fanout    *fanout.Fanout
-	sysTopics *sysTopics
-	sessions  session.Store
-	scratch   sync.Pool // *scratch
-	idle      idle
-	writers   writers
+	config      Config
+	limits      Limits
+	began       time.Time
+	count       *counters
+	log         *slog.Logger
+	limiter     *admission.LogLimiter
+	problems    *problemTable
+	failures    *admission.Failures
+	connections *admission.Table
+	broken      brokenPublishes
+	memory      *memory
+	fanout      *fanout.Fanout
+	sysTopics   *sysTopics
+	sessions    session.Store
+	scratch     sync.Pool // *scratch
+	idle        idle
+	writers     writers
 
 	// connCtx is the context of all connections. It ends when the server has stopped, after the last acks.
 	connCtx     context.Context
@@ -47,11 +49,11 @@ type Server struct {
 	clients    map[string]*conn            // by client id
 	clientsMax int                         // the most that were connected at once
 	unsettled  map[string][]*unsettledConn // by client id
-	connCounts connCounts
-	nextSearch time.Time      // makeRoom does nothing before this time
-	stopping   atomic.Bool    // no new connections, no new messages; set with mu held
-	serving    sync.WaitGroup // serve and write goroutines
-	connected  sync.WaitGroup // conns, also idle ones
+	packets    share.Limit                 // memory for packets from clients
+	nextSearch time.Time                   // makeRoom does nothing before this time
+	stopping   atomic.Bool                 // no new connections, no new messages; set with mu held
+	serving    sync.WaitGroup              // serve and write goroutines
+	connected  sync.WaitGroup              // conns, also idle ones
 }
 
 // New returns a Server. Call Run to start it.
@@ -59,20 +61,22 @@ func New(config Config) *Server {
 	limits := config.Limits.withDefaults()
 	log := cmp.Or(config.Logger, slog.Default())
 	s := &Server{
-		config:     config,
-		limits:     limits,
-		began:      time.Now(),
-		count:      newCounters(config.Metrics),
-		log:        log,
-		limiter:    admission.NewLogLimiter(log),
-		problems:   &problemTable{all: map[problemKey]*Problem{}},
-		failures:   admission.NewFailures(limits.FailureRate, limits.FailureBurst),
-		connCounts: connCounts{byHolder: map[holder]int{}},
-		memory:     &memory{max: int64(limits.MemoryBytes)},
-		conns:      map[*conn]struct{}{},
-		clients:    map[string]*conn{},
-		unsettled:  map[string][]*unsettledConn{},
+		config:    config,
+		limits:    limits,
+		began:     time.Now(),
+		count:     newCounters(config.Metrics),
+		log:       log,
+		limiter:   admission.NewLogLimiter(log),
+		problems:  &problemTable{all: map[problemKey]*Problem{}},
+		failures:  admission.NewFailures(limits.FailureRate, limits.FailureBurst),
+		memory:    &memory{max: int64(limits.MemoryBytes)},
+		conns:     map[*conn]struct{}{},
+		clients:   map[string]*conn{},
+		unsettled: map[string][]*unsettledConn{},
 	}
+	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections",
+		fmt.Sprintf("connections_max = %d in [mqtt]", limits.Connections), s.reportShortage)
+	s.packets = share.Limit{Thing: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
 	s.scratch.New = func() any { return new(scratch) }
 	s.sessions = config.Sessions
 	if s.sessions == nil {

@@ -414,7 +414,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices can't connect: a limit is reached"
-          description: "If a key of [mqtt] is named, and these are your devices, raise it. If one address has more connections than devices, check what runs there. `cistern status` has the details."
+          description: "Correct the reason that is named. If an address is named, check what runs there. `cistern status` has the details."
+      - alert: CisternShareUsedUp
+        expr: cistern_warning{code="SHARE_USED_UP"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a limit is reached, and the user or address with the most is refused"
+          description: "Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure. `cistern status` has the details."
       - alert: CisternClientIdShared
         expr: cistern_warning{code="CLIENT_ID_SHARED"} == 1
         for: 15m
