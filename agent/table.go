@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
@@ -21,7 +22,7 @@ func (a *Agent) openTables() (err error) {
 		}
 	}
 	a.openRetained()
-	a.shares = &shares{a.openTable(table.Config{Name: "shares"}), a}
+	a.shares = &shares{a.openTable(table.Config{Name: "shares", BytesMax: fanout.SiteBytesMax}), a}
 	return nil
 }
 

@@ -13,9 +13,9 @@ import (
 
 // Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
 
-// holder returns the holder of c. Before the login it is the address. Without users, a user name proves nothing unless it is in
+// Holder implements fanout.Client. Before the login the holder is the address. Without users, a user name proves nothing unless it is in
 // a certificate.
-func (c *conn) holder() share.Holder {
+func (c *conn) Holder() share.Holder {
 	user := ""
 	if c.isClient.Load() && (c.certified || c.s.config.Auth != nil) {
 		user = c.user
@@ -46,7 +46,7 @@ func (s *Server) admitClient(c *conn) error {
 	s.mu.Unlock()
 	c.isClient.Store(true)
 	switch {
-	case c.slot.LogIn(c.holder().User, replacesOther):
+	case c.slot.LogIn(c.Holder().User, replacesOther):
 		return nil
 	case c.ended.Load():
 		return errEnded
@@ -55,8 +55,8 @@ func (s *Server) admitClient(c *conn) error {
 	return &packet.Error{Reason: packet.QuotaExceeded, Detail: s.connectionsReached()}
 }
 
-// giveWay ends a connection whose holder has the most of them.
-func (c *conn) giveWay() {
+// endSurplus ends a connection whose holder has the most of them.
+func (c *conn) endSurplus() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isClient.Load() {
@@ -164,9 +164,9 @@ func (s *Server) makeRoom(c *conn, n int) {
 		if silence < stalledAfter {
 			rank += math.MinInt64
 		}
-		claims = append(claims, share.Claim{Holder: o.holder(), Size: size, Rank: rank, End: func() {
-			o.end(packet.QuotaExceeded, "there is no memory left, and this user or address has the most unfinished messages")
+		claims = append(claims, share.Claim{Holder: o.Holder(), Size: size, Rank: rank, End: func() {
+			o.GiveWay("unfinished messages")
 		}})
 	}
-	s.packets.Admit(share.Claim{Holder: c.holder(), Size: int64(n)}, slices.Values(claims))
+	s.packets.Admit(share.Claim{Holder: c.Holder(), Size: int64(n)}, slices.Values(claims))
 }

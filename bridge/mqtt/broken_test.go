@@ -122,7 +122,7 @@ func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
 	}
 	c.nc.Close()
 	g.stop()
-	if left := g.memory.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 }
@@ -170,7 +170,7 @@ func TestMemoryBudget(t *testing.T) {
 		c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed before
 	}
 	c.expectEnd(packet.QuotaExceeded)
-	if left := g.memory.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
 		t.Errorf("%d bytes are reserved after the DISCONNECT, want 0", left)
 	}
 	c.nc.Close()
@@ -186,7 +186,7 @@ func TestMemoryBudget(t *testing.T) {
 	}
 	c.nc.Close()
 	g.stop()
-	if left := g.memory.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 }
@@ -199,7 +199,7 @@ func TestSubscriptionsLeaveMemory(t *testing.T) {
 		for n := 0; c.subscribe(fmt.Sprint(n, strings.Repeat("/x", levels)), 0) != packet.QuotaExceeded; n++ {
 		}
 	}
-	if left := g.limits.MemoryBytes - int(g.memory.used.Load()); left < g.limits.MemoryBytes/5 {
+	if left := g.limits.MemoryBytes - int(g.memory.used.Load()+g.memory.lasting.used.Load()); left < g.limits.MemoryBytes/5 {
 		t.Errorf("%d bytes are left for packets, want a fifth of the memory", left)
 	}
 }

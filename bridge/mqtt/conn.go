@@ -110,7 +110,7 @@ func newConn(s *Server, nc net.Conn, anonymous bool) *conn {
 	c.in = packet.NewReader((*source)(c), connectBytesMax, (*budget)(c))
 	c.activity.begin(time.Since(s.began))
 	c.clientLimits.set(&packet.Properties{})
-	c.slot = s.connections.Add(addressOf(nc.RemoteAddr()), c.giveWay)
+	c.slot = s.connections.Add(addressOf(nc.RemoteAddr()), c.endSurplus)
 	return c
 }
 

@@ -90,7 +90,7 @@ func (in *incoming) bytes() int { return in.room * idBytes }
 func (c *conn) begin(p *packet.Publish) error {
 	in := &c.incoming
 	if len(in.ids) >= idsFree+in.room {
-		if !(*lastingMemory)(c.s.memory).Reserve(idsStep * idBytes) {
+		if !c.Memory().Reserve(idsStep * idBytes) {
 			return packet.ErrNoMemory
 		}
 		in.room += idsStep

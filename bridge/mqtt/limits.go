@@ -7,8 +7,9 @@ import (
 
 // memory is the memory limit of all clients together.
 type memory struct {
-	max  int64
-	used atomic.Int64
+	max     int64
+	used    atomic.Int64 // without lasting
+	lasting lastingMemory
 
 	waiting atomic.Bool // a client waits for memory
 	mu      sync.Mutex
@@ -16,25 +17,26 @@ type memory struct {
 }
 
 // Reserve reserves n bytes. It returns false if that would exceed the limit. A negative n always succeeds.
-func (m *memory) Reserve(n int) bool { return m.reserve(n, m.max) }
+func (m *memory) Reserve(n int) bool { return m.reserve(n, m.left()) }
 
 // ReserveHalf is Reserve for messages that can be read from flash again. They may use half of the memory. The rest is for
 // packets from clients.
-func (m *memory) ReserveHalf(n int) bool { return m.reserve(n, m.max/2) }
+func (m *memory) ReserveHalf(n int) bool { return m.reserve(n, m.left()/2) }
 
-// lastingMemory is the memory limit for data that clients may keep for years: subscriptions and packet ids of QoS 2 messages. They
-// may use three quarters of the memory. The rest is for packets from clients. Otherwise some clients could use up the
-// memory, and no client could publish.
-type lastingMemory memory
+// left returns the memory that lasting data leaves.
+func (m *memory) left() int64 { return m.max - m.lasting.used.Load() }
+
+// fanoutMemory is the memory for the fanout's own data. It leaves a quarter for packets from clients.
+type fanoutMemory memory
 
 // Reserve implements packet.Budget.
-func (l *lastingMemory) Reserve(n int) bool {
-	m := (*memory)(l)
-	return m.reserve(n, m.max/4*3)
+func (f *fanoutMemory) Reserve(n int) bool {
+	m := (*memory)(f)
+	return m.reserve(n, m.left()/4*3)
 }
 
 // Release implements packet.Budget.
-func (l *lastingMemory) Release(n int) { (*memory)(l).Release(n) }
+func (f *fanoutMemory) Release(n int) { (*memory)(f).Release(n) }
 
 func (m *memory) reserve(n int, limit int64) bool {
 	if m.used.Add(int64(n)) <= limit || n <= 0 {

@@ -77,7 +77,7 @@ func runRandomClients(t *testing.T, seed uint64) {
 		t.Errorf("the server took %s to stop, want at most %s", took, 2*g.limits.StopTime)
 	}
 	stopCommits()
-	if left := g.memory.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 	stored, refused := map[string]int{}, map[string]int{}

@@ -191,10 +191,12 @@ func TestNoMemoryForSession(t *testing.T) {
 	sub.subscribe("a", 1)
 	sub.subscribe(long, 1)
 	sub.leave(packet.Disconnect{})
-	taken := g.limits.MemoryBytes/4*3 - int(g.memory.used.Load()) - len(long)
-	if !g.memory.Reserve(taken) {
-		t.Fatal("no memory at the start of the test")
+	setMax := func(bytes int) {
+		g.memory.lasting.mu.Lock()
+		defer g.memory.lasting.mu.Unlock()
+		g.memory.lasting.limit.Max = int64(bytes)
 	}
+	setMax(len(long))
 	sub, _ = g.resume(packet.V311, "sub")
 	sub.expectClosed()
 	sub.nc.Close()
@@ -202,7 +204,7 @@ func TestNoMemoryForSession(t *testing.T) {
 	if n := g.fanout.Subscriptions(); n != 0 {
 		t.Fatalf("%d subscriptions after the end of the connection, want 0", n)
 	}
-	g.memory.Release(taken)
+	setMax(g.limits.MemoryBytes)
 	sub, isPresent := g.resume(packet.V311, "sub")
 	sub.publish(long, 0, 0)
 	if p := sub.expectPublish(); !isPresent || string(p.Topic) != long {

@@ -287,7 +287,7 @@ func (c *conn) close() bool {
 	c.in.Close()
 	c.aliases = nil
 	(*budget)(c).Release(c.aliasBytes)
-	c.s.memory.Release(c.incoming.bytes())
+	c.Memory().Release(c.incoming.bytes())
 	c.mu.Lock()
 	if !c.silent {
 		c.output.answers = 0 // the DISCONNECT always fits

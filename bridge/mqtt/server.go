@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/human"
 	"cistern/gossip/share"
 )
 
@@ -77,6 +78,9 @@ func New(config Config) *Server {
 	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections",
 		fmt.Sprintf("connections_max = %d in [mqtt]", limits.Connections), s.reportShortage)
 	s.packets = share.Limit{Thing: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
+	lasting := &s.memory.lasting
+	lasting.held, lasting.limit = map[*conn]int64{}, share.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
+	lasting.limit.Thing = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
 	s.scratch.New = func() any { return new(scratch) }
 	s.sessions = config.Sessions
 	if s.sessions == nil {
@@ -84,7 +88,8 @@ func New(config Config) *Server {
 	}
 	s.sysTopics = newSysTopics(s)
 	s.connCtx, s.cancelConns = context.WithCancel(context.Background())
-	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*lastingMemory)(s.memory), Missed: s.count.deliveryMissed, Logger: log})
+	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
+		Report: s.reportShortage, Missed: s.count.deliveryMissed, Logger: log})
 	return s
 }
 

@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -52,6 +53,17 @@ type Subscriber interface {
 	Flush()
 }
 
+// Client is a Subscriber that shares limits with others: see package share. Other subscribers use Config.Memory, and never
+// give way.
+type Client interface {
+	Subscriber
+	Holder() share.Holder
+	// Memory returns the budget for the client's subscriptions.
+	Memory() packet.Budget
+	// GiveWay ends the connection, since its holder has the most of a thing. It does not block.
+	GiveWay(thing string)
+}
+
 // Delivery has the options of a message for one subscriber. Overlapping subscriptions give one
 // delivery.
 type Delivery struct {
@@ -74,10 +86,11 @@ func (d *Delivery) add(sub *subscription, m *message.Message) {
 // Config of a Fanout.
 type Config struct {
 	Logs     func(metadata.PartitionID) (Log, error)
-	Retained Retained         // nil without retained messages
-	Site     Site             // nil if shared subscriptions are only for this gateway, and end with the process
-	Memory   packet.Budget    // for subscriptions, and messages on their way to them
-	Missed   *metrics.Counter // counts records that were deleted or lost before subscribers got them
+	Retained Retained             // nil without retained messages
+	Site     Site                 // nil if shared subscriptions are only for this gateway, and end with the process
+	Memory   packet.Budget        // for messages on their way to subscribers, and for the readers of shared subscriptions
+	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
+	Report   func(share.Shortage) // of the limit of shared subscriptions; may be nil
 	Logger   *slog.Logger
 
 	// Seconds is the clock of the site, which all gateways share. nil for the clock of the system.
@@ -100,6 +113,7 @@ type Fanout struct {
 	seeker     seeker
 	warned     map[metadata.PartitionID]time.Time // see warnWaiting
 	shares     map[string]*Share                  // by filter
+	shareLimit share.Limit                        // of shared subscriptions
 	catchUps   int                                // catch-up tails that run now
 	queue      []*partition                       // partitions with readers that wait for a catch-up tail
 	running    sync.WaitGroup
@@ -120,7 +134,8 @@ func New(c Config) *Fanout {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, warned: map[metadata.PartitionID]time.Time{}, resumed: map[*Reader]struct{}{},
-		shares: map[string]*Share{}, sharesDue: make(chan struct{}, 1)}
+		shares: map[string]*Share{}, sharesDue: make(chan struct{}, 1),
+		shareLimit: share.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 
 // Wait waits until all goroutines have ended. They end soon after the last Reader has left.

@@ -14,7 +14,8 @@ import (
 type Reader struct {
 	f      *Fanout
 	s      Subscriber
-	client string // for No Local
+	client string        // for No Local
+	memory packet.Budget // for the subscriptions
 
 	// Guarded by Fanout.mu.
 	saved         map[metadata.PartitionID]int64 // positions of a session that was away; nil after Restored
@@ -72,7 +73,10 @@ func bytesOf(filter string) int {
 // Join adds a session. saved is nil for a new session. For a session that was away, saved has its
 // positions, and the caller has to call Restore for each of its subscriptions, and then Restored.
 func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionID]int64) *Reader {
-	r := &Reader{f: f, s: s, client: client, saved: saved}
+	r := &Reader{f: f, s: s, client: client, saved: saved, memory: f.c.Memory}
+	if c, ok := s.(Client); ok {
+		r.memory = c.Memory()
+	}
 	if saved != nil {
 		r.holds = 1
 	}
@@ -82,8 +86,8 @@ func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionI
 // Restore adds a subscription of a session that was away. It gets the records from the saved
 // positions on.
 func (r *Reader) Restore(s packet.Subscription, partitions []metadata.PartitionID) error {
-	if filter := FilterOfShared(s.Filter); filter != "" {
-		return r.joinShare(s, filter, partitions)
+	if FilterOfShared(s.Filter) != "" {
+		return r.joinShare(s, partitions)
 	}
 	sub, err := r.prepare(s, partitions)
 	if err != nil {
@@ -126,8 +130,8 @@ func (r *Reader) Restored() {
 // in the given partitions. The subscription gets the retained messages, unless its options exclude
 // them, and then the records that are committed from now on.
 func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.PartitionID) error {
-	if filter := FilterOfShared(s.Filter); filter != "" {
-		return r.joinShare(s, filter, partitions)
+	if FilterOfShared(s.Filter) != "" {
+		return r.joinShare(s, partitions)
 	}
 	handling := s.Options.RetainHandling()
 	wantsRetained := r.f.c.Retained != nil && (handling == 0 || handling == 1 && !r.Has(s.Filter))
@@ -156,7 +160,7 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionID) (*subscription, error) {
 	partitions, logs := r.f.findLogs(r.withSaved(partitions))
 	from := r.firstOffsets(s.Filter, partitions, logs)
-	if !r.f.c.Memory.Reserve(bytesOf(s.Filter)) {
+	if !r.memory.Reserve(bytesOf(s.Filter)) {
 		return nil, packet.ErrNoMemory
 	}
 	sub := &subscription{Subscription: s, reader: r}
@@ -264,7 +268,7 @@ func (r *Reader) remove(sub *subscription) {
 	} else {
 		r.f.tree.remove(sub)
 	}
-	r.f.c.Memory.Release(bytesOf(sub.Filter))
+	r.memory.Release(bytesOf(sub.Filter))
 	r.subscriptions = slices.DeleteFunc(r.subscriptions, func(s *subscription) bool { return s == sub })
 	r.retained = slices.DeleteFunc(r.retained, func(m retainedTopics) bool { return m.sub == sub })
 	r.f.stopSeeking(sub)

@@ -30,6 +30,10 @@ type Share struct {
 	positions   map[metadata.PartitionID]*sharePosition
 	away        map[string]int64 // by client id: when the session of a member that is away ends, by Config.Seconds
 
+	// Changed with Fanout.mu held, and in change.
+	creator     creator
+	hasGivenWay bool // its members are leaving, and its positions are given up
+
 	// The last entry that was saved. Only runShares uses these fields.
 	saved       []byte // encoded; nil if none was saved
 	savedEntry  *shareEntry
@@ -200,7 +204,7 @@ func FilterOfShared(name string) (filter string) {
 }
 
 // joinShare makes a reader a member of a shared subscription.
-func (r *Reader) joinShare(sub packet.Subscription, filter string, partitions []metadata.PartitionID) error {
+func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.PartitionID) error {
 	ends := make(map[metadata.PartitionID]int64, len(partitions))
 	partitions, logs := r.f.findLogs(partitions)
 	for i, id := range partitions {
@@ -209,17 +213,17 @@ func (r *Reader) joinShare(sub packet.Subscription, filter string, partitions []
 			ends[id] = logs[i].HighWatermark()
 		}
 	}
-	if !r.f.c.Memory.Reserve(bytesOf(sub.Filter)) {
+	if !r.memory.Reserve(bytesOf(sub.Filter)) {
 		return packet.ErrNoMemory
 	}
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
-	s := r.f.shares[sub.Filter]
-	if s == nil {
-		s = &Share{f: r.f, name: sub.Filter, filter: filter, flushes: map[Subscriber]struct{}{},
-			positions: map[metadata.PartitionID]*sharePosition{}, away: map[string]int64{}}
-		r.f.shares[sub.Filter] = s
+	by := r.creator()
+	if !r.f.admitShare(sub.Filter, by) {
+		r.memory.Release(bytesOf(sub.Filter))
+		return packet.ErrNoMemory
 	}
+	s := r.f.shareOf(sub.Filter, by)
 	s.positionsMu.Lock()
 	for id, next := range ends {
 		if s.positions[id] == nil {
@@ -233,6 +237,9 @@ func (r *Reader) joinShare(sub packet.Subscription, filter string, partitions []
 	s.change(func() {
 		s.members = append(s.members, member)
 		delete(s.away, r.client)
+		if s.hasGivenWay {
+			s.creator, s.hasGivenWay = by, false
+		}
 	})
 	if old != nil {
 		r.remove(old)
@@ -241,12 +248,21 @@ func (r *Reader) joinShare(sub packet.Subscription, filter string, partitions []
 	return nil
 }
 
+// shareOf returns the shared subscription with a name, or creates it. mu is held.
+func (f *Fanout) shareOf(name string, by creator) *Share {
+	if f.shares[name] == nil {
+		f.shares[name] = &Share{f: f, name: name, filter: FilterOfShared(name), creator: by, flushes: map[Subscriber]struct{}{},
+			positions: map[metadata.PartitionID]*sharePosition{}, away: map[string]int64{}}
+	}
+	return f.shares[name]
+}
+
 // leave removes a member. Fanout.mu is held.
 func (s *Share) leave(sub *subscription) {
 	s.change(func() {
 		s.members = slices.DeleteFunc(s.members, func(m *subscription) bool { return m == sub })
 		delete(s.flushes, sub.reader.s)
-		if until := sub.reader.until; until != 0 {
+		if until := sub.reader.until; until != 0 && !s.hasGivenWay {
 			s.away[sub.reader.client] = until
 		}
 	})

@@ -9,9 +9,11 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
+	"golang.org/x/sync/errgroup"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
@@ -51,6 +53,9 @@ type shareEntry struct {
 	Clients []string         `msgpack:"c,omitempty"` // connected members, see firstClients
 	Away    map[string]int64 `msgpack:"a,omitempty"` // members that are away, with the ends of their sessions by Config.Seconds
 	Parts   []partEntry      `msgpack:"p,omitempty"`
+	Creator creator          `msgpack:"b,omitempty"`
+
+	isGivenUp bool // the entry is deleted when it is unused, even if other gateways have members
 }
 
 // partEntry has the positions of a shared subscription in one partition.
@@ -118,15 +123,33 @@ func (f *Fanout) runShares() {
 		if !f.endFormerService() && stop != nil {
 			continue
 		}
-		f.mu.RLock()
-		shares := slices.Collect(maps.Values(f.shares))
-		f.mu.RUnlock()
-		isUsed = false
-		for _, s := range shares {
-			hasMembers, isSaved := s.update()
-			isUsed = isUsed || hasMembers || !isSaved && stop != nil
-		}
+		hasMembers, isSaved := f.updateShares()
+		isUsed = hasMembers || !isSaved && stop != nil
 	}
+}
+
+// updatesMax is the number of shared subscriptions that are updated at once. Their entries share commits, so a new
+// subscription does not wait for a commit of each other one.
+const updatesMax = 256
+
+// updateShares reports whether any shared subscription has members here, and whether all entries are saved.
+func (f *Fanout) updateShares() (hasMembers, isSaved bool) {
+	f.mu.RLock()
+	shares := slices.Collect(maps.Values(f.shares))
+	f.mu.RUnlock()
+	var anyMembers, anyUnsaved atomic.Bool
+	var updates errgroup.Group
+	updates.SetLimit(updatesMax)
+	for _, s := range shares {
+		updates.Go(func() error {
+			hasMembers, isSaved := s.update()
+			anyMembers.CompareAndSwap(false, hasMembers)
+			anyUnsaved.CompareAndSwap(false, !isSaved)
+			return nil
+		})
+	}
+	_ = updates.Wait()
+	return anyMembers.Load(), !anyUnsaved.Load()
 }
 
 // Start lets other gateways take over the shared subscriptions that this one served before a crash.
@@ -147,13 +170,11 @@ func (f *Fanout) endFormerService() bool {
 		return true
 	}
 	self, _ := f.c.Site.Gateways()
-	for key, value := range f.c.Site.Range("") {
-		e, old := &shareEntry{}, Share{f: f}
-		name, gateway, _ := strings.Cut(key, "\x00")
-		if gateway != self || msgpack.Unmarshal(value, e) != nil || len(e.Clients) == 0 && !e.serves() {
+	for name, value := range f.ownEntries() {
+		e, old := &shareEntry{}, Share{f: f, name: name}
+		if msgpack.Unmarshal(value, e) != nil || len(e.Clients) == 0 && !e.serves() {
 			continue
 		}
-		old.name = name
 		e.endService()
 		if !old.put(self, e.encode()) {
 			return false
@@ -412,7 +433,11 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 			}
 		}
 		maps.DeleteFunc(s.away, func(_ string, until int64) bool { return until < now })
-		e.Away = map[string]int64{}
+		if s.hasGivenWay {
+			clear(s.away)
+			e.isGivenUp = true
+		}
+		e.Creator, e.Away = s.creator, map[string]int64{}
 		for _, client := range firstClients(slices.SortedFunc(maps.Keys(s.away), s.compareAway)) {
 			e.Away[client] = s.away[client]
 		}
@@ -452,10 +477,12 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 			isOver = isOver && other.isUnused()
 		}
 		if isOver {
-			value = nil
 			for gateway := range others {
 				s.put(gateway, nil)
 			}
+		}
+		if isOver || e.isGivenUp && e.isUnused() {
+			value = nil
 		}
 		if s.isDue(e, value) {
 			if !s.put(self, value) {

@@ -1,0 +1,96 @@
+package fanout
+
+import (
+	"strings"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/gossip/share"
+)
+
+// Each shared subscription reads the log by itself, and writes its positions to flash. It stays while its members are away. So
+// the shared subscriptions of a gateway have a limit. Each counts with its entry in Site, and with shareBytes more.
+const (
+	sharesBytesMax = 1 << 20
+	shareBytes     = 900
+
+	// SiteBytesMax is enough for the entries of 16 gateways in Site.
+	SiteBytesMax = 16 * sharesBytesMax
+)
+
+// creator is the first member of a shared subscription at a gateway. The subscription counts for its holder.
+type creator struct {
+	Holder share.Holder `msgpack:"h,omitempty"`
+	Client string       `msgpack:"c,omitempty"`
+	At     int64        `msgpack:"t,omitempty"` // by Config.Seconds
+}
+
+func (r *Reader) creator() creator {
+	by := creator{Client: r.client, At: r.f.c.Seconds()}
+	if c, ok := r.s.(Client); ok {
+		by.Holder = c.Holder()
+	}
+	return by
+}
+
+func (by creator) claim(size int) share.Claim {
+	return share.Claim{Holder: by.Holder, Name: by.Client, Size: int64(size), Rank: by.At}
+}
+
+// admitShare reports whether there is room for another member of a shared subscription. mu is held.
+func (f *Fanout) admitShare(name string, by creator) bool {
+	size := len(by.Client)
+	if s := f.shares[name]; s == nil || s.hasGivenWay {
+		size += shareBytes + len(name)
+	}
+	return f.shareLimit.Admit(by.claim(size), f.shareClaims)
+}
+
+// shareClaims yields the shared subscriptions of this gateway, also those that only Site has. mu is held.
+func (f *Fanout) shareClaims(yield func(share.Claim) bool) {
+	entries := f.ownEntries()
+	claim := func(name string, by creator) share.Claim {
+		c := by.claim(shareBytes + len(name) + len(entries[name]))
+		c.End = func() { f.shareOf(name, by).giveWay() }
+		return c
+	}
+	for name, s := range f.shares {
+		if !s.hasGivenWay && !yield(claim(name, s.creator)) {
+			return
+		}
+	}
+	for name, value := range entries {
+		var e shareEntry
+		if f.shares[name] == nil && msgpack.Unmarshal(value, &e) == nil && !yield(claim(name, e.Creator)) {
+			return
+		}
+	}
+}
+
+// ownEntries returns the entries of this gateway in Site, by the names of their subscriptions.
+func (f *Fanout) ownEntries() map[string][]byte {
+	entries := map[string][]byte{}
+	if f.c.Site == nil {
+		return entries
+	}
+	self, _ := f.c.Site.Gateways()
+	for key, value := range f.c.Site.Range("") {
+		if name, gateway, _ := strings.Cut(key, "\x00"); gateway == self {
+			entries[name] = value
+		}
+	}
+	return entries
+}
+
+// giveWay ends the connections of the members. When they have left, the subscription is removed. Fanout.mu is held.
+func (s *Share) giveWay() {
+	s.change(func() { s.hasGivenWay = true })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, m := range s.members {
+		if c, ok := m.reader.s.(Client); ok {
+			c.GiveWay("shared subscriptions")
+		}
+	}
+	s.f.signalShares()
+}
