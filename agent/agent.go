@@ -27,6 +27,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/firmware/board"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
 	"cistern/segstore/table"
@@ -59,6 +60,7 @@ type Agent struct {
 	ingest       *ingest.Accumulator
 	refused      *refusedLog
 	tables       []*table.Table // run as one part
+	flash        *share.Flash
 	retained     *retained.Index
 	sessions     *table.Table // of MQTT clients
 	shares       *shares
@@ -149,6 +151,7 @@ func (a *Agent) start(parts *supervisor) {
 		a.site.start(parts)
 	}
 	parts.start("tables", a.runTables)
+	parts.start("shares of flash", func(ctx context.Context) error { return a.flash.Run(ctx, a.store.Room) })
 	parts.start("retained messages", a.retained.Run)
 	a.startGroups(parts)
 	parts.start("clock", a.bootTimes.run)

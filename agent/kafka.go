@@ -49,7 +49,7 @@ func (a *Agent) openKafka() error {
 	if a.access != nil {
 		c.Access = a.access
 	}
-	c.Routes, c.Problems, c.Metrics = a.routes, kafkaProblems{a}, a.sets[0]
+	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, kafkaProblems{a}, a.sets[0], a.flash
 	a.kafka = broker.New(c)
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
 )
@@ -50,7 +51,7 @@ func (a *Agent) openStore() error {
 	if err != nil {
 		return err
 	}
-	a.store = store
+	a.store, a.flash = store, share.NewFlash(store.Stats().MaxBytes, a.reportShortage)
 	if err := a.putStreams(); err != nil {
 		return err
 	}
@@ -191,7 +192,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 	c := mqtt.Config{
 		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.shares, Version: a.version, Metrics: a.sets[0], Logger: a.log,
-		Origin: a.origin, LoopOf: a.loopOf,
+		Flash: a.flash, Origin: a.origin, LoopOf: a.loopOf,
 	}
 	c.Limits.MemoryBytes = deviceMemory()
 	if a.site != nil {

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"sync"
 
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
 
@@ -28,7 +30,7 @@ func (a *Agent) openTables() (err error) {
 
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
-	c := retained.Config{Store: a.store, Logs: a.findLog, Metrics: a.sets[0], Logger: a.log,
+	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log,
 		Table: a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax})}
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {
@@ -109,3 +111,6 @@ func (s *site) makeTable(ctx context.Context, c metadata.StreamConfig) error {
 		}
 	}
 }
+
+// reportShortage shows a shortage of a part beside the problems of devices.
+func (a *Agent) reportShortage(s share.Shortage) { kafkaProblems{a}.Report(mqtt.ShareProblem(s)) }

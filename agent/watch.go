@@ -22,6 +22,7 @@ const (
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.gate.Poll()
+		a.flash.Measure()
 		if err := a.drainForeignStreams(); err != nil {
 			a.log.Warn("streams that were set aside can't be drained", "error", err)
 		}
@@ -39,8 +40,9 @@ func (a *Agent) watch(ctx context.Context) error {
 func (a *Agent) checkWarnings(d *status.Document) {
 	h, s := a.health, &d.Storage
 	h.Update(status.StoreLatched, s.Latched, "%s", s.LatchCause)
-	h.Update(status.DiskFullRefusing, s.Full, "%s of %s", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
-	h.Update(status.DiskNearlyFull, !s.Full && backlogShare(d) > nearlyFull,
+	isFull := s.Full || a.flash.IsFull()
+	h.Update(status.DiskFullRefusing, isFull, "%s of %s", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(status.DiskNearlyFull, !isFull && backlogShare(d) > nearlyFull,
 		"records that are not drained take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
 	h.Update(status.ClockUnset, d.Gateway.Clock == clockUnset, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	h.Update(status.ClockUnsynced, d.Gateway.Clock == clockUnsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))

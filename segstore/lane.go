@@ -335,6 +335,7 @@ func (l *lane) write() (facts []string, err error) {
 		l.register()
 	}
 	l.pos += int64(len(data))
+	l.store.openRoom.Store(int64(l.header.SizeBytes) - l.pos)
 	l.confirmed.Store(l.seq)
 	l.seq++
 	return facts, nil

@@ -211,10 +211,10 @@ func (s *Store) canFree(seg *segmentInfo, x segment.Index, may func(*Log, metada
 		if g == nil || g.Partition().Stream == "" && !g.removed.Load() {
 			return false // the partition of these batches is unknown: opening has logged that
 		}
-		c, _ := s.Stream(g.Partition().Stream)
 		next := g.liveEnd(seg.id, e.Base, e.Next)
-		if next > max(e.Base, g.StartOffset()) && (next > g.HighWatermark() || !may(g, c, next)) {
-			if !metadata.IsTable(c.Name) {
+		if next > e.Base && s.needs(need{g, next}, may) {
+			if !metadata.IsTable(g.Partition().Stream) {
+				seg.need.Store(nil) // the centre may have lost records
 				return false
 			}
 			tables[g] = next

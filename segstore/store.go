@@ -98,11 +98,12 @@ type Store struct {
 	reclaimMu   sync.Mutex // one search for room at a time
 	reclaimLast time.Duration
 
-	reclaim chan struct{} // wakes Run, which may find segments to free
-	closing atomic.Bool
-	stats   counters
-	patches patchSet
-	pacer   pacer
+	reclaim  chan struct{} // wakes Run, which may find segments to free
+	closing  atomic.Bool
+	openRoom atomic.Int64 // bytes behind the last commit, in its segment
+	stats    counters
+	patches  patchSet
+	pacer    pacer
 
 	readFailures readFailures
 
@@ -125,6 +126,8 @@ type segmentInfo struct {
 	lastSeq uint64
 	age     int64 // ms
 	sealed  atomic.Bool
+
+	need atomic.Pointer[need] // see isNeeded; nil if it is not known
 }
 
 func (c *Config) setDefaults() error {

@@ -74,6 +74,9 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 				err = check.check(in.Topic, records)
 				<-s.producing.checks
 			}
+			if err == nil && !s.cfg.Flash.Take(s.holderOf(c), c.address().String(), len(records)) {
+				err = refuse(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")
+			}
 			if err != nil {
 				p.fail(answer, err)
 				continue

@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/replica"
 )
 
@@ -42,7 +43,8 @@ type Config struct {
 	// Shaper corrects the times of records that were stored before the clock was set. nil: they stay as they are.
 	Shaper *shape.Shaper
 
-	Leader Leader // takes the batches of clients
+	Leader Leader       // takes the batches of clients
+	Flash  *share.Flash // nil if each client may fill the flash
 	// Producers returns the producers of a partition, if this gateway has a replica.
 	Producers func(metadata.PartitionID) (all []replica.ActiveProducer, ok bool)
 

@@ -8,19 +8,26 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/gossip/share"
 )
 
 // Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
 
-// Holder implements fanout.Client. Before the login the holder is the address. Without users, a user name proves nothing unless it is in
-// a certificate.
+// Holder implements fanout.Client. Before the login the holder is the address.
 func (c *conn) Holder() share.Holder {
-	user := ""
-	if c.isClient.Load() && (c.certified || c.s.config.Auth != nil) {
-		user = c.user
+	if c.isClient.Load() {
+		return c.holder
 	}
-	return share.HolderOf(user, addressOf(c.net.RemoteAddr()))
+	return share.HolderOf("", addressOf(c.net.RemoteAddr()))
+}
+
+// provenUser returns the user of o, or "" if the name proves nothing: without users, a client may send any.
+func (s *Server) provenUser(o session.Owner) string {
+	if o.Certified || s.config.Auth != nil {
+		return o.User
+	}
+	return ""
 }
 
 // admit starts to serve a new connection, and returns false if the server stops.
@@ -44,9 +51,10 @@ func (s *Server) admitClient(c *conn) error {
 	s.mu.Lock()
 	replacesOther := s.clients[c.client] != nil
 	s.mu.Unlock()
+	c.holder = share.HolderOf(s.provenUser(c.owner()), addressOf(c.net.RemoteAddr()))
 	c.isClient.Store(true)
 	switch {
-	case c.slot.LogIn(c.Holder().User, replacesOther):
+	case c.slot.LogIn(c.holder.User, replacesOther):
 		return nil
 	case c.ended.Load():
 		return errEnded

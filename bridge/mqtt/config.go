@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
@@ -94,6 +95,8 @@ type Config struct {
 	Shares   fanout.Site                                    // nil if only clients of this gateway share subscriptions
 	Sessions session.Store                                  // nil if sessions end with this process
 	Access   Access                                         // nil if every client may use every topic
+
+	Flash *share.Flash // nil if each client may fill the flash
 
 	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.
 	Origin message.Origin

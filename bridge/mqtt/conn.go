@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 )
 
 // conn is the connection of one client.
@@ -90,6 +91,7 @@ type conn struct {
 	// For the limits of connections and memory, see admit.go.
 	slot     *admission.Conn
 	isClient atomic.Bool  // the client has logged in, so its names are constant
+	holder   share.Holder // set before isClient
 	bytes    atomic.Int64 // reserved from Server.memory
 	grownAt  atomic.Int64 // Unix time in ns of the last increase of bytes
 }

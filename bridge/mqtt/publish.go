@@ -182,6 +182,7 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	}
 	m := &c.scratch.mapper
 	form := c.router.form(d, client)
+	form.Holder = c.holder
 	if p.QoS == 2 && c.expiry != 0 {
 		form.Client, form.Number, form.IsNumbered = c.client, c.incoming.next-1, true
 	}
@@ -191,6 +192,9 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	}
 	if p.QoS == 0 {
 		c.s.fanout.PublishEarly(d.partition, d.topic, r)
+	}
+	if !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
+		return errFlashShare
 	}
 	return c.s.config.Appender.Append(ctx, d.partition, r, done, seq)
 }

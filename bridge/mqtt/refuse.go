@@ -25,7 +25,8 @@ var (
 	errUnrouted = errors.New("no route for this topic")
 	errReserved = errors.New("topics that start with $ are reserved for the broker")
 	// errNotice is for notices of a Mosquitto bridge about itself. They are confirmed, and not stored.
-	errNotice = errors.New("a notice of a bridge")
+	errNotice     = errors.New("a notice of a bridge")
+	errFlashShare = fmt.Errorf("%w for this client: it has taken more than is left for all others", ingest.ErrFull)
 	// errBehind is for messages behind a postponed one for the same partition.
 	errBehind = errors.New("an earlier message waits")
 )

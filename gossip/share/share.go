@@ -67,7 +67,7 @@ func (s Shortage) String() string {
 	if s.Prefix == "" {
 		return "it has the most " + s.Thing
 	}
-	return fmt.Sprintf("it has the most %s, mainly for %.64q", s.Thing, s.Prefix+"…")
+	return fmt.Sprintf("it has the most %s, mainly for names that begin with %.64q", s.Thing, s.Prefix)
 }
 
 // Limit is the limit of a shared thing. It has no list of claims: its owner has them anyway, and passes them at the limit.

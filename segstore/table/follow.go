@@ -43,7 +43,7 @@ type entry struct {
 	value  []byte
 }
 
-func (e entry) size(key string) int { return entryBytes + len(key) + len(e.value) }
+func (e entry) size(key string) int { return SizeOf(key, e.value) }
 
 // set applies one record, and reports whether the value of its key has changed.
 func (v *values) set(r *batch.Record) (changes bool) {

@@ -128,11 +128,19 @@ func (t *Table) Exists() bool {
 // a moment after a change of the leader, two gateways may lead.
 func (t *Table) Leads() bool { return t.role() == replica.RoleLeader }
 
-// Share returns the part of BytesMax that is in use.
-func (t *Table) Share() float64 {
+// Usage returns the bytes that are in use, and their limit.
+func (t *Table) Usage() (used, max int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return float64(t.values.bytes+t.reserved) / float64(t.c.BytesMax)
+	return t.values.bytes + t.reserved, t.c.BytesMax
+}
+
+// SizeOf returns the bytes that a key and its value use. A key without a value uses none.
+func SizeOf(key string, value []byte) int {
+	if len(value) == 0 {
+		return 0
+	}
+	return entryBytes + len(key) + len(value)
 }
 
 // Get returns the value of a key. Do not change it.

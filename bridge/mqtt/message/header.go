@@ -23,10 +23,10 @@ const (
 	headerCorrelationData = "mqtt.correlation-data"
 	headerExpiry          = "mqtt.expiry" // seconds
 	headerContentType     = "content-type"
-	HeaderRefused         = "cistern.refused" // why the message was refused; only refused messages have this and the next three
-	headerUser            = "cistern.user"
-	headerAddress         = "cistern.address"
-	headerSize            = "cistern.size" // of the whole payload, in bytes
+	HeaderRefused         = "cistern.refused" // why the message was refused; only refused messages have this and cistern.size
+	headerUser            = "cistern.user"    // of a refused message; the holder of a retained one
+	headerAddress         = "cistern.address" // the same
+	headerSize            = "cistern.size"    // of the whole payload, in bytes
 	headerSite            = "cistern.site"
 	headerClock           = batch.HeaderClock // always the last header: see batch.Record.ClockMark
 )

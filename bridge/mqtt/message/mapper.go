@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/share"
 	"cistern/segstore/batch"
 )
 
@@ -39,6 +40,8 @@ type Form struct {
 	Number     uint32
 	IsNumbered bool
 
+	Holder share.Holder // written to a header if the message is retained
+
 	Refusal *Refusal // nil if the message was not refused
 
 	// ClockMark appends the value of the header cistern.clock. It is nil if the clock is right.
@@ -66,12 +69,8 @@ func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 		r.Value = emptyValue
 	}
 	m.addFlags(p)
-	if f.Topic != "" {
-		m.add(headerTopic, UnsafeBytes(f.Topic))
-	}
-	if f.Client != "" {
-		m.add(HeaderClient, UnsafeBytes(f.Client))
-	}
+	m.addText(headerTopic, f.Topic)
+	m.addText(HeaderClient, f.Client)
 	if f.IsNumbered {
 		m.add(headerID, appendID(m.id[:0], p.PacketID, f.Number))
 	}
@@ -80,6 +79,10 @@ func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 	}
 	if f.Refusal != nil {
 		m.addRefusal(f.Refusal)
+	}
+	if p.Retain {
+		m.addText(headerUser, f.Holder.User)
+		m.addText(headerAddress, f.Holder.Address)
 	}
 	if len(f.Site) > 0 {
 		m.add(headerSite, f.Site)
@@ -112,16 +115,21 @@ func (m *Mapper) addFlags(p *packet.Publish) {
 
 func (m *Mapper) addRefusal(r *Refusal) {
 	m.add(HeaderRefused, UnsafeBytes(r.Reason))
-	for _, f := range [...]struct{ name, value string }{{HeaderClient, r.Client}, {headerUser, r.User}, {headerAddress, r.Address}} {
-		if f.value != "" {
-			m.add(f.name, UnsafeBytes(f.value))
-		}
-	}
+	m.addText(HeaderClient, r.Client)
+	m.addText(headerUser, r.User)
+	m.addText(headerAddress, r.Address)
 	m.add(headerSize, strconv.AppendInt(nil, int64(r.Size), 10))
 }
 
 func (m *Mapper) add(name string, value []byte) {
 	m.record.Headers = append(m.record.Headers, batch.RecordHeader{Key: name, Value: value})
+}
+
+// addText adds a header, unless its value is empty.
+func (m *Mapper) addText(name, value string) {
+	if value != "" {
+		m.add(name, UnsafeBytes(value))
+	}
 }
 
 func (m *Mapper) addProperties(p *packet.Properties) {

@@ -6,13 +6,15 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/batch"
 )
 
 // Message is an MQTT message on its way to subscribers. Subscribers share it, and it never changes.
 type Message struct {
 	Topic      string
-	Client     string // client id of the publisher, if the record has it
+	Client     string       // client id of the publisher, if the record has it
+	Holder     share.Holder // of a retained message, if the record has it
 	Payload    []byte
 	QoS        byte
 	Retain     bool
@@ -96,6 +98,10 @@ func (m *Message) setHeader(name string, value []byte) {
 		m.Retain = true
 	case HeaderClient:
 		m.Client = string(value)
+	case headerUser:
+		m.Holder.User = string(value)
+	case headerAddress:
+		m.Holder.Address = string(value)
 	default:
 		if !isReserved(name) && len(name) <= packet.StringBytesMax && len(value) <= packet.StringBytesMax && isText(UnsafeBytes(name)) && isText(value) {
 			m.Properties.AddUser(name, string(value))

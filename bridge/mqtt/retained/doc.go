@@ -32,8 +32,8 @@
 //
 // # Limits
 //
-// Large messages may fill half of the table. Of further ones the table has only the place of the
-// record, and the message ends when retention deletes the record. When the table is full
-// ([TableBytesMax]), messages of further topics are not retained. Messages that end or are not
-// retained are counted, and [Index.Problem] names the topic.
+// When the table ([TableBytesMax]) or recent is full, the holder with the most gives way: see package share. For that, the
+// record of a retained message has its holder in a header. Of a large message the table then keeps only the place of the
+// record, and the message ends when retention deletes the record. A small one is not retained. Such messages are counted,
+// and [Index.Problem] names the topic.
 package retained

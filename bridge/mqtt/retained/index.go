@@ -20,7 +20,9 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/human"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/table"
 )
@@ -30,10 +32,10 @@ const (
 	TableBytesMax = 16 << 20               // size of the table: topics, payloads, and about 100 bytes for each
 	ValueBytesMax = metadata.BatchBytesMax // of one message in the table: each record fits
 
-	// Messages above smallBytesMax are large. They may fill only a part of the table, so that the pictures
-	// of some cameras don't take the room of all other topics.
+	// Messages may fill the table up to messagesBytesMax. The rest is for positions, and for leaders that write at once.
+	messagesBytesMax = TableBytesMax / 32 * 31
+	// Of a message above smallBytesMax, the table keeps the place of its record if there is no room for more.
 	smallBytesMax = 64 << 10
-	largeBytesMax = TableBytesMax / 2
 
 	recentBytesMax  = 8 << 20 // size of recent
 	recentInlineMax = 4 << 10 // larger payloads are not in recent: they are read from the log when they are delivered
@@ -55,8 +57,9 @@ type Config struct {
 	Store *segstore.Store                 // the logs on this gateway
 	Leads func(metadata.PartitionID) bool // reports whether this gateway leads a partition; nil if it leads all
 
-	Metrics *metrics.Set // nil for a new set
-	Logger  *slog.Logger // nil for slog.Default()
+	Report  func(share.Shortage) // nil if shortages are only counted
+	Metrics *metrics.Set         // nil for a new set
+	Logger  *slog.Logger         // nil for slog.Default()
 }
 
 // Index has the retained messages of all topics. It implements fanout.Retained.
@@ -69,6 +72,7 @@ type Index struct {
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
 	topics []string         // of recent, sorted
 	bytes  int              // size of recent
+	limit  share.Limit      // of recent
 	warned time.Time        // when noteProblem has logged last
 
 	problem   string // the last message without room
@@ -84,6 +88,7 @@ func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
 	return &Index{c: c, recent: map[string]value{}, led: map[metadata.PartitionID]*progress{},
+		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
 }
@@ -162,8 +167,8 @@ func (x *Index) Observe(m *message.Message) {
 	}
 	size += len(v)
 	if !isKnown {
-		if x.bytes+size > recentBytesMax {
-			x.refuse(m.Topic, "more than "+strconv.Itoa(recentBytesMax>>20)+" MiB of retained messages are not in the table yet")
+		if x.bytes+size > recentBytesMax && !x.admitRecent(m, size) {
+			x.refuse(m.Topic, noRoom)
 			return
 		}
 		at, _ := slices.BinarySearch(x.topics, m.Topic)
@@ -210,13 +215,11 @@ func (x *Index) prune() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.topics = slices.DeleteFunc(x.topics, func(topic string) bool {
-		v := x.recent[topic]
-		if !x.isCovered(v) {
-			return false
+		isCovered := x.isCovered(x.recent[topic])
+		if isCovered {
+			x.removeRecent(topic)
 		}
-		delete(x.recent, topic)
-		x.bytes -= entryBytes + len(topic) + len(v)
-		return true
+		return isCovered
 	})
 }
 

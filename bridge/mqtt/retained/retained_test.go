@@ -192,13 +192,13 @@ func TestLargeMessage(t *testing.T) {
 	})
 }
 
-// Large messages beyond their part of the table end with their records. They are named before, and counted then.
+// Large messages for which the table has no room end with their records. They are named before, and counted then.
 func TestTooManyLargeMessages(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
 		defer g.stop()
 		picture := strings.Repeat("x", 900_000)
-		fit := largeBytesMax / len(picture)
+		fit := messagesBytesMax / len(picture)
 		for n := range fit + 1 {
 			s.publish(0, fmt.Sprint("camera/", n), picture)
 			time.Sleep(2 * updateInterval)

@@ -5,7 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
+	"maps"
 	"time"
 
 	"cistern/bridge/mqtt/message"
@@ -244,27 +244,10 @@ func (c *collector) add(m *message.Message) {
 func (x *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
-	// The first change is the position from which this update was read. If the update arrives late, the position is set
-	// back with it, and the new leader reads all later records again: see Order in doc.go.
-	changes := []table.Change{positionChange(p, g.next)}
-	var large []string
-	for topic, v := range found {
-		switch {
-		case !x.needs(topic, v):
-		case len(v) > smallBytesMax:
-			large = append(large, topic)
-		default:
-			changes = append(changes, x.changeOf(topic, v))
-		}
-	}
-	written, hasMessages := x.c.Store.Stats().BytesWritten, len(changes) > 1 || len(large) > 0
+	maps.DeleteFunc(found, func(topic string, v value) bool { return !x.needs(topic, v) })
+	written, hasMessages := x.c.Store.Stats().BytesWritten, len(found) > 0
 	if hasMessages {
-		if err := x.putAll(ctx, changes); err != nil {
-			return err
-		}
-	}
-	for _, topic := range large {
-		if err := x.putLarge(ctx, changes[0], topic, found[topic]); err != nil {
+		if err := x.putMessages(ctx, positionChange(p, g.next), found); err != nil {
 			return err
 		}
 	}
@@ -281,33 +264,34 @@ func (x *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	return nil
 }
 
-// putLarge writes a large message to the table, in a batch of its own, since two may not fit a segment. position is the
-// first change of the update. If there is no room for the message, the table gets the place of its record.
-func (x *Index) putLarge(ctx context.Context, position table.Change, topic string, v value) error {
-	used := len(v)
-	for other, stored := range x.c.Table.Range("") {
-		if len(stored) > smallBytesMax && other != topic {
-			used += len(stored)
+// putMessages writes messages to the table, by topic. Each write begins with position, from which the messages were read. If
+// it arrives late, the position is set back with it, and the new leader reads all later records again: see Order in doc.go.
+func (x *Index) putMessages(ctx context.Context, position table.Change, found map[string]value) error {
+	freeing, small := x.makeRoom(found), []table.Change{}
+	writes := [][]table.Change{freeing}
+	for topic, v := range found {
+		if len(v) > smallBytesMax { // two of them may not fit a segment
+			writes = append(writes, []table.Change{{Key: topic, Value: v}})
+		} else {
+			small = append(small, x.changeOf(topic, v))
 		}
 	}
-	if used <= largeBytesMax {
-		changes := []table.Change{position, {Key: topic, Value: v}}
-		x.c.Table.PutAll(ctx, changes)
-		if err := changes[1].Err; !hasNoRoom(err) {
+	for _, changes := range append(writes, small) {
+		if len(changes) == 0 {
+			continue
+		}
+		if err := x.putAll(ctx, append([]table.Change{position}, changes...)); err != nil {
 			return err
 		}
 	}
-	x.noteInLog(topic)
-	p, _ := v.header()
-	p.kind = inLog
-	return x.putAll(ctx, []table.Change{position, {Key: topic, Value: p.append(nil)}})
+	return nil
 }
 
 // noteInLog notes a message of which the table has only the place.
 func (x *Index) noteInLog(topic string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.noteProblem(topic, fmt.Sprintf("ends with the retention of its stream: messages above %d KiB have %d MiB together", smallBytesMax>>10, largeBytesMax>>20))
+	x.noteProblem(topic, "ends with the retention of its stream: "+noRoom)
 }
 
 // hasNoRoom reports whether the table has refused a value because of its size.
@@ -348,8 +332,7 @@ func (x *Index) changeOf(topic string, v value) table.Change {
 	return table.Change{Key: topic, Value: v}
 }
 
-// putAll writes changes to the table. If there is no room for a message, its topic has no retained
-// message any more.
+// putAll writes changes to the table. If there is no room for a message, it gives way.
 func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
 	x.c.Table.PutAll(ctx, changes)
 	var refused []table.Change
@@ -357,10 +340,7 @@ func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
 		switch {
 		case c.Err == nil:
 		case !isPosition(c.Key) && len(c.Value) > 0 && hasNoRoom(c.Err):
-			x.mu.Lock()
-			x.refuse(c.Key, c.Err.Error())
-			x.mu.Unlock()
-			refused = append(refused, table.Change{Key: c.Key})
+			refused = append(refused, x.giveWay(c.Key, c.Value, c.Err.Error()))
 		default:
 			return c.Err
 		}
@@ -368,7 +348,7 @@ func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
 	if refused == nil {
 		return nil
 	}
-	return x.putAll(ctx, refused) // delete the older messages of these topics
+	return x.putAll(ctx, refused) // replace the older messages of these topics
 }
 
 // restart is called when a log ends before the position in the table, since its stream was removed

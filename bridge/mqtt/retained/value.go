@@ -4,19 +4,21 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 )
 
 // value is a retained message as bytes, in the table and in recent:
 //
 //	1 kind · v partition · v offset · v time in ms since 1970 · v length · stream ·
-//	if kind is whole: v length · client id · the message as an MQTT 5 PUBLISH without its topic
+//	v length · client id, 0, address, 0, user · if kind is whole: the message as an MQTT 5 PUBLISH without its topic
 //
-// where v is a varint.
+// where v is a varint. Older versions wrote neither address nor user, and the client id only if kind is whole.
 type value []byte
 
 // Kinds of values. Unknown kinds, of later versions, are ignored.
@@ -49,10 +51,10 @@ func encode(m *message.Message, kind byte) value {
 		p.flags |= expires
 	}
 	v := p.append(make([]byte, 0, 64+len(m.Client)+len(m.Payload)))
+	v = appendText(v, m.Client+"\x00"+m.Holder.Address+"\x00"+m.Holder.User)
 	if kind != whole {
 		return v
 	}
-	v = appendText(v, m.Client)
 	publish := packet.Publish{Topic: hiddenTopic, QoS: m.QoS, PacketID: 1, Payload: m.Payload, Properties: m.Properties}
 	return publish.AppendTo(v, packet.V5)
 }
@@ -85,6 +87,22 @@ func (v value) header() (p valueHeader, rest []byte) {
 		p.kind, p.flags = v[0]&kindMask, v[0]&^kindMask
 	}
 	return p, r.b
+}
+
+// sender returns the client id and the holder of the message's publisher, and the rest of v behind them.
+func (v value) sender() (client string, h share.Holder, rest []byte) {
+	_, rest = v.header()
+	r := reader{rest}
+	client, h.Address, _ = strings.Cut(string(r.text()), "\x00")
+	h.Address, h.User, _ = strings.Cut(h.Address, "\x00")
+	return client, h, r.b
+}
+
+// withoutMessage returns a value of the kind inLog for the record of v.
+func (v value) withoutMessage() value {
+	p, _ := v.header()
+	_, h, _ := v.sender()
+	return encode(&message.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h}, inLog)
 }
 
 // reader reads the fields of a value. After an error b is nil, and all fields are zero.
@@ -132,18 +150,17 @@ func (v value) repeats(old value) bool {
 
 // message returns the message of a value, or nil if the kind is not whole, or v can't be read.
 func (v value) message(topic string) *message.Message {
-	p, rest := v.header()
-	r := reader{rest}
-	client := r.text()
-	if p.kind != whole || len(r.b) == 0 {
+	p, _ := v.header()
+	client, holder, rest := v.sender()
+	if p.kind != whole || len(rest) == 0 {
 		return nil
 	}
-	_, n := binary.Uvarint(r.b[1:]) // the remaining length of the PUBLISH
+	_, n := binary.Uvarint(rest[1:]) // the remaining length of the PUBLISH
 	var publish packet.Publish
-	if n <= 0 || publish.Decode(packet.V5, r.b[0]&0x0f, slices.Clone(r.b[1+n:])) != nil {
+	if n <= 0 || publish.Decode(packet.V5, rest[0]&0x0f, slices.Clone(rest[1+n:])) != nil {
 		return nil
 	}
-	m := &message.Message{Topic: topic, Client: string(client), Payload: publish.Payload, QoS: publish.QoS, Retain: true,
+	m := &message.Message{Topic: topic, Client: client, Holder: holder, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
 		Time: time.UnixMilli(p.time), ClockUnset: p.flags&clockUnset != 0, Properties: publish.Properties,
 		Partition: p.partition, Offset: p.offset, Size: message.Overhead + len(topic) + len(v)}
 	m.SetExpires()

@@ -44,7 +44,7 @@ func TestParkedSessions(t *testing.T) {
 		s.Heal(st.gateway)
 		s.Decide()
 		time.Sleep(time.Minute)
-		if st.c.Parked.Share() > 0 {
+		if used, _ := st.c.Parked.Usage(); used > 0 {
 			t.Error("sessions are still parked")
 		}
 		wantSession(t, d.connect(s.stores[1]))

@@ -138,7 +138,8 @@ func (s *Durable) setReady() {
 func (s *Durable) takeDirty() (clients []*client, numbers []int, changes []table.Change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isFull := s.c.Table.Share() > newShareMax
+	used, max := s.c.Table.Usage()
+	isFull := float64(used) > newShareMax*float64(max)
 	for len(s.dirty) > 0 && len(clients) < writesMax {
 		cl := s.dirty[0]
 		s.dirty[0] = nil

@@ -1,0 +1,102 @@
+package retained
+
+import (
+	"maps"
+	"slices"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/human"
+	"cistern/gossip/share"
+	"cistern/segstore/table"
+)
+
+const noRoom = "there is no room for it, and its user or address has the most"
+
+// Classes of a holder's messages. The higher class gives way first, and in a class the newest message.
+const (
+	rankKnown = iota << 60
+	rankNew   // of a topic that had no retained message
+	rankLarge // it loses least, since its record is still in the log
+)
+
+// claim returns the claim of a topic's message.
+func (v value) claim(topic string, size int, class int64, end func()) share.Claim {
+	p, _ := v.header()
+	_, holder, _ := v.sender()
+	if len(v) > smallBytesMax {
+		class = rankLarge
+	}
+	return share.Claim{Holder: holder, Name: topic, Size: int64(size), Rank: class + p.time, End: end}
+}
+
+// makeRoom returns the changes that free room in the table for new messages. If some of these have to give way themselves,
+// it removes them from found.
+func (x *Index) makeRoom(found map[string]value) (changes []table.Change) {
+	all := func(yield func(string, value) bool) {
+		for topic, v := range x.c.Table.Range("") {
+			if !isPosition(topic) && found[topic] == nil && !yield(topic, v) {
+				return
+			}
+		}
+		maps.All(found)(yield)
+	}
+	size := 0
+	for topic, v := range all {
+		size += table.SizeOf(topic, v)
+	}
+	if size <= messagesBytesMax {
+		return nil
+	}
+	var claims []share.Claim
+	for topic, v := range all {
+		class := int64(rankNew)
+		_, isStored := x.c.Table.Get(topic)
+		if isStored {
+			class = rankKnown
+		}
+		claims = append(claims, v.claim(topic, table.SizeOf(topic, v), class, func() {
+			delete(found, topic)
+			if c := x.giveWay(topic, v, noRoom); isStored || c.Value != nil {
+				changes = append(changes, c)
+			}
+		}))
+	}
+	limit := share.Limit{Thing: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: x.c.Report}
+	limit.Trim(slices.Values(claims))
+	return changes
+}
+
+// giveWay returns the change of the table for a message without room. A large message ends with its record. A small one is
+// not retained.
+func (x *Index) giveWay(topic string, v value, why string) table.Change {
+	if len(v) > smallBytesMax {
+		x.noteInLog(topic)
+		return table.Change{Key: topic, Value: v.withoutMessage()}
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.refuse(topic, why)
+	return table.Change{Key: topic}
+}
+
+// admitRecent reports whether recent gets room for the message of a new topic. The mutex is held.
+func (x *Index) admitRecent(m *message.Message, size int) bool {
+	claims := func(yield func(share.Claim) bool) {
+		for topic, v := range x.recent {
+			if !yield(v.claim(topic, entryBytes+len(topic)+len(v), rankKnown, func() { x.removeRecent(topic) })) {
+				return
+			}
+		}
+	}
+	if !x.limit.Admit(share.Claim{Holder: m.Holder, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
+		return false
+	}
+	x.topics = slices.DeleteFunc(x.topics, func(topic string) bool { return x.recent[topic] == nil })
+	return true
+}
+
+// removeRecent removes a message from recent, but not from topics. The mutex is held.
+func (x *Index) removeRecent(topic string) {
+	x.bytes -= entryBytes + len(topic) + len(x.recent[topic])
+	delete(x.recent, topic)
+}

@@ -1,0 +1,63 @@
+package segstore
+
+import (
+	"context"
+
+	"cistern/gossip/metadata"
+)
+
+// need is a log's records in a segment, up to an offset.
+type need struct {
+	log  *Log // nil if the segment is not needed
+	next int64
+}
+
+// Room returns about how many bytes the store can take before it refuses records: those of free slots, and of segments that
+// may be dropped. It stops counting above atMost, or when ctx ends. The first call may read many footers.
+func (s *Store) Room(ctx context.Context, atMost int64) int64 {
+	room := int64(s.pool.room()-s.reservedSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
+	for lane := range uint8(len(s.lanes)) {
+		for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
+			if room > atMost || ctx.Err() != nil {
+				return room
+			}
+			if !s.isNeeded(seg) {
+				room += seg.size
+			}
+		}
+	}
+	return max(0, room)
+}
+
+// isNeeded reports whether a sealed segment has records that may not be dropped. It keeps the reason, so that it reads the
+// footer again only when that has ended. Tables don't count, since they move their values when room is needed.
+func (s *Store) isNeeded(seg *segmentInfo) bool {
+	if n := seg.need.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
+		return n.log != nil
+	}
+	s.reclaimMu.Lock()
+	defer s.reclaimMu.Unlock()
+	if s.segment(seg.id) == nil { // it was freed meanwhile
+		return false
+	}
+	x, err := s.summary(seg)
+	if err != nil {
+		return true
+	}
+	var found need
+	for ref, e := range x {
+		if g := s.logByRef(ref); g != nil && !metadata.IsTable(g.Partition().Stream) {
+			if n := (need{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) {
+				found = n
+			}
+		}
+	}
+	seg.need.Store(&found)
+	return found.log != nil
+}
+
+// needs reports whether a log still has records of n that are not confirmed, or for which may returns false.
+func (s *Store) needs(n need, may func(*Log, metadata.StreamConfig, int64) bool) bool {
+	c, _ := s.Stream(n.log.Partition().Stream)
+	return n.next > n.log.StartOffset() && (n.next > n.log.HighWatermark() || !may(n.log, c, n.next))
+}
