@@ -73,7 +73,7 @@ type Agent struct {
 	gate         *pace.Gate     // limits the uplink; nil without one
 	uplinkMeter  connMeter
 	readers      atomic.Pointer[[]*reader]       // of external brokers; nil until devices can connect
-	users        *users.Verifier                 // of MQTT and Kafka clients; nil if they need none
+	users        *users.Verifier                 // of MQTT and Kafka clients; nil without a password file and a site
 	access       *access.File                    // nil if every client may use every topic
 	mqtt         atomic.Pointer[mqtt.Server]     // nil until devices can connect
 	sessionStore atomic.Pointer[session.Durable] // of MQTT clients; nil until devices can connect
@@ -209,6 +209,9 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	}
 	a.mqtt.Store(server)
 	a.sessionStore.Store(sessions)
+	if a.site != nil {
+		parts.start("users", a.site.users.countChanges)
+	}
 	parts.start("sessions", sessions.Run)
 	parts.start("mqtt", a.whileMember(server.Run))
 	parts.start("external brokers", a.whileMember(a.readBrokers))

@@ -43,8 +43,11 @@ func (a *Agent) openKafka() error {
 		c.Producers = a.site.replicas.Producers
 		c.Self = func() metadata.NodeID { self, _ := a.site.replicas.Self(); return self }
 	}
-	if a.users != nil {
+	if a.config.KafkaHasUsers() {
 		c.Auth = a.users
+	}
+	if a.users != nil {
+		c.Accounts = a.users.Account
 	}
 	if a.access != nil {
 		c.Access = a.access

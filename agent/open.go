@@ -169,7 +169,7 @@ func (a *Agent) openUsers() (err error) {
 	if m.ACLFile != "" {
 		a.access = access.Open(m.ACLFile)
 	}
-	if !a.config.KafkaHasUsers() { // then MQTT clients have none, either
+	if m.PasswordFile == "" && a.site == nil {
 		return nil
 	}
 	if a.users, err = users.NewVerifier(m.PasswordFile); err != nil {
@@ -182,6 +182,20 @@ func (a *Agent) openUsers() (err error) {
 	return nil
 }
 
+// accessRevision implements mqtt.Config.Revision.
+func (a *Agent) accessRevision() (sum uint64) {
+	if a.users != nil {
+		sum += a.users.Revision()
+	}
+	if a.site != nil {
+		sum += a.site.users.changes.Load()
+	}
+	if a.access != nil {
+		sum += a.access.Revision()
+	}
+	return sum
+}
+
 // isOpen reports whether everybody on the network can use a listener.
 func isOpen(anonymous, loopback bool, s *certs.Server) bool {
 	return anonymous && !loopback && (s.CAFile == "" || s.ClientCertificate == certs.Optional)
@@ -192,7 +206,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 	c := mqtt.Config{
 		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.shares, Version: a.version, Metrics: a.sets[0], Logger: a.log,
-		Flash: a.flash, Origin: a.origin, LoopOf: a.loopOf,
+		Flash: a.flash, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
 	}
 	c.Limits.MemoryBytes = deviceMemory()
 	if a.site != nil {
@@ -200,6 +214,9 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 	}
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
 		c.Auth = a.users
+	}
+	if a.users != nil {
+		c.Accounts = a.users.Account
 	}
 	if a.access != nil {
 		c.Access = a.access

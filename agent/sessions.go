@@ -14,8 +14,8 @@ import (
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	c := session.Config{Table: a.sessions, Gateway: a.config.Gateway.Name, Logger: a.log,
-		Publish: func(client, user string, w *session.Will, done func(error)) {
-			(*server).PublishWill(client, user, w, done)
+		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
+			(*server).PublishWill(client, o, w, done)
 		},
 		Live: func() map[metadata.PartitionID]int64 { return (*server).LivePositions() },
 	}

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"cistern/agent/operator"
 	"cistern/agent/status"
@@ -33,6 +35,8 @@ type siteUsers struct {
 	site      string      // name
 	old       *users.File // from before the operators
 
+	changes atomic.Uint64 // of the table
+
 	mu      sync.Mutex
 	checked map[string]checkedUser // by name
 }
@@ -43,10 +47,13 @@ type checkedUser struct {
 	counts bool
 }
 
+// usersBytes is the size of the table. It is enough for 12,000 signed users with keys for SCRAM.
+const usersBytes = 6 << 20
+
 // openSiteUsers opens the table of users.
 func (a *Agent) openSiteUsers() (*siteUsers, error) {
 	u := &siteUsers{a: a, operators: a.config.Site.OperatorKeys(), site: a.config.Gateway.Site, checked: map[string]checkedUser{}}
-	u.Table = a.openTable(table.Config{Name: users.Table, Choose: u.operators.Choose(users.Table, u.site)})
+	u.Table = a.openTable(table.Config{Name: users.Table, BytesMax: usersBytes, Choose: u.operators.Choose(users.Table, u.site)})
 	return u, u.openOld(filepath.Join(a.config.Gateway.Data, "users-without-signature"))
 }
 
@@ -75,14 +82,24 @@ func (u *siteUsers) openOld(file string) (err error) {
 	return err
 }
 
-// Get implements users.Directory. It returns only users that count.
+// Get implements users.Directory. It returns only users that count, and removed ones.
 func (u *siteUsers) Get(name string) (hash []byte, ok bool) {
 	value, ok := u.Table.Get(name)
 	if !ok || !u.counts(name, value) {
 		return nil, false
 	}
-	hash = operator.Value(value)
-	return hash, len(hash) > 0
+	if hash = operator.Value(value); len(hash) == 0 {
+		return []byte(users.Removed), true
+	}
+	return hash, true
+}
+
+// countChanges counts the changes of the table until ctx ends.
+func (u *siteUsers) countChanges(ctx context.Context) error {
+	for range u.Changes(ctx) {
+		u.changes.Add(1)
+	}
+	return nil
 }
 
 // counts reports whether a value of the table is signed by an operator, or need not be.
@@ -122,14 +139,21 @@ func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
 			return fmt.Errorf("user %q was changed meanwhile; try again", name)
 		}
 	}
-	return u.a.putOrder(ctx, u.Table, name, []byte(value))
+	return u.a.putOrder(ctx, u.Table, name, []byte(cmp.Or(value, users.Removed))) // an empty value would delete the name
 }
 
 // Users implements status.UserAdmin.
 func (u *siteUsers) Users(context.Context) (*status.SiteUsers, error) {
-	all := &status.SiteUsers{Site: u.site, Signed: len(u.operators) > 0, Users: []status.SiteUser{}}
+	all := &status.SiteUsers{Site: u.site, Signed: len(u.operators) > 0, Users: []status.SiteUser{}, SCRAM: true}
+	for _, m := range u.a.site.image().Members {
+		all.SCRAM = all.SCRAM && m.Version == u.a.version
+	}
 	for name, value := range u.Range("") {
-		all.Users = append(all.Users, status.SiteUser{Name: name, Value: string(value), Counts: u.counts(name, value)})
+		user := status.SiteUser{Name: name, Value: string(value), Counts: u.counts(name, value)}
+		if user.Value == users.Removed {
+			user.Value = ""
+		}
+		all.Users = append(all.Users, user)
 	}
 	return all, nil
 }

@@ -22,7 +22,7 @@ var replacements = func() (all []replacement) {
 		add(name+`("?\s*[=:]\s*)(?:"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|[^\s,"']+)`, name+`$1"…"`)
 	}
 	add(`user (\\?["'])[^"'\\\n]*(\\?["'])`, `user $1…$2`)
-	for _, kind := range []string{"6", "7", "argon2i", "argon2id"} { // hashes of passwords; see package users
+	for _, kind := range []string{"6", "7", "argon2i", "argon2id", "scram"} { // hashes of passwords; see package users
 		add(`\$`+kind+`\$[\w./+=,$-]+`, "…")
 	}
 	add(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|$)`, "…")

@@ -46,7 +46,7 @@ unchanged.
 
 const userAddHelp = `Add creates a user, or changes the password of an existing one. It asks for the
 password twice, or reads it from the first line of stdin if that is not a
-terminal.
+terminal. Connections with the former password end within seconds.
 
 --generate makes a random password and prints it once. Devices log in faster
 with it: a random password can't be guessed, so its hash need not be slow.
@@ -63,7 +63,9 @@ one per line.
     $ cistern user list --file users
 `
 
-const userRemoveHelp = `Remove deletes a user. Its open connections stay open.
+const userRemoveHelp = `Remove deletes a user. Its open connections end within seconds, and its wills
+are not published. A certificate with its name is refused, until the user is
+added again.
 
     $ cistern user remove press-7
     $ cistern user remove press-7 --file users
@@ -86,6 +88,8 @@ func newUser() *cobra.Command {
 type userList struct {
 	file string // "" for the users of the site
 	site gatewayFlags
+
+	lacksSCRAM bool // put has left out the keys for SCRAM
 }
 
 func (l *userList) addFlags(c *cobra.Command) {
@@ -164,6 +168,9 @@ func (l *userList) putRow(ctx context.Context, name, hash string) error {
 	})
 	if hash == "" && !isUser {
 		return fmt.Errorf("%w: %q", users.ErrNoUser, name)
+	}
+	if short := users.WithoutSCRAM(hash); !site.SCRAM && short != hash {
+		hash, l.lacksSCRAM = short, true
 	}
 	if !site.Signed {
 		return withUserHint(client.PutUser(ctx, name, hash))
@@ -253,6 +260,9 @@ func newUserAdd() *cobra.Command {
 			}
 			if err := list.put(c.Context(), args[0], password, generate); err != nil {
 				return err
+			}
+			if list.lacksSCRAM {
+				fmt.Fprintln(c.ErrOrStderr(), "note: for Kafka logins with SCRAM, set this password again when all gateways of the site are updated")
 			}
 			if generate {
 				_, err = fmt.Fprintln(c.OutOrStdout(), password)

@@ -189,6 +189,7 @@ func (d *document) checkListener(c *Config, path, addressPath, address, example 
 	}
 	d.require((s.CertFile == "") == (s.KeyFile == ""), path, "", "cert_file and key_file go together")
 	d.require(s.CAFile == "" || s.CertFile != "", path+".ca_file", "", "is for client certificates, which need cert_file and key_file as well")
+	d.require(s.CRLFile == "" || s.CAFile != "", path+".crl_file", "add ca_file, the authorities that sign client certificates", "has no effect without ca_file")
 	d.require(s.CAFile != "" || s.ClientCertificate == certs.Required && s.CertificateUser == certs.CommonName, path,
 		"add ca_file, the authorities that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
 }

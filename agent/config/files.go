@@ -33,7 +33,8 @@ func (c *Config) files() (all []namedFile) {
 // isSecret reports whether only the gateway's user may be able to read the file. Certificates and
 // access rules are not secret.
 func (f *namedFile) isSecret() bool {
-	return !strings.HasSuffix(f.key, ".ca_file") && !strings.HasSuffix(f.key, ".cert_file") && f.key != "mqtt.acl_file"
+	return !strings.HasSuffix(f.key, ".ca_file") && !strings.HasSuffix(f.key, ".cert_file") && !strings.HasSuffix(f.key, ".crl_file") &&
+		f.key != "mqtt.acl_file"
 }
 
 // mayComeFromMosquitto reports whether the file may be one of Mosquitto's. All users of the machine can

@@ -335,14 +335,18 @@ func (w *writer) writeClientCertificates(l options) (isComplete, clientsHaveOne 
 	if !w.writeFile(l, "cafile", "ca_file") {
 		return false, false
 	}
+	isComplete = true
+	if _, ok := l.find("crlfile"); ok {
+		isComplete = w.writeFile(l, "crlfile", "crl_file") // without the list, revoked devices would get in
+	}
 	w.use(l, "use_identity_as_username")
 	if o, ok := w.use(l, "use_subject_as_username"); ok && l.isTrue(o.key) {
 		w.addNote(o, "the user name is only the common name: change the names in acl_file")
 	} else if !l.isTrue("use_identity_as_username") {
 		w.printf("certificate_user = \"none\"\n")
-		return true, false
+		return isComplete, false
 	}
-	return true, true
+	return isComplete, true
 }
 
 // commentOut adds a # to the lines that were written since the text had the length from.

@@ -34,7 +34,6 @@ var reasons = map[string]string{
 	"ciphers_tls1.3":                  fixedTLS,
 	"clientid_prefixes":               "write rules for client ids into acl_file: pattern lines with %c",
 	"connection_messages":             "not needed: the log has the clients that were refused or disconnected",
-	"crlfile":                         "single certificates can't be revoked: sign the valid ones with a new authority, and name it in ca_file",
 	"dhparamfile":                     fixedTLS,
 	"disable_client_cert_date_checks": "a client certificate that has expired is refused",
 	"enable_control_api":              "use commands such as `cistern status` and `cistern user`",

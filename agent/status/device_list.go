@@ -55,7 +55,7 @@ func refusedDevices(problems []mqtt.Problem) map[string]*Device {
 	all := map[string]*Device{}
 	for _, p := range problems {
 		switch p.Kind {
-		case mqtt.DevicesRefused, mqtt.DevicesLimited, mqtt.ShareUsedUp, mqtt.ClientIDShared, mqtt.MessagesRefused, mqtt.SubscriptionsRefused, mqtt.BridgeLoop:
+		case mqtt.DevicesRefused, mqtt.AccessEnded, mqtt.DevicesLimited, mqtt.ShareUsedUp, mqtt.ClientIDShared, mqtt.MessagesRefused, mqtt.SubscriptionsRefused, mqtt.BridgeLoop:
 		default:
 			continue
 		}

@@ -16,7 +16,7 @@ const problemsShown = 3
 // CheckDevices sets and clears the warnings about devices that can't connect, and about
 // messages and subscriptions that are refused.
 func CheckDevices(h *Health, m *MQTT) {
-	for _, code := range []Code{DevicesRefused, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop,
+	for _, code := range []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop,
 		FileWrong, CertificateExpires, CertificateUnusable} {
 		var all []string
 		for _, t := range m.Problems {

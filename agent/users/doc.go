@@ -6,6 +6,9 @@
 //
 //	name:$7$iterations$base64(salt)$base64(PBKDF2-HMAC-SHA512(password, salt))
 //
+// A further field has the keys for SCRAM (see scramPrefix), and a comment the name of each
+// removed user (see Removed). Mosquitto ignores both.
+//
 // The hashes of Mosquitto 1.6 ($6$) and 2.1 ($argon2id$) work as well.
 //
 // Only its owner can read the file, and the owner stays the same when root edits it. An

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -29,6 +30,7 @@ const (
 type File struct {
 	path     string
 	users    map[string]hash
+	removed  map[string]bool // names; see Removed
 	badLines []line
 }
 
@@ -41,7 +43,7 @@ type line struct {
 // Open reads a password file. If it does not exist, the result has no users. Wrong lines are
 // ignored; see Problem.
 func Open(path string) (*File, error) {
-	f := &File{path: path, users: map[string]hash{}}
+	f := &File{path: path, users: map[string]hash{}, removed: map[string]bool{}}
 	text, err := textfile.Read(path, fileBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
@@ -58,6 +60,9 @@ func (f *File) parse(text []byte) {
 	for text := range strings.Lines(string(text)) {
 		n++
 		text = strings.TrimSpace(text)
+		if name, ok := strings.CutPrefix(text, removedPrefix); ok {
+			f.removed[name] = true
+		}
 		if text == "" || text[0] == '#' {
 			continue
 		}
@@ -83,6 +88,9 @@ func (f *File) add(text string) (l line) {
 	}
 	l.user = name
 	text, _, _ = strings.Cut(rest, ":") // Mosquitto ignores further fields, too
+	if strings.HasPrefix(rest[len(text):], scramPrefix) {
+		text = rest
+	}
 	h, err := parseHash(strings.TrimSpace(text))
 	if err != nil {
 		l.err = fmt.Errorf("the password of %q %w", name, err)
@@ -121,10 +129,12 @@ func (f *File) Names() []string {
 	return names
 }
 
-// Has reports whether the file has a user with this hash.
+// Has reports whether the file has a user with this hash, which may be Removed.
 func (f *File) Has(name, hash string) bool {
-	h, ok := f.users[name]
-	return ok && h.text == hash
+	if h, ok := f.users[name]; ok {
+		return h.text == hash
+	}
+	return hash == Removed && f.removed[name]
 }
 
 // Set adds a user, or changes its password.
@@ -136,10 +146,15 @@ func (f *File) Set(name, password string) error {
 	return f.SetHash(name, text)
 }
 
-// SetHash is like Set, but takes the hash of the password.
+// SetHash is like Set, but takes the hash of the password, or Removed.
 func (f *File) SetHash(name, text string) error {
 	if err := CheckName(name); err != nil {
 		return err
+	}
+	if text == Removed {
+		delete(f.users, name)
+		f.removed[name] = true
+		return nil
 	}
 	if _, known := f.users[name]; !known && len(f.users) >= usersMax {
 		return fmt.Errorf("%s has %d users; more are not allowed", f.path, len(f.users))
@@ -163,6 +178,13 @@ func (f *File) forget(name string) (found bool) {
 // Table is the name of the table with a site's users.
 const Table = "users"
 
+// Removed stands for the hash of a removed user. The name is kept, since a certificate with that name has to be refused,
+// while certificates with unknown names are accepted.
+const Removed = "removed"
+
+// removedPrefix begins the line of a removed user in a file. Mosquitto takes it for a comment.
+const removedPrefix = "#" + Removed + ":"
+
 // ErrNoUser is returned by Remove for an unknown user.
 var ErrNoUser = errors.New("no such user")
 
@@ -171,8 +193,7 @@ func (f *File) Remove(name string) error {
 	if _, known := f.users[name]; !f.forget(name) && !known {
 		return fmt.Errorf("%w: %q in %s", ErrNoUser, name, f.path)
 	}
-	delete(f.users, name)
-	return nil
+	return f.SetHash(name, Removed)
 }
 
 // CheckName returns an error if name is not allowed in a password file.
@@ -214,6 +235,11 @@ func (f *File) write(to *os.File) error {
 	var text bytes.Buffer
 	for _, name := range f.Names() {
 		fmt.Fprintf(&text, "%s:%s\n", name, f.users[name].text)
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.removed)) {
+		if f.Has(name, Removed) {
+			fmt.Fprintln(&text, removedPrefix+name)
+		}
 	}
 	for _, l := range f.badLines {
 		if l.text != "" {

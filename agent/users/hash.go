@@ -37,20 +37,24 @@ var iterations = 20_000
 
 // hash is the hash of a password.
 type hash struct {
-	text string // as in a password file
-	sum  []byte
-	key  func(password []byte) []byte // computes sum, slowly
+	text       string // as in a password file
+	sum        []byte
+	iterations int                          // of a $7$ hash
+	key        func(password []byte) []byte // computes sum, slowly
 }
 
 // Hash returns the hash of a password in the format of a password file. If the password is random,
-// its check is fast: it can't be guessed anyway.
+// its check is fast: it can't be guessed anyway. Otherwise the keys for SCRAM follow the hash.
 func Hash(password string, isRandom bool) (string, error) {
-	n := iterations
 	if isRandom {
-		n = 1
+		h, err := newHash(password, 1)
+		return h.text, err
 	}
-	h, err := newHash(password, n)
-	return h.text, err
+	h, err := newHash(password, iterations)
+	if err != nil {
+		return "", err
+	}
+	return h.text + h.scramText(password), nil
 }
 
 // Check returns an error if name or hash is not allowed in a password file.
@@ -86,7 +90,7 @@ func (h hash) matches(password []byte) bool {
 }
 
 func pbkdf2Hash(iterations int, salt []byte) hash {
-	return hash{key: func(password []byte) []byte {
+	return hash{iterations: iterations, key: func(password []byte) []byte {
 		sum, _ := pbkdf2.Key(sha512.New, string(password), salt, iterations, hashBytes) // fails for wrong parameters only
 		return sum
 	}}
@@ -101,7 +105,7 @@ var (
 // parseHash parses a hash of `cistern user add` or any version of mosquitto_passwd. Its errors
 // don't contain the text, which may be a plain-text password.
 func parseHash(text string) (h hash, err error) {
-	fields := strings.Split(text, "$")
+	fields := strings.Split(WithoutSCRAM(text), "$")
 	if len(fields) < 4 || fields[0] != "" {
 		return h, errFormat
 	}

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"net/netip"
 	"sync"
 
@@ -18,7 +19,7 @@ import (
 const proofsMax = 2 * usersMax
 
 // Directory has the users of the site. Get returns the hash of a user's password, in the format of
-// a password file. table.Table implements Directory.
+// a password file, or Removed. table.Table implements Directory.
 type Directory interface {
 	Get(name string) (hash []byte, ok bool)
 }
@@ -37,7 +38,8 @@ type Verifier struct {
 	mu     sync.Mutex
 	file   *File
 	watch  *textfile.Watch
-	unread error // why the file can't be read; nil if it was read. file keeps the last content
+	loads  uint64 // successful readings of the file
+	unread error  // why the file can't be read; nil if it was read. file keeps the last content
 }
 
 // NewVerifier reads a password file, which has to exist. path is "" for only the site's users.
@@ -77,6 +79,34 @@ func (v *Verifier) Problem() error {
 func (v *Verifier) Has(user string) bool {
 	_, known, _ := v.lookup(user)
 	return known
+}
+
+// Account implements mqtt.Accounts.
+func (v *Verifier) Account(user string) mqtt.Account {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	_ = v.refresh() // Problem reports the error
+	h, known := v.file.users[user]
+	text, isRemoved := h.text, v.file.removed[user]
+	if !known && v.Site != nil {
+		var b []byte
+		b, known = v.Site.Get(user)
+		text = string(b)
+	}
+	if !known || text == Removed {
+		return mqtt.Account{IsRemoved: known || isRemoved}
+	}
+	return mqtt.Account{Password: maphash.String(passwordSeed, text) | 1}
+}
+
+var passwordSeed = maphash.MakeSeed()
+
+// Revision returns a number that increases when the password file may have changed.
+func (v *Verifier) Revision() uint64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	_ = v.refresh() // Problem reports the error
+	return v.loads
 }
 
 // Authenticate implements mqtt.Authenticator.
@@ -154,6 +184,7 @@ func (v *Verifier) refresh() error {
 		var f *File
 		if f, err = Open(v.path); err == nil {
 			v.file, v.unread = f, nil
+			v.loads++
 		}
 	}
 	if err != nil {

@@ -220,6 +220,10 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	if p.next >= p.highWatermark && p.next >= p.start {
 		return false
 	}
+	if !f.server.mayRead(f.client, p.id.Stream) { // the rules may have changed while the request waited
+		p.fail(kerr.TopicAuthorizationFailed)
+		return false
+	}
 	if f.records == nil {
 		size := 0
 		for _, x := range f.all {

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/port"
+	"cistern/gossip/retry"
 	"cistern/gossip/share"
 )
 
@@ -37,8 +39,8 @@ const (
 // Authenticator has the users of the gateway, which are those of MQTT clients.
 type Authenticator interface {
 	mqtt.Authenticator
-	// SCRAM returns what a login by SCRAM-SHA-512 needs. salted is nil if the user does not exist or can't log in this way.
-	SCRAM(user string) (salt []byte, iterations int, salted []byte)
+	// SCRAM returns the keys of a user. An unknown user has a salt and iterations, too.
+	SCRAM(user string) SCRAMKeys
 }
 
 // Problems collects the reasons why clients are refused, for the operator.
@@ -62,6 +64,10 @@ type login struct {
 	mechanism string         // after SaslHandshake
 	scram     *scramExchange // after the first message of SCRAM
 	isBusy    atomic.Bool    // a message is being checked, or was wrong
+
+	given  mqtt.Login // during the login
+	mu     sync.Mutex // guards proofs
+	proofs mqtt.Login // after the login
 }
 
 // opened counts a new connection. It returns nil if its address is refused.
@@ -78,6 +84,11 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 	}
 	slot := s.table.Add(c.address(), conn.End)
 	c.login.slot = slot
+	if s.certs != nil {
+		peer := s.certs.NewPeer()
+		c.login.given.Peer = &peer
+	}
+	s.logins.Store(c, nil)
 	late := time.AfterFunc(loginTime, func() {
 		if c.login.who.Load() == nil {
 			conn.End()
@@ -85,6 +96,7 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 	})
 	return func(err error) {
 		late.Stop()
+		s.logins.Delete(c)
 		slot.Remove()
 		if !c.hasRequest {
 			s.reportStranger(c, err)
@@ -111,8 +123,8 @@ func (s *Server) reportStranger(c *client, err error) {
 // admit refuses all requests before the login but those for it. After the login it applies the user's quota.
 func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
 	c := conn.State.(*client)
-	c.hasRequest = true
-	if c.login.who.Load() == nil {
+	if !c.hasRequest && !c.isPeer {
+		c.hasRequest = true
 		if err := s.identify(c); err != nil {
 			return err
 		}
@@ -140,6 +152,12 @@ func (s *Server) identify(c *client) error {
 			s.report(c, mqtt.DevicesRefused, "", err.Error())
 			return err
 		}
+		c.login.given.Peer.Chain = state.PeerCertificates
+		c.login.given.UseCertificate(user)
+		if err := c.login.accept(s.cfg.Accounts); err != nil {
+			s.report(c, mqtt.DevicesRefused, user, "a Kafka client: "+err.Error())
+			return err
+		}
 		if user != "" {
 			s.logIn(c, user, true)
 			return nil
@@ -164,6 +182,47 @@ func (s *Server) logIn(c *client, user string, certified bool) {
 	}
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Recovered("", user, c.address().String())
+	}
+}
+
+// accept makes the proofs that the client has given so far its login. It returns an error if they are no longer valid.
+func (l *login) accept(accounts mqtt.Accounts) error {
+	l.mu.Lock()
+	l.proofs = l.given
+	l.mu.Unlock()
+	return l.check(accounts)
+}
+
+// check returns an error if the user, the password or the certificate is no longer valid.
+func (l *login) check(accounts mqtt.Accounts) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.proofs.Check(accounts)
+}
+
+// watchLogins ends connections whose login is no longer valid, until ctx ends.
+func (s *Server) watchLogins(ctx context.Context) {
+	tick := retry.NewTicker(mqtt.LoginInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		for key := range s.logins.Range {
+			c := key.(*client)
+			who := c.login.who.Load()
+			if who == nil {
+				continue
+			}
+			if err := c.login.check(s.cfg.Accounts); err != nil {
+				s.logins.Delete(c)
+				s.report(c, mqtt.AccessEnded, who.user, "a Kafka client is disconnected, since "+err.Error())
+				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)
+				c.End()
+			}
+		}
 	}
 }
 
@@ -237,11 +296,14 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (a
 		user, err = s.checkPlain(ctx, c, message)
 		isDone = err == nil
 	} else {
-		answer, isDone, err = c.login.exchange(message, s.cfg.Auth)
+		answer, isDone, err = s.exchange(c, message)
 		if c.login.scram != nil {
 			user = c.login.scram.user
 		}
-		reason = ". If the password is right, use PLAIN: SCRAM needs one that was set with `cistern user add`, and not made by --generate"
+		reason = ". If the password is right, use PLAIN: SCRAM needs its own keys, which `cistern user add` stores when the password is set again, without --generate"
+	}
+	if err == nil && isDone && c.login.accept(s.cfg.Accounts) != nil { // the user has changed during the login
+		err = errBadLogin
 	}
 	if err == nil && isDone {
 		s.logIn(c, user, false)
@@ -267,14 +329,19 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 	if s.cfg.Auth == nil {
 		return user, nil
 	}
+	c.login.given.UsePassword(s.cfg.Accounts, user)
 	return user, s.cfg.Auth.Authenticate(ctx, c.address(), user, fields[2])
 }
 
 // exchange answers a message of SCRAM.
-func (l *login) exchange(message []byte, users Authenticator) (answer []byte, isDone bool, err error) {
+func (s *Server) exchange(c *client, message []byte) (answer []byte, isDone bool, err error) {
+	l := &c.login
 	if l.scram == nil {
 		l.scram = &scramExchange{}
-		answer, err = l.scram.first(message, users.SCRAM)
+		answer, err = l.scram.first(message, func(user string) SCRAMKeys {
+			l.given.UsePassword(s.cfg.Accounts, user)
+			return s.cfg.Auth.SCRAM(user)
+		})
 		return answer, false, err
 	}
 	answer, ok, err := l.scram.final(message)

@@ -46,12 +46,13 @@ func (p passwords) Authenticate(_ context.Context, _ netip.Addr, user string, pa
 func (p passwords) Has(user string) bool { return p[user] != "" }
 func (passwords) Problem() error         { return nil }
 
-func (p passwords) SCRAM(user string) (salt []byte, iterations int, salted []byte) {
-	salt = []byte("salt of " + user)
+func (p passwords) SCRAM(user string) SCRAMKeys {
+	keys := SCRAMKeys{Salt: []byte("salt of " + user), Iterations: 4096}
 	if p.Has(user) {
-		salted, _ = pbkdf2.Key(sha512.New, p[user], salt, 4096, sha512.Size)
+		salted, _ := pbkdf2.Key(sha512.New, p[user], keys.Salt, keys.Iterations, sha512.Size)
+		keys.StoredKey, keys.ServerKey = SCRAMKeysOf(salted)
 	}
-	return salt, 4096, salted
+	return keys
 }
 
 // problems collects what operators see.
@@ -153,7 +154,7 @@ func TestLogin(t *testing.T) {
 // Old clients repeat their nonce in the last message. A nonce of another login is refused.
 func TestSCRAMNonce(t *testing.T) {
 	users := passwords{"adam": "apple"}
-	_, _, salted := users.SCRAM("adam")
+	salted, _ := pbkdf2.Key(sha512.New, "apple", users.SCRAM("adam").Salt, 4096, sha512.Size)
 	for nonce, want := range map[string]bool{"%s": true, "mine%s": true, "%s,": false, "mine": false} {
 		var s scramExchange
 		first, err := s.first([]byte("n,,n=adam,r=mine"), users.SCRAM)
@@ -209,6 +210,7 @@ func (ownStream) Rights(user, _ string) mqtt.Rights { return ownStream{user} }
 func (ownStream) Problem() error                    { return nil }
 func (r ownStream) MayPublish(topic string) bool    { return r.MayPublishAll(topic) }
 func (r ownStream) MayReceive(topic string) bool    { return r.MayPublishAll(topic) }
+func (ownStream) IsEmpty() bool                     { return false }
 func (r ownStream) MaySubscribe(filter string) bool { return r.MayPublishAll(filter) }
 func (r ownStream) MayPublishAll(filter string) bool {
 	return r.user == "root" || filter == r.user+"/#"

@@ -13,6 +13,19 @@ import (
 
 var errSCRAM = errors.New("malformed SCRAM message")
 
+// SCRAMKeys are the values with which a server checks logins by SCRAM-SHA-512. They are not enough to log in.
+type SCRAMKeys struct {
+	Salt                 []byte
+	Iterations           int
+	StoredKey, ServerKey []byte // nil if the user does not exist, or can't log in by SCRAM
+}
+
+// SCRAMKeysOf returns the keys for a SaltedPassword.
+func SCRAMKeysOf(salted []byte) (storedKey, serverKey []byte) {
+	stored := sha512.Sum512(hmacSHA512(salted, "Client Key"))
+	return stored[:], hmacSHA512(salted, "Server Key")
+}
+
 // scramExchange is the server's side of a login by SCRAM-SHA-512 (RFC 5802), without channel binding:
 //
 //	client: n,,n=user,r=nonce    server: r=nonce and more,s=salt,i=iterations
@@ -22,11 +35,11 @@ type scramExchange struct {
 	header   string // GS2 header of the first message
 	nonce    string // of client and server
 	messages string // the first messages of client and server
-	salted   []byte // nil if the user can't log in by SCRAM
+	keys     SCRAMKeys
 }
 
-// first reads the client's first message, and returns the answer. credentials returns those of a user, see Authenticator.
-func (s *scramExchange) first(message []byte, credentials func(user string) (salt []byte, iterations int, salted []byte)) ([]byte, error) {
+// first reads the client's first message, and returns the answer. keysOf returns the keys of a user.
+func (s *scramExchange) first(message []byte, keysOf func(user string) SCRAMKeys) ([]byte, error) {
 	parts := strings.SplitN(string(message), ",", 3) // channel binding, authorization identity, the rest
 	if len(parts) < 3 || parts[0] != "n" && parts[0] != "y" {
 		return nil, errSCRAM
@@ -43,9 +56,8 @@ func (s *scramExchange) first(message []byte, credentials func(user string) (sal
 	}
 	s.user = strings.NewReplacer("=2C", ",", "=3D", "=").Replace(user)
 	s.header, s.nonce = parts[0]+","+parts[1]+",", nonce+rand.Text()
-	salt, iterations, salted := credentials(s.user)
-	s.salted = salted
-	answer := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, base64.StdEncoding.EncodeToString(salt), iterations)
+	s.keys = keysOf(s.user)
+	answer := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, base64.StdEncoding.EncodeToString(s.keys.Salt), s.keys.Iterations)
 	s.messages = bare + "," + answer
 	return []byte(answer), nil
 }
@@ -59,17 +71,16 @@ func (s *scramExchange) final(message []byte) (answer []byte, ok bool, err error
 	if !found || proofErr != nil || len(proof) != sha512.Size || !isBound || !strings.HasSuffix(nonce, s.nonce) {
 		return nil, false, errSCRAM
 	}
-	if s.salted == nil {
+	if s.keys.StoredKey == nil {
 		return nil, false, nil
 	}
 	signed := s.messages + "," + text
-	clientKey := hmacSHA512(s.salted, "Client Key")
-	storedKey := sha512.Sum512(clientKey)
-	subtle.XORBytes(proof, proof, hmacSHA512(storedKey[:], signed))
-	if subtle.ConstantTimeCompare(proof, clientKey) != 1 {
+	subtle.XORBytes(proof, proof, hmacSHA512(s.keys.StoredKey, signed)) // a right proof becomes the ClientKey
+	storedKey := sha512.Sum512(proof)
+	if subtle.ConstantTimeCompare(storedKey[:], s.keys.StoredKey) != 1 {
 		return nil, false, nil
 	}
-	signature := hmacSHA512(hmacSHA512(s.salted, "Server Key"), signed)
+	signature := hmacSHA512(s.keys.ServerKey, signed)
 	return []byte("v=" + base64.StdEncoding.EncodeToString(signature)), true, nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -60,6 +61,7 @@ type Config struct {
 
 	// Users and access rules, which are those of MQTT clients.
 	Auth     Authenticator       // nil without users
+	Accounts mqtt.Accounts       // also of users with a certificate, which need no Auth
 	Access   mqtt.Access         // nil if every client may use every topic
 	Routes   func() []mqtt.Route // from MQTT topics to streams; only used with Access
 	Problems Problems            // may be nil
@@ -95,6 +97,7 @@ type Server struct {
 	kafka    *kafka.Server
 	ln       net.Listener
 	certs    *certs.Keeper // nil without encryption
+	logins   sync.Map      // the keys are the *client of all connections, except those of other gateways
 	table    *admission.Table
 	failures *admission.Failures
 	quotas   quotas
@@ -177,7 +180,14 @@ func (s *Server) Addr() net.Addr { return s.ln.Addr() }
 func (s *Server) Clients() int { return s.table.Clients() }
 
 // Run serves clients until ctx ends.
-func (s *Server) Run(ctx context.Context) error { return s.kafka.Serve(ctx, s.ln) }
+func (s *Server) Run(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() { s.watchLogins(ctx) })
+	return s.kafka.Serve(ctx, s.ln)
+}
 
 // ServePeers serves other gateways until ctx ends. ln is that of Protocol at the site port.
 func (s *Server) ServePeers(ctx context.Context, ln net.Listener) error {

@@ -26,10 +26,11 @@ func (f Client) Load() (*tls.Config, error) {
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.ServerName}
 	if f.CAFile != "" {
-		var err error
-		if c.RootCAs, err = readCAs(f.CAFile); err != nil {
+		authorities, err := readCAs(f.CAFile)
+		if err != nil {
 			return nil, err
 		}
+		c.RootCAs = poolOf(authorities)
 	}
 	if f.CertFile == "" {
 		return c, nil

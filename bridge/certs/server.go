@@ -17,6 +17,7 @@ type Server struct {
 	CertFile string `toml:"cert_file"` // PEM, followed by the certificates of its authorities; "" for no encryption
 	KeyFile  string `toml:"key_file"`  // PEM
 	CAFile   string `toml:"ca_file"`   // PEM, the authorities of client certificates; "" if clients need none
+	CRLFile  string `toml:"crl_file"`  // PEM, their lists of revoked certificates; "" for none
 
 	ClientCertificate string `toml:"client_certificate"` // Required or Optional, if there is a CAFile
 	CertificateUser   string `toml:"certificate_user"`   // the certificate field with the user name, such as CommonName
@@ -78,7 +79,9 @@ type Keeper struct {
 	watch  *textfile.Watch
 	config *tls.Config // nil until the files have been read successfully
 	leaf   *x509.Certificate
-	err    error // of the current files; nil if they are in use
+	trust  trust  // of config
+	loads  uint64 // successful readings of the files
+	err    error  // of the current files; nil if they are in use
 }
 
 // Open reads the files and returns a Keeper for them.
@@ -86,6 +89,9 @@ func (f Server) Open() *Keeper {
 	paths := []string{f.CertFile, f.KeyFile}
 	if f.CAFile != "" {
 		paths = append(paths, f.CAFile)
+	}
+	if f.CRLFile != "" {
+		paths = append(paths, f.CRLFile)
 	}
 	k := &Keeper{files: f, watch: textfile.NewWatch(paths...)}
 	k.refresh()
@@ -114,6 +120,21 @@ func (k *Keeper) Certificate() (*x509.Certificate, error) {
 	return k.leaf, k.err
 }
 
+// Revision returns a number that increases when the result of Peer.Check may have changed.
+func (k *Keeper) Revision() uint64 {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.refresh()
+	return k.loads
+}
+
+func (k *Keeper) currentTrust() trust {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.refresh()
+	return k.trust
+}
+
 // User calls Server.User.
 func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
 
@@ -121,10 +142,7 @@ func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.U
 func (k *Keeper) refresh() {
 	changed, err := k.watch.Changed()
 	if changed {
-		var config *tls.Config
-		if config, err = k.files.load(); err == nil {
-			k.config, k.leaf, k.err = config, config.Certificates[0].Leaf, nil
-		}
+		err = k.load()
 	}
 	if err == nil {
 		return
@@ -135,42 +153,62 @@ func (k *Keeper) refresh() {
 	}
 }
 
-// load reads the files.
-func (f *Server) load() (*tls.Config, error) {
+// load reads the files, and uses them if they have no errors. mu is held.
+func (k *Keeper) load() error {
+	f := &k.files
 	cert, certErr := textfile.Read(f.CertFile, fileBytesMax)
 	key, keyErr := textfile.Read(f.KeyFile, fileBytesMax)
 	if err := errors.Join(certErr, keyErr); err != nil {
-		return nil, err
+		return err
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return nil, fmt.Errorf("%s with %s: %w", f.CertFile, f.KeyFile, err)
+		return fmt.Errorf("%s with %s: %w", f.CertFile, f.KeyFile, err)
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
-	if f.CAFile == "" {
-		return c, nil
+	if f.CAFile != "" {
+		t, err := f.readTrust()
+		if err != nil {
+			return err
+		}
+		if t.roots.Equal(k.trust.roots) {
+			t.roots = k.trust.roots // Peer.Check compares the pointers
+		}
+		c.ClientCAs, c.ClientAuth = t.roots, tls.RequireAnyClientCert // verify checks it
+		if f.ClientCertificate == Optional {
+			c.ClientAuth = tls.RequestClientCert
+		}
+		// Unlike VerifyPeerCertificate, VerifyConnection is also called when a TLS session is resumed.
+		c.VerifyConnection = func(s tls.ConnectionState) error { return t.verify(s.PeerCertificates) }
+		k.trust = t
 	}
-	if c.ClientCAs, err = readCAs(f.CAFile); err != nil {
-		return nil, err
-	}
-	c.ClientAuth = tls.RequireAnyClientCert // verify checks it
-	if f.ClientCertificate == Optional {
-		c.ClientAuth = tls.RequestClientCert
-	}
-	c.VerifyConnection = func(s tls.ConnectionState) error { return verify(s.PeerCertificates, c.ClientCAs) }
-	return c, nil
+	k.config, k.leaf, k.err = c, pair.Leaf, nil
+	k.loads++
+	return nil
 }
 
-func readCAs(file string) (*x509.CertPool, error) {
-	pem, err := textfile.Read(file, fileBytesMax)
+func readCAs(file string) (all []*x509.Certificate, err error) {
+	text, err := textfile.Read(file, fileBytesMax)
 	if err != nil {
 		return nil, fmt.Errorf("ca_file: %w", err)
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(pem) {
+	for _, der := range pemBlocks(text, "CERTIFICATE") {
+		if c, err := x509.ParseCertificate(der); err == nil {
+			all = append(all, c)
+		}
+	}
+	if len(all) == 0 {
 		return nil, fmt.Errorf("ca_file: %s has no PEM certificate", file)
 	}
-	return pool, nil
+	return all, nil
+}
+
+func poolOf(all []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range all {
+		pool.AddCert(c)
+	}
+	return pool
 }
 
 // ClientError is the error for a refused client certificate.
@@ -184,11 +222,11 @@ func (e *ClientError) Unwrap() error { return e.Err }
 
 // verify checks a client's certificate, if there is one. It accepts certificates that are not valid
 // yet, since the clock of a gateway without a time service may show 1970.
-func verify(chain []*x509.Certificate, roots *x509.CertPool) error {
+func (t trust) verify(chain []*x509.Certificate) error {
 	if len(chain) == 0 {
 		return nil
 	}
-	o := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	o := x509.VerifyOptions{Roots: t.roots, Intermediates: x509.NewCertPool(), CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	if begin := chain[0].NotBefore; o.CurrentTime.Before(begin) {
 		o.CurrentTime = begin
 	}
@@ -198,5 +236,5 @@ func verify(chain []*x509.Certificate, roots *x509.CertPool) error {
 	if _, err := chain[0].Verify(o); err != nil {
 		return &ClientError{chain[0], err}
 	}
-	return nil
+	return t.checkRevoked(chain)
 }

@@ -59,6 +59,8 @@ type Rights interface {
 	MayReceiveAll(filter string, except ...string) bool
 	// MayPublishAll returns true only if the client may publish to each topic that matches the filter.
 	MayPublishAll(filter string) bool
+	// IsEmpty reports whether the client may use no topic at all.
+	IsEmpty() bool
 }
 
 // ErrBadCredentials is the error of an Authenticator for an unknown user or a wrong password.
@@ -82,6 +84,9 @@ type Listener struct {
 type Config struct {
 	Listeners []Listener
 	Auth      Authenticator // nil without users
+	Accounts  Accounts      // also of users with a certificate, which need no Auth
+	// Revision returns a number that increases when Accounts or Access may have changed. It may be nil.
+	Revision func() uint64
 	// Router is called for each CONNECT. A connection uses the same Router until it ends, so that all its records of a
 	// key go to one partition.
 	Router   func() *Router

@@ -33,6 +33,7 @@ type conn struct {
 	ended      atomic.Bool          // set with the mutex held, see end
 	isClosing  atomic.Bool          // the client is being disconnected, see Server.DisconnectClients
 	isStalled  atomic.Bool          // see numbered.Withdraws
+	isRevoked  atomic.Bool          // the login is no longer valid, see checkLogin
 	successor  atomic.Pointer[conn] // the connection that took over the client id
 
 	// Known after CONNECT, then constant.
@@ -46,6 +47,9 @@ type conn struct {
 	isNew     bool          // the client asked for a new session
 	keepAlive time.Duration // 1.5 times the keep alive; 0 without one
 	router    *Router
+
+	loginMu sync.Mutex // guards login when c has its client id; locked before mu
+	login   Login
 
 	// Only the goroutine of serve uses the fields below.
 	in              *packet.Reader
@@ -80,6 +84,7 @@ type conn struct {
 	deliveries   *deliveries // nil without subscriptions
 	isPaused     bool        // deliveries wait for a SUBACK, or for the next connection
 	isRestored   bool        // the session is complete: see state
+	needsSession bool        // the client has asked for a session, and got none since it had no rights
 	clientLimits clientLimits
 	reason       packet.Reason
 	why          string // explains reason

@@ -44,6 +44,11 @@ func (c *conn) connect() (*session.State, error) {
 		c.refuse(sessionRefusal(err, ""))
 		return nil, err
 	}
+	if err := c.checkLogin(); err != nil { // watchLogins may have run while c waited for its client id
+		c.s.releaseID(c)
+		c.refuse(&packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()})
+		return nil, err
+	}
 	s, err := c.openSession(ctx, p)
 	if err != nil {
 		c.s.releaseID(c)
@@ -104,6 +109,9 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) (assigned bool, 
 	if err := c.authenticate(ctx, p); err != nil {
 		return false, err
 	}
+	if err := c.login.Check(c.s.config.Accounts); err != nil {
+		return false, &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
+	}
 	if c.s.config.UserAsClientID && c.user != "" {
 		c.setNames(c.user, c.user)
 	}
@@ -126,13 +134,14 @@ func (c *conn) setNames(client, user string) {
 }
 
 func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
-	name, err := certificateUser(c.net)
+	name, err := c.readCertificate()
 	if err != nil {
 		return &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
 	if name != "" {
 		c.setNames(c.client, name)
 		c.certified = true
+		c.login.UseCertificate(name)
 		return nil
 	}
 	auth := c.s.config.Auth
@@ -145,6 +154,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	if auth == nil {
 		return nil // without users every name is accepted
 	}
+	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))
 	err = auth.Authenticate(ctx, share.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
 	switch {
 	case err == nil:

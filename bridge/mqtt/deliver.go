@@ -74,7 +74,11 @@ func (c *conn) fillOutput() {
 		if q.delivery.QoS > 0 && len(d.unacked) >= c.clientLimits.receiveMaximum {
 			break
 		}
-		d.keepShared(q, c.send(q))
+		if c.mayReceive(q.message.Topic) { // the rules may have changed while the message was queued
+			d.keepShared(q, c.send(q))
+		} else if q.delivery.Share != nil {
+			q.delivery.Share.Return(q.message)
+		}
 		d.bytes -= q.bytes
 		c.s.memory.Release(q.bytes)
 		d.queue[moved] = queued{}

@@ -30,6 +30,7 @@ type Problem struct {
 // The kinds of Problem. Each is the code of a warning.
 const (
 	DevicesRefused  = "DEVICES_REFUSED"
+	AccessEnded     = "ACCESS_ENDED"
 	DevicesLimited  = "DEVICES_LIMITED"
 	ShareUsedUp     = "SHARE_USED_UP"
 	ClientIDShared  = "CLIENT_ID_SHARED"
@@ -138,7 +139,8 @@ func (s *problemTable) connected(client, user, address string) {
 	defer s.mu.Unlock()
 	for k := range s.all {
 		same := k.client == client || k.user == user && user != "" || k.client == "" && k.user == ""
-		if k.kind == DevicesRefused && k.address == address && same {
+		isBack := k.kind == AccessEnded && k.client == client && k.user == user // with the new password
+		if k.address == address && (k.kind == DevicesRefused && same || isBack) {
 			delete(s.all, k)
 		}
 	}

@@ -264,7 +264,7 @@ func TestBridgeNotices(t *testing.T) {
 
 func TestRefusedWillIsStored(t *testing.T) {
 	g := start(t, keepRefused)
-	g.PublishWill("press-7", "adam", &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
+	g.PublishWill("press-7", session.Owner{User: "adam"}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
 		if err != nil {
 			t.Errorf("got %v, want no error, since the will is stored as refused", err)
 		}
@@ -386,7 +386,7 @@ func (a fullAppender) Append(ctx context.Context, _ metadata.PartitionID, _ *bat
 func TestWillDoesNotWaitForRoom(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = fullAppender{t} })
 	var answer error
-	g.PublishWill("press-7", "", &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { answer = err })
+	g.PublishWill("press-7", session.Owner{}, &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { answer = err })
 	if answer == nil {
 		t.Error("no error for a will that is not stored")
 	}

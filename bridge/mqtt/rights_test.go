@@ -24,6 +24,7 @@ func (r userRights) MayReceive(topic string) bool {
 }
 
 func (userRights) MayReceiveAll(string, ...string) bool { return false }
+func (r userRights) IsEmpty() bool                      { return r.user == "nobody" }
 func (userRights) MayPublishAll(string) bool            { return false }
 
 func (r userRights) MaySubscribe(filter string) bool { return filter == "#" || r.MayReceive(filter) }

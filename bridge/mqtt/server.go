@@ -119,6 +119,7 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Info("mqtt: listening", "address", l.Addr().String(), "anonymous", l.anonymous)
 	}
 	accepting.Go(func() { s.sysTopics.run(ctx) })
+	accepting.Go(func() { s.watchLogins(ctx) })
 	<-ctx.Done()
 	s.stop()
 	accepting.Wait()

@@ -136,7 +136,7 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 }
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
-// deleted. While the log can't be read, it waits.
+// deleted, or if the client has lost the right to its topic. While the log can't be read, it waits.
 func (c *conn) readAgain(d session.Delivery) *message.Message {
 	if d.Received {
 		return nil
@@ -144,6 +144,9 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
 		m, err := c.s.fanout.Find(d.Partition, d.Offset)
+		if m != nil && !c.mayReceive(m.Topic) {
+			return nil
+		}
 		if err == nil || errors.Is(err, segstore.ErrUnknownStream) || pause.Sleep(c.ctx) != nil {
 			return m
 		}
@@ -227,7 +230,7 @@ func lowerPosition(positions map[metadata.PartitionID]int64, m *message.Message)
 
 // closeSession ends the subscriptions, and passes the session to the store. err is the reason for the end of the connection.
 func (c *conn) closeSession(err error) {
-	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
+	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft) && !c.isRevoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
 	if c.expiry != 0 {
 		end.State = cmp.Or(c.state(), c.found, &session.State{})
 	}
@@ -282,10 +285,15 @@ func (c *conn) saveSubscriptions() error {
 func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanout.Positions() }
 
 // PublishWill implements session.Publish.
-func (s *Server) PublishWill(client, user string, w *session.Will, done func(error)) {
-	router := s.config.Router()
+func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
+	router, user := s.config.Router(), o.User
 	d := router.resolve(string(w.Message.Topic), client)
 	err := d.refusal()
+	if s.isRemoved(user, o.Certified) {
+		s.refuseWill(client, user, w, errRemoved)
+		done(nil)
+		return
+	}
 	if a := s.config.Access; a != nil && !a.Rights(user, client).MayPublish(d.topic) {
 		err = errDenied
 	} else if d.route != nil {

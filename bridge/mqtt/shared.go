@@ -15,7 +15,7 @@ import (
 // Fits implements fanout.Subscriber. It reports whether the client may receive the message, and accepts packets that are
 // large enough for it. If not, a message of a shared subscription goes to another client.
 func (c *conn) Fits(m *message.Message, delivery fanout.Delivery) bool {
-	if c.rights != nil && !c.rights.MayReceive(m.Topic) {
+	if !c.mayReceive(m.Topic) {
 		return false
 	}
 	if c.clientLimits.packetBytes >= packet.RemainingLengthMax {

@@ -18,7 +18,7 @@ import (
 // open adds TLS and WebSocket to a connection, if the listener uses them.
 func (l *listener) open(nc net.Conn) net.Conn {
 	if l.certs != nil {
-		nc = &encrypted{Conn: tls.Server(nc, l.tls), certs: l.certs}
+		nc = &encrypted{Conn: tls.Server(nc, l.tls), certs: l.certs, peer: l.certs.NewPeer()}
 	}
 	if l.config.WebSocket {
 		nc = &webSocket{Conn: nc, origins: l.config.Origins}
@@ -30,6 +30,7 @@ func (l *listener) open(nc net.Conn) net.Conn {
 type encrypted struct {
 	*tls.Conn
 	certs  *certs.Keeper
+	peer   certs.Peer
 	ready  bool // the handshake is done
 	failed bool // the handshake has failed, perhaps because of a read deadline; nothing more can be read
 }
@@ -58,13 +59,14 @@ func encryptedOf(nc net.Conn) *encrypted {
 	return e
 }
 
-// certificateUser returns the user name in the client's certificate, or "".
-func certificateUser(nc net.Conn) (string, error) {
-	e := encryptedOf(nc)
+// readCertificate adds the client's certificate to its login. It returns the user name in the certificate, or "".
+func (c *conn) readCertificate() (user string, err error) {
+	e := encryptedOf(c.net)
 	if e == nil {
 		return "", nil
 	}
 	state := e.ConnectionState()
+	e.peer.Chain, c.login.Peer = state.PeerCertificates, &e.peer
 	return e.certs.User(&state)
 }
 

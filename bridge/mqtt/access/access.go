@@ -37,7 +37,8 @@ type File struct {
 
 	mu      sync.Mutex
 	watch   *textfile.Watch
-	readErr error // nil if the file could be read; otherwise its last content applies
+	loads   uint64 // successful readings of the file
+	readErr error  // nil if the file could be read; otherwise its last content applies
 }
 
 var _ mqtt.Access = (*File)(nil)
@@ -60,6 +61,7 @@ func (f *File) refresh() error {
 		if text, err = textfile.Read(f.path, fileBytesMax); err == nil {
 			f.rules.Store(parse(f.path, text))
 			f.readErr = nil
+			f.loads++
 		}
 	}
 	if err != nil {
@@ -72,6 +74,14 @@ func (f *File) refresh() error {
 func (f *File) Problem() error {
 	readErr := f.refresh()
 	return errors.Join(readErr, f.rules.Load().problem())
+}
+
+// Revision returns a number that increases when the rules may have changed.
+func (f *File) Revision() uint64 {
+	_ = f.refresh() // Problem reports the error
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.loads
 }
 
 // Rights implements mqtt.Access.
@@ -109,6 +119,16 @@ func (r *rights) MayReceiveAll(filter string, except ...string) bool {
 }
 
 func (r *rights) MayPublishAll(filter string) bool { return r.current().mayUseAll(write, filter, nil) }
+
+func (r *rights) IsEmpty() bool {
+	c := r.current()
+	return !grantsSome(c.own, c.own) && !grantsSome(c.patterns, c.own, c.patterns)
+}
+
+// grantsSome reports whether one of rules allows topics that no deny covers.
+func grantsSome(rules []rule, denies ...[]rule) bool {
+	return slices.ContainsFunc(rules, func(r rule) bool { return r.access != deny && !isDenied(r.filter, denies) })
+}
 
 // clientRules are the rules that apply to one client.
 type clientRules struct {

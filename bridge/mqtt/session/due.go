@@ -139,7 +139,7 @@ func (s *Durable) handleAway(cl *client) {
 		s.published(cl, &old, nil)
 		return
 	}
-	s.c.Publish(cl.id, old.User, will, func(err error) { go s.published(cl, &old, err) }) // in a goroutine, since it locks mu
+	s.c.Publish(cl.id, old.Owner, will, func(err error) { go s.published(cl, &old, err) }) // in a goroutine, since it locks mu
 }
 
 // published is called when the will of an entry is stored, or can't be stored now. Until it has
@@ -182,7 +182,7 @@ func (s *Durable) publishOld(ctx context.Context, id string, e *entry) {
 	stored := make(chan struct{})
 	var try func()
 	try = func() {
-		s.c.Publish(id, e.User, will, func(err error) {
+		s.c.Publish(id, e.Owner, will, func(err error) {
 			if err == nil {
 				close(stored)
 				go s.dropOldWill(id, will) // in a goroutine, since it locks mu

@@ -100,7 +100,7 @@ func (m *Memory) Close(id string, e End) {
 
 func (m *Memory) publish(c *Client) {
 	if m.Publish != nil {
-		m.Publish(c.ID, c.User, c.Will, func(error) {})
+		m.Publish(c.ID, c.Owner, c.Will, func(error) {})
 	}
 }
 

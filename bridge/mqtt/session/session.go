@@ -139,7 +139,7 @@ type End struct {
 // Publish stores the will of a client as a record. It does not block. done is called when the
 // record is on flash, or with an error. After an error, Publish has to be called again. The records
 // of one caller keep their order.
-type Publish func(client, user string, w *Will, done func(error))
+type Publish func(client string, o Owner, w *Will, done func(error))
 
 // Store keeps the sessions of a site.
 type Store interface {

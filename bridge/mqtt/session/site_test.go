@@ -119,7 +119,7 @@ func (st *store) crash() {
 	st.site.Decide()
 }
 
-func (s *site) publish(_, _ string, w *Will, done func(error)) {
+func (s *site) publish(_ string, _ Owner, w *Will, done func(error)) {
 	s.attempts.Add(1)
 	s.mu.Lock()
 	err, delay := s.err, s.delay
