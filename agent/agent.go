@@ -63,6 +63,7 @@ type Agent struct {
 	flash        *share.Flash
 	retained     *retained.Index
 	sessions     *table.Table // of MQTT clients
+	publishers   *table.Table // of client ids, see session.Registry
 	shares       *shares
 	groups       *group.Coordinator             // of Kafka clients; nil without a site and a listener for them
 	kafka        *broker.Server                 // nil with groups

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +16,7 @@ import (
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	c := session.Config{Table: a.sessions, Gateway: a.config.Gateway.Name, Logger: a.log,
+		Publishers: a.publishers, Expiry: a.config.MQTT.SessionExpiry,
 		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
 			(*server).PublishWill(client, o, w, done)
 		},
@@ -27,6 +30,22 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 		}
 	}
 	return session.New(c)
+}
+
+// ForgetDevice implements status.Server.ForgetDevice.
+func (a *Agent) ForgetDevice(ctx context.Context, client string) error {
+	server := a.mqtt.Load()
+	if server == nil {
+		return errors.New("this gateway does not serve devices yet: try again when `cistern status` shows it running")
+	}
+	if err := a.checkMajority(); err != nil {
+		return err
+	}
+	if err := server.Forget(ctx, client); err != nil {
+		return err
+	}
+	a.log.Info("mqtt: the operator has freed a client id", "client", client)
+	return nil
 }
 
 // confirmsParked reports whether a stream of the site confirms messages that only this gateway has.

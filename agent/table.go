@@ -17,6 +17,7 @@ import (
 // openTables opens all tables. The MQTT server gets them from the Agent later.
 func (a *Agent) openTables() (err error) {
 	a.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
+	a.publishers = a.openTable(table.Config{Name: "publishers", BytesMax: session.PublishersBytes})
 	if a.site != nil {
 		a.site.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
 		if a.site.users, err = a.openSiteUsers(); err != nil {

@@ -169,12 +169,36 @@ func (w *writer) writeGeneral() {
 		w.printf("user_as_client_id = true\n")
 	}
 	w.writeConnections()
+	w.writeSessionExpiry()
 	w.writeNumber(all, "max_packet_size", "packet_bytes_max", 128, 900_000)
 	w.writeNumber(all, "message_size_limit", "packet_bytes_max", 128, 900_000)
 	if o, ok := w.use(all, "max_keepalive"); ok {
 		if n, err := strconv.Atoi(o.value); err == nil && n > 0 && n <= 18*60*60 {
 			w.printf("keep_alive_max = \"%ds\"\n", n)
 		}
+	}
+}
+
+// expiryUnits has the units of persistent_client_expiration, in seconds. A month and a year are as long as in Mosquitto.
+var expiryUnits = map[string]uint64{"s": 1, "h": 3600, "d": 86400, "w": 7 * 86400, "m": 30 * 86400, "y": 365 * 86400}
+
+// writeSessionExpiry writes persistent_client_expiration as session_expiry.
+func (w *writer) writeSessionExpiry() {
+	o, ok := w.use(w.general, "persistent_client_expiration")
+	if !ok {
+		return
+	}
+	number := strings.TrimRight(o.value, "shdwmy")
+	n, err := strconv.ParseUint(number, 10, 32)
+	switch unit := o.value[len(number):]; {
+	case err != nil || expiryUnits[unit] == 0:
+		w.addNote(o, "this is not a number with h, d, w, m or y: set session_expiry in [mqtt]")
+	case n*expiryUnits[unit] > 9999*86400:
+		w.printf("session_expiry = \"0s\"\n")
+	case unit == "s" || unit == "h":
+		w.printf("session_expiry = %s\n", quote(o.value))
+	default:
+		w.printf("session_expiry = \"%dd\"\n", n*expiryUnits[unit]/86400)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"cistern/agent/config"
 	"cistern/bridge/certs/certstest"
@@ -116,6 +117,29 @@ func TestImportClientCertificates(t *testing.T) {
 	l := c.MQTT.Listeners
 	if len(l) != 3 || !l[0].NeedsCertificate() || l[0].Anonymous || l[1].CertificateUser != "none" || !l[1].Anonymous || l[2].Address != "127.0.0.1:8885" {
 		t.Errorf("got listeners %+v; want three: with a certificate, anonymous, and on loopback", l)
+	}
+}
+
+// Without its list of revoked certificates, a listener stays on the loopback address.
+func TestImportRevocations(t *testing.T) {
+	a := certstest.New(t, "authority")
+	cert, key := a.Issue("gateway")
+	tls := "certfile " + cert + "\nkeyfile " + key + "\ncafile " + a.File + "\nrequire_certificate true\nuse_identity_as_username true\n"
+	list := a.Revoke()
+	c, notes := importFiles(t, "mosquitto.conf", "listener 8883\n"+tls+"crlfile "+list+"\nlistener 8884\n"+tls+"crlfile missing.pem\n")
+	checkNotes(t, notes, "listener", "crlfile")
+	if l := c.MQTT.Listeners; l[0].CRLFile != list || l[0].Loopback() || !l[1].Loopback() {
+		t.Errorf("got listeners %+v, want one with the list, and one on loopback", l)
+	}
+}
+
+func TestImportSessionExpiry(t *testing.T) {
+	const day = 24 * time.Hour
+	for value, want := range map[string]time.Duration{"2h": 2 * time.Hour, "14d": 14 * day, "2w": 14 * day, "2m": 60 * day, "1y": 365 * day, "0d": 0, "100y": 0, "soon": 90 * day} {
+		c, notes := importFiles(t, "mosquitto.conf", "persistent_client_expiration "+value+"\n")
+		if c.MQTT.SessionExpiry != want || (len(notes) > 0) != (value == "soon") {
+			t.Errorf("%s: got %s and the notes %v, want %s", value, c.MQTT.SessionExpiry, notes, want)
+		}
 	}
 }
 

@@ -60,7 +60,6 @@ var reasons = map[string]string{
 	"persistence":                     keptAnyway,
 	"persistence_file":                keptAnyway,
 	"persistence_location":            keptAnyway + "; the folder is data in [gateway]",
-	"persistent_client_expiration":    "sessions do not expire, unless an MQTT 5 client sets a Session Expiry Interval",
 	"pid_file":                        ofSystemd,
 	"plugin":                          byPlugin,
 	"plugin_*":                        byPlugin,

@@ -65,6 +65,7 @@ type applyAnswer struct {
 func (s *Server) handleOrders(mux *http.ServeMux) {
 	s.handleSiteOrders(mux)
 	s.handleUserOrders(mux)
+	s.handleDeviceOrders(mux)
 	s.handleDrainOrders(mux)
 	s.handleMachineOrders(mux)
 	s.handleExportAndImport(mux)

@@ -60,6 +60,9 @@ type Server struct {
 	Gate     Gate         // admits operators among these clients; nil if Remote is
 	Site     SiteAdmin    // nil if the gateway has no site
 
+	// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
+	ForgetDevice func(ctx context.Context, client string) error
+
 	// Gateway returns a client for another gateway of the site, or nil for the name of this gateway. If Gateway is nil, the
 	// server answers for all names itself.
 	Gateway func(name string) (*Client, error)

@@ -141,7 +141,7 @@ var (
 	DevicesRefused = define(mqtt.DevicesRefused, Warn, "devices are refused",
 		"`cistern user add NAME` adds a user or changes its password; with password_file in [mqtt], add `--file FILE`. The warning ends when the device connects, or ten minutes after its last attempt.")
 	AccessEnded = define(mqtt.AccessEnded, Warn, "clients were disconnected: their user, password or certificate is no longer valid",
-		"Nothing is to do if you have locked them out. Otherwise give them the new password or certificate. The warning ends after ten minutes.")
+		"Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users of the site can't log in: no operator has signed them",
 		"Check that these users are yours: somebody may have added them with a stolen card. If they are, `cistern user sign NAME` signs them; otherwise change the site's key.")
 	UsersUnsigned = define("USERS_UNSIGNED", Warn, "users of the site are older than its operators, and not signed yet",
@@ -151,7 +151,7 @@ var (
 	ShareUsedUp = define(mqtt.ShareUsedUp, Warn, "a limit is reached, and the user or address with the most is refused",
 		"Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure.")
 	ClientIDShared = define(mqtt.ClientIDShared, Warn, "devices with the same client id disconnect each other",
-		"Give each device a client id of its own: only one connection can have it.")
+		"Give each device a client id of its own: only one connection can have it. If a device has changed its user, run `cistern devices forget ID`.")
 	SessionsNotKept = define("SESSIONS_NOT_KEPT", Warn, "sessions of devices are not kept",
 		"These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start.")
 	RetainedNotKept = define("RETAINED_NOT_KEPT", Warn, "retained messages are not kept: there is no room for them",

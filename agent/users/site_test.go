@@ -1,10 +1,14 @@
 package users
 
 import (
+	"bytes"
+	"crypto/pbkdf2"
+	"crypto/sha512"
 	"errors"
 	"net/netip"
 	"testing"
 
+	"cistern/bridge/broker"
 	"cistern/bridge/mqtt"
 )
 
@@ -58,5 +62,47 @@ func TestSiteUsers(t *testing.T) {
 	check(v, "bad", "", false)
 	if err := siteOnly.Problem(); err != nil {
 		t.Error(err)
+	}
+}
+
+// A removed user differs from a name that never was a user, also after further edits of the file, until it is added again.
+func TestRemovedUsers(t *testing.T) {
+	path := newFile(t, "gone", "a", "back", "b", "moved", "c")
+	edit(t, path, func(f *File) error { return errors.Join(f.Remove("gone"), f.Remove("back"), f.Remove("moved")) })
+	edit(t, path, func(f *File) error { return f.Set("back", "d") })
+	v, err := NewVerifier(path)
+	if err != nil || v.Problem() != nil {
+		t.Fatal(err, v.Problem())
+	}
+	hash, _ := Hash("e", true)
+	v.Site = directory{"moved": hash, "gone from the site": Removed}
+	for user, want := range map[string][2]bool{"gone": {false, true}, "gone from the site": {false, true}, "back": {true, false}, "moved": {true, false}, "never": {}} {
+		if a := v.Account(user); [2]bool{a.Password != 0, a.IsRemoved} != want || v.Has(user) != want[0] {
+			t.Errorf("%s: got %+v, want a password and a removal: %v", user, a, want)
+		}
+	}
+}
+
+// SCRAM needs the password. No stored hash is its SaltedPassword, so hashes without keys of their own have no SCRAM.
+func TestSCRAMKeys(t *testing.T) {
+	hash, _ := Hash("secret", false)
+	other, _ := Hash("other", false)
+	v, err := NewVerifier(write(t, "new:"+hash+"\nold:"+WithoutSCRAM(hash)+"\nedited:"+WithoutSCRAM(other)+hash[len(WithoutSCRAM(hash)):]+"\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for user, want := range map[string]bool{"new": true, "old": false, "edited": false, "unknown": false} {
+		keys := v.SCRAM(user)
+		logsIn := func(salted []byte) bool {
+			stored, _ := broker.SCRAMKeysOf(salted)
+			return bytes.Equal(stored, keys.StoredKey)
+		}
+		salted, _ := pbkdf2.Key(sha512.New, "secret", keys.Salt, keys.Iterations, sha512.Size)
+		if logsIn(salted) != want || len(keys.Salt) != saltBytes {
+			t.Errorf("%s: got %+v, want a login with the password: %v", user, keys, want)
+		}
+		if logsIn(v.file.users[user].sum) || logsIn(keys.StoredKey) || logsIn(keys.ServerKey) {
+			t.Errorf("%s: a stored value is a login", user)
+		}
 	}
 }

@@ -147,6 +147,10 @@ type Limits struct {
 	// 20 ms are 12,800 per second.
 	ReceiveMaximum int `toml:"receive_maximum"`
 
+	// SessionExpiry is how long the session of an MQTT 3 client stays without a connection; 0 for ever. The session.Store
+	// needs the same value.
+	SessionExpiry time.Duration `toml:"session_expiry"`
+
 	OutputBytes   int // size of unsent acks and answers for one client
 	Subscriptions int // per client; Home Assistant has two for each entity
 	QueueMessages int // unsent deliveries for one subscriber
@@ -167,6 +171,7 @@ func (l Limits) withDefaults() Limits {
 		FailureBurst:   cmp.Or(l.FailureBurst, 2000),
 		ConnectTime:    cmp.Or(l.ConnectTime, 30*time.Second),
 		KeepAlive:      l.KeepAlive,
+		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
 		PacketBytes:    cmp.Or(l.PacketBytes, 900_000),
 		WriteTime:      cmp.Or(l.WriteTime, 20*time.Second),

@@ -33,8 +33,10 @@ type conn struct {
 	ended      atomic.Bool          // set with the mutex held, see end
 	isClosing  atomic.Bool          // the client is being disconnected, see Server.DisconnectClients
 	isStalled  atomic.Bool          // see numbered.Withdraws
-	isRevoked  atomic.Bool          // the login is no longer valid, see checkLogin
+	isRevoked  atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
 	successor  atomic.Pointer[conn] // the connection that took over the client id
+
+	keepsIDUntil atomic.Int64 // in ns since Server.began; 0 unless c has taken its id from an open connection, see keepID
 
 	// Known after CONNECT, then constant.
 	version   packet.Version
@@ -60,6 +62,9 @@ type conn struct {
 	expiry          uint32   // see session.Client; an MQTT 5 client may change it with its DISCONNECT
 	replacedAddress string   // of the connection from which c took over the client id
 	routed          destinations
+
+	takenFrom         *session.Owner // of the connection from which c took its client id back, see mayEndSession
+	nextPublisherNote time.Duration  // since Server.began, see notePublisher
 
 	postponed []metadata.PartitionID // see postpone
 

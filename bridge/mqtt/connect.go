@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"math"
 	"strings"
 	"time"
 
@@ -118,6 +119,7 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) (assigned bool, 
 	if c.client == "" {
 		c.setNames("auto-"+strings.ToLower(rand.Text()), c.user)
 		assigned = true
+		c.nextPublisherNote = math.MaxInt64 // the id is used only once
 	}
 	if a := c.s.config.Access; a != nil {
 		c.rights = a.Rights(c.user, c.client)

@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/gossip/retry"
 )
 
@@ -144,12 +145,12 @@ func (c *conn) checkRights() {
 // mayReceive reports whether the access rules allow the client to receive a topic now.
 func (c *conn) mayReceive(topic string) bool { return c.rights == nil || c.rights.MayReceive(topic) }
 
-// isRemoved reports whether the user of a stored will was removed. On a site, a user that is unknown here may be in the
+// isRemoved reports whether the owner of a session or a will was removed. On a site, a user that is unknown here may be in the
 // password file of another gateway.
-func (s *Server) isRemoved(user string, isCertified bool) bool {
-	if user == "" || s.config.Accounts == nil {
+func (s *Server) isRemoved(o session.Owner) bool {
+	if o.User == "" || s.config.Accounts == nil {
 		return false
 	}
-	a, isSite := s.config.Accounts(user), s.config.WasAway != nil
-	return a.IsRemoved || a.Password == 0 && !isCertified && !isSite
+	a, isSite := s.config.Accounts(o.User), s.config.WasAway != nil
+	return a.IsRemoved || a.Password == 0 && !o.Certified && !isSite
 }

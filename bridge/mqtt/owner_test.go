@@ -2,10 +2,13 @@ package mqtt
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -109,5 +112,56 @@ func TestClientIDBelongsToUser(t *testing.T) {
 			next.nc.Close()
 			g.stop()
 		}
+	}
+}
+
+// registry is a Store with publishers.
+type registry struct {
+	session.Memory
+	publishers sync.Map
+}
+
+func (r *registry) Published(id string, o session.Owner, _ bool) { r.publishers.Store(id, o) }
+func (r *registry) Forget(context.Context, string) error         { return nil }
+
+func (r *registry) Publisher(id string) (session.Owner, bool) {
+	v, _ := r.publishers.Load(id)
+	o, ok := v.(session.Owner)
+	return o, ok
+}
+
+// Another user takes the ids of 50 devices with clean sessions while they are off, and stays or leaves. All devices get in
+// again, with nothing of that user's session.
+func TestClientIDsCanNotBeSquatted(t *testing.T) {
+	for _, squatter := range []string{"eve", "nobody"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := autoCommit(start(t, inMemory, func(c *setup) { c.Auth, c.Access, c.Sessions = anyUser{}, rules{}, &registry{} }))
+			for i := range 50 {
+				id := fmt.Sprint("plc-", i)
+				if squatter == "eve" { // a user without rights can't have the id of a new device either
+					device := g.connect(packet.V311, id, asUser("adam"))
+					device.publish("adam/x", 1, 1)
+					device.expectAck(packet.TypePuback)
+					device.leave(packet.Disconnect{})
+				}
+				c, _ := g.resume(packet.V311, id, asUser(squatter))
+				c.publish("adam/x", 1, 1) // it is refused
+				c.expectAck(packet.TypePuback)
+				if i%2 == 0 {
+					c.leave(packet.Disconnect{})
+				}
+				device, isPresent := g.resume(packet.V311, id, asUser("adam"))
+				if isPresent {
+					t.Fatalf("%s has the session of %s", id, squatter)
+				}
+				if ack := g.dial(packet.V5).sendConnect(id, asUser(squatter)); ack.Reason != packet.ClientIdentifierNotValid {
+					t.Fatalf("%s takes %s again: got %s", squatter, id, ack.Reason)
+				}
+				device.ping()
+			}
+			if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == ClientIDShared && strings.Contains(p.Reason, squatter) }) {
+				t.Errorf("the status does not name %s: %+v", squatter, g.Problems())
+			}
+		})
 	}
 }

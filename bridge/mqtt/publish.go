@@ -176,6 +176,7 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	if c.rights != nil && !c.rights.MayPublish(d.topic) {
 		return errDenied
 	}
+	c.notePublisher()
 	client := ""
 	if c.noLocal {
 		client = c.client

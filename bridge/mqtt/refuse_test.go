@@ -44,6 +44,7 @@ type noSecrets struct{}
 func (noSecrets) Rights(string, string) Rights         { return noSecrets{} }
 func (noSecrets) Problem() error                       { return nil }
 func (noSecrets) MayPublish(topic string) bool         { return topic != "plant/secret" }
+func (noSecrets) IsEmpty() bool                        { return false }
 func (noSecrets) MaySubscribe(string) bool             { return true }
 func (noSecrets) MayReceive(string) bool               { return true }
 func (noSecrets) MayReceiveAll(string, ...string) bool { return true }

@@ -111,9 +111,13 @@ func (c *conn) reportRefusedMessage(topic []byte, err error) {
 	c.report(Problem{Kind: MessagesRefused, Topic: displayName(topic), Reason: reason})
 }
 
-// reportSharedID reports that the devices of c and its successor use the same client id.
+// reportSharedID reports that the devices of c and its successor use the same client id. successor is nil if it is a
+// connection to another gateway.
 func (c *conn) reportSharedID(successor *conn) {
-	a, b := c.origin(), successor.origin()
+	a, b := c.origin(), "another gateway"
+	if successor != nil {
+		b = successor.origin()
+	}
 	reason := fmt.Sprintf("devices at %s and %s", min(a, b), max(a, b))
 	if a == b {
 		reason = "two devices at " + a

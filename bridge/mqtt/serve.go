@@ -88,9 +88,9 @@ func (c *conn) finish(err error) {
 	c.s.releaseID(c)
 	c.s.count.disconnects(c.reason).Inc()
 	successor := c.successor.Load()
-	isOther := successor != nil && !hasLeft(c.net) // the successor may be another device
+	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be another device
 	isClosed := c.close()
-	if isOther && (isClosed || c.hasReturned(successor)) {
+	if isOther && (isClosed || successor != nil && c.hasReturned(successor)) {
 		c.reportSharedID(successor)
 	}
 }
@@ -231,7 +231,10 @@ func (c *conn) disconnected(body []byte) error {
 	if err := p.Decode(c.version, body); err != nil {
 		return err
 	}
-	expiry := p.Properties.Number(packet.SessionExpiryInterval, c.expiry)
+	expiry := c.expiry
+	if p.Properties.Has(packet.SessionExpiryInterval) {
+		expiry = min(p.Properties.Number(packet.SessionExpiryInterval, 0), expiryMax)
+	}
 	if c.hasNoRoom {
 		expiry = 0
 	}

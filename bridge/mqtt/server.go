@@ -36,7 +36,8 @@ type Server struct {
 	fanout      *fanout.Fanout
 	sysTopics   *sysTopics
 	sessions    session.Store
-	scratch     sync.Pool // *scratch
+	registry    session.Registry // sessions, or nil if they are only in memory
+	scratch     sync.Pool        // *scratch
 	idle        idle
 	writers     writers
 
@@ -86,6 +87,7 @@ func New(config Config) *Server {
 	if s.sessions == nil {
 		s.sessions = &session.Memory{Publish: s.PublishWill}
 	}
+	s.registry, _ = s.sessions.(session.Registry)
 	s.sysTopics = newSysTopics(s)
 	s.connCtx, s.cancelConns = context.WithCancel(context.Background())
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
@@ -188,12 +190,12 @@ func (s *Server) claimID(ctx context.Context, c *conn) error {
 		}
 		s.mu.Unlock()
 		if owner := old.owner(); !c.mayUseSession(owner) {
-			return &session.OwnerError{Owner: owner}
+			if !c.mayEndSession(owner) {
+				return &session.OwnerError{Owner: owner}
+			}
+			c.takenFrom = &owner
 		}
-		s.count.takeovers.Inc()
-		old.successor.Store(c)
-		c.replacedAddress = old.address()
-		old.end(packet.SessionTakenOver, "another connection uses this client id")
+		c.takeOver(ctx, old)
 		select {
 		case <-old.idReleased:
 		case <-ctx.Done():
@@ -204,6 +206,30 @@ func (s *Server) claimID(ctx context.Context, c *conn) error {
 		}
 	}
 }
+
+// takeOver ends the connection old, which has the client id of c. While old keeps the id, takeOver waits.
+func (c *conn) takeOver(ctx context.Context, old *conn) {
+	c.replacedAddress = old.address()
+	old.successor.Store(c)
+	if pause := time.Duration(old.keepsIDUntil.Load()) - time.Since(c.s.began); pause > 0 {
+		select {
+		case <-time.After(pause):
+		case <-old.idReleased: // its client has closed it
+			return
+		case <-ctx.Done():
+			old.successor.CompareAndSwap(c, nil)
+		}
+		if old.successor.Load() != c {
+			return
+		}
+	}
+	c.s.count.takeovers.Inc()
+	c.keepID()
+	old.end(packet.SessionTakenOver, "another connection uses this client id")
+}
+
+// keepID lets the next connection with the client id of c wait: see session.TakeoverPause.
+func (c *conn) keepID() { c.keepsIDUntil.Store(int64(time.Since(c.s.began) + session.TakeoverPause)) }
 
 // releaseID frees the client id of c for another connection. c accepts no more messages.
 func (s *Server) releaseID(c *conn) {

@@ -20,12 +20,22 @@ import (
 func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.State, error) {
 	client := &session.Client{
 		ID: c.client, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
+		MayEndSession: c.mayEndSession, OnlyResumes: c.hasNoRights(), TookOver: c.keepsIDUntil.Load() != 0,
 		TakenOver: func() { c.end(packet.SessionTakenOver, "the client has connected to another gateway") },
 		IsIdle:    c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
 	c.expiry = client.Expiry
 	c.hasNoRoom = c.expiry != expiryOf(p)
+	if client.TookOver {
+		c.keepID()
+	}
+	if from := cmp.Or(c.takenFrom, client.TakenFrom); from != nil && err == nil {
+		c.reportTakenBack(*from)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.needsSession = c.hasNoRoom && client.OnlyResumes
 	return s, err
 }
 
@@ -39,16 +49,19 @@ func (c *conn) isSessionIdle() bool {
 }
 
 // expiryOf returns the time in seconds from the end of the connection to the end of the session. In MQTT 3 a session ends with
-// its connection or stays forever.
+// its connection, or after Limits.SessionExpiry.
 func expiryOf(p *packet.Connect) uint32 {
 	switch {
 	case p.Version == packet.V5:
-		return p.Properties.Number(packet.SessionExpiryInterval, 0)
+		return min(p.Properties.Number(packet.SessionExpiryInterval, 0), expiryMax)
 	case p.CleanStart:
 		return 0
 	}
 	return session.Forever
 }
+
+// expiryMax stands for an MQTT 5 session that never ends. It is 136 years.
+const expiryMax = session.Forever - 1
 
 // willOf copies the will of a CONNECT.
 func willOf(p *packet.Connect) *session.Will {
@@ -241,7 +254,11 @@ func (c *conn) closeSession(err error) {
 	}
 	c.mu.Unlock()
 	if c.reader != nil {
-		c.reader.SetExpiry(c.expiry)
+		expiry := c.expiry
+		if limit := c.s.limits.SessionExpiry; expiry == session.Forever && limit > 0 {
+			expiry = uint32(limit / time.Second)
+		}
+		c.reader.SetExpiry(expiry)
 		c.reader.Leave()
 	}
 	c.mu.Lock()
@@ -289,7 +306,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	router, user := s.config.Router(), o.User
 	d := router.resolve(string(w.Message.Topic), client)
 	err := d.refusal()
-	if s.isRemoved(user, o.Certified) {
+	if s.isRemoved(o) {
 		s.refuseWill(client, user, w, errRemoved)
 		done(nil)
 		return

@@ -102,14 +102,15 @@ func TestSharedWhileRulesChange(t *testing.T) {
 	}
 }
 
-// changingRules are access rules. Clients may receive the first message, and no others.
-type changingRules struct{ isChanged atomic.Bool }
+// changingRules are access rules. They forbid the second check of a message, and allow all others.
+type changingRules struct{ checks atomic.Int32 }
 
 func (r *changingRules) Rights(string, string) Rights { return r }
 func (r *changingRules) Problem() error               { return nil }
 func (r *changingRules) MayPublish(string) bool       { return true }
 func (r *changingRules) MaySubscribe(string) bool     { return true }
-func (r *changingRules) MayReceive(string) bool       { return !r.isChanged.Swap(true) }
+func (r *changingRules) MayReceive(string) bool       { return r.checks.Add(1) != 2 }
 
 func (*changingRules) MayReceiveAll(string, ...string) bool { return true }
+func (*changingRules) IsEmpty() bool                        { return false }
 func (*changingRules) MayPublishAll(string) bool            { return true }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
@@ -74,5 +75,27 @@ func TestLastOfManyConnectionsStays(t *testing.T) {
 		last.expect(packet.TypeConnack)
 		synctest.Wait()
 		last.ping()
+	})
+}
+
+// Two devices with one client id connect again as soon as they are disconnected. Each keeps the id for a second.
+func TestSharedClientIDIsSlowedDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := start(t, inMemory)
+		began := time.Now()
+		connect := func(want time.Duration) *client {
+			t.Helper()
+			c := g.connect(packet.V311, "dev")
+			if got := time.Since(began); got != want {
+				t.Errorf("connected after %s, want %s", got, want)
+			}
+			return c
+		}
+		connect(0)
+		connect(0) // a device whose old connection is still open
+		connect(time.Second)
+		connect(2 * time.Second).nc.Close()
+		connect(2 * time.Second)
+		g.connect(packet.V311, "other").ping()
 	})
 }

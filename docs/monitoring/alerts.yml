@@ -394,6 +394,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
           description: "`cistern user add NAME` adds a user or changes its password; with password_file in [mqtt], add `--file FILE`. The warning ends when the device connects, or ten minutes after its last attempt. `cistern status` has the details."
+      - alert: CisternAccessEnded
+        expr: cistern_warning{code="ACCESS_ENDED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: clients were disconnected: their user, password or certificate is no longer valid"
+          description: "Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes. `cistern status` has the details."
       - alert: CisternUsersIgnored
         expr: cistern_warning{code="USERS_IGNORED"} == 1
         for: 15m
@@ -428,7 +435,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices with the same client id disconnect each other"
-          description: "Give each device a client id of its own: only one connection can have it. `cistern status` has the details."
+          description: "Give each device a client id of its own: only one connection can have it. If a device has changed its user, run `cistern devices forget ID`. `cistern status` has the details."
       - alert: CisternSessionsNotKept
         expr: cistern_warning{code="SESSIONS_NOT_KEPT"} == 1
         for: 15m

@@ -2,6 +2,7 @@
 package certstest
 
 import (
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -16,6 +17,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"cistern/gossip/atomicfile"
 )
 
 // Authority is a certificate authority. It writes certificates and keys to Dir.
@@ -34,7 +37,7 @@ func New(t testing.TB, name string) *Authority {
 	a := &Authority{Dir: t.TempDir(), Pool: x509.NewCertPool(), t: t}
 	var key string
 	a.File, key = a.Issue(name, func(c *x509.Certificate) {
-		c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign
+		c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
 	})
 	a.pair = Load(t, a.File, key)
 	a.Pool.AddCert(a.pair.Leaf)
@@ -72,6 +75,24 @@ func (a *Authority) Issue(name string, change ...func(*x509.Certificate)) (certF
 		a.t.Fatal(err)
 	}
 	return certFile, keyFile
+}
+
+// Revoke writes the authority's revocation list with these certificates, and returns its file.
+func (a *Authority) Revoke(all ...tls.Certificate) (crlFile string) {
+	a.t.Helper()
+	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: time.Unix(1, 0)} // it is out of date
+	for _, c := range all {
+		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: c.Leaf.SerialNumber, RevocationTime: time.Now()})
+	}
+	der, err := x509.CreateRevocationList(rand.Reader, list, a.pair.Leaf, a.pair.PrivateKey.(crypto.Signer))
+	crlFile = filepath.Join(a.Dir, "crl.pem")
+	if err == nil {
+		err = atomicfile.WriteBytes(crlFile, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}))
+	}
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	return crlFile
 }
 
 // Load reads a certificate and its key.

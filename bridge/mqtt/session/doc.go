@@ -51,6 +51,13 @@
 // room for a session that has grown, the session stays in the memory of its gateway.
 // [Durable.Problem] names the last such client.
 //
+// # Client ids
+//
+// A session belongs to its user. Devices with clean sessions have no entry, so another user could open
+// a session under their ids and lock them out. Therefore a second table has the publisher of each client
+// id, who may take the id back: see [Registry]. It is written when a user first publishes under an id,
+// an hour later, and then once a week. The price: a device that only subscribes has no such protection.
+//
 // # Time
 //
 // Many sites have no time service. So expiry and delays do not use the system clocks of the

@@ -58,7 +58,7 @@ const (
 func (s *Durable) plan(id string, e *entry) {
 	switch {
 	case !e.Connected:
-		s.planAt(id, e.due())
+		s.planAt(id, s.dueAt(e))
 	case e.Process == s.process || s.isDead(e.Process):
 		s.planAt(id, s.clock.now()+ms(ReturnTime))
 	default:
@@ -119,7 +119,7 @@ func (s *Durable) adopt(e *entry) {
 // that is due, and writes the entry. mu is held, and handleAway unlocks it.
 func (s *Durable) handleAway(cl *client) {
 	e, now := &cl.entry, s.clock.now()
-	if now >= e.expiresAt() {
+	if now >= s.expiresAt(e) {
 		if e.State != nil {
 			s.expired++
 		}

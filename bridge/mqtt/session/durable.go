@@ -21,6 +21,13 @@ type Config struct {
 	Publish Publish                   // publishes wills
 	Logger  *slog.Logger
 
+	// Expiry is how long a session with the expiry Forever stays without a connection; 0 for ever. It also applies to
+	// sessions that are stored already.
+	Expiry time.Duration
+
+	// Publishers has the user who has published under each client id, see Registry. It may be nil.
+	Publishers *table.Table
+
 	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil without a site.
 	// MayPark reports whether an entry counts as saved there, since the site also confirms messages that only one
 	// gateway has.
@@ -63,6 +70,11 @@ type Durable struct {
 	lostWills int
 	expired   int // sessions that have expired
 	refused   refused
+
+	// publishersMu guards newPublishers, which are not in Config.Publishers yet. It is locked after mu.
+	publishersMu  sync.Mutex
+	newPublishers map[string]publisher // by client id; at most unwrittenMax
+	publisherWork chan struct{}        // has a value when there are new ones
 
 	// The entry of this process, see process.
 	started          uint64
@@ -112,6 +124,7 @@ func New(c Config) *Durable {
 	}
 	s := &Durable{c: c, parkWork: make(chan struct{}, 1), process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
+	s.newPublishers, s.publisherWork = map[string]publisher{}, make(chan struct{}, 1)
 	if c.Parked != nil {
 		s.loadParked()
 	}
@@ -130,6 +143,10 @@ func (s *Durable) Run(ctx context.Context) error {
 	others.Go(func() { s.park(following) })
 	running.Go(func() { s.write(ctx) })
 	running.Go(func() { s.savePositions(ctx) })
+	if s.c.Publishers != nil {
+		others.Go(func() { s.keepPublishers(ctx) })
+		others.Go(func() { s.followPublishers(ctx) })
+	}
 	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {

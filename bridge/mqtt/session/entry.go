@@ -17,6 +17,7 @@ type entry struct {
 	Connected bool   `msgpack:"c,omitempty"` // the client is still connected to it
 	Idle      bool   `msgpack:"i,omitempty"` // process.Positions apply where they are higher than those of State
 	Clean     bool   `msgpack:"n,omitempty"` // the session began with this connection
+	TookOver  bool   `msgpack:"t,omitempty"` // the connection has ended another one, see TakeoverPause
 	Adopted   uint64 `msgpack:"a,omitempty"` // version.opened of the last connection, if its gateway was declared dead
 
 	EndedAt uint64 `msgpack:"g,omitempty"` // when the connection ended, by the clock of the site
@@ -60,8 +61,9 @@ func (e *entry) isEmpty() bool {
 
 // First bytes of the values in the table.
 const (
-	formatEntry   = 1
-	formatProcess = 2
+	formatEntry     = 1
+	formatProcess   = 2
+	formatPublisher = 3 // in Config.Publishers
 )
 
 // encode returns the value of an entry. The value of an empty entry is only its version: see

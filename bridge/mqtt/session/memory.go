@@ -33,8 +33,13 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 		m.all = map[string]*memorySession{}
 	}
 	old := m.all[c.ID]
-	if old != nil && c.MayUseSession != nil && !c.MayUseSession(old.client.Owner) {
-		return nil, &OwnerError{old.client.Owner}
+	if old != nil {
+		if err := c.check(old.client.Owner); err != nil {
+			return nil, err
+		}
+	}
+	if c.OnlyResumes && (old == nil || old.ended || c.CleanStart) {
+		c.Expiry = 0
 	}
 	m.all[c.ID] = &memorySession{client: *c}
 	if old == nil {

@@ -25,6 +25,9 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		return nil, ctx.Err()
 	case <-s.ready:
 	}
+	if err := s.awaitTakeover(ctx, c); err != nil {
+		return nil, err
+	}
 	newest := s.newest(ctx, c)
 	s.mu.Lock()
 	old := s.find(c.ID)
@@ -32,9 +35,11 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		old = s.orOwn(c.ID, newest)
 	}
 	state := s.sessionOf(old)
-	if old != nil && (state != nil || old.Connected) && c.MayUseSession != nil && !c.MayUseSession(old.Owner) {
-		s.mu.Unlock()
-		return nil, &OwnerError{old.Owner}
+	if old != nil && (state != nil || old.Connected) {
+		if err := c.check(old.Owner); err != nil {
+			s.mu.Unlock()
+			return nil, err
+		}
 	}
 	if s.publishesWill(c, old, state) {
 		s.mu.Unlock()
@@ -43,6 +48,9 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	}
 	if c.CleanStart {
 		state = nil
+	}
+	if c.OnlyResumes && state == nil {
+		c.Expiry = 0
 	}
 	if old == nil && c.Expiry == 0 && c.Will == nil {
 		s.mu.Unlock()
@@ -75,6 +83,23 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		s.awaitNew(ctx, cl, number)
 	}
 	return nil, nil
+}
+
+// awaitTakeover waits while a connection to another gateway keeps the client id: see TakeoverPause.
+func (s *Durable) awaitTakeover(ctx context.Context, c *Client) error {
+	for range TakeoverPause / catchUpPause {
+		s.mu.Lock()
+		e := s.find(c.ID)
+		isKept := s.isElsewhere(e) && e.TookOver && s.clock.now() < e.opened+ms(TakeoverPause)
+		s.mu.Unlock()
+		if !isKept {
+			break
+		}
+		if err := retry.Sleep(ctx, catchUpPause); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // newest returns the last entry that another gateway has saved for a client that continues its session, or nil. The
@@ -136,7 +161,7 @@ func (s *Durable) sessionOf(e *entry) []byte {
 	switch {
 	case e == nil || e.State == nil:
 		return nil
-	case !e.Connected && s.clock.now() >= e.expiresAt(), e.Connected && e.Expiry == 0:
+	case !e.Connected && s.clock.now() >= s.expiresAt(e), e.Connected && e.Expiry == 0:
 		return nil
 	case e.Connected:
 		return s.lastWritten(e)
@@ -148,6 +173,8 @@ func (s *Durable) sessionOf(e *entry) []byte {
 // state is its session, or nil for a new one. mu is held.
 func (s *Durable) connect(c *Client, old *entry, state []byte) *client {
 	e := entry{Process: s.process, Connected: true, Expiry: c.Expiry, Owner: c.Owner, Will: encodeWill(c.Will), State: state}
+	c.TookOver = c.TookOver || s.isElsewhere(old)
+	e.TookOver = c.TookOver
 	e.opened = max(1, s.clock.now())
 	if old != nil {
 		e.opened = max(e.opened, old.opened+1)

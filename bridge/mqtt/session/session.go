@@ -11,8 +11,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Forever is the Expiry of a session that stays until the client ends it.
+// Forever is the Expiry of an MQTT 3 session. It stays until the client ends it, or for Config.Expiry.
 const Forever uint32 = math.MaxUint32
+
+// TakeoverPause is how long a connection keeps its client id if it has taken the id from another open connection. Two
+// devices with one id would otherwise replace each other hundreds of times a second, with a write to flash each time.
+const TakeoverPause = time.Second
 
 // ReturnTime is how long a client may take to connect again after its gateway has stopped or died.
 // Then its will is published.
@@ -96,6 +100,17 @@ type Client struct {
 	// the client may have all sessions.
 	MayUseSession func(Owner) bool
 
+	// MayEndSession is asked if MayUseSession refuses. If it agrees, Open ends that session, and
+	// sets TakenFrom. It may be nil.
+	MayEndSession func(Owner) bool
+	TakenFrom     *Owner
+
+	// OnlyResumes means that the client gets no new session: Open then sets Expiry to 0.
+	OnlyResumes bool
+	// TookOver means that the client has ended another open connection with its id. Open sets it if
+	// that was a connection to another gateway.
+	TookOver bool
+
 	CleanStart bool
 	Will       *Will // nil: no will
 
@@ -114,6 +129,18 @@ type Client struct {
 	// State returns the current session, or nil while it is incomplete. Then the last saved session
 	// is kept. Deliveries that are acknowledged during the call may still be in it.
 	State func() *State
+}
+
+// check returns an OwnerError if the client may neither use nor end the session of o.
+func (c *Client) check(o Owner) error {
+	if c.MayUseSession == nil || c.MayUseSession(o) {
+		return nil
+	}
+	if c.MayEndSession == nil || !c.MayEndSession(o) {
+		return &OwnerError{o}
+	}
+	c.CleanStart, c.TakenFrom = true, &o
+	return nil
 }
 
 // OwnerError is the error of Open if the session belongs to another user.
@@ -162,6 +189,19 @@ type Store interface {
 	// Seconds returns the time of the site's clock, which all gateways share. It does not change
 	// when a system clock is set.
 	Seconds() int64
+}
+
+// Registry is a Store that knows to whom client ids belong, also those without a session.
+type Registry interface {
+	// Published notes that a user has published under a client id. It does not block. A user who has
+	// done so for long stays the publisher, unless replaces is true.
+	Published(id string, o Owner, replaces bool)
+	// Publisher returns the user who has published under a client id last. It may be called from
+	// Client.MayEndSession.
+	Publisher(id string) (Owner, bool)
+	// Forget ends the session of a client id at all gateways, drops its will, and forgets its publisher.
+	// It returns when that is on flash. The client must not be connected to this gateway.
+	Forget(ctx context.Context, id string) error
 }
 
 // Lister is a Store that lists the clients that have a session and are connected to no gateway.

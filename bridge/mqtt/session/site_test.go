@@ -26,6 +26,8 @@ type site struct {
 	t      *testing.T
 	stores []*store // by gateway
 
+	configure func(*Config) // for the next start of a store; may be nil
+
 	mu    sync.Mutex
 	wills []string      // payloads of the published wills, in order
 	err   error         // result of publish
@@ -74,7 +76,7 @@ func (st *store) start() {
 		c.Codec = metadata.CodecNone // encoders are pooled, and can't be used in another bubble
 		return own.PutStream(c)
 	}})
-	st.Durable = New(Config{Table: st.gateway.Table, Parked: parked, MayPark: st.site.mayPark.Load, Gateway: st.gateway.Name, Publish: st.site.publish,
+	c := Config{Table: st.gateway.Table, Parked: parked, MayPark: st.site.mayPark.Load, Gateway: st.gateway.Name, Publish: st.site.publish,
 		IsAlive: func(name string) bool {
 			m, ok := st.site.Image().Member(name)
 			return ok && !m.Fenced
@@ -82,7 +84,11 @@ func (st *store) start() {
 		Live: func() map[metadata.PartitionID]int64 {
 			return map[metadata.PartitionID]int64{partition: st.live.Load()}
 		},
-	})
+	}
+	if st.site.configure != nil {
+		st.site.configure(&c)
+	}
+	st.Durable = New(c)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = st.Run(ctx) })

@@ -1,0 +1,84 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	paho "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/agent/users"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/session"
+	"cistern/gossip/await"
+	"cistern/gossip/porttest"
+)
+
+// On a site, a device takes its client id back at another gateway, the operator frees the id, and a removed user is
+// disconnected at another gateway.
+func TestAccessOnSite(t *testing.T) {
+	t.Parallel()
+	var gateways [2]*Agent
+	var addresses [2]string
+	for i, c := range siteOfTwo(t) {
+		addresses[i] = net.JoinHostPort("127.0.0.1", fmt.Sprint(porttest.Number(t)))
+		c.MQTT.Listeners = []mqtt.Listener{{Address: addresses[i]}}
+		c.MQTT.PasswordFile = filepath.Join(t.TempDir(), "users") // so that the loopback address needs users
+		if err := os.WriteFile(c.MQTT.PasswordFile, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		gateways[i] = New(c, "test", testLog(t))
+		run(t, gateways[i])
+	}
+	a, b := gateways[0], gateways[1]
+	defer electFirst(t, a).removeG1(t)
+	await.True(t, func() bool { return a.mqtt.Load() != nil && b.mqtt.Load() != nil }, "the MQTT servers")
+	hash, _ := users.Hash("secret", true)
+	ctx := await.Context(t)
+	if err := errors.Join(a.site.users.PutUser(ctx, "adam", hash), a.site.users.PutUser(ctx, "eve", hash)); err != nil {
+		t.Fatal(err)
+	}
+	await.True(t, func() bool { return b.users.Has("eve") }, "the users at the other gateway")
+	connect := func(at int, user string) paho.Client {
+		t.Helper()
+		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + addresses[at]).SetClientID("plc").SetUsername(user).SetPassword("secret").
+			SetCleanSession(user == "adam").SetProtocolVersion(4).SetKeepAlive(0).SetAutoReconnect(false))
+		if token := c.Connect(); token.Wait() && token.Error() != nil {
+			t.Fatalf("%s: %v", user, token.Error())
+		}
+		t.Cleanup(func() { c.Disconnect(0) })
+		return c
+	}
+	awaitEnd := func(c paho.Client, why string) {
+		t.Helper()
+		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: "+why)
+	}
+	device := connect(0, "adam")
+	device.Publish("a", 1, false, "x").Wait()
+	await.True(t, func() bool { _, ok := b.sessionStore.Load().Publisher("plc"); return ok }, "the publisher at the other gateway")
+	squatter := connect(1, "eve")
+	await.True(t, func() bool { _, ok := a.sessions.Get("plc"); return ok }, "the session at the other gateway")
+	device = connect(0, "adam")
+	awaitEnd(squatter, "the id was taken back")
+
+	if err := a.ForgetDevice(ctx, "plc"); err != nil {
+		t.Fatal(err)
+	}
+	awaitEnd(device, "the id was freed")
+	if err := a.ForgetDevice(ctx, "plc"); !errors.Is(err, session.ErrUnknownClient) {
+		t.Errorf("the second time: got %v, want ErrUnknownClient", err)
+	}
+
+	device = connect(0, "eve")
+	if err := b.site.users.PutUser(ctx, "eve", ""); err != nil {
+		t.Fatal(err)
+	}
+	awaitEnd(device, "its user was removed")
+	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.mqttStatus().Problems, func(p mqtt.Problem) bool { return p.Kind == mqtt.AccessEnded }) {
+		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.mqttStatus().Problems)
+	}
+}

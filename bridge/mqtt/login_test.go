@@ -1,0 +1,167 @@
+package mqtt
+
+import (
+	"crypto/tls"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/certs/certstest"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
+	"cistern/gossip/metadata"
+)
+
+// directory has users and their rights, which can change. At first each name is a user with all rights.
+type directory struct {
+	accounts, denied sync.Map // by user
+	revision         atomic.Uint64
+}
+
+func (d *directory) use(c *setup) {
+	c.Auth, c.Access, c.Revision = anyUser{}, d, d.revision.Load
+	c.Accounts = func(user string) Account {
+		a, _ := d.accounts.LoadOrStore(user, Account{Password: 1})
+		return a.(Account)
+	}
+}
+
+func (d *directory) set(user string, a Account) {
+	d.accounts.Store(user, a)
+	d.revision.Add(1)
+}
+
+func (d *directory) deny(user string, isDenied bool) {
+	d.denied.Store(user, isDenied)
+	d.revision.Add(1)
+}
+
+func (d *directory) Problem() error               { return nil }
+func (d *directory) Rights(user, _ string) Rights { return allOrNothing{d: d, user: user} }
+
+type allOrNothing struct {
+	noSecrets
+	d    *directory
+	user string
+}
+
+func (r allOrNothing) MayReceive(string) bool   { return !r.IsEmpty() }
+func (r allOrNothing) MaySubscribe(string) bool { return !r.IsEmpty() }
+
+func (r allOrNothing) IsEmpty() bool {
+	isDenied, _ := r.d.denied.Load(r.user)
+	return isDenied == true
+}
+
+func leavesWill(p *packet.Connect) { p.HasWill, p.Will.Topic = true, []byte("valve/open") }
+
+// When a user or its password goes, its connections end without their wills. Other devices notice nothing.
+func TestConnectionEndsWithItsLogin(t *testing.T) {
+	for _, next := range []Account{{}, {IsRemoved: true}, {Password: 2}} {
+		for _, v := range []packet.Version{packet.V311, packet.V5} {
+			synctest.Test(t, func(t *testing.T) {
+				d := &directory{}
+				g := autoCommit(start(t, inMemory, d.use))
+				other, stolen := g.connect(v, "other", asUser("adam")), g.connect(v, "stolen", asUser("eve"), leavesWill)
+				d.set("eve", next)
+				time.Sleep(LoginInterval)
+				stolen.expectEnd(packet.NotAuthorized)
+				other.ping()
+				if p := g.wantProblem(); p.Kind != AccessEnded || p.User != "eve" {
+					t.Errorf("%+v: got %+v, want the ended access of eve", next, p)
+				}
+				if next.Password == 0 { // a will that has waited for its delay
+					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
+				}
+				synctest.Wait()
+				if n := len(g.store.records(metadata.DefaultStream)); n > 0 {
+					t.Errorf("%+v: %d wills are published", next, n)
+				}
+			})
+		}
+	}
+}
+
+// A certificate is no login after its revocation, or the removal of its user. Its name need not be a user.
+func TestConnectionEndsWithItsCertificate(t *testing.T) {
+	t.Parallel()
+	a, d := certstest.New(t, "authority"), &directory{}
+	g := startTLS(t, a, d.use, func(c *setup) {
+		c.Auth, c.Listeners[0].CAFile, c.Listeners[0].CRLFile = nil, a.File, a.Revoke()
+	})
+	pairs, clients := map[string]tls.Certificate{}, map[string]*client{}
+	dial := func(name string) *client {
+		return g.dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool, Certificates: []tls.Certificate{pairs[name]}})
+	}
+	for _, name := range []string{"other", "revoked", "removed"} {
+		cert, key := a.Issue(name)
+		pairs[name] = certstest.Load(t, cert, key)
+		d.set(name, Account{})
+		clients[name] = dial(name)
+		clients[name].sendConnect(name)
+	}
+	a.Revoke(pairs["revoked"])
+	clients["revoked"].expectEnd(packet.NotAuthorized)
+	d.set("removed", Account{IsRemoved: true})
+	clients["removed"].expectEnd(packet.NotAuthorized)
+	again := dial("removed")
+	if ack := again.sendConnect("again"); ack.Reason != packet.NotAuthorized {
+		t.Errorf("the certificate of a removed user: got %s", ack.Reason)
+	}
+	clients["other"].ping()
+}
+
+// A client that has lost a right gets neither its queued messages, nor the unacknowledged ones of its session. The session
+// stays, since the rules may be wrong for a moment.
+func TestLostRightEndsDeliveries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &directory{}
+		g := autoCommit(start(t, inMemory, d.use))
+		window := func(p *packet.Connect) { p.Properties.SetNumber(packet.ReceiveMaximum, 2) }
+		c, _ := g.resume(packet.V5, "dev", asUser("eve"), window)
+		c.subscribe("x", 1)
+		for range 3 {
+			g.publishAs("adam", func(*packet.Publish) {})
+		}
+		id := c.expectDelivery().PacketID
+		c.expectDelivery()
+		d.deny("eve", true)
+		time.Sleep(2 * LoginInterval)
+		c.write(packet.AppendAck(nil, packet.V5, packet.TypePuback, id, packet.Success))
+		c.ping()
+		if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == SubscriptionsRefused && p.Client == "dev" }) {
+			t.Errorf("got %+v, want the subscription without a right", g.Problems())
+		}
+		c.leave(packet.Disconnect{})
+		c, isPresent := g.resume(packet.V5, "dev", asUser("eve"))
+		synctest.Wait()
+		c.ping()
+		if !isPresent {
+			t.Error("the session has ended")
+		}
+	})
+}
+
+// A client without rights gets no session. When it has rights, it connects again for one.
+func TestNoSessionWithoutRights(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &directory{}
+		g := start(t, inMemory, d.use)
+		d.deny("eve", true)
+		for _, isKept := range []bool{false, false, true} {
+			c, isPresent := g.resume(packet.V311, "dev", asUser("eve"))
+			if isPresent != isKept {
+				t.Errorf("session present: got %v, want %v", isPresent, isKept)
+			}
+			if g.config.Access.Rights("eve", "").IsEmpty() {
+				d.deny("eve", false)
+				c.expectClosed()
+			} else {
+				c.leave(packet.Disconnect{})
+			}
+		}
+	})
+}
