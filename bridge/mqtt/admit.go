@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/mqtt/session"
 	"cistern/gossip/share"
 )
 
@@ -20,14 +19,6 @@ func (c *conn) Holder() share.Holder {
 		return c.holder
 	}
 	return share.HolderOf("", addressOf(c.net.RemoteAddr()))
-}
-
-// provenUser returns the user of o, or "" if the name proves nothing: without users, a client may send any.
-func (s *Server) provenUser(o session.Owner) string {
-	if o.Certified || s.config.Auth != nil {
-		return o.User
-	}
-	return ""
 }
 
 // admit starts to serve a new connection, and returns false if the server stops.
@@ -51,7 +42,11 @@ func (s *Server) admitClient(c *conn) error {
 	s.mu.Lock()
 	replacesOther := s.clients[c.client] != nil
 	s.mu.Unlock()
-	c.holder = share.HolderOf(s.provenUser(c.owner()), addressOf(c.net.RemoteAddr()))
+	user := ""
+	if c.certified || s.config.Auth != nil { // without users, a client may send any name
+		user = c.user
+	}
+	c.holder = share.HolderOf(user, addressOf(c.net.RemoteAddr()))
 	c.isClient.Store(true)
 	switch {
 	case c.slot.LogIn(c.holder.User, replacesOther):

@@ -13,7 +13,9 @@ import (
 // errDenied is the error of a PUBLISH that the access rules forbid.
 var errDenied = errors.New("the access rules do not allow it to publish to this topic")
 
-func (c *conn) owner() session.Owner { return session.Owner{User: c.user, Certified: c.certified} }
+func (c *conn) owner() session.Owner {
+	return session.Owner{User: c.user, Certified: c.certified, Address: c.holder.Address}
+}
 
 // hasNoRights reports whether the client may use no topic at all.
 func (c *conn) hasNoRights() bool { return c.rights != nil && c.rights.IsEmpty() }
@@ -45,7 +47,7 @@ func (c *conn) mayEndSession(o session.Owner) bool {
 	if c.s.hasNoRights(o, c.client) {
 		return true
 	}
-	if c.s.registry == nil || c.holder().User == "" {
+	if c.s.registry == nil || c.Holder().User == "" {
 		return false
 	}
 	publisher, ok := c.s.registry.Publisher(c.client)
@@ -74,7 +76,7 @@ func (c *conn) notePublisher() {
 		return
 	}
 	c.nextPublisherNote = now + publisherInterval
-	if r := c.s.registry; r != nil && c.holder().User != "" {
+	if r := c.s.registry; r != nil && c.Holder().User != "" {
 		old, ok := r.Publisher(c.client)
 		isGone := ok && old.User != c.user && (c.s.isRemoved(old) || c.s.hasNoRights(old, c.client))
 		r.Published(c.client, c.owner(), isGone)

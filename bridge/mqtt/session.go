@@ -22,6 +22,7 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 		ID: c.client, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
 		MayEndSession: c.mayEndSession, OnlyResumes: c.hasNoRights(), TookOver: c.keepsIDUntil.Load() != 0,
 		TakenOver: func() { c.end(packet.SessionTakenOver, "the client has connected to another gateway") },
+		GiveWay:   func() { c.GiveWay("sessions") },
 		IsIdle:    c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
@@ -316,7 +317,10 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	} else if d.route != nil {
 		var m message.Mapper
 		form := router.form(&d, client)
-		err = s.config.Appender.Append(noWait, d.partition, m.Make(&w.Message, &form, time.Now()), willStored(done), 0)
+		form.Holder, err = o.Holder(), errFlashShare
+		if s.config.Flash.Take(form.Holder, client, w.Message.Size(packet.V5)) {
+			err = s.config.Appender.Append(noWait, d.partition, m.Make(&w.Message, &form, time.Now()), willStored(done), 0)
+		}
 	}
 	switch {
 	case err == nil:

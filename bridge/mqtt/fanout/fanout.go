@@ -88,7 +88,7 @@ type Config struct {
 	Logs     func(metadata.PartitionID) (Log, error)
 	Retained Retained             // nil without retained messages
 	Site     Site                 // nil if shared subscriptions are only for this gateway, and end with the process
-	Memory   packet.Budget        // for messages on their way to subscribers, and for the readers of shared subscriptions
+	Memory   packet.Budget        // for messages on their way to subscribers
 	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
 	Report   func(share.Shortage) // of the limit of shared subscriptions; may be nil
 	Logger   *slog.Logger

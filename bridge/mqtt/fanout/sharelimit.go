@@ -18,6 +18,12 @@ const (
 	SiteBytesMax = 16 * sharesBytesMax
 )
 
+// uncounted is the budget for the readers of a shared subscription. Its members have reserved memory for the filter.
+type uncounted struct{}
+
+func (uncounted) Reserve(int) bool { return true }
+func (uncounted) Release(int)      {}
+
 // creator is the first member of a shared subscription at a gateway. The subscription counts for its holder.
 type creator struct {
 	Holder share.Holder `msgpack:"h,omitempty"`

@@ -347,6 +347,7 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 		return
 	}
 	r := s.f.Join(s, "", map[metadata.PartitionID]int64{id: next})
+	r.memory = uncounted{}
 	if err := r.Restore(packet.Subscription{Filter: s.filter, Options: 2}, []metadata.PartitionID{id}); err != nil {
 		s.f.c.Logger.Warn("mqtt: a shared subscription can't read a partition now", "subscription", s.name, "partition", id.String(), "error", err)
 		return

@@ -47,16 +47,9 @@
 //
 // # Room
 //
-// If the table has no room for a new session, the session ends with its connection. If it has no
-// room for a session that has grown, the session stays in the memory of its gateway.
-// [Durable.Problem] names the last such client.
-//
-// # Client ids
-//
-// A session belongs to its user. Devices with clean sessions have no entry, so another user could open
-// a session under their ids and lock them out. Therefore a second table has the publisher of each client
-// id, who may take the id back: see [Registry]. It is written when a user first publishes under an id,
-// an hour later, and then once a week. The price: a device that only subscribes has no such protection.
+// When the table is nearly full, the holder with the most gives way: see package share. Its sessions end, first those whose
+// clients have never come back. Or it is refused: then a new session ends with its connection, and a session that has grown
+// stays in the memory of its gateway. [Durable.Problem] names the last such client.
 //
 // # Time
 //

@@ -10,6 +10,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
+	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
 
@@ -19,6 +20,7 @@ type Config struct {
 	Gateway string                    // name of this gateway
 	IsAlive func(gateway string) bool // reports whether another gateway of the site is alive; nil for a gateway on its own
 	Publish Publish                   // publishes wills
+	Report  func(share.Shortage)      // may be nil
 	Logger  *slog.Logger
 
 	// Expiry is how long a session with the expiry Forever stays without a connection; 0 for ever. It also applies to
@@ -70,6 +72,7 @@ type Durable struct {
 	lostWills int
 	expired   int // sessions that have expired
 	refused   refused
+	limit     share.Limit // of Config.Table
 
 	// publishersMu guards newPublishers, which are not in Config.Publishers yet. It is locked after mu.
 	publishersMu  sync.Mutex
@@ -125,6 +128,7 @@ func New(c Config) *Durable {
 	s := &Durable{c: c, parkWork: make(chan struct{}, 1), process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
 	s.newPublishers, s.publisherWork = map[string]publisher{}, make(chan struct{}, 1)
+	s.limit = newLimit("sessions", TableBytes, c.Report)
 	if c.Parked != nil {
 		s.loadParked()
 	}

@@ -18,6 +18,7 @@ type entry struct {
 	Idle      bool   `msgpack:"i,omitempty"` // process.Positions apply where they are higher than those of State
 	Clean     bool   `msgpack:"n,omitempty"` // the session began with this connection
 	TookOver  bool   `msgpack:"t,omitempty"` // the connection has ended another one, see TakeoverPause
+	Resumed   bool   `msgpack:"r,omitempty"` // the session has had more than one connection
 	Adopted   uint64 `msgpack:"a,omitempty"` // version.opened of the last connection, if its gateway was declared dead
 
 	EndedAt uint64 `msgpack:"g,omitempty"` // when the connection ended, by the clock of the site

@@ -175,7 +175,7 @@ func (s *Durable) connect(c *Client, old *entry, state []byte) *client {
 	e := entry{Process: s.process, Connected: true, Expiry: c.Expiry, Owner: c.Owner, Will: encodeWill(c.Will), State: state}
 	c.TookOver = c.TookOver || s.isElsewhere(old)
 	e.TookOver = c.TookOver
-	e.opened = max(1, s.clock.now())
+	e.opened, e.Resumed = max(1, s.clock.now()), state != nil
 	if old != nil {
 		e.opened = max(e.opened, old.opened+1)
 	}
@@ -310,6 +310,9 @@ func (s *Durable) Close(id string, end End) {
 		return
 	}
 	cl.conn, cl.isTaken = nil, end.TakenOver
+	if cl.entry.Expiry == 0 { // the session may have given way
+		end.Expiry = 0
+	}
 	var state []byte
 	if end.Expiry > 0 {
 		state = encodeState(end.State)

@@ -113,6 +113,9 @@ func (s *Durable) writePublishers(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	s.c.Publishers.PutAll(ctx, changes)
+	if surplus := s.trimPublishers(); surplus != nil {
+		s.c.Publishers.PutAll(ctx, surplus) // after an error, the next call finds them again
+	}
 	s.publishersMu.Lock()
 	defer s.publishersMu.Unlock()
 	for i, c := range changes {

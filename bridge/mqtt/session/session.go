@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 )
 
 // Forever is the Expiry of an MQTT 3 session. It stays until the client ends it, or for Config.Expiry.
@@ -88,6 +89,15 @@ type Will struct {
 type Owner struct {
 	User      string `msgpack:"u,omitempty"`
 	Certified bool   `msgpack:"k,omitempty"` // the user has logged in with a certificate, and need not be in the list of users
+	Address   string `msgpack:"h,omitempty"` // of a client whose user name proves nothing, as in share.Holder
+}
+
+// Holder returns the holder for which the owner's sessions are counted.
+func (o Owner) Holder() share.Holder {
+	if o.Address != "" {
+		return share.Holder{Address: o.Address}
+	}
+	return share.Holder{User: o.User}
 }
 
 // Client has the part of a CONNECT that is about the session.
@@ -123,6 +133,8 @@ type Client struct {
 	// TakenOver is called when the client has connected to another gateway. It has to end the
 	// connection here. Close then sends the session to the other gateway.
 	TakenOver func()
+	// GiveWay is called when the session has ended, since its holder has the most. It has to end the connection.
+	GiveWay func()
 	// IsIdle reports whether the client has acknowledged all records up to the live position of
 	// each partition, and has no QoS 2 packet id in use.
 	IsIdle func() bool

@@ -183,6 +183,7 @@ func (d *device) connect(st *store) *State {
 	conn := &connection{device: d, at: st}
 	c := d.Client
 	c.TakenOver = func() { go conn.end(End{Will: true}) }
+	c.GiveWay = c.TakenOver
 	c.IsIdle = func() bool { d.mu.Lock(); defer d.mu.Unlock(); return !d.isBusy }
 	c.State = conn.session
 	found, err := st.Open(context.Background(), &c)

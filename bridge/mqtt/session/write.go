@@ -22,10 +22,6 @@ const (
 	// unwrittenBytesMax limits the memory for sessions that wait for the table after their clients
 	// have left. The table would have no room for more. Further sessions end.
 	unwrittenBytesMax = 2 * TableBytes
-
-	// newShareMax is the part of the table that new entries may fill. The rest is for entries that
-	// grow, and for processes.
-	newShareMax = 0.9
 )
 
 // change gives the entry of a client its next version, and queues it for writing. mu is held.
@@ -138,19 +134,26 @@ func (s *Durable) setReady() {
 func (s *Durable) takeDirty() (clients []*client, numbers []int, changes []table.Change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	used, max := s.c.Table.Usage()
-	isFull := float64(used) > newShareMax*float64(max)
+	used, _ := s.c.Table.Usage()
 	for len(s.dirty) > 0 && len(clients) < writesMax {
 		cl := s.dirty[0]
 		s.dirty[0] = nil
 		s.dirty = s.dirty[1:]
 		cl.isDirty = false
-		if _, isKnown := s.c.Table.Get(cl.id); !isKnown && (cl.entry.isEmpty() || isFull) {
+		old, isKnown := s.c.Table.Get(cl.id)
+		value := cl.entry.encode()
+		growth := table.SizeOf(cl.id, value) - table.SizeOf(cl.id, old)
+		switch {
+		case !isKnown && cl.entry.isEmpty():
+			cl.finish(cl.changes, nil)
+		case growth <= 0 || s.admit(cl, isKnown, growth, &used):
+			clients, numbers = append(clients, cl), append(numbers, cl.changes)
+			changes = append(changes, table.Change{Key: cl.id, Value: value})
+		case isKnown:
+			s.noteResult(cl, cl.changes, errShare)
+		default:
 			s.leaveOut(cl)
-			continue
 		}
-		clients, numbers = append(clients, cl), append(numbers, cl.changes)
-		changes = append(changes, table.Change{Key: cl.id, Value: cl.entry.encode()})
 	}
 	if len(s.dirty) == 0 {
 		s.dirty = nil
@@ -158,14 +161,10 @@ func (s *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 	return clients, numbers, changes
 }
 
-// leaveOut completes a change without a write, for a client that is not in the table: its entry is
-// empty, or there is no room for it. mu is held.
+// leaveOut completes a change without a write, for a client that gets no room in the table. mu is held.
 func (s *Durable) leaveOut(cl *client) {
-	var err error
-	if !cl.entry.isEmpty() {
-		err = fmt.Errorf("%w: new sessions may fill %.0f %% of it", table.ErrFull, 100*newShareMax)
-		s.refused.note(cl.id, err)
-	}
+	err := errShare
+	s.refused.note(cl.id, err)
 	if cl.conn == nil {
 		err = nil // no caller waits for it
 	}
@@ -179,20 +178,24 @@ func (s *Durable) noteWritten(clients []*client, numbers []int, changes []table.
 	var failure error
 	for i, cl := range clients {
 		err := changes[i].Err
-		hasNoRoom := HasNoRoom(err)
-		if err != nil && cl.changes == numbers[i] {
-			s.refused.note(cl.id, err)
-		}
-		if err != nil && !hasNoRoom {
+		if err != nil && !HasNoRoom(err) {
 			failure = err
 		}
-		if err != nil && !(hasNoRoom && cl.conn != nil) {
-			s.failed = append(s.failed, cl)
-			continue
-		}
-		cl.finish(numbers[i], err)
+		s.noteResult(cl, numbers[i], err)
 	}
 	s.noteFailure(failure)
+}
+
+// noteResult handles the result of writing one change. mu is held.
+func (s *Durable) noteResult(cl *client, number int, err error) {
+	if cl.changes == number {
+		s.refused.note(cl.id, err)
+	}
+	if err != nil && !(HasNoRoom(err) && cl.conn != nil) {
+		s.failed = append(s.failed, cl)
+		return
+	}
+	cl.finish(number, err)
 }
 
 // noteFailure notes since when the table can't be written. err is nil if it can be written. Errors

@@ -1,0 +1,304 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"cistern/agent/status"
+	"cistern/agent/users"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/await"
+)
+
+// greed uses up one shared thing. It is called with the numbers 0, 1, 2 and so on, until the gateway reports a shortage.
+// Its errors don't count.
+type greed struct {
+	thing string // a part of the report
+	take  func(g *greedy, n int)
+
+	needsUser bool // the devices are protected only if they have another user
+}
+
+var greeds = map[string]greed{
+	"connections": {"connections", func(g *greedy, n int) { g.connect(n, true) }, true},
+	"half-sent packets": {"unfinished messages", func(g *greedy, n int) {
+		p := packet.Publish{Topic: []byte("junk"), Payload: make([]byte, 890_000)}
+		go g.connect(n, true).send(p.AppendTo(nil, packet.V311)[:880_000])
+	}, true},
+	"subscriptions of one client": {"subscriptions", func(g *greedy, n int) {
+		g.only().subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), n)...)
+	}, false},
+	"subscriptions of many clients": {"subscriptions", func(g *greedy, n int) {
+		g.connect(n, true).subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), n)...)
+	}, false},
+	"shared subscriptions": {"shared subscriptions", func(g *greedy, n int) {
+		g.only().subscribe(filters(100, "$share/%d-%d/junk", n)...)
+	}, false},
+	"shared subscriptions of clients that are away": {"shared subscriptions", func(g *greedy, n int) {
+		c := g.connect(n, false)
+		c.subscribe(filters(100, "$share/%d-%d/junk", n)...)
+		c.leave()
+	}, false},
+	"sessions": {"sessions", func(g *greedy, n int) {
+		c := g.connect(n, false)
+		c.subscribe(strings.Repeat("x", 20_000))
+		c.leave()
+	}, false},
+	"sessions of connected clients": {"sessions", func(g *greedy, n int) {
+		g.connect(n, false).subscribe(strings.Repeat("x", 60_000))
+	}, false},
+	"retained messages": {"retained messages", func(g *greedy, n int) {
+		g.only().publish(fmt.Sprint("junk/", n), make([]byte, 60_000), true)
+		if n%70 == 69 {
+			g.only().publish("junk", noise(890_000), false)
+		}
+	}, false},
+	"flash": {"flash", func(g *greedy, _ int) { g.only().publish("junk", noise(890_000), false) }, false},
+}
+
+func filters(count int, format string, n int) (all []string) {
+	for i := range count {
+		all = append(all, fmt.Sprintf(format, n, i))
+	}
+	return all
+}
+
+// One client uses up a shared thing. What do 50 devices notice? Half of them were there before, the others come later. All
+// publish, subscribe, leave and come back, also after a restart. The greedy client has a user of its own, or that of the devices.
+func TestOneDeviceNeverHarmsTheOthers(t *testing.T) {
+	for name, greed := range greeds {
+		for _, user := range []string{"greedy", "devices"} {
+			if user == "devices" && (greed.needsUser || testing.Short()) {
+				continue
+			}
+			t.Run(name+"/as user "+user, func(t *testing.T) {
+				t.Parallel()
+				testGreed(t, greed, user)
+			})
+		}
+	}
+}
+
+const fairDevices = 50
+
+func testGreed(t *testing.T, greed greed, user string) {
+	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\nsegment_bytes = '2MiB'\n[mqtt]\nconnections_max = 200\n")
+	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
+	end := run(t, a)
+	address := a.awaitMQTT(t)
+	eachDevice(t, 0, fairDevices/2, address, announce)
+
+	g := &greedy{t: t, address: address, user: user}
+	n := 0
+	await.True(t, func() bool {
+		greed.take(g, n)
+		n++
+		return slices.ContainsFunc(a.mqttStatus().Problems, func(p mqtt.Problem) bool { return strings.Contains(p.Reason, greed.thing) })
+	}, "a shortage of %s", greed.thing)
+	for range 3 { // it takes what has been freed
+		greed.take(g, n)
+		n++
+	}
+
+	eachDevice(t, fairDevices/2, fairDevices, address, announce)
+	eachDevice(t, 0, fairDevices, address, sendOrder)
+	if err := getJob(address); err != nil {
+		t.Error("a new member of a shared subscription:", err)
+	}
+	for _, p := range a.mqttStatus().Problems {
+		if p.Kind == mqtt.ShareUsedUp && p.User != user {
+			t.Errorf("another holder has given way: %+v", p)
+		}
+	}
+	listed := slices.ContainsFunc(a.Devices(user).Devices, func(d status.Device) bool { return strings.Contains(d.Refused, greed.thing) })
+	if d := a.Status(); !has(d, status.ShareUsedUp) || !listed {
+		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, status.ShareUsedUp)
+	}
+
+	g.close()
+	end()
+	a = New(a.config, "test", a.log)
+	run(t, a)
+	eachDevice(t, 0, fairDevices, a.awaitMQTT(t), comeBack)
+}
+
+func eachDevice(t *testing.T, from, to int, address string, f func(address, id string) error) {
+	t.Helper()
+	var devices errgroup.Group
+	for i := from; i < to; i++ {
+		devices.Go(func() error { return f(address, fmt.Sprint("valve-", i)) })
+	}
+	if err := devices.Wait(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// announce begins a session with a subscription, and publishes a retained state.
+func announce(address, id string) error {
+	c := dialMQTT(address, "devices", id, false)
+	c.subscribe("orders/" + id)
+	c.publish("state/"+id, []byte(id+strings.Repeat(" ", 20_000)), true)
+	return c.leave()
+}
+
+func sendOrder(address, id string) error {
+	c := dialMQTT(address, "devices", "desk-"+id, true)
+	c.publish("orders/"+id, []byte("close"), false)
+	return c.leave()
+}
+
+// comeBack checks that a device gets the order that it has missed, and its retained state.
+func comeBack(address, id string) error {
+	c := dialMQTT(address, "devices", id, false)
+	c.expect("orders/" + id)
+	c.subscribe("state/" + id)
+	c.expect("state/" + id)
+	return c.leave()
+}
+
+func getJob(address string) error {
+	c := dialMQTT(address, "devices", "worker", true)
+	c.subscribe("$share/workers/jobs")
+	c.send((&packet.Publish{Topic: []byte("jobs"), QoS: 1, PacketID: 1}).AppendTo(nil, packet.V311))
+	c.expect("jobs")
+	return c.leave()
+}
+
+// passwordsOf returns a password file. Each password is the user's name.
+func passwordsOf(t *testing.T, names ...string) string {
+	path := filepath.Join(t.TempDir(), "users")
+	for _, name := range names {
+		hash, err := users.Hash(name, true)
+		if err == nil {
+			err = users.Edit(path, func(f *users.File) error { return f.SetHash(name, hash) })
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return path
+}
+
+func (a *Agent) awaitMQTT(t *testing.T) (address string) {
+	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
+	return a.mqttStatus().Listeners[0].Address
+}
+
+// greedy has the connections of the greedy client.
+type greedy struct {
+	t             *testing.T
+	address, user string
+	conns         []*rawClient
+}
+
+func (g *greedy) connect(n int, isClean bool) *rawClient {
+	c := dialMQTT(g.address, g.user, fmt.Sprintf("mqtt_%08x", uint32(n)*2654435761), isClean)
+	g.conns = append(g.conns, c)
+	g.t.Cleanup(c.close)
+	return c
+}
+
+// only returns the client's only connection. After an error it is a new one.
+func (g *greedy) only() *rawClient {
+	if len(g.conns) == 0 || g.conns[len(g.conns)-1].err != nil {
+		return g.connect(0, true)
+	}
+	return g.conns[len(g.conns)-1]
+}
+
+func (g *greedy) close() {
+	for _, c := range g.conns {
+		c.close()
+	}
+}
+
+// rawClient is an MQTT 3.1.1 client. After its first error it does nothing.
+type rawClient struct {
+	id   string
+	conn net.Conn
+	in   *packet.Reader
+	err  error
+}
+
+func dialMQTT(address, user, id string, isClean bool) *rawClient {
+	c := &rawClient{id: id}
+	if c.conn, c.err = net.Dial("tcp", address); c.err != nil {
+		return c
+	}
+	c.err = c.conn.SetDeadline(time.Now().Add(await.Limit))
+	c.in = packet.NewReader(c.conn, packet.RemainingLengthMax, nil)
+	p := packet.Connect{Version: packet.V311, CleanStart: isClean, ClientID: []byte(id),
+		HasUserName: true, UserName: []byte(user), HasPassword: true, Password: []byte(user)}
+	c.send(p.AppendTo(nil))
+	if body := c.next(packet.TypeConnack); c.err == nil && body[1] != 0 {
+		c.err = fmt.Errorf("CONNACK %d", body[1])
+	}
+	return c
+}
+
+func (c *rawClient) send(b []byte) {
+	if c.err == nil {
+		_, _ = c.conn.Write(b) // the next read has the error
+	}
+}
+
+// next returns the body of the next packet of a type.
+func (c *rawClient) next(want packet.Type) []byte {
+	for c.err == nil {
+		h, body, err := c.in.Next()
+		if err != nil {
+			c.err = fmt.Errorf("no %s: %w", want, err)
+		} else if h.Type == want {
+			return body
+		}
+	}
+	return nil
+}
+
+func (c *rawClient) subscribe(filters ...string) {
+	p := packet.Subscribe{PacketID: 1}
+	for _, f := range filters {
+		p.Add(f, 1)
+	}
+	c.send(p.AppendTo(nil, packet.V311))
+	if body := c.next(packet.TypeSuback); c.err == nil && len(filters) == 1 && body[2] != 1 {
+		c.err = errors.New("the subscription is refused")
+	}
+}
+
+func (c *rawClient) publish(topic string, payload []byte, retain bool) {
+	c.send((&packet.Publish{Topic: []byte(topic), Payload: payload, QoS: 1, PacketID: 1, Retain: retain}).AppendTo(nil, packet.V311))
+	c.next(packet.TypePuback)
+}
+
+func (c *rawClient) expect(topic string) {
+	if body := c.next(packet.TypePublish); c.err == nil && string(packet.TopicOf(body)) != topic {
+		c.err = fmt.Errorf("got a message of %s, want %s", packet.TopicOf(body), topic)
+	}
+}
+
+// leave ends the connection, and returns the first error.
+func (c *rawClient) leave() error {
+	defer c.close()
+	if c.err != nil {
+		return fmt.Errorf("%s: %w", c.id, c.err)
+	}
+	c.send((&packet.Disconnect{}).AppendTo(nil, packet.V311))
+	_, _, _ = c.in.Next() // until the gateway has closed it
+	return nil
+}
+
+func (c *rawClient) close() {
+	if c.conn != nil {
+		c.conn.Close()
+	}
+}

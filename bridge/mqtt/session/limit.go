@@ -1,0 +1,110 @@
+package session
+
+import (
+	"fmt"
+
+	"cistern/gossip/human"
+	"cistern/gossip/share"
+	"cistern/segstore/table"
+)
+
+// Parts of the table. Above them, the holder with the most gives way. The rest is for processes, and for the entries of
+// other holders until the room is free.
+const (
+	newPart    = 0.9  // for new entries
+	growthPart = 0.95 // for entries that grow
+	sparePart  = 32   // so many searches free the whole table
+)
+
+var errShare = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
+
+// Classes of a holder's sessions. The higher class gives way first, and in a class the newest session.
+const (
+	rankUsed      = iota << 60
+	rankWanted    // the entry that needs room
+	rankAbandoned // its client has never come back, as those with a new id at each start
+)
+
+func newLimit(thing string, bytesMax int, report func(share.Shortage)) share.Limit {
+	return share.Limit{Thing: fmt.Sprintf("%s (%s)", thing, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / sparePart), Report: report}
+}
+
+// admit reports whether the entry of a client may grow. It may end other sessions for that. used has the bytes of the
+// table, with the changes that are about to be written. mu is held.
+func (s *Durable) admit(cl *client, isKnown bool, growth int, used *int) bool {
+	part := newPart
+	if isKnown {
+		part = growthPart
+	}
+	claims := func(yield func(share.Claim) bool) {
+		for id, value := range s.c.Table.Range("") {
+			if c, ok := s.claim(id, value, used); ok && id != cl.id && !yield(c) {
+				return
+			}
+		}
+	}
+	wanted := share.Claim{Holder: cl.entry.Holder(), Name: cl.id, Size: int64(growth), Rank: rankWanted}
+	if _, bytesMax := s.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !s.limit.Admit(wanted, claims) {
+		return false
+	}
+	*used += growth
+	return true
+}
+
+// claim returns the claim of a value in the table. It returns false if the value is no session, or is about to be removed.
+// Its End lowers used. mu is held.
+func (s *Durable) claim(id string, value []byte, used *int) (share.Claim, bool) {
+	stored, _ := decodeEntry(value)
+	e := s.orOwn(id, stored)
+	if stored == nil || e == nil || e.State == nil && e.Will == nil {
+		return share.Claim{}, false
+	}
+	size, rank := table.SizeOf(id, value), int64(e.opened)
+	if !e.Connected && !e.Resumed {
+		rank += rankAbandoned
+	}
+	return share.Claim{Holder: e.Holder(), Name: id, Size: int64(size), Rank: rank, End: func() {
+		*used -= size
+		s.giveWay(id, e.Connected)
+	}}, true
+}
+
+// giveWay ends the session of a client, and its connection. mu is held.
+func (s *Durable) giveWay(id string, isConnected bool) {
+	s.refused.note(id, errShare)
+	if cl := s.clients[id]; cl != nil && cl.conn != nil {
+		cl.entry.State, cl.entry.Expiry = nil, 0
+		s.change(cl)
+		go cl.conn.GiveWay() // in a goroutine, since it locks the connection
+		return
+	}
+	if cl, _, _ := s.endSession(id); cl != nil && !isConnected {
+		cl.entry.Expiry = 0 // no gateway has to read of the end, so the entry is removed at once
+		delete(s.due, id)
+	}
+}
+
+// trimPublishers deletes publishers of the holder with the most, if their table is nearly full. Regular
+// publishers give way last.
+func (s *Durable) trimPublishers() (changes []table.Change) {
+	used, bytesMax := s.c.Publishers.Usage()
+	limit := newLimit("client ids", bytesMax, s.c.Report)
+	limit.Max = int64(newPart * float64(bytesMax))
+	if int64(used) <= limit.Max {
+		return nil
+	}
+	limit.Trim(func(yield func(share.Claim) bool) {
+		for id, value := range s.c.Publishers.Range("") {
+			p, _ := decodePublisher(value)
+			c := share.Claim{Holder: p.Holder(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
+				End: func() { changes = append(changes, table.Change{Key: id}) }}
+			if !p.IsRegular {
+				c.Rank += rankAbandoned
+			}
+			if !yield(c) {
+				return
+			}
+		}
+	})
+	return changes
+}
