@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
 	"cistern/gossip/share"
+	"cistern/segstore/ingest"
 )
 
 // conn is the connection of one client.
@@ -110,6 +111,7 @@ type conn struct {
 type scratch struct {
 	publish packet.Publish
 	mapper  message.Mapper
+	sender  ingest.Sender
 }
 
 func newConn(s *Server, nc net.Conn, anonymous bool) *conn {

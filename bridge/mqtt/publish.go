@@ -197,5 +197,6 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	if !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
 		return errFlashShare
 	}
-	return c.s.config.Appender.Append(ctx, d.partition, r, done, seq)
+	c.scratch.sender = ingest.Sender{Context: ctx, Holder: c.holder, Client: c.client}
+	return c.s.config.Appender.Append(&c.scratch.sender, d.partition, r, done, seq)
 }

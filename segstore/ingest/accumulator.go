@@ -85,7 +85,7 @@ func New(cfg Config) *Accumulator {
 // can't become durable; c may be nil. The record and its slices may be reused when Append returns.
 //
 // Append blocks while the limit PendingBytesMax is reached, until there is room or ctx ends; with a
-// Journal for journalRoomWait at most. After an error (ErrFull, ErrTooLarge, ErrUnavailable,
+// Journal for journalRoomWait at most. A [Sender] blocks later. After an error (ErrFull, ErrTooLarge, ErrUnavailable,
 // ErrUnknownPartition, or ctx's) the record was not taken.
 func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *batch.Record, c Completion, seq uint64) error {
 	p, err := a.partition(id)

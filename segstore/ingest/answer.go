@@ -110,6 +110,7 @@ func (u *collector) releaseBatch(s *sent) {
 		return // failUnanswered has answered it meanwhile
 	}
 	u.held -= s.bytes
+	u.overdraft.add(-1, s.draws...)
 	if s.group != nil {
 		u.batchDone(s.group)
 	} else {
@@ -176,6 +177,7 @@ func (u *collector) failUnanswered() {
 	all := slices.SortedFunc(maps.Keys(u.unanswered), func(a, b *sent) int { return cmp.Compare(a.number, b.number) })
 	for _, s := range all {
 		u.held -= s.bytes
+		u.overdraft.add(-1, s.draws...)
 	}
 	clear(u.unanswered)
 	u.mu.Unlock()

@@ -28,6 +28,7 @@ type collector struct {
 	commitBytes int             // the smallest commit_bytes of the waiting batches
 	records     int             // in waiting
 	held        int             // bytes in waiting and in batches without an answer
+	overdraft   overdraft       // the part of held that was added beyond the limit
 	outstanding int             // unfinished groups
 	delay       commitDelay
 	room        chan struct{} // closed when there may be room again
@@ -51,6 +52,7 @@ type waitingBatch struct {
 	clock     clockMark      // of the first record
 	producer  batch.Producer // identifies the clock if it is not set, see clocks
 	waiters   []waiter
+	draws     []*draw
 	data      []byte // the finished batch; the buffer is reused
 	bytes     int
 }
@@ -83,7 +85,7 @@ const (
 )
 
 func newCollector(a *Accumulator) *collector {
-	u := &collector{acc: a, clocks: newClocks(), room: make(chan struct{}), wake: make(chan struct{}, 1), done: make(chan *group, outstandingMax)}
+	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, room: make(chan struct{}), wake: make(chan struct{}, 1), done: make(chan *group, outstandingMax)}
 	u.journalState.init()
 	return u
 }
@@ -91,8 +93,14 @@ func newCollector(a *Accumulator) *collector {
 func (u *collector) append(ctx context.Context, p *partition, r *batch.Record, c Completion, seq uint64) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if err := u.awaitRoom(ctx, p); err != nil {
-		return err
+	var drawn *draw
+	if u.held >= u.limit(p) && !u.stopped {
+		drawn = u.overdraft.drawFor(ctx, r)
+	}
+	if drawn == nil {
+		if err := u.awaitRoom(ctx, p); err != nil {
+			return err
+		}
 	}
 	clock := markOf(r)
 	if p.open == nil || clock.differs(p.open.clock) {
@@ -115,6 +123,10 @@ func (u *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	b := p.open
 	b.waiters = append(b.waiters, waiter{c, seq})
+	if drawn != nil {
+		b.draws = append(b.draws, drawn)
+		u.overdraft.add(1, drawn)
+	}
 	size := b.builder.Size() - before
 	b.bytes += size
 	u.bytes += size
@@ -223,7 +235,8 @@ func (u *collector) wakeSealer() {
 func (u *collector) release(b *waitingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)
-	b.waiters, b.bytes = b.waiters[:0], 0
+	u.overdraft.add(-1, b.draws...)
+	b.waiters, b.draws, b.bytes = b.waiters[:0], nil, 0
 	if cap(b.data) > batchDataKeep {
 		b.data = nil
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/batch"
 )
 
@@ -334,4 +335,38 @@ func TestCloseWithoutAnswers(t *testing.T) {
 	if c.count() != 10 || len(late) != 1 {
 		t.Errorf("%d answers, %d late batches; want 10, 1", c.count(), len(late))
 	}
+}
+
+// Clients of one user keep the memory at its limit. The records of 50 devices don't wait, and need little more memory.
+func TestGreedySenderWaitsAlone(t *testing.T) {
+	j := newFakeJournal(stream("a", 1, 0))
+	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
+		noWait, cancel := context.WithCancel(t.Context())
+		cancel()
+		offer := func(user, client string) error {
+			sender := &Sender{noWait, share.Holder{User: user}, client}
+			return acc.Append(sender, metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1000)}, nil, 0)
+		}
+		for range 2 { // the overdraft ends with the answers
+			for n := range 5000 {
+				_ = offer("greedy", fmt.Sprint(n%100))
+			}
+			for offer("devices", "greedy") == nil {
+			}
+			for n := range 3 * 50 {
+				if err := offer("devices", fmt.Sprint(n%50)); err != nil {
+					t.Fatalf("record %d of the devices: %v", n, err)
+				}
+			}
+			if held, limit := acc.held("normal/0"), acc.pendingMax()+overdraftMax; held > limit || held < acc.pendingMax() {
+				t.Errorf("%d bytes in memory, want %d to %d", held, acc.pendingMax(), limit)
+			}
+			for acc.held("normal/0") > 0 {
+				time.Sleep(groupWaitMax)
+				for _, b := range j.take() {
+					b.Done(b)
+				}
+			}
+		}
+	})
 }

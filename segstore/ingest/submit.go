@@ -58,6 +58,7 @@ type sent struct {
 	partition *partition
 	group     *group // the group that waits for this batch; nil if none does
 	bytes     int    // pending against the memory limit
+	draws     []*draw
 }
 
 func (s *journalState) init() {
@@ -115,6 +116,7 @@ func (u *collector) takeBatches(g *group) {
 		s.partition, s.bytes = b.partition, b.bytes+batchOverhead
 		s.Partition, s.Acks, s.Records = b.partition.id, b.partition.config.Acks, len(b.waiters)
 		s.waiters, b.waiters = b.waiters, s.waiters
+		s.draws, b.draws = b.draws, nil
 		s.noteWithdrawable(s.waiters)
 		u.held += batchOverhead
 		u.lastNumber++
