@@ -24,6 +24,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/batch"
 )
 
@@ -493,5 +494,41 @@ func TestServiceEndsAfterFailedWrite(t *testing.T) {
 		}
 		close(stop)
 		f.Wait()
+	})
+}
+
+// member is a Client of a user.
+type member struct {
+	inbox
+	user string
+}
+
+func (m *member) Holder() share.Holder  { return share.Holder{User: m.user} }
+func (m *member) Memory() packet.Budget { return uncounted{} }
+func (m *member) GiveWay(string)        {}
+
+// The shared subscriptions of clients that are away count after a restart, too. They give way to those of another user.
+func TestSharesFromBeforeARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := &testTable{values: map[string][]byte{}, changed: make(chan struct{}), alive: []string{"g"}}
+		subscribe := func(user string) (granted int) {
+			site, f := newFakeSite(1)
+			f.c.Site = &testSite{table, "g"}
+			r := f.Join(&member{user: user}, user, nil)
+			for n := range 20 {
+				filter := fmt.Sprint("$share/", user, n, "/", strings.Repeat("x", 60_000))
+				if r.Subscribe(packet.Subscription{Filter: filter, Options: 1}, site.partitions()) == nil {
+					granted++
+				}
+			}
+			synctest.Wait()
+			r.SetExpiry(3600)
+			r.Leave()
+			f.Wait()
+			return granted
+		}
+		if greedy, other := subscribe("greedy"), subscribe("other"); greedy != 17 || other != 9 || len(table.values) != 17 {
+			t.Errorf("granted are %d and %d, the table has %d; want 17, 9 and 17", greedy, other, len(table.values))
+		}
 	})
 }

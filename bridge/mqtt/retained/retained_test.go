@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
 
@@ -286,6 +287,48 @@ func TestFullTable(t *testing.T) {
 	})
 }
 
+// One client publishes to ever new topics, until the table is full. The messages of 50 devices stay, both those from before and
+// the later ones. Its topics have nothing in common if it has a user of its own.
+func TestGreedyPublisher(t *testing.T) {
+	for name, test := range map[string]struct {
+		user, topic string
+		size        int
+	}{
+		"another user":   {"greedy", "%d/state", 50_000},
+		"the same user":  {"devices", "log/%d", 50_000},
+		"large messages": {"greedy", "%d/picture", 500_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				g := s.start("a")
+				defer g.stop()
+				publish := func(user, topic string, from, to, size int) {
+					s.holder.User = user
+					for n := from; n < to; n++ {
+						s.publish(int32(n%partitions), fmt.Sprintf(topic, n), strings.Repeat("x", size))
+					}
+					time.Sleep(2 * updateInterval)
+				}
+				flood := TableBytesMax / test.size
+				publish("devices", "valve/%d", 0, 25, 30_000)
+				publish(test.user, test.topic, 0, flood, test.size)
+				publish("devices", "valve/%d", 25, 50, 30_000)
+				publish(test.user, test.topic, flood, flood*3/2, test.size)
+				size, valves := 0, 0
+				for topic, v := range g.table.Range("") {
+					size += table.SizeOf(topic, v)
+					if strings.HasPrefix(topic, "valve/") {
+						valves++
+					}
+				}
+				if valves != 50 || size > TableBytesMax || size < TableBytesMax*9/10 {
+					t.Errorf("the table has %d devices in %d bytes, want 50 in a little less than %d", valves, size, TableBytesMax)
+				}
+			})
+		})
+	}
+}
+
 // The messages that the table does not have yet take limited memory, even if the messages of known
 // topics grow. The payloads for which there is no room stay in the log.
 func TestRecentIsLimited(t *testing.T) {
@@ -347,13 +390,13 @@ func TestExpiryWithoutClock(t *testing.T) {
 
 // A value has all parts of its message. Reading a damaged value does not panic.
 func TestValue(t *testing.T) {
-	m := &message.Message{Topic: "a/b", Client: "dev", Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
+	m := &message.Message{Topic: "a/b", Client: "dev", Holder: share.Holder{User: "press"}, Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
 		Partition: metadata.PartitionID{Stream: "mqtt", Partition: 7}}
 	m.Properties.SetField(packet.ContentType, []byte("text"))
 	m.Properties.AddUser("k", "v")
 	v := encode(m, whole)
 	got := v.message("a/b")
-	if got == nil || got.Client != "dev" || string(got.Payload) != "x" || got.QoS != 2 || !got.Retain || !got.Time.Equal(m.Time) || got.Offset != m.Offset ||
+	if got == nil || got.Client != "dev" || got.Holder != m.Holder || string(got.Payload) != "x" || got.QoS != 2 || !got.Retain || !got.Time.Equal(m.Time) || got.Offset != m.Offset ||
 		got.Partition != m.Partition || string(got.Properties.Field(packet.ContentType)) != "text" || got.Properties.UserCount() != 1 {
 		t.Errorf("got %+v, want %+v", got, m)
 	}
@@ -368,5 +411,6 @@ func TestValue(t *testing.T) {
 		broken.message("a/b")
 		broken.isNewer(v)
 		broken.repeats(v)
+		broken.withoutMessage()
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -31,6 +32,7 @@ type site struct {
 	store   *segstore.Store
 	records *ingest.Accumulator
 	leader  atomic.Pointer[string] // of all partitions
+	holder  share.Holder           // of the next messages
 	isUnset bool                   // the clock is not set, and shows 1970
 
 	mu       sync.Mutex
@@ -91,7 +93,7 @@ func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Pu
 	}
 	var m message.Mapper
 	done := make(confirmed, 1)
-	form, now := message.Form{Key: []byte(topic)}, time.Now()
+	form, now := message.Form{Key: []byte(topic), Holder: s.holder}, time.Now()
 	if s.isUnset {
 		now = time.Unix(100, 0)
 		form.ClockMark = func(dst []byte, _ time.Time) []byte { return batch.AppendClockMark(dst, "boot", 100_000) }

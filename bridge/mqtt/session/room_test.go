@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -223,4 +224,42 @@ func (st *store) unwritten() (size int) {
 		}
 	}
 	return size
+}
+
+// The clients of one user fill the table at one gateway. At another one, the sessions of other devices are kept all the same.
+func TestGreedyUserAtAnotherGateway(t *testing.T) {
+	for name, leaves := range map[string]bool{"connected": false, "away": true} {
+		t.Run(name, func(t *testing.T) {
+			inGateways(t, 3, 64<<10, func(t *testing.T, s *site) {
+				var valves, greedy []*device
+				add := func(all *[]*device, st *store, user string, count int) {
+					for range count {
+						d := s.device(fmt.Sprint(len(*all), user), Forever)
+						d.User = user
+						d.connect(st)
+						if d.conn.expiry > 0 && user == "valves" {
+							d.subscribe("valve/set")
+						}
+						if leaves || user == "valves" {
+							d.leave(End{})
+						}
+						*all = append(*all, d)
+					}
+					time.Sleep(time.Minute)
+				}
+				add(&valves, s.stores[1], "valves", 25)
+				add(&greedy, s.stores[0], "greedy", 600)
+				add(&valves, s.stores[1], "valves", 25)
+				ended := slices.ContainsFunc(greedy, func(d *device) bool { return d.conn.hasEnded() })
+				if s.stores[0].Problem() == "" || !ended {
+					t.Errorf("the problem is %q, and a connection has ended: %v; want both", s.stores[0].Problem(), ended)
+				}
+				add(&greedy, s.stores[0], "greedy", 100)
+				s.stores[1].crash()
+				for _, d := range valves {
+					wantSession(t, d.connect(s.stores[2]))
+				}
+			})
+		})
+	}
 }

@@ -1,0 +1,60 @@
+package segstore
+
+import (
+	"errors"
+	"math"
+	"math/rand/v2"
+	"testing"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// Room is what the store then takes, whichever of its records are drained.
+func TestRoom(t *testing.T) {
+	for name, prepare := range map[string]func(s *Store, old, rare *Log){
+		"none is drained":               func(*Store, *Log, *Log) {},
+		"half is drained":               func(_ *Store, old, _ *Log) { old.SetDrained(old.EndOffset() / 2) },
+		"a rare stream holds a segment": func(_ *Store, old, _ *Log) { old.SetDrained(old.EndOffset()) },
+		"all is drained": func(_ *Store, old, rare *Log) {
+			old.SetDrained(old.EndOffset())
+			rare.SetDrained(rare.EndOffset())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := openStore(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: SegmentBytesMin, MaxBytes: 32 * SegmentBytesMin})
+			defer s.Close()
+			if err := s.PutStream(testStream("a", 3)); err != nil {
+				t.Fatal(err)
+			}
+			log := func(p int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: p}) }
+			value := make([]byte, 3000)
+			rand.NewChaCha8([32]byte{}).Read(value)
+			write := func(g *Log, count int) (written int64) {
+				for ; count > 0; count-- {
+					before := s.Stats().BytesWritten
+					if err := appendValue(s, g, t, string(value)); errors.Is(err, ErrFull) {
+						break
+					} else if err != nil {
+						t.Fatal(err)
+					}
+					written += s.Stats().BytesWritten - before
+				}
+				return written
+			}
+			for range 3 {
+				write(log(1), 1)
+				write(log(0), 100)
+			}
+			s.Room(t.Context(), math.MaxInt64) // its results are kept, and must not outlast their reasons
+			prepare(s, log(0), log(1))
+			room := s.Room(t.Context(), math.MaxInt64)
+			if written := write(log(2), math.MaxInt); written > room*11/10 || written < room*9/10 {
+				t.Errorf("the room was %d bytes, and %d were written", room, written)
+			}
+			if room := s.Room(t.Context(), math.MaxInt64); room > SegmentBytesMin/2 {
+				t.Errorf("a full store has room for %d bytes", room)
+			}
+		})
+	}
+}
