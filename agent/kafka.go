@@ -27,6 +27,7 @@ func (a *Agent) openKafka() error {
 	standalone := replica.NewStandalone(a.store)
 	c := broker.Config{
 		Listener: a.config.Kafka,
+		Site:     a.config.Gateway.Site,
 		Image:    a.alone.Load,
 		Self:     func() metadata.NodeID { return ownNode },
 		Leader:   standalone, Producers: standalone.Producers,

@@ -102,7 +102,7 @@ func isRequested(req *kmsg.DescribeLogDirsRequest, topic string, partition int32
 }
 
 // describeProducers answers with the producers whose repeated batches are recognised. Any replica knows them.
-func (s *Server) describeProducers(_ context.Context, _ *client, req *kmsg.DescribeProducersRequest, respond func(kmsg.Response)) {
+func (s *Server) describeProducers(_ context.Context, c *client, req *kmsg.DescribeProducersRequest, respond func(kmsg.Response)) {
 	image := s.cfg.Image()
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
 	for _, q := range req.Topics {
@@ -116,6 +116,8 @@ func (s *Server) describeProducers(_ context.Context, _ *client, req *kmsg.Descr
 			switch {
 			case image.Partition(id) == nil || metadata.IsReserved(q.Topic):
 				p.ErrorCode, producers = kerr.UnknownTopicOrPartition.Code, nil
+			case !s.mayRead(c, q.Topic):
+				p.ErrorCode, producers = kerr.TopicAuthorizationFailed.Code, nil
 			case !ok:
 				p.ErrorCode = kerr.NotLeaderForPartition.Code
 			}

@@ -57,7 +57,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: func() { s.producing.memory.Release(size) }}
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
 	p.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	check, image := batchCheck{version: req.Version, rights: c.rights()}, s.cfg.Image()
+	check, image := batchCheck{version: req.Version, rights: c.rights(), user: s.user(c), site: s.cfg.Site}, s.cfg.Image()
 	var batches []*replica.Append
 	for i := range req.Topics {
 		in, out := &req.Topics[i], &p.resp.Topics[i]

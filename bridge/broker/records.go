@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -27,7 +28,11 @@ type publisher interface {
 // batchCheck checks the batches of one Produce request.
 type batchCheck struct {
 	version int16
-	rights  publisher // nil: all rights
+	rights  publisher // nil: it may publish to every topic
+	user    string    // see Server.user
+	site    string    // Config.Site
+
+	allowed string // the last topic that rights have allowed
 }
 
 func refuse(code *kerr.Error, format string, args ...any) error {
@@ -63,7 +68,7 @@ func (k *batchCheck) check(stream string, b []byte) error {
 	if err != nil {
 		return err
 	}
-	return number(b, h.Producer, latest)
+	return k.number(b, h.Producer, latest)
 }
 
 func (k *batchCheck) checkHeader(h *batch.Header) error {
@@ -91,7 +96,6 @@ func (k *batchCheck) checkHeader(h *batch.Header) error {
 // checkRecords decodes the records, and returns the latest timestamp.
 func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (latest int64, err error) {
 	latest = h.BaseTimestamp
-	topic, isAllowed := "", k.rights == nil // of the last record
 	for r, err := range batch.Records(b, batch.BuilderBytesMax) {
 		switch {
 		case errors.Is(err, batch.ErrTooLarge):
@@ -104,34 +108,55 @@ func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 			return 0, refuse(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
 		}
 		latest = max(latest, r.Timestamp)
-		if k.rights == nil {
-			continue
-		}
-		if t := message.TopicBytes(&r); string(t) != topic || !isAllowed {
-			topic = string(t)
-			isAllowed = k.rights.MayPublish(topicOr(topic, stream))
-		}
-		if !isAllowed {
-			return 0, refuse(kerr.TopicAuthorizationFailed, "the user may not publish to %q", topicOr(topic, stream))
+		if err := k.checkNames(stream, &r); err != nil {
+			return 0, err
 		}
 	}
 	return latest, nil
 }
 
-// topicOr returns the topic of a record. A record without one counts as published to a topic named like its stream.
-func topicOr(topic, stream string) string {
-	if topic == "" {
-		return stream
+// checkNames returns an error if a record claims to be from another publisher. Readers take the key for its topic, or the
+// first header mqtt.topic, or the last one. So the client needs the right to each of them.
+func (k *batchCheck) checkNames(stream string, r *batch.Record) error {
+	hasTopic := false
+	for i := range r.Headers {
+		h := &r.Headers[i]
+		if message.IsGatewayHeader(h, k.site) && (k.rights == nil || !k.rights.MayPublish(mirrorTopic)) {
+			return refuse(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
+		}
+		if h.Key != message.HeaderTopic {
+			continue
+		}
+		hasTopic = true
+		if err := k.checkTopic(stream, h.Value); err != nil {
+			return err
+		}
 	}
-	return topic
+	if hasTopic && len(r.Key) == 0 {
+		return nil
+	}
+	return k.checkTopic(stream, r.Key)
+}
+
+// checkTopic returns an error unless the client may publish to a topic. An empty one counts as the name of the stream.
+func (k *batchCheck) checkTopic(stream string, topic []byte) error {
+	if k.rights == nil || len(topic) > 0 && string(topic) == k.allowed {
+		return nil
+	}
+	name := cmp.Or(string(topic), stream)
+	if !k.rights.MayPublish(name) {
+		return refuse(kerr.TopicAuthorizationFailed, "the user may not publish to %.200q", name)
+	}
+	k.allowed = name
+	return nil
 }
 
 // number writes the producer id under which a batch is stored, and its latest timestamp.
-func number(b []byte, p batch.Producer, latest int64) error {
+func (k *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
 	if p.ID < 0 {
 		p = batch.NoProducer
 	} else {
-		p.ID = replica.ClientProducerID(p.ID, p.Epoch)
+		p.ID = replica.ClientProducerID(k.user, p.ID, p.Epoch)
 	}
 	var buf [batch.HeaderLen]byte
 	header, err := batch.Rewrite{LeaderEpoch: -1, Producer: p, MaxTimestamp: &latest}.AppendHeader(buf[:0], b)

@@ -102,15 +102,25 @@ func TestInvalidBatches(t *testing.T) {
 		{"negative epoch", 0, nil, set[int16](t, valid(), posProducerEpoch, -1), kerr.InvalidProducerIDMapping},
 		{"negative sequence", 0, nil, set[int32](t, valid(), posSequence, -1), kerr.InvalidRecord},
 		{"forged QoS 2 message", 0, nil, one(record("t", "1", "mqtt.client", "press-7", "mqtt.id", "1.1")), kerr.InvalidRecord},
-		{"headers of a mirrored message", 0, nil, one(record("t", "1", "mqtt.client", "press-7", "mqtt.qos", "2", "cistern.site", "s")), nil},
+		{"headers of a PUBLISH", 0, nil, one(record("t", "1", "mqtt.qos", "0", "mqtt.retain", "1", "mqtt.expiry", "5", "mqtt.response-topic", "r")), nil},
+		{"this site", 0, nil, one(record("t", "1", "cistern.site", "plant")), nil},
+		{"this and another site", 0, nil, one(record("t", "1", "cistern.site", "plant", "cistern.site", "s")), kerr.InvalidRecord},
+		{"id of another record", 0, topicRights("t"), one(record("t", "1", "cistern.id", "s/mqtt/0/1/1/7")), kerr.InvalidRecord},
+		{"another client", 0, nil, one(record("t", "1", "mqtt.client", "press-7")), kerr.InvalidRecord},
+		{"header of a later version", 0, nil, one(record("t", "1", "mqtt.new", "1")), kerr.InvalidRecord},
+		{"headers of a mirrored message", 0, topicRights(""), one(record("t", "1", "mqtt.client", "press-7", "mqtt.qos", "2", "cistern.site", "s")), nil},
 		{"allowed key", 0, topicRights("press/"), one(record("press/7", "1")), nil},
 		{"other key", 0, topicRights("press/"), one(record("oven/7", "1")), kerr.TopicAuthorizationFailed},
 		{"other topic in a header", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
+		{"other key, allowed header", 0, topicRights("press/"), one(record("oven/7", "1", "mqtt.topic", "press/7")), kerr.TopicAuthorizationFailed},
+		{"other topic in a second header", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "press/7", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
+		{"empty topic in a header", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "")), kerr.TopicAuthorizationFailed},
+		{"no key, allowed header", 0, topicRights("press/"), one(record("", "1", "mqtt.topic", "press/7")), nil},
 		{"no key", 0, topicRights("press/"), one(&batch.Record{}), kerr.TopicAuthorizationFailed},
 		{"no key, allowed stream", 0, topicRights("orders"), one(&batch.Record{}), nil},
 		{"one of two keys", 0, topicRights("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, record("press/7", "1"), record("oven", "1")), kerr.TopicAuthorizationFailed},
 	} {
-		check := batchCheck{version: c.version, rights: c.rights}
+		check := batchCheck{version: c.version, rights: c.rights, site: "plant"}
 		if c.version == 0 {
 			check.version = 9
 		}
@@ -143,11 +153,11 @@ func TestCheckedBatch(t *testing.T) {
 		late.Timestamp += 50
 		b := makeBatch(t, codec, batch.Producer{ID: testClient, Epoch: 3, Sequence: 9}, late, record("k", "b"))
 		set(t, b, posMaxTimestamp, int64(-1))
-		if err := (&batchCheck{version: 9}).check("s", b); err != nil {
+		if err := (&batchCheck{version: 9, user: "mes"}).check("s", b); err != nil {
 			t.Fatal(err)
 		}
 		h, err := batch.Verify(b)
-		want := batch.Producer{ID: replica.ClientProducerID(testClient, 3), Epoch: 3, Sequence: 9}
+		want := batch.Producer{ID: replica.ClientProducerID("mes", testClient, 3), Epoch: 3, Sequence: 9}
 		if err != nil || h.Producer != want || h.MaxTimestamp != late.Timestamp || h.Codec() != codec {
 			t.Errorf("%s: %+v, error %v, want producer %+v and max timestamp %d", codec, h, err, want, late.Timestamp)
 		}

@@ -18,6 +18,18 @@ import (
 //
 // Metadata also describes streams that the client may not read, if it names them: producers need that.
 
+// mirrorTopic stands for a right in the access rules: a user who may publish to it may copy records with the headers that
+// gateways have set. The filter # does not match it, and without access rules nobody has the right.
+const mirrorTopic = "$kafka/mirror"
+
+// user returns the client's user, or "" if it has none. Without users any name is accepted, and proves nothing.
+func (s *Server) user(c *client) string {
+	if who := c.login.who.Load(); who.certified || s.cfg.Auth != nil {
+		return who.user
+	}
+	return ""
+}
+
 // rights returns the rights of the client's user, or nil if it may use every topic.
 func (c *client) rights() mqtt.Rights { return c.login.who.Load().rights }
 

@@ -34,6 +34,7 @@ const (
 // Config of a Server.
 type Config struct {
 	Listener Listener
+	Site     string // its name, as in the header cistern.site
 
 	// Image returns the site's metadata. On a gateway without a site, it has one member and the streams of this gateway.
 	Image func() *metadata.Image

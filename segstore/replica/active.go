@@ -23,7 +23,7 @@ func (t *Producers) active() (all []ActiveProducer) {
 		}
 		a := ActiveProducer{ID: id, LastSequence: p.window[p.n-1].last}
 		if isClient(id) {
-			a.ID, a.Epoch = id&^clientEpochMask, int16(id&clientEpochMask)
+			a.ID, a.Epoch = clientOf(id)
 		}
 		all = append(all, a)
 	}

@@ -1,37 +1,59 @@
 package replica
 
-import "math/rand/v2"
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"math/rand/v2"
+)
 
-// Producer ids of Kafka clients have bit 62 clear, and 16 low bits for the producer epoch. Clients begin a new epoch
-// with sequence 0 after some errors. The gateway that takes a client's batch stores the id together with the epoch
-// ([ClientProducerID]), so each epoch is a producer of its own in the table. Gateways of former versions then recognise
-// repeated batches too. As leaders they accept late batches of older epochs, and clients may evict gateways from their
-// tables.
+// The producer id of a Kafka client does not reach the log. The gateway that takes the client's batch replaces it
+// ([ClientProducerID]):
 //
-// Ids of gateways have bit 62 set, and no epoch: each process has its own id.
+//	bit 62    0. Ids of gateways have it set, and no epoch: each process has its own id
+//	16 bits   a hash of the client's user, never 0
+//	38 bits   the random number in the client's id
+//	8 bits    the client's producer epoch. Its higher bits are added to the number
+//
+// So a user who sends the id of another user writes as a producer of its own, at every gateway and without any state.
+// The price: one pair of users in 65,535 has the same hash. More bits for it would let two producers of one user get the
+// same number, and the second one's first batch would count as repeated.
+//
+// Clients begin a new epoch with sequence 0 after some errors, so each epoch is a producer of its own in the table.
 const (
-	clientEpochBits = 16
-	clientEpochMask = 1<<clientEpochBits - 1
-	gatewayIDBit    = 1 << 62
+	clientEpochBits  = 8
+	clientEpochMask  = 1<<clientEpochBits - 1
+	clientNumberBits = 38
+	clientNumberMask = 1<<clientNumberBits - 1
+	clientUserShift  = clientNumberBits + clientEpochBits
+	clientUserHashes = 1<<16 - 1
+	gatewayIDBit     = 1 << 62
+
+	// clientIDShift is the position of the number in the id that the client has. Former versions accept only such ids.
+	clientIDShift = 16
 )
 
 // NewClientID returns a random producer id for a Kafka client.
-func NewClientID() int64 {
-	for {
-		if id := rand.Int64N(gatewayIDBit) &^ clientEpochMask; id != 0 {
-			return id
-		}
-	}
+func NewClientID() int64 { return (1 + rand.Int64N(clientNumberMask)) << clientIDShift }
+
+// IsClientID reports whether a gateway of this or a former version can have given id to a client.
+func IsClientID(id int64) bool { return id > 0 && id < gatewayIDBit && id%(1<<clientIDShift) == 0 }
+
+// ClientProducerID returns the producer id under which the batches of a client's epoch are stored. user is "" for clients
+// without one. epoch is not negative.
+func ClientProducerID(user string, id int64, epoch int16) int64 {
+	sum := sha256.Sum256([]byte(user))
+	hash := 1 + int64(binary.BigEndian.Uint32(sum[:])%clientUserHashes)
+	numbered := id>>clientIDShift<<clientEpochBits + int64(epoch)
+	return hash<<clientUserShift | numbered&(1<<clientUserShift-1)
 }
 
-// IsClientID reports whether NewClientID can have returned id.
-func IsClientID(id int64) bool { return id > 0 && id < gatewayIDBit && id&clientEpochMask == 0 }
-
-// ClientProducerID returns the producer id under which the batches of a client's epoch are stored.
-func ClientProducerID(id int64, epoch int16) int64 { return id | int64(uint16(epoch)) }
+// clientOf returns the id and the epoch that the client of a stored producer id has. From epoch 256 on both differ.
+func clientOf(stored int64) (id int64, epoch int16) {
+	return (stored >> clientEpochBits & clientNumberMask) << clientIDShift, int16(stored & clientEpochMask)
+}
 
 // isClient reports whether a stored producer id is that of a Kafka client.
-func isClient(id int64) bool { return id > clientEpochMask && id < gatewayIDBit }
+func isClient(id int64) bool { return id >= 1<<clientIDShift && id < gatewayIDBit }
 
 // isNewerEpoch reports whether id and other are of one client, and other has the newer epoch.
 func isNewerEpoch(id, other int64) bool {

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 
 	"cistern/segstore/batch"
@@ -12,7 +13,7 @@ func TestClientEpochs(t *testing.T) {
 	id := NewClientID()
 	p := NewProducers()
 	observe := func(epoch int16, sequence int32, base int64) {
-		p.Observe(header(ClientProducerID(id, epoch), sequence, 10), base)
+		p.Observe(header(ClientProducerID("mes", id, epoch), sequence, 10), base)
 	}
 	observe(0, 0, 0)
 	observe(0, 10, 10)
@@ -33,13 +34,13 @@ func TestClientEpochs(t *testing.T) {
 		{"next epoch", 2, 0, false, nil},
 		{"next epoch with a gap", 2, 10, false, ErrUnknownProducer},
 	} {
-		err := p.check(header(ClientProducerID(id, c.epoch), c.sequence, 10))
+		err := p.check(header(ClientProducerID("mes", id, c.epoch), c.sequence, 10))
 		if _, duplicate := errors.AsType[*DuplicateError](err); duplicate != c.duplicate || !duplicate && !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v, duplicate %v", c.name, err, c.want, c.duplicate)
 		}
 	}
 	p.Rollback(20) // the new epoch's batch was not written
-	if err := p.check(header(ClientProducerID(id, 0), 20, 10)); err != nil {
+	if err := p.check(header(ClientProducerID("mes", id, 0), 20, 10)); err != nil {
 		t.Errorf("next batch of the former epoch after a rollback: %v, want no error", err)
 	}
 }
@@ -51,17 +52,17 @@ func TestClientsNeverEvictGateways(t *testing.T) {
 		p.Observe(header(id, 0, 1), end)
 		end++
 	}
-	first := NewClientID()
+	first := ClientProducerID("mes", NewClientID(), 0)
 	observe(first)
 	for i := range int64(ProducersMax - 1) {
 		observe(gatewayIDBit | i)
 	}
-	for range 3 * ProducersMax {
-		observe(NewClientID())
+	for range 3 * ClientProducersMax {
+		observe(ClientProducerID("mes", NewClientID(), 0))
 	}
 	observe(gatewayIDBit | ProducersMax)
-	if len(p.byID) != 2*ProducersMax || p.byID[gatewayIDBit] == nil || p.byID[first] != nil {
-		t.Fatalf("%d producers, want %d gateways and as many clients, without the first client", len(p.byID), ProducersMax)
+	if len(p.byID) != ProducersMax+ClientProducersMax || p.byID[gatewayIDBit] == nil || p.byID[first] != nil {
+		t.Fatalf("%d producers, want %d gateways and all clients that fit, without the first client", len(p.byID), ProducersMax)
 	}
 	stored, err := DecodeProducers(p.Encode())
 	if err != nil {
@@ -72,9 +73,9 @@ func TestClientsNeverEvictGateways(t *testing.T) {
 			t.Fatalf("the stored table lacks gateway %x", id)
 		}
 	}
-	p.Insert(header(NewClientID(), 0, 1), 0) // it would have been evicted since
+	p.Insert(header(ClientProducerID("mes", NewClientID(), 0), 0, 1), 0) // it would have been evicted since
 	p.Insert(header(gatewayIDBit|1000, 0, 1), end)
-	if len(p.byID) != 2*ProducersMax || p.byID[gatewayIDBit|1000] == nil || p.byID[gatewayIDBit] != nil {
+	if len(p.byID) != ProducersMax+ClientProducersMax || p.byID[gatewayIDBit|1000] == nil || p.byID[gatewayIDBit] != nil {
 		t.Fatal("Insert has evicted another producer than the oldest gateway")
 	}
 }
@@ -82,13 +83,53 @@ func TestClientsNeverEvictGateways(t *testing.T) {
 func TestClientIDs(t *testing.T) {
 	for range 1000 {
 		id := NewClientID()
-		if !IsClientID(id) || !isClient(ClientProducerID(id, 0)) || !isClient(ClientProducerID(id, 1<<15-1)) {
+		if !IsClientID(id) || !isClient(ClientProducerID("mes", id, 0)) || !isClient(ClientProducerID("mes", id, 1<<15-1)) {
 			t.Fatalf("%x is not the id of a client", id)
 		}
 	}
 	for _, id := range []int64{batch.NoProducer.ID, 0, 1, 1<<16 | 1, gatewayIDBit, gatewayIDBit | 1<<16} {
 		if IsClientID(id) {
 			t.Errorf("%x is the id of a client", id)
+		}
+	}
+}
+
+// A user who sends the id of another user, in any epoch, neither repeats nor fences that user's batches.
+func TestClientIDOfAnotherUser(t *testing.T) {
+	id, p := NewClientID(), NewProducers()
+	own := ClientProducerID("mes", id, 0)
+	p.Observe(header(own, 0, 1), 0)
+	for _, epoch := range []int16{0, 1, 255, 256, 1<<15 - 1} {
+		for _, sent := range []int64{id, own &^ (1<<clientIDShift - 1)} { // readers see the stored id
+			p.Observe(header(ClientProducerID("press-7", sent, epoch), 1, 1), p.End())
+		}
+	}
+	if err := p.check(header(own, 1, 1)); err != nil {
+		t.Errorf("the owner's next batch: %v, want no error", err)
+	}
+	if got, epoch := clientOf(ClientProducerID("mes", id, 3)); got != id || epoch != 3 {
+		t.Errorf("the stored id is described as %d in epoch %d, want %d in epoch 3", got, epoch, id)
+	}
+}
+
+// A user with ever new producers evicts only its own. The repeated batches of 50 others are recognised, also after a restart.
+func TestGreedyUserEvictsOwnProducers(t *testing.T) {
+	p := NewProducers()
+	var others []int64
+	for i := range 50 {
+		others = append(others, ClientProducerID(fmt.Sprint("device-", i), NewClientID(), 0))
+		p.Observe(header(others[i], 0, 1), p.End())
+	}
+	for range 3 * ClientProducersMax {
+		p.Observe(header(ClientProducerID("greedy", NewClientID(), 0), 0, 1), p.End())
+	}
+	stored, err := DecodeProducers(p.Encode())
+	if err != nil || len(p.byID) != ClientProducersMax {
+		t.Fatalf("%d producers, error %v, want %d", len(p.byID), err, ClientProducersMax)
+	}
+	for i, id := range others {
+		if h := header(id, 0, 1); !isDuplicate(p.check(h)) || !isDuplicate(stored.check(h)) {
+			t.Fatalf("the repeated batch of device %d would be stored again", i)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -9,10 +10,15 @@ import (
 )
 
 const (
-	// ProducersMax is the number of gateways' producers in the table of a partition, and also of Kafka clients'. Each
+	// ProducersMax is the number of gateways' producers in the table of a partition. Each
 	// process of a gateway is one, and a site has 64 gateways at most. Clients never evict gateways: a batch
 	// of MQTT records could be stored twice.
 	ProducersMax = 64
+	// ClientProducersMax is the number of Kafka clients' producers in the table of a partition. See byRank.
+	ClientProducersMax = 256
+	// producersPerRank is the number of a user's producers that have the same rank. Producers never expire, so without it
+	// a user's second producer would give way to each user that wrote once, long ago.
+	producersPerRank = 4
 	// ProducerWindow is the number of batches in the table for each producer. A gateway has at most
 	// five unconfirmed ones, so at least one of six is confirmed and can't be cut off.
 	ProducerWindow = 6
@@ -130,7 +136,7 @@ func (t *Producers) Observe(h *batch.Header, base int64) {
 	}
 	p := t.byID[h.Producer.ID]
 	if p == nil {
-		t.evict(h.Producer.ID)
+		defer t.evict(isClient(h.Producer.ID))
 		p = &producer{more: h.Producer.Sequence != 0}
 		t.byID[h.Producer.ID] = p
 	}
@@ -152,10 +158,7 @@ func (t *Producers) Insert(h *batch.Header, base int64) {
 	s := sent{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: base + int64(h.LastOffsetDelta) + 1}
 	p := t.byID[h.Producer.ID]
 	if p == nil {
-		if ids := t.byRecency(isClient(h.Producer.ID)); len(ids) >= ProducersMax && s.end <= t.byID[ids[ProducersMax-1]].lastEnd() {
-			return // it would have been evicted since
-		}
-		t.evict(h.Producer.ID)
+		defer t.evict(isClient(h.Producer.ID))
 		p = &producer{}
 		t.byID[h.Producer.ID] = p
 	} else if p.n == 0 {
@@ -186,17 +189,36 @@ func (p *producer) insert(s sent) {
 	p.more = true
 }
 
-// evict removes the producers that appended longest ago, to make room for this one. Gateways and clients have
-// limits of their own.
-func (t *Producers) evict(id int64) {
-	if len(t.byID) < ProducersMax {
+// evict removes the producers of the last rank that exceed the limit of clients, or that of gateways.
+func (t *Producers) evict(clients bool) {
+	limit := ProducersMax
+	if clients {
+		limit = ClientProducersMax
+	}
+	if len(t.byID) <= limit {
 		return
 	}
-	if ids := t.byRecency(isClient(id)); len(ids) >= ProducersMax {
-		for _, id := range ids[ProducersMax-1:] {
-			delete(t.byID, id)
-		}
+	ids := t.byRank(clients)
+	for _, id := range ids[min(limit, len(ids)):] {
+		delete(t.byID, id)
 	}
+}
+
+// byRank returns the ids of clients or of gateways, those to keep first. The latest producers of each user come before the
+// older ones of any user, so the user with the most gives way. All replicas have to evict the same producers, also after
+// a restart: the order follows from the ids and offsets alone.
+func (t *Producers) byRank(clients bool) []int64 {
+	ids := t.byRecency(clients)
+	if !clients {
+		return ids
+	}
+	rank, ofUser := make(map[int64]int, len(ids)), map[int64]int{}
+	for _, id := range ids {
+		rank[id] = ofUser[id>>clientUserShift] / producersPerRank
+		ofUser[id>>clientUserShift]++
+	}
+	slices.SortStableFunc(ids, func(a, b int64) int { return cmp.Compare(rank[a], rank[b]) })
+	return ids
 }
 
 // byRecency returns the ids of clients or of gateways, the one that appended last first.

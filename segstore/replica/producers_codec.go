@@ -7,7 +7,7 @@ import (
 	"math"
 )
 
-// ProducersBytesMax limits an encoded table. If not all producers fit, the ones that appended last
+// ProducersBytesMax limits an encoded table. If not all producers fit, the first ones of Producers.byRank
 // are kept, gateways before clients. The others have no unconfirmed batches, and start with a new id.
 const ProducersBytesMax = 1900
 
@@ -20,7 +20,7 @@ var errProducers = errors.New("producers: malformed table")
 //	1       version
 //	varint  end
 //	varint  epoch that the log had there + 1
-//	        for each producer, at most ProducersMax, gateways first, the one that appended last first:
+//	        for each producer, at most ProducersMax, gateways first, by rank:
 //	8         id
 //	1         batches known, +0x80 when there were older ones
 //	          for each, newest first:
@@ -30,7 +30,7 @@ var errProducers = errors.New("producers: malformed table")
 func (t *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(t.end))
 	b = binary.AppendUvarint(b, uint64(t.epoch+1))
-	ids := append(t.byRecency(false), t.byRecency(true)...)
+	ids := append(t.byRank(false), t.byRank(true)...)
 	for _, id := range ids[:min(len(ids), ProducersMax)] { // former versions can't read more
 		one := t.byID[id].encode(id, t.end)
 		if len(b)+len(one) > ProducersBytesMax {

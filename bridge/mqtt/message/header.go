@@ -15,7 +15,7 @@ const (
 	headerQoS             = "mqtt.qos"    // when not 1
 	HeaderRetain          = "mqtt.retain" // "1" when set
 	headerDup             = "mqtt.dup"    // "1" when set
-	headerTopic           = "mqtt.topic"  // when the key is not the topic
+	HeaderTopic           = "mqtt.topic"  // when the key is not the topic
 	HeaderClient          = "mqtt.client" // for No Local, QoS 2, and messages that were refused
 	headerID              = "mqtt.id"     // packet id and number of a QoS 2 message, see Numbered
 	headerPayloadFormat   = "mqtt.payload-format"
@@ -46,7 +46,7 @@ func TopicOf(r *batch.Record) string { return string(TopicBytes(r)) }
 
 // TopicBytes is TopicOf without a copy: the result is valid as long as the record's memory.
 func TopicBytes(r *batch.Record) []byte {
-	if topic := header(r, headerTopic); topic != nil {
+	if topic := header(r, HeaderTopic); topic != nil {
 		return topic
 	}
 	return r.Key
@@ -93,6 +93,19 @@ func RefusalOf(r *batch.Record) (reason, client string) {
 // dropped.
 func isReserved(name string) bool {
 	return strings.HasPrefix(name, "mqtt.") || strings.HasPrefix(name, "cistern.")
+}
+
+// IsGatewayHeader reports whether a header is a statement of the gateway about a record, such as its client, its site or its
+// id. The other reserved headers are the topic, flags and properties, which the publisher chooses. site is this site's name.
+// The header with that name is true for each record here, and so does not count.
+func IsGatewayHeader(h *batch.RecordHeader, site string) bool {
+	switch h.Key {
+	case HeaderTopic, headerQoS, HeaderRetain, headerDup:
+		return false
+	case headerSite:
+		return string(h.Value) != site
+	}
+	return isReserved(h.Key) && PropertyOf(h.Key) == 0
 }
 
 // UnsafeString and UnsafeBytes convert between strings and bytes without a copy. The result is

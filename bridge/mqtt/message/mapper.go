@@ -69,7 +69,7 @@ func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 		r.Value = emptyValue
 	}
 	m.addFlags(p)
-	m.addText(headerTopic, f.Topic)
+	m.addText(HeaderTopic, f.Topic)
 	m.addText(HeaderClient, f.Client)
 	if f.IsNumbered {
 		m.add(headerID, appendID(m.id[:0], p.PacketID, f.Number))
