@@ -23,7 +23,11 @@ func (a *Agent) openKafka() error {
 		return nil
 	}
 	offsets := a.openTable(table.Config{Name: broker.OffsetsTable})
-	a.groups = group.New(group.Config{Table: offsets, Logger: a.log})
+	groups := group.Config{Table: offsets, Report: kafkaProblems{a}.Report, Logger: a.log}
+	if a.users != nil {
+		groups.Users = a.users
+	}
+	a.groups = group.New(groups)
 	standalone := replica.NewStandalone(a.store)
 	c := broker.Config{
 		Listener: a.config.Kafka,

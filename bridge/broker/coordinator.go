@@ -3,15 +3,19 @@ package broker
 import (
 	"context"
 	"net"
+	"net/netip"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/broker/group"
 	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
 
@@ -66,18 +70,20 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 		switch r := req.(type) {
 		case *kmsg.OffsetCommitRequest:
 			respond = s.filterCommit(c, r, respond)
-		case *kmsg.DeleteGroupsRequest, *kmsg.OffsetDeleteRequest:
-			if !s.mayCreate(c) { // groups belong to no user
+		case *kmsg.JoinGroupRequest:
+			if c.rights() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // it could only take names from other users
+				s.report(c, mqtt.SubscriptionsRefused, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
 				respond(group.Refusal(r, kerr.GroupAuthorizationFailed.Code))
 				return
 			}
 		}
 	}
-	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr())}
+	from := s.groupClient(c)
 	serveHere := func() { s.cfg.Groups.Serve(ctx, from, req, respond) }
 	coordinator, isOther := s.otherCoordinator()
 	if !isOther || c.isPeer {
-		serveHere() // it refuses the request if this gateway does not coordinate
+		defer takeSlot(s.checks, c.Holder).Release() // holders take turns, which they would not at the coordinator's mutex
+		serveHere()                                  // it refuses the request if this gateway does not coordinate
 		return
 	}
 	if c.forward == nil {
@@ -85,7 +91,42 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 		close(c.forward.sent)
 		context.AfterFunc(ctx, c.forward.close)
 	}
-	c.forward.forward(ctx, c, coordinator, req, respond, serveHere)
+	c.forward.forward(ctx, c, from, coordinator, req, respond, serveHere)
+}
+
+// groupClient returns the sender of a request for the coordinator.
+func (s *Server) groupClient(c *client) group.Client {
+	if c.forwardedFor != nil {
+		return *c.forwardedFor
+	}
+	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Holder: c.Holder, IsUnknown: c.isPeer}
+	if rights := c.rights(); rights != nil {
+		from.MaySeeAll, from.MayChangeAll = rights.MayReceive(groupsTopic), rights.MayPublish(groupsTopic)
+	}
+	return from
+}
+
+// authenticateOrIntroduce handles SaslAuthenticate. From another gateway the request is an introduction: it has the group.Client
+// whose requests follow. A former version answers it with an error, and serves the requests all the same.
+func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
+	if !c.isPeer {
+		s.saslAuthenticate(ctx, c, req, respond)
+		return
+	}
+	isFirst := c.forwardedFor == nil
+	c.forwardedFor = new(group.Client) // after an error, requests that were read already have no rights
+	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || isFirst && !s.countPeer(ctx, c, c.forwardedFor.Holder) {
+		c.End()
+	}
+	respond(req.ResponseKind())
+}
+
+// countPeer counts a connection of another gateway for the holder of its client. It returns false if that has to give way.
+func (s *Server) countPeer(ctx context.Context, c *client, h share.Holder) bool {
+	address, _ := netip.ParseAddr(h.Address)
+	slot := s.peers.Add(address, c.End)
+	context.AfterFunc(ctx, slot.Remove)
+	return slot.LogIn(h.User, false)
 }
 
 // otherCoordinator returns the gateway that coordinates the groups, unless it is this one or unknown.
@@ -107,19 +148,19 @@ type forwarder struct {
 
 	mu     sync.Mutex
 	to     metadata.Member // of conn
+	from   *group.Client   // as introduced on conn; nil before
 	conn   *kafka.Conn     // nil: not connected
 	closed bool
 }
 
 // forward sends a request to the coordinator, after all earlier ones. If that fails, it calls refuse.
-func (f *forwarder) forward(ctx context.Context, c *client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), refuse func()) {
+func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), refuse func()) {
 	earlier, sent := f.sent, make(chan struct{})
 	f.sent = sent
-	clientID := c.ClientID()
 	c.Go(func() {
 		defer close(sent)
 		<-earlier
-		conn, err := f.connect(ctx, to, clientID)
+		conn, err := f.connect(ctx, to, from)
 		if err == nil {
 			err = conn.Start(req, func(resp kmsg.Response, err error) {
 				if err != nil {
@@ -136,11 +177,11 @@ func (f *forwarder) forward(ctx context.Context, c *client, to metadata.Member, 
 }
 
 // connect returns the connection to the coordinator, or opens another one if it has ended or the coordinator has changed.
-func (f *forwarder) connect(ctx context.Context, to metadata.Member, clientID string) (*kafka.Conn, error) {
+func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.Client) (*kafka.Conn, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.conn != nil && f.conn.Err() == nil && f.to.ID == to.ID && f.to.Incarnation == to.Incarnation {
-		return f.conn, nil
+		return f.conn, f.introduce(from)
 	}
 	if f.conn != nil {
 		f.conn.Close()
@@ -155,9 +196,27 @@ func (f *forwarder) connect(ctx context.Context, to metadata.Member, clientID st
 	if err != nil {
 		return nil, err
 	}
-	f.conn, err = kafka.Open(ctx, nc, int32(to.ID), to.Address, kafka.Config{ClientID: clientID, RequestTimeout: forwardTimeout}, nil)
-	f.to = to
-	return f.conn, err
+	f.conn, err = kafka.Open(ctx, nc, int32(to.ID), to.Address, kafka.Config{ClientID: from.ID, RequestTimeout: forwardTimeout}, nil)
+	if err != nil {
+		return nil, err
+	}
+	f.to, f.from = to, nil
+	return f.conn, f.introduce(from)
+}
+
+// introduce sends the client's user and rights to the coordinator, unless it has them. See authenticateOrIntroduce.
+func (f *forwarder) introduce(from group.Client) (err error) {
+	if f.from != nil && *f.from == from {
+		return nil
+	}
+	req := kmsg.NewPtrSASLAuthenticateRequest()
+	if req.SASLAuthBytes, err = msgpack.Marshal(&from); err == nil {
+		err = f.conn.Start(req, func(kmsg.Response, error) {})
+	}
+	if err == nil {
+		f.from = &from
+	}
+	return err
 }
 
 func (f *forwarder) close() {

@@ -105,11 +105,16 @@ func isRequested(req *kmsg.DescribeLogDirsRequest, topic string, partition int32
 func (s *Server) describeProducers(_ context.Context, c *client, req *kmsg.DescribeProducersRequest, respond func(kmsg.Response)) {
 	image := s.cfg.Image()
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
+	seen := map[metadata.PartitionID]bool{} // see group.Distinct
 	for _, q := range req.Topics {
 		t := kmsg.NewDescribeProducersResponseTopic()
 		t.Topic = q.Topic
 		for _, partition := range q.Partitions {
 			id := metadata.PartitionID{Stream: q.Topic, Partition: partition}
+			if seen[id] {
+				continue
+			}
+			seen[id] = true
 			p := kmsg.NewDescribeProducersResponseTopicPartition()
 			p.Partition = partition
 			producers, ok := s.cfg.Producers(id)

@@ -14,6 +14,9 @@ import (
 // epochWait is how long the leaders may take to answer a forwarded OffsetForLeaderEpoch request.
 const epochWait = 10 * time.Second
 
+// askingMax limits the requests that wait for other leaders. Each takes a connection there.
+const askingMax = 32
+
 // offsetForLeaderEpoch answers with the ends of leader epochs. With them a client notices that an unclean election has
 // removed records that it had read (KIP-320).
 func (s *Server) offsetForLeaderEpoch(ctx context.Context, c *client, req *kmsg.OffsetForLeaderEpochRequest, respond func(kmsg.Response)) {
@@ -73,6 +76,11 @@ func (s *Server) askLeader(ctx context.Context, c *client, image *metadata.Image
 	if !ok || c.isPeer || leader.ID == s.cfg.Self() {
 		return nil
 	}
+	slot, err := s.asking.Acquire(ctx, s.holderOf(c), 1, nil)
+	if err != nil {
+		return nil
+	}
+	defer slot.Release()
 	nc, err := s.cfg.Dial(ctx, leader.Address, Protocol)
 	if err != nil {
 		return nil

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -10,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"cistern/bridge/drain/shape"
-	"cistern/bridge/mqtt"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -49,7 +50,7 @@ func (s *Server) answerFetch(ctx context.Context, c *client, req *kmsg.FetchRequ
 		return resp
 	}
 	resp.SessionID = c.session.id
-	f := &fetch{server: s, client: c, bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), withoutZstd: req.Version < fetchZstdVersion}
+	f := &fetch{server: s, client: c, holder: s.holderOf(c), bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), withoutZstd: req.Version < fetchZstdVersion}
 	f.open(partitions)
 	f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 	for _, p := range f.all {
@@ -64,36 +65,31 @@ func (s *Server) answerFetch(ctx context.Context, c *client, req *kmsg.FetchRequ
 	if f.isFull {
 		c.session.rotate()
 	}
+	if slices.ContainsFunc(f.all, func(p *fetched) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
+		c.session, resp.SessionID = fetchSession{}, 0 // a session keeps no names that a client has made up
+	}
 	if resp.records = f.records; f.records != nil {
-		resp.startWrite = func() (end func()) {
-			endTurn := s.turns.take()
-			sent := s.memory.send(func() { s.endSlow(c) })
-			return func() { endTurn(); sent() }
-		}
-		resp.release = func() { s.memory.give(f.records); written() }
+		resp.startWrite = func() (end func()) { return s.turns.take(f.holder) }
+		resp.release = func() { s.memory.give(f.records, f.memory); written() }
 	}
 	return resp
-}
-
-// endSlow ends the connection of a client that does not read its response while others wait for the memory.
-func (s *Server) endSlow(c *client) {
-	s.report(c, mqtt.DevicesLimited, c.login.who.Load().user, "a Kafka client requests records and does not read them, and others wait for its memory")
-	c.End()
 }
 
 // fetch is a Fetch request that is being answered.
 type fetch struct {
 	server             *Server
 	client             *client
+	holder             share.Holder
 	all                []*fetched
 	bytesMin, bytesMax int
 	withoutZstd        bool // the client may not read zstd
 
-	records []byte // of all partitions; nil before the first read
-	left    int    // room in records
-	bytes   int    // of records
-	isFull  bool   // some partition has records that don't fit
-	failed  bool   // some partition has an error
+	records []byte     // of all partitions; nil before the first read
+	memory  *share.Use // of records
+	left    int        // room in records
+	bytes   int        // of records
+	isFull  bool       // some partition has records that don't fit
+	failed  bool       // some partition has an error
 }
 
 // fetched is the response for one partition.
@@ -205,7 +201,7 @@ func (f *fetch) run(ctx context.Context, wait time.Duration) {
 func (f *fetch) isDone() bool { return f.failed || f.isFull || f.bytes >= f.bytesMin }
 
 func (f *fetch) read(ctx context.Context) {
-	defer f.server.turns.take()()
+	defer f.server.turns.take(f.holder)()
 	for _, p := range f.all {
 		for p.log != nil && f.readNext(ctx, p) {
 		}
@@ -229,7 +225,8 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 		for _, x := range f.all {
 			size = min(size+min(x.bytesMax, responseBytesMax), f.bytesMax, responseBytesMax)
 		}
-		if f.records = f.server.memory.take(ctx, size/3*4); f.records == nil { // Read needs some room for other partitions' batches
+		f.records, f.memory = f.server.memory.take(ctx, f.holder, size/3*4, f.client.End) // Read needs some room for other partitions' batches
+		if f.records == nil {
 			return false
 		}
 		f.left = min(f.bytesMax, cap(f.records)/4*3)
@@ -242,7 +239,7 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	from, size := len(f.records), cap(f.records)
 	var err error
 	if f.records, err = p.log.Read(p.next, f.records, room); cap(f.records) != size {
-		f.server.memory.resized(size, f.records)
+		f.memory.Resize(int64(cap(f.records)))
 	}
 	lost, isLost := errors.AsType[*segstore.CorruptError](err)
 	switch {

@@ -3,12 +3,14 @@ package broker
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -27,6 +29,9 @@ func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffse
 		image := s.cfg.Image()
 		resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
 		openings := newOpenings()
+		if hasTime(req) { // a search may wait for long, and each goroutine takes memory
+			openings.SetLimit(searchesMax)
+		}
 		for i := range req.Topics {
 			t := kmsg.NewListOffsetsResponseTopic()
 			t.Topic = req.Topics[i].Topic
@@ -41,6 +46,15 @@ func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffse
 		}
 		_ = openings.Wait()
 		respond(resp)
+	})
+}
+
+// hasTime reports whether a request searches for a time.
+func hasTime(req *kmsg.ListOffsetsRequest) bool {
+	return slices.ContainsFunc(req.Topics, func(t kmsg.ListOffsetsRequestTopic) bool {
+		return slices.ContainsFunc(t.Partitions, func(p kmsg.ListOffsetsRequestTopicPartition) bool {
+			return p.Timestamp != timeLatest && p.Timestamp != timeEarliest
+		})
 	})
 }
 
@@ -78,7 +92,7 @@ func (s *Server) findTime(ctx context.Context, c *client, image *metadata.Image,
 	p := kmsg.NewListOffsetsResponseTopicPartition()
 	p.Partition = q.Partition
 	var err error
-	if p.Offset, p.Timestamp, err = s.searchTime(ctx, log, max(0, q.Timestamp)); err == nil {
+	if p.Offset, p.Timestamp, err = s.searchTime(ctx, s.holderOf(c), log, max(0, q.Timestamp)); err == nil {
 		return p
 	}
 	s.cfg.Logger.Debug("kafka: no offset was found here for a time", "partition", id, "error", err)
@@ -99,9 +113,12 @@ var errNotInSync = errors.New("no in-sync replica is here")
 
 // searchTime returns the offset and time of the first record with this time or a later one. If all records are older, it
 // returns -1, -1.
-func (s *Server) searchTime(ctx context.Context, log Log, time int64) (offset, found int64, err error) {
-	s.searches <- struct{}{}
-	defer func() { <-s.searches }()
+func (s *Server) searchTime(ctx context.Context, h share.Holder, log Log, time int64) (offset, found int64, err error) {
+	slot, err := s.searches.Acquire(ctx, h, 1, nil)
+	if err != nil {
+		return -1, -1, err
+	}
+	defer slot.Release()
 	var buf []byte
 	for at, end := log.StartOffset(), log.HighWatermark(); ctx.Err() == nil; {
 		next, ok := log.OffsetForTime(at, time)

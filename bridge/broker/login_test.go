@@ -31,6 +31,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/replica"
 )
 
 // passwords are users, by name. It implements Authenticator.
@@ -86,6 +87,7 @@ func serve(t *testing.T, c Config) (*Server, string) {
 	}
 	c.Image, c.Self = func() *metadata.Image { return image }, func() metadata.NodeID { return 1 }
 	c.CreateStream = func(context.Context, metadata.StreamConfig) error { return nil }
+	c.Producers = func(metadata.PartitionID) ([]replica.ActiveProducer, bool) { return nil, true }
 	c.Logger = slog.New(slog.DiscardHandler)
 	s := New(c)
 	if err := s.Listen(); err != nil {
@@ -221,7 +223,7 @@ func streamRoutes() []mqtt.Route {
 	return []mqtt.Route{{Filter: "plant/#", Stream: "plant"}, {Filter: "#", Stream: "secret"}}
 }
 
-// Clients see the streams that they may read. Only users who may publish everything create some, and delete groups.
+// Clients see the streams that they may read, and their producers. Only users who may publish everything create some.
 func TestRights(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"plant": "p", "root": "p", "eve": "p"}, Access: ownStream{}, Routes: streamRoutes})
 	for user, want := range map[string][]string{"plant": {"plant"}, "root": {"plant", "secret"}, "eve": nil} {
@@ -241,11 +243,11 @@ func TestRights(t *testing.T) {
 		if user == "root" {
 			continue
 		}
-		remove := kmsg.NewPtrDeleteGroupsRequest()
-		remove.Groups = []string{"of another user"}
-		answer, err := client.Broker(1).Request(await.Context(t), remove)
-		if err != nil || answer.(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode != kerr.GroupAuthorizationFailed.Code {
-			t.Errorf("%s deletes a group: %+v, %v", user, answer, err)
+		producers := kmsg.NewPtrDescribeProducersRequest()
+		producers.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: "secret", Partitions: []int32{0}}}
+		answer, err := client.Broker(1).Request(await.Context(t), producers)
+		if err != nil || answer.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0].ErrorCode != kerr.TopicAuthorizationFailed.Code {
+			t.Errorf("%s asks for the producers of a stream that it may not read: %+v, %v", user, answer, err)
 		}
 	}
 }

@@ -5,47 +5,49 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/gossip/share"
 )
 
 // Clients that don't read their responses get smaller and smaller shares. They never block the others.
 func TestRecordMemoryIsShared(t *testing.T) {
-	m := newRecordMemory()
-	var taken [][]byte
+	m := newRecordMemory(nil)
+	taken := map[*share.Use][]byte{}
 	for range connsMax {
-		b := m.take(context.Background(), responseBytesMax)
+		b, use := m.take(context.Background(), share.Holder{}, responseBytesMax, nil)
 		if len(b) != 0 || cap(b) < responseBytesMin || len(taken) == 0 && cap(b) != responseBytesMax {
 			t.Fatalf("client %d got %d bytes", len(taken), cap(b))
 		}
-		taken = append(taken, b)
+		taken[use] = b
 	}
-	if m.used > recordsBytesMax {
-		t.Errorf("%d clients use %d bytes, want at most %d", connsMax, m.used, recordsBytesMax)
+	if m.pool.Used() > recordsBytesMax {
+		t.Errorf("%d clients use %d bytes, want at most %d", connsMax, m.pool.Used(), recordsBytesMax)
 	}
-	for _, b := range taken {
-		m.give(b)
+	for use, b := range taken {
+		m.give(b, use)
 	}
-	if m.used != 0 {
-		t.Errorf("%d bytes are in use, want none", m.used)
+	if m.pool.Used() != 0 {
+		t.Errorf("%d bytes are in use, want none", m.pool.Used())
 	}
 }
 
 // If very large batches use all memory, further responses wait.
 func TestRecordMemoryIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newRecordMemory()
-		large := make([]byte, 0, recordsBytesMax)
-		m.resized(cap(m.take(t.Context(), 1)), large)
+		m := newRecordMemory(nil)
+		large, use := m.take(t.Context(), share.Holder{}, 1, nil)
+		use.Resize(recordsBytesMax)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if m.take(ctx, 1) != nil {
+		if b, _ := m.take(ctx, share.Holder{}, 1, nil); b != nil {
 			t.Error("a client whose connection has ended got memory")
 		}
 		got := make(chan []byte, 1)
-		go func() { got <- m.take(t.Context(), 1) }()
+		go func() { b, _ := m.take(t.Context(), share.Holder{}, 1, nil); got <- b }()
 		if synctest.Wait(); len(got) > 0 {
 			t.Error("a response got memory beyond the limit")
 		}
-		m.give(large)
+		m.give(large, use)
 		if b := <-got; cap(b) != responseBytesMin {
 			t.Errorf("got %d bytes, want %d", cap(b), responseBytesMin)
 		}
@@ -55,19 +57,19 @@ func TestRecordMemoryIsLimited(t *testing.T) {
 // If clients don't read very large batches, their connections are ended, and others get their records.
 func TestRecordMemoryEndsSlowClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newRecordMemory()
+		m := newRecordMemory(nil)
 		var slow []int
-		for i := range 2 {
-			batch := make([]byte, 0, recordsBytesMax/2)
-			m.resized(cap(m.take(t.Context(), 1)), batch)
-			var sent func()
-			sent = m.send(func() {
+		var uses [2]*share.Use
+		for i := range uses {
+			time.Sleep(time.Millisecond)
+			_, uses[i] = m.take(t.Context(), share.Holder{}, 1, func() {
 				slow = append(slow, i)
-				go func() { sent(); m.give(batch) }()
+				go uses[i].Release()
 			})
+			uses[i].Resize(recordsBytesMax / 2)
 		}
 		start := time.Now()
-		if b := m.take(t.Context(), 1); b == nil || len(slow) != 1 || slow[0] != 0 {
+		if b, _ := m.take(t.Context(), share.Holder{}, 1, nil); b == nil || len(slow) != 1 || slow[0] != 0 {
 			t.Errorf("got %d bytes after the connections %v have ended, want some after that of the first", cap(b), slow)
 		}
 		if d := time.Since(start); d != readTime {

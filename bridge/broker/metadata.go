@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/admission"
+	"cistern/bridge/broker/group"
 	"cistern/gossip/metadata"
 )
 
@@ -43,7 +44,7 @@ func (s *Server) requestedTopics(c *client, req *kmsg.MetadataRequest, image *me
 		}
 		names = append(names, *t.Topic)
 	}
-	return names
+	return group.Distinct(names)
 }
 
 // visibleStreams returns the names of the streams that the client may read, sorted.

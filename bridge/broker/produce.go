@@ -21,7 +21,6 @@ const (
 	// puts a batch for each partition into one request, of up to 1 MB each.
 	produceBytesMax      = 32 << 20
 	producePartitionsMax = metadata.PartitionsMax // of one request
-	checksMax            = 2                      // batches that are checked at once. Each takes up to 4 MB uncompressed
 )
 
 // Leader sends finished batches to the leaders of their partitions. forward.Forwarder implements it, and
@@ -32,32 +31,21 @@ type Leader interface {
 	Deliver(batches []*replica.Append)
 }
 
-// producing is the state of a server for Produce requests.
-type producing struct {
-	memory *kafka.RequestMemory
-	checks chan struct{} // one taken for each batch that is being checked
-}
-
-func (p *producing) init() {
-	p.memory, p.checks = kafka.NewRequestMemory(produceBytesMax), make(chan struct{}, checksMax)
-}
-
 // produceRoute returns the route for Produce. Versions below 3 have old record formats, and are refused. They are offered
 // because librdkafka below 2.11 sends uncompressed batches otherwise.
 func (s *Server) produceRoute() kafka.Route {
 	r := route(s, kmsg.NewPtrProduceRequest, 0, 9, kafka.CheckProduce(producePartitionsMax), s.produce)
-	r.BytesMax, r.Memory = produceBytesMax, s.producing.memory
+	r.BytesMax, r.Memory = produceBytesMax, kafka.NewRequestMemory("memory for Produce requests", produceBytesMax, s.reportShortage)
 	return r
 }
 
 // produce checks the batches of a request, and sends them to their leaders. The checks run on the connection's reader, so that
 // batches keep their order.
 func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest, respond func(kmsg.Response)) {
-	size := c.RequestBytes()
-	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: func() { s.producing.memory.Release(size) }}
+	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: c.RequestMemory().Release}
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
 	p.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	check, image := batchCheck{version: req.Version, rights: c.rights(), user: s.user(c), site: s.cfg.Site}, s.cfg.Image()
+	check, image := batchCheck{version: req.Version, rights: c.rights(), user: c.Holder.User, site: s.cfg.Site}, s.cfg.Image()
 	var batches []*replica.Append
 	for i := range req.Topics {
 		in, out := &req.Topics[i], &p.resp.Topics[i]
@@ -70,9 +58,9 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 			id := metadata.PartitionID{Stream: in.Topic, Partition: answer.Partition}
 			err := checkTarget(req, image, id)
 			if err == nil {
-				s.producing.checks <- struct{}{}
+				slot := takeSlot(s.checks, c.Holder)
 				err = check.check(in.Topic, records)
-				<-s.producing.checks
+				slot.Release()
 			}
 			if err == nil && !s.cfg.Flash.Take(s.holderOf(c), c.address().String(), len(records)) {
 				err = refuse(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")

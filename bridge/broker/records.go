@@ -29,7 +29,7 @@ type publisher interface {
 type batchCheck struct {
 	version int16
 	rights  publisher // nil: it may publish to every topic
-	user    string    // see Server.user
+	user    string    // "" without one
 	site    string    // Config.Site
 
 	allowed string // the last topic that rights have allowed

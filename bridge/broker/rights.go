@@ -14,21 +14,15 @@ import (
 
 // The access rules are about MQTT topics, and a stream has the records of many. A client may read a stream if it may
 // receive each topic that a route sends there. Topics that an earlier route sends to another stream don't count.
-// A client may create streams, and delete groups and their offsets, if it may publish to every topic.
+// A client may create streams if it may publish to every topic.
 //
 // Metadata also describes streams that the client may not read, if it names them: producers need that.
 
-// mirrorTopic stands for a right in the access rules: a user who may publish to it may copy records with the headers that
-// gateways have set. The filter # does not match it, and without access rules nobody has the right.
-const mirrorTopic = "$kafka/mirror"
-
-// user returns the client's user, or "" if it has none. Without users any name is accepted, and proves nothing.
-func (s *Server) user(c *client) string {
-	if who := c.login.who.Load(); who.certified || s.cfg.Auth != nil {
-		return who.user
-	}
-	return ""
-}
+// Topics that stand for rights in the access rules. The filter # does not match them, and without access rules nobody has them.
+const (
+	mirrorTopic = "$kafka/mirror" // write: copy records with the headers that gateways have set
+	groupsTopic = "$kafka/groups" // read: see the consumer groups of all users; write: change and delete them
+)
 
 // rights returns the rights of the client's user, or nil if it may use every topic.
 func (c *client) rights() mqtt.Rights { return c.login.who.Load().rights }

@@ -24,11 +24,13 @@ import (
 
 // Limits of a server.
 const (
-	connsMax        = 512      // of clients
-	pendingMax      = 64       // unanswered requests of a client
-	pendingBytesMax = 4 << 20  // of the unanswered requests of a client
-	adminBytesMax   = 64 << 10 // size of a request that has no records
-	elementsMax     = 16 << 10 // of all arrays in such a request
+	connsMax           = 512      // of clients
+	pendingMax         = 64       // unanswered requests of a client
+	pendingBytesMax    = 4 << 20  // of the unanswered requests of a client
+	allPendingBytesMax = 16 << 20 // of the requests and responses of all clients, without records
+	checksMax          = 2        // batches or requests of groups that are handled at once. A batch takes up to 4 MB uncompressed
+	adminBytesMax      = 64 << 10 // size of a request that has no records
+	elementsMax        = 16 << 10 // of all arrays in such a request
 )
 
 // Config of a Server.
@@ -104,24 +106,28 @@ type Server struct {
 	quotas   quotas
 	count    counters
 
-	producing producing
-	memory    *recordMemory
-	turns     turns
-	searches  chan struct{} // has a value for each search of a time
+	checks   *share.Pool      // see checksMax
+	peers    *admission.Table // connections of other gateways for their clients
+	memory   *recordMemory
+	turns    turns
+	searches *share.Pool // for a time
+	asking   *share.Pool // see askingMax
 }
 
 // New returns a server for cfg.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, failures: admission.NewFailures(failureRate, failureBurst)}
 	s.table = admission.NewTable(strangersMax, connsMax, "Kafka connections", fmt.Sprint("at most ", connsMax), s.reportShortage)
+	s.peers = admission.NewTable(2*connsMax, 2*connsMax, "Kafka connections from other gateways", fmt.Sprint("at most ", 2*connsMax), s.reportShortage)
 	s.kafka = kafka.NewServer(kafka.ServerConfig{
 		ConnsMax:   2 * (connsMax + strangersMax), // more than the table allows, which ends others instead of new ones
-		PendingMax: pendingMax, PendingBytesMax: pendingBytesMax, Logger: cfg.Logger, Opened: s.opened, Admit: s.admit,
+		PendingMax: pendingMax, PendingBytesMax: pendingBytesMax, Logger: cfg.Logger, Opened: s.opened, Admit: s.admitHolder,
+		Pending: share.NewPool("memory for Kafka requests and their responses", allPendingBytesMax, fetchWaitMax, s.reportShortage),
 	})
 	s.count = newCounters(cfg.Metrics)
 	s.quotas.perSecond = cfg.Listener.ClientBytesPerSecond
-	s.producing.init()
-	s.memory, s.turns, s.searches = newRecordMemory(), newTurns(), make(chan struct{}, searchesMax)
+	s.checks, s.asking = newSlots(checksMax), newSlots(askingMax)
+	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(), newSlots(searchesMax)
 	s.addRoutes()
 	return s
 }
@@ -150,7 +156,7 @@ func (s *Server) addRoutes() {
 	}
 	for _, r := range []kafka.Route{
 		route(s, kmsg.NewPtrSASLHandshakeRequest, 0, 1, nil, s.saslHandshake),
-		route(s, kmsg.NewPtrSASLAuthenticateRequest, 0, 2, nil, s.saslAuthenticate),
+		route(s, kmsg.NewPtrSASLAuthenticateRequest, 0, 2, nil, s.authenticateOrIntroduce),
 	} {
 		r.BytesMax = saslBytesMax
 		s.kafka.Handle(r)
@@ -161,6 +167,17 @@ func (s *Server) addRoutes() {
 		}
 		s.kafka.Handle(r)
 	}
+}
+
+// admitHolder is admit, and sets the holder for which the request is counted.
+func (s *Server) admitHolder(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
+	err := s.admit(ctx, conn, key, size)
+	if c := conn.State.(*client); c.forwardedFor != nil {
+		conn.Holder = c.forwardedFor.Holder
+	} else {
+		conn.Holder = s.holderOf(c)
+	}
+	return err
 }
 
 // Listen opens the listener.
@@ -201,6 +218,8 @@ type client struct {
 	isPeer     bool       // it is another gateway, which forwards the requests of its clients
 	hasRequest bool       // it has sent a request
 	forward    *forwarder // to the coordinator of consumer groups; nil before the first request
+
+	forwardedFor *group.Client // the client of another gateway; nil until that has introduced it
 
 	fetched chan struct{} // closed when the response to the last Fetch was written; nil before the first one
 	session fetchSession  // only used by the Fetch that is being answered

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
@@ -110,6 +111,9 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	if err == nil && !s.mayCreate(c) {
 		err = fmt.Errorf("%w: only users who may publish to all topics create streams", kerr.TopicAuthorizationFailed)
 	}
+	if err == nil {
+		err = checkRoom(image, config.Partitions)
+	}
 	if err == nil && !validateOnly {
 		err = s.cfg.CreateStream(ctx, config)
 	}
@@ -128,6 +132,20 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		r.Configs = append(r.Configs, x)
 	}
 	return r
+}
+
+// checkRoom returns an error if a new stream would take the last quarter of the site's streams or partitions. Streams can't be
+// deleted, and the site needs some for its tables and for the streams in the configuration.
+func checkRoom(image *metadata.Image, partitions int32) error {
+	const streamsMax, partitionsMax = metadata.StreamsMax * 3 / 4, controller.PartitionsMax * 3 / 4
+	for _, stream := range image.Streams {
+		partitions += int32(len(stream.Partitions))
+	}
+	if len(image.Streams) >= streamsMax || partitions > partitionsMax {
+		return fmt.Errorf("%w: Kafka clients create streams until the site has %d, or %d partitions: add a [[stream]] to the configuration",
+			kerr.PolicyViolation, streamsMax, partitionsMax)
+	}
+	return nil
 }
 
 // newStream returns the configuration of a stream for a new topic.

@@ -1,9 +1,12 @@
 package broker
 
 import (
+	"context"
 	"runtime"
 	"sync"
 	"time"
+
+	"cistern/gossip/share"
 )
 
 // turnTime is the longest turn.
@@ -11,14 +14,22 @@ const turnTime = 2 * time.Millisecond
 
 // turns limits how many Fetch responses are read from the log or written to clients at the same time. Otherwise hundreds of
 // consumers keep all processors busy, and each step towards a device's confirmation waits for them.
-type turns chan struct{}
+type turns struct{ *share.Pool }
 
-func newTurns() turns { return make(turns, max(1, runtime.GOMAXPROCS(0)/2)) }
+func newTurns() turns { return turns{newSlots(max(1, runtime.GOMAXPROCS(0)/2))} }
+
+// newSlots returns a pool for n pieces of work at once.
+func newSlots(n int) *share.Pool { return share.NewPool("", int64(n), 0, nil) }
+
+// takeSlot waits for a slot of a pool whose uses are short.
+func takeSlot(slots *share.Pool, h share.Holder) *share.Use {
+	use, _ := slots.Acquire(context.Background(), h, 1, nil) // can't fail
+	return use
+}
 
 // take waits for a turn. It ends after turnTime at the latest, so a client that does not read delays nobody.
-func (t turns) take() (end func()) {
-	t <- struct{}{}
-	release := sync.OnceFunc(func() { <-t })
+func (t turns) take(h share.Holder) (end func()) {
+	release := sync.OnceFunc(takeSlot(t.Pool, h).Release)
 	late := time.AfterFunc(turnTime, release)
 	return func() {
 		late.Stop()

@@ -1,8 +1,11 @@
 package kafka
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/await"
+	"cistern/gossip/share"
 )
 
 // TestHalfSentRequests: clients that stop in the middle of requests keep no others from being served.
@@ -17,9 +21,9 @@ func TestHalfSentRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 2 << 20
 		r := route(kmsg.Produce, nil)
-		r.BytesMax, r.Memory = size, NewRequestMemory(size)
+		r.BytesMax, r.Memory = size, NewRequestMemory("", size, nil)
 		r.Serve = func(_ context.Context, conn *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) {
-			r.Memory.Release(conn.RequestBytes())
+			conn.RequestMemory().Release()
 			respond(kmsg.NewPtrProduceResponse())
 		}
 		s := NewServer(ampleLimits)
@@ -46,6 +50,44 @@ func TestHalfSentRequests(t *testing.T) {
 			}
 			if waited := time.Since(began); waited > test.waitMax {
 				t.Errorf("a request of %d bytes waited for %s, want at most %s", test.bytes, waited, test.waitMax)
+			}
+		}
+	})
+}
+
+// One holder asks for large responses, and reads none. The memory stays within its limit, and 50 others get their answers.
+func TestUnreadResponses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const poolBytes, greedyConns, responseBytes = 1 << 20, 20, 100 << 10
+		cfg := ampleLimits
+		cfg.ConnsMax, cfg.Pending = 100, share.NewPool("", poolBytes, time.Hour, nil)
+		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
+			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
+			return nil
+		}
+		r := route(kmsg.Produce, nil)
+		r.Serve = func(_ context.Context, conn *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) {
+			resp := kmsg.NewPtrProduceResponse()
+			if conn.Number() <= greedyConns {
+				resp.Topics = []kmsg.ProduceResponseTopic{{Topic: strings.Repeat("t", responseBytes)}}
+			}
+			respond(resp)
+		}
+		s := NewServer(cfg)
+		s.Handle(r)
+		ln := serve(t, s)
+		request := kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ProduceRequest{Version: 9}, 1)
+		for range greedyConns {
+			nc := ln.dial()
+			defer nc.Close()
+			go nc.Write(bytes.Repeat(request, 10))
+			synctest.Wait()
+		}
+		for i := range 50 {
+			began := time.Now()
+			_, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{})
+			if used := cfg.Pending.Used(); err != nil || time.Since(began) > time.Second || used > 2*poolBytes {
+				t.Fatalf("client %d: %v after %s, with %d bytes in use", i, err, time.Since(began), used)
 			}
 		}
 	})

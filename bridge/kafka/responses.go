@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/gossip/share"
 )
 
 const (
@@ -33,6 +35,27 @@ func release(resp kmsg.Response) {
 	}
 }
 
+// encodedResponse is a response whose size is known.
+type encodedResponse struct {
+	kmsg.Response
+	bytes []byte
+}
+
+func (r *encodedResponse) AppendTo(dst []byte) []byte { return append(dst, r.bytes...) }
+
+// encode encodes a response, and makes its size that of pending: a small request may have a large response, which the client
+// need not read. It does nothing if pending is nil, or the response has memory of its own.
+func (s *Server) encode(resp kmsg.Response, version int16, pending *share.Use) kmsg.Response {
+	if _, isParted := resp.(PartedResponse); isParted || resp == nil || pending == nil {
+		return resp
+	}
+	resp.SetVersion(version)
+	r := &encodedResponse{resp, resp.AppendTo(nil)}
+	pending.Resize(pendingOverhead + 2*int64(len(r.bytes)))
+	s.cfg.Pending.Trim()
+	return r
+}
+
 // responseQueue passes responses from a connection's handlers to its writer.
 // It has one entry for each request, in the order of the requests. Entries are numbered from 0.
 type responseQueue struct {
@@ -54,6 +77,13 @@ type queuedResponse struct {
 	bytes       int // of the request
 	done        bool
 	resp        kmsg.Response // nil if the request gets no response
+	pending     *share.Use    // may be nil
+}
+
+func (r *queuedResponse) release() {
+	release(r.resp)
+	r.pending.Release()
+	r.resp, r.pending = nil, nil
 }
 
 func (q *responseQueue) init(entriesMax, bytesMax int) {
@@ -70,7 +100,7 @@ func (q *responseQueue) close() {
 	q.ready.Broadcast()
 	q.mu.Unlock()
 	for i := range entries {
-		release(entries[i].resp)
+		entries[i].release()
 	}
 }
 
@@ -95,6 +125,18 @@ func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bo
 	q.entries = append(q.entries, queuedResponse{correlation: correlation, bytes: bytes})
 	q.bytes += bytes
 	return q.first + uint64(len(q.entries)) - 1, true
+}
+
+// hold releases use when the response of an entry is written. If the connection has ended, it does so now, and returns false.
+func (q *responseQueue) hold(number uint64, use *share.Use) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed {
+		use.Release()
+		return false
+	}
+	q.entries[number-q.first].pending = use
+	return true
 }
 
 // respond sets the response of an entry, and the response's version. It does nothing if the entry has a
@@ -161,8 +203,7 @@ func (c *ServerConn) write() {
 			if err == nil {
 				buf, err = c.writeResponse(buf, &batch[i], i == len(batch)-1)
 			}
-			release(batch[i].resp)
-			batch[i].resp = nil
+			batch[i].release()
 		}
 		if err != nil {
 			c.log.Debug("cannot send responses", "error", err)

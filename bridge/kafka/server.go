@@ -15,6 +15,7 @@ import (
 
 	"cistern/bridge/admission"
 	"cistern/gossip/retry"
+	"cistern/gossip/share"
 )
 
 // Limits of a server.
@@ -34,6 +35,10 @@ type ServerConfig struct {
 	PendingMax      int // unanswered requests of a connection
 	PendingBytesMax int // bytes of the unanswered requests of a connection
 	Logger          *slog.Logger
+
+	// Pending, if not nil, limits the memory of the requests of all connections until their responses are written. A
+	// connection is not read while there is no room for its request.
+	Pending *share.Pool
 
 	// Opened, if not nil, is called for each connection before its first request. If it returns nil, the connection is
 	// closed. Otherwise the function that it returns is called when the connection has ended, with the cause.
@@ -61,7 +66,7 @@ type Route struct {
 
 	// Memory, if not nil, limits the bytes of the route's requests on all connections. A connection is not read while
 	// there is no room for its request. When the handler no longer needs the request, it releases
-	// [ServerConn.RequestBytes].
+	// [ServerConn.RequestMemory].
 	Memory *RequestMemory
 
 	// Check, if not nil, checks the encoded request before it is decoded, so that a small malformed request

@@ -12,10 +12,11 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/gossip/share"
 )
 
 // apiVersionsRange has the supported versions of the ApiVersions request.
@@ -30,6 +31,8 @@ const (
 	bodyBytesFirst = 1 << 20
 	// clientIDMax bounds the client id. The rest of a longer one is cut off.
 	clientIDMax = 255
+	// pendingOverhead is the memory of a pending request besides its bytes and its decoded form.
+	pendingOverhead = 2 << 10
 	// apiVersionsBytesMax bounds an ApiVersions request.
 	apiVersionsBytesMax = 1 << 10
 )
@@ -42,6 +45,9 @@ const (
 type ServerConn struct {
 	// State is the handlers' state of this connection. Only a Handler may use it, before it returns.
 	State any
+
+	// Holder is charged for the memory of the next requests. Only ServerConfig.Admit may set it.
+	Holder share.Holder
 
 	// Raw, if not nil, answers the next messages in place of requests. Before each message and answer is only its size. After
 	// SaslHandshake version 0, clients log in with such messages. Only a Handler and Raw may set it, before they return. Raw
@@ -57,9 +63,7 @@ type ServerConn struct {
 	end    context.CancelFunc
 	work   sync.WaitGroup // the writer, and goroutines of handlers
 	client string         // client id of the last request; used only by the reader
-	bytes  int64          // size of the last request; used only by the reader
-
-	received atomic.Int64 // bytes of request bodies
+	memory *share.Use     // of the last request, in Route.Memory; used only by the reader
 
 	responses responseQueue
 }
@@ -78,8 +82,8 @@ func (c *ServerConn) End() { c.end() }
 // ClientID returns the client id in the last request. Only a Handler may call it, before it returns.
 func (c *ServerConn) ClientID() string { return c.client }
 
-// RequestBytes returns the size of the request. Only a Handler may call it, before it returns.
-func (c *ServerConn) RequestBytes() int64 { return c.bytes }
+// RequestMemory returns the request's part of Route.Memory. Only a Handler may call it, before it returns.
+func (c *ServerConn) RequestMemory() *share.Use { return c.memory }
 
 // Go runs f in a goroutine that Serve waits for. Only a Handler may call it, before it returns.
 func (c *ServerConn) Go(f func()) { c.work.Go(f) }
@@ -148,31 +152,48 @@ func (c *ServerConn) read() error {
 		if r.number, ok = c.responses.push(r.correlation, int(size)); !ok {
 			return net.ErrClosed
 		}
+		if r.pending, ok = c.acquirePending(route, r.number, size); !ok {
+			return net.ErrClosed
+		}
 		if err := c.readRequest(route, r, size); err != nil {
 			return err
 		}
 	}
 }
 
-// readRequest reads the rest of a request, and calls its handler. After an error the handler was not called.
-func (c *ServerConn) readRequest(route Route, r requestHead, size int64) error {
-	c.bytes = size
+// acquirePending waits for room in ServerConfig.Pending. The responseQueue releases it. ok is false if the connection has ended.
+func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use *share.Use, ok bool) {
+	pool := c.server.cfg.Pending
+	if pool == nil {
+		return nil, true
+	}
+	need := pendingOverhead + 2*size
 	if route.Memory != nil {
-		if err := route.Memory.acquire(c.ctx, c, size); err != nil {
+		need = 0 // until it has a response
+	}
+	use, err := pool.Acquire(c.ctx, c.Holder, need, c.End)
+	return use, err == nil && c.responses.hold(number, use)
+}
+
+// readRequest reads the rest of a request, and calls its handler. After an error the handler was not called.
+func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err error) {
+	c.memory = nil
+	if route.Memory != nil {
+		if c.memory, err = route.Memory.acquire(c, size); err != nil {
 			return net.ErrClosed
 		}
 	}
-	body, err := c.body(int(size))
-	if route.Memory != nil {
-		route.Memory.arrived(c)
+	body, err := c.body(int(size), c.memory)
+	if c.memory != nil {
+		c.memory.Keep() // from now on the end of the connection does not free it
 	}
 	if err == nil {
 		if err = c.serve(route, r, body); err != nil {
 			err = fmt.Errorf("%w: %s version %d: %w", ErrProtocol, r.key.Name(), r.version, err)
 		}
 	}
-	if err != nil && route.Memory != nil {
-		route.Memory.Release(size)
+	if err != nil {
+		c.memory.Release()
 	}
 	return err
 }
@@ -191,7 +212,7 @@ func (c *ServerConn) answerRaw() error {
 	if n > rawBytesMax {
 		return fmt.Errorf("%w: a SASL message of %d bytes, at most %d are accepted", ErrProtocol, n, rawBytesMax)
 	}
-	message, err := c.body(int(n))
+	message, err := c.body(int(n), nil)
 	if err != nil {
 		return err
 	}
@@ -208,7 +229,8 @@ type requestHead struct {
 	key         kmsg.Key
 	version     int16
 	correlation int32
-	number      uint64 // in the responseQueue
+	number      uint64     // in the responseQueue
+	pending     *share.Use // in ServerConfig.Pending; nil without it
 }
 
 // head waits for the fixed part of the next request, and leaves it in the buffer. The connection may be idle
@@ -228,8 +250,8 @@ func (c *ServerConn) head() ([]byte, error) {
 }
 
 // body returns the rest of a request, in new memory: decoded records refer to it. It allocates memory for a large
-// request while the bytes arrive, and gives each part the time for a whole small one.
-func (c *ServerConn) body(size int) ([]byte, error) {
+// request while the bytes arrive, and gives each part the time for a whole small one. use may be nil.
+func (c *ServerConn) body(size int, use *share.Use) ([]byte, error) {
 	var body []byte
 	for {
 		if size > c.in.Buffered() {
@@ -237,18 +259,26 @@ func (c *ServerConn) body(size int) ([]byte, error) {
 		}
 		part := min(size-len(body), max(len(body), bodyBytesFirst))
 		body = slices.Grow(body, part)[:len(body)+part]
-		if _, err := io.ReadFull(arrivals{c}, body[len(body)-part:]); err != nil || len(body) == size {
+		if _, err := io.ReadFull(&arrivals{from: c.in, use: use}, body[len(body)-part:]); err != nil || len(body) == size {
 			return body, err
 		}
 	}
 }
 
-// arrivals reads from a connection, and counts the bytes.
-type arrivals struct{ *ServerConn }
+// arrivals reads from a connection, and notes the progress of a request after each arrivalBytes.
+type arrivals struct {
+	from  io.Reader
+	use   *share.Use // may be nil
+	bytes int        // since the last note
+}
 
-func (a arrivals) Read(b []byte) (int, error) {
-	n, err := a.in.Read(b)
-	a.received.Add(int64(n))
+func (a *arrivals) Read(b []byte) (int, error) {
+	n, err := a.from.Read(b)
+	a.bytes += n
+	if a.use != nil && a.bytes >= arrivalBytes {
+		a.bytes = 0
+		a.use.Touch()
+	}
 	return n, err
 }
 
@@ -295,7 +325,7 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 		return err
 	}
 	route.Serve(c.ctx, c, req, func(resp kmsg.Response) {
-		c.responses.respond(r.number, r.version, resp)
+		c.responses.respond(r.number, r.version, c.server.encode(resp, r.version, r.pending))
 	})
 	return nil
 }

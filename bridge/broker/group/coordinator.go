@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/admission"
+	"cistern/bridge/mqtt"
+	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
 
@@ -27,15 +29,17 @@ type Table interface {
 // Config of a Coordinator.
 type Config struct {
 	Table  Table
+	Users  mqtt.Authenticator // nil without users
 	Logger *slog.Logger
-}
 
-// Client is the sender of a request.
-type Client struct{ ID, Host string }
+	Report func(mqtt.Problem) // to the operator; must not block, and may be nil
+}
 
 // Coordinator answers the requests of consumer groups, if this gateway leads the table.
 type Coordinator struct {
 	table   Table
+	users   mqtt.Authenticator
+	report  func(mqtt.Problem)
 	log     *slog.Logger
 	limiter *admission.LogLimiter // of warnings that clients can cause
 
@@ -44,6 +48,9 @@ type Coordinator struct {
 	groups map[string]*group
 	next   time.Time     // when Run checks the groups
 	wake   chan struct{} // wakes Run
+
+	made   int64 // number of groups so far
+	limits limits
 
 	writes  []*write // in order
 	writing bool     // a write is not confirmed yet
@@ -61,7 +68,11 @@ func New(cfg Config) *Coordinator {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Coordinator{table: cfg.Table, log: cfg.Logger, limiter: admission.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
+	if cfg.Report == nil {
+		cfg.Report = func(mqtt.Problem) {}
+	}
+	return &Coordinator{table: cfg.Table, users: cfg.Users, report: cfg.Report, limits: newLimits(func(s share.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
+		log: cfg.Logger, limiter: admission.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }
 
@@ -190,6 +201,9 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 		c.wakeRun()
 		answer(Refusal(req, kerr.CoordinatorLoadInProgress.Code))
 		return
+	case !c.authorizeRequest(from, req):
+		answer(Refusal(req, kerr.GroupAuthorizationFailed.Code))
+		return
 	}
 	switch r := req.(type) {
 	case *kmsg.JoinGroupRequest:
@@ -197,27 +211,21 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 	case *kmsg.SyncGroupRequest:
 		c.sync(r, answer)
 	case *kmsg.HeartbeatRequest:
-		answer(Refusal(r, c.heartbeat(r)))
+		answer(Refusal(r, c.heartbeat(from, r)))
 	case *kmsg.LeaveGroupRequest:
 		answer(c.leave(r))
 	case *kmsg.OffsetCommitRequest:
-		c.commit(r, answer)
+		c.commit(from, r, answer)
 	case *kmsg.OffsetFetchRequest:
-		c.enqueue(nil, func(code int16) { // after the commits that came before
-			if code != 0 {
-				answer(Refusal(r, code))
-				return
-			}
-			answer(c.fetch(r))
-		})
+		c.fetchAfterCommits(from, r, answer)
 	case *kmsg.OffsetDeleteRequest:
-		c.deleteOffsets(r, answer)
+		c.deleteOffsets(from, r, answer)
 	case *kmsg.DescribeGroupsRequest:
-		answer(c.describe(r))
+		answer(c.describe(from, r))
 	case *kmsg.ListGroupsRequest:
-		answer(c.list(r))
+		answer(c.list(from, r))
 	case *kmsg.DeleteGroupsRequest:
-		c.deleteGroups(r, answer)
+		c.deleteGroups(from, r, answer)
 	default:
 		answer(Refusal(req, kerr.UnsupportedVersion.Code))
 	}

@@ -10,12 +10,15 @@ import (
 	"cistern/segstore/table"
 )
 
-func (c *Coordinator) describe(r *kmsg.DescribeGroupsRequest) kmsg.Response {
+func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.Response {
+	r.Groups = Distinct(r.Groups)
 	resp := Refusal(r, 0).(*kmsg.DescribeGroupsResponse)
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
 		g := c.groups[x.Group]
 		switch {
+		case !c.authorize(from, x.Group, from.MaySeeAll):
+			x.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		case g != nil && len(g.members) > 0:
 			g.describe(x)
 		case g != nil || c.hasOffsets(x.Group):
@@ -25,6 +28,16 @@ func (c *Coordinator) describe(r *kmsg.DescribeGroupsRequest) kmsg.Response {
 		}
 	}
 	return resp
+}
+
+// Distinct removes repeated names. Otherwise a small request could have a response of gigabytes.
+func Distinct(names []string) []string {
+	seen := map[string]bool{}
+	return slices.DeleteFunc(names, func(name string) bool {
+		isRepeated := seen[name]
+		seen[name] = true
+		return isRepeated
+	})
 }
 
 // describe sets the fields of a group with members. Metadata and assignments are known only in a stable group.
@@ -44,10 +57,10 @@ func (g *group) describe(x *kmsg.DescribeGroupsResponseGroup) {
 	}
 }
 
-func (c *Coordinator) list(r *kmsg.ListGroupsRequest) kmsg.Response {
+func (c *Coordinator) list(from Client, r *kmsg.ListGroupsRequest) kmsg.Response {
 	resp := r.ResponseKind().(*kmsg.ListGroupsResponse)
 	add := func(name, protocolType string, s state) {
-		if len(r.StatesFilter) > 0 && !slices.Contains(r.StatesFilter, string(s)) {
+		if len(r.StatesFilter) > 0 && !slices.Contains(r.StatesFilter, string(s)) || !c.mayUse(from, name, from.MaySeeAll) {
 			return
 		}
 		x := kmsg.NewListGroupsResponseGroup()
@@ -73,11 +86,16 @@ func (c *Coordinator) list(r *kmsg.ListGroupsRequest) kmsg.Response {
 	return resp
 }
 
-func (c *Coordinator) deleteGroups(r *kmsg.DeleteGroupsRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, answer func(kmsg.Response)) {
+	r.Groups = Distinct(r.Groups)
 	resp := Refusal(r, 0).(*kmsg.DeleteGroupsResponse)
 	var changes []table.Change
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
+		if !c.authorize(from, x.Group, from.MayChangeAll) {
+			x.ErrorCode = kerr.GroupAuthorizationFailed.Code
+			continue
+		}
 		if g := c.groups[x.Group]; g != nil && len(g.members) > 0 {
 			x.ErrorCode = kerr.NonEmptyGroup.Code
 			continue
@@ -90,7 +108,7 @@ func (c *Coordinator) deleteGroups(r *kmsg.DeleteGroupsRequest, answer func(kmsg
 			x.ErrorCode = kerr.GroupIDNotFound.Code
 		}
 	}
-	c.enqueue(changes, func(code int16) {
+	c.enqueue(owner{Holder: from.Holder}, changes, func(code int16) {
 		for i := range resp.Groups {
 			if x := &resp.Groups[i]; x.ErrorCode == 0 {
 				x.ErrorCode = code

@@ -2,11 +2,14 @@ package group
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/gossip/share"
 )
 
 // state is the state of a group, by Kafka's name.
@@ -23,6 +26,8 @@ const (
 // group has the members of a group. It is in memory while it has members, or ids for new ones.
 type group struct {
 	name       string
+	owner      owner
+	number     int64 // in the order in which groups were made
 	state      state
 	generation int32
 	since      time.Time // when the state began
@@ -363,15 +368,47 @@ func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupRes
 	return r
 }
 
-// memoryUsed returns the size of all members.
-func (c *Coordinator) memoryUsed() (n int) {
-	for _, g := range c.groups {
-		n += len(g.pending) * memberOverhead
-		for _, m := range g.members {
-			n += m.size()
-		}
+// size returns the memory that the group's members need, about.
+func (g *group) size() int {
+	n := len(g.pending) * memberOverhead
+	for _, m := range g.members {
+		n += m.size()
 	}
 	return n
+}
+
+// admit reports whether a limit has room for more of a group, which need not exist yet. size returns the part of the limit
+// that a group has. To make room, admit may dissolve the newest groups of the holder with the most, but never this one.
+func (c *Coordinator) admit(l *share.Limit, name string, o owner, more int, size func(*group) int) bool {
+	used := 0
+	for _, g := range c.groups {
+		used += size(g)
+	}
+	if more <= 0 || int64(used+more) <= l.Max {
+		return true
+	}
+	return l.Admit(share.Claim{Holder: o.Holder, Name: name, Size: int64(more), Rank: math.MaxInt64}, func(yield func(share.Claim) bool) {
+		for _, g := range c.groups {
+			if !yield(share.Claim{Holder: g.owner.Holder, Name: g.name, Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
+				return
+			}
+		}
+	})
+}
+
+// admitMemory is admit for more bytes of a group's members.
+func (c *Coordinator) admitMemory(g *group, more int) bool {
+	return c.admit(&c.limits.memory, g.name, g.owner, more, (*group).size)
+}
+
+// dissolve removes all members of a group. Its offsets stay.
+func (c *Coordinator) dissolve(g *group) {
+	for _, m := range g.members {
+		c.answerWaiting(m, kerr.CoordinatorNotAvailable.Code)
+	}
+	g.enter(dead)
+	delete(c.groups, g.name)
+	c.forget(g)
 }
 
 // await keeps a member's JoinGroup request until the rebalance ends. If the connection ends earlier, the client has to join

@@ -25,6 +25,7 @@ type testSite struct {
 	mu           sync.Mutex // guards coordinators, which tests replace while consumers run
 	coordinators []*Coordinator
 	stops        []func()
+	users        testUsers
 }
 
 var testLog = slog.New(slog.DiscardHandler)
@@ -55,7 +56,7 @@ func run(t *testing.T, gateways int, c table.Config, test func(t *testing.T, s *
 // start starts the coordinator of a running gateway.
 func (s *testSite) start(i int) {
 	ctx, cancel := context.WithCancel(context.Background())
-	c, done := New(Config{Table: s.Gateways[i].Table, Logger: testLog.With("gateway", i+1)}), make(chan error)
+	c, done := New(Config{Table: s.Gateways[i].Table, Users: &s.users, Logger: testLog.With("gateway", i+1)}), make(chan error)
 	go func() { done <- c.Run(ctx) }()
 	s.mu.Lock()
 	s.coordinators[i] = c
@@ -96,15 +97,21 @@ func (s *testSite) coordinator(except ...*Coordinator) *Coordinator {
 
 // start sends a request, and returns a channel for the response.
 func start(c *Coordinator, req kmsg.Request) <-chan kmsg.Response {
+	return startAs(c, Client{ID: "test", Host: "/127.0.0.1"}, req)
+}
+
+func startAs(c *Coordinator, from Client, req kmsg.Request) <-chan kmsg.Response {
 	answer := make(chan kmsg.Response, 1)
-	c.Serve(context.Background(), Client{"test", "/127.0.0.1"}, req, func(r kmsg.Response) { answer <- r })
+	c.Serve(context.Background(), from, req, func(r kmsg.Response) { answer <- r })
 	return answer
 }
 
 // call sends a request, and waits for the response.
-func call(c *Coordinator, req kmsg.Request) kmsg.Response {
+func call(c *Coordinator, req kmsg.Request) kmsg.Response { return wait(start(c, req), req) }
+
+func wait(answer <-chan kmsg.Response, req kmsg.Request) kmsg.Response {
 	select {
-	case r := <-start(c, req):
+	case r := <-answer:
 		return r
 	case <-time.After(24 * time.Hour):
 		panic(fmt.Sprintf("no answer to %T within a day", req))
@@ -115,6 +122,7 @@ func call(c *Coordinator, req kmsg.Request) kmsg.Response {
 type consumer struct {
 	t          testing.TB
 	c          *Coordinator
+	from       Client
 	group      string
 	instance   *string
 	protocols  []string
@@ -128,8 +136,10 @@ type consumer struct {
 }
 
 func newConsumer(t testing.TB, c *Coordinator, group string) *consumer {
-	return &consumer{t: t, c: c, group: group, protocols: []string{"range"}, session: 10 * time.Second}
+	return &consumer{t: t, c: c, from: Client{ID: "test", Host: "/127.0.0.1"}, group: group, protocols: []string{"range"}, session: 10 * time.Second}
 }
+
+func (m *consumer) call(req kmsg.Request) kmsg.Response { return wait(startAs(m.c, m.from, req), req) }
 
 func (m *consumer) joinRequest() *kmsg.JoinGroupRequest {
 	r := kmsg.NewPtrJoinGroupRequest()
@@ -143,10 +153,10 @@ func (m *consumer) joinRequest() *kmsg.JoinGroupRequest {
 
 // join joins the group, and returns the error code.
 func (m *consumer) join() int16 {
-	r := call(m.c, m.joinRequest()).(*kmsg.JoinGroupResponse)
+	r := m.call(m.joinRequest()).(*kmsg.JoinGroupResponse)
 	if r.ErrorCode == kerr.MemberIDRequired.Code {
 		m.id = r.MemberID
-		r = call(m.c, m.joinRequest()).(*kmsg.JoinGroupResponse)
+		r = m.call(m.joinRequest()).(*kmsg.JoinGroupResponse)
 	}
 	if r.ErrorCode != 0 {
 		return r.ErrorCode
@@ -165,7 +175,7 @@ func (m *consumer) sync() int16 {
 	for i, id := range m.members {
 		r.GroupAssignment = append(r.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: id, MemberAssignment: fmt.Appendf(nil, "%d:%d", m.generation, i)})
 	}
-	resp := call(m.c, r).(*kmsg.SyncGroupResponse)
+	resp := m.call(r).(*kmsg.SyncGroupResponse)
 	if resp.ErrorCode == 0 {
 		m.assignment = string(resp.MemberAssignment)
 	}
@@ -175,13 +185,13 @@ func (m *consumer) sync() int16 {
 func (m *consumer) heartbeat() int16 {
 	r := kmsg.NewPtrHeartbeatRequest()
 	r.Version, r.Group, r.MemberID, r.InstanceID, r.Generation = 4, m.group, m.id, m.instance, m.generation
-	return call(m.c, r).(*kmsg.HeartbeatResponse).ErrorCode
+	return m.call(r).(*kmsg.HeartbeatResponse).ErrorCode
 }
 
 func (m *consumer) leave() int16 {
 	r := kmsg.NewPtrLeaveGroupRequest()
 	r.Version, r.Group, r.Members = 4, m.group, []kmsg.LeaveGroupRequestMember{{MemberID: m.id, InstanceID: m.instance}}
-	resp := call(m.c, r).(*kmsg.LeaveGroupResponse)
+	resp := m.call(r).(*kmsg.LeaveGroupResponse)
 	if resp.ErrorCode != 0 {
 		return resp.ErrorCode
 	}

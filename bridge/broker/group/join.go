@@ -9,6 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/segstore/table"
 )
 
 // protocolsMax limits the protocols of one member. Clients have one for each assignment strategy.
@@ -18,7 +20,7 @@ const protocolsMax = 32
 const rebalanceTimeoutMin = time.Second
 
 func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRequest, answer func(kmsg.Response)) {
-	g, code := c.groupToJoin(r)
+	g, code := c.groupToJoin(from, r)
 	if code != 0 {
 		answer(Refusal(r, code))
 		return
@@ -35,7 +37,7 @@ func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRe
 }
 
 // groupToJoin returns the group for a JoinGroup request. For the first member it is a new one.
-func (c *Coordinator) groupToJoin(r *kmsg.JoinGroupRequest) (*group, int16) {
+func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group, int16) {
 	session := milliseconds(r.SessionTimeoutMillis)
 	g := c.groups[r.Group]
 	switch {
@@ -43,17 +45,20 @@ func (c *Coordinator) groupToJoin(r *kmsg.JoinGroupRequest) (*group, int16) {
 		return nil, kerr.InvalidGroupID.Code
 	case session < SessionTimeoutMin || session > SessionTimeoutMax:
 		return nil, kerr.InvalidSessionTimeout.Code
-	case protocolBytes(r.Protocols) > MetadataBytesMax:
+	case protocolBytes(r.Protocols) > MetadataBytesMax || len(r.ProtocolType) > NameBytesMax:
 		return nil, kerr.InvalidRequest.Code
 	case g == nil && r.MemberID != "":
 		return nil, kerr.UnknownMemberID.Code
-	case g == nil && len(c.groups) >= GroupsMax:
-		c.log.Warn("too many consumer groups: a new one is refused", "group", r.Group, "max", GroupsMax)
-		return nil, kerr.CoordinatorNotAvailable.Code
-	case g == nil:
-		g = &group{name: r.Group, state: empty, since: time.Now(), pending: map[string]time.Time{}}
-		c.groups[r.Group] = g
+	case g != nil:
+		return g, 0
 	}
+	o := c.claim(from, r.Group)
+	if !c.admit(&c.limits.groups, r.Group, o, 1, func(*group) int { return 1 }) {
+		return nil, kerr.CoordinatorNotAvailable.Code
+	}
+	c.made++
+	g = &group{name: r.Group, owner: o, number: c.made, state: empty, since: time.Now(), pending: map[string]time.Time{}}
+	c.groups[r.Group] = g
 	return g, 0
 }
 
@@ -68,12 +73,15 @@ func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kms
 		return kerr.InconsistentGroupProtocol.Code
 	}
 	id := newMemberID(from, r.InstanceID)
+	if old == nil && len(g.members)+len(g.pending) >= MembersMax {
+		return kerr.GroupMaxSizeReached.Code
+	}
+	if !c.admitMember(g, old, r) {
+		return kerr.CoordinatorNotAvailable.Code
+	}
 	if old != nil {
 		c.replaceStatic(ctx, g, old, id, from, r, answer)
 		return 0
-	}
-	if code := c.checkRoom(g); code != 0 {
-		return code
 	}
 	if r.Version >= 4 && r.InstanceID == nil {
 		g.pending[id] = time.Now().Add(pendingTimeout)
@@ -94,16 +102,12 @@ func newMemberID(from Client, instance *string) string {
 	return name[:min(len(name), NameBytesMax)] + "-" + rand.Text()
 }
 
-// checkRoom returns an error code if the limits allow no further member.
-func (c *Coordinator) checkRoom(g *group) int16 {
-	switch {
-	case len(g.members)+len(g.pending) >= MembersMax:
-		return kerr.GroupMaxSizeReached.Code
-	case c.memoryUsed() >= MemoryMax:
-		c.log.Warn("the members of consumer groups need too much memory: a new one is refused", "group", g.name, "max_bytes", MemoryMax)
-		return kerr.CoordinatorNotAvailable.Code
+// admitMember reports whether there is memory for the member of a request, in place of old, which may be nil.
+func (c *Coordinator) admitMember(g *group, old *member, r *kmsg.JoinGroupRequest) bool {
+	if old == nil {
+		return c.admitMemory(g, memberOverhead+protocolBytes(r.Protocols))
 	}
-	return 0
+	return c.admitMemory(g, protocolBytes(r.Protocols)-protocolBytes(old.protocols))
 }
 
 // joinAgain handles a member that has an id.
@@ -111,6 +115,9 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 	if _, ok := g.pending[r.MemberID]; ok && r.InstanceID == nil {
 		if !g.supports(r.ProtocolType, r.Protocols, nil) {
 			return kerr.InconsistentGroupProtocol.Code
+		}
+		if !c.admitMemory(g, protocolBytes(r.Protocols)) {
+			return kerr.CoordinatorNotAvailable.Code
 		}
 		delete(g.pending, r.MemberID)
 		c.add(ctx, g, r.MemberID, from, r, answer).knowsID = true
@@ -130,6 +137,9 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 		m.touch()
 		answer(g.joined(r, m)) // the client has missed the first answer
 		return 0
+	}
+	if !c.admitMember(g, m, r) {
+		return kerr.CoordinatorNotAvailable.Code
 	}
 	m.update(from, r)
 	c.await(ctx, g, m, r, answer)
@@ -237,7 +247,8 @@ func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, answer func(kmsg.Response))
 		return
 	}
 	c.answerWaiting(m, kerr.RebalanceInProgress.Code)
-	m.syncWait = &waiter{req: r, answer: answer, stop: func() bool { return true }}
+	// The request may be large, and the waiter outlives the connection. The answer needs only the version.
+	m.syncWait = &waiter{req: &kmsg.SyncGroupRequest{Version: r.Version}, answer: answer, stop: func() bool { return true }}
 	if m.id == g.leader && !g.isSaving() {
 		c.assign(g, r)
 	}
@@ -248,13 +259,18 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 	for _, m := range g.members {
 		m.assignment = nil
 	}
+	size := 0
+	for _, a := range r.GroupAssignment {
+		size += len(a.MemberAssignment)
+	}
+	hasRoom := c.admitMemory(g, size)
 	for _, a := range r.GroupAssignment {
 		m := g.member(a.MemberID)
 		if m == nil {
 			continue
 		}
-		if len(a.MemberAssignment) > AssignmentBytesMax || c.memoryUsed()+len(a.MemberAssignment) > MemoryMax {
-			c.log.Warn("the assignment of a consumer group's member is too large", "group", g.name, "bytes", len(a.MemberAssignment))
+		if len(a.MemberAssignment) > AssignmentBytesMax || !hasRoom {
+			c.limiter.Warn("the assignment of a consumer group's member is too large", "group", g.name, "bytes", len(a.MemberAssignment))
 			c.remove(g, g.member(g.leader), kerr.InvalidRequest.Code, "assignment too large")
 			return
 		}
@@ -290,12 +306,17 @@ func (g *group) synced(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupRespo
 	return resp
 }
 
-func (c *Coordinator) heartbeat(r *kmsg.HeartbeatRequest) int16 {
+func (c *Coordinator) heartbeat(from Client, r *kmsg.HeartbeatRequest) int16 {
 	g := c.groups[r.Group]
 	if g == nil {
 		return kerr.UnknownMemberID.Code
 	}
-	return g.touch(r.MemberID, r.InstanceID, r.Generation, preparingRebalance)
+	code := g.touch(r.MemberID, r.InstanceID, r.Generation, preparingRebalance)
+	if code == 0 && g.owner == (owner{}) && !from.IsUnknown { // the group was made by a former version
+		g.owner = c.claim(from, g.name)
+		c.enqueue(g.owner, []table.Change{g.owner.change(g.name)}, func(int16) {}) // each commit stores it, too
+	}
+	return code
 }
 
 func (c *Coordinator) leave(r *kmsg.LeaveGroupRequest) kmsg.Response {

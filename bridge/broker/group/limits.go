@@ -1,8 +1,12 @@
 package group
 
-import "time"
+import (
+	"time"
 
-// Limits of groups. Beyond them, requests are refused.
+	"cistern/gossip/share"
+)
+
+// Limits of groups. At GroupsMax and MemoryMax the holder with the most gives way. Beyond the others, requests are refused.
 const (
 	GroupsMax  = 1000 // with members
 	MembersMax = 250  // of one group
@@ -44,3 +48,26 @@ const (
 	checkInterval = 5 * time.Second // between checks of Table.Lead, besides those after a change of the site
 	refreshAfter  = 1000            // an unchanged offset is written again after this number of other writes: see age
 )
+
+const (
+	// queueBytesMax limits the writes that wait for the table. Each counts with writeOverhead.
+	queueBytesMax = 8 << 20
+	writeOverhead = 1 << 10
+
+	rowOverhead = 64 // the table counts it for each key
+)
+
+// limits has the limits that all groups share. A group counts for the holder that owns it.
+type limits struct {
+	groups, memory, queue share.Limit // guarded by Coordinator.mu
+	table                 share.Limit // only the writer uses it
+}
+
+func newLimits(report func(share.Shortage)) limits {
+	return limits{
+		groups: share.Limit{Thing: "consumer groups with members", Max: GroupsMax, Report: report},
+		memory: share.Limit{Thing: "memory for members of consumer groups", Max: MemoryMax, Report: report},
+		queue:  share.Limit{Thing: "waiting commits of offsets", Max: queueBytesMax, Report: report},
+		table:  share.Limit{Thing: "offsets of consumer groups", Spare: 16 << 10, Report: report},
+	}
+}

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"strconv"
@@ -61,7 +62,7 @@ func parseOffsetValue(b []byte) (offset int64, leaderEpoch int32, metadata strin
 func ageOf(value []byte) uint64       { return binary.BigEndian.Uint64(value) }
 func setAge(value []byte, age uint64) { binary.BigEndian.PutUint64(value, age) }
 
-func (c *Coordinator) commit(r *kmsg.OffsetCommitRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer func(kmsg.Response)) {
 	code := c.checkCommit(r)
 	if code != 0 {
 		answer(Refusal(r, code))
@@ -85,7 +86,14 @@ func (c *Coordinator) commit(r *kmsg.OffsetCommitRequest, answer func(kmsg.Respo
 			}
 		}
 	}
-	c.enqueue(changes, func(code int16) {
+	o := c.ownerOf(r.Group)
+	if g := c.groups[r.Group]; g == nil && !from.MayChangeAll { // an operator may set offsets before a consumer's first start
+		o = c.claim(from, r.Group)
+	}
+	if len(changes) > 0 {
+		changes = append(changes, o.change(r.Group))
+	}
+	c.enqueue(o, changes, func(code int16) {
 		if code != 0 {
 			answer(Refusal(r, code))
 			return
@@ -110,18 +118,40 @@ func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 	return g.touch(r.MemberID, r.InstanceID, r.Generation, completingRebalance)
 }
 
+// fetchAfterCommits answers with a group's offsets after the commits that came before. The answer counts in the queue.
+func (c *Coordinator) fetchAfterCommits(from Client, r *kmsg.OffsetFetchRequest, answer func(kmsg.Response)) {
+	w := &write{holder: cmp.Or(c.ownerOf(r.Group).Holder, from.Holder), size: writeOverhead, done: func(code int16) {
+		if code != 0 {
+			answer(Refusal(r, code))
+			return
+		}
+		answer(c.fetch(r))
+	}}
+	for _, value := range c.table.Range(groupOffsets(r.Group)) {
+		w.size += len(value)
+	}
+	c.enqueueWrite(w)
+}
+
 func (c *Coordinator) fetch(r *kmsg.OffsetFetchRequest) kmsg.Response {
 	resp := r.ResponseKind().(*kmsg.OffsetFetchResponse)
 	if r.Topics == nil {
 		c.fetchAll(r.Group, resp)
 		return resp
 	}
+	seen := map[string]bool{} // see Distinct
 	for _, t := range r.Topics {
 		x := kmsg.NewOffsetFetchResponseTopic()
 		x.Topic = t.Topic
 		for _, p := range t.Partitions {
-			value, _ := c.table.Get(offsetKey(r.Group, t.Topic, p))
-			x.Partitions = append(x.Partitions, fetched(p, value))
+			key := offsetKey(r.Group, t.Topic, p)
+			value, isCommitted := c.table.Get(key)
+			if !seen[key] {
+				x.Partitions = append(x.Partitions, fetched(p, value))
+			}
+			if isCommitted {
+				seen[key] = true
+			}
 		}
 		resp.Topics = append(resp.Topics, x)
 	}
@@ -162,7 +192,7 @@ func (c *Coordinator) hasOffsets(group string) bool {
 	return false
 }
 
-func (c *Coordinator) deleteOffsets(r *kmsg.OffsetDeleteRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, answer func(kmsg.Response)) {
 	g := c.groups[r.Group]
 	hasMembers := g != nil && len(g.members) > 0
 	switch {
@@ -182,16 +212,19 @@ func (c *Coordinator) deleteOffsets(r *kmsg.OffsetDeleteRequest, answer func(kms
 		for _, p := range t.Partitions {
 			y := kmsg.NewOffsetDeleteResponseTopicPartition()
 			y.Partition = p.Partition
-			if isSubscribed {
+			switch {
+			case len(t.Topic) > TopicBytesMax:
+				y.ErrorCode = kerr.InvalidTopicException.Code
+			case isSubscribed:
 				y.ErrorCode = kerr.GroupSubscribedToTopic.Code
-			} else {
+			default:
 				changes = append(changes, table.Change{Key: offsetKey(r.Group, t.Topic, p.Partition)})
 			}
 			x.Partitions = append(x.Partitions, y)
 		}
 		resp.Topics = append(resp.Topics, x)
 	}
-	c.enqueue(changes, func(code int16) {
+	c.enqueue(cmp.Or(c.ownerOf(r.Group), owner{Holder: from.Holder}), changes, func(code int16) {
 		if resp.ErrorCode = code; code != 0 {
 			resp.Topics = nil
 		}

@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -13,27 +15,60 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"
 )
 
-// write is a change of the table that waits for the writer. Without changes, it waits for the writes before it.
+// write is a change of the table that waits for the writer. Without changes, it waits for its holder's writes before it.
 type write struct {
+	holder  share.Holder // the owner of the group, so the writes of a group keep their order
+	size    int          // in memory, bytes
 	changes []table.Change
 	done    func(code int16) // called with mu held
+	err     error            // set by the writer
 }
 
-// enqueue makes changes, and calls done when they are confirmed or have failed. mu is held.
-func (c *Coordinator) enqueue(changes []table.Change, done func(code int16)) {
-	if len(changes) == 0 && len(c.writes) == 0 && !c.writing {
-		done(0)
+// enqueue makes changes for an owner, and calls done when they are confirmed or have failed. mu is held.
+func (c *Coordinator) enqueue(o owner, changes []table.Change, done func(code int16)) {
+	c.enqueueWrite(&write{holder: o.Holder, size: writeOverhead + changesSize(changes), changes: changes, done: done})
+}
+
+// enqueueWrite adds a write to the queue. If that is full, the newest writes of the holder with the most fail.
+func (c *Coordinator) enqueueWrite(w *write) {
+	if len(w.changes) == 0 && len(c.writes) == 0 && !c.writing {
+		w.done(0)
 		return
 	}
-	c.writes = append(c.writes, &write{changes, done})
+	used := w.size
+	for _, other := range c.writes {
+		used += other.size
+	}
+	var refused []*write
+	if used > queueBytesMax {
+		var claims []share.Claim
+		for i, x := range c.writes {
+			claims = append(claims, share.Claim{Holder: x.holder, Size: int64(x.size), Rank: int64(i), End: func() { refused = append(refused, x) }})
+		}
+		if !c.limits.queue.Admit(share.Claim{Holder: w.holder, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
+			refused = append(refused, w)
+		}
+	}
+	c.writes = append(c.writes, w)
+	c.dequeue(refused)
+	for _, x := range refused {
+		x.done(kerr.CoordinatorNotAvailable.Code)
+	}
 	select {
 	case c.queued <- struct{}{}:
 	default:
+	}
+}
+
+func (c *Coordinator) dequeue(writes []*write) {
+	if len(writes) > 0 {
+		c.writes = slices.DeleteFunc(c.writes, func(w *write) bool { return slices.Contains(writes, w) })
 	}
 }
 
@@ -50,33 +85,41 @@ func (c *Coordinator) writeAll(ctx context.Context) {
 	}
 }
 
-// writeNext makes all changes that are queued, up to writeBytesMax. It returns false if there are none.
+// takeWrites removes the next writes from the queue: the oldest one, and up to writeBytesMax more. Holders take turns by their
+// bytes, so a long queue of one holder does not delay the others.
+func (c *Coordinator) takeWrites() []*write {
+	before, sums := make(map[*write]int, len(c.writes)), map[share.Holder]int{}
+	for _, w := range c.writes {
+		before[w] = sums[w.holder]
+		sums[w.holder] += w.size
+	}
+	writes := slices.SortedStableFunc(slices.Values(c.writes), func(a, b *write) int { return cmp.Compare(before[a], before[b]) })
+	n := min(1, len(writes))
+	for size := 0; n < len(writes) && size < writeBytesMax; n++ {
+		size += writes[n].size - writeOverhead
+	}
+	c.dequeue(writes[:n])
+	return writes[:n]
+}
+
+// writeNext makes the next writes. It returns false if there are none.
 func (c *Coordinator) writeNext(ctx context.Context) bool {
 	c.mu.Lock()
-	n, size := 0, 0
-	for _, w := range c.writes {
-		if size += changesSize(w.changes); n > 0 && size > writeBytesMax {
-			break
-		}
-		n++
-	}
-	writes, epoch := c.writes[:n:n], c.epoch
-	c.writes = c.writes[n:]
-	c.writing = n > 0
-	age := c.age + 1
+	writes, epoch, age := c.takeWrites(), c.epoch, c.age+1
+	c.writing = len(writes) > 0
 	c.mu.Unlock()
-	if n == 0 {
+	if len(writes) == 0 {
 		return false
 	}
-	err := c.store(ctx, epoch, age, writes)
+	c.store(ctx, epoch, age, writes)
 	c.mu.Lock()
 	defer c.unlock()
-	c.writing, c.isFull = false, isFull(err)
-	code := c.storeCode(err)
+	c.writing = false
 	for _, w := range writes {
 		switch {
 		case len(w.changes) > 0:
-			w.done(code)
+			c.isFull = isFull(w.err)
+			w.done(c.storeCode(w.err))
 		case c.epoch != epoch:
 			w.done(kerr.NotCoordinator.Code)
 		default:
@@ -93,22 +136,42 @@ func changesSize(changes []table.Change) (n int) {
 	return n
 }
 
-// store makes the changes of writes together.
-func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes []*write) error {
-	changes := c.merge(age, writes)
-	if len(changes) == 0 {
-		return nil
-	}
-	c.mu.Lock()
-	c.age = max(c.age, age)
-	c.mu.Unlock()
+// store makes the changes of writes together, and sets their errors. If the table is full, each holder writes alone, so that
+// the holder who gives way is the only one to notice.
+func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes []*write) {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	err := c.table.Write(ctx, epoch, WriteDelay, changes)
-	for errors.Is(err, table.ErrFull) && c.makeRoom(ctx, epoch, changes) {
+	var err error
+	if changes := c.merge(age, writes); len(changes) > 0 {
+		c.mu.Lock()
+		c.age = max(c.age, age)
+		c.mu.Unlock()
 		err = c.table.Write(ctx, epoch, WriteDelay, changes)
 	}
-	return err
+	byHolder := map[share.Holder][]*write{}
+	for _, w := range writes {
+		w.err = err
+		byHolder[w.holder] = append(byHolder[w.holder], w)
+	}
+	if !errors.Is(err, table.ErrFull) {
+		return
+	}
+	for holder, own := range byHolder {
+		err := c.storeInFullTable(ctx, epoch, holder, c.merge(age, own))
+		for _, w := range own {
+			w.err = err
+		}
+	}
+}
+
+func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, holder share.Holder, changes []table.Change) error {
+	for len(changes) > 0 {
+		err := c.table.Write(ctx, epoch, 0, changes)
+		if !errors.Is(err, table.ErrFull) || !c.makeRoom(ctx, epoch, holder, changes) {
+			return err
+		}
+	}
+	return nil
 }
 
 // isFull reports whether a write failed since the flash or the table is full.
@@ -128,77 +191,66 @@ func (c *Coordinator) storeCode(err error) int16 {
 	return kerr.CoordinatorNotAvailable.Code
 }
 
-// merge returns the last change of each key. It leaves out offsets that the table has already.
+// merge returns the last change of each key. It deletes the owners of groups that have no other row afterwards. It leaves out
+// offsets and owners that the table has already.
 func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change) {
-	index := map[string]int{}
+	last := map[string][]byte{}
 	for _, w := range writes {
 		for _, x := range w.changes {
-			i, ok := index[x.Key]
-			if !ok {
-				i = len(changes)
-				index[x.Key] = i
-				changes = append(changes, x)
-			}
-			changes[i] = x
+			last[x.Key] = x.Value
 		}
 	}
-	return slices.DeleteFunc(changes, func(x table.Change) bool {
-		if !strings.HasPrefix(x.Key, offsetPrefix) || len(x.Value) == 0 {
-			return false
+	stays := map[string]bool{} // by group
+	for key, value := range last {
+		name := groupOf(key)
+		stays[name] = stays[name] || len(value) > 0 && key != ownerPrefix+name
+	}
+	for name, isWritten := range stays {
+		if !isWritten && !c.hasOtherRow(name, last) {
+			last[ownerPrefix+name] = nil
 		}
-		setAge(x.Value, age)
-		old, ok := c.table.Get(x.Key)
-		return ok && bytes.Equal(old[ageBytes:], x.Value[ageBytes:]) && age-ageOf(old) < refreshAfter
-	})
+	}
+	// An owner comes before its group's rows, since the first changes may be made without the last. So "owner/" is first.
+	for _, key := range slices.Backward(slices.Sorted(maps.Keys(last))) {
+		if !c.isStored(age, key, last[key]) {
+			changes = append(changes, table.Change{Key: key, Value: last[key]})
+		}
+	}
+	return changes
 }
 
-// makeRoom deletes the offsets of the groups that committed longest ago, until there is room for changes. Groups with members
-// keep theirs. It returns false if nothing was deleted.
-func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, changes []table.Change) bool {
-	type stored struct {
-		name string
-		age  uint64 // the highest of its offsets
-		keys []table.Change
-		size int
+// groupOf returns the group of a key in the table.
+func groupOf(key string) string {
+	if name, _, _, ok := parseOffsetKey(key); ok {
+		return name
 	}
-	byName := map[string]*stored{}
-	for key, value := range c.table.Range(offsetPrefix) {
-		name, _, _, ok := parseOffsetKey(key)
-		if !ok {
-			continue
-		}
-		g := byName[name]
-		if g == nil {
-			g = &stored{name: name}
-			byName[name] = g
-		}
-		g.age = max(g.age, ageOf(value))
-		g.keys = append(g.keys, table.Change{Key: key})
-		g.size += len(key) + len(value)
-	}
-	for _, x := range changes {
-		if name, _, _, ok := parseOffsetKey(x.Key); ok {
-			delete(byName, name)
+	_, name, _ := strings.Cut(key, "/")
+	return name
+}
+
+// hasOtherRow reports whether the table has members or an offset of a group whose key is not in except.
+func (c *Coordinator) hasOtherRow(name string, except map[string][]byte) bool {
+	for key := range c.table.Range(groupOffsets(name)) {
+		if _, ok := except[key]; !ok {
+			return true
 		}
 	}
-	c.mu.Lock()
-	for name := range c.groups {
-		delete(byName, name)
+	_, isStored := c.table.Get(groupPrefix + name)
+	_, isExcepted := except[groupPrefix+name]
+	return isStored && !isExcepted
+}
+
+// isStored reports whether an offset or an owner need not be written. It sets the age of an offset.
+func (c *Coordinator) isStored(age uint64, key string, value []byte) bool {
+	old, ok := c.table.Get(key)
+	switch {
+	case strings.HasPrefix(key, ownerPrefix):
+		return bytes.Equal(old, value)
+	case !strings.HasPrefix(key, offsetPrefix) || len(value) == 0:
+		return false
 	}
-	c.mu.Unlock()
-	var oldest []*stored
-	for _, g := range byName {
-		oldest = append(oldest, g)
-	}
-	slices.SortFunc(oldest, func(a, b *stored) int { return cmp.Compare(a.age, b.age) })
-	var deletions []table.Change
-	for free := 0; len(oldest) > 0 && free < changesSize(changes); oldest = oldest[1:] {
-		g := oldest[0]
-		c.limiter.Warn("the table of offsets is full: the offsets of the group that committed longest ago are deleted", "group", g.name, "partitions", len(g.keys))
-		deletions = append(deletions, g.keys...)
-		free += g.size
-	}
-	return len(deletions) > 0 && c.table.Write(ctx, epoch, 0, deletions) == nil
+	setAge(value, age)
+	return ok && bytes.Equal(old[ageBytes:], value[ageBytes:]) && age-ageOf(old) < refreshAfter
 }
 
 // storedGroup is a stable group in the table, as msgpack.
@@ -239,11 +291,11 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 	if err == nil && len(x.Key)+len(value) <= table.ValueBytesMax {
 		x.Value = value
 	} else {
-		c.log.Warn("consumer group is too large for the table: its members will rebalance if another gateway becomes the coordinator",
+		c.limiter.Warn("consumer group is too large for the table: its members will rebalance if another gateway becomes the coordinator",
 			"group", g.name, "members", len(g.members), "bytes", len(value), "error", err)
 	}
 	g.stored = true
-	c.enqueue([]table.Change{x}, func(code int16) {
+	c.enqueue(g.owner, []table.Change{x, g.owner.change(g.name)}, func(code int16) {
 		if code == kerr.CoordinatorNotAvailable.Code && c.isFull {
 			code = 0
 		}
@@ -255,7 +307,7 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 func (c *Coordinator) forget(g *group) {
 	if g.stored {
 		g.stored = false
-		c.enqueue([]table.Change{{Key: groupPrefix + g.name}}, func(int16) {}) // if it fails, the members expire at the next coordinator
+		c.enqueue(g.owner, []table.Change{{Key: groupPrefix + g.name}}, func(int16) {}) // if it fails, the members expire at the next coordinator
 	}
 }
 
@@ -272,6 +324,7 @@ func (c *Coordinator) load(epoch int32) {
 			continue
 		}
 		g := s.restore(key[len(groupPrefix):])
+		g.owner = c.storedOwner(g.name)
 		groups[g.name] = g
 	}
 	c.mu.Lock()
@@ -284,7 +337,7 @@ func (s *storedGroup) restore(name string) *group {
 	g := &group{name: name, state: stable, generation: s.Generation, saving: s.Generation, since: time.Now(), protocolType: s.ProtocolType,
 		protocol: s.Protocol, leader: s.Leader, pending: map[string]time.Time{}, stored: true}
 	for _, x := range s.Members {
-		m := &member{id: x.ID, instance: x.Instance, client: Client{x.ClientID, x.ClientHost}, session: x.Session, rebalance: x.Rebalance,
+		m := &member{id: x.ID, instance: x.Instance, client: Client{ID: x.ClientID, Host: x.ClientHost}, session: x.Session, rebalance: x.Rebalance,
 			protocols: []kmsg.JoinGroupRequestProtocol{{Name: s.Protocol, Metadata: x.Metadata}}, assignment: x.Assignment, knowsID: true}
 		m.touch()
 		g.members = append(g.members, m)

@@ -1,0 +1,125 @@
+package group
+
+import (
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/bridge/mqtt"
+	"cistern/gossip/share"
+	"cistern/segstore/table"
+)
+
+// Client is the sender of a request.
+type Client struct {
+	ID     string
+	Host   string // its address, for DescribeGroups
+	Holder share.Holder
+
+	// Rights to the groups of other users. They never include joining one.
+	MaySeeAll, MayChangeAll bool
+
+	// IsUnknown marks a client at a gateway of a former version, which forwards requests without their user. It may use every
+	// group, as before the update, and becomes the owner of none.
+	IsUnknown bool
+}
+
+// owner is the client that made a group. Groups of former versions have the zero value.
+type owner struct {
+	Holder share.Holder // without a user, every client may use the group
+	// IsListed says that Config.Users had the user. Otherwise the user has a certificate, or a password at another gateway,
+	// and its absence from Config.Users does not mean that it was removed.
+	IsListed bool
+}
+
+const ownerPrefix = "owner/"
+
+// change returns the change that stores o as the owner of a group.
+func (o owner) change(group string) table.Change {
+	x := table.Change{Key: ownerPrefix + group}
+	if o != (owner{}) {
+		x.Value, _ = msgpack.Marshal(&o) // can't fail
+	}
+	return x
+}
+
+// storedOwner returns the owner of a group in the table.
+func (c *Coordinator) storedOwner(group string) (o owner) {
+	if value, ok := c.table.Get(ownerPrefix + group); ok && msgpack.Unmarshal(value, &o) != nil {
+		return owner{}
+	}
+	return o
+}
+
+// ownerOf returns the owner of a group. A group without members and offsets has none.
+func (c *Coordinator) ownerOf(name string) owner {
+	if g := c.groups[name]; g != nil {
+		return g.owner
+	}
+	if !c.hasOffsets(name) {
+		return owner{}
+	}
+	return c.storedOwner(name)
+}
+
+// isVacant reports whether the next client that joins a group or commits for it becomes its owner, in place of o.
+func (c *Coordinator) isVacant(name string, o owner) bool {
+	switch g := c.groups[name]; {
+	case o == owner{}:
+		return true
+	case g != nil && len(g.members)+len(g.pending) > 0:
+		return false
+	}
+	return o.Holder.User == "" || o.IsListed && (c.users == nil || !c.users.Has(o.Holder.User) && c.users.Problem() == nil)
+}
+
+// claim returns the owner of a group after a client has joined it or committed for it.
+func (c *Coordinator) claim(from Client, name string) owner {
+	o := c.ownerOf(name)
+	switch {
+	case from.IsUnknown, from.Holder.User != "" && from.Holder.User == o.Holder.User, !c.isVacant(name, o):
+		return o
+	}
+	return owner{Holder: from.Holder, IsListed: from.Holder.User != "" && c.users != nil && c.users.Has(from.Holder.User)}
+}
+
+// mayUse reports whether a client may make a request for a group. hasRight says that it may do so for those of all users.
+func (c *Coordinator) mayUse(from Client, name string, hasRight bool) bool {
+	if hasRight || from.IsUnknown {
+		return true
+	}
+	o := c.ownerOf(name)
+	return o.Holder.User == "" || o.Holder.User == from.Holder.User || c.isVacant(name, o)
+}
+
+// authorize is mayUse, and reports a refusal to the operator.
+func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
+	if c.mayUse(from, name, hasRight) {
+		return true
+	}
+	c.report(mqtt.Problem{Kind: mqtt.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", name, c.ownerOf(name).Holder.User)})
+	return false
+}
+
+// authorizeRequest is authorize for a request that names one group. The handlers of other requests check each group.
+func (c *Coordinator) authorizeRequest(from Client, req kmsg.Request) bool {
+	switch r := req.(type) {
+	case *kmsg.JoinGroupRequest:
+		return c.authorize(from, r.Group, false)
+	case *kmsg.SyncGroupRequest:
+		return c.authorize(from, r.Group, false)
+	case *kmsg.HeartbeatRequest:
+		return c.authorize(from, r.Group, false)
+	case *kmsg.LeaveGroupRequest:
+		return c.authorize(from, r.Group, from.MayChangeAll)
+	case *kmsg.OffsetCommitRequest:
+		return c.authorize(from, r.Group, from.MayChangeAll)
+	case *kmsg.OffsetDeleteRequest:
+		return c.authorize(from, r.Group, from.MayChangeAll)
+	case *kmsg.OffsetFetchRequest:
+		return c.authorize(from, r.Group, from.MaySeeAll)
+	}
+	return true
+}

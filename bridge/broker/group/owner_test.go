@@ -1,0 +1,266 @@
+package group
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/mqtt"
+	"cistern/gossip/share"
+	"cistern/segstore/table"
+)
+
+// testUsers has all users but those that were removed.
+type testUsers struct {
+	mqtt.Authenticator
+	removed sync.Map
+}
+
+func (*testUsers) Problem() error { return nil }
+func (u *testUsers) Has(user string) bool {
+	_, isRemoved := u.removed.Load(user)
+	return !isRemoved
+}
+
+// as returns a consumer of a user, whose session does not end during a test.
+func as(t *testing.T, c *Coordinator, user, group string) *consumer {
+	m := newConsumer(t, c, group)
+	m.from.Holder, m.session, m.generation = share.Holder{User: user}, SessionTimeoutMax, -1
+	return m
+}
+
+// commitRequest commits an offset for the first partitions of "s", each with size bytes of metadata.
+func (m *consumer) commitRequest(offset int64, partitions int32, size int) *kmsg.OffsetCommitRequest {
+	r := kmsg.NewPtrOffsetCommitRequest()
+	r.Version, r.Group, r.MemberID, r.Generation, r.Topics = 8, m.group, m.id, m.generation, []kmsg.OffsetCommitRequestTopic{{Topic: "s"}}
+	for p := range partitions {
+		r.Topics[0].Partitions = append(r.Topics[0].Partitions,
+			kmsg.OffsetCommitRequestTopicPartition{Partition: p, Offset: offset, Metadata: kmsg.StringPtr(strings.Repeat("m", size))})
+	}
+	return r
+}
+
+func commitCode(r kmsg.Response) int16 {
+	return r.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
+}
+
+func (m *consumer) store(offset int64) int16 {
+	return commitCode(m.call(m.commitRequest(offset, 1, 0)))
+}
+
+func (m *consumer) fetch() (offset int64, code int16) {
+	r := m.call(&kmsg.OffsetFetchRequest{Version: 7, Group: m.group, Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "s", Partitions: []int32{0}}}}).(*kmsg.OffsetFetchResponse)
+	return r.Topics[0].Partitions[0].Offset, r.ErrorCode
+}
+
+func (m *consumer) wantOffset(want int64) {
+	m.t.Helper()
+	if offset, code := m.fetch(); offset != want || code != 0 {
+		m.t.Errorf("%s: got offset %d and code %d, want offset %d", m.group, offset, code, want)
+	}
+}
+
+func (m *consumer) deleteGroup() int16 {
+	return m.call(&kmsg.DeleteGroupsRequest{Groups: []string{m.group}}).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode
+}
+
+func (m *consumer) deleteOffset() int16 {
+	topics := []kmsg.OffsetDeleteRequestTopic{{Topic: "s", Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{}}}}
+	return m.call(&kmsg.OffsetDeleteRequest{Group: m.group, Topics: topics}).(*kmsg.OffsetDeleteResponse).ErrorCode
+}
+
+func (m *consumer) listed() int {
+	return len(m.call(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups)
+}
+
+// wantNoAccess sends each request for the owner's group as another user, who knows the owner's member id.
+func wantNoAccess(t *testing.T, owner *consumer, when string) {
+	t.Helper()
+	for _, h := range []share.Holder{{User: "eve"}, {Address: "10.0.0.1"}} {
+		eve := *owner
+		eve.from.Holder = h
+		_, fetchCode := eve.fetch()
+		codes := map[kmsg.Key]int16{
+			kmsg.JoinGroup: eve.join(), kmsg.SyncGroup: eve.sync(), kmsg.Heartbeat: eve.heartbeat(), kmsg.LeaveGroup: eve.leave(),
+			kmsg.OffsetCommit: eve.store(999), kmsg.OffsetFetch: fetchCode, kmsg.OffsetDelete: eve.deleteOffset(), kmsg.DeleteGroups: eve.deleteGroup(),
+			kmsg.DescribeGroups: eve.call(&kmsg.DescribeGroupsRequest{Groups: []string{eve.group}}).(*kmsg.DescribeGroupsResponse).Groups[0].ErrorCode,
+		}
+		for _, r := range Routes() {
+			if key := kmsg.Key(r.New().Key()); key != kmsg.ListGroups {
+				want(t, codes[key], kerr.GroupAuthorizationFailed, "%s of %v %s", key.Name(), h, when)
+			}
+		}
+		if eve.listed() != 0 || owner.listed() != 1 {
+			t.Errorf("%s, %v lists %d groups and the owner %d, want 0 and 1", when, h, eve.listed(), owner.listed())
+		}
+	}
+}
+
+// A group belongs to its user: with members and without, and at the next coordinator.
+func TestOwner(t *testing.T) {
+	run(t, 3, table.Config{}, func(t *testing.T, s *testSite) {
+		m := as(t, s.coordinator(), "historian", "g")
+		joinAll(t, m)
+		wantNoAccess(t, m, "before the first commit")
+		for i, old := range s.coordinators {
+			if old == m.c {
+				s.stop(i)
+				s.Crash(s.Gateways[i], 1)
+			}
+		}
+		m.c = s.coordinator()
+		wantNoAccess(t, m, "at the next coordinator")
+		want(t, m.store(7), nil, "commit")
+		want(t, m.leave(), nil, "leave")
+		wantNoAccess(t, m, "without members")
+		m.wantOffset(7)
+	})
+}
+
+// The ownership ends with the last offset, or with the user. It begins when a user uses a group without an owner.
+func TestOwnerChanges(t *testing.T) {
+	for name, before := range map[string]func(*testSite, *consumer) int16{
+		"group deleted":  func(_ *testSite, m *consumer) int16 { return m.store(1) | m.deleteGroup() },
+		"offset deleted": func(_ *testSite, m *consumer) int16 { return m.store(1) | m.deleteOffset() },
+		"member left":    func(_ *testSite, m *consumer) int16 { return m.join() | m.sync() | m.leave() },
+		"user removed": func(s *testSite, m *consumer) int16 {
+			defer s.users.removed.Store("former", nil)
+			return m.store(1)
+		},
+		"no user": func(_ *testSite, m *consumer) int16 {
+			m.from.Holder = share.Holder{Address: "10.0.0.2"}
+			return m.store(1)
+		},
+		"former version": func(_ *testSite, m *consumer) int16 {
+			m.from.IsUnknown = true
+			return m.store(1)
+		},
+		"set by an operator": func(_ *testSite, m *consumer) int16 {
+			m.from.MayChangeAll = true
+			return m.store(1)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
+				c := s.coordinator()
+				want(t, before(s, as(t, c, "former", "g")), nil, "before")
+				m := as(t, c, "historian", "g")
+				want(t, m.store(7), nil, "commit")
+				wantNoAccess(t, m, "afterwards")
+				want(t, m.deleteGroup(), nil, "deletion")
+				for key := range c.table.Range("") {
+					t.Errorf("the table still has %s", key)
+				}
+			})
+		})
+	}
+}
+
+// A user with a certificate is not in the list of users. That does not make it a removed one.
+func TestOwnerWithCertificate(t *testing.T) {
+	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
+		s.users.removed.Store("certified", nil)
+		m := as(t, s.coordinator(), "certified", "g")
+		want(t, m.store(7), nil, "commit")
+		wantNoAccess(t, m, "with a certificate")
+	})
+}
+
+// An operator's tool sees, resets and deletes the groups of all users. It neither joins nor takes them.
+func TestOperator(t *testing.T) {
+	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
+		m, operator := as(t, s.coordinator(), "historian", "g"), as(t, s.coordinator(), "operator", "g")
+		want(t, m.store(7), nil, "commit")
+		operator.from.MaySeeAll = true
+		operator.wantOffset(7)
+		want(t, operator.store(3), kerr.GroupAuthorizationFailed, "reset with the right to see")
+		operator.from.MayChangeAll = true
+		want(t, operator.store(3), nil, "reset")
+		want(t, operator.join(), kerr.GroupAuthorizationFailed, "join")
+		wantNoAccess(t, m, "after the reset")
+		m.wantOffset(3)
+		want(t, operator.deleteGroup(), nil, "deletion")
+	})
+}
+
+// One user takes all of a limit. 50 others lose nothing and never wait for long, whether they came before it or come after it.
+func TestGreedyUser(t *testing.T) {
+	large := strings.Repeat("m", MetadataBytesMax-100)
+	for name, take := range map[string]func(t *testing.T, c *Coordinator){
+		"offsets of idle groups": func(t *testing.T, c *Coordinator) {
+			for i := range 100 {
+				m := as(t, c, "greedy", fmt.Sprint("g", i))
+				want(t, commitCode(m.call(m.commitRequest(1, 1, 4000))), nil, "commit %d of the greedy user", i)
+			}
+		},
+		"offsets of an active group": func(t *testing.T, c *Coordinator) {
+			m := as(t, c, "greedy", "g")
+			joinAll(t, m)
+			for n := int32(1); commitCode(m.call(m.commitRequest(1, n, 4000))) == 0; n++ {
+			}
+		},
+		"groups": func(t *testing.T, c *Coordinator) {
+			for i := range GroupsMax {
+				m := as(t, c, "greedy", fmt.Sprint("g", i))
+				m.call(m.joinRequest())
+			}
+		},
+		"metadata that grows after the join": func(t *testing.T, c *Coordinator) {
+			for i := range 2 * MemoryMax / MetadataBytesMax {
+				m := as(t, c, "greedy", fmt.Sprint("g", i))
+				m.join()
+				m.metadata = large
+				m.join()
+			}
+		},
+		"waiting commits": func(t *testing.T, c *Coordinator) {
+			for i := range int64(1000) {
+				m := as(t, c, "greedy", "g")
+				startAs(c, m.from, m.commitRequest(i, 8, 4000))
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, table.Config{BytesMax: 128 << 10}, func(t *testing.T, s *testSite) { besideGreedyUser(t, s.coordinator(), take) })
+		})
+	}
+}
+
+func besideGreedyUser(t *testing.T, c *Coordinator, take func(*testing.T, *Coordinator)) {
+	var others []*consumer
+	for i := range 50 {
+		if i == 25 {
+			take(t, c)
+		}
+		m := as(t, c, fmt.Sprint("user-", i), fmt.Sprint("group-", i))
+		m.metadata = strings.Repeat("m", 500)
+		began := time.Now()
+		joinAll(t, m)
+		want(t, m.store(int64(i)), nil, "commit of %s", m.group)
+		if d := time.Since(began); d > InitialDelay+5*WriteDelay {
+			t.Errorf("%s waited for %s", m.group, d)
+		}
+		if others = append(others, m); i%2 == 0 {
+			want(t, m.leave(), nil, "leave")
+		}
+	}
+	for i, m := range others {
+		if m.wantOffset(int64(i)); i%2 == 1 {
+			want(t, m.heartbeat(), nil, "heartbeat of %s", m.group)
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	memory := 0
+	for _, g := range c.groups {
+		memory += g.size()
+	}
+	if memory > MemoryMax || len(c.groups) > GroupsMax {
+		t.Errorf("%d groups have %d bytes, want at most %d with %d", len(c.groups), memory, GroupsMax, MemoryMax)
+	}
+}
