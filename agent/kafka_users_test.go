@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -8,7 +9,9 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
@@ -66,5 +69,48 @@ func TestKafkaUsers(t *testing.T) {
 	}
 	if problems := a.mqttStatus().Problems; len(problems) == 0 {
 		t.Error("the status names no refused client")
+	}
+}
+
+// TestKafkaGroupOwner: a gateway that forwards requests to the coordinator forwards their user and its rights, too.
+func TestKafkaGroupOwner(t *testing.T) {
+	t.Parallel()
+	passwords, rules := filepath.Join(t.TempDir(), "users"), filepath.Join(t.TempDir(), "acl")
+	err := users.Edit(passwords, func(f *users.File) error {
+		hash, err := users.Hash("generated", true)
+		return errors.Join(err, f.SetHash("historian", hash), f.SetHash("eve", hash), f.SetHash("operator", hash), f.SetHash("writer", hash))
+	})
+	const text = "user historian\ntopic read #\nuser eve\ntopic readwrite #\nuser operator\ntopic read #\ntopic readwrite $kafka/groups\nuser writer\ntopic write #\n"
+	if err := errors.Join(err, os.WriteFile(rules, []byte(text), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	var gateways [2]*Agent
+	for i, c := range siteOfTwo(t) {
+		c.MQTT.PasswordFile, c.MQTT.ACLFile = passwords, rules
+		if i == 0 {
+			c.Kafka.Address = fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+		}
+		gateways[i] = New(c, "test", testLog(t))
+		run(t, gateways[i])
+	}
+	defer electFirst(t, gateways[0]).removeG1(t)
+	ctx := await.Context(t)
+	as := func(user string) *kgo.Client {
+		return clientOf(t, gateways[0], kgo.SASL(plain.Auth{User: user, Pass: "generated"}.AsMechanism()))
+	}
+	commit := func(user string, offset int64) error {
+		offsets := kadm.Offsets{}
+		offsets.AddOffset("mqtt", 0, offset, -1)
+		return kadm.NewClient(as(user)).CommitAllOffsets(ctx, "group", offsets)
+	}
+	await.True(t, func() bool { return commit("historian", 1) == nil }, "the first commit")
+	for _, coordinator := range []string{"g1", "g0"} {
+		elect(t, ctx, gateways[0].site, coordinator)
+		await.True(t, func() bool { return commit("operator", 2) == nil && commit("historian", 3) == nil }, "commits at %s", coordinator)
+		await.True(t, func() bool { return errors.Is(commit("eve", 9), kerr.GroupAuthorizationFailed) }, "a refusal of another user at %s", coordinator)
+	}
+	join := &kmsg.JoinGroupRequest{Group: "name for later"}
+	if answer, err := join.RequestWith(ctx, as("writer")); err != nil || answer.ErrorCode != kerr.GroupAuthorizationFailed.Code {
+		t.Errorf("a user who may read no stream makes a group: %+v, %v", answer, err)
 	}
 }

@@ -236,11 +236,10 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 		f.isFull = true
 		return false
 	}
-	from, size := len(f.records), cap(f.records)
+	from := len(f.records)
 	var err error
-	if f.records, err = p.log.Read(p.next, f.records, room); cap(f.records) != size {
-		f.memory.Resize(int64(cap(f.records)))
-	}
+	f.records, err = p.log.Read(p.next, f.records, room)
+	f.memory.Resize(int64(cap(f.records)))
 	lost, isLost := errors.AsType[*segstore.CorruptError](err)
 	switch {
 	case isLost: // other gateways have looked for the records, and logged it

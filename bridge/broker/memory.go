@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/metadata"
 	"cistern/gossip/share"
 )
 
@@ -34,14 +35,18 @@ func newRecordMemory(report func(share.Shortage)) *recordMemory {
 }
 
 // take returns an empty buffer for up to size bytes. It waits while responses with very large batches use all memory, and
-// returns nil if ctx ends. end ends the client's connection.
+// returns nil if ctx ends. end ends the client's connection. The caller resizes the use after each read.
 func (m *recordMemory) take(ctx context.Context, h share.Holder, size int, end func()) ([]byte, *share.Use) {
 	part := max(responseBytesMin, min(responseBytesMax, (recordsBytesMax/2-int(m.pool.Used()))/4))
 	class := 0
 	for class+1 < responseClasses && classBytes(class) < size && classBytes(class+1) <= part {
 		class++
 	}
-	use, err := m.pool.Acquire(ctx, h, int64(classBytes(class)), end)
+	need := int64(classBytes(class))
+	if m.pool.Used()+need > recordsBytesMax { // otherwise the room of one large batch would go to many, which then grow
+		need = max(need, metadata.BatchBytesMax)
+	}
+	use, err := m.pool.Acquire(ctx, h, need, end)
 	if err != nil {
 		return nil, nil
 	}

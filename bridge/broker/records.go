@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -118,6 +119,9 @@ func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 // checkNames returns an error if a record claims to be from another publisher. Readers take the key for its topic, or the
 // first header mqtt.topic, or the last one. So the client needs the right to each of them.
 func (k *batchCheck) checkNames(stream string, r *batch.Record) error {
+	if message.IsRetained(r) && bytes.HasPrefix(message.TopicBytes(r), []byte("$")) {
+		return refuse(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
+	}
 	hasTopic := false
 	for i := range r.Headers {
 		h := &r.Headers[i]

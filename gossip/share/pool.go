@@ -151,7 +151,9 @@ func (p *Pool) makeRoom(wanted *Use) {
 	for hasEnded := true; hasEnded; {
 		hasEnded = false
 		mayEnd := func(u *Use) bool {
-			return time.Since(u.progress) >= p.stall || u.holder != wanted.holder && time.Since(u.since) >= patience
+			// A holder keeps its only use while that makes progress. Otherwise a large, slow request might never be done.
+			isOneOfMany := u.holder != wanted.holder && p.holders[u.holder].size > u.size
+			return time.Since(u.progress) >= p.stall || isOneOfMany && time.Since(u.since) >= patience
 		}
 		p.limit.Admit(Claim{Holder: wanted.holder, Size: max(1, wanted.size)}, p.claims(mayEnd, &hasEnded))
 	}

@@ -62,12 +62,13 @@ func keep(ctx context.Context, p *Pool, h Holder, d time.Duration) {
 	}
 }
 
-// A holder's use that makes progress does not end for the same holder.
+// A holder's only use does not end while it makes progress, neither for the same holder nor for another.
 func TestPoolKeepsUseWithProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, h := NewPool("things", 1, time.Second, nil), Holder{User: "a"}
-		u, _ := p.Acquire(t.Context(), h, 1, func() { t.Error("the use has ended") })
+		p, h := NewPool("things", 2, time.Second, nil), Holder{User: "a"}
+		u, _ := p.Acquire(t.Context(), h, 2, func() { t.Error("the use has ended") })
 		go keep(t.Context(), p, h, 0)
+		go keep(t.Context(), p, Holder{User: "b"}, 0)
 		for range 10 {
 			time.Sleep(time.Second / 2)
 			u.Touch()

@@ -7,10 +7,20 @@
 //
 //	offset/<length of the group's name>/<group>/<topic>/<partition>
 //	group/<group>
+//	owner/<group>
 //
 // Get and Range of the table answer OffsetFetch, so offsets need no other memory. A new leader of the table reads the groups
 // and continues them in the same generation. Their members notice nothing but a few refused requests. Rebalances that
 // were under way begin again.
+//
+// # Owners and limits
+//
+// A group belongs to the user who made it (owner.go). The owner's row is written with the group's other rows, and deleted with
+// the last of them. It is a row of its own, since former versions read the others. Groups of former versions go to the first
+// user who uses them.
+//
+// Each group counts for its owner at the limits that all share: groups, memory, waiting writes, and the table. The
+// coordinator is the table's only writer, and makes room itself (room.go): it deletes whole groups, the oldest first.
 //
 // # States
 //
