@@ -26,10 +26,16 @@ type Table interface {
 	Write(ctx context.Context, epoch int32, delay time.Duration, changes []table.Change) error
 }
 
+// Users has the users of the gateway. *users.Verifier implements it.
+type Users interface {
+	Account(user string) mqtt.Account
+	Problem() error // not nil if some users can't be read
+}
+
 // Config of a Coordinator.
 type Config struct {
 	Table  Table
-	Users  mqtt.Authenticator // nil without users
+	Users  Users // nil without users
 	Logger *slog.Logger
 
 	Report func(mqtt.Problem) // to the operator; must not block, and may be nil
@@ -38,7 +44,7 @@ type Config struct {
 // Coordinator answers the requests of consumer groups, if this gateway leads the table.
 type Coordinator struct {
 	table   Table
-	users   mqtt.Authenticator
+	users   Users
 	report  func(mqtt.Problem)
 	log     *slog.Logger
 	limiter *admission.LogLimiter // of warnings that clients can cause

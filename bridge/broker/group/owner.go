@@ -71,7 +71,11 @@ func (c *Coordinator) isVacant(name string, o owner) bool {
 	case g != nil && len(g.members)+len(g.pending) > 0:
 		return false
 	}
-	return o.Holder.User == "" || o.IsListed && (c.users == nil || !c.users.Has(o.Holder.User) && c.users.Problem() == nil)
+	if o.Holder.User == "" || c.users == nil {
+		return o.Holder.User == "" || o.IsListed
+	}
+	a := c.users.Account(o.Holder.User)
+	return a.IsRemoved || o.IsListed && a.Password == 0 && c.users.Problem() == nil
 }
 
 // claim returns the owner of a group after a client has joined it or committed for it.
@@ -81,7 +85,7 @@ func (c *Coordinator) claim(from Client, name string) owner {
 	case from.IsUnknown, from.Holder.User != "" && from.Holder.User == o.Holder.User, !c.isVacant(name, o):
 		return o
 	}
-	return owner{Holder: from.Holder, IsListed: from.Holder.User != "" && c.users != nil && c.users.Has(from.Holder.User)}
+	return owner{Holder: from.Holder, IsListed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
 }
 
 // mayUse reports whether a client may make a request for a group. hasRight says that it may do so for those of all users.

@@ -15,16 +15,15 @@ import (
 	"cistern/segstore/table"
 )
 
-// testUsers has all users but those that were removed.
-type testUsers struct {
-	mqtt.Authenticator
-	removed sync.Map
-}
+// testUsers has a password for each user, unless accounts has its name.
+type testUsers struct{ accounts sync.Map }
 
 func (*testUsers) Problem() error { return nil }
-func (u *testUsers) Has(user string) bool {
-	_, isRemoved := u.removed.Load(user)
-	return !isRemoved
+func (u *testUsers) Account(user string) mqtt.Account {
+	if a, ok := u.accounts.Load(user); ok {
+		return a.(mqtt.Account)
+	}
+	return mqtt.Account{Password: 1}
 }
 
 // as returns a consumer of a user, whose session does not end during a test.
@@ -129,7 +128,7 @@ func TestOwnerChanges(t *testing.T) {
 		"offset deleted": func(_ *testSite, m *consumer) int16 { return m.store(1) | m.deleteOffset() },
 		"member left":    func(_ *testSite, m *consumer) int16 { return m.join() | m.sync() | m.leave() },
 		"user removed": func(s *testSite, m *consumer) int16 {
-			defer s.users.removed.Store("former", nil)
+			defer s.users.accounts.Store("former", mqtt.Account{})
 			return m.store(1)
 		},
 		"no user": func(_ *testSite, m *consumer) int16 {
@@ -161,13 +160,15 @@ func TestOwnerChanges(t *testing.T) {
 	}
 }
 
-// A user with a certificate is not in the list of users. That does not make it a removed one.
+// A user with a certificate is not in the list of users. It keeps its group until the operator removes it.
 func TestOwnerWithCertificate(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
-		s.users.removed.Store("certified", nil)
+		s.users.accounts.Store("certified", mqtt.Account{})
 		m := as(t, s.coordinator(), "certified", "g")
 		want(t, m.store(7), nil, "commit")
 		wantNoAccess(t, m, "with a certificate")
+		s.users.accounts.Store("certified", mqtt.Account{IsRemoved: true})
+		want(t, as(t, m.c, "next", "g").store(8), nil, "commit of another user after the removal")
 	})
 }
 
