@@ -59,11 +59,11 @@ func (s *Server) hasNoRights(o session.Owner, client string) bool {
 	return s.config.Access != nil && s.config.Access.Rights(o.User, client).IsEmpty()
 }
 
-// reportTakenBack reports that the client has taken its id from another user.
+// reportTakenBack reports that the client has taken its id from another user. All ids of that user are one problem.
 func (c *conn) reportTakenBack(from session.Owner) {
-	c.s.limiter.Warn("mqtt: a client takes its id back from another user", "client", c.client, "user", displayName(c.user), "from", fmt.Sprintf("user %q", displayName(from.User)))
-	c.s.problems.add(Problem{Kind: ClientIDShared, Client: c.client,
-		Reason: fmt.Sprintf("user %q has taken it back from user %q, whose connection or session has ended", displayName(c.user), displayName(from.User))})
+	reason := fmt.Sprintf("it had the client id %q of user %q, who has taken it back", displayName(c.client), displayName(c.user))
+	c.s.limiter.Warn("mqtt: a session has ended", "user", displayName(from.User), "why", reason)
+	c.s.problems.add(Problem{Kind: ClientIDShared, User: from.User, Reason: reason})
 }
 
 // publisherInterval is the time after which a connection reports again that its user publishes under its client id.

@@ -159,7 +159,7 @@ func TestClientIDsCanNotBeSquatted(t *testing.T) {
 				}
 				device.ping()
 			}
-			if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == ClientIDShared && strings.Contains(p.Reason, squatter) }) {
+			if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == ClientIDShared && p.User == squatter }) {
 				t.Errorf("the status does not name %s: %+v", squatter, g.Problems())
 			}
 		})

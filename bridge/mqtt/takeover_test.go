@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -98,4 +100,29 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 		connect(2 * time.Second)
 		g.connect(packet.V311, "other").ping()
 	})
+}
+
+// contested is a Store whose clients always connect to another gateway, too.
+type contested struct {
+	session.Memory
+	opened chan *session.Client
+}
+
+func (s *contested) Open(ctx context.Context, c *session.Client) (*session.State, error) {
+	s.opened <- c
+	return s.Memory.Open(ctx, c)
+}
+
+func TestSharedClientIDAtAnotherGatewayIsReported(t *testing.T) {
+	store := &contested{opened: make(chan *session.Client, 1)}
+	g := start(t, func(c *setup) { c.Sessions = store })
+	for range repetitionsMin {
+		c := g.connect(packet.V311, "dev")
+		(<-store.opened).TakenOver()
+		c.expectClosed()
+		c.nc.Close()
+	}
+	if p := g.wantProblem(); p.Kind != ClientIDShared || p.Client != "dev" {
+		t.Errorf("got %+v, want the shared client id dev", p)
+	}
 }
