@@ -55,7 +55,7 @@ func TestAccessOnSite(t *testing.T) {
 	}
 	awaitEnd := func(c paho.Client, why string) {
 		t.Helper()
-		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: "+why)
+		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: %s", why)
 	}
 	device := connect(0, "adam")
 	device.Publish("a", 1, false, "x").Wait()

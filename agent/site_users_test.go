@@ -69,7 +69,7 @@ bootstrap_expect = 1
 		t.Fatal(err)
 	}
 	for name, want := range map[string]bool{"press-7": true, "press-8": false, "press-9": false, "thief": false} {
-		if _, ok := u.Get(name); ok != want {
+		if ok := a.users.Has(name); ok != want {
 			t.Errorf("%s can log in: got %v, want %v", name, ok, want)
 		}
 	}

@@ -51,6 +51,8 @@ func (s *script) everySecret() (toml string, secrets []string) {
 		switch {
 		case key == "ca_file":
 			file = authority.File
+		case key == "crl_file":
+			file = authority.Revoke()
 		case key == "cert_file":
 			continue // with its key
 		case key == "key_file" && table != "site":
@@ -67,7 +69,7 @@ func (s *script) everySecret() (toml string, secrets []string) {
 			}
 		}
 		toml += fmt.Sprintf("%s = %q\n", key, file)
-		if key == "ca_file" {
+		if key == "ca_file" || key == "crl_file" {
 			continue
 		}
 		text, err := os.ReadFile(file)

@@ -140,7 +140,7 @@ var (
 		"`cistern drain resume` starts it again.")
 	DevicesRefused = define(mqtt.DevicesRefused, Warn, "devices are refused",
 		"`cistern user add NAME` adds a user or changes its password; with password_file in [mqtt], add `--file FILE`. The warning ends when the device connects, or ten minutes after its last attempt.")
-	AccessEnded = define(mqtt.AccessEnded, Warn, "clients were disconnected: their user, password or certificate is no longer valid",
+	AccessEnded = define(mqtt.AccessEnded, Warn, "clients were disconnected: their login is no longer valid",
 		"Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users of the site can't log in: no operator has signed them",
 		"Check that these users are yours: somebody may have added them with a stolen card. If they are, `cistern user sign NAME` signs them; otherwise change the site's key.")

@@ -399,7 +399,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: clients were disconnected: their user, password or certificate is no longer valid"
+          summary: "{{ $labels.instance }}: clients were disconnected: their login is no longer valid"
           description: "Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes. `cistern status` has the details."
       - alert: CisternUsersIgnored
         expr: cistern_warning{code="USERS_IGNORED"} == 1
