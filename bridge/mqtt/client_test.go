@@ -26,7 +26,8 @@ func TestMain(m *testing.M) {
 }
 
 // noTimeouts are limits that never end a connection on a slow computer. Tests of a limit change it.
-var noTimeouts = Limits{ConnectTime: time.Hour, PacketTime: time.Hour, WriteTime: time.Hour, LingerTime: time.Hour, StopTime: time.Hour, ResendTime: time.Hour}
+var noTimeouts = Limits{ConnectTime: time.Hour, PacketTime: time.Hour, WriteTime: time.Hour, LingerTime: time.Hour, StopTime: time.Hour, ResendTime: time.Hour,
+	TakeoverPause: time.Nanosecond}
 
 // inMemory removes the listeners, for tests in a synctest bubble. Connections are pipes then.
 func inMemory(c *setup) { c.Listeners = nil }

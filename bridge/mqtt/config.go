@@ -161,6 +161,8 @@ type Limits struct {
 
 	StopTime   time.Duration // how long a stopping server waits for the remaining acks
 	ResendTime time.Duration // from a message that can't be stored now to the end of its connection
+
+	TakeoverPause time.Duration // between connections to this gateway; see session.TakeoverPause
 }
 
 // withDefaults returns l with defaults instead of zeros.
@@ -171,6 +173,7 @@ func (l Limits) withDefaults() Limits {
 		FailureBurst:   cmp.Or(l.FailureBurst, 2000),
 		ConnectTime:    cmp.Or(l.ConnectTime, 30*time.Second),
 		KeepAlive:      l.KeepAlive,
+		TakeoverPause:  cmp.Or(l.TakeoverPause, session.TakeoverPause),
 		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
 		PacketBytes:    cmp.Or(l.PacketBytes, 900_000),

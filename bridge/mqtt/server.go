@@ -229,7 +229,9 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 }
 
 // keepID lets the next connection with the client id of c wait: see session.TakeoverPause.
-func (c *conn) keepID() { c.keepsIDUntil.Store(int64(time.Since(c.s.began) + session.TakeoverPause)) }
+func (c *conn) keepID() {
+	c.keepsIDUntil.Store(int64(time.Since(c.s.began) + c.s.limits.TakeoverPause))
+}
 
 // releaseID frees the client id of c for another connection. c accepts no more messages.
 func (s *Server) releaseID(c *conn) {

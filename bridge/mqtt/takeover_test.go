@@ -83,7 +83,7 @@ func TestLastOfManyConnectionsStays(t *testing.T) {
 // Two devices with one client id connect again as soon as they are disconnected. Each keeps the id for a second.
 func TestSharedClientIDIsSlowedDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory)
+		g := start(t, inMemory, func(c *setup) { c.Limits.TakeoverPause = 0 })
 		began := time.Now()
 		connect := func(want time.Duration) *client {
 			t.Helper()
