@@ -121,10 +121,10 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 		return packet.QuotaExceeded
 	}
 	if err := c.reader.Subscribe(s, c.partitions(filter)); err != nil {
-		c.s.limiter.Warn("mqtt: can't subscribe", "client", c.client, "filter", filter, "error", err)
-		if errors.Is(err, packet.ErrNoMemory) {
+		if errors.Is(err, packet.ErrNoMemory) { // the shortage is reported
 			return packet.QuotaExceeded
 		}
+		c.s.limiter.Warn("mqtt: can't subscribe", "client", c.client, "filter", displayName(filter), "error", err)
 		return packet.UnspecifiedError
 	}
 	c.noLocal = c.noLocal || s.Options.NoLocal()

@@ -112,7 +112,7 @@ func TestRefusalIsRepeatedWithoutASearch(t *testing.T) {
 		held := func(yield func(Claim) bool) {
 			searches++
 			time.Sleep(time.Millisecond) // the time of a search
-			_ = yield(greedy) && yield(greedy)
+			slices.Values([]Claim{greedy, greedy})(yield)
 		}
 		for range 100 {
 			if l.Admit(greedy, held) {
