@@ -137,9 +137,9 @@ type Limits struct {
 	FailureBurst int           // failed connections at once, above FailureRate
 	ConnectTime  time.Duration `toml:"connect_timeout"` // from accept to the end of the CONNECT
 	KeepAlive    time.Duration `toml:"keep_alive_max"`  // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
-	PacketTime   time.Duration // from the first to the last byte of a packet
+	PacketTime   time.Duration // an incomplete packet has to grow by progressBytes within this time
 	PacketBytes  int           `toml:"packet_bytes_max"` // size of any packet but CONNECT
-	WriteTime    time.Duration // a write may take so long; then the client counts as gone
+	WriteTime    time.Duration // a client that receives no byte of its output for so long counts as gone
 	LingerTime   time.Duration // before a connection is closed, its input is read until the client is silent for so long
 
 	// ReceiveMaximum is the number of PUBLISHes of one client that may wait for their commit. If a client sends more,
@@ -177,7 +177,7 @@ func (l Limits) withDefaults() Limits {
 		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
 		PacketBytes:    cmp.Or(l.PacketBytes, 900_000),
-		WriteTime:      cmp.Or(l.WriteTime, 20*time.Second),
+		WriteTime:      cmp.Or(l.WriteTime, 30*time.Second),
 		LingerTime:     cmp.Or(l.LingerTime, time.Second),
 		ReceiveMaximum: cmp.Or(l.ReceiveMaximum, 256),
 		OutputBytes:    cmp.Or(l.OutputBytes, 64<<10),

@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/progress"
 	"cistern/gossip/metadata"
 	"cistern/gossip/share"
 	"cistern/segstore/ingest"
@@ -27,6 +28,7 @@ type conn struct {
 	net        net.Conn
 	socket     syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
 	isPlain    bool            // net is the TCP connection itself, without TLS or WebSocket
+	copies     int             // of the output while it is written, see copiesOf
 	anonymous  bool            // the listener needs no user name
 	ctx        context.Context
 	cancel     context.CancelFunc
@@ -97,6 +99,8 @@ type conn struct {
 	silent       bool   // the client gets no DISCONNECT: it has no CONNACK yet, has left, or is unreachable
 	closed       bool   // no more output is written
 
+	pieceWrittenAt atomic.Int64 // when a piece of a large message was written, since Server.began; see noteProgress
+
 	descriptor int // guarded by idle.mu
 
 	// For the limits of connections and memory, see admit.go.
@@ -116,7 +120,8 @@ type scratch struct {
 
 func newConn(s *Server, nc net.Conn, anonymous bool) *conn {
 	c := &conn{s: s, net: nc, anonymous: anonymous, idReleased: make(chan struct{}), silent: true}
-	c.socket, c.isPlain = socketOf(nc)
+	c.socket, c.isPlain = progress.Socket(nc)
+	c.copies = copiesOf(nc)
 	c.clock.handshakeEnd = time.Now().Add(s.limits.ConnectTime)
 	c.incoming.startAt(rand.Uint32())
 	c.ctx, c.cancel = context.WithCancel(s.connCtx)
@@ -156,6 +161,7 @@ func (c *conn) endLocked(r packet.Reason, why string) {
 	c.changed.Broadcast()
 	c.cancel()
 	c.wake()
+	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not keep the connection
 	if r.Failed() && r != packet.ServerShuttingDown {
 		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "why", why)
 	}
@@ -184,8 +190,10 @@ func (c *conn) killLocked(r packet.Reason, why string) {
 // readClock has the times from which the deadline of a read follows.
 type readClock struct {
 	lastRead     time.Time // when the last bytes were read, or reading began again after a wait
-	packetSince  time.Time // when the first byte of an incomplete packet was read; zero if there is none
-	discarded    int       // bytes of the packet that were discarded before packetSince
+	lastProgress time.Time // see noteProgress
+	wasBehind    bool      // at the last call of noteProgress, many bytes were on their way to the client
+	packetSince  time.Time // when an incomplete packet began, or last made progress; zero if there is none
+	packetBytes  int       // bytes that were read since then
 	armed        time.Time // the deadline that is set, or zero
 	fired        bool      // the deadline has passed; reads fail until another one is set
 	handshakeEnd time.Time // deadline of the CONNECT; zero after it
@@ -209,8 +217,12 @@ func (c *conn) noteOverdue(now time.Time) {
 	}
 }
 
-// received is called when bytes were read.
-func (k *readClock) received(now time.Time, isGrown bool) {
+// progressBytes is the least progress of an incomplete packet within Limits.PacketTime. It is more than the pings of a client
+// whose packet has a wrong length.
+const progressBytes = 1 << 10
+
+// received is called when n bytes were read.
+func (k *readClock) received(now time.Time, n int, isGrown bool) {
 	switch {
 	case now.Sub(k.lastRead) >= idleAfter:
 		k.idleAt = now
@@ -220,9 +232,37 @@ func (k *readClock) received(now time.Time, isGrown bool) {
 		k.idleAt = now.Add(idleAfter)
 	}
 	k.lastRead = now
-	if k.packetSince.IsZero() {
-		k.packetSince = now
+	k.packetBytes += n
+	if k.packetSince.IsZero() || k.packetBytes >= progressBytes {
+		k.packetSince, k.packetBytes = now, 0
 	}
+}
+
+// noteProgress is called when the keep alive is over. It sets lastProgress if a transfer keeps the client from sending a
+// packet: many clients send no PINGREQ while they read a large message, or wait for the PINGRESP behind it. A few small
+// messages don't count, since the system of a client that hangs acknowledges them, too.
+func (c *conn) noteProgress() {
+	k, tcp := &c.clock, progress.Of(c.net)
+	piece := time.Duration(c.pieceWrittenAt.Swap(0))
+	if c.socket == nil {
+		tcp.SentAt = c.s.began.Add(piece)
+	}
+	isBehind := tcp.Pending > pieceBytes
+	if isBehind || k.wasBehind || piece != 0 {
+		k.lastProgress = tcp.SentAt
+	}
+	k.wasBehind = isBehind
+	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(k.lastProgress) { // reads return only whole TLS records
+		k.lastProgress = tcp.ReceivedAt
+	}
+}
+
+// keepAliveEnd returns the time at which the client counts as gone, if it has a keep alive.
+func (c *conn) keepAliveEnd() time.Time {
+	if k := &c.clock; k.lastProgress.After(k.lastRead) {
+		return k.lastProgress.Add(c.keepAlive)
+	}
+	return c.clock.lastRead.Add(c.keepAlive)
 }
 
 // restartKeepAlive begins the keep alive again if serve has not read for some time, since messages waited for memory or for
@@ -255,7 +295,7 @@ func (s *source) Read(p []byte) (int, error) {
 		c.s.count.bytesIn.Add(n)
 		now := time.Now()
 		c.noteOverdue(now)
-		k.received(now, c.in.Grown())
+		k.received(now, n, c.in.Grown())
 		return n, nil
 	}
 	if err == nil {
@@ -277,7 +317,7 @@ func (c *conn) deadline() time.Time {
 		}
 	}
 	if c.keepAlive > 0 {
-		earliest(k.lastRead.Add(c.keepAlive))
+		earliest(c.keepAliveEnd())
 	}
 	if !k.packetSince.IsZero() {
 		earliest(k.packetSince.Add(c.s.limits.PacketTime))
@@ -301,16 +341,17 @@ func (c *conn) checkDeadline(now time.Time) error {
 	if !isStuck && c.isLate(now) {
 		return nil
 	}
+	if c.keepAlive > 0 && !now.Before(c.keepAliveEnd()) {
+		c.noteProgress()
+	}
 	switch {
 	case !k.handshakeEnd.IsZero():
 		return &packet.Error{Reason: packet.MaximumConnectTime, Detail: "it sends no CONNECT"}
-	case c.keepAlive > 0 && !now.Before(k.lastRead.Add(c.keepAlive)):
+	case c.keepAlive > 0 && !now.Before(c.keepAliveEnd()):
 		if !k.packetSince.IsZero() {
 			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: incompletePacket}
 		}
 		return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "it sent nothing for 1.5 times its keep alive"}
-	case c.in.Discarded() >= k.discarded+c.s.limits.PacketBytes: // a too large packet that arrives fast enough
-		k.discarded, k.packetSince = c.in.Discarded(), now
 	case isStuck:
 		return &packet.Error{Reason: packet.MessageRateTooHigh, Detail: incompletePacket}
 	case !k.idleAt.IsZero() && !now.Before(k.idleAt):

@@ -15,8 +15,11 @@ import (
 type deliveries struct {
 	reader   *fanout.Reader
 	queue    []queued
-	bytes    int                // of queue, reserved from Server.memory
+	bytes    int                // size of the messages in queue
+	own      int                // the part of bytes that is not in Server.large
+	reserved int                // from memory.queues, see reserve
 	isBehind bool               // Deliver has refused a message, so the reader has to be resumed
+	resumeAt int                // the length of queue at which it is resumed
 	shared   map[uint16]queued  // the deliveries in unacked that belong to shared subscriptions, by packet id
 	unacked  []session.Delivery // QoS 1 and 2 deliveries, in the order of their PUBLISHes
 	old      map[uint16]bool    // packet ids of retained messages and repetitions in unacked; the reader may be behind them
@@ -27,14 +30,22 @@ type deliveries struct {
 	held       held
 
 	aliases    map[string]uint32 // topic aliases towards the client
-	aliasBytes int               // size of aliases, reserved from Server.memory
+	aliasBytes int               // size of aliases, reserved from memory.queues
 }
 
 // queued is an unsent delivery.
 type queued struct {
-	message  *message.Message
+	message  *message.Message // only a stub if large is set
 	delivery fanout.Delivery
-	bytes    int // reserved memory; 0 if there was none left, and the queue was empty
+	large    *largePacket // nil if the message is copied to the output
+}
+
+// ownBytes returns the memory that q takes beside Server.large.
+func (q *queued) ownBytes() int {
+	if q.large != nil {
+		return message.Overhead
+	}
+	return q.message.Size
 }
 
 // Deliver implements fanout.Subscriber. It queues m, unless the queue is full.
@@ -48,17 +59,77 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 	if d == nil || c.ended.Load() {
 		return false
 	}
-	q := queued{message: m, delivery: delivery}
-	if len(d.queue) < c.s.limits.QueueMessages && d.bytes+m.Size <= queueBytesMax && c.s.memory.ReserveHalf(m.Size) {
-		q.bytes = m.Size
-	} else if len(d.queue) > 0 {
-		d.isBehind = true
+	q, ok := queued{}, len(d.queue) == 0 || len(d.queue) < c.s.limits.QueueMessages && d.bytes+m.Size <= queueBytesMax
+	if ok {
+		q, ok = c.newQueued(m, delivery)
+	}
+	if !ok {
+		d.isBehind, d.resumeAt = true, len(d.queue)/2
 		return false
 	}
 	d.queue = append(d.queue, q)
-	d.bytes += q.bytes
+	d.bytes += m.Size
+	d.own += q.ownBytes()
 	c.fillOutput()
 	return true
+}
+
+// newQueued reserves the memory for a delivery. If the subscriber has nothing to send, it fails only for a message without a
+// record. The mutex is held.
+func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued, ok bool) {
+	if m.Size <= copiedBytesMax && c.reserve(m.Size) {
+		return queued{message: m, delivery: delivery}, true
+	}
+	if m.Size <= freeBytes || !c.reserve(message.Overhead) {
+		return q, false
+	}
+	p := c.newLargePacket(m, delivery)
+	if p == nil {
+		return q, false
+	}
+	return queued{message: p.stub, delivery: delivery, large: p}, true
+}
+
+// freeBytes is the size of queue and output for which a subscriber reserves no memory. So its deliveries go on when slow
+// subscribers have used up memory.queues. Memory is reserved in steps of this size.
+const freeBytes = 4 << 10
+
+// reserve adjusts the reserved memory to the size of queue and output, with room for more bytes. It returns false if there is
+// no memory for them. The mutex is held.
+func (c *conn) reserve(more int) bool {
+	d := c.deliveries
+	size := d.own + c.output.ownBytes() + d.held.ownBytes() + more
+	wanted := max(0, size-1) / freeBytes * freeBytes * c.copies
+	switch {
+	case wanted < d.reserved:
+		c.s.memory.queues.Release(d.reserved - wanted)
+	case wanted > d.reserved && !c.s.memory.queues.Reserve(wanted-d.reserved):
+		return false
+	}
+	d.reserved = wanted
+	return true
+}
+
+// releaseDeliveries frees the memory of the deliveries when the subscriptions have ended. The mutex is held.
+func (c *conn) releaseDeliveries() {
+	d := c.deliveries
+	for _, q := range d.queue {
+		c.s.large.release(q.large)
+	}
+	c.s.memory.queues.Release(d.reserved + d.aliasBytes)
+	c.deliveries = nil
+}
+
+// refill is called when the output or the client's window has more room. The mutex is held.
+func (c *conn) refill() {
+	if c.deliveries == nil {
+		return
+	}
+	c.fillOutput()
+	c.reserve(0)
+	if len(c.deliveries.unsent) > 0 {
+		c.changed.Broadcast() // for resend
+	}
 }
 
 // fillOutput moves deliveries from the queue to the output, while there is room in the output and in the client's window.
@@ -74,13 +145,9 @@ func (c *conn) fillOutput() {
 		if q.delivery.QoS > 0 && len(d.unacked) >= c.clientLimits.receiveMaximum {
 			break
 		}
-		if c.mayReceive(q.message.Topic) { // the rules may have changed while the message was queued
-			d.keepShared(q, c.send(q))
-		} else if q.delivery.Share != nil {
-			q.delivery.Share.Return(q.message)
-		}
-		d.bytes -= q.bytes
-		c.s.memory.Release(q.bytes)
+		d.keepShared(q, c.send(q))
+		d.bytes -= q.message.Size
+		d.own -= q.ownBytes()
 		d.queue[moved] = queued{}
 		moved++
 	}
@@ -88,7 +155,7 @@ func (c *conn) fillOutput() {
 	if len(d.queue) == 0 {
 		d.queue = nil
 	}
-	if d.isBehind && len(d.queue) <= c.s.limits.QueueMessages/2 && d.bytes <= queueBytesMax/2 {
+	if d.isBehind && len(d.queue) <= d.resumeAt {
 		d.isBehind = false
 		d.reader.Resume()
 	}
@@ -98,19 +165,22 @@ func (c *conn) fillOutput() {
 // acknowledgement.
 func (c *conn) send(q queued) (id uint16) {
 	m := q.message
-	p := packet.Publish{QoS: q.delivery.QoS, Retain: q.delivery.Retain}
-	if p.QoS > 0 {
-		p.PacketID = c.deliveries.nextID()
-	}
-	if m.Expired(time.Now()) || !c.writePublish(m, &p, q.delivery.IDs) {
+	if m.Expired(time.Now()) {
+		c.s.large.release(q.large)
 		return 0
 	}
-	if p.QoS > 0 {
-		u := session.Delivery{PacketID: p.PacketID, QoS: p.QoS, Retain: p.Retain, Partition: m.Partition, Offset: m.Offset}
+	if q.delivery.QoS > 0 {
+		id = c.deliveries.nextID()
+	}
+	if !c.writePublish(q, id, false) {
+		return 0
+	}
+	if id != 0 {
+		u := session.Delivery{PacketID: id, QoS: q.delivery.QoS, Retain: q.delivery.Retain, Partition: m.Partition, Offset: m.Offset}
 		c.deliveries.addUnacked(u, q.delivery.Retained)
 	}
 	c.s.count.delivered.Inc()
-	return p.PacketID
+	return id
 }
 
 // addUnacked stores a delivery until it is acknowledged. isOld is true for retained messages and repetitions.
@@ -124,12 +194,37 @@ func (d *deliveries) addUnacked(u session.Delivery, isOld bool) {
 	}
 }
 
-// writePublish appends a PUBLISH for m to the output. flags has its flags and its packet id. It returns false if the packet is
-// too large for the client. The mutex is held.
-func (c *conn) writePublish(m *message.Message, flags *packet.Publish, subscriptions []uint32) bool {
+// publishFlags are the parts of a PUBLISH that differ between subscribers.
+type publishFlags struct {
+	qos         byte
+	retain, dup bool
+	packetID    uint16
+	ids         []uint32 // of subscriptions
+}
+
+// publish returns the packet for m.
+func (f *publishFlags) publish(m *message.Message) packet.Publish {
 	p := m.Publish(time.Now())
-	p.QoS, p.Retain, p.PacketID, p.Dup = flags.QoS, flags.Retain, flags.PacketID, flags.Dup
-	p.Properties.AddSubscriptions(subscriptions)
+	p.QoS, p.Retain, p.PacketID, p.Dup = f.qos, f.retain, f.packetID, f.dup
+	p.Properties.AddSubscriptions(f.ids)
+	return p
+}
+
+// writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the client. The mutex
+// is held.
+func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
+	m, flags := q.message, publishFlags{q.delivery.QoS, q.delivery.Retain, isDup, id, q.delivery.IDs}
+	if l := q.large; l != nil {
+		if l.size > c.clientLimits.packetBytes {
+			c.s.count.deliveryDropped.Inc()
+			c.s.large.release(l)
+			return false
+		}
+		l.publishFlags = flags
+		c.openDelivery(flags.qos).addLarge(l)
+		return true
+	}
+	p := flags.publish(m)
 	alias := c.deliveries.aliases[m.Topic]
 	if alias != 0 {
 		p.Topic = nil
@@ -154,7 +249,7 @@ const aliasBytes = 4
 // addAlias gives the topic of p an alias, unless the client has reached its Topic Alias Maximum. Aliases are never reassigned.
 func (c *conn) addAlias(p *packet.Publish, topic string) {
 	d := c.deliveries
-	if len(d.aliases) >= c.clientLimits.aliases || !c.s.memory.ReserveHalf(len(topic)) {
+	if len(d.aliases) >= c.clientLimits.aliases || !c.s.memory.queues.Reserve(len(topic)) {
 		return
 	}
 	if d.aliases == nil {
@@ -230,9 +325,6 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 	d.unacked = slices.Delete(d.unacked, i, i+1)
 	d.endShared(p.PacketID)
 	delete(d.old, p.PacketID)
-	if len(d.unsent) > 0 {
-		c.changed.Broadcast()
-	}
-	c.fillOutput()
+	c.refill()
 	return nil
 }

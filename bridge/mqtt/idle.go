@@ -3,10 +3,8 @@ package mqtt
 import (
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"sync"
-	"syscall"
 	"time"
 	"unsafe"
 
@@ -262,24 +260,5 @@ func (i *idle) expire() {
 	i.mu.Unlock()
 	for _, c := range due {
 		c.s.serving.Go(c.serve)
-	}
-}
-
-// socketOf returns the TCP connection below nc, or nil. isPlain is true if that is nc itself, without TLS and WebSocket.
-func socketOf(nc net.Conn) (socket syscall.RawConn, isPlain bool) {
-	isPlain = true
-	for {
-		if tcp, ok := nc.(syscall.Conn); ok {
-			raw, err := tcp.SyscallConn()
-			if err != nil {
-				return nil, false
-			}
-			return raw, isPlain
-		}
-		upper, ok := nc.(interface{ NetConn() net.Conn })
-		if !ok {
-			return nil, false
-		}
-		nc, isPlain = upper.NetConn(), false
 	}
 }

@@ -10,18 +10,44 @@ type memory struct {
 	max     int64
 	used    atomic.Int64 // without lasting
 	lasting lastingMemory
+	queues  quarter // for the queues, outputs and topic aliases of subscribers
+	large   quarter // for Server.large
 
 	waiting atomic.Bool // a client waits for memory
 	mu      sync.Mutex
 	room    chan struct{} // closed by the next Release; nil if no client waits
 }
 
-// Reserve reserves n bytes. It returns false if that would exceed the limit. A negative n always succeeds.
-func (m *memory) Reserve(n int) bool { return m.reserve(n, m.left()) }
+// Reserve reserves n bytes. It returns false if that would exceed the limit. A negative n always succeeds. The
+// excess of the quarters does not count, since slow subscribers could keep it for long.
+func (m *memory) Reserve(n int) bool {
+	return m.reserve(n, m.left()+m.queues.excess()+m.large.excess())
+}
 
-// ReserveHalf is Reserve for messages that can be read from flash again. They may use half of the memory. The rest is for
-// packets from clients.
-func (m *memory) ReserveHalf(n int) bool { return m.reserve(n, m.left()/2) }
+// quarter is a quarter of the memory that lasting data leaves, for messages on their way to subscribers. There are two, so half
+// is left for packets from clients.
+type quarter struct {
+	of   *memory
+	used atomic.Int64
+}
+
+// Reserve implements packet.Budget.
+func (q *quarter) Reserve(n int) bool {
+	if q.used.Add(int64(n)) <= q.of.left()/4 && q.of.Reserve(n) {
+		return true
+	}
+	q.used.Add(-int64(n))
+	return false
+}
+
+// Release implements packet.Budget.
+func (q *quarter) Release(n int) {
+	q.used.Add(-int64(n))
+	q.of.Release(n)
+}
+
+// excess returns the bytes above the limit. There are some if lasting data has grown since they were reserved.
+func (q *quarter) excess() int64 { return max(0, q.used.Load()-q.of.left()/4) }
 
 // left returns the memory that lasting data leaves.
 func (m *memory) left() int64 { return m.max - m.lasting.used.Load() }

@@ -22,7 +22,6 @@ import (
 type held struct {
 	output
 	needsSave bool // output has a QoS 2 packet
-	saving    int  // size of the packets for which the session is being saved
 	isActive  bool // sendHeld runs
 }
 
@@ -51,8 +50,7 @@ func (c *conn) release(id uint16) {
 
 // isOutputFull reports whether further deliveries have to wait. The mutex is held.
 func (c *conn) isOutputFull() bool {
-	h := &c.deliveries.held
-	return c.output.size()+h.size()+h.saving >= deliverHigh
+	return c.output.total()+c.deliveries.held.total() >= deliverHigh
 }
 
 // sendHeld saves the session and sends the held packets, until there are none. If the connection ends before, the next one
@@ -65,20 +63,20 @@ func (c *conn) sendHeld(h *held) {
 	}
 	for h.size() > 0 && !c.ended.Load() {
 		b, needsSave := h.take(), h.needsSave
-		h.saving, h.needsSave = len(b.b), false
+		h.needsSave = false
 		if needsSave {
 			c.mu.Unlock()
 			c.saveDeliveries()
 			c.mu.Lock()
 		}
 		if !c.ended.Load() {
-			out := c.output.open()
-			out.b = append(out.b, b.b...)
+			c.output.open().moveFrom(b)
 		}
-		h.saving = 0
-		b.free()
+		c.freeTaken(&h.output)
 		c.flush()
 	}
+	h.take()
+	c.freeTaken(&h.output)
 	h.isActive = false
 }
 

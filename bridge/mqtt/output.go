@@ -1,21 +1,29 @@
 package mqtt
 
 import (
+	"errors"
+	"fmt"
 	"sync"
-	"time"
 
+	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/progress"
 )
 
 // output has the unsent bytes for one client.
 type output struct {
 	buf     *buffer // nil if it is empty
-	answers int     // size of acks and answers in it; bounded by Limits.OutputBytes
+	taken   *buffer // the buffer that is being written, or nil; it does not change
+	answers int     // size of acks and answers in buf; bounded by Limits.OutputBytes
 	writing bool    // a goroutine writes to the client
 }
 
 // buffer comes from a pool, since idle clients need none.
-type buffer struct{ b []byte }
+type buffer struct {
+	b          []byte
+	large      []*largePacket // they are written between the bytes of b
+	largeBytes int            // size of large
+}
 
 const (
 	bufferKept  = 8 << 10  // larger buffers are not returned to the pool
@@ -26,18 +34,48 @@ var buffers = sync.Pool{New: func() any { return &buffer{b: make([]byte, 0, 256)
 
 func (b *buffer) free() {
 	if cap(b.b) <= bufferKept {
-		b.b = b.b[:0]
+		*b = buffer{b: b.b[:0]}
 		buffers.Put(b)
 	}
 }
 
-// size returns the number of unsent bytes.
-func (o *output) size() int {
-	if o.buf == nil {
+// addLarge appends a large packet.
+func (b *buffer) addLarge(p *largePacket) {
+	p.at = len(b.b)
+	b.large = append(b.large, p)
+	b.largeBytes += p.size
+}
+
+// moveFrom appends the packets of other, which loses its large ones.
+func (b *buffer) moveFrom(other *buffer) {
+	from := 0
+	for _, p := range other.large {
+		b.b, from = append(b.b, other.b[from:p.at]...), p.at
+		b.addLarge(p)
+	}
+	b.b, other.large = append(b.b, other.b[from:]...), nil
+}
+
+// size returns the size of the packets. b may be nil.
+func (b *buffer) size() int {
+	if b == nil {
 		return 0
 	}
-	return len(o.buf.b)
+	return len(b.b) + b.largeBytes
 }
+
+// ownBytes returns the memory that b takes beside Server.large. b may be nil.
+func (b *buffer) ownBytes() int {
+	if b == nil {
+		return 0
+	}
+	return len(b.b) + len(b.large)*message.Overhead
+}
+
+// size returns the number of bytes that wait to be taken. total and ownBytes include the taken ones.
+func (o *output) size() int     { return o.buf.size() }
+func (o *output) total() int    { return o.buf.size() + o.taken.size() }
+func (o *output) ownBytes() int { return o.buf.ownBytes() + o.taken.ownBytes() }
 
 // open returns the buffer to append to.
 func (o *output) open() *buffer {
@@ -88,54 +126,89 @@ func (c *conn) flush() {
 	}
 }
 
-// take removes and returns the buffer. The mutex is held.
+// take removes and returns the buffer, or nil. The caller has to call freeTaken. The mutex is held.
 func (o *output) take() *buffer {
-	b := o.buf
-	o.buf, o.answers = nil, 0
-	return b
+	o.taken, o.buf, o.answers = o.buf, nil, 0
+	return o.taken
 }
 
-// write writes first and then the output, until it is empty. It runs in a goroutine of its own for a client that reads slowly.
-func (c *conn) write(first []byte) {
-	err := c.writeAll(first)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for err == nil && c.output.size() > 0 {
-		b := c.output.take()
-		c.mu.Unlock()
-		c.s.count.bytesOut.Add(len(b.b))
-		err = c.writeAll(b.b)
-		b.free()
-		c.mu.Lock()
-		if err == nil {
-			c.fillOutput()
-		}
+// freeTaken frees the buffer that take has returned. The mutex is held.
+func (c *conn) freeTaken(o *output) {
+	if o.taken == nil {
+		return
 	}
-	c.written(err)
+	for _, p := range o.taken.large {
+		c.s.large.release(p)
+	}
+	o.taken.free()
+	o.taken = nil
 }
 
-// writeAll writes b, and waits as long as that takes.
+// write writes the taken buffer b from the byte sent on, and then the output, until it is empty. It runs in a goroutine of its
+// own for a client that reads slowly.
+func (c *conn) write(b *buffer, sent int) {
+	for {
+		err := c.writeBuffer(b, sent)
+		c.mu.Lock()
+		c.freeTaken(&c.output)
+		if err == nil {
+			c.refill()
+		}
+		if err != nil || c.output.size() == 0 {
+			c.written(err)
+			c.mu.Unlock()
+			return
+		}
+		b, sent = c.output.take(), 0
+		c.mu.Unlock()
+	}
+}
+
+// writeBuffer writes b from the byte sent on.
+func (c *conn) writeBuffer(b *buffer, sent int) error {
+	for _, p := range b.large {
+		if err := c.writeAll(b.b[sent:p.at]); err != nil {
+			return err
+		}
+		if err := c.writeLarge(p); err != nil {
+			return err
+		}
+		sent = p.at
+	}
+	return c.writeAll(b.b[sent:])
+}
+
+// writeAll writes b, and waits as long as the client makes progress.
 func (c *conn) writeAll(b []byte) error {
 	if len(b) == 0 {
 		return nil
 	}
-	timeout := c.s.limits.WriteTime
-	if c.ended.Load() {
-		timeout = min(timeout, c.s.limits.LingerTime)
-	}
-	c.net.SetWriteDeadline(time.Now().Add(timeout))
-	_, err := c.net.Write(b)
+	n, err := progress.Write(c.net, b, c.s.limits.WriteTime)
+	c.s.count.bytesOut.Add(n)
 	return err
 }
 
 // written is called when writing has ended. The mutex is held.
 func (c *conn) written(err error) {
 	if err != nil {
-		c.killLocked(packet.Success, "")
-		c.output.buf = nil
+		c.killLocked(c.writeFailure(err))
+		c.output.take()
+		c.freeTaken(&c.output)
 	}
 	c.output.writing = false
 	c.changed.Broadcast()
+}
+
+// writeFailure returns the reason for the end of a connection whose output can't be written.
+func (c *conn) writeFailure(err error) (r packet.Reason, why string) {
+	var wrong *packet.Error
+	switch {
+	case errors.Is(err, progress.ErrStalled):
+		return packet.KeepAliveTimeout, fmt.Sprintf("it has received no byte for %s: it does not read, or its network has failed", c.s.limits.WriteTime)
+	case errors.As(err, &wrong):
+		return wrong.Reason, wrong.Detail
+	}
+	return packet.Success, "" // the client has left
 }
 
 // flushAndWait writes the output, and waits until it is empty. The mutex is held.

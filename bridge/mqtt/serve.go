@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/progress"
 )
 
 // Errors that end serve, besides *packet.Error.
@@ -104,7 +105,7 @@ func (c *conn) hasReturned(successor *conn) bool {
 // hasLeft reports whether the client has closed its side of the connection. A device that connects again has done so before.
 // If two devices have the same client id, the other one closes its connection only after the server has.
 func hasLeft(nc net.Conn) bool {
-	socket, _ := socketOf(nc)
+	socket, _ := progress.Socket(nc)
 	if socket == nil {
 		return false
 	}
@@ -162,7 +163,7 @@ func (c *conn) next() (packet.Header, []byte, error) {
 			c.in.Cut()
 			continue
 		}
-		c.clock.packetSince, c.clock.discarded = time.Time{}, 0
+		c.clock.packetSince, c.clock.packetBytes = time.Time{}, 0
 		if err == nil {
 			c.s.count.packetsIn.Inc()
 			if c.in.Buffered() > 0 {
@@ -313,6 +314,8 @@ func (c *conn) close() bool {
 	for c.output.writing {
 		c.changed.Wait()
 	}
+	c.output.take()
+	c.freeTaken(&c.output)
 	c.mu.Unlock()
 	c.cancel()
 	return isClosed

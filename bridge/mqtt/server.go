@@ -33,6 +33,7 @@ type Server struct {
 	connections *admission.Table
 	broken      brokenPublishes
 	memory      *memory
+	large       largeCache
 	fanout      *fanout.Fanout
 	sysTopics   *sysTopics
 	sessions    session.Store
@@ -82,6 +83,8 @@ func New(config Config) *Server {
 	lasting := &s.memory.lasting
 	lasting.held, lasting.limit = map[*conn]int64{}, share.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
 	lasting.limit.Thing = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
+	s.memory.queues.of, s.memory.large.of = s.memory, s.memory
+	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
 	s.scratch.New = func() any { return new(scratch) }
 	s.sessions = config.Sessions
 	if s.sessions == nil {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -130,7 +131,7 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 		return
 	}
 	for len(d.unsent) > 0 {
-		for !c.ended.Load() && (len(d.unacked) >= c.clientLimits.receiveMaximum || c.isOutputFull()) {
+		for !c.ended.Load() && (len(d.unacked) >= c.clientLimits.receiveMaximum || !c.canRepeat()) {
 			c.flush()
 			c.changed.Wait()
 		}
@@ -147,6 +148,11 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 	}
 	c.fillOutput()
 	c.flush()
+}
+
+// canRepeat reports whether there is room in the output and in memory for a delivery. The mutex is held.
+func (c *conn) canRepeat() bool {
+	return c.output.total()+c.deliveries.held.total() == 0 || !c.isOutputFull() && c.reserve(freeBytes)
 }
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
@@ -180,8 +186,11 @@ func (c *conn) repeat(d session.Delivery, m *message.Message, subscriptions []pa
 		d.Received = true // the client may know the packet id, and would take the next message with it for a repetition
 		c.release(d.PacketID)
 	default:
-		p := packet.Publish{QoS: d.QoS, Retain: d.Retain, PacketID: d.PacketID, Dup: true}
-		if !c.writePublish(m, &p, identifiers(subscriptions, m.Topic)) {
+		q := queued{message: m, delivery: fanout.Delivery{QoS: d.QoS, Retain: d.Retain, IDs: identifiers(subscriptions, m.Topic)}}
+		if m.Size > freeBytes {
+			q.large = c.newLargePacket(m, q.delivery)
+		}
+		if !c.writePublish(q, d.PacketID, true) {
 			return
 		}
 	}
@@ -264,8 +273,7 @@ func (c *conn) closeSession(err error) {
 	}
 	c.mu.Lock()
 	if c.deliveries != nil {
-		c.s.memory.Release(c.deliveries.bytes + c.deliveries.aliasBytes)
-		c.deliveries = nil
+		c.releaseDeliveries()
 	}
 	c.mu.Unlock()
 	c.s.sessions.Close(c.client, end)

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
@@ -21,9 +20,8 @@ func (c *conn) Fits(m *message.Message, delivery fanout.Delivery) bool {
 	if c.clientLimits.packetBytes >= packet.RemainingLengthMax {
 		return true
 	}
-	p := m.Publish(time.Now())
-	p.QoS = delivery.QoS
-	p.Properties.AddSubscriptions(delivery.IDs)
+	flags := publishFlags{qos: delivery.QoS, ids: delivery.IDs}
+	p := flags.publish(m)
 	return p.Size(c.version) <= c.clientLimits.packetBytes
 }
 
@@ -40,7 +38,10 @@ func (d *deliveries) keepShared(q queued, id uint16) {
 	if d.shared == nil {
 		d.shared = map[uint16]queued{}
 	}
-	d.shared[id] = q
+	if q.large == nil {
+		q.message = stubOf(q.message)
+	}
+	d.shared[id] = queued{message: q.message, delivery: q.delivery}
 }
 
 // endShared removes a delivery that the client has acknowledged.

@@ -17,6 +17,7 @@ import (
 
 // open adds TLS and WebSocket to a connection, if the listener uses them.
 func (l *listener) open(nc net.Conn) net.Conn {
+	limitUnsent(nc)
 	if l.certs != nil {
 		nc = &encrypted{Conn: tls.Server(nc, l.tls), certs: l.certs, peer: l.certs.NewPeer()}
 	}
@@ -24,6 +25,14 @@ func (l *listener) open(nc net.Conn) net.Conn {
 		nc = &webSocket{Conn: nc, origins: l.config.Origins}
 	}
 	return nc
+}
+
+// copiesOf returns how often the bytes of a write are in memory. TLS and WebSocket each make a copy.
+func copiesOf(nc net.Conn) int {
+	if upper, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		return 1 + copiesOf(upper.NetConn())
+	}
+	return 1
 }
 
 // encrypted is a connection with TLS. The first Read makes the handshake, with the deadline of the CONNECT.
@@ -42,6 +51,7 @@ func (e *encrypted) Read(p []byte) (int, error) {
 			e.failed = true
 			return 0, handshakeError(err, e.certs)
 		}
+		e.SetWriteDeadline(time.Time{})
 		e.ready = true
 	}
 	return e.Conn.Read(p)

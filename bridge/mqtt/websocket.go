@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/progress"
 )
 
 // webSocket carries MQTT in the binary messages of a WebSocket connection (RFC 6455). The first Read makes the
@@ -56,7 +57,7 @@ const (
 const (
 	upgradeBytesMax = 8 << 10          // of the HTTP request
 	controlBytesMax = 125              // of a control frame's payload
-	pongTime        = 20 * time.Second // the default of Limits.WriteTime
+	pongTime        = 30 * time.Second // the default of Limits.WriteTime
 )
 
 // NetConn returns the connection that carries the frames.
@@ -180,8 +181,11 @@ func (w *webSocket) answer() error {
 	w.control = w.control[:0]
 	switch w.frame.opcode {
 	case opPing:
-		w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
-		if w.write(opPong, payload) != nil {
+		err := progress.Watch(w.Conn, pongTime, func() error { return w.write(opPong, payload) })
+		if errors.Is(err, progress.ErrStalled) {
+			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "WebSocket: " + err.Error()}
+		}
+		if err != nil {
 			return io.EOF // not the timeout error, since the connection continues after a read timeout
 		}
 	case opClose:
@@ -253,6 +257,7 @@ func (w *webSocket) upgrade() error {
 		status, refusal = w.check(r)
 	}
 	w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
+	defer w.Conn.SetWriteDeadline(time.Time{})
 	if refusal != "" {
 		fmt.Fprintf(w.Conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nContent-Length: %d\r\n\r\n%s\n",
 			status, http.StatusText(status), len(refusal)+1, refusal)

@@ -63,24 +63,25 @@ func (w *writers) run() {
 
 // writeAtOnce writes as much as possible without waiting. If bytes remain, it starts a goroutine that writes them.
 func (c *conn) writeAtOnce(s *socketWriter) {
-	if !c.isPlain {
-		c.s.serving.Go(func() { c.write(nil) })
-		return
-	}
 	c.mu.Lock()
 	b := c.output.take()
 	c.mu.Unlock()
-	if b != nil {
-		c.s.count.bytesOut.Add(len(b.b))
-		if n := s.writeSome(c.socket, b.b); n < len(b.b) {
-			c.s.serving.Go(func() { c.write(b.b[n:]) })
+	if b.size() > 0 {
+		n := 0
+		if c.isPlain && len(b.large) == 0 {
+			n = s.writeSome(c.socket, b.b)
+			c.s.count.bytesOut.Add(n)
+		}
+		if n < b.size() {
+			sent := n // the closure would move n to the heap
+			c.s.serving.Go(func() { c.write(b, sent) })
 			return
 		}
-		b.free()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.fillOutput()
+	c.freeTaken(&c.output)
+	c.refill()
 	if c.output.size() > 0 {
 		c.s.writers.add(c) // behind the other clients
 		return

@@ -106,6 +106,7 @@ func MissedCounter(set *metrics.Set) *metrics.Counter {
 type Fanout struct {
 	c      Config
 	limits tailLimits
+	finds  chan struct{} // semaphore for Find
 
 	mu         sync.RWMutex
 	tree       tree
@@ -134,7 +135,7 @@ func New(c Config) *Fanout {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, warned: map[metadata.PartitionID]time.Time{}, resumed: map[*Reader]struct{}{},
-		shares: map[string]*Share{}, sharesDue: make(chan struct{}, 1),
+		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
 		shareLimit: share.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 
@@ -180,6 +181,9 @@ func (f *Fanout) Publish(m *message.Message) {
 	}
 }
 
+// findsMax limits the calls of Fanout.Find that read at a time, since each has a batch in memory.
+const findsMax = 4
+
 // Find returns the message of one record, or nil if the record is deleted or lost for good. After
 // an error, a later call may succeed.
 func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*message.Message, error) {
@@ -187,6 +191,8 @@ func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*message.Message, e
 	if err != nil || offset < log.StartOffset() {
 		return nil, err
 	}
+	f.finds <- struct{}{}
+	defer func() { <-f.finds }()
 	return Find(log, p, offset)
 }
 

@@ -34,6 +34,9 @@ type Message struct {
 // Overhead is the size of a Message beside its payload, topic and headers, in bytes.
 const Overhead = 512
 
+// headerOverhead is the size of a user property beside its name and value.
+const headerOverhead = 5
+
 // FromRecord returns the message of a record of partition p. topic has to be TopicOf(r). It copies
 // the record's memory.
 func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message {
@@ -42,7 +45,7 @@ func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message 
 	m.Size = Overhead + len(topic) + len(m.Payload)
 	for i := range r.Headers {
 		m.setHeader(r.Headers[i].Key, r.Headers[i].Value)
-		m.Size += len(r.Headers[i].Key) + len(r.Headers[i].Value)
+		m.Size += headerOverhead + len(r.Headers[i].Key) + len(r.Headers[i].Value)
 	}
 	m.SetExpires()
 	return m

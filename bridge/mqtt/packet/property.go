@@ -80,11 +80,14 @@ type Properties struct {
 	fields            [9][]byte
 	raw               []byte   // encoded properties, from which Users reads
 	users             int      // user properties in raw
+	cutBytes          int      // see CutUsers
 	moreSubscriptions []uint32 // subscription identifiers after the first
 }
 
 // Reset removes all properties.
-func (p *Properties) Reset() { p.set, p.raw, p.users, p.moreSubscriptions = 0, nil, 0, nil }
+func (p *Properties) Reset() {
+	p.set, p.raw, p.users, p.cutBytes, p.moreSubscriptions = 0, nil, 0, 0, nil
+}
 
 // Empty reports whether there are no properties.
 func (p *Properties) Empty() bool { return p.set == 0 }

@@ -135,7 +135,7 @@ func (p *Properties) size() int {
 	for name, value := range p.Users() {
 		n += 5 + len(name) + len(value)
 	}
-	return n
+	return n + p.cutBytes
 }
 
 // sizeWithPrefix returns the number of bytes that appendTo adds.
@@ -158,10 +158,22 @@ func (p *Properties) appendTo(dst []byte) []byte {
 	for _, id := range p.moreSubscriptions {
 		dst = appendVarint(append(dst, byte(SubscriptionIdentifier)), id)
 	}
+	return p.appendUsers(dst)
+}
+
+func (p *Properties) appendUsers(dst []byte) []byte {
 	for name, value := range p.Users() {
 		dst = appendField(appendField(append(dst, byte(UserProperty)), name), value)
 	}
 	return dst
+}
+
+// CutUsers removes the user properties, and returns them encoded. All sizes and lengths still include them, so in MQTT 5 the
+// caller has to write them after [Publish.AppendHead].
+func (p *Properties) CutUsers() []byte {
+	users := p.appendUsers(make([]byte, 0, len(p.raw)))
+	p.raw, p.users, p.cutBytes = nil, 0, len(users)
+	return users
 }
 
 func (p *Properties) appendOne(dst []byte, id Property) []byte {

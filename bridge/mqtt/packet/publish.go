@@ -118,6 +118,11 @@ func (p *Publish) bodySize(v Version) int {
 
 // AppendTo writes the packet.
 func (p *Publish) AppendTo(dst []byte, v Version) []byte {
+	return append(p.AppendHead(dst, v), p.Payload...)
+}
+
+// AppendHead writes the part of the packet before the payload.
+func (p *Publish) AppendHead(dst []byte, v Version) []byte {
 	flags := p.QoS << 1
 	if p.Dup {
 		flags |= FlagDup
@@ -133,5 +138,5 @@ func (p *Publish) AppendTo(dst []byte, v Version) []byte {
 	if v == V5 {
 		dst = p.Properties.appendTo(dst)
 	}
-	return append(dst, p.Payload...)
+	return dst
 }

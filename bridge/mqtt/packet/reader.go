@@ -99,9 +99,6 @@ const CutBytes = 8 << 10
 // its body. The rest is discarded when it is received, so it takes no memory.
 func (r *Reader) Cut() { r.isCutting = true }
 
-// Discarded returns the number of bytes of the current packet that were discarded: see Cut.
-func (r *Reader) Discarded() int { return r.discarded }
-
 // cut reads a packet to its end, and keeps the first part. n is the size of its fixed header.
 func (r *Reader) cut(h Header, n int) (Header, []byte, error) {
 	for {

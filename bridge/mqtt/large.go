@@ -1,0 +1,260 @@
+package mqtt
+
+import (
+	"container/list"
+	"errors"
+	"sync"
+	"time"
+
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
+	"cistern/segstore"
+)
+
+// A large message is not copied to the output of its subscribers. They share it in a cache, and each copies only the piece
+// that it writes next. If the cache is full, it drops the message that was used least recently, also in the middle of a
+// packet: the next piece is read from the log again. So a slow subscriber can't keep memory from others, and none has to be
+// disconnected. The price is more reads while subscribers are at more different messages than the cache holds.
+
+const (
+	copiedBytesMax = 16 << 10 // larger messages are always sent from the cache
+	pieceBytes     = 4 << 10
+)
+
+// largeCache has the large messages that are on their way to subscribers.
+type largeCache struct {
+	memory *quarter // for content that can be read again
+	pinned *quarter // for content without a record
+
+	mu     sync.Mutex // locked after conn.mu
+	all    map[largeKey]*largeMessage
+	loaded list.List // of *largeMessage with content that can be read again; the first was used last
+}
+
+// largeKey identifies a message. After an unclean election an offset may have another record, so time and size are included.
+type largeKey struct {
+	partition metadata.PartitionID
+	offset    int64
+	time      int64 // in ms
+	size      int
+	unstored  *message.Message // set if there is no record yet, see fanout.Fanout.PublishEarly
+}
+
+func keyOf(m *message.Message) largeKey {
+	if m.Partition == (metadata.PartitionID{}) {
+		return largeKey{unstored: m}
+	}
+	return largeKey{partition: m.Partition, offset: m.Offset, time: m.Time.UnixMilli(), size: len(m.Payload)}
+}
+
+// largeMessage is an entry of the cache.
+type largeMessage struct {
+	key     largeKey
+	stub    *message.Message // see stubOf
+	loading sync.Mutex       // held while the content is read again
+
+	// largeCache.mu guards the fields below.
+	packets  int           // largePackets that refer to it
+	topic    string        // set if it was delivered as a retained message
+	content  *content      // nil if it was dropped
+	reserved int           // bytes of memory
+	element  *list.Element // in largeCache.loaded, or nil
+}
+
+// content is a message whose user properties are encoded, so that a piece of them can be copied.
+type content struct {
+	message.Message
+	users []byte
+}
+
+// stubOf returns the part of m that is needed to keep track of its delivery.
+func stubOf(m *message.Message) *message.Message {
+	return &message.Message{Partition: m.Partition, Offset: m.Offset, Expires: m.Expires, Size: m.Size}
+}
+
+// acquire returns the entry for m and its content. The caller has to call release. acquire returns nil if m has no record, and
+// there is no memory for it.
+func (x *largeCache) acquire(m *message.Message, isRetained bool) (*largeMessage, *content) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	key := keyOf(m)
+	l := x.all[key]
+	if l == nil {
+		l = &largeMessage{key: key, stub: stubOf(m)}
+	}
+	if l.content == nil && !x.load(l, m) {
+		return nil, nil
+	}
+	if isRetained {
+		l.topic = m.Topic
+	}
+	x.all[key] = l
+	l.packets++
+	return l, l.content
+}
+
+// load sets the content of l to m, and drops other content until there is room. mu is held.
+func (x *largeCache) load(l *largeMessage, m *message.Message) bool {
+	c := &content{Message: *m}
+	c.users = c.Properties.CutUsers()
+	size := m.Size + len(c.users)
+	if l.key.unstored != nil {
+		if !x.pinned.Reserve(size) {
+			return false
+		}
+		l.content, l.reserved = c, size
+		return true
+	}
+	for !x.memory.Reserve(size) {
+		last := x.loaded.Back()
+		if last == nil { // one message may exceed the limit, so that deliveries go on
+			size = 0
+			break
+		}
+		x.drop(last.Value.(*largeMessage))
+	}
+	l.content, l.reserved, l.element = c, size, x.loaded.PushFront(l)
+	return true
+}
+
+// drop frees the content of l. mu is held.
+func (x *largeCache) drop(l *largeMessage) {
+	if l.element != nil {
+		x.loaded.Remove(l.element)
+		x.memory.Release(l.reserved)
+	} else {
+		x.pinned.Release(l.reserved)
+	}
+	l.content, l.reserved, l.element = nil, 0, nil
+}
+
+// release is called when a packet is written, or will never be. p may be nil.
+func (x *largeCache) release(p *largePacket) {
+	if p == nil {
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	p.packets--
+	if p.packets == 0 {
+		x.drop(p.largeMessage)
+		delete(x.all, p.key)
+	}
+}
+
+// use returns the content of l, or nil if it was dropped. If m is not nil, it replaces dropped content.
+func (x *largeCache) use(l *largeMessage, m *message.Message) (c *content, topic string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	switch {
+	case l.element != nil:
+		x.loaded.MoveToFront(l.element)
+	case l.content == nil && m != nil:
+		x.load(l, m)
+	}
+	return l.content, l.topic
+}
+
+var errMessageGone = &packet.Error{Reason: packet.UnspecifiedError, Detail: "a large message was deleted or replaced before the client had read it"}
+
+// contentOf returns the content of l. If it was dropped, contentOf reads it from the log or from the retained messages.
+func (s *Server) contentOf(l *largeMessage) (*content, error) {
+	l.loading.Lock()
+	defer l.loading.Unlock()
+	c, topic := s.large.use(l, nil)
+	if c != nil {
+		return c, nil
+	}
+	m, err := s.fanout.Find(l.key.partition, l.key.offset)
+	if m == nil && topic != "" {
+		m = s.config.Retained.Get(topic)
+	}
+	switch {
+	case m != nil && keyOf(m) == l.key:
+		c, _ = s.large.use(l, m)
+		return c, nil
+	case err == nil || errors.Is(err, segstore.ErrUnknownStream):
+		return nil, errMessageGone
+	}
+	return nil, err
+}
+
+// largePacket is the PUBLISH of a large message for one subscriber.
+type largePacket struct {
+	*largeMessage
+	publishFlags
+	size int // of the packet
+	at   int // its place in buffer.b
+}
+
+// newLargePacket returns the packet for m, or nil if there is no memory. The caller has to call largeCache.release.
+func (c *conn) newLargePacket(m *message.Message, delivery fanout.Delivery) *largePacket {
+	l, content := c.s.large.acquire(m, delivery.Retained)
+	if l == nil {
+		return nil
+	}
+	flags := publishFlags{qos: delivery.QoS, ids: delivery.IDs}
+	p := flags.publish(&content.Message)
+	return &largePacket{largeMessage: l, size: p.Size(c.version)}
+}
+
+// writeLarge writes a packet in pieces. While it waits for the client, it refers to one piece only.
+func (c *conn) writeLarge(p *largePacket) error {
+	piece := buffers.Get().(*buffer)
+	defer piece.free()
+	for sent := 0; sent < p.size; sent += len(piece.b) {
+		content, err := c.awaitContent(p.largeMessage)
+		if err != nil {
+			return err
+		}
+		piece.b = p.appendPiece(piece.b[:0], content, c.version, sent)
+		if len(piece.b) == 0 { // another record with the same key
+			return errMessageGone
+		}
+		if err := c.writeAll(piece.b); err != nil {
+			return err
+		}
+		c.pieceWrittenAt.Store(int64(time.Since(c.s.began)))
+	}
+	return nil
+}
+
+// awaitContent returns the content of l. While the log can't be read, it waits.
+func (c *conn) awaitContent(l *largeMessage) (*content, error) {
+	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+	for end := time.Now().Add(c.s.limits.WriteTime); ; {
+		content, err := c.s.contentOf(l)
+		switch {
+		case err == nil:
+			return content, nil
+		case errors.Is(err, errMessageGone):
+			c.s.count.deliveryMissed.Inc()
+			return nil, err
+		case time.Now().After(end) || pause.Sleep(c.ctx) != nil: // acks wait behind the packet
+			return nil, &packet.Error{Reason: packet.ServerBusy, Detail: "a large message can't be read again now: " + err.Error()}
+		}
+	}
+}
+
+// appendPiece appends up to pieceBytes of the packet to the empty dst, beginning with the byte from.
+func (p *largePacket) appendPiece(dst []byte, c *content, v packet.Version, from int) []byte {
+	parts := [3][]byte{2: c.Payload}
+	if v == packet.V5 {
+		parts[1] = c.users
+	}
+	if headSize := p.size - len(parts[1]) - len(parts[2]); from < headSize {
+		publish := p.publish(&c.Message)
+		parts[0] = publish.AppendHead(nil, v)
+	} else {
+		from -= headSize
+	}
+	for _, part := range parts {
+		skipped := min(from, len(part))
+		part, from = part[skipped:], from-skipped
+		dst = append(dst, part[:min(len(part), pieceBytes-len(dst))]...)
+	}
+	return dst
+}

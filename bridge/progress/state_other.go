@@ -1,0 +1,5 @@
+//go:build !linux
+
+package progress
+
+func stateOf(int) State { return State{} }
