@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"encoding/binary"
+	"errors"
 	"net"
 	"slices"
 	"sync"
@@ -9,14 +10,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/bridge/progress"
 	"cistern/gossip/share"
 )
 
 const (
 	// writeBatchBytes is the size from which the writer sends the responses it has encoded.
 	writeBatchBytes = 64 << 10
-	// writePartBytes is the size of the largest write. A slow client keeps its connection while it reads that much
-	// within each ServerWriteTimeout.
+	// writePartBytes is the size of the largest write.
 	writePartBytes = 256 << 10
 )
 
@@ -205,6 +206,10 @@ func (c *ServerConn) write() {
 			}
 			batch[i].release()
 		}
+		if errors.Is(err, progress.ErrStalled) {
+			c.server.limiter.Warn("connection closed: cannot send responses", "peer", c.nc.RemoteAddr(), "error", err)
+			return
+		}
 		if err != nil {
 			c.log.Debug("cannot send responses", "error", err)
 			return
@@ -234,7 +239,7 @@ func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, isLast bool) (
 	return buf[:0], c.send(net.Buffers{buf})
 }
 
-// send writes parts, in pieces of writePartBytes. Each piece has its own timeout.
+// send writes parts, in pieces of writePartBytes, and waits as long as the client makes progress.
 func (c *ServerConn) send(parts net.Buffers) error {
 	one := make(net.Buffers, 0, len(parts))
 	for len(parts) > 0 {
@@ -249,11 +254,12 @@ func (c *ServerConn) send(parts net.Buffers) error {
 		if size == 0 { // no response was due
 			continue
 		}
-		if err := c.nc.SetWriteDeadline(time.Now().Add(ServerWriteTimeout)); err != nil {
-			return err
-		}
 		write := one // WriteTo changes it
-		if _, err := write.WriteTo(c.nc); err != nil {
+		err := progress.Watch(c.nc, ServerWriteTimeout, func() error {
+			_, err := write.WriteTo(c.nc)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 	}

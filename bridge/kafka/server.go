@@ -21,8 +21,8 @@ import (
 // Limits of a server.
 const (
 	ServerIdleTimeout  = 5 * time.Minute  // without a new or pending request, before the connection is closed
-	ServerFrameTimeout = 30 * time.Second // from the header of a request to its end
-	ServerWriteTimeout = 30 * time.Second // for one write of responses
+	ServerFrameTimeout = 30 * time.Second // an incomplete request has to grow by progress.BytesMin within this time
+	ServerWriteTimeout = 30 * time.Second // a client that receives no byte of its responses for so long counts as gone
 
 	// RequestBytesMax bounds requests whose Route sets no BytesMax.
 	RequestBytesMax = 64 << 10

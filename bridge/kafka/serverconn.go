@@ -16,6 +16,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/bridge/progress"
 	"cistern/gossip/share"
 )
 
@@ -187,6 +188,9 @@ func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err er
 	if c.memory != nil {
 		c.memory.Keep() // from now on the end of the connection does not free it
 	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		c.server.limiter.Warn("connection closed: it has stopped in the middle of a request", "peer", c.nc.RemoteAddr(), "client", c.client)
+	}
 	if err == nil {
 		if err = c.serve(route, r, body); err != nil {
 			err = fmt.Errorf("%w: %s version %d: %w", ErrProtocol, r.key.Name(), r.version, err)
@@ -220,8 +224,7 @@ func (c *ServerConn) answerRaw() error {
 	if err != nil {
 		return err
 	}
-	c.nc.SetWriteDeadline(time.Now().Add(ServerWriteTimeout))
-	_, err = c.nc.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(answer))), answer...))
+	_, err = progress.Write(c.nc, append(binary.BigEndian.AppendUint32(nil, uint32(len(answer))), answer...), ServerWriteTimeout)
 	return err
 }
 
@@ -250,33 +253,36 @@ func (c *ServerConn) head() ([]byte, error) {
 }
 
 // body returns the rest of a request, in new memory: decoded records refer to it. It allocates memory for a large
-// request while the bytes arrive, and gives each part the time for a whole small one. use may be nil.
+// request while the bytes arrive. use may be nil.
 func (c *ServerConn) body(size int, use *share.Use) ([]byte, error) {
+	if size > c.in.Buffered() {
+		c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
+	}
 	var body []byte
 	for {
-		if size > c.in.Buffered() {
-			c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
-		}
 		part := min(size-len(body), max(len(body), bodyBytesFirst))
 		body = slices.Grow(body, part)[:len(body)+part]
-		if _, err := io.ReadFull(&arrivals{from: c.in, use: use}, body[len(body)-part:]); err != nil || len(body) == size {
+		if _, err := io.ReadFull(&arrivals{from: c, use: use}, body[len(body)-part:]); err != nil || len(body) == size {
 			return body, err
 		}
 	}
 }
 
-// arrivals reads from a connection, and notes the progress of a request after each arrivalBytes.
+// arrivals reads from a connection, and notes the progress of a request: for its deadline after each progress.BytesMin, and
+// for its memory after each arrivalBytes.
 type arrivals struct {
-	from  io.Reader
+	from  *ServerConn
 	use   *share.Use // may be nil
-	bytes int        // since the last note
+	bytes int        // so far
 }
 
 func (a *arrivals) Read(b []byte) (int, error) {
-	n, err := a.from.Read(b)
+	n, err := a.from.in.Read(b)
 	a.bytes += n
-	if a.use != nil && a.bytes >= arrivalBytes {
-		a.bytes = 0
+	if a.bytes%progress.BytesMin < n {
+		a.from.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
+	}
+	if a.use != nil && a.bytes%arrivalBytes < n {
 		a.use.Touch()
 	}
 	return n, err

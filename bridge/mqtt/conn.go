@@ -217,10 +217,6 @@ func (c *conn) noteOverdue(now time.Time) {
 	}
 }
 
-// progressBytes is the least progress of an incomplete packet within Limits.PacketTime. It is more than the pings of a client
-// whose packet has a wrong length.
-const progressBytes = 1 << 10
-
 // received is called when n bytes were read.
 func (k *readClock) received(now time.Time, n int, isGrown bool) {
 	switch {
@@ -233,7 +229,7 @@ func (k *readClock) received(now time.Time, n int, isGrown bool) {
 	}
 	k.lastRead = now
 	k.packetBytes += n
-	if k.packetSince.IsZero() || k.packetBytes >= progressBytes {
+	if k.packetSince.IsZero() || k.packetBytes >= progress.BytesMin {
 		k.packetSince, k.packetBytes = now, 0
 	}
 }

@@ -16,6 +16,10 @@ import (
 // ErrStalled is the error of a write without progress.
 var ErrStalled = errors.New("the peer has stopped reading, or the network has failed")
 
+// BytesMin is the least number of bytes that count as progress of an incomplete packet from a client. It is more than the pings
+// of a client whose packet has a wrong length.
+const BytesMin = 1 << 10
+
 // checks is the number of times that a write is checked within its timeout.
 const checks = 10
 

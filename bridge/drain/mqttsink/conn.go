@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/drain/recordsink"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/retry"
 )
@@ -19,9 +20,6 @@ const (
 	inBytesMax = 64 << 10
 	// outBytes is the size of the write buffer.
 	outBytes = 16 << 10
-	// slowBytes is the bandwidth, in bytes per second, below which a connection may time out while the
-	// broker still reads.
-	slowBytes = 2 << 10
 	// checkInterval is the interval between calls of checkSilence.
 	checkInterval = 5 * time.Second
 )
@@ -239,7 +237,7 @@ func (c *conn) watch() error {
 func (c *conn) checkSilence(now time.Time) (ping bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	timeout := c.sink.timing.answer + time.Duration(c.bytes/slowBytes)*time.Second
+	timeout := c.sink.timing.answer + recordsink.SendTime(c.bytes)
 	if len(c.flights) > 0 && now.Sub(c.progress) >= timeout {
 		return false, errUnanswered
 	}

@@ -28,6 +28,7 @@ type conn struct {
 
 	mu       sync.Mutex
 	waiting  map[chan answer]string // subjects of the unanswered requests
+	bytes    int                    // of the requests that wait
 	stream   *streamInfo            // nil: not read yet
 	denied   error                  // why the stream can't be used
 	subjects map[string]*subject
@@ -115,14 +116,17 @@ func (c *conn) request(ctx context.Context, m *nats.Msg, result any) error {
 	answers := make(chan answer, 2) // one from RequestMsg, one from handleError
 	c.mu.Lock()
 	c.waiting[answers] = m.Subject
+	c.bytes += len(m.Data)
+	timeout := c.sink.timing.answer + recordsink.SendTime(c.bytes)
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.waiting, answers)
+		c.bytes -= len(m.Data)
 	}()
 	go func() {
-		reply, err := c.RequestMsg(m, c.sink.timing.answer)
+		reply, err := c.RequestMsg(m, timeout)
 		answers <- answer{reply, err}
 	}()
 	select {

@@ -22,7 +22,7 @@ const (
 	GroupBytesMax   = 1 << 20
 	// ConnectTimeout bounds dialing one server, and then its greeting with TLS.
 	ConnectTimeout = 15 * time.Second
-	// AnswerTimeout bounds the wait for an answer after a request is written.
+	// AnswerTimeout bounds the wait for an answer after a request is written. See also recordsink.SendTime.
 	AnswerTimeout = 30 * time.Second
 	// ProbeInterval is the time without an answer after which the sink requests the state of the stream.
 	ProbeInterval = 30 * time.Second

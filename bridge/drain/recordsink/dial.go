@@ -5,17 +5,26 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"cistern/bridge/progress"
 )
 
 const (
 	writeBytes   = 16 << 10         // of one piece
-	writeTimeout = 30 * time.Second // for one piece
+	writeTimeout = 30 * time.Second // without progress
+
+	// slowBytes is the bandwidth, in bytes per second, below which a connection may time out while the centre still reads.
+	slowBytes = 2 << 10
 )
+
+// SendTime returns the time that unanswered bytes add to the timeout of an answer. A write returns when the kernel has its
+// bytes, which is long before they arrive on a slow uplink.
+func SendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }
 
 // Dialer dials the centre. If it is nil, a net.Dialer does.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dial connects. A write to the connection fails if 16 KiB take longer than 30 s. Write deadlines of
+// Dial connects. A write to the connection fails if it makes no progress for 30 s. Write deadlines of
 // client libraries are ignored, since a large record can take minutes on a slow uplink.
 func (d Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if d == nil {
@@ -28,7 +37,7 @@ func (d Dialer) Dial(ctx context.Context, network, address string) (net.Conn, er
 	return &chunkedConn{Conn: nc}, nil
 }
 
-// chunkedConn writes in pieces, each with its own deadline.
+// chunkedConn writes in pieces, each with its own timeout.
 type chunkedConn struct {
 	net.Conn
 	writing sync.Mutex
@@ -42,11 +51,9 @@ func (c *chunkedConn) Write(p []byte) (n int, err error) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	for n < len(p) && err == nil {
-		if err = c.Conn.SetWriteDeadline(time.Now().Add(writeTimeout)); err == nil {
-			var written int
-			written, err = c.Conn.Write(p[n:min(len(p), n+writeBytes)])
-			n += written
-		}
+		var written int
+		written, err = progress.Write(c.Conn, p[n:min(len(p), n+writeBytes)], writeTimeout)
+		n += written
 	}
 	return n, err
 }

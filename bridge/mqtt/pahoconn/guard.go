@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
@@ -45,6 +46,10 @@ type guard struct {
 	hasConnack bool   // paho has got CONNACK
 	packet     []byte // the last packet from the broker
 	unread     []byte // the part of packet that paho has not read
+	length     int    // of the body of packet, as the broker has announced it
+	received   int    // bytes of the body; below length while packet is incomplete
+
+	hasPinged atomic.Bool // paho has sent PINGREQ, see readPacket
 
 	readable context.Context // ends when a read fails
 	ended    context.CancelFunc
@@ -58,6 +63,9 @@ func newGuard(nc net.Conn, c *Client) *guard {
 
 // Write writes one whole packet.
 func (g *guard) Write(p []byte) (int, error) {
+	if len(p) > 0 && p[0] == packets.Pingreq<<4 {
+		g.hasPinged.Store(true)
+	}
 	out, err := p, g.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if err == nil && g.v5 != nil {
 		out, err = g.toV5(p)
@@ -98,8 +106,40 @@ func (g *guard) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// readPacket reads the next packet and checks it.
+// readPacket reads the next packet and checks it. On a slow link, PINGRESP may wait behind a large packet for minutes, and paho
+// would close the connection. So if a part of a packet arrives after a PINGREQ, paho gets a PINGRESP first.
 func (g *guard) readPacket() error {
+	if g.received == g.length {
+		if err := g.readHeader(); err != nil {
+			return err
+		}
+	}
+	body := g.packet[len(g.packet)-min(g.length, PacketBytesMax):]
+	for g.received < g.length {
+		var n int
+		var err error
+		if g.received < len(body) {
+			n, err = g.in.Read(body[g.received:])
+		} else {
+			n, err = g.in.Discard(min(g.length-g.received, guardBufferBytes))
+		}
+		g.received += n
+		switch {
+		case g.received == g.length:
+		case errors.Is(err, io.EOF):
+			return io.ErrUnexpectedEOF
+		case err != nil:
+			return err
+		case g.hasPinged.Swap(false):
+			g.unread = packet.AppendPingresp(nil)
+			return nil
+		}
+	}
+	return g.accept(g.packet[0], body)
+}
+
+// readHeader reads the fixed header of a packet, and makes room for its body.
+func (g *guard) readHeader() error {
 	first, err := g.in.ReadByte()
 	if err != nil {
 		return err
@@ -119,23 +159,22 @@ func (g *guard) readPacket() error {
 		g.packet = nil
 	}
 	g.packet = binary.AppendUvarint(append(g.packet[:0], first), size)
-	start := len(g.packet)
 	g.packet = append(g.packet, make([]byte, size)...)
-	if _, err := io.ReadFull(g.in, g.packet[start:]); err != nil {
-		return err
-	}
+	g.length, g.received = int(length), 0
+	return nil
+}
+
+// accept checks a complete packet, and passes it to paho.
+func (g *guard) accept(first byte, body []byte) (err error) {
 	if g.v5 != nil {
-		if g.packet, err = g.fromV5(first, g.packet[start:], size < length); err != nil {
+		if g.packet, err = g.fromV5(first, body, len(body) < g.length); err != nil {
 			return err
 		}
 		_, n := binary.Uvarint(g.packet[1:])
-		start = 1 + n
+		body = g.packet[1+n:]
 	}
-	if !g.check(first, g.packet[start:]) {
-		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", ErrProtocol, first>>4, first&0x0f, length)
-	}
-	if _, err := io.CopyN(io.Discard, g.in, int64(length-size)); err != nil {
-		return err
+	if !g.check(first, body) {
+		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", ErrProtocol, first>>4, first&0x0f, g.length)
 	}
 	g.unread = g.packet
 	if g.client.config.Answered != nil {
