@@ -279,7 +279,7 @@ func (a *Agent) openStatus() error {
 		return err
 	}
 	a.status = &status.Server{Socket: socket, HTTP: a.config.Status.HTTP, Gatherer: a, Gateway: a.otherGateway, Sets: a.sets, Log: a.log,
-		ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts(), ForgetDevice: a.ForgetDevice}
+		Hosts: a.config.Status.Hosts, ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts(), ForgetDevice: a.ForgetDevice}
 	if a.site != nil {
 		a.status.Site, a.status.Users = a.site, a.site.users
 	}

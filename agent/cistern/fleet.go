@@ -63,6 +63,7 @@ type fleetCommand struct {
 	json, wide, watch bool
 
 	serve string      // address of the web page
+	hosts []string    // further names of serve
 	login login.Files // for the web page
 }
 
@@ -88,6 +89,7 @@ func newFleet() *cobra.Command {
 	flags.BoolVar(&f.json, "json", false, "print everything as JSON")
 	wideFlag(c, &f.wide)
 	flags.StringVar(&f.serve, "serve", "", "serve the web page at this `ADDRESS`")
+	flags.StringSliceVar(&f.hosts, "hosts", nil, "the page's `NAMES` besides localhost, as for a proxy")
 	flags.StringVar(&f.login.CertFile, "cert-file", "", "the `FILE` with the page's certificate")
 	flags.StringVar(&f.login.KeyFile, "key-file", "", "the `FILE` with the certificate's key")
 	flags.StringVar(&f.login.PasswordFile, "users-file", "", "the `FILE` with the page's users")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/agent/login"
 	"cistern/agent/page"
+	"cistern/bridge/admission"
 )
 
 // headerTimeout is the time limit for the header of a browser's request.
@@ -52,6 +54,9 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 		l, url = gate.Protect(&server, l), "https://"+l.Addr().String()
 	case !isLocal:
 		return usageError("name --cert-file, --key-file and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
+	default:
+		log := slog.New(slog.NewTextHandler(c.ErrOrStderr(), nil))
+		server.Handler = admission.Hosts{Address: l.Addr().String(), Names: f.hosts}.Protect(server.Handler, "--hosts", log)
 	}
 	ctx, cancel := context.WithCancel(c.Context())
 	defer cancel()

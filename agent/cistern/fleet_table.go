@@ -36,6 +36,10 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	t.add("drained", fmt.Sprintf("%s records/s, %s/s", rateText(rates.Drained), human.Bytes(int64(rates.DrainedBytes))))
 	t.add("versions", versionCounts(v))
 	t.write(b, p)
+	if v.ReportedBy != "" {
+		b.WriteByte('\n')
+		writeLine(b, "Reported by %s.", v.ReportedBy)
+	}
 }
 
 // affectedMax is the number of gateways that are listed with a problem.

@@ -87,6 +87,9 @@ func (d *document) checkGateway(c *Config) {
 	if c.Status.HTTP != "" {
 		d.checkAddress("status.http", c.Status.HTTP, "127.0.0.1:8080")
 	}
+	for _, name := range c.Status.Hosts {
+		d.require(name != "" && !strings.ContainsAny(name, "/*: "), "status.hosts", "", "has %q; must look like \"gateway-1.plant.example\"", name)
+	}
 	f := c.Status.Files
 	hasAll, hasNone := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != "", f == login.Files{}
 	d.require(hasAll || hasNone, "status", "", "cert_file, key_file and password_file go together")

@@ -67,6 +67,7 @@ type MQTT struct {
 type Status struct {
 	Socket string        `toml:"socket"` // "" for cistern.sock in the data folder
 	HTTP   string        `toml:"http"`   // "" for none
+	Hosts  []string      `toml:"hosts"`  // further names of HTTP
 	Report time.Duration `toml:"report"` // 0: no reports
 	login.Files
 }

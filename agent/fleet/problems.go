@@ -55,11 +55,22 @@ func problems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 				continue // the dead gateway is in the list, not those that report it
 			}
 			age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
-			add(w.Warning, Affected{g.Site, g.Name, seen.Add(-age), w.Detail})
+			add(ownWarning(w.Warning), Affected{g.Site, g.Name, seen.Add(-age), w.Detail})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Problem) int { return cmp.Compare(urgency(&a.Warning), urgency(&b.Warning)) })
 	return all
+}
+
+// ownWarning returns a reported warning with the advice of this program. Anybody who may write reports could otherwise advise
+// the operator in its name, also for the warnings of other gateways. Advice for an unknown code is marked as a quotation.
+func ownWarning(w status.Warning) status.Warning {
+	if i := slices.IndexFunc(status.Warnings, func(known status.Warning) bool { return known.Code == w.Code }); i >= 0 {
+		w.Advice = status.Warnings[i].Advice
+	} else if w.Advice != "" {
+		w.Advice = "This program does not know the warning. Its report says: " + w.Advice
+	}
+	return w
 }
 
 func lastBacklog(g *Gateway) string {

@@ -116,6 +116,7 @@ func (r *Reader) View(context.Context) (View, error) {
 	if !isMeasured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, isAlive) {
 		v = r.fleet.View(now, nil, append(more, allSilent(now))...)
 	}
+	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
 	return v, nil
 }
 

@@ -12,13 +12,14 @@ import (
 // View is the state of all gateways at one moment. `cistern fleet` prints it and the web page shows it.
 // NewView makes one.
 type View struct {
-	Time     time.Time      `json:"time"`
-	Site     string         `json:"site,omitempty"`    // "" for the view of all sites, at the centre
-	Gateway  string         `json:"gateway,omitempty"` // the gateway that has made the view; "" at the centre
-	Summary  status.Summary `json:"summary"`
-	Problems []Problem      `json:"problems"` // most urgent first
-	Sites    []Site         `json:"sites"`    // sorted by name
-	Gateways []Gateway      `json:"gateways"` // sorted by site and name
+	Time       time.Time      `json:"time"`
+	Site       string         `json:"site,omitempty"`        // "" for the view of all sites, at the centre
+	Gateway    string         `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
+	ReportedBy string         `json:"reported_by,omitempty"` // at the centre: who can have written the reports
+	Summary    status.Summary `json:"summary"`
+	Problems   []Problem      `json:"problems"` // most urgent first
+	Sites      []Site         `json:"sites"`    // sorted by name
+	Gateways   []Gateway      `json:"gateways"` // sorted by site and name
 }
 
 // Problem is a warning with the gateways that have it.

@@ -4,12 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net"
 	"net/http"
 	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
-	"net/netip"
-	"strings"
 	"time"
+
+	"cistern/bridge/admission"
 )
 
 // audience is the group of clients that can reach a listener.
@@ -32,9 +31,6 @@ func (s *Server) handler(clients audience) http.Handler {
 	report := func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, NewReport(s.Gatherer.Status(), s.ReportEvery))
 	}
-	if clients == sameMachine {
-		status, report = requireLocalHost(status), requireLocalHost(report)
-	}
 	mux.HandleFunc("GET /status", withWriteDeadline(status))
 	mux.HandleFunc("GET /report", withWriteDeadline(report))
 	mux.HandleFunc("GET /health", withWriteDeadline(s.health))
@@ -44,7 +40,8 @@ func (s *Server) handler(clients audience) http.Handler {
 	}))
 	switch clients {
 	case sameMachine:
-		mux.Handle("/", requireLocalHost(s.pageHandler(clients).ServeHTTP))
+		mux.Handle("/", s.pageHandler(clients))
+		return s.requireKnownHost(mux)
 	case loggedIn:
 		mux.Handle("/", s.pageHandler(clients))
 	case dataOwner:
@@ -57,7 +54,7 @@ func (s *Server) handler(clients audience) http.Handler {
 		s.handleOrders(mux)
 		return s.requireOperator(mux)
 	default:
-		return http.MaxBytesHandler(mux, 0)
+		return s.requireKnownHost(http.MaxBytesHandler(mux, 0))
 	}
 	return mux
 }
@@ -81,22 +78,9 @@ func (s *Server) pageHandler(clients audience) http.Handler {
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
-// requireLocalHost refuses requests whose Host header is neither localhost nor a loopback
-// address. This stops DNS rebinding: a web page in a browser on this machine can make its
-// own name resolve to 127.0.0.1, but its requests still carry that name.
-func requireLocalHost(h http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		host := r.Host
-		if name, _, err := net.SplitHostPort(host); err == nil {
-			host = name
-		}
-		ip, err := netip.ParseAddr(strings.Trim(host, "[]"))
-		if host == "localhost" || err == nil && ip.IsLoopback() {
-			h(w, r)
-			return
-		}
-		writeJSON(w, http.StatusForbidden, errorBody{"use localhost or the loopback address in the URL, or the unix socket"})
-	}
+// requireKnownHost refuses requests for foreign host names: see admission.Hosts.
+func (s *Server) requireKnownHost(h http.Handler) http.Handler {
+	return admission.Hosts{Address: s.HTTP, Names: s.Hosts}.Protect(h, "hosts in [status]", s.logger())
 }
 
 // withWriteDeadline gives h writeTimeout for its response. Tails and profiles may take

@@ -54,6 +54,7 @@ type Gatherer interface {
 type Server struct {
 	Socket   string      // path of the unix socket; "" for none
 	HTTP     string      // TCP address; "" for none
+	Hosts    []string    // further names of HTTP, see admission.Hosts
 	Login    *login.Gate // of users at the TCP address; nil if clients there need none
 	Gatherer Gatherer
 	Remote   net.Listener // connections of clients that have proved to have the site's key; may be nil

@@ -237,7 +237,8 @@ func TestAccess(t *testing.T) {
 		host, path string
 		want       int
 	}{
-		{"evil.example:80", "/tail?n=-1", 403}, {"evil.example", "/status", 403}, {"evil.example", "/report", 403}, {"evil.example", "/health", 200},
+		{"evil.example:80", "/tail?n=-1", 403}, {"evil.example", "/status", 403}, {"evil.example", "/report", 403}, {"evil.example", "/health", 403},
+		{"evil.example", "/metrics", 403}, {"evil.example", "/", 403},
 		{"localhost:8080", "/tail?n=-1", 400}, {"[::1]:8080", "/tail?n=-1", 400}, {"127.0.0.1", "/status", 200},
 	} {
 		req, err := http.NewRequest("GET", local+test.path, nil)

@@ -22,7 +22,7 @@ func (l *listener) open(nc net.Conn) net.Conn {
 		nc = &encrypted{Conn: tls.Server(nc, l.tls), certs: l.certs, peer: l.certs.NewPeer()}
 	}
 	if l.config.WebSocket {
-		nc = &webSocket{Conn: nc, origins: l.config.Origins}
+		nc = &webSocket{Conn: nc, listener: &l.config}
 	}
 	return nc
 }

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/progress"
 )
@@ -25,9 +26,9 @@ import (
 // gorilla/websocket is not used, since its connections can't be read after a read deadline, and each has buffers of 8 KiB.
 // This type decodes frames in the caller's buffer.
 type webSocket struct {
-	net.Conn          // carries the frames
-	origins  []string // of web pages that may connect, besides those of this host
-	ready    bool     // the handshake is done
+	net.Conn // carries the frames
+	listener *Listener
+	ready    bool // the handshake is done
 
 	head    []byte // the first bytes of the frame header that is being read
 	frame   frame
@@ -294,9 +295,12 @@ func (w *webSocket) check(r *http.Request) (status int, refusal string) {
 // allows reports whether a request is allowed for its web page. Only browsers send an Origin header; other requests are
 // allowed.
 func (w *webSocket) allows(r *http.Request) bool {
-	origin := r.Header.Get("Origin")
-	if origin == "" || slices.Contains(w.origins, "*") || slices.ContainsFunc(w.origins, func(o string) bool { return strings.EqualFold(o, origin) }) {
+	origin, origins := r.Header.Get("Origin"), w.listener.Origins
+	if origin == "" || slices.Contains(origins, "*") || slices.ContainsFunc(origins, func(o string) bool { return strings.EqualFold(o, origin) }) {
 		return true
+	}
+	if encryptedOf(w) == nil && !(admission.Hosts{Address: w.listener.Address}).Allows(r.Host) {
+		return false
 	}
 	page, err := url.Parse(origin)
 	here, hereErr := url.Parse("//" + r.Host)

@@ -40,6 +40,7 @@ function show(view) {
   setText(page('site'), view.site ?? 'all sites')
   setText(page('summary'), view.summary.text)
   page('summary').classList.toggle('well', view.summary.well)
+  showText(page('reported-by'), view.reported_by && `Reported by ${view.reported_by}.`)
   showProblems(view)
   showGateways(view)
   showBacklog(view)
