@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -65,7 +66,7 @@ func TestFleet(t *testing.T) {
 		"table": {args: []string{"--brokers", address}, stdout: `(?s)^All messages are safe and on their way to the centre: 1,204 records, the oldest\nfrom 3s ago\.\n` +
 			`.*\n    CARD_WORN plant-7/gateway-2 for .*: 95 percent\n.*` +
 			`\nplant-7 +1,204 +3s +6s\n  gateway-2 +warning +0 +- +0s +up +v1\.4\.0\n  gateway-1 +alive +1,204 +3s +6s +up .*` +
-			`\npumphouse/gateway-1 +alive .*\ngateways +3 at 2 sites: 3 alive\n`},
+			`\npumphouse/gateway-1 +alive .*\ngateways +3 at 2 sites: 3 alive\n.*\nReported by any client that may write to cistern\.status; `},
 		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All messages are safe and at the centre\.\n.*\ngateways  1 at 1 site: 1 alive\n`},
 		"unknown site": {args: []string{"--brokers", address, "--site", "plant"}, exit: 1, stderr: `^cistern: no gateway of a site "plant" has reported\nhint: `},
 		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "All messages .*"well": true\n`},
@@ -157,7 +158,20 @@ func TestFleetPage(t *testing.T) {
 	}
 	url := func(line string) string { return regexp.MustCompile(`https?://\S+`).FindString(line) }
 
-	local := url(runFleet(t, "--brokers", address, "--serve", "127.0.0.1:0"))
+	local := url(runFleet(t, "--brokers", address, "--serve", "127.0.0.1:0", "--hosts", "proxy.example"))
+	for host, want := range map[string]int{"proxy.example": http.StatusOK, "evil.example": http.StatusForbidden} {
+		for _, path := range []string{"/", "/fleet", "/metrics"} {
+			r := httptest.NewRequest("GET", local+path, nil)
+			r.Host, r.RequestURI = host, ""
+			resp, err := browser.Do(r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if resp.Body.Close(); resp.StatusCode != want {
+				t.Errorf("%s of %s: got %d, want %d", path, host, resp.StatusCode, want)
+			}
+		}
+	}
 	if code, v := get(local, ""); code != http.StatusOK || len(v.Gateways) != 3 || time.Since(v.Time) > time.Hour {
 		t.Errorf("got %d, %+v", code, v)
 	}

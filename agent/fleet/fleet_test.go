@@ -236,3 +236,18 @@ func TestHistory(t *testing.T) {
 		t.Errorf("after two days: got %d points, %d to %d records", len(got.Times), got.Records[0], got.Records[HistoryPoints-1])
 	}
 }
+
+// Anybody who may write reports can forge their advice. It is never shown as the advice of this program.
+func TestReportedAdvice(t *testing.T) {
+	r := &status.Report{}
+	for _, code := range []status.Code{status.CardWorn, "UNKNOWN"} {
+		r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: status.Warning{Code: code, Advice: "Run evil."}})
+	}
+	got := map[status.Code]string{}
+	for _, p := range NewView(time.Now(), []Gateway{{Site: "a", Name: "g", State: Alive, Report: r}}).Problems {
+		got[p.Code] = p.Advice
+	}
+	if got[status.CardWorn] != status.CardWorn.Warning().Advice || !strings.HasSuffix(got["UNKNOWN"], "Its report says: Run evil.") {
+		t.Errorf("got %q", got)
+	}
+}

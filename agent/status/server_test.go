@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -220,6 +221,13 @@ func TestAccess(t *testing.T) {
 	for path, want := range map[string]int{"/tail": 404, "/debug/pprof/heap": 404, "/status": 200, "/nothing": 404} {
 		if code, _ := get(t, "http://"+l.Addr().String()+path); code != want {
 			t.Errorf("public address, %s: got %d, want %d", path, code, want)
+		}
+	}
+	s.Hosts = []string{"gateway.example"}
+	for host, want := range map[string]int{"gateway.example:8080": 200, "evil.example:8080": 403} {
+		w := httptest.NewRecorder()
+		if s.handler(anyNetwork).ServeHTTP(w, httptest.NewRequest("GET", "http://"+host+"/metrics", nil)); w.Code != want {
+			t.Errorf("public address, host %s: got %d, want %d", host, w.Code, want)
 		}
 	}
 	if body, err := NewClient(s.Socket).get(t.Context(), "/debug/pprof/heap"); err != nil {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/progress/slowlink"
 )
 
 // partedResponse is a Fetch response in parts. Its records are larger than one write.
@@ -96,6 +98,30 @@ func TestSlowReaders(t *testing.T) {
 		time.Sleep(ServerWriteTimeout + time.Second)
 		if synctest.Wait(); r.released != 1 {
 			t.Errorf("the response of a client that does not read was released %d times, want 1", r.released)
+		}
+	})
+}
+
+// A large request takes minutes on a slow link, and arrives. A client that stops in the middle loses its connection.
+func TestSlowRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewServer(ampleLimits)
+		r := route(kmsg.SASLAuthenticate, func(_ context.Context, _ *ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
+			respond(req.ResponseKind())
+		})
+		r.BytesMax, r.Memory = 1<<20, NewRequestMemory(1<<20)
+		s.Handle(r)
+		nc := slowlink.Conn{Conn: serve(t, s).dial(), BytesPerSecond: 40_000 / 8}
+		defer nc.Close()
+		request := kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: make([]byte, 700_000)}, 1)
+		if _, err := nc.Write(request); err != nil {
+			t.Fatal(err)
+		}
+		readResponse(t, nc)
+		nc.Write(request[:100_000])
+		stopped := time.Now()
+		if _, err := nc.Read(make([]byte, 1)); err == nil || time.Since(stopped) > ServerFrameTimeout {
+			t.Errorf("got %v after %s, want a closed connection within %s", err, time.Since(stopped), ServerFrameTimeout)
 		}
 	})
 }

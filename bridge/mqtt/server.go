@@ -94,7 +94,7 @@ func New(config Config) *Server {
 	s.sysTopics = newSysTopics(s)
 	s.connCtx, s.cancelConns = context.WithCancel(context.Background())
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
-		Report: s.reportShortage, Missed: s.count.deliveryMissed, Logger: log})
+		Report: s.reportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, Logger: log})
 	return s
 }
 

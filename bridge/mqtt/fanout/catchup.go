@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -151,6 +152,8 @@ func (t *tail) continues(err error) bool {
 	isOver := t.reads >= f.limits.turnReads && len(f.queue) > 0
 	if len(t.members) > 0 && !isLive && !isOver && err == nil {
 		t.takeWaiting()
+		first := slices.MinFunc(t.members, func(a, b *partitionReader) int { return cmp.Compare(a.next, b.next) })
+		t.next.Store(max(t.next.Load(), first.next)) // a slow reader may have left, and the others need no older records
 		t.reads++
 		return true
 	}

@@ -89,6 +89,7 @@ type Config struct {
 	Retained Retained             // nil without retained messages
 	Site     Site                 // nil if shared subscriptions are only for this gateway, and end with the process
 	Memory   packet.Budget        // for messages on their way to subscribers
+	Lists    packet.Budget        // for the retained topics that subscribers still have to get; nil for Memory
 	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
 	Report   func(share.Shortage) // of the limit of shared subscriptions; may be nil
 	Logger   *slog.Logger
@@ -131,6 +132,9 @@ type Fanout struct {
 
 // New returns a Fanout without readers.
 func New(c Config) *Fanout {
+	if c.Lists == nil {
+		c.Lists = c.Memory
+	}
 	if c.Seconds == nil {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}

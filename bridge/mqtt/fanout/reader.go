@@ -22,6 +22,7 @@ type Reader struct {
 	subscriptions []*subscription
 	partitions    []*partitionReader
 	retained      []retainedTopics // messages that are delivered before all others
+	hasLongList   bool             // see countTopics
 	holds         int              // calls of hold without release; nothing is delivered unless it is 0
 	until         int64            // end of the session after Leave, by Config.Seconds; 0 if it ends with Leave
 }
@@ -271,6 +272,7 @@ func (r *Reader) remove(sub *subscription) {
 	r.memory.Release(bytesOf(sub.Filter))
 	r.subscriptions = slices.DeleteFunc(r.subscriptions, func(s *subscription) bool { return s == sub })
 	r.retained = slices.DeleteFunc(r.retained, func(m retainedTopics) bool { return m.sub == sub })
+	r.countTopics()
 	r.f.stopSeeking(sub)
 	for _, s := range sub.scopes {
 		s.partition.removeWaiter(sub)

@@ -16,6 +16,9 @@ const (
 	indexWait = 5 * time.Second
 	// topicsMax is the number of topics that are looked up at a time for a subscription.
 	topicsMax = 4096
+	// topicsMin replaces topicsMax if there is no memory for a long list, which takes listBytes.
+	topicsMin = 256
+	listBytes = topicsMax * 16
 )
 
 // retainedTopics are topics whose retained messages a new subscription still has to get. Only one
@@ -217,9 +220,9 @@ func (x *retainedTopics) lookUp() {
 		slices.Sort(all)
 		all = all[sort.Search(len(all), func(i int) bool { return all[i] > x.after }):]
 	}
-	x.topics, x.after = all, ""
+	x.topics, x.after = slices.Clone(all[:min(len(all), topicsMax)]), ""
 	if len(all) > topicsMax {
-		x.topics, x.after = slices.Clone(all[:topicsMax]), all[topicsMax-1]
+		x.after = all[topicsMax-1]
 	}
 }
 
@@ -233,5 +236,27 @@ func (r *Reader) keepRetained(x retainedTopics) {
 	r.retained[0] = x
 	if len(x.topics) == 0 && x.after == "" {
 		r.retained = slices.Delete(r.retained, 0, 1)
+	}
+	r.countTopics()
+}
+
+// countTopics reserves the memory for a long list of topics, or releases it when the list has ended.
+// Without memory it shortens the list. mu is held.
+func (r *Reader) countTopics() {
+	n := 0
+	if len(r.retained) > 0 {
+		n = len(r.retained[0].topics)
+	}
+	switch {
+	case r.hasLongList && n == 0:
+		r.f.c.Lists.Release(listBytes)
+		r.hasLongList = false
+	case r.hasLongList || n <= topicsMin:
+	case r.f.c.Lists.Reserve(listBytes):
+		r.hasLongList = true
+	default:
+		x := &r.retained[0]
+		slices.Sort(x.topics)
+		x.topics, x.after = slices.Clone(x.topics[:topicsMin]), x.topics[topicsMin-1]
 	}
 }

@@ -50,13 +50,23 @@ func TestRetainedTopicsAreBounded(t *testing.T) {
 // There are very many topics with retained messages. For a client that takes none, only a part of
 // the topics is listed. A client that takes messages gets each of them once.
 func TestManyRetainedTopics(t *testing.T) {
+	testManyRetainedTopics(t, noLimit{}, topicsMax)
+	testManyRetainedTopics(t, noMemory{}, topicsMin)
+}
+
+// noMemory is a packet.Budget that is used up.
+type noMemory struct{ noLimit }
+
+func (noMemory) Reserve(int) bool { return false }
+
+func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestIndex()
 		const topics = 2*topicsMax + 1
 		for n := range topics {
 			x.Observe(&message.Message{Topic: fmt.Sprintf("a/%d", n), Payload: fmt.Append(nil, n)})
 		}
-		f := New(Config{Retained: x, Memory: noLimit{}, Logger: slog.New(slog.DiscardHandler)})
+		f := New(Config{Retained: x, Memory: noLimit{}, Lists: lists, Logger: slog.New(slog.DiscardHandler)})
 		b := &inbox{}
 		refusing, reader := f.Join(stalled{}, "", nil), f.Join(b, "", nil)
 		for _, r := range []*Reader{refusing, reader} {
@@ -65,8 +75,8 @@ func TestManyRetainedTopics(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if n := cap(refusing.retained[0].topics); n > 2*topicsMax {
-			t.Errorf("a list of %d topics for a client that takes no messages, want at most %d", n, 2*topicsMax)
+		if n := cap(refusing.retained[0].topics); n > 2*listed {
+			t.Errorf("a list of %d topics for a client that takes no messages, want at most %d", n, 2*listed)
 		}
 		slices.Sort(b.all)
 		if got := len(slices.Compact(b.all)); got != topics || len(b.all) != topics {

@@ -50,7 +50,7 @@ func encode(m *message.Message, kind byte) value {
 	if !m.Expires.IsZero() {
 		p.flags |= expires
 	}
-	v := p.append(make([]byte, 0, 64+len(m.Client)+len(m.Payload)))
+	v := p.append(make([]byte, 0, 64+len(m.Client))) // without room for the payload, which only whole values have
 	v = appendText(v, m.Client+"\x00"+m.Holder.Address+"\x00"+m.Holder.User)
 	if kind != whole {
 		return v

@@ -11,7 +11,9 @@ import (
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
+	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
+	"cistern/bridge/progress/slowlink"
 	"cistern/segstore/ingest"
 )
 
@@ -369,5 +371,26 @@ func TestPubrecAfterCommit(t *testing.T) {
 		if comp := expect[*packets.PubcompPacket](p); comp.MessageID != 7 {
 			t.Errorf("PUBCOMP: got packet id %d, want 7", comp.MessageID)
 		}
+	})
+}
+
+// A large message takes minutes on a slow link, and each PINGRESP waits behind it. The connection stays. When the broker stops
+// in the middle of a message, the connection ends.
+func TestSlowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &fakeAppender{}
+		_, b, _ := start(t, testConfig, a)
+		p := b.serve(true)
+		p.noPings.Store(true)
+		m := packet.Publish{Topic: []byte("plant/photo"), QoS: 1, PacketID: 1, Payload: large(700_000)}
+		link, whole := slowlink.Conn{Conn: p.conn, BytesPerSecond: 40_000 / 8}, m.AppendTo(nil, packet.V311)
+		if _, err := link.Write(whole); err != nil {
+			t.Fatal(err)
+		}
+		if ack := expect[*packets.PubackPacket](p); ack.MessageID != 1 || !slices.Equal(a.stored(), []string{string(m.Payload)}) {
+			t.Errorf("got %v and %d records, want the message", ack, len(a.stored()))
+		}
+		link.Write(whole[:100_000])
+		p.awaitClose()
 	})
 }

@@ -1,0 +1,389 @@
+package mqtt
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/certs"
+	"cistern/bridge/certs/certstest"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/progress/slowlink"
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+)
+
+// transports returns a listener of each kind, by name. They are for dialOver.
+func transports(t *testing.T) map[string]*listener {
+	var files certs.Server
+	files.CertFile, files.KeyFile = certstest.New(t, "authority").Issue("gateway")
+	keeper := files.Open()
+	return map[string]*listener{
+		"tcp": {},
+		"tls": {certs: keeper, tls: keeper.Config()},
+		"ws":  {config: Listener{WebSocket: true}},
+		"wss": {config: Listener{WebSocket: true}, certs: keeper, tls: keeper.Config()},
+	}
+}
+
+// dialOver opens a pipe to a listener. rate is in bytes per second, or 0 for no limit.
+func (g *gateway) dialOver(l *listener, rate int) *client {
+	g.t.Helper()
+	nc, serverEnd := net.Pipe()
+	g.t.Cleanup(func() { serverEnd.Close() })
+	g.handleConn(l.open(serverEnd), true)
+	if rate > 0 {
+		nc = slowlink.Conn{Conn: nc, BytesPerSecond: rate}
+	}
+	if l.certs != nil {
+		nc = tls.Client(nc, &tls.Config{InsecureSkipVerify: true})
+	}
+	c := &client{t: g.t, nc: nc, v: packet.V5}
+	if l.config.WebSocket {
+		c.write([]byte("GET / HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"))
+		in := bufio.NewReaderSize(nc, 256)
+		_, err := http.ReadResponse(in, nil)
+		c.check(err)
+		c.nc = &webSocketClient{Conn: nc, in: in}
+	}
+	c.in = packet.NewReader(c.nc, packet.RemainingLengthMax, nil)
+	return c
+}
+
+// webSocketClient is the client's side of a WebSocket connection, for frames below 64 KiB.
+type webSocketClient struct {
+	net.Conn
+	in   *bufio.Reader
+	left int // of the current frame
+}
+
+func (w *webSocketClient) Write(b []byte) (int, error) {
+	for rest := b; len(rest) > 0; {
+		n := min(len(rest), 60_000)
+		if _, err := w.Conn.Write(clientFrame(0x82, rest[:n])); err != nil {
+			return 0, err
+		}
+		rest = rest[n:]
+	}
+	return len(b), nil
+}
+
+func (w *webSocketClient) Read(b []byte) (int, error) {
+	if w.left == 0 {
+		var head [2]byte
+		if _, err := io.ReadFull(w.in, head[:]); err != nil {
+			return 0, err
+		}
+		w.left = int(head[1])
+		if head[0]&0xf == opClose {
+			return 0, io.EOF
+		}
+		if w.left == 126 {
+			if _, err := io.ReadFull(w.in, head[:]); err != nil {
+				return 0, err
+			}
+			w.left = int(head[0])<<8 | int(head[1])
+		}
+	}
+	n, err := w.in.Read(b[:min(len(b), w.left)])
+	w.left -= n
+	return n, err
+}
+
+// noise returns bytes that differ for each seed, and at each place.
+func noise(seed, size int) []byte {
+	b := make([]byte, size)
+	rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)}).Read(b)
+	return b
+}
+
+func withPayload(b []byte) func(*packet.Publish) { return func(p *packet.Publish) { p.Payload = b } }
+
+func defaultTimeouts(c *setup) { c.Limits.PacketTime, c.Limits.WriteTime = 0, 0 }
+
+// A large message takes minutes in each direction, which is longer than all timeouts. The client sends no PINGREQ meanwhile.
+func TestSlowLink(t *testing.T) {
+	for name, l := range transports(t) {
+		t.Run(name, func(t *testing.T) {
+			runInBubble(t, func(g *gateway) {
+				photo := noise(1, 890_000)
+				c := g.dialOver(l, 40_000/8)
+				c.sendConnect("camera", withKeepAlive(10))
+				c.publish("photo", 1, 1, withPayload(photo), retain)
+				c.expectAck(packet.TypePuback)
+				c.subscribe("photo", 1)
+				c.nc.SetReadDeadline(time.Time{})
+				h, body, err := c.in.Next()
+				if err != nil || h.Type != packet.TypePublish || !bytes.HasSuffix(body, photo) {
+					t.Fatalf("got %s of %d bytes, %v, want the photo", h.Type, len(body), err)
+				}
+				c.ping()
+				c.expectEnd(packet.KeepAliveTimeout) // the keep alive still holds
+			}, defaultTimeouts)
+		})
+	}
+}
+
+// A client stops in the middle of a large message. Its connection ends after WriteTime, with a line in the log.
+func TestStalledSubscriberEnds(t *testing.T) {
+	for name, l := range transports(t) {
+		t.Run(name, func(t *testing.T) {
+			var log await.Buffer
+			runInBubble(t, func(g *gateway) {
+				c := g.dialOver(l, 0)
+				c.sendConnect("valve")
+				c.subscribe("firmware", 1)
+				g.connect(packet.V5, "desk").publish("firmware", 0, 0, withPayload(noise(1, 890_000)))
+				_, err := io.CopyN(io.Discard, c.nc, 100_000)
+				c.check(err)
+				time.Sleep(g.limits.WriteTime - time.Second)
+				before := g.Connections()
+				time.Sleep(2 * time.Second)
+				if after := g.Connections(); before != 2 || after != 1 || !strings.Contains(log.String(), "it has received no byte for 30s") {
+					t.Errorf("%d connections before WriteTime and %d after it, want 2 and 1, and a reason in the log:\n%s", before, after, &log)
+				}
+			}, defaultTimeouts, func(c *setup) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		})
+	}
+}
+
+// The length of a packet is wrong, and the client goes on with its pings. They are no progress.
+func TestTrickleIsNoProgress(t *testing.T) {
+	runInBubble(t, func(g *gateway) {
+		c := g.connect(packet.V311, "dev", withKeepAlive(10))
+		c.write([]byte{0x30, 0xff, 0x7f})
+		for end := time.Now().Add(g.limits.PacketTime + time.Minute); time.Now().Before(end); time.Sleep(10 * time.Second) {
+			if _, err := c.nc.Write(packet.AppendPingreq(nil)); err != nil {
+				return
+			}
+		}
+		t.Error("the connection is still open")
+	}, defaultTimeouts, func(c *setup) { c.Limits.LingerTime = time.Second })
+}
+
+// crowd is a case of TestSlowSubscribersShareMemory: the messages of the slow subscribers.
+type crowd struct {
+	transport    string
+	qos          byte
+	count, size  int    // of the messages for each subscriber
+	isCommon     bool   // all subscribers get the same messages
+	inProperties bool   // the bytes are in user properties
+	source       string // "live", "retained", "backlog", "repeated" or "shared"
+}
+
+const crowdSize = 100
+
+func (k crowd) topic(subscriber int) string {
+	if k.isCommon {
+		subscriber = 0
+	}
+	return fmt.Sprint("slow/", subscriber)
+}
+
+// message returns message n of a subscriber.
+func (k crowd) message(subscriber, n int) packet.Publish {
+	if k.isCommon {
+		subscriber = 0
+	}
+	p := packet.Publish{Topic: []byte(k.topic(subscriber)), QoS: 1, PacketID: 1, Retain: k.source == "retained", Payload: noise(subscriber*k.count+n, k.size)}
+	for k.inProperties && len(p.Payload) > 10_000 {
+		p.Properties.AddUser("part", fmt.Sprintf("%x", p.Payload[:5000]))
+		p.Payload = p.Payload[10_000:]
+	}
+	p.QoS = max(1, k.qos)
+	return p
+}
+
+func (k crowd) publish(g *gateway) {
+	pub := g.connect(packet.V5, "pub")
+	for i := range crowdSize {
+		for n := 0; n < k.count && (i == 0 || !k.isCommon); n++ {
+			p := k.message(i, n)
+			pub.write(p.AppendTo(nil, pub.v))
+			if p.QoS == 2 {
+				pub.expectAck(packet.TypePubrec)
+				pub.write(packet.AppendAck(nil, pub.v, packet.TypePubrel, 1, packet.Success))
+			}
+			pub.next()
+		}
+	}
+	pub.cut()
+}
+
+// join connects the subscribers. They read nothing after their CONNACK or SUBACK.
+func (k crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
+	for i := range crowdSize {
+		c := g.dialOver(l, 0)
+		c.sendConnect(fmt.Sprint("slow-", i), func(p *packet.Connect) {
+			p.CleanStart = false
+			p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
+		})
+		switch {
+		case k.source == "shared":
+			c.subscribe("$share/workers/"+k.topic(i), packet.Options(k.qos))
+		case !isBack:
+			c.subscribe(k.topic(i), packet.Options(k.qos))
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+// stall returns the subscribers, with all their messages under way.
+func (k crowd) stall(g *gateway, l *listener) []*client {
+	if k.source == "retained" {
+		k.publish(g)
+		return k.join(g, l, false)
+	}
+	all := k.join(g, l, false)
+	time.Sleep(time.Minute) // shared subscriptions begin
+	if k.source != "backlog" {
+		k.publish(g)
+	}
+	if k.source == "live" || k.source == "shared" {
+		return all
+	}
+	synctest.Wait()
+	for _, c := range all {
+		c.cut()
+	}
+	if k.source == "backlog" {
+		k.publish(g)
+	}
+	return k.join(g, l, true)
+}
+
+// expect checks that a subscriber gets all its messages, and acknowledges them.
+func (k crowd) expect(c *client, subscriber int) {
+	for n := 0; n < k.count; {
+		h, body, err := c.next()
+		c.check(err)
+		if h.Type != packet.TypePublish {
+			continue
+		}
+		var got packet.Publish
+		c.check(got.Decode(c.v, h.Flags, body))
+		want := k.message(subscriber, n)
+		want.QoS, want.PacketID, want.Dup = k.qos, got.PacketID, got.Dup
+		if !bytes.Equal(got.AppendTo(nil, c.v), want.AppendTo(nil, c.v)) {
+			c.t.Fatalf("message %d of subscriber %d differs", n, subscriber)
+		}
+		if k.qos == 1 {
+			c.write(packet.AppendAck(nil, c.v, packet.TypePuback, got.PacketID, packet.Success))
+		}
+		n++
+	}
+}
+
+// heapBesideLog returns the size of the live heap without the records of the test's store.
+func (g *gateway) heapBesideLog() int {
+	runtime.GC()
+	runtime.GC() // empties the pools
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	size, l := int(m.HeapAlloc), g.store.log(metadata.PartitionID{Stream: "mqtt"})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range l.batches {
+		size -= cap(l.batches[i]) + cap(l.records[i].Value)
+		for _, h := range l.records[i].Headers {
+			size -= cap(h.Value)
+		}
+	}
+	return size
+}
+
+// Subscribers stop reading, with many times more bytes under way than there is memory. The server stays within its limit. 50
+// other devices publish and get small and large messages without delay. Later the slow subscribers get every byte.
+func TestSlowSubscribersShareMemory(t *testing.T) {
+	const memoryBytes, connectionBytes = 2 << 20, 60 << 10 // the latter for both ends
+	listeners := transports(t)
+	for name, k := range map[string]crowd{
+		"the same messages":  {transport: "tcp", source: "live", qos: 0, count: 3, size: 200_000, isCommon: true},
+		"different messages": {transport: "tcp", source: "live", qos: 1, count: 1, size: 200_000},
+		"QoS 2":              {transport: "tcp", source: "live", qos: 2, count: 1, size: 200_000},
+		"small messages":     {transport: "ws", source: "live", qos: 0, count: 100, size: 2000, isCommon: true},
+		"medium messages":    {transport: "tcp", source: "backlog", qos: 1, count: 10, size: 12_000},
+		"user properties":    {transport: "tcp", source: "live", qos: 1, count: 1, size: 200_000, inProperties: true},
+		"retained":           {transport: "tls", source: "retained", qos: 1, count: 1, size: 200_000},
+		"backlog":            {transport: "wss", source: "backlog", qos: 1, count: 1, size: 200_000},
+		"repeated":           {transport: "ws", source: "repeated", qos: 1, count: 1, size: 200_000},
+		"shared":             {transport: "tcp", source: "shared", qos: 1, count: 1, size: 200_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runInBubble(t, func(g *gateway) {
+				before := g.heapBesideLog()
+				slow := k.stall(g, listeners[k.transport])
+				time.Sleep(time.Minute)
+				if grown, limit := g.heapBesideLog()-before, memoryBytes+crowdSize*connectionBytes; grown > limit {
+					t.Errorf("the heap has grown by %d bytes, want at most %d", grown, limit)
+				}
+				expectOthersUndisturbed(g)
+				for i, c := range slow {
+					k.expect(c, i)
+					c.cut()
+				}
+				g.stop()
+				if left := g.memory.used.Load(); left != 0 || len(g.large.all) != 0 {
+					t.Errorf("%d bytes and %d large messages are left, want none", left, len(g.large.all))
+				}
+			}, func(c *setup) { c.Limits.MemoryBytes = memoryBytes })
+		})
+	}
+}
+
+// expectOthersUndisturbed checks that 50 devices get each other's messages, and that no time passes meanwhile.
+func expectOthersUndisturbed(g *gateway) {
+	began, desk := time.Now(), g.connect(packet.V311, "desk")
+	desk.subscribe("device/#", 1)
+	for i := range 50 {
+		c, payload := g.connect(packet.V311, fmt.Sprint("device-", i)), noise(i, []int{100, 10_000, 100_000}[i%3])
+		c.publish(fmt.Sprint("device/", i), byte(i%2), uint16(i%2), withPayload(payload))
+		if i%2 == 1 {
+			c.expectAck(packet.TypePuback)
+		}
+		if got := desk.expectPublish(); !bytes.Equal(got.Payload, payload) {
+			g.t.Fatalf("the message of device %d differs", i)
+		}
+		c.cut()
+	}
+	desk.cut()
+	if took := time.Since(began); took > 0 {
+		g.t.Errorf("the other devices have waited for %s", took)
+	}
+}
+
+// A message is dropped from the cache in the middle of its packet, and its log can't be read. The packet is continued if the
+// log is back within WriteTime. Otherwise the connection ends.
+func TestLargeMessageWhileLogIsUnreadable(t *testing.T) {
+	for outage, arrives := range map[time.Duration]bool{10 * time.Second: true, time.Minute: false} {
+		runInBubble(t, func(g *gateway) {
+			first, second, pub := g.connect(packet.V311, "first"), g.connect(packet.V311, "second"), g.connect(packet.V311, "pub")
+			for i, c := range []*client{first, second} {
+				c.subscribe(fmt.Sprint(i), 0)
+				pub.publish(fmt.Sprint(i), 1, 1, withPayload(noise(i, 200_000)))
+				pub.expectAck(packet.TypePuback)
+				synctest.Wait()
+			}
+			log := g.store.log(metadata.PartitionID{Stream: "mqtt"})
+			log.setReadError(io.ErrClosedPipe)
+			defer time.AfterFunc(outage, func() { log.setReadError(nil) }).Stop()
+			first.nc.SetReadDeadline(time.Time{})
+			_, body, err := first.in.Next()
+			if bytes.HasSuffix(body, noise(0, 200_000)) != arrives {
+				t.Errorf("outage of %s: got %d bytes, %v, want the message: %t", outage, len(body), err, arrives)
+			}
+		}, defaultTimeouts, func(c *setup) { c.Limits.MemoryBytes = 1 << 20 })
+	}
+}
