@@ -16,7 +16,7 @@ type deliveries struct {
 	reader   *fanout.Reader
 	queue    []queued
 	bytes    int                // size of the messages in queue
-	own      int                // the part of bytes that is not in Server.large
+	own      int                // memory of queue, without the messages that it shares
 	reserved int                // from memory.queues, see reserve
 	isBehind bool               // Deliver has refused a message, so the reader has to be resumed
 	resumeAt int                // the length of queue at which it is resumed
@@ -38,12 +38,19 @@ type queued struct {
 	message  *message.Message // only a stub if large is set
 	delivery fanout.Delivery
 	large    *largePacket // nil if the message is copied to the output
+	isCommon bool         // the message is counted once for all queues that have it
 }
 
-// ownBytes returns the memory that q takes beside Server.large.
+// queuedBytes is the size of a queued, with the spare capacity of its queue.
+const queuedBytes = 96
+
+// ownBytes returns the memory of q that is counted for its subscriber.
 func (q *queued) ownBytes() int {
-	if q.large != nil {
+	switch {
+	case q.large != nil:
 		return message.Overhead
+	case q.isCommon:
+		return queuedBytes
 	}
 	return q.message.Size
 }
@@ -77,8 +84,9 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 // newQueued reserves the memory for a delivery. If the subscriber has nothing to send, it fails only for a message without a
 // record. The mutex is held.
 func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued, ok bool) {
-	if m.Size <= copiedBytesMax && c.reserve(m.Size) {
-		return queued{message: m, delivery: delivery}, true
+	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one usually leaves at once
+	if m.Size <= copiedBytesMax && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
+		return q, true
 	}
 	if m.Size <= freeBytes || !c.reserve(message.Overhead) {
 		return q, false
@@ -88,6 +96,23 @@ func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued
 		return q, false
 	}
 	return queued{message: p.stub, delivery: delivery, large: p}, true
+}
+
+// holdCommon counts one more queue with m. The first one reserves its memory, and holdCommon returns false if there is none.
+// One goroutine offers a message to all subscribers.
+func (s *Server) holdCommon(m *message.Message) bool {
+	if m.Queues.Add(1) > 1 || s.memory.queues.Reserve(m.Size) {
+		return true
+	}
+	m.Queues.Add(-1)
+	return false
+}
+
+// releaseCommon is called when q leaves its queue.
+func (s *Server) releaseCommon(q *queued) {
+	if q.isCommon && q.message.Queues.Add(-1) == 0 {
+		s.memory.queues.Release(q.message.Size)
+	}
 }
 
 // freeBytes is the size of queue and output for which a subscriber reserves no memory. So its deliveries go on when slow
@@ -115,6 +140,7 @@ func (c *conn) releaseDeliveries() {
 	d := c.deliveries
 	for _, q := range d.queue {
 		c.s.large.release(q.large)
+		c.s.releaseCommon(&q)
 	}
 	c.s.memory.queues.Release(d.reserved + d.aliasBytes)
 	c.deliveries = nil
@@ -145,9 +171,17 @@ func (c *conn) fillOutput() {
 		if q.delivery.QoS > 0 && len(d.unacked) >= c.clientLimits.receiveMaximum {
 			break
 		}
-		d.keepShared(q, c.send(q))
+		hasMemory := !q.isCommon || c.reserve(q.message.Size)
+		if !hasMemory && c.unwritten() > 0 && c.unwritten()+q.message.Size > freeBytes {
+			break
+		}
 		d.bytes -= q.message.Size
 		d.own -= q.ownBytes()
+		c.s.releaseCommon(&q)
+		if !hasMemory && q.message.Size > freeBytes {
+			q.large = c.newLargePacket(q.message, q.delivery)
+		}
+		d.keepShared(q, c.send(q))
 		d.queue[moved] = queued{}
 		moved++
 	}

@@ -98,7 +98,7 @@ func (x *largeCache) acquire(m *message.Message, isRetained bool) (*largeMessage
 
 // load sets the content of l to m, and drops other content until there is room. mu is held.
 func (x *largeCache) load(l *largeMessage, m *message.Message) bool {
-	c := &content{Message: *m}
+	c := &content{Message: message.Message{Topic: m.Topic, Payload: m.Payload, Expires: m.Expires, Properties: m.Properties}}
 	c.users = c.Properties.CutUsers()
 	size := m.Size + len(c.users)
 	if l.key.unstored != nil {

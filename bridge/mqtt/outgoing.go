@@ -49,9 +49,10 @@ func (c *conn) release(id uint16) {
 }
 
 // isOutputFull reports whether further deliveries have to wait. The mutex is held.
-func (c *conn) isOutputFull() bool {
-	return c.output.total()+c.deliveries.held.total() >= deliverHigh
-}
+func (c *conn) isOutputFull() bool { return c.unwritten() >= deliverHigh }
+
+// unwritten returns the size of the packets that are not written yet. The mutex is held.
+func (c *conn) unwritten() int { return c.output.total() + c.deliveries.held.total() }
 
 // sendHeld saves the session and sends the held packets, until there are none. If the connection ends before, the next one
 // repeats them.

@@ -152,7 +152,7 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 
 // canRepeat reports whether there is room in the output and in memory for a delivery. The mutex is held.
 func (c *conn) canRepeat() bool {
-	return c.output.total()+c.deliveries.held.total() == 0 || !c.isOutputFull() && c.reserve(freeBytes)
+	return c.unwritten() == 0 || !c.isOutputFull() && c.reserve(freeBytes)
 }
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is

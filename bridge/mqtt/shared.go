@@ -38,10 +38,7 @@ func (d *deliveries) keepShared(q queued, id uint16) {
 	if d.shared == nil {
 		d.shared = map[uint16]queued{}
 	}
-	if q.large == nil {
-		q.message = stubOf(q.message)
-	}
-	d.shared[id] = queued{message: q.message, delivery: q.delivery}
+	d.shared[id] = queued{message: stubOf(q.message), delivery: q.delivery}
 }
 
 // endShared removes a delivery that the client has acknowledged.

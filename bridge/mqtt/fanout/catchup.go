@@ -1,7 +1,7 @@
 package fanout
 
 import (
-	"cmp"
+	"math"
 	"slices"
 	"time"
 )
@@ -141,6 +141,25 @@ func (t *tail) takeWaiting() {
 	})
 }
 
+// skipToMembers is called after a member of a catch-up tail has refused a record. It skips the
+// records that no other member needs, and returns false if there is no other member.
+func (t *tail) skipToMembers() bool {
+	t.f.mu.RLock()
+	defer t.f.mu.RUnlock()
+	t.wasRefused = false
+	next := int64(math.MaxInt64)
+	for _, pr := range t.members {
+		if pr.tail.Load() == t {
+			next = min(next, pr.next)
+		}
+	}
+	if next == math.MaxInt64 {
+		return false
+	}
+	t.next.Store(max(t.next.Load(), next))
+	return true
+}
+
 // continues reports whether a catch-up tail has to read more. err is the error of its last read. If
 // the tail ends, its members join the live tail, or wait for another catch-up tail.
 func (t *tail) continues(err error) bool {
@@ -152,8 +171,6 @@ func (t *tail) continues(err error) bool {
 	isOver := t.reads >= f.limits.turnReads && len(f.queue) > 0
 	if len(t.members) > 0 && !isLive && !isOver && err == nil {
 		t.takeWaiting()
-		first := slices.MinFunc(t.members, func(a, b *partitionReader) int { return cmp.Compare(a.next, b.next) })
-		t.next.Store(max(t.next.Load(), first.next)) // a slow reader may have left, and the others need no older records
 		t.reads++
 		return true
 	}

@@ -28,8 +28,9 @@ type tail struct {
 	next atomic.Int64 // the next offset; only the tail's goroutine sets it, with Fanout.mu held for reading
 
 	// Only of a catch-up tail, see catchup.go.
-	members []*partitionReader
-	reads   int
+	members    []*partitionReader
+	reads      int
+	wasRefused bool // see skipToMembers
 
 	// Only of the live tail, see early.go.
 	newcomers []newcomer
@@ -127,6 +128,8 @@ func (t *tail) read(buf *[]byte) (err error) {
 			}
 			if t == t.p.live {
 				t.offerEarly()
+			} else if t.wasRefused && !t.skipToMembers() {
+				return nil
 			}
 		}
 		t.advance(header.NextOffset())
@@ -219,6 +222,7 @@ func (t *tail) deliver(o *offer, m *message.Message) {
 		o.next = m.Offset
 		o.endEarly(t.p.early.end())
 		o.tail.Store(nil)
+		t.wasRefused = true
 		return
 	}
 	o.next = m.Offset + 1

@@ -2,6 +2,7 @@ package message
 
 import (
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -29,6 +30,8 @@ type Message struct {
 	Offset    int64
 	// Size is the memory that the message takes in a queue, in bytes.
 	Size int
+	// Queues is the number of subscribers' queues that have the message. It is the only field that changes.
+	Queues atomic.Int32
 }
 
 // Overhead is the size of a Message beside its payload, topic and headers, in bytes.
