@@ -31,6 +31,8 @@
 //	/update        an update file for that image
 //	/reboot
 //
+// Without a login, the TCP address answers only to known host names: see admission.Hosts.
+//
 // Over TCP, /devices, /tail and /debug/pprof/ are served only on a loopback address, since they
 // show the data of devices. So are the web page and its only order, /drain/pause.
 package status

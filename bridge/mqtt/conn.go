@@ -191,6 +191,7 @@ func (c *conn) killLocked(r packet.Reason, why string) {
 type readClock struct {
 	lastRead     time.Time // when the last bytes were read, or reading began again after a wait
 	lastProgress time.Time // see noteProgress
+	largeAt      time.Time // when a piece of a large message was written; zero if noteProgress has seen that it has arrived
 	wasBehind    bool      // at the last call of noteProgress, many bytes were on their way to the client
 	packetSince  time.Time // when an incomplete packet began, or last made progress; zero if there is none
 	packetBytes  int       // bytes that were read since then
@@ -237,20 +238,32 @@ func (k *readClock) received(now time.Time, n int, isGrown bool) {
 // noteProgress is called when the keep alive is over. It sets lastProgress if a transfer keeps the client from sending a
 // packet: many clients send no PINGREQ while they read a large message, or wait for the PINGRESP behind it. A few small
 // messages don't count, since the system of a client that hangs acknowledges them, too.
-func (c *conn) noteProgress() {
+//
+// A large packet in either direction may pause for Limits.WriteTime, also with a shorter keep alive: it fills the queues of
+// a slow link, and TCP waits for seconds after a loss.
+func (c *conn) noteProgress(now time.Time) {
 	k, tcp := &c.clock, progress.Of(c.net)
-	piece := time.Duration(c.pieceWrittenAt.Swap(0))
+	if at := c.pieceWrittenAt.Swap(0); at != 0 {
+		k.largeAt = c.s.began.Add(time.Duration(at))
+	}
 	if c.socket == nil {
-		tcp.SentAt = c.s.began.Add(piece)
+		tcp.SentAt = k.largeAt
 	}
-	isBehind := tcp.Pending > pieceBytes
-	if isBehind || k.wasBehind || piece != 0 {
-		k.lastProgress = tcp.SentAt
+	sendsLarge, isBehind := k.largeAt.After(k.lastRead.Add(-c.s.limits.WriteTime)), tcp.Pending > pieceBytes
+	last := k.lastRead
+	if (sendsLarge || isBehind || k.wasBehind) && tcp.SentAt.After(last) {
+		last = tcp.SentAt
 	}
-	k.wasBehind = isBehind
-	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(k.lastProgress) { // reads return only whole TLS records
-		k.lastProgress = tcp.ReceivedAt
+	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only whole TLS records
+		last = tcp.ReceivedAt
 	}
+	if sendsLarge && tcp.Pending > 0 || c.in.Buffered() >= progress.BytesMin {
+		last = last.Add(max(0, min(c.s.limits.WriteTime-c.keepAlive, now.Sub(last))))
+	}
+	if tcp.Pending == 0 {
+		k.largeAt = time.Time{}
+	}
+	k.lastProgress, k.wasBehind = last, isBehind
 }
 
 // keepAliveEnd returns the time at which the client counts as gone, if it has a keep alive.
@@ -338,7 +351,7 @@ func (c *conn) checkDeadline(now time.Time) error {
 		return nil
 	}
 	if c.keepAlive > 0 && !now.Before(c.keepAliveEnd()) {
-		c.noteProgress()
+		c.noteProgress(now)
 	}
 	switch {
 	case !k.handshakeEnd.IsZero():

@@ -45,7 +45,8 @@
 // # Subscribers
 //
 // Subscribers get committed records: see the package fanout. A slow subscriber reads records from flash later, and does
-// not delay publishers. A session that continues gets its unfinished deliveries first.
+// not delay publishers. A session that continues gets its unfinished deliveries first. Subscribers share large messages: see
+// large.go. Timeouts count from the last progress: see conn.noteProgress and the package progress.
 //
 // # Limits
 //

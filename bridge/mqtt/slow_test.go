@@ -158,6 +158,23 @@ func TestStalledSubscriberEnds(t *testing.T) {
 	}
 }
 
+// An upload pauses for longer than the keep alive, as TCP does after a loss. It may do so for WriteTime.
+func TestUploadPauses(t *testing.T) {
+	runInBubble(t, func(g *gateway) {
+		c := g.connect(packet.V5, "camera", withKeepAlive(2))
+		p := packet.Publish{Topic: []byte("photo"), Payload: noise(1, 100_000)}
+		whole := p.AppendTo(nil, c.v)
+		c.write(whole[:10_000])
+		time.Sleep(g.limits.WriteTime - time.Second)
+		c.write(whole[10_000:20_000])
+		stopped := time.Now()
+		c.expectEnd(packet.KeepAliveTimeout)
+		if took := time.Since(stopped); took != g.limits.WriteTime {
+			t.Errorf("closed after %s, want %s", took, g.limits.WriteTime)
+		}
+	}, defaultTimeouts)
+}
+
 // The length of a packet is wrong, and the client goes on with its pings. They are no progress.
 func TestTrickleIsNoProgress(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
