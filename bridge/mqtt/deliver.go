@@ -48,7 +48,7 @@ const queuedBytes = 96
 func (q *queued) ownBytes() int {
 	switch {
 	case q.large != nil:
-		return message.Overhead
+		return message.Overhead + len(q.message.Topic)
 	case q.isCommon:
 		return queuedBytes
 	}
@@ -181,7 +181,11 @@ func (c *conn) fillOutput() {
 		if !hasMemory && q.message.Size > freeBytes {
 			q.large = c.newLargePacket(q.message, q.delivery)
 		}
-		d.keepShared(q, c.send(q))
+		if c.mayReceive(q.message.Topic) { // the rules may have changed while the message was queued
+			d.keepShared(q, c.send(q))
+		} else {
+			c.withhold(q)
+		}
 		d.queue[moved] = queued{}
 		moved++
 	}
@@ -192,6 +196,14 @@ func (c *conn) fillOutput() {
 	if d.isBehind && len(d.queue) <= d.resumeAt {
 		d.isBehind = false
 		d.reader.Resume()
+	}
+}
+
+// withhold drops a delivery that the client may not receive. Another member of a shared subscription gets it.
+func (c *conn) withhold(q queued) {
+	c.s.large.release(q.large)
+	if q.delivery.Share != nil {
+		q.delivery.Share.Return(q.message)
 	}
 }
 

@@ -53,12 +53,11 @@ func keyOf(m *message.Message) largeKey {
 // largeMessage is an entry of the cache.
 type largeMessage struct {
 	key     largeKey
-	stub    *message.Message // see stubOf
+	stub    *message.Message // without payload and properties
 	loading sync.Mutex       // held while the content is read again
 
 	// largeCache.mu guards the fields below.
 	packets  int           // largePackets that refer to it
-	topic    string        // set if it was delivered as a retained message
 	content  *content      // nil if it was dropped
 	reserved int           // bytes of memory
 	element  *list.Element // in largeCache.loaded, or nil
@@ -70,26 +69,18 @@ type content struct {
 	users []byte
 }
 
-// stubOf returns the part of m that is needed to keep track of its delivery.
-func stubOf(m *message.Message) *message.Message {
-	return &message.Message{Partition: m.Partition, Offset: m.Offset, Expires: m.Expires, Size: m.Size}
-}
-
 // acquire returns the entry for m and its content. The caller has to call release. acquire returns nil if m has no record, and
 // there is no memory for it.
-func (x *largeCache) acquire(m *message.Message, isRetained bool) (*largeMessage, *content) {
+func (x *largeCache) acquire(m *message.Message) (*largeMessage, *content) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	key := keyOf(m)
 	l := x.all[key]
 	if l == nil {
-		l = &largeMessage{key: key, stub: stubOf(m)}
+		l = &largeMessage{key: key, stub: &message.Message{Topic: m.Topic, Partition: m.Partition, Offset: m.Offset, Expires: m.Expires, Size: m.Size}}
 	}
 	if l.content == nil && !x.load(l, m) {
 		return nil, nil
-	}
-	if isRetained {
-		l.topic = m.Topic
 	}
 	x.all[key] = l
 	l.packets++
@@ -146,7 +137,7 @@ func (x *largeCache) release(p *largePacket) {
 }
 
 // use returns the content of l, or nil if it was dropped. If m is not nil, it replaces dropped content.
-func (x *largeCache) use(l *largeMessage, m *message.Message) (c *content, topic string) {
+func (x *largeCache) use(l *largeMessage, m *message.Message) *content {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
@@ -155,7 +146,7 @@ func (x *largeCache) use(l *largeMessage, m *message.Message) (c *content, topic
 	case l.content == nil && m != nil:
 		x.load(l, m)
 	}
-	return l.content, l.topic
+	return l.content
 }
 
 var errMessageGone = &packet.Error{Reason: packet.UnspecifiedError, Detail: "a large message was deleted or replaced before the client had read it"}
@@ -164,18 +155,16 @@ var errMessageGone = &packet.Error{Reason: packet.UnspecifiedError, Detail: "a l
 func (s *Server) contentOf(l *largeMessage) (*content, error) {
 	l.loading.Lock()
 	defer l.loading.Unlock()
-	c, topic := s.large.use(l, nil)
-	if c != nil {
+	if c := s.large.use(l, nil); c != nil {
 		return c, nil
 	}
 	m, err := s.fanout.Find(l.key.partition, l.key.offset)
-	if m == nil && topic != "" {
-		m = s.config.Retained.Get(topic)
+	if m == nil && s.config.Retained != nil {
+		m = s.config.Retained.Get(l.stub.Topic)
 	}
 	switch {
 	case m != nil && keyOf(m) == l.key:
-		c, _ = s.large.use(l, m)
-		return c, nil
+		return s.large.use(l, m), nil
 	case err == nil || errors.Is(err, segstore.ErrUnknownStream):
 		return nil, errMessageGone
 	}
@@ -192,7 +181,7 @@ type largePacket struct {
 
 // newLargePacket returns the packet for m, or nil if there is no memory. The caller has to call largeCache.release.
 func (c *conn) newLargePacket(m *message.Message, delivery fanout.Delivery) *largePacket {
-	l, content := c.s.large.acquire(m, delivery.Retained)
+	l, content := c.s.large.acquire(m)
 	if l == nil {
 		return nil
 	}

@@ -38,7 +38,8 @@ func (d *deliveries) keepShared(q queued, id uint16) {
 	if d.shared == nil {
 		d.shared = map[uint16]queued{}
 	}
-	d.shared[id] = queued{message: stubOf(q.message), delivery: q.delivery}
+	place := &message.Message{Partition: q.message.Partition, Offset: q.message.Offset} // the payload is not kept
+	d.shared[id] = queued{message: place, delivery: q.delivery}
 }
 
 // endShared removes a delivery that the client has acknowledged.
