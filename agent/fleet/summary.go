@@ -42,7 +42,7 @@ func summarizeReports(v *View) status.Summary {
 	} else {
 		s.Text += v.progress() + v.siteOnly() + "."
 	}
-	if where := v.firstWith([]status.Code{status.Quarantined, status.MessagesRefused}, false); where != "" {
+	if where := v.firstWith([]status.Code{status.Quarantined, status.MessagesRefused, status.ShareUsedUp}, false); where != "" {
 		s.Text += " But " + where + "."
 	}
 	if where := v.firstWith(status.IntakeCodes, false); where != "" {

@@ -13,5 +13,5 @@ var (
 		UplinkDown, BudgetSpent, ScheduleClosed, DrainPaused,
 	}
 	// IntakeCodes: messages don't reach the gateway.
-	IntakeCodes = []Code{CertificateUnusable, SourceDown, BridgeLoop, DevicesRefused, DevicesLimited, ShareUsedUp, ClientIDShared}
+	IntakeCodes = []Code{CertificateUnusable, SourceDown, BridgeLoop, DevicesRefused, DevicesLimited, ClientIDShared}
 )

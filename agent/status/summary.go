@@ -82,6 +82,9 @@ func summary(d *Document) (text string, isWell bool) {
 	if problem := firstTitle(d, IntakeCodes); problem != "" {
 		return text + " But some messages do not reach the gateway: " + problem + ".", false
 	}
+	if problem := firstTitle(d, []Code{ShareUsedUp}); problem != "" {
+		return text + " But " + problem + ".", false
+	}
 	return text, isWell && len(d.Site.Dead()) == 0 && Healthy(d.Health)
 }
 

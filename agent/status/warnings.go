@@ -148,7 +148,7 @@ var (
 		"Run `cistern user sign` once. These users can log in at this gateway, but not at a new one.")
 	DevicesLimited = define(mqtt.DevicesLimited, Warn, "devices can't connect: a limit is reached",
 		"Correct the reason that is named. If an address is named, check what runs there.")
-	ShareUsedUp = define(mqtt.ShareUsedUp, Warn, "a limit is reached, and the user or address with the most is refused",
+	ShareUsedUp = define(mqtt.ShareUsedUp, Warn, "a limit is reached, and the user or address with the most gives way",
 		"Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure.")
 	ClientIDShared = define(mqtt.ClientIDShared, Warn, "devices with the same client id disconnect each other",
 		"Give each device a client id of its own: only one connection can have it. If a device has changed its user, run `cistern devices forget ID`.")

@@ -427,7 +427,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a limit is reached, and the user or address with the most is refused"
+          summary: "{{ $labels.instance }}: a limit is reached, and the user or address with the most gives way"
           description: "Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure. `cistern status` has the details."
       - alert: CisternClientIdShared
         expr: cistern_warning{code="CLIENT_ID_SHARED"} == 1
