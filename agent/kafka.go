@@ -23,7 +23,7 @@ func (a *Agent) openKafka() error {
 		return nil
 	}
 	offsets := a.openTable(table.Config{Name: broker.OffsetsTable})
-	groups := group.Config{Table: offsets, Report: kafkaProblems{a}.Report, Logger: a.log}
+	groups := group.Config{Table: offsets, Report: clientProblems{a}.Report, Logger: a.log}
 	if a.users != nil {
 		groups.Users = a.users
 	}
@@ -57,7 +57,7 @@ func (a *Agent) openKafka() error {
 	if a.access != nil {
 		c.Access = a.access
 	}
-	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, kafkaProblems{a}, a.sets[0], a.flash
+	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, clientProblems{a}, a.sets[0], a.flash
 	a.kafka = broker.New(c)
 	return nil
 }
@@ -181,17 +181,17 @@ func (a *Agent) kafkaStatus() *status.Kafka {
 	return &status.Kafka{Address: a.config.Kafka.Address, Clients: a.kafka.Clients()}
 }
 
-// kafkaProblems shows problems of Kafka clients beside those of devices, which have the same users.
-type kafkaProblems struct{ a *Agent }
+// clientProblems adds the problems that other parts find to those of the MQTT server, such as those of Kafka clients.
+type clientProblems struct{ a *Agent }
 
-func (k kafkaProblems) Report(p mqtt.Problem) {
-	if server := k.a.mqtt.Load(); server != nil {
+func (c clientProblems) Report(p mqtt.Problem) {
+	if server := c.a.mqtt.Load(); server != nil {
 		server.Report(p)
 	}
 }
 
-func (k kafkaProblems) Recovered(client, user, address string) {
-	if server := k.a.mqtt.Load(); server != nil {
+func (c clientProblems) Recovered(client, user, address string) {
+	if server := c.a.mqtt.Load(); server != nil {
 		server.Recovered(client, user, address)
 	}
 }

@@ -114,4 +114,4 @@ func (s *site) makeTable(ctx context.Context, c metadata.StreamConfig) error {
 }
 
 // reportShortage shows a shortage of a part beside the problems of devices.
-func (a *Agent) reportShortage(s share.Shortage) { kafkaProblems{a}.Report(mqtt.ShareProblem(s)) }
+func (a *Agent) reportShortage(s share.Shortage) { clientProblems{a}.Report(mqtt.ShareProblem(s)) }

@@ -156,7 +156,7 @@ type Limits struct {
 	QueueMessages int // unsent deliveries for one subscriber
 
 	// MemoryBytes bounds read buffers, delivery queues, subscriptions and topic aliases of all clients together. When it
-	// is used up, a connection of the user with the most is closed (0x97).
+	// is used up, the holder with the most gives way.
 	MemoryBytes int
 
 	StopTime   time.Duration // how long a stopping server waits for the remaining acks

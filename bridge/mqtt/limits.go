@@ -52,7 +52,7 @@ func (q *quarter) excess() int64 { return max(0, q.used.Load()-q.of.left()/4) }
 // left returns the memory that lasting data leaves.
 func (m *memory) left() int64 { return m.max - m.lasting.used.Load() }
 
-// fanoutMemory is the memory for the fanout's own data. It leaves a quarter for packets from clients.
+// fanoutMemory is the memory for QoS 0 messages that wait for their commit. It leaves a quarter for packets from clients.
 type fanoutMemory memory
 
 // Reserve implements packet.Budget.
