@@ -20,7 +20,6 @@ import (
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	"cistern/bridge/progress/slowlink"
 	"cistern/segstore/batch"
 )
 
@@ -47,6 +46,17 @@ func (c *faultyCentre) ignore(key kmsg.Key) {
 		}
 		return nil, nil, true
 	})
+}
+
+// slowConn is a connection with a limited rate.
+type slowConn struct {
+	net.Conn
+	bytesPerSecond int
+}
+
+func (c slowConn) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(len(b)) * time.Second / time.Duration(c.bytesPerSecond))
+	return c.Conn.Write(b)
 }
 
 // TestDrainWarnings: if the centre takes no records there is a warning with the reason within a minute. It ends when records
@@ -132,7 +142,7 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
 			nc, err := c.dial(ctx, address)
 			if err == nil && c.bytesPerSecond > 0 {
-				nc = slowlink.Conn{Conn: nc, BytesPerSecond: c.bytesPerSecond}
+				nc = slowConn{nc, c.bytesPerSecond}
 			}
 			if err != nil {
 				return nil, err

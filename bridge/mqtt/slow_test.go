@@ -324,7 +324,7 @@ func (g *gateway) heapBesideLog() int {
 // Subscribers stop reading, with many times more bytes under way than there is memory. The server stays within its limit. 50
 // other devices publish and get small and large messages without delay. Later the slow subscribers get every byte.
 func TestSlowSubscribersShareMemory(t *testing.T) {
-	const memoryBytes, connectionBytes = 2 << 20, 60 << 10 // the latter for both ends
+	const memoryBytes, connectionBytes = 2 << 20, 40 << 10 // the latter for both ends
 	listeners := transports(t)
 	for name, k := range map[string]crowd{
 		"the same messages":  {transport: "tcp", source: "live", qos: 0, count: 3, size: 200_000, isCommon: true},
