@@ -19,50 +19,50 @@ import (
 	"cistern/gossip/await"
 )
 
-// greed uses up one shared thing. It is called with the numbers 0, 1, 2 and so on, until the gateway reports a shortage.
+// greed uses up one shared thing. take is called until the gateway reports a shortage.
 // Its errors don't count.
 type greed struct {
 	thing string // a part of the report
-	take  func(g *greedy, n int)
+	take  func(g *greedy)
 
 	needsUser bool // the devices are protected only if they have another user
 }
 
 var greeds = map[string]greed{
-	"connections": {"connections", func(g *greedy, n int) { g.connect(n, true) }, true},
-	"half-sent packets": {"unfinished messages", func(g *greedy, n int) {
+	"connections": {"connections", func(g *greedy) { g.connect(true) }, true},
+	"half-sent packets": {"unfinished messages", func(g *greedy) {
 		p := packet.Publish{Topic: []byte("junk"), Payload: make([]byte, 890_000)}
-		go g.connect(n, true).send(p.AppendTo(nil, packet.V311)[:880_000])
+		go g.connect(true).send(p.AppendTo(nil, packet.V311)[:880_000])
 	}, true},
-	"subscriptions of one client": {"subscriptions", func(g *greedy, n int) {
-		g.only().subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), n)...)
+	"subscriptions of one client": {"subscriptions", func(g *greedy) {
+		g.only().subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), g.n)...)
 	}, false},
-	"subscriptions of many clients": {"subscriptions", func(g *greedy, n int) {
-		g.connect(n, true).subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), n)...)
+	"subscriptions of many clients": {"subscriptions", func(g *greedy) {
+		g.connect(true).subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), g.n)...)
 	}, false},
-	"shared subscriptions": {"shared subscriptions", func(g *greedy, n int) {
-		g.only().subscribe(filters(100, "$share/%d-%d/junk", n)...)
+	"shared subscriptions": {"shared subscriptions", func(g *greedy) {
+		g.only().subscribe(filters(100, "$share/%d-%d/junk", g.n)...)
 	}, false},
-	"shared subscriptions of clients that are away": {"shared subscriptions", func(g *greedy, n int) {
-		c := g.connect(n, false)
-		c.subscribe(filters(100, "$share/%d-%d/junk", n)...)
+	"shared subscriptions of clients that are away": {"shared subscriptions", func(g *greedy) {
+		c := g.connect(false)
+		c.subscribe(filters(100, "$share/%d-%d/junk", g.n)...)
 		c.leave()
 	}, false},
-	"sessions": {"sessions", func(g *greedy, n int) {
-		c := g.connect(n, false)
+	"sessions": {"sessions", func(g *greedy) {
+		c := g.connect(false)
 		c.subscribe(strings.Repeat("x", 20_000))
 		c.leave()
 	}, false},
-	"sessions of connected clients": {"sessions", func(g *greedy, n int) {
-		g.connect(n, false).subscribe(strings.Repeat("x", 60_000))
+	"sessions of connected clients": {"sessions", func(g *greedy) {
+		g.connect(false).subscribe(strings.Repeat("x", 60_000))
 	}, false},
-	"retained messages": {"retained messages", func(g *greedy, n int) {
-		g.only().publish(fmt.Sprint("junk/", n), make([]byte, 60_000), true)
-		if n%70 == 69 {
+	"retained messages": {"retained messages", func(g *greedy) {
+		g.only().publish(fmt.Sprint("junk/", g.n), make([]byte, 60_000), true)
+		if g.n%70 == 69 { // the table is updated after some MB were written
 			g.only().publish("junk", noise(890_000), false)
 		}
 	}, false},
-	"flash": {"flash", func(g *greedy, _ int) { g.only().publish("junk", noise(890_000), false) }, false},
+	"flash": {"flash", func(g *greedy) { g.only().publish("junk", noise(890_000), false) }, false},
 }
 
 func filters(count int, format string, n int) (all []string) {
@@ -98,15 +98,15 @@ func testGreed(t *testing.T, greed greed, user string) {
 	eachDevice(t, 0, fairDevices/2, address, announce)
 
 	g := &greedy{t: t, address: address, user: user}
-	n := 0
-	await.True(t, func() bool {
-		greed.take(g, n)
-		n++
-		return slices.ContainsFunc(a.mqttStatus().Problems, func(p mqtt.Problem) bool { return strings.Contains(p.Reason, greed.thing) })
-	}, "a shortage of %s", greed.thing)
-	for range 3 { // it takes what has been freed
-		greed.take(g, n)
-		n++
+	isShort := func(p mqtt.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
+	deadline := time.Now().Add(await.Limit)
+	for more := 3; more > 0; g.n++ { // after the shortage it takes what has been freed
+		greed.take(g)
+		if slices.ContainsFunc(a.mqttStatus().Problems, isShort) {
+			more--
+		} else if time.Now().After(deadline) {
+			t.Fatalf("no shortage of %s after %d attempts", greed.thing, g.n)
+		}
 	}
 
 	eachDevice(t, fairDevices/2, fairDevices, address, announce)
@@ -198,10 +198,11 @@ type greedy struct {
 	t             *testing.T
 	address, user string
 	conns         []*rawClient
+	n             int // number of attempts
 }
 
-func (g *greedy) connect(n int, isClean bool) *rawClient {
-	c := dialMQTT(g.address, g.user, fmt.Sprintf("mqtt_%08x", uint32(n)*2654435761), isClean)
+func (g *greedy) connect(isClean bool) *rawClient {
+	c := dialMQTT(g.address, g.user, fmt.Sprintf("mqtt_%08x", uint32(g.n)*2654435761), isClean)
 	g.conns = append(g.conns, c)
 	g.t.Cleanup(c.close)
 	return c
@@ -210,7 +211,7 @@ func (g *greedy) connect(n int, isClean bool) *rawClient {
 // only returns the client's only connection. After an error it is a new one.
 func (g *greedy) only() *rawClient {
 	if len(g.conns) == 0 || g.conns[len(g.conns)-1].err != nil {
-		return g.connect(0, true)
+		return g.connect(true)
 	}
 	return g.conns[len(g.conns)-1]
 }
