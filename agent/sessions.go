@@ -15,7 +15,7 @@ import (
 
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
-	c := session.Config{Table: a.sessions, Gateway: a.config.Gateway.Name, Report: a.reportShortage, Logger: a.log,
+	c := session.Config{Table: a.sessions, Gateway: a.config.Gateway.Name, Flash: a.flash, Report: a.reportShortage, Logger: a.log,
 		Publishers: a.publishers, Expiry: a.config.MQTT.SessionExpiry,
 		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
 			(*server).PublishWill(client, o, w, done)

@@ -13,11 +13,24 @@ import (
 // problemsShown is the number of problems that the detail of a warning names.
 const problemsShown = 3
 
+// deviceCodes are the kinds of mqtt.Problem that name devices.
+var deviceCodes = []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop}
+
+// withoutDevices returns d without client ids, users and topics. A client id is enough to disturb its device.
+func withoutDevices(d Document) *Document {
+	d.MQTT.Problems, d.Health = nil, slices.Clone(d.Health)
+	for i, w := range d.Health {
+		if slices.Contains(deviceCodes, w.Code) || slices.Contains([]Code{SessionsNotKept, RetainedNotKept, UsersIgnored, UsersUnsigned}, w.Code) {
+			d.Health[i].Detail = "`cistern status` has the names"
+		}
+	}
+	return &d
+}
+
 // CheckDevices sets and clears the warnings about devices that can't connect, and about
 // messages and subscriptions that are refused.
 func CheckDevices(h *Health, m *MQTT) {
-	for _, code := range []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop,
-		FileWrong, CertificateExpires, CertificateUnusable} {
+	for _, code := range append([]Code{FileWrong, CertificateExpires, CertificateUnusable}, deviceCodes...) {
 		var all []string
 		for _, t := range m.Problems {
 			if t.Kind == string(code) {

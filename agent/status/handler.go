@@ -15,7 +15,7 @@ import (
 type audience int
 
 const (
-	anyNetwork  audience = iota // the TCP address, reachable from other machines: no records, no profiles
+	anyNetwork  audience = iota // the TCP address, reachable from other machines: no records, no names of devices, no profiles
 	sameMachine                 // the TCP address on a loopback interface
 	loggedIn                    // the TCP address, for users who have logged in
 	dataOwner                   // the unix socket
@@ -25,15 +25,17 @@ const (
 // handler returns the handler for a listener, with the paths that its clients may use.
 func (s *Server) handler(clients audience) http.Handler {
 	mux := http.NewServeMux()
-	status := s.forward(clients, func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, s.Gatherer.Status())
-	})
+	document := s.Gatherer.Status
+	if clients == anyNetwork {
+		document = func() *Document { return withoutDevices(*s.Gatherer.Status()) }
+	}
+	status := s.forward(clients, func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, document()) })
 	report := func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, NewReport(s.Gatherer.Status(), s.ReportEvery))
+		writeJSON(w, http.StatusOK, NewReport(document(), s.ReportEvery))
 	}
 	mux.HandleFunc("GET /status", withWriteDeadline(status))
 	mux.HandleFunc("GET /report", withWriteDeadline(report))
-	mux.HandleFunc("GET /health", withWriteDeadline(s.health))
+	mux.HandleFunc("GET /health", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) { writeHealth(w, document().Health) }))
 	mux.HandleFunc("GET /metrics", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has gone
@@ -92,9 +94,8 @@ func withWriteDeadline(h http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-func (s *Server) health(w http.ResponseWriter, _ *http.Request) {
-	active, code := s.Gatherer.Status().Health, http.StatusOK
-	healthy := Healthy(active)
+func writeHealth(w http.ResponseWriter, active []ActiveWarning) {
+	code, healthy := http.StatusOK, Healthy(active)
 	if !healthy {
 		code = http.StatusServiceUnavailable
 	}

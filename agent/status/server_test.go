@@ -270,6 +270,25 @@ func TestAccess(t *testing.T) {
 	r.Body.Close()
 }
 
+// The address on the network has no login, so it names no device.
+func TestOpenAddressNamesNoDevice(t *testing.T) {
+	g, h := example(), &Health{}
+	g.doc.MQTT.Problems = []mqtt.Problem{{Kind: mqtt.MessagesRefused, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
+	CheckDevices(h, &g.doc.MQTT)
+	h.Set(RetainedNotKept, "the message of secret/x")
+	g.doc.Health = h.Active()
+	s := &Server{Gatherer: g}
+	for _, path := range []string{"/status", "/report", "/health"} {
+		for _, clients := range []audience{anyNetwork, dataOwner} {
+			w := httptest.NewRecorder()
+			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
+			if body := w.Body.String(); !strings.Contains(body, mqtt.MessagesRefused) || strings.Contains(body, "secret") != (clients == dataOwner) {
+				t.Errorf("%s for audience %d: got %s", path, clients, body)
+			}
+		}
+	}
+}
+
 func TestSocketFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	if err := os.WriteFile(path, []byte("x"), 0o600); err != nil {

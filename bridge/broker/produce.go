@@ -62,7 +62,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 				err = check.check(in.Topic, records)
 				slot.Release()
 			}
-			if err == nil && !s.cfg.Flash.Take(s.holderOf(c), c.address().String(), len(records)) {
+			if err == nil && !s.takeFlash(c, len(records)) {
 				err = refuse(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")
 			}
 			if err != nil {
@@ -80,6 +80,11 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	}
 	p.answerAfter(time.Duration(req.TimeoutMillis) * time.Millisecond)
 	s.cfg.Leader.Deliver(batches)
+}
+
+// takeFlash counts bytes for the client's share of flash, and returns false if they are refused.
+func (s *Server) takeFlash(c *client, bytes int) bool {
+	return s.cfg.Flash.Take(c.Holder, "kafka@"+c.address().String(), bytes)
 }
 
 // checkTarget returns an error if the request may not write to the partition.

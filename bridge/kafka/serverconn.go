@@ -65,6 +65,7 @@ type ServerConn struct {
 	work   sync.WaitGroup // the writer, and goroutines of handlers
 	client string         // client id of the last request; used only by the reader
 	memory *share.Use     // of the last request, in Route.Memory; used only by the reader
+	size   int            // of the request that is being served
 
 	responses responseQueue
 }
@@ -85,6 +86,9 @@ func (c *ServerConn) ClientID() string { return c.client }
 
 // RequestMemory returns the request's part of Route.Memory. Only a Handler may call it, before it returns.
 func (c *ServerConn) RequestMemory() *share.Use { return c.memory }
+
+// RequestBytes returns the size of the request. Call it before the handler returns.
+func (c *ServerConn) RequestBytes() int { return c.size }
 
 // Go runs f in a goroutine that Serve waits for. Only a Handler may call it, before it returns.
 func (c *ServerConn) Go(f func()) { c.work.Go(f) }
@@ -309,6 +313,7 @@ func (s *Server) route(r requestHead, size int64) (Route, error) {
 
 // serve checks and decodes a request, and calls its handler.
 func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
+	c.size = len(body)
 	if r.key == kmsg.ApiVersions {
 		// The body is not decoded: it does not change the response, and the version may be unsupported.
 		resp := c.server.apiVersions(r.version)

@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+	"sync"
 	"time"
 
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
@@ -122,6 +124,12 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 	c.s.count.refused.Inc()
 	c.reportRefusedMessage(p.Topic, why)
 	from := message.Refusal{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
+	if !c.s.mayKeepRefused(c.holder, c.client, p) {
+		if p.QoS > 0 {
+			c.settle(seq, reason)
+		}
+		return
+	}
 	if p.QoS == 0 {
 		c.s.storeRefused(noWait, c.router, p, &from, nil, 0)
 		return
@@ -152,6 +160,35 @@ func (r *refused) Complete(seq uint64, offset int64, err error) (flush bool) {
 
 var refusedPartition = metadata.PartitionID{Stream: metadata.RefusedStream}
 
+// A holder's refused messages are stored up to refusedBytesMax in each refusedInterval, and then only counted. Their stream
+// keeps about as much, so more would only replace those of other holders, and wear the card out.
+const (
+	refusedBytesMax = 4 << 20
+	refusedInterval = time.Minute
+)
+
+// refusedBytes has the size of the refused messages in the current refusedInterval.
+type refusedBytes struct {
+	mu       sync.Mutex
+	since    time.Time
+	byHolder map[share.Holder]int
+}
+
+// mayKeepRefused counts a refused message, and reports whether it is to be stored.
+func (s *Server) mayKeepRefused(h share.Holder, client string, p *packet.Publish) bool {
+	r, size := &s.refusedBytes, p.Size(packet.V5)+message.Overhead
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.since) >= refusedInterval {
+		r.since, r.byHolder = time.Now(), map[share.Holder]int{}
+	}
+	if r.byHolder[h] >= refusedBytesMax || !s.config.Flash.Take(h, client, size) {
+		return false
+	}
+	r.byHolder[h] += size
+	return true
+}
+
 // storeRefused stores a refused message with the reason. If the message is too large, it stores the first part.
 func (s *Server) storeRefused(ctx context.Context, router *Router, p *packet.Publish, why *message.Refusal, done ingest.Completion, seq uint64) error {
 	if s.config.Refused == nil {
@@ -172,14 +209,16 @@ func (s *Server) storeRefused(ctx context.Context, router *Router, p *packet.Pub
 }
 
 // refuseWill stores a will message that can never be stored in its own stream.
-func (s *Server) refuseWill(client, user string, w *session.Will, why error) {
+func (s *Server) refuseWill(client string, o session.Owner, w *session.Will, why error) {
 	if errors.Is(why, errNotice) {
 		return
 	}
 	s.count.refused.Inc()
 	reason := "its will: " + reasonText(why)
-	s.problems.add(Problem{Kind: MessagesRefused, Client: client, User: user, Topic: displayName(w.Message.Topic), Reason: reason})
-	s.storeRefused(noWait, s.config.Router(), &w.Message, &message.Refusal{Reason: reason, Client: client, User: user, Size: len(w.Message.Payload)}, nil, 0)
+	s.problems.add(Problem{Kind: MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
+	if s.mayKeepRefused(o.Holder(), client, &w.Message) {
+		s.storeRefused(noWait, s.config.Router(), &w.Message, &message.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
+	}
 }
 
 // tooLarge returns the error for a too large packet.

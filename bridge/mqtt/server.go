@@ -22,25 +22,26 @@ import (
 
 // Server is an MQTT server. Listen opens the listeners. Run serves clients until its context ends.
 type Server struct {
-	config      Config
-	limits      Limits
-	began       time.Time
-	count       *counters
-	log         *slog.Logger
-	limiter     *admission.LogLimiter
-	problems    *problemTable
-	failures    *admission.Failures
-	connections *admission.Table
-	broken      brokenPublishes
-	memory      *memory
-	large       largeCache
-	fanout      *fanout.Fanout
-	sysTopics   *sysTopics
-	sessions    session.Store
-	registry    session.Registry // sessions, or nil if they are only in memory
-	scratch     sync.Pool        // *scratch
-	idle        idle
-	writers     writers
+	config       Config
+	limits       Limits
+	began        time.Time
+	count        *counters
+	log          *slog.Logger
+	limiter      *admission.LogLimiter
+	problems     *problemTable
+	failures     *admission.Failures
+	connections  *admission.Table
+	refusedBytes refusedBytes
+	broken       brokenPublishes
+	memory       *memory
+	large        largeCache
+	fanout       *fanout.Fanout
+	sysTopics    *sysTopics
+	sessions     session.Store
+	registry     session.Registry // sessions, or nil if they are only in memory
+	scratch      sync.Pool        // *scratch
+	idle         idle
+	writers      writers
 
 	// connCtx is the context of all connections. It ends when the server has stopped, after the last acks.
 	connCtx     context.Context
@@ -94,7 +95,7 @@ func New(config Config) *Server {
 	s.sysTopics = newSysTopics(s)
 	s.connCtx, s.cancelConns = context.WithCancel(context.Background())
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
-		Report: s.reportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, Logger: log})
+		Report: s.reportShortage, Flash: config.Flash, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, Logger: log})
 	return s
 }
 

@@ -316,7 +316,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	d := router.resolve(string(w.Message.Topic), client)
 	err := d.refusal()
 	if s.isRemoved(o) {
-		s.refuseWill(client, user, w, errRemoved)
+		s.refuseWill(client, o, w, errRemoved)
 		done(nil)
 		return
 	}
@@ -334,7 +334,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	case err == nil:
 		return
 	case isFinal(err):
-		s.refuseWill(client, user, w, err)
+		s.refuseWill(client, o, w, err)
 		err = nil
 	default:
 		s.limiter.Warn("mqtt: a will is not stored yet", "client", client, "topic", displayName(w.Message.Topic), "error", err)

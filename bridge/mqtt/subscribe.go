@@ -120,10 +120,13 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	if _, isKnown := c.subscriptions[filter]; !isKnown && c.reader.Count() >= c.s.limits.Subscriptions {
 		return packet.QuotaExceeded
 	}
-	if err := c.reader.Subscribe(s, c.partitions(filter)); err != nil {
-		if errors.Is(err, packet.ErrNoMemory) { // the shortage is reported
-			return packet.QuotaExceeded
-		}
+	switch err := c.reader.Subscribe(s, c.partitions(filter)); {
+	case errors.Is(err, packet.ErrNoMemory): // the shortage is reported
+		return packet.QuotaExceeded
+	case errors.Is(err, fanout.ErrShapes):
+		c.report(Problem{Kind: SubscriptionsRefused, Topic: filter, Reason: err.Error()})
+		return packet.QuotaExceeded
+	case err != nil:
 		c.s.limiter.Warn("mqtt: can't subscribe", "client", c.client, "filter", displayName(filter), "error", err)
 		return packet.UnspecifiedError
 	}

@@ -4,15 +4,19 @@ import (
 	"context"
 	"maps"
 	"math"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode"
 )
 
 // Flash shares the room for records. A confirmed record can't give way, so Flash refuses before the limit is reached:
 //
 //   - When less than half of the room is free, it counts how much each holder and each client takes.
 //   - When less than an eighth is free, it refuses each client that has taken more than is free.
+//   - When less than an eleventh is free, it does so for a holder's clients whose ids begin with the same word.
 //   - When less than a sixteenth is free, it refuses each holder that has taken more than is free.
 //
 // So a greedy client leaves room for the others, also for those of its own holder. The next greedy one, or the same after a
@@ -29,10 +33,23 @@ type Flash struct {
 	room       int64 // at the last measurement, at most half of max
 	measuredAt time.Time
 	refusedAt  time.Time
-	accounts   map[group]*account // of holders, and of their clients
+	accounts   map[accountKey]*account
 }
 
-// account has the bytes of a holder or of a client.
+// accountKey names a client, the clients whose ids begin with a word, or a whole holder.
+type accountKey struct {
+	holder Holder
+	name   string
+	part   int64 // the account may be refused when less than 1/part is free
+}
+
+// keysOf returns the accounts of a client, its own first.
+func keysOf(h Holder, client string) [3]accountKey {
+	word := client[:len(client)-len(strings.TrimLeftFunc(client, unicode.IsLetter))]
+	return [...]accountKey{{h, client, clientPart}, {h, word, wordPart}, {h, "", holderPart}}
+}
+
+// account has the bytes that were taken for an accountKey.
 type account struct {
 	stored  float64 // its part of the room that was used up
 	pending float64 // taken, and not in stored yet
@@ -42,6 +59,7 @@ type account struct {
 const (
 	countedPart = 2
 	clientPart  = 8
+	wordPart    = 11
 	holderPart  = 16
 
 	measureInterval = time.Second // while Flash counts
@@ -58,7 +76,7 @@ const (
 
 // NewFlash returns a Flash for max bytes. report must not block.
 func NewFlash(max int64, report func(Shortage)) *Flash {
-	return &Flash{max: max, report: report, due: make(chan struct{}, 1), room: max / countedPart, accounts: map[group]*account{}}
+	return &Flash{max: max, report: report, due: make(chan struct{}, 1), room: max / countedPart, accounts: map[accountKey]*account{}}
 }
 
 // Take counts a record or a batch of a client. It returns false if it has to be refused for now.
@@ -77,43 +95,41 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 	if time.Since(f.measuredAt) >= measureInterval {
 		f.Measure()
 	}
-	own := group{h, client, true}
-	if g, isRefused := f.refuses(own); isRefused {
+	keys := keysOf(h, client)
+	if k, isRefused := f.refuses(keys); isRefused {
 		f.refusedAt = time.Now()
-		f.report(Shortage{"records on flash, which is nearly full", h, g.prefix})
+		f.report(Shortage{"records on flash, which is nearly full", h, k.name})
 		return false
 	}
-	ofClient, ofHolder, bytes := f.account(own), f.account(group{holder: h}), float64(size)
-	ofClient.pending += bytes
-	ofHolder.pending += bytes
-	ofClient.recent += bytes
-	if ofClient.recent < float64(f.max/holderPart/2) { // the burst of one client stops that client, not all of its holder
-		ofHolder.recent += bytes
+	isBurst := false // the burst of one client stops that client, not all of its holder
+	for _, k := range keys {
+		a := f.accounts[k]
+		if a == nil {
+			a = &account{}
+			f.accounts[k] = a
+		}
+		a.pending += float64(size)
+		if !isBurst {
+			a.recent += float64(size)
+			isBurst = a.recent >= float64(f.max/holderPart/2)
+		}
 	}
 	return true
 }
 
-func (f *Flash) account(g group) *account {
-	if f.accounts[g] == nil {
-		f.accounts[g] = &account{}
-	}
-	return f.accounts[g]
-}
-
-// refuses reports whether a client is refused, and returns the client or its holder as the reason. mu is held.
-func (f *Flash) refuses(client group) (g group, isRefused bool) {
-	exceeds := func(g group, part int64) bool {
-		a := f.accounts[g]
+// refuses reports whether one of a client's accounts is refused, and returns the widest one. mu is held.
+func (f *Flash) refuses(keys [3]accountKey) (k accountKey, isRefused bool) {
+	for _, k := range slices.Backward(keys[:]) {
+		a := f.accounts[k]
 		if a == nil {
-			return false
+			continue
 		}
 		free := float64(f.room) - min(a.recent, float64(f.max/4)) // the limit is for records that shrink much
-		return free < float64(f.max/part) && a.stored+a.pending > free
+		if free < float64(f.max/k.part) && a.stored+a.pending > free {
+			return k, true
+		}
 	}
-	if holder := (group{holder: client.holder}); exceeds(holder, holderPart) {
-		return holder, true
-	}
-	return client, exceeds(client, clientPart)
+	return k, false
 }
 
 // IsFull reports whether Flash refuses records, and knows no client whose records it would take.
@@ -123,12 +139,12 @@ func (f *Flash) IsFull() bool {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for g := range f.accounts {
-		if _, isRefused := f.refuses(g); g.isWhole && !isRefused {
+	for k := range f.accounts {
+		if _, isRefused := f.refuses(keysOf(k.holder, k.name)); k.part == clientPart && !isRefused {
 			return false
 		}
 	}
-	return len(f.accounts) > 0 && time.Since(f.refusedAt) < fullFor
+	return f.room < f.max/clientPart && time.Since(f.refusedAt) < fullFor
 }
 
 // Measure makes Run measure the room. Take calls it, too. The owner calls it every few seconds, since the room also changes
@@ -164,8 +180,8 @@ func (f *Flash) update(room int64) {
 	}
 	f.isCounting.Store(room < counted)
 	pending := 1.0
-	for g, a := range f.accounts {
-		if g.isWhole {
+	for k, a := range f.accounts {
+		if k.part == holderPart {
 			pending += a.pending
 		}
 	}
@@ -178,7 +194,7 @@ func (f *Flash) update(room int64) {
 		a.recent *= decay
 	}
 	if len(f.accounts) > accountsMax {
-		small := 4 * (float64(counted-room) + pending) / accountsMax // half of accountsMax are larger at most
-		maps.DeleteFunc(f.accounts, func(_ group, a *account) bool { return a.stored+a.pending < small })
+		small := 6 * (float64(counted-room) + pending) / accountsMax // half of accountsMax are larger at most
+		maps.DeleteFunc(f.accounts, func(_ accountKey, a *account) bool { return a.stored+a.pending < small })
 	}
 }

@@ -55,11 +55,12 @@ func TestGreedyClientLeavesFlash(t *testing.T) {
 		stored int64
 		pause  time.Duration
 	}{
-		"large records":       {"mallory", sameID, 890_000, 890_000, 5 * time.Millisecond},
-		"the same user":       {"alice", sameID, 890_000, 890_000, 5 * time.Millisecond},
-		"ever new client ids": {"mallory", newID, 20_000, 20_000, time.Millisecond},
-		"a page each":         {"mallory", sameID, 200, 4096, time.Millisecond},
-		"compressed":          {"mallory", sameID, 890_000, 200_000, 5 * time.Millisecond},
+		"large records":          {"mallory", sameID, 890_000, 890_000, 5 * time.Millisecond},
+		"the same user":          {"alice", sameID, 890_000, 890_000, 5 * time.Millisecond},
+		"ever new client ids":    {"mallory", newID, 20_000, 20_000, time.Millisecond},
+		"the same user, new ids": {"alice", newID, 200_000, 200_000, 10 * time.Millisecond},
+		"a page each":            {"mallory", sameID, 200, 4096, time.Millisecond},
+		"compressed":             {"mallory", sameID, 890_000, 200_000, 5 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onCard(t, func(t *testing.T, c *card) {

@@ -92,6 +92,7 @@ type Config struct {
 	Lists    packet.Budget        // for the retained topics that subscribers still have to get; nil for Memory
 	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
 	Report   func(share.Shortage) // of the limit of shared subscriptions; may be nil
+	Flash    *share.Flash         // counts the entries of Site; may be nil
 	Logger   *slog.Logger
 
 	// Seconds is the clock of the site, which all gateways share. nil for the clock of the system.
@@ -105,9 +106,10 @@ func MissedCounter(set *metrics.Set) *metrics.Counter {
 
 // Fanout delivers the committed records of all partitions to subscribers.
 type Fanout struct {
-	c      Config
-	limits tailLimits
-	finds  chan struct{} // semaphore for Find
+	c        Config
+	limits   tailLimits
+	searches *share.Pool   // turns for Reader.search
+	finds    chan struct{} // semaphore for Find
 
 	mu         sync.RWMutex
 	tree       tree
@@ -140,6 +142,7 @@ func New(c Config) *Fanout {
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, warned: map[metadata.PartitionID]time.Time{}, resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
+		searches:   share.NewPool("", 1, 0, nil),
 		shareLimit: share.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 

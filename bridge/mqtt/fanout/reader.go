@@ -7,6 +7,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 )
 
 // Reader has the subscriptions of one session, and its position in each partition that they may
@@ -16,6 +17,10 @@ type Reader struct {
 	s      Subscriber
 	client string        // for No Local
 	memory packet.Budget // for the subscriptions
+	holder share.Holder
+	shapes shapes
+
+	isSearching atomic.Bool // see search
 
 	// Guarded by Fanout.mu.
 	saved         map[metadata.PartitionID]int64 // positions of a session that was away; nil after Restored
@@ -76,7 +81,7 @@ func bytesOf(filter string) int {
 func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionID]int64) *Reader {
 	r := &Reader{f: f, s: s, client: client, saved: saved, memory: f.c.Memory}
 	if c, ok := s.(Client); ok {
-		r.memory = c.Memory()
+		r.memory, r.holder = c.Memory(), c.Holder()
 	}
 	if saved != nil {
 		r.holds = 1
@@ -131,6 +136,9 @@ func (r *Reader) Restored() {
 // in the given partitions. The subscription gets the retained messages, unless its options exclude
 // them, and then the records that are committed from now on.
 func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.PartitionID) error {
+	if !r.shapes.hasRoom(s.Filter) {
+		return ErrShapes
+	}
 	if FilterOfShared(s.Filter) != "" {
 		return r.joinShare(s, partitions)
 	}
@@ -204,6 +212,7 @@ func (r *Reader) insert(sub *subscription) {
 	r.f.seek(sub)
 	r.f.tree.insert(sub)
 	r.subscriptions = append(r.subscriptions, sub)
+	r.shapes.add(sub.Filter, 1)
 	if old != nil {
 		r.remove(old)
 	}
@@ -270,6 +279,7 @@ func (r *Reader) remove(sub *subscription) {
 		r.f.tree.remove(sub)
 	}
 	r.memory.Release(bytesOf(sub.Filter))
+	r.shapes.add(sub.Filter, -1)
 	r.subscriptions = slices.DeleteFunc(r.subscriptions, func(s *subscription) bool { return s == sub })
 	r.retained = slices.DeleteFunc(r.retained, func(m retainedTopics) bool { return m.sub == sub })
 	r.countTopics()

@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"context"
 	"slices"
 	"sort"
 	"time"
@@ -197,9 +198,10 @@ func (r *Reader) deliverRetained() {
 	}
 }
 
-// nextRetained returns the retained messages to deliver next, with one topic at least.
+// nextRetained returns the retained messages to deliver next, with one topic at least. If it has to search for them, it
+// returns false, and calls Resume later.
 func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
-	for {
+	for !r.isSearching.Load() {
 		r.f.mu.RLock()
 		if ok = len(r.retained) > 0; ok {
 			x = r.retained[0]
@@ -208,9 +210,26 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 		if !ok || len(x.topics) > 0 {
 			return x, ok
 		}
+		if hasWildcard(x.sub.Filter) {
+			r.isSearching.Store(true)
+			r.f.running.Go(func() { r.search(x) })
+			break
+		}
 		x.lookUp()
 		r.keepRetained(x)
 	}
+	return retainedTopics{}, false
+}
+
+// search is lookUp for a filter with wildcards, which may go through all retained messages. Holders take turns, and the
+// readers that only resume don't wait.
+func (r *Reader) search(x retainedTopics) {
+	turn, _ := r.f.searches.Acquire(context.Background(), r.holder, 1, nil) // fails only if the context ends
+	x.lookUp()
+	turn.Release()
+	r.keepRetained(x)
+	r.isSearching.Store(false)
+	r.Resume()
 }
 
 // lookUp finds the next topics.

@@ -1,11 +1,14 @@
 package fanout
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
@@ -86,4 +89,84 @@ func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 		reader.Leave()
 		f.Wait()
 	})
+}
+
+// slowIndex has one retained message. A search with wildcards takes a second.
+type slowIndex struct{ Retained }
+
+func (slowIndex) From(metadata.PartitionID) int64 { return 0 }
+func (slowIndex) Observe(*message.Message)        {}
+func (slowIndex) Get(topic string) *message.Message {
+	return &message.Message{Topic: topic, Payload: []byte("state")}
+}
+
+func (slowIndex) Match(filter string) []string {
+	if hasWildcard(filter) {
+		time.Sleep(time.Second)
+	}
+	if strings.HasPrefix(filter, "valve") {
+		return []string{"valve"}
+	}
+	return nil
+}
+
+// 100 clients of one user have 10 searches each. Another user's search waits for one of them, and a plain topic for none.
+func TestSearchesTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, f := newFakeSite(1)
+		f.c.Retained = slowIndex{}
+		defer f.Wait()
+		subscribe := func(m *member, count int, filter string) *Reader {
+			r := f.Join(m, "", nil)
+			for n := range count {
+				if err := r.Subscribe(packet.Subscription{Filter: fmt.Sprintf(filter, n)}, site.partitions()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			return r
+		}
+		for range 100 {
+			defer subscribe(&member{user: "greedy"}, 10, "+/%d").Leave()
+		}
+		for filter, wait := range map[string]time.Duration{"valve%d": 0, "valve%d/#": 2 * time.Second} {
+			m := &member{user: filter}
+			defer subscribe(m, 1, filter).Leave()
+			synctest.Wait()
+			time.Sleep(wait)
+			synctest.Wait()
+			if len(m.all) != 1 {
+				t.Errorf("%s: got %q after %s, want the retained message", filter, m.all, wait)
+			}
+		}
+	})
+}
+
+// A client can't have thousands of filters that match one topic. Thousands that match different topics are no problem.
+func TestShapesAreLimited(t *testing.T) {
+	site, f := newFakeSite(1)
+	defer f.Wait()
+	r := f.Join(&inbox{}, "", nil)
+	defer r.Leave()
+	subscribe := func(filter string) error { return r.Subscribe(packet.Subscription{Filter: filter}, site.partitions()) }
+	variant := func(n int) string {
+		return "m" + strings.NewReplacer("0", "/x", "1", "/+").Replace(fmt.Sprintf("%015b", n))
+	}
+	const fit = shapeLevelsMax / 16
+	for n := 1; n <= fit; n++ {
+		if err := subscribe(variant(n)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for n := range 1000 {
+		if err := errors.Join(subscribe(fmt.Sprint(n, variant(1))), subscribe(fmt.Sprint("plain/", n))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := subscribe(variant(fit + 1)); !errors.Is(err, ErrShapes) {
+		t.Errorf("another shape: got %v, want ErrShapes", err)
+	}
+	r.Unsubscribe(variant(2))
+	if err := subscribe(variant(fit + 1)); err != nil {
+		t.Errorf("another shape in the place of one: %v", err)
+	}
 }

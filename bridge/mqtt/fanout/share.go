@@ -218,7 +218,7 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	}
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
-	by := r.creator()
+	by := creator{r.holder, r.client, r.f.c.Seconds()}
 	if !r.f.admitShare(sub.Filter, by) {
 		r.memory.Release(bytesOf(sub.Filter))
 		return packet.ErrNoMemory
@@ -234,6 +234,7 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	member := &subscription{Subscription: sub, reader: r, share: s}
 	old := r.find(sub.Filter)
 	r.subscriptions = append(r.subscriptions, member)
+	r.shapes.add(sub.Filter, 1)
 	s.change(func() {
 		s.members = append(s.members, member)
 		delete(s.away, r.client)

@@ -31,14 +31,6 @@ type creator struct {
 	At     int64        `msgpack:"t,omitempty"` // by Config.Seconds
 }
 
-func (r *Reader) creator() creator {
-	by := creator{Client: r.client, At: r.f.c.Seconds()}
-	if c, ok := r.s.(Client); ok {
-		by.Holder = c.Holder()
-	}
-	return by
-}
-
 func (by creator) claim(size int) share.Claim {
 	return share.Claim{Holder: by.Holder, Name: by.Client, Size: int64(size), Rank: by.At}
 }

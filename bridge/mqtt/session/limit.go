@@ -16,7 +16,10 @@ const (
 	sparePart  = 32   // so many searches free the whole table
 )
 
-var errShare = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
+var (
+	errShare = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
+	errFlash = fmt.Errorf("%w for this client, which has taken more flash than is left", table.ErrFull)
+)
 
 // Classes of a holder's sessions. The higher class gives way first, and in a class the newest session.
 const (
@@ -29,11 +32,17 @@ func newLimit(thing string, bytesMax int, report func(share.Shortage)) share.Lim
 	return share.Limit{Thing: fmt.Sprintf("%s (%s)", thing, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / sparePart), Report: report}
 }
 
-// admit reports whether the entry of a client may grow. It may end other sessions for that. used has the bytes of the
-// table, with the changes that are about to be written. mu is held.
-func (s *Durable) admit(cl *client, isKnown bool, growth int, used *int) bool {
-	part := newPart
-	if isKnown {
+// admit returns an error if the entry of a client may not change from old to value. It may end other sessions for room.
+// used has the bytes of the table, with the changes that are about to be written. mu is held.
+func (s *Durable) admit(cl *client, old, value []byte, used *int) error {
+	if !cl.entry.isEmpty() && !s.c.Flash.Take(cl.entry.Holder(), cl.id, table.SizeOf(cl.id, value)) {
+		return errFlash
+	}
+	growth, part := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newPart
+	if growth <= 0 {
+		return nil
+	}
+	if old != nil {
 		part = growthPart
 	}
 	claims := func(yield func(share.Claim) bool) {
@@ -45,10 +54,10 @@ func (s *Durable) admit(cl *client, isKnown bool, growth int, used *int) bool {
 	}
 	wanted := share.Claim{Holder: cl.entry.Holder(), Name: cl.id, Size: int64(growth), Rank: rankWanted}
 	if _, bytesMax := s.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !s.limit.Admit(wanted, claims) {
-		return false
+		return errShare
 	}
 	*used += growth
-	return true
+	return nil
 }
 
 // claim returns the claim of a value in the table. It returns false if the value is no session, or is about to be removed.

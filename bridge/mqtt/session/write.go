@@ -142,17 +142,18 @@ func (s *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 		cl.isDirty = false
 		old, isKnown := s.c.Table.Get(cl.id)
 		value := cl.entry.encode()
-		growth := table.SizeOf(cl.id, value) - table.SizeOf(cl.id, old)
-		switch {
-		case !isKnown && cl.entry.isEmpty():
+		if !isKnown && cl.entry.isEmpty() {
 			cl.finish(cl.changes, nil)
-		case growth <= 0 || s.admit(cl, isKnown, growth, &used):
+			continue
+		}
+		switch err := s.admit(cl, old, value, &used); {
+		case err == nil:
 			clients, numbers = append(clients, cl), append(numbers, cl.changes)
 			changes = append(changes, table.Change{Key: cl.id, Value: value})
 		case isKnown:
-			s.noteResult(cl, cl.changes, errShare)
+			s.noteResult(cl, cl.changes, err)
 		default:
-			s.leaveOut(cl)
+			s.leaveOut(cl, err)
 		}
 	}
 	if len(s.dirty) == 0 {
@@ -162,8 +163,7 @@ func (s *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 }
 
 // leaveOut completes a change without a write, for a client that gets no room in the table. mu is held.
-func (s *Durable) leaveOut(cl *client) {
-	err := errShare
+func (s *Durable) leaveOut(cl *client, err error) {
 	s.refused.note(cl.id, err)
 	if cl.conn == nil {
 		err = nil // no caller waits for it
