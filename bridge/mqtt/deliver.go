@@ -15,6 +15,7 @@ import (
 type deliveries struct {
 	reader   *fanout.Reader
 	queue    []queued
+	first    [1]queued          // the array of a short queue, so that a subscriber that keeps up needs no allocation
 	bytes    int                // size of the messages in queue
 	own      int                // memory of queue, without the messages that it shares
 	reserved int                // from memory.queues, see reserve
@@ -75,6 +76,9 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 		return false
 	}
 	d.queue = append(d.queue, q)
+	if len(d.queue) == 2 {
+		d.first[0] = queued{} // append has copied it
+	}
 	d.bytes += m.Size
 	d.own += q.ownBytes()
 	c.fillOutput()
@@ -191,7 +195,7 @@ func (c *conn) fillOutput() {
 	}
 	d.queue = d.queue[moved:]
 	if len(d.queue) == 0 {
-		d.queue = nil
+		d.queue = d.first[:0]
 	}
 	if d.isBehind && len(d.queue) <= d.resumeAt {
 		d.isBehind = false
@@ -285,6 +289,9 @@ func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 		c.addAlias(&p, m.Topic)
 	}
 	b := c.openDelivery(p.QoS)
+	if len(b.b)+size > cap(b.b) { // append would grow it in many small steps
+		b.b = append(make([]byte, 0, max(len(b.b)+size, min(2*cap(b.b), deliverHigh+size))), b.b...)
+	}
 	b.b = p.AppendTo(b.b, c.version)
 	return true
 }
