@@ -171,6 +171,28 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 	}
 }
 
+// A flood of refused messages is counted, and not all stored. Those of another holder are.
+func TestRefusedMessagesAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := autoCommit(start(t, inMemory, keepRefused))
+		kept := func(address string, count int) int {
+			before := len(g.store.records(metadata.RefusedStream))
+			c := g.dialFrom(address)
+			c.sendConnect(address)
+			for range count {
+				c.publish("$x", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, refusedBytesMax/8) })
+				c.expectAck(packet.TypePuback)
+			}
+			return len(g.store.records(metadata.RefusedStream)) - before
+		}
+		greedy, other := kept("192.0.2.1", 20), kept("192.0.2.2", 1)
+		time.Sleep(refusedInterval)
+		if later := kept("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.refused.Get() != 22 {
+			t.Errorf("kept are %d, %d of another holder and %d later, of %d; want 8, 1, 1, 22", greedy, other, later, g.count.refused.Get())
+		}
+	})
+}
+
 // A too large PUBLISH sets a topic alias, and is refused. The alias is valid for later messages.
 func TestAliasOfTooLargePublish(t *testing.T) {
 	g := autoCommit(start(t, keepRefused))

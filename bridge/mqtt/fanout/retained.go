@@ -212,7 +212,8 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 		}
 		if hasWildcard(x.sub.Filter) {
 			r.isSearching.Store(true)
-			r.f.running.Go(func() { r.search(x) })
+			next := x
+			r.f.running.Go(func() { r.search(next) })
 			break
 		}
 		x.lookUp()
