@@ -84,17 +84,17 @@ func TestGreedyClientLeavesFlash(t *testing.T) {
 func TestOneHolderFillsFlash(t *testing.T) {
 	onCard(t, func(t *testing.T, c *card) {
 		for n := range 10_000 {
-			c.write("all", fmt.Sprintf("%c-%d", 'a'+n%5, n%50), 10_000, 10_000)
+			c.write("all", fmt.Sprint("device-", n%50), 10_000, 10_000)
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
-		if free := c.add(0); free > cardBytes/16+20_000 || !c.IsFull() {
-			t.Errorf("%d bytes are free, full: %v; want a sixteenth, true", free, c.IsFull())
+		if free := c.add(0); free > cardBytes/wordPart || !c.IsFull() {
+			t.Errorf("%d bytes are free, full: %v; want an eleventh, true", free, c.IsFull())
 		}
 		c.add(-4 << 20)
 		c.Measure()
 		synctest.Wait()
-		if !c.write("all", "b-1", 10_000, 10_000) || c.IsFull() {
+		if !c.write("all", "device-1", 10_000, 10_000) || c.IsFull() {
 			t.Error("the card is still full after a segment was freed")
 		}
 	})
