@@ -25,9 +25,11 @@ const (
 // handler returns the handler for a listener, with the paths that its clients may use.
 func (s *Server) handler(clients audience) http.Handler {
 	mux := http.NewServeMux()
-	document := s.Gatherer.Status
-	if clients == anyNetwork {
-		document = func() *Document { return withoutDevices(*s.Gatherer.Status()) }
+	document := func() *Document {
+		if clients == anyNetwork {
+			return withoutDevices(*s.Gatherer.Status())
+		}
+		return s.Gatherer.Status()
 	}
 	status := s.forward(clients, func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, document()) })
 	report := func(w http.ResponseWriter, _ *http.Request) {
