@@ -215,12 +215,12 @@ func (c *conn) withhold(q queued) {
 // acknowledgement.
 func (c *conn) send(q queued) (id uint16) {
 	m := q.message
+	if q.delivery.QoS > 0 {
+		id = c.deliveries.nextID() // also for an expired message, as Mosquitto's test suite expects
+	}
 	if m.Expired(time.Now()) {
 		c.s.large.release(q.large)
 		return 0
-	}
-	if q.delivery.QoS > 0 {
-		id = c.deliveries.nextID()
 	}
 	if !c.writePublish(q, id, false) {
 		return 0
