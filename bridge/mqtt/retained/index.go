@@ -115,7 +115,7 @@ func (x *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
 	}
 	if x.c.Store != nil {
 		if log := x.c.Store.Log(p); log != nil {
-			return firstPosition(log), false
+			return log.StartOffset(), false
 		}
 	}
 	return 0, false
@@ -127,19 +127,6 @@ func (x *Index) positions() (all []byte) {
 		all = append(all, v...)
 	}
 	return all
-}
-
-// historyBytes is the part of a log that is searched for retained messages if the table has no
-// position for it. Older versions had no such table.
-const historyBytes = 16 << 20
-
-// firstPosition returns the offset from which a log is read without a position.
-func firstPosition(log *segstore.Log) int64 {
-	start, end, size := log.StartOffset(), log.HighWatermark(), log.Bytes()
-	if size <= historyBytes {
-		return start
-	}
-	return end - int64(float64(end-start)*historyBytes/float64(size))
 }
 
 // Observe implements fanout.Retained.

@@ -248,6 +248,21 @@ func TestLargeMessageIsMissed(t *testing.T) {
 	}
 }
 
+// A flood follows a retained message, before the table has its first position. The message is found all the same.
+func TestFloodBeforeTheFirstUpdate(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.publish(0, "valve", "open")
+		for range 30 {
+			s.publish(0, "noise", strings.Repeat("x", 900_000), func(p *packet.Publish) { p.Retain = false })
+		}
+		g := s.start("a")
+		defer g.stop()
+		if got := g.retained("#"); got["valve"] != "open" {
+			t.Errorf("got %v, want valve:open", got)
+		}
+	})
+}
+
 // A record whose topic is not a valid one has no retained message.
 func TestInvalidTopic(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {

@@ -355,7 +355,7 @@ func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
 // and created again, or flash has lost records. The messages in the table stay. They get the offset -1,
 // so that every record of the log is newer.
 func (x *Index) restart(ctx context.Context, log *segstore.Log, g *progress) error {
-	start := firstPosition(log)
+	start := log.StartOffset()
 	changes := []table.Change{positionChange(log.Partition(), start)}
 	for topic, v := range x.c.Table.Range("") {
 		if isPosition(topic) {
