@@ -113,7 +113,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 	g := &greedy{t: t, address: address, user: user}
 	isShort := func(p mqtt.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
 	deadline := time.Now().Add(await.Limit)
-	for more := 3; more > 0; g.n++ { // after the shortage it takes what has been freed
+	for more := 3; more > 0; g.n++ { // the last attempts take the room that the shortage has freed
 		greed.take(g)
 		if slices.ContainsFunc(a.mqttStatus().Problems, isShort) {
 			more--

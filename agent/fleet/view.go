@@ -15,7 +15,7 @@ type View struct {
 	Time       time.Time      `json:"time"`
 	Site       string         `json:"site,omitempty"`        // "" for the view of all sites, at the centre
 	Gateway    string         `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
-	ReportedBy string         `json:"reported_by,omitempty"` // at the centre: who can have written the reports
+	ReportedBy string         `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
 	Summary    status.Summary `json:"summary"`
 	Problems   []Problem      `json:"problems"` // most urgent first
 	Sites      []Site         `json:"sites"`    // sorted by name

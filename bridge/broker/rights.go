@@ -18,7 +18,7 @@ import (
 //
 // Metadata also describes streams that the client may not read, if it names them: producers need that.
 
-// Topics that stand for rights in the access rules. The filter # does not match them, and without access rules nobody has them.
+// Rights of Kafka clients, as topics in the access rules. The filter # does not grant them. Only access rules do.
 const (
 	mirrorTopic = "$kafka/mirror" // write: copy records with the headers that gateways have set
 	groupsTopic = "$kafka/groups" // read: see the consumer groups of all users; write: change and delete them

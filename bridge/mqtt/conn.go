@@ -193,7 +193,7 @@ type readClock struct {
 	lastProgress time.Time // see noteProgress
 	largeAt      time.Time // when a piece of a large message was written; zero if noteProgress has seen that it has arrived
 	wasBehind    bool      // at the last call of noteProgress, many bytes were on their way to the client
-	packetSince  time.Time // when an incomplete packet began, or last made progress; zero if there is none
+	packetSince  time.Time // time of the last progress of an incomplete packet; zero without such a packet
 	packetBytes  int       // bytes that were read since then
 	armed        time.Time // the deadline that is set, or zero
 	fired        bool      // the deadline has passed; reads fail until another one is set

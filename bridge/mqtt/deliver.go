@@ -102,7 +102,7 @@ func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued
 	return queued{message: p.stub, delivery: delivery, large: p}, true
 }
 
-// holdCommon counts one more queue with m. The first one reserves its memory, and holdCommon returns false if there is none.
+// holdCommon counts one more queue with m. The first queue reserves the memory for m. Without memory it returns false.
 // One goroutine offers a message to all subscribers.
 func (s *Server) holdCommon(m *message.Message) bool {
 	if m.Queues.Add(1) > 1 || s.memory.queues.Reserve(m.Size) {

@@ -22,7 +22,7 @@
 //
 // A listener can use TLS and WebSocket: see listener.open. The user of a client comes from its password or its
 // certificate. [Access] decides which topics the user may publish to and receive. While a user has a session, no other
-// user can connect with its client id, except the one who has published under it last: see owner.go. A connection ends when
+// user can connect with its client id, except the last publisher of that id: see owner.go. A connection ends when
 // its user, password or certificate is no longer valid: see [Login].
 //
 // # Problems

@@ -88,7 +88,7 @@ type State struct {
 	ReceivedAt time.Time // when its last bytes arrived
 }
 
-// Of returns the progress of the TCP connection below nc. It returns the zero State if there is none, or the system is not Linux.
+// Of returns the progress of the TCP connection below nc. It returns the zero State without TCP, and outside Linux.
 func Of(nc net.Conn) (s State) {
 	if socket, _ := Socket(nc); socket != nil {
 		_ = socket.Control(func(fd uintptr) { s = stateOf(int(fd)) }) // fails only if nc is closed

@@ -28,7 +28,7 @@ type Config struct {
 	// sessions that are stored already.
 	Expiry time.Duration
 
-	// Publishers has the user who has published under each client id, see Registry. It may be nil.
+	// Publishers has the last publisher of each client id, see Registry. It may be nil.
 	Publishers *table.Table
 
 	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil without a site.

@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// publisher is the value of a client id in Config.Publishers: the user who has published under it last.
+// publisher is the last publisher of a client id, as stored in Config.Publishers.
 type publisher struct {
 	Owner
 	At uint64 `msgpack:"t"` // when the value was written, by the clock of the site

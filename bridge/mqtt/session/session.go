@@ -205,10 +205,10 @@ type Store interface {
 
 // Registry is a Store that knows to whom client ids belong, also those without a session.
 type Registry interface {
-	// Published notes that a user has published under a client id. It does not block. A user who has
-	// done so for long stays the publisher, unless replaces is true.
+	// Published makes o the publisher of a client id. It does not block. A publisher of an hour or more
+	// stays, unless replaces is true.
 	Published(id string, o Owner, replaces bool)
-	// Publisher returns the user who has published under a client id last. It may be called from
+	// Publisher returns the last publisher of a client id. It may be called from
 	// Client.MayEndSession.
 	Publisher(id string) (Owner, bool)
 	// Forget ends the session of a client id at all gateways, drops its will, and forgets its publisher.
