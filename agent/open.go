@@ -243,7 +243,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 func (a *Agent) routes() []mqtt.Route {
 	var routes []mqtt.Route
 	for _, r := range a.config.MQTT.Routes {
-		r.Acks = a.stream(r.Stream).Acks
+		r.Acks, r.OmitsTopic = a.stream(r.Stream).Acks, !a.config.MQTT.TopicHeader
 		if a.site != nil {
 			r.Partitions = a.site.partitionsHere(r.Stream)
 		}

@@ -101,7 +101,7 @@ func (a *Agent) beginTerms() error {
 // drainConfig returns the settings that do not depend on the kind of centre.
 func (a *Agent) drainConfig() drain.Config {
 	c := drain.Config{
-		Gate: a.gate, Shaper: a.newShaper(), Site: a.config.Gateway.Site, Logger: a.log,
+		Gate: a.gate, Shaper: a.newShaper(), Envelope: a.config.Uplink.Envelope, Site: a.config.Gateway.Site, Logger: a.log,
 		LaneOf: func(stream string) string { return a.stream(metadata.Origin(stream)).Lane },
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {

@@ -197,7 +197,7 @@ func (d *document) checkListener(c *Config, path, addressPath, address, example 
 		"add ca_file, the authorities that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
 }
 
-// checkRoutes reports routes to undeclared streams. If no route takes all topics, it adds one to the
+// checkRoutes reports routes to undeclared streams. If no route takes all messages, it adds one to the
 // default stream, which it declares if needed.
 func (d *document) checkRoutes(c *Config) {
 	names := []string{metadata.DefaultStream}
@@ -216,7 +216,7 @@ func (d *document) checkRoutes(c *Config) {
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
 			"would delete nothing at the centre: partitioner = \"gateway\" puts the records of one key into several partitions")
-		takesAll = takesAll || r.Filter == "#"
+		takesAll = takesAll || r.Filter == "#" && r.TakesAnyPayload()
 		isUsed = isUsed || r.Stream == metadata.DefaultStream
 	}
 	if !takesAll {

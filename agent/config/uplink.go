@@ -18,6 +18,7 @@ import (
 // gateway only stores records.
 type Uplink struct {
 	Order          string         `toml:"order"`            // OrderStrict or OrderLiveFirst
+	Envelope       bool           `toml:"envelope"`         // see shape.Options
 	BytesPerSecond int64          `toml:"bytes_per_second"` // limit of the sent bytes; 0 for none
 	DailyBytes     int64          `toml:"daily_bytes"`      // limit for a day of local time; 0 for none
 	Hours          []string       `toml:"schedule"`

@@ -69,11 +69,13 @@ func (s *Server) mayRead(c *client, stream string) bool {
 
 // mayReceiveRouted reports whether rights include each topic that the routes send to a stream.
 func mayReceiveRouted(rights mqtt.Rights, routes []mqtt.Route, stream string) bool {
-	var earlier []string // filters of the routes to other streams
+	var earlier []string // filters of topics that go to other streams, with any payload
 	isRouted := false
 	for _, r := range routes {
 		if r.Stream != stream {
-			earlier = append(earlier, r.Filter)
+			if r.TakesAnyPayload() {
+				earlier = append(earlier, r.Filter)
+			}
 			continue
 		}
 		isRouted = true

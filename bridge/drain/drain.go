@@ -61,6 +61,9 @@ type Config struct {
 	Site   string                     // for the ids of records, see Traits.Identified
 	LaneOf func(stream string) string // the stream's lane at the Gate; nil: all streams share one
 
+	// Envelope sends each value in JSON with its topic, time and site: see shape.Options.
+	Envelope bool
+
 	// OnCursor is called when a partition's cursor has moved. All records below offset are at the centre or
 	// given up, so retention may delete them. Calls come from the partition's goroutines, one at a time. They
 	// must not block.

@@ -89,6 +89,7 @@ func (s *session) options(h *batch.Header, taken *times) shape.Options {
 		BytesMax:   lower(s.traits.BytesMax, s.limits.size()),
 		Codecs:     s.traits.Codecs,
 		OwnTime:    s.traits.Times.Replaced,
+		Envelope:   s.d.cfg.Envelope,
 	}
 	if !o.OwnTime && !taken.accepts(h) {
 		o.OwnTime, o.Newest = true, taken.now

@@ -59,7 +59,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		}
 		return nil
 	}
-	d := c.routed.find(p.Topic, c.router, c.client)
+	d := c.routed.find(p.Topic, c.router, c.client).forPayload(p.Payload)
 	if p.QoS == 0 {
 		c.appendUnconfirmed(d, p)
 		return nil

@@ -5,14 +5,19 @@ import (
 	"strconv"
 	"strings"
 
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 )
 
-// Route sets the stream for messages with matching topics. For each topic, the first matching route is used. Topics that
-// start with $ have no route.
+// Route sets the stream for messages with matching topics and payloads. For each message, the first matching route is used.
+// Topics that start with $ have no route.
 type Route struct {
 	Filter string `toml:"filter"` // MQTT topic filter
 	Stream string `toml:"stream"`
+
+	// Payload is "json" or "text" for a route that matches only such payloads. Each route matches an empty payload, which
+	// deletes the values before it.
+	Payload string `toml:"payload"`
 
 	// Key is the template for the key of the record. It may contain {topic}, {clientid}, {sparkplug} for the edge node of
 	// a Sparkplug topic, and {1}, {2}, ... for a level of the topic, which is empty if the topic has fewer levels. ""
@@ -22,9 +27,18 @@ type Route struct {
 	Tombstone bool          `toml:"tombstone"` // an empty payload becomes a null value
 	Acks      metadata.Acks // with AcksNone, messages are confirmed before their commit
 
+	// OmitsTopic leaves the header mqtt.topic out if the key is the topic.
+	OmitsTopic bool
+
 	// Partitions are the partitions of the stream that are used. If it is nil, all are.
 	Partitions []int32
 }
+
+// payloadChecks has the values of Route.Payload that exclude payloads.
+var payloadChecks = map[string]func([]byte) bool{"json": message.IsJSON, "text": message.IsPlainText}
+
+// TakesAnyPayload reports whether r matches each message with a matching topic.
+func (r Route) TakesAnyPayload() bool { return payloadChecks[r.Payload] == nil }
 
 // DefaultRoutes returns a route for all topics to the default stream.
 func DefaultRoutes() []Route {

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"hash/maphash"
+	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/message"
@@ -38,14 +39,15 @@ func (r *Router) Map(topic string, payload []byte, qos byte, retain, dup bool, r
 	if topic == "" {
 		return metadata.PartitionID{}, errUnrouted
 	}
-	d := r.resolve(topic, "")
+	first := r.resolve(topic, "")
+	d := first.forPayload(payload)
 	if d.route == nil {
 		return metadata.PartitionID{}, d.refusal()
 	}
 	var m message.Mapper
 	m.Reuse(record)
 	p := packet.Publish{QoS: qos, Retain: retain, Dup: dup, Payload: payload}
-	form := r.form(&d, "")
+	form := r.form(d, "")
 	*record = *m.Make(&p, &form, time.Now())
 	return d.partition, nil
 }
@@ -54,7 +56,7 @@ func (r *Router) Map(topic string, payload []byte, qos byte, retain, dup bool, r
 // client id.
 func (r *Router) form(d *destination, client string) message.Form {
 	f := message.Form{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
-	if !d.route.keyIsTopic {
+	if !d.route.keyIsTopic || !d.route.OmitsTopic {
 		f.Topic = d.topic
 	}
 	return f
@@ -66,24 +68,37 @@ type destination struct {
 	route     *route // nil if the topic has no route
 	partition metadata.PartitionID
 	key       []byte
+	other     *destination // for payloads that route does not take; nil if it takes any
 }
 
-// resolve returns the destination for a topic, which must not be empty.
-func (r *Router) resolve(topic, client string) destination {
-	d := destination{topic: topic}
-	if topic[0] == '$' {
-		return d
-	}
-	for _, route := range r.routes {
-		if packet.Match(route.Filter, topic) {
-			d.route = route
-			d.key = route.appendKey(nil, topic, client)
-			d.partition = route.partition(d.key)
-			break
-		}
+// forPayload returns the destination of a message to d's topic.
+func (d *destination) forPayload(payload []byte) *destination {
+	for d.other != nil && len(payload) > 0 && !payloadChecks[d.route.Payload](payload) {
+		d = d.other
 	}
 	return d
 }
+
+// resolve returns the destination for a topic, which must not be empty.
+func (r *Router) resolve(topic, client string) destination { return resolve(r.routes, topic, client) }
+
+func resolve(routes []*route, topic, client string) destination {
+	d := destination{topic: topic}
+	i := slices.IndexFunc(routes, func(r *route) bool { return packet.Match(r.Filter, topic) })
+	if i < 0 || topic[0] == '$' {
+		return d
+	}
+	d.route = routes[i]
+	d.key = d.route.appendKey(nil, topic, client)
+	d.partition = d.route.partition(d.key)
+	if !d.route.TakesAnyPayload() {
+		d.other = new(resolve(routes[i+1:], topic, client))
+	}
+	return d
+}
+
+// IsSplit reports whether the payload of a message to topic decides its route. topic must not be empty.
+func (r *Router) IsSplit(topic string) bool { return r.resolve(topic, "").other != nil }
 
 // partitions returns the partitions that may contain messages for a subscription.
 func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
@@ -91,7 +106,7 @@ func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
 		return nil
 	}
 	if packet.ValidTopic(filter) { // the filter is a topic
-		if d := r.resolve(filter, ""); d.route != nil && d.route.keyIsTopic && len(d.route.Partitions) == 0 {
+		if d := r.resolve(filter, ""); d.route != nil && d.other == nil && d.route.keyIsTopic && len(d.route.Partitions) == 0 {
 			return []metadata.PartitionID{d.partition}
 		}
 	}

@@ -313,7 +313,8 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 // PublishWill implements session.Publish.
 func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
 	router, user := s.config.Router(), o.User
-	d := router.resolve(string(w.Message.Topic), client)
+	first := router.resolve(string(w.Message.Topic), client)
+	d := first.forPayload(w.Message.Payload)
 	err := d.refusal()
 	if s.isRemoved(o) {
 		s.refuseWill(client, o, w, errRemoved)
@@ -324,7 +325,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		err = errDenied
 	} else if d.route != nil {
 		var m message.Mapper
-		form := router.form(&d, client)
+		form := router.form(d, client)
 		form.Holder, err = o.Holder(), errFlashShare
 		if s.config.Flash.Take(form.Holder, client, w.Message.Size(packet.V5)) {
 			err = s.config.Appender.Append(noWait, d.partition, m.Make(&w.Message, &form, time.Now()), willStored(done), 0)

@@ -91,7 +91,7 @@ type Codec uint8
 
 const (
 	CodecNone   Codec = 0
-	CodecGzip   Codec = 1 // never stored: for centres that read no better codec
+	CodecGzip   Codec = 1 // the only one that every Kafka client reads without a further library
 	CodecSnappy Codec = 2
 	CodecLZ4    Codec = 3
 	CodecZstd   Codec = 4
@@ -197,7 +197,7 @@ func DefaultStreamConfig(name string) StreamConfig {
 		Partitions:       1,
 		Lane:             DefaultLane,
 		Acks:             AcksAll,
-		Codec:            CodecZstd,
+		Codec:            CodecGzip,
 		CommitWindow:     WindowAuto,
 		CommitLatencyMax: 50 * time.Millisecond,
 		CommitBytes:      256 << 10,
@@ -217,8 +217,8 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: lane is %q, allowed are %s", c.Name, c.Lane, strings.Join(Lanes, ", "))
 	case c.FirstTarget < 0:
 		return fmt.Errorf("stream %q: first target is %d, it can't be negative", c.Name, c.FirstTarget)
-	case c.Codec > CodecZstd || c.Codec == CodecGzip:
-		return fmt.Errorf("stream %q: codec is %s, allowed are none, snappy, lz4, zstd", c.Name, c.Codec)
+	case c.Codec > CodecZstd:
+		return fmt.Errorf("stream %q: codec is %s, allowed are none, gzip, snappy, lz4, zstd", c.Name, c.Codec)
 	case c.CommitWindow != WindowAuto && (c.CommitWindow < 0 || c.CommitWindow > time.Minute):
 		return fmt.Errorf("stream %q: commit_window is %s, allowed are auto and 0s to 1m", c.Name, c.CommitWindow)
 	case c.CommitLatencyMax < 0 || c.CommitLatencyMax > time.Minute:

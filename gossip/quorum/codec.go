@@ -17,10 +17,10 @@ import (
 // stops at a version that it does not know, instead of applying something else.
 //
 // A new version is needed unless older gateways may ignore the new field. A new
-// kind of change needs none either: decodeChange recognises it as unknown.
+// kind of change needs none either: decodeChange recognises it as unknown. The lowest version that suffices is written.
 const (
-	changeVersion = 1
-	imageVersion  = 3 // adds eras; 2 added assigned drainers and clocks. The lowest version that suffices is written.
+	changeVersion = 2 // adds streams in gzip, which older gateways would refuse while the others make them
+	imageVersion  = 3 // adds eras; 2 added assigned drainers and clocks
 )
 
 // errNewer means that data was written by a newer version of Cistern.
@@ -31,7 +31,11 @@ func encodeChange(c metadata.Change) ([]byte, error) {
 	if !hasKind(c) {
 		return nil, fmt.Errorf("a change needs exactly one kind: %w", metadata.ErrInvalid)
 	}
-	b, err := encode(changeVersion, &c)
+	version := byte(1)
+	if c.PutStream != nil && c.PutStream.Config.Codec == metadata.CodecGzip {
+		version = changeVersion
+	}
+	b, err := encode(version, &c)
 	if err == nil && len(b) > ChangeBytesMax {
 		err = fmt.Errorf("%w: %d bytes, allowed are %d", ErrTooLarge, len(b), ChangeBytesMax)
 	}

@@ -26,7 +26,7 @@ type Builder struct {
 	max     int64 // largest timestamp
 
 	clockUnset bool
-	level      *Level // nil for the fastest one
+	level      int // of gzip
 }
 
 // NewBuilder returns a Builder that compresses with codec.

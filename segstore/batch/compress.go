@@ -38,29 +38,18 @@ func newZstdEncoder() any {
 }
 
 // compress appends src to dst, compressed, and reports whether that made it any
-// shorter. If it did not, dst is returned as it was. level is for zstd and gzip;
-// nil is the fastest.
-func compress(codec metadata.Codec, level *Level, dst, src []byte) (_ []byte, shorter bool, err error) {
+// shorter. If it did not, dst is returned as it was. level is for gzip.
+func compress(codec metadata.Codec, level int, dst, src []byte) (_ []byte, shorter bool, err error) {
 	start := len(dst)
 	switch codec {
 	case metadata.CodecNone:
 		return dst, false, nil
 	case metadata.CodecZstd:
-		if level != nil {
-			dst = level.encoder.EncodeAll(src, dst)
-			break
-		}
 		e := zstdEncoders.Get().(*zstd.Encoder)
 		dst = e.EncodeAll(src, dst)
 		zstdEncoders.Put(e)
 	case metadata.CodecGzip:
-		if level != nil {
-			dst, err = level.gzip.encode(dst, src)
-			break
-		}
-		e := gzipEncoders.Get().(*gzipEncoder)
-		dst, err = e.encode(dst, src)
-		gzipEncoders.Put(e)
+		dst, err = appendGzip(dst, src, level)
 	case metadata.CodecLZ4:
 		dst, err = appendLZ4(dst, src)
 	case metadata.CodecSnappy:

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/snappy"
 	"github.com/klauspost/compress/zstd"
 	"github.com/pierrec/lz4/v4"
@@ -44,8 +43,7 @@ func decompress(codec metadata.Codec, src []byte, sizeMax int) ([]byte, error) {
 	return decompressTo(nil, codec, src, sizeMax)
 }
 
-// decompressTo is like decompress, but reuses buf if it can: for zstd, if the frame has its size and buf
-// is large enough.
+// decompressTo is like decompress, but reuses buf if it is large enough: for gzip, and for zstd if the frame has its size.
 func decompressTo(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out []byte, err error) {
 	switch codec {
 	case metadata.CodecNone:
@@ -60,7 +58,7 @@ func decompressTo(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (ou
 	case metadata.CodecSnappy:
 		out, err = decompressSnappy(src, sizeMax)
 	case metadata.CodecGzip:
-		out, err = decompressGzip(src, sizeMax)
+		out, err = decompressGzip(buf, src, sizeMax)
 	default:
 		err = errors.New("unknown codec")
 	}
@@ -81,8 +79,8 @@ const (
 	decompressMin    = 512
 )
 
-func firstGuess(src []byte, sizeMax int) int {
-	return min(sizeMax, max(decompressMin, growth(len(src), sizeMax)))
+func firstBuffer(src []byte, sizeMax int) []byte {
+	return make([]byte, 0, min(sizeMax, max(decompressMin, growth(len(src), sizeMax))))
 }
 
 func growth(size, sizeMax int) int {
@@ -105,7 +103,7 @@ func decompressZstd(buf, src []byte, sizeMax int) ([]byte, error) {
 		if err := d.Reset(bytes.NewReader(src)); err != nil {
 			return nil, err
 		}
-		return readBounded(d, firstGuess(src, sizeMax), sizeMax)
+		return readBounded(d, firstBuffer(src, sizeMax), sizeMax)
 	}
 	if frame.FrameContentSize > uint64(sizeMax) {
 		return nil, tooLarge(sizeMax)
@@ -129,6 +127,8 @@ func SectionSize(b []byte) int {
 	switch metadata.Codec(be.Uint16(b[posAttributes:]) & attrCodecMask) {
 	case metadata.CodecNone:
 		return len(section)
+	case metadata.CodecGzip:
+		return gzipSize(section)
 	case metadata.CodecZstd:
 		var frame zstd.Header
 		if err := frame.Decode(section); err == nil && frame.HasFCS {
@@ -157,20 +157,11 @@ func decompressLZ4(src []byte, sizeMax int) ([]byte, error) {
 		r.Reset(nil)
 		lz4Readers.Put(r)
 	}()
-	return readBounded(r, firstGuess(src, sizeMax), sizeMax)
+	return readBounded(r, firstBuffer(src, sizeMax), sizeMax)
 }
 
-func decompressGzip(src []byte, sizeMax int) ([]byte, error) {
-	r, err := gzip.NewReader(bytes.NewReader(src))
-	if err != nil {
-		return nil, err
-	}
-	return readBounded(r, firstGuess(src, sizeMax), sizeMax)
-}
-
-// readBounded reads r to its end, which must come within sizeMax bytes.
-func readBounded(r io.Reader, guess, sizeMax int) ([]byte, error) {
-	out := make([]byte, 0, guess)
+// readBounded reads r to its end, which must come within sizeMax bytes. out is the first buffer, and empty.
+func readBounded(r io.Reader, out []byte, sizeMax int) ([]byte, error) {
 	for {
 		if len(out) == cap(out) {
 			// One byte more than allowed, to detect output that is too long.
@@ -204,7 +195,7 @@ func decompressSnappy(src []byte, sizeMax int) ([]byte, error) {
 	if len(src) < xerialHeader {
 		return nil, io.ErrUnexpectedEOF
 	}
-	out := make([]byte, 0, firstGuess(src, sizeMax))
+	out := firstBuffer(src, sizeMax)
 	for src = src[xerialHeader:]; len(src) > 0; {
 		if len(src) < 4 {
 			return nil, io.ErrUnexpectedEOF

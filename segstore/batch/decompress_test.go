@@ -54,7 +54,7 @@ var forms = []struct {
 // compressWith returns a function that compresses as a Builder does.
 func compressWith(codec metadata.Codec) func([]byte) []byte {
 	return func(b []byte) []byte {
-		out, _, err := compress(codec, nil, nil, b)
+		out, _, err := compress(codec, 0, nil, b)
 		if err != nil {
 			panic(err)
 		}

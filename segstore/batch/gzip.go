@@ -1,28 +1,31 @@
 package batch
 
 import (
+	"bytes"
+	"encoding/binary"
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
+
+	"cistern/gossip/metadata"
 )
 
-// gzipEncoders are shared by all builders, like those of the other codecs. No stream is stored as
-// gzip, but some centres read no better codec.
-var gzipEncoders = sync.Pool{New: func() any { return newGzipEncoder(gzip.BestSpeed) }}
+// LevelMax is the level of gzip with the best compression. 1 is the fastest.
+const LevelMax = gzip.BestCompression
+
+// Encoders and decoders are shared by all builders and readers, like those of the other codecs.
+var (
+	gzipEncoders [LevelMax + 1]sync.Pool // of *gzipEncoder, by level
+	gzipDecoders = sync.Pool{New: func() any { return new(gzipDecoder) }}
+)
+
+// SetCodec sets the codec of the batch. level is for gzip, from 1 to LevelMax; 0 is 1.
+func (b *Builder) SetCodec(codec metadata.Codec, level int) { b.codec, b.level = codec, level }
 
 // gzipEncoder appends to out.
 type gzipEncoder struct {
 	w   *gzip.Writer
 	out []byte
-}
-
-// newGzipEncoder returns an encoder. level is as in the gzip command.
-func newGzipEncoder(level int) *gzipEncoder {
-	w, err := gzip.NewWriterLevel(nil, min(max(level, gzip.BestSpeed), gzip.BestCompression))
-	if err != nil {
-		panic(err) // unreachable: the level is a valid one
-	}
-	return &gzipEncoder{w: w}
 }
 
 // Write implements io.Writer for w.
@@ -31,14 +34,55 @@ func (e *gzipEncoder) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// encode appends src to dst, compressed.
-func (e *gzipEncoder) encode(dst, src []byte) ([]byte, error) {
+// appendGzip appends src to dst, compressed.
+func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
+	level = min(max(level, gzip.BestSpeed), LevelMax)
+	e, _ := gzipEncoders[level].Get().(*gzipEncoder)
+	if e == nil {
+		e = new(gzipEncoder)
+		if e.w, err = gzip.NewWriterLevel(nil, level); err != nil {
+			return dst, err
+		}
+	}
+	defer gzipEncoders[level].Put(e)
 	e.out = dst
 	e.w.Reset(e)
-	_, err := e.w.Write(src)
-	if err == nil {
+	if _, err = e.w.Write(src); err == nil {
 		err = e.w.Close()
 	}
 	dst, e.out = e.out, nil
 	return dst, err
+}
+
+// gzipDecoder reads from in.
+type gzipDecoder struct {
+	r  gzip.Reader
+	in bytes.Reader
+}
+
+// decompressGzip is decompressTo for gzip.
+func decompressGzip(buf, src []byte, sizeMax int) ([]byte, error) {
+	d := gzipDecoders.Get().(*gzipDecoder)
+	defer gzipDecoders.Put(d)
+	d.in.Reset(src)
+	defer d.in.Reset(nil)
+	if err := d.r.Reset(&d.in); err != nil {
+		return nil, err
+	}
+	if size := min(gzipSize(src), sizeMax) + 1; cap(buf) < size { // one byte more, to read the end without growing
+		buf = make([]byte, 0, size)
+	}
+	return readBounded(&d.r, buf[:0], sizeMax)
+}
+
+// gzipRatioMax is the highest compression ratio of deflate.
+const gzipRatioMax = 1032
+
+// gzipSize returns the size of src before compression, as its last four bytes state it (RFC 1952), but at most
+// what src can hold. Only decompressing shows whether it is true.
+func gzipSize(src []byte) int {
+	if len(src) < 4 {
+		return 0
+	}
+	return int(min(int64(binary.LittleEndian.Uint32(src[len(src)-4:])), int64(len(src))*gzipRatioMax, SizeMax))
 }

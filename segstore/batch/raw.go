@@ -34,11 +34,28 @@ func (r *Raw) Header(name string) (value []byte, ok bool) {
 	return nil, false
 }
 
+// Fields returns the key and the value; nil is null. They share memory with the record.
+func (r *Raw) Fields() (key, value []byte) {
+	in := input{b: r.payload}
+	key = in.nullable()
+	return key, in.nullable()
+}
+
+// WithValue returns the record with another value. It is encoded in buf, which WithValue returns for reuse.
+func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
+	key, _ := r.Fields()
+	buf = appendNullable(appendNullable(buf[:0], key), value)
+	moved := len(buf) - r.countAt
+	r.payload = append(buf, r.payload[r.countAt:]...)
+	r.countAt, r.headersAt = r.countAt+moved, r.headersAt+moved
+	return r, r.payload
+}
+
 // RawReader reads the records of batches one by one. It checks each record to its end, so that all
 // returned records can be decoded. The zero value is ready for use. A RawReader keeps its buffer.
 type RawReader struct {
 	header  Header
-	section []byte // a buffer for decompressed zstd
+	section []byte // a buffer for decompressed gzip and zstd
 	in      []byte // the part that is not read yet
 	left    int32  // records to come
 	last    int64  // offset delta of the last record, -1 before the first
@@ -52,9 +69,9 @@ func (r *RawReader) Reset(b []byte, sizeMax int) error {
 		return err
 	}
 	sizeMax = max(0, min(sizeMax, SizeMax))
-	if r.header.Codec() == metadata.CodecZstd {
-		if size := SectionSize(b); size > cap(r.section) && size <= sizeMax {
-			r.section = make([]byte, 0, size+size/4) // the next one may be a little larger
+	if c := r.header.Codec(); c == metadata.CodecGzip || c == metadata.CodecZstd {
+		if size := SectionSize(b); size >= cap(r.section) && size <= sizeMax {
+			r.section = make([]byte, 0, size+size/4+1) // the next one may be a little larger
 		}
 	}
 	section, err := decompressTo(r.section, r.header.Codec(), b[HeaderLen:], sizeMax)

@@ -152,8 +152,7 @@ func TestMoveAllocatesNothing(t *testing.T) {
 	var r RawReader
 	var raw Raw
 	b := NewBuilder(metadata.CodecZstd)
-	level := NewLevel(3)
-	b.SetCodec(metadata.CodecZstd, level)
+	b.SetCodec(metadata.CodecGzip, 3)
 	var out []byte
 	moveAll := func() {
 		if err := r.Reset(encoded, 1<<20); err != nil {
@@ -174,9 +173,9 @@ func TestMoveAllocatesNothing(t *testing.T) {
 func TestLevels(t *testing.T) {
 	records := readings(2000)
 	size := map[int]int{}
-	for _, level := range []int{-5, 0, 1, 3, 6, LevelBest, LevelMax, 1000} {
+	for _, level := range []int{-5, 0, 1, 3, 6, LevelMax, 1000} {
 		b := NewBuilder(metadata.CodecZstd)
-		b.SetCodec(metadata.CodecZstd, NewLevel(level))
+		b.SetCodec(metadata.CodecGzip, level)
 		for i := range records {
 			if full, err := b.Append(&records[i]); full || err != nil {
 				t.Fatal(full, err)
@@ -190,8 +189,8 @@ func TestLevels(t *testing.T) {
 		size[level] = len(encoded)
 	}
 	// The sizes of the levels in between depend on the data.
-	if size[LevelBest] >= size[1] || size[LevelMax] != size[LevelBest] || size[-5] != size[1] {
-		t.Errorf("bytes by level: %v; want fewer for LevelBest than for 1, and as many as for LevelMax", size)
+	if size[LevelMax] >= size[1] || size[1000] != size[LevelMax] || size[-5] != size[1] {
+		t.Errorf("bytes by level: %v; want fewer for LevelMax than for 1, and as many as for higher ones", size)
 	}
 }
 
@@ -200,7 +199,7 @@ func TestSectionSize(t *testing.T) {
 	want := len(build(t, metadata.CodecNone, NoProducer, records)) - HeaderLen
 	for _, codec := range codecs {
 		got := SectionSize(build(t, codec, NoProducer, records))
-		if codec != metadata.CodecLZ4 && codec != metadata.CodecGzip && got != want {
+		if codec != metadata.CodecLZ4 && got != want {
 			t.Errorf("%s: %d bytes, want %d", codec, got, want)
 		}
 	}

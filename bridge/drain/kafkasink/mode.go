@@ -42,7 +42,7 @@ func ParseMode(name string) (Mode, error) {
 	return ModeAuto, fmt.Errorf("uplink mode %q: want one of %s", name, strings.Join(modeNames[:], ", "))
 }
 
-// produceZstd is the first version of Produce with zstd, the default codec.
+// produceZstd is the first version of Produce with zstd.
 const produceZstd = 7
 
 // selectMode returns the mode for the cluster, and the reason.

@@ -28,10 +28,13 @@ func (l *publisher) message(r *recordsink.Record, topic string, now time.Time) *
 	if l.conn.version != packet.V5 {
 		return p
 	}
+	prefix := l.conn.sink.cfg.Prefix
 	for i := range r.Headers {
-		addHeader(p, &r.Headers[i], now.Sub(time.UnixMilli(r.Timestamp)))
+		if h := &r.Headers[i]; h.Key != mqttmessage.HeaderTopic || topic != prefix+string(h.Value) { // otherwise the topic has it
+			addHeader(p, h, now.Sub(time.UnixMilli(r.Timestamp)))
+		}
 	}
-	if len(r.Key) > 0 && topic != l.conn.sink.cfg.Prefix+string(r.Key) {
+	if len(r.Key) > 0 && topic != prefix+string(r.Key) {
 		addUser(p, propertyKey, r.Key)
 	}
 	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == shape.HeaderTime }) {

@@ -12,8 +12,7 @@ type Rebatch struct {
 	// Bytes limits a merged batch before compression, at most metadata.BatchBytesMax. 0:
 	// BytesDefault.
 	Bytes int `toml:"bytes"`
-	// Level is the level of zstd, or of gzip if the target does not read zstd; 0: LevelDefault.
-	// From batch.LevelBest on, zstd needs 35 MB for each of WorkersMax.
+	// Level is the level of gzip; 0: LevelDefault.
 	Level int `toml:"level"`
 	// Linger is the maximum time that a record waits for others to merge.
 	Linger time.Duration `toml:"linger"`
@@ -40,7 +39,6 @@ func (r *Rebatch) checked() *Rebatch {
 		c.Level = LevelDefault
 	}
 	c.Bytes = min(max(c.Bytes, BytesMin), metadata.BatchBytesMax)
-	c.Level = min(max(c.Level, 1), batch.LevelMax)
 	return &c
 }
 

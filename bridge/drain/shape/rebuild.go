@@ -40,14 +40,16 @@ type worker struct {
 	reader  batch.RawReader
 	raw     batch.Raw
 	builder batch.Builder
-	level   *batch.Level // nil: the fastest
-	sizeMax int          // size limit of the batch before compression
-	hasTime bool         // the times of the records are correct
-	out     []byte       // the finished batch
+	level   int    // of gzip; 0: the fastest
+	sizeMax int    // size limit of the batch before compression
+	hasTime bool   // the times of the records are correct
+	out     []byte // the finished batch
 
 	extra    [2]batch.RecordHeader
 	id, time []byte // their values
 	prefix   int    // length of id without the offset
+
+	envelopes envelopes
 }
 
 // workers is a pool of at most WorkersMax workers, so that the memory does not depend on the number of partitions. The
@@ -62,7 +64,7 @@ func (p *workers) init(r *Rebatch) {
 	p.pool.New = func() any {
 		w := &worker{}
 		if r != nil {
-			w.level = batch.NewLevel(r.Level)
+			w.level = r.Level
 		}
 		return w
 	}
@@ -79,6 +81,9 @@ func (p *workers) put(w *worker) {
 	w.raw = batch.Raw{}
 	if cap(w.out) > outBytesKept {
 		w.out = nil
+	}
+	if cap(w.envelopes.record) > outBytesKept {
+		w.envelopes = envelopes{}
 	}
 	p.pool.Put(w)
 	<-p.lent
@@ -130,7 +135,7 @@ func usedBytes(run []byte, next int64) (used int) {
 
 // codec returns the codec for a new batch. h is the header of the stored one.
 func (s *Shaper) codec(h *batch.Header, o *Options) metadata.Codec {
-	if s.cfg.Rebatch != nil || !o.reads(h.Codec()) {
+	if s.cfg.Rebatch != nil || o.Envelope || !o.reads(h.Codec()) {
 		return o.bestCodec()
 	}
 	return h.Codec()
@@ -210,11 +215,15 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 
 // append adds the record in w.raw, and reports whether it fits. The first one always fits.
 func (w *worker) append(o *Options) bool {
-	n := w.builder.Count()
-	if n == 0 {
-		return w.builder.AppendRaw(&w.raw, w.headers(o), batch.BuilderBytesMax)
+	record := w.raw
+	if o.Envelope {
+		record = w.envelopes.wrap(&w.raw, w.hasTime)
 	}
-	return (o.RecordsMax == 0 || n < int(o.RecordsMax)) && w.builder.AppendRaw(&w.raw, w.headers(o), w.sizeMax)
+	if n := w.builder.Count(); n > 0 {
+		return (o.RecordsMax == 0 || n < int(o.RecordsMax)) && w.builder.AppendRaw(&record, w.headers(o), w.sizeMax)
+	}
+	// No batch can hold the envelope of a record of megabytes. Without it, the centre may take the record or refuse it.
+	return w.builder.AppendRaw(&record, w.headers(o), batch.BuilderBytesMax) || w.builder.AppendRaw(&w.raw, w.headers(o), batch.BuilderBytesMax)
 }
 
 // begin prepares the headers that are added to the records of a stored batch.

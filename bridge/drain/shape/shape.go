@@ -4,7 +4,7 @@
 //   - the stored batch with newer timestamps: only its header changes
 //   - several small stored batches, merged
 //   - some records of a stored batch, if the target accepts no more at once, or has the others
-//   - any of these in another codec, or with more headers in each record
+//   - any of these in another codec, with more headers in each record, or with each value in an envelope
 //
 // [Shaper.Next] makes one piece. Batches that have to be decompressed are checked first:
 //
@@ -93,13 +93,15 @@ type Options struct {
 	Codecs []metadata.Codec
 	// OwnTime adds the header HeaderTime to every record.
 	OwnTime bool
+	// Envelope puts each value into JSON with its topic, time and site: see envelope.
+	Envelope bool
 	// Newest moves all times of the piece so that the latest one is Newest, in ms since 1970; 0: no change.
 	Newest int64
 }
 
 // mustRebuild reports whether the records of a stored batch have to change.
 func (o *Options) mustRebuild(h *batch.Header) bool {
-	return o.Identified || o.OwnTime || o.From > h.BaseOffset || !o.reads(h.Codec()) ||
+	return o.Identified || o.OwnTime || o.Envelope || o.From > h.BaseOffset || !o.reads(h.Codec()) ||
 		o.RecordsMax > 0 && h.Count > o.RecordsMax || o.BytesMax > 0 && h.Size() > o.BytesMax
 }
 
@@ -117,7 +119,7 @@ func (o *Options) reads(c metadata.Codec) bool {
 
 func (o *Options) bestCodec() metadata.Codec {
 	if len(o.Codecs) == 0 {
-		return metadata.CodecZstd
+		return metadata.CodecGzip
 	}
 	return o.Codecs[0]
 }

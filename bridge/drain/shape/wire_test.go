@@ -48,7 +48,7 @@ var rebatchModes = []struct {
 	{"as stored", nil},
 	{"default", &Rebatch{Level: 3}},
 	{"better", &Rebatch{Level: 6}},
-	{"best", &Rebatch{Level: batch.LevelBest}},
+	{"best", &Rebatch{Level: batch.LevelMax}},
 }
 
 // Merging of small batches saves bytes on the uplink. The log has a table. The payload is the topic and the message of the

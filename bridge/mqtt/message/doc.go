@@ -2,5 +2,5 @@
 // ([FromRecord]).
 //
 // The value of a record is the payload, unchanged. The key is the topic, unless the route sets
-// another key; then the header mqtt.topic has the topic. The other headers are in header.go.
+// another key. The header mqtt.topic has the topic, too. The other headers are in header.go.
 package message

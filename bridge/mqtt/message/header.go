@@ -15,7 +15,7 @@ const (
 	headerQoS             = "mqtt.qos"    // when not 1
 	HeaderRetain          = "mqtt.retain" // "1" when set
 	headerDup             = "mqtt.dup"    // "1" when set
-	HeaderTopic           = "mqtt.topic"  // when the key is not the topic
+	HeaderTopic           = "mqtt.topic"  // may be left out if the key is the topic
 	HeaderClient          = "mqtt.client" // for No Local, QoS 2, and messages that were refused
 	headerID              = "mqtt.id"     // packet id and number of a QoS 2 message, see Numbered
 	headerPayloadFormat   = "mqtt.payload-format"
@@ -27,7 +27,7 @@ const (
 	headerUser            = "cistern.user"    // of a refused message; the holder of a retained one
 	headerAddress         = "cistern.address" // the same
 	headerSize            = "cistern.size"    // of the whole payload, in bytes
-	headerSite            = "cistern.site"
+	HeaderSite            = "cistern.site"
 	headerClock           = batch.HeaderClock // always the last header: see batch.Record.ClockMark
 )
 
@@ -102,7 +102,7 @@ func IsGatewayHeader(h *batch.RecordHeader, site string) bool {
 	switch h.Key {
 	case HeaderTopic, headerQoS, HeaderRetain, headerDup:
 		return false
-	case headerSite:
+	case HeaderSite:
 		return string(h.Value) != site
 	}
 	return isReserved(h.Key) && PropertyOf(h.Key) == 0

@@ -30,7 +30,7 @@ type Mapper struct {
 // Form has the parts of a record that are not in the PUBLISH.
 type Form struct {
 	Key       []byte
-	Topic     string // written to a header unless it is empty; set if the key is not the topic
+	Topic     string // written to a header unless it is empty; has to be set if the key is not the topic
 	Client    string // written to a header unless it is empty
 	Tombstone bool   // an empty payload becomes a null value
 	Site      []byte // written to a header unless it is empty
@@ -85,7 +85,7 @@ func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 		m.addText(headerAddress, f.Holder.Address)
 	}
 	if len(f.Site) > 0 {
-		m.add(headerSite, f.Site)
+		m.add(HeaderSite, f.Site)
 	}
 	if f.ClockMark != nil {
 		if mark := f.ClockMark(m.mark[:0], now); len(mark) > 0 {

@@ -56,6 +56,8 @@ type Config struct {
 	// Only Run uses these.
 	Store *segstore.Store                 // the logs on this gateway
 	Leads func(metadata.PartitionID) bool // reports whether this gateway leads a partition; nil if it leads all
+	// IsSplit reports whether the payload of a message decides its stream, for one topic; nil if it never does.
+	IsSplit func(topic string) bool
 
 	Report  func(share.Shortage) // nil if shortages are only counted
 	Metrics *metrics.Set         // nil for a new set

@@ -309,24 +309,24 @@ func (x *Index) needs(topic string, v value) bool {
 	p, _ := v.header()
 	switch {
 	case !isStored:
-		return p.kind != deleted || x.isSpread(p.partition.Stream)
+		return p.kind != deleted || x.isSpread(topic, p.partition.Stream)
 	case !v.isNewer(old):
 		return false
 	}
-	return x.isSpread(p.partition.Stream) || !v.repeats(old)
+	return x.isSpread(topic, p.partition.Stream) || !v.repeats(old)
 }
 
 // isSpread reports whether messages of one topic may be in several partitions. Then the leaders of
 // these partitions compare their messages with the table. So it always has to have the newest one,
 // even if that is a deletion or a repetition.
-func (x *Index) isSpread(stream string) bool {
+func (x *Index) isSpread(topic, stream string) bool {
 	c, _ := x.c.Store.Stream(stream)
-	return c.Partitioner == metadata.PartitionByGateway
+	return c.Partitioner == metadata.PartitionByGateway || x.c.IsSplit != nil && x.c.IsSplit(topic)
 }
 
 // changeOf returns the change of the table for v.
 func (x *Index) changeOf(topic string, v value) table.Change {
-	if p, _ := v.header(); p.kind == deleted && !x.isSpread(p.partition.Stream) {
+	if p, _ := v.header(); p.kind == deleted && !x.isSpread(topic, p.partition.Stream) {
 		v = nil
 	}
 	return table.Change{Key: topic, Value: v}
