@@ -33,7 +33,7 @@ func (a *Agent) openTables() (err error) {
 func (a *Agent) openRetained() {
 	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log,
 		Table: a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax})}
-	c.IsSplit = func(topic string) bool { return a.router().IsSplit(topic) }
+	c.IsSplit = func(topic string) bool { return mqtt.IsSplit(a.config.MQTT.Routes, topic) }
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {
 			_, leads := a.site.replicas.Leads(p)

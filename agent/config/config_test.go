@@ -152,7 +152,7 @@ ca_file = "ca.pem"
 	if names := []string{c.Streams[0].Name, c.Streams[1].Name, c.Streams[2].Name}; !reflect.DeepEqual(names, []string{"alarms", "rest", "mqtt"}) {
 		t.Errorf("streams: got %v, want alarms, rest, mqtt", names)
 	}
-	if r := c.MQTT.Routes[0]; !reflect.DeepEqual(r, mqtt.Route{Filter: "alarm/#", Stream: "alarms", Key: "{2}", Tombstone: true}) {
+	if r := c.MQTT.Routes[0]; !reflect.DeepEqual(r, mqtt.Route{Filter: "alarm/#", Stream: "alarms", Payload: "any", Key: "{2}", Tombstone: true}) {
 		t.Errorf("first route: got %+v, want that of alarm/#", r)
 	}
 	if !c.Uplink.Kafka.TLS.Enabled || len(c.Uplink.Kafka.Brokers) != 2 {

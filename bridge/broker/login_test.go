@@ -252,6 +252,23 @@ func TestRights(t *testing.T) {
 	}
 }
 
+// allButSecret has the right to all topics but secret/#.
+type allButSecret struct{ mqtt.Rights }
+
+func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
+	return slices.Contains(except, "secret/#")
+}
+
+// A route by payload leaves messages of its topics to later streams. A reader of those needs the right to these topics.
+func TestRightsBehindRouteByPayload(t *testing.T) {
+	for payload, want := range map[string]bool{"any": true, "json": false} {
+		routes := []mqtt.Route{{Filter: "secret/#", Payload: payload, Stream: "secret"}, {Filter: "#", Stream: "rest"}}
+		if got := mayReceiveRouted(allButSecret{}, routes, "rest"); got != want {
+			t.Errorf("payload %q: got %v, want %v", payload, got, want)
+		}
+	}
+}
+
 // raw is a connection of a client that keeps to no rules.
 type raw struct {
 	t *testing.T

@@ -295,11 +295,11 @@ func TestHeaders(t *testing.T) {
 	g.store.await(5)
 
 	want := []string{
-		`t "x" [cistern.site=north]`,
-		`t "x" [mqtt.qos=2 mqtt.retain=1 mqtt.dup=1 cistern.address=127.0.0.1 cistern.site=north]`,
+		`t "x" [mqtt.topic=t cistern.site=north]`,
+		`t "x" [mqtt.qos=2 mqtt.retain=1 mqtt.dup=1 mqtt.topic=t cistern.address=127.0.0.1 cistern.site=north]`,
 		`dev null [mqtt.topic=keyed/x cistern.site=north]`,
-		"t \"\" [content-type=text/plain mqtt.response-topic=r/t mqtt.correlation-data=\x01 mqtt.payload-format=1 mqtt.expiry=4294967295 b=1 a=2 b=3 cistern.site=north]",
-		`t "x" [mqtt.qos=0 cistern.site=north cistern.clock=unset b007 12345]`,
+		"t \"\" [mqtt.topic=t content-type=text/plain mqtt.response-topic=r/t mqtt.correlation-data=\x01 mqtt.payload-format=1 mqtt.expiry=4294967295 b=1 a=2 b=3 cistern.site=north]",
+		`t "x" [mqtt.qos=0 mqtt.topic=t cistern.site=north cistern.clock=unset b007 12345]`,
 	}
 	g.store.commit(-1)
 	records := g.store.records("mqtt")

@@ -2,10 +2,12 @@ package mqtt
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
 	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 )
 
@@ -15,8 +17,8 @@ type Route struct {
 	Filter string `toml:"filter"` // MQTT topic filter
 	Stream string `toml:"stream"`
 
-	// Payload is "json" or "text" for a route that matches only such payloads. Each route matches an empty payload, which
-	// deletes the values before it.
+	// Payload is "json" or "text" for a route that matches only such payloads, or "any". Each route matches an empty payload,
+	// which deletes the values before it.
 	Payload string `toml:"payload"`
 
 	// Key is the template for the key of the record. It may contain {topic}, {clientid}, {sparkplug} for the edge node of
@@ -40,9 +42,14 @@ var payloadChecks = map[string]func([]byte) bool{"json": message.IsJSON, "text":
 // TakesAnyPayload reports whether r matches each message with a matching topic.
 func (r Route) TakesAnyPayload() bool { return payloadChecks[r.Payload] == nil }
 
+// IsSplit reports whether the payload of a message to topic may decide its route.
+func IsSplit(routes []Route, topic string) bool {
+	return slices.ContainsFunc(routes, func(r Route) bool { return !r.TakesAnyPayload() && packet.Match(r.Filter, topic) })
+}
+
 // DefaultRoutes returns a route for all topics to the default stream.
 func DefaultRoutes() []Route {
-	return []Route{{Filter: "#", Stream: metadata.DefaultStream, Acks: metadata.AcksAll}}
+	return []Route{{Filter: "#", Stream: metadata.DefaultStream, Payload: "any", Acks: metadata.AcksAll}}
 }
 
 // route is a Route that was checked.

@@ -54,6 +54,28 @@ func TestRoutes(t *testing.T) {
 	}
 }
 
+func TestRoutesByPayload(t *testing.T) {
+	router, err := NewRouter([]Route{
+		{Filter: "plant/#", Stream: "json", Payload: "json"},
+		{Filter: "plant/#", Stream: "text", Payload: "text"},
+		{Filter: "plant/camera", Stream: "rest"},
+	}, func(string) int32 { return 1 }, "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for payload, want := range map[string]string{
+		`{"c":71.3}`: "json", " 71.3\n": "json", "": "json", "ON": "text", "{\"c\":\r\n": "text", "71 °C": "text",
+		"a\x00b": "rest", "\x08\x01": "rest", "\"\xff\"": "rest",
+	} {
+		if p, err := router.Map("plant/camera", []byte(payload), 1, false, false, new(batch.Record)); err != nil || p.Stream != want {
+			t.Errorf("%q: got stream %q, %v, want %q", payload, p.Stream, err, want)
+		}
+	}
+	if p, err := router.Map("plant/other", []byte{0}, 1, false, false, new(batch.Record)); err == nil {
+		t.Errorf("a payload without a route went to %v", p)
+	}
+}
+
 func TestDefaultRoute(t *testing.T) {
 	router, err := NewRouter(nil, fourPartitions, "", nil)
 	if err != nil {
@@ -166,7 +188,8 @@ func TestRoutingAllocatesNothing(t *testing.T) {
 
 func TestMap(t *testing.T) {
 	router, err := NewRouter([]Route{
-		{Filter: "cmd/#", Stream: "commands", Key: "{2}", Tombstone: true},
+		{Filter: "cmd/#", Stream: "commands", Key: "{2}", Tombstone: true, OmitsTopic: true},
+		{Filter: "metered/#", Stream: "mqtt", OmitsTopic: true},
 		{Filter: "#", Stream: "mqtt"},
 	}, fourPartitions, "north", func(dst []byte, now time.Time) []byte { return batch.AppendClockMark(dst, "b007", 12345) })
 	if err != nil {
@@ -178,8 +201,9 @@ func TestMap(t *testing.T) {
 		retain, dup    bool
 		want           string
 	}{
-		{"plant/temp", "x", 1, false, false, `plant/temp "x" [cistern.site=north cistern.clock=unset b007 12345]`},
-		{"plant/temp", "", 2, true, true, `plant/temp "" [mqtt.qos=2 mqtt.retain=1 mqtt.dup=1 cistern.site=north cistern.clock=unset b007 12345]`},
+		{"plant/temp", "x", 1, false, false, `plant/temp "x" [mqtt.topic=plant/temp cistern.site=north cistern.clock=unset b007 12345]`},
+		{"plant/temp", "", 2, true, true, `plant/temp "" [mqtt.qos=2 mqtt.retain=1 mqtt.dup=1 mqtt.topic=plant/temp cistern.site=north cistern.clock=unset b007 12345]`},
+		{"metered/temp", "x", 1, false, false, `metered/temp "x" [cistern.site=north cistern.clock=unset b007 12345]`},
 		{"cmd/valve", "", 0, false, false, `valve null [mqtt.qos=0 mqtt.topic=cmd/valve cistern.site=north cistern.clock=unset b007 12345]`},
 	} {
 		var r batch.Record

@@ -97,9 +97,6 @@ func resolve(routes []*route, topic, client string) destination {
 	return d
 }
 
-// IsSplit reports whether the payload of a message to topic decides its route. topic must not be empty.
-func (r *Router) IsSplit(topic string) bool { return r.resolve(topic, "").other != nil }
-
 // partitions returns the partitions that may contain messages for a subscription.
 func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
 	if filter[0] == '$' {

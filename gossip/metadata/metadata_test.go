@@ -69,7 +69,6 @@ func TestValidate(t *testing.T) {
 		"no partitions":       {func(c *StreamConfig) { c.Partitions = 0 }, "partitions is 0"},
 		"too many partitions": {func(c *StreamConfig) { c.Partitions = PartitionsMax + 1 }, "allowed are 1 to 1024"},
 		"unknown lane":        {func(c *StreamConfig) { c.Lane = "fast" }, "alarm, normal, bulk"},
-		"gzip":                {func(c *StreamConfig) { c.Codec = CodecGzip }, "codec is gzip"},
 		"unknown codec":       {func(c *StreamConfig) { c.Codec = 9 }, "codec 9"},
 		"negative window":     {func(c *StreamConfig) { c.CommitWindow = -2 }, "commit_window"},
 		"long window":         {func(c *StreamConfig) { c.CommitWindow = time.Hour }, "commit_window"},

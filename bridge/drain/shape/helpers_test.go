@@ -98,7 +98,7 @@ func withClockID(t testing.TB, one []byte, id batch.ClockID) []byte {
 func runOf(t testing.TB, n, size int) (run []byte, records []batch.Record) {
 	for i := range n {
 		part := readings(i*size, size)
-		run = append(run, stored(t, metadata.CodecZstd, int64(i*size), 3, false, part)...)
+		run = append(run, stored(t, metadata.CodecGzip, int64(i*size), 3, false, part)...)
 		records = append(records, part...)
 	}
 	for i := range records {

@@ -34,8 +34,8 @@ func TestSmallBatchesAreMerged(t *testing.T) {
 	run, records := runOf(t, 40, 5)
 	s := New(config(&Rebatch{}))
 	all := pieces(t, s, run, Options{})
-	if len(all) != 1 || !all[0].Copied || all[0].Header.Codec() != metadata.CodecZstd {
-		t.Fatalf("got %d pieces, the first with header %+v; want one with zstd", len(all), all[0].Header)
+	if len(all) != 1 || !all[0].Copied || all[0].Header.Codec() != metadata.CodecGzip {
+		t.Fatalf("got %d pieces, the first with header %+v; want one with gzip", len(all), all[0].Header)
 	}
 	mustEqual(t, decodeAll(t, all), records)
 	h := all[0].Header

@@ -160,6 +160,27 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 	}
 }
 
+// Routes by payload put the messages of one topic into several logs. The newest one counts, whichever log is read first.
+func TestSplitTopic(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
+		defer g.stop()
+		for _, logs := range [][2]int32{{0, 1}, {1, 0}} {
+			for _, last := range []string{"", "picture"} {
+				s.publish(logs[0], "split", "picture")
+				time.Sleep(2 * updateInterval)
+				s.publish(logs[1], "split", "reading")
+				time.Sleep(time.Millisecond)
+				s.publish(logs[0], "split", last)
+				time.Sleep(2 * updateInterval)
+				if got := g.retained("#")["split"]; got != last {
+					t.Errorf("logs %v: got %q, want %q", logs, got, last)
+				}
+			}
+		}
+	})
+}
+
 // The table gets a topic while a subscription looks its topics up.
 func TestMatchDuringUpdate(t *testing.T) {
 	f := &fakeTable{s: &site{values: map[string][]byte{}}}

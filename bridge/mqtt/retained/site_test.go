@@ -128,7 +128,7 @@ type gateway struct {
 func (s *site) start(name string) *gateway {
 	g := &gateway{table: &fakeTable{s: s}}
 	quiet := slog.New(slog.DiscardHandler)
-	g.Index = New(Config{Table: g.table, Logs: s.log, Store: s.store, Logger: quiet,
+	g.Index = New(Config{Table: g.table, Logs: s.log, Store: s.store, Logger: quiet, IsSplit: func(topic string) bool { return topic == "split" },
 		Leads: func(metadata.PartitionID) bool { return *s.leader.Load() == name }})
 	g.fanout = fanout.New(fanout.Config{Logs: s.log, Retained: g.Index, Memory: noLimit{}, Logger: quiet})
 	ctx, cancel := context.WithCancel(context.Background())

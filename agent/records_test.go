@@ -1,0 +1,78 @@
+package agent
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/gossip/porttest"
+	"cistern/segstore/batch"
+)
+
+// A record has its topic in a header, and a codec that every client reads: at the centre, merged or not, and on site.
+func TestRecordsThatEveryToolReads(t *testing.T) {
+	reading := `{"c":[` + strings.Repeat("71.3,", 100) + `0]}`
+	for settings, want := range map[string]string{
+		"": "mqtt.topic cistern.site",
+		"[uplink.rebatch]\nbytes = '64KiB'\nlinger = '0s'": "mqtt.topic cistern.site",
+		"[mqtt]\ntopic_header = false":                     "cistern.site",
+	} {
+		centre := reportCentre(t)
+		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", settings, porttest.Number(t), centre.ListenAddrs()[0]))
+		end := run(t, a)
+		observe(t, a.awaitMQTT(t)).publish(reading, reading, reading)
+		onSite := clientOf(t, a, kgo.ConsumeTopics("mqtt")).PollFetches(await.Context(t)).Records()
+		if len(onSite) == 0 {
+			t.Fatal("no record on site")
+		}
+		for _, r := range append(consume(t, centre, 3), onSite...) {
+			var names []string
+			for _, h := range r.Headers {
+				if h.Key != "cistern.time" && h.Key != "cistern.clock" { // they depend on the centre and on this machine
+					names = append(names, h.Key)
+				}
+			}
+			if got, codec := strings.Join(names, " "), metadata.Codec(r.Attrs.CompressionType()); got != want || codec != metadata.CodecGzip {
+				t.Errorf("%q: got %s in %s, want %s in gzip", settings, got, codec, want)
+			}
+		}
+		end()
+	}
+}
+
+// A picture among the readings goes to the stream "mqtt". Subscribers to its topic get both.
+func TestPictureAmongReadings(t *testing.T) {
+	centre := reportCentre(t)
+	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'readings'\n[[mqtt.route]]\nfilter = '#'\npayload = 'json'\nstream = 'readings'\n"+
+		"[uplink.kafka]\nbrokers = ['%s']", centre.ListenAddrs()[0]))
+	run(t, a)
+	address := a.awaitMQTT(t)
+	subscriber := dialMQTT(address, "", "subscriber", true)
+	subscriber.subscribe("plant/a")
+	observe(t, address).publish(`{"c":1}`, "a\x00b")
+	subscriber.expect("plant/a")
+	subscriber.expect("plant/a")
+	if err := subscriber.leave(); err != nil {
+		t.Error(err)
+	}
+	if got := consume(t, centre, 1)[0].Value; string(got) != "a\x00b" {
+		t.Errorf("the first record of the topic mqtt is %q, want the picture", got)
+	}
+}
+
+// With an envelope, a reader of MQTT 3.1.1 gets the time of a reading that has waited.
+func TestEnvelopeAtMQTTCentre(t *testing.T) {
+	address := mosquittotest.Start(t, "allow_anonymous true").Address
+	reader := observe(t, address)
+	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink]\nenvelope = true\n[uplink.mqtt]\nurl = 'mqtt://%s'", address))
+	a.drainRecord(t)
+	taken := time.Date(2026, 1, 2, 3, 4, 5, 6e6, time.UTC)
+	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("22"), Timestamp: taken.UnixMilli()})
+	reader.until(`{"topic":"plant/t","time":"2026-01-02T03:04:05.006Z","value":22}`)
+}
