@@ -171,14 +171,16 @@ ca_file = "ca.pem"
 // Topics without a route go to the default stream.
 func TestDefaultRoute(t *testing.T) {
 	const alarms = "[[stream]]\nname = 'alarms'\n[[mqtt.route]]\nstream = 'alarms'\nfilter = "
+	rest := mqtt.Route{Filter: "#", Stream: "mqtt", Payload: "any"}
 	for name, test := range map[string]struct {
 		text    string
 		routes  []mqtt.Route
 		streams string
 	}{
-		"none":       {"", []mqtt.Route{{Filter: "#", Stream: "mqtt"}}, "mqtt"},
-		"some":       {alarms + "'+/alarm'", []mqtt.Route{{Filter: "+/alarm", Stream: "alarms"}, {Filter: "#", Stream: "mqtt"}}, "alarms mqtt"},
-		"everything": {alarms + "'#'", []mqtt.Route{{Filter: "#", Stream: "alarms"}}, "alarms"},
+		"none":       {"", []mqtt.Route{rest}, "mqtt"},
+		"some":       {alarms + "'+/alarm'", []mqtt.Route{{Filter: "+/alarm", Stream: "alarms", Payload: "any"}, rest}, "alarms mqtt"},
+		"everything": {alarms + "'#'", []mqtt.Route{{Filter: "#", Stream: "alarms", Payload: "any"}}, "alarms"},
+		"all JSON":   {alarms + "'#'\npayload = 'json'", []mqtt.Route{{Filter: "#", Stream: "alarms", Payload: "json"}, rest}, "alarms mqtt"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := Parse("f", []byte(test.text))

@@ -49,7 +49,7 @@ func IsSplit(routes []Route, topic string) bool {
 
 // DefaultRoutes returns a route for all topics to the default stream.
 func DefaultRoutes() []Route {
-	return []Route{{Filter: "#", Stream: metadata.DefaultStream, Payload: "any", Acks: metadata.AcksAll}}
+	return []Route{{Filter: "#", Stream: metadata.DefaultStream, Acks: metadata.AcksAll}}
 }
 
 // route is a Route that was checked.

@@ -253,10 +253,10 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 }
 
 // finish compresses the batch. If it is too large then, finish removes the second half of its records
-// and tries again. For a single record it tries the best codec.
+// and tries again. For a single record it tries the best codec and level: lower ones leave base64 as it is.
 func (w *worker) finish(codec metadata.Codec, o *Options) (err error) {
-	for {
-		w.builder.SetCodec(codec, w.level)
+	for level := w.level; ; {
+		w.builder.SetCodec(codec, level)
 		w.out, err = w.builder.AppendTo(w.out[:0], batch.NoProducer)
 		if err != nil || len(w.out) <= o.bytesMax() {
 			return err
@@ -264,8 +264,8 @@ func (w *worker) finish(codec metadata.Codec, o *Options) (err error) {
 		switch n := w.builder.Count(); {
 		case n > 1:
 			w.builder.Truncate(n / 2)
-		case codec != o.bestCodec():
-			codec = o.bestCodec()
+		case codec != o.bestCodec() || level != batch.LevelMax:
+			codec, level = o.bestCodec(), batch.LevelMax
 		case o.Identified || o.OwnTime:
 			return errHeaders
 		default:
