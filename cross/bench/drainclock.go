@@ -35,7 +35,7 @@ func drainClock(ctx context.Context, p *plan) error {
 		lowest := map[string]Drained{}
 		for range clockRounds * p.rounds {
 			for _, clock := range clocks {
-				setting := DrainSetting{Method: "verbatim", Records: records, Codec: metadata.CodecZstd, Clock: clock, Bytes: drainAmount(p, records, "verbatim") / 2}
+				setting := DrainSetting{Method: "verbatim", Records: records, Codec: metadata.CodecGzip, Clock: clock, Bytes: drainAmount(p, records, "verbatim") / 2}
 				d, err := medianDrain(ctx, &single, setting)
 				if err != nil {
 					return err

@@ -15,11 +15,11 @@ var drainSizes = []struct {
 	records int
 	codec   metadata.Codec
 }{
-	{10, metadata.CodecZstd},
-	{50, metadata.CodecZstd},
-	{250, metadata.CodecZstd},
-	{1000, metadata.CodecZstd},
-	{4000, metadata.CodecZstd},
+	{10, metadata.CodecGzip},
+	{50, metadata.CodecGzip},
+	{250, metadata.CodecGzip},
+	{1000, metadata.CodecGzip},
+	{4000, metadata.CodecGzip},
 	{4000, metadata.CodecNone},
 }
 

@@ -20,8 +20,8 @@ func drainLink(ctx context.Context, p *plan) error {
 		"method", "batches", "sent MiB", "seconds", "link filled")
 	for _, c := range []DrainSetting{
 		{Method: "verbatim", Records: 4000, Codec: metadata.CodecNone},
-		{Method: "verbatim", Records: 1000, Codec: metadata.CodecZstd},
-		{Method: "merged", Records: 250, Codec: metadata.CodecZstd},
+		{Method: "verbatim", Records: 1000, Codec: metadata.CodecGzip},
+		{Method: "merged", Records: 250, Codec: metadata.CodecGzip},
 	} {
 		c.Bytes = 40 << 20
 		if p.quick {
@@ -71,7 +71,7 @@ func drainFresh(ctx context.Context, p *plan) error {
 		"order", "fresh records", "median", "worst", "link filled")
 	for _, method := range []string{"strict, with fresh records", "live first, with fresh records"} {
 		const bytesPerSecond = 256_000 / 8
-		c := DrainSetting{Method: method, Records: 250, Codec: metadata.CodecZstd, Bytes: 16 << 20, Duration: 40 * time.Second}
+		c := DrainSetting{Method: method, Records: 250, Codec: metadata.CodecGzip, Bytes: 16 << 20, Duration: 40 * time.Second}
 		if p.quick {
 			c.Duration = 8 * time.Second
 		}

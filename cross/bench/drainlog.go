@@ -132,7 +132,7 @@ func (l *repeatingLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, erro
 
 // append appends a batch with one new record.
 func (l *repeatingLog) append(now time.Time) error {
-	builder := batch.NewBuilder(metadata.CodecZstd)
+	builder := batch.NewBuilder(metadata.CodecGzip)
 	r := batch.Record{Timestamp: now.UnixMilli(), Key: []byte("plant/alarm"), Value: []byte(`{"alarm":"overheated","celsius":97.3}`)}
 	if _, err := builder.Append(&r); err != nil {
 		return err

@@ -212,7 +212,7 @@ func (noQuarantine) Add(p drain.Poison) error { return errors.New("quarantined: 
 // decodeAndProduce decodes all records and produces them with franz-go, which makes and
 // compresses new batches.
 func decodeAndProduce(c DrainSetting, l *repeatingLog) error {
-	codec := kgo.ZstdCompression()
+	codec := kgo.ZstdCompression() // faster than its gzip
 	if c.Codec == metadata.CodecNone {
 		codec = kgo.NoCompression()
 	}

@@ -10,7 +10,7 @@ import (
 // drainWire measures the bytes on the wire per byte of payload.
 func drainWire(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "Bytes on the wire", "TCP payload in both directions for each byte of the devices' payloads (JSON of about 200 bytes); "+
-		"IP and TCP add about 4 % in packets of 1,500 bytes. Merged as the agent does by default: up to 256 KiB, zstd level 6.",
+		"IP and TCP add about 4 % in packets of 1,500 bytes. Merged as the agent does by default: up to 256 KiB, gzip level 6.",
 		"records per stored batch", "verbatim", "merged", "saved")
 	for _, records := range []int{1, 5, 10, 50, 250, 1000} {
 		var each [2]float64
@@ -19,7 +19,7 @@ func drainWire(ctx context.Context, p *plan) error {
 			if err != nil {
 				return err
 			}
-			c := DrainSetting{Method: method, Broker: s.address(), Records: records, Codec: metadata.CodecZstd, Bytes: 4 << 20}
+			c := DrainSetting{Method: method, Broker: s.address(), Records: records, Codec: metadata.CodecGzip, Bytes: 4 << 20}
 			if p.quick {
 				c.Bytes = 512 << 10
 			}

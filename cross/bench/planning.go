@@ -37,7 +37,7 @@ func planning(ctx context.Context, p *plan) error {
 		columns = append(columns, "window "+w.String())
 	}
 	t := newTable(p.out, "Bytes that a gateway writes in a day (counted by a loop device with ext4)",
-		fmt.Sprintf("One partition, JSON of %d bytes, zstd. In brackets: bytes written per byte of payload.", planningSize), columns...)
+		fmt.Sprintf("One partition, JSON of %d bytes, gzip. In brackets: bytes written per byte of payload.", planningSize), columns...)
 	for _, rate := range []int{1, 10, 100, 1000} {
 		cells := []string{fmt.Sprint(rate), gigabytes(float64(rate*planningSize) * day.Seconds())}
 		for _, window := range windows {

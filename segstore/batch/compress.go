@@ -49,6 +49,9 @@ func compress(codec metadata.Codec, level int, dst, src []byte) (_ []byte, short
 		dst = e.EncodeAll(src, dst)
 		zstdEncoders.Put(e)
 	case metadata.CodecGzip:
+		if len(src) < gzipBytesMin {
+			return dst, false, nil
+		}
 		dst, err = appendGzip(dst, src, level)
 	case metadata.CodecLZ4:
 		dst, err = appendLZ4(dst, src)

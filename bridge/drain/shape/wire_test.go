@@ -3,6 +3,7 @@ package shape
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -80,6 +81,41 @@ func TestWireBytes(t *testing.T) {
 	}
 	t.Logf("bytes sent for each byte of payload (%d records, merged into batches of at most %d KiB)\n%s",
 		total, BytesDefault>>10, strings.TrimRight(table, "\n"))
+}
+
+// The log has the table of docs/records.md: the bytes on the uplink with other settings than the defaults.
+func TestCostOfDefaults(t *testing.T) {
+	const total = 1000
+	for _, isShort := range []bool{false, true} {
+		for _, size := range []int{1, 10, 250} {
+			sent := func(codec metadata.Codec, hasTopic bool, o Options) float64 {
+				var run []byte
+				for first := 0; first < total; first += size {
+					records := readings(first, size)
+					for i := range records {
+						r := &records[i]
+						if hasTopic {
+							r.Headers = slices.Insert(r.Headers, 0, batch.RecordHeader{Key: "mqtt.topic", Value: r.Key})
+						}
+						if isShort {
+							r.Value = fmt.Appendf(nil, `{"c":%.1f}`, 60+20*newRand(uint64(first+i)).Float64())
+						}
+					}
+					run = append(run, stored(t, codec, int64(first), 3, false, records)...)
+				}
+				return float64(bytesSent(t, pieces(t, nil, run, o))) / total
+			}
+			usual := sent(metadata.CodecGzip, true, Options{})
+			noHeader := sent(metadata.CodecGzip, false, Options{})/usual - 1
+			zstd := sent(metadata.CodecZstd, true, Options{})/usual - 1
+			envelope := sent(metadata.CodecGzip, true, Options{Envelope: true})/usual - 1
+			t.Logf("short %-5v %3d records in a batch: %3.0f B each; without mqtt.topic %+3.0f %%, zstd %+3.0f %%, envelope %+3.0f %%",
+				isShort, size, usual, 100*noHeader, 100*zstd, 100*envelope)
+			if min(noHeader, zstd) < -0.3 {
+				t.Errorf("another setting saves more than 30 %%: correct the docs")
+			}
+		}
+	}
 }
 
 // BenchmarkMerge measures the CPU time of merging batches of 10 records.
