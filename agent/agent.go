@@ -73,6 +73,7 @@ type Agent struct {
 	drain        *drain.Drainer // nil without an uplink
 	gate         *pace.Gate     // limits the uplink; nil without one
 	uplinkMeter  connMeter
+	logins       logins
 	readers      atomic.Pointer[[]*reader]       // of external brokers; nil until devices can connect
 	users        *users.Verifier                 // of MQTT and Kafka clients; nil without a password file and a site
 	access       *access.File                    // nil if every client may use every topic

@@ -41,6 +41,9 @@ func Check(c config.Config) (warnings []string, err error) {
 	if warning := inputWarning(&c); warning != "" {
 		warnings = append(warnings, warning)
 	}
+	if warning := zoneWarning(&c.Uplink); warning != "" {
+		warnings = append(warnings, warning)
+	}
 	warnings = append(warnings, exposedFiles(&c)...)
 	if c.MQTT.ACLFile != "" {
 		if problem := access.Open(c.MQTT.ACLFile).Problem(); problem != nil {

@@ -19,7 +19,7 @@ func (a *Agent) Status() *status.Document {
 	d := &status.Document{
 		Gateway: status.Gateway{
 			Name: a.config.Gateway.Name, Site: a.config.Gateway.Site, Version: a.version, Data: a.config.Gateway.Data,
-			Started: a.started, UptimeSeconds: now.Sub(a.started).Seconds(), Clock: a.clock.check(),
+			Started: a.started, UptimeSeconds: now.Sub(a.started).Seconds(), Clock: a.clock.check(), TimeZone: zoneText(now),
 		},
 		Storage: a.storageStatus(),
 		Process: process(),
@@ -29,6 +29,7 @@ func (a *Agent) Status() *status.Document {
 
 		Violations: invariant.All(),
 	}
+	d.MQTT.Problems = append(d.MQTT.Problems, a.logins.problems()...)
 	received := d.MQTT.Received
 	for i := range d.Sources {
 		received += d.Sources[i].Received

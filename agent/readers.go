@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -32,8 +33,12 @@ func (a *Agent) openReaders() error {
 
 func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	for _, s := range a.config.MQTT.Sources {
+		login, err := a.logins.open(s.TLS, s.PasswordFile)
+		if err != nil {
+			return nil, fmt.Errorf("mqtt source %s: %w", s.URL, err)
+		}
 		r := &reader{config: s, make: func() (*source.Source, error) {
-			src, err := source.New(s, config.ReadSecret, a.router(), to, a.log)
+			src, err := source.New(s, login, a.router(), to, a.log)
 			if m := &a.config.Uplink.MQTT; err == nil && a.config.Uplink.Centre() == config.CentreMQTT {
 				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: a.isUplinkV311})
 			}
@@ -50,7 +55,11 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 // loopOf implements mqtt.Config.LoopOf. It does not matter which gateway of the site reads the source.
 func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter string) string {
 	for _, c := range a.config.MQTT.Sources {
-		s, err := source.New(c, config.ReadSecret, nil, nil, a.log)
+		login, err := c.TLS.Open(c.PasswordFile)
+		if err != nil {
+			continue
+		}
+		s, err := source.New(c, login, nil, nil, a.log)
 		if err == nil && s.Loops(ctx, source.Bridge{Address: bridge, Notice: notice}, filter) {
 			return c.URL
 		}

@@ -9,7 +9,6 @@ import (
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
-	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -156,6 +155,9 @@ func (a *Agent) newShaper() *shape.Shaper {
 
 // newSink returns the sink for the configured kind of centre. It does not connect yet.
 func (a *Agent) newSink() (sink drain.Sink, err error) {
+	if a.uplinkMeter.network.Proxy, err = a.logins.openProxy(&a.config.Uplink.Proxy); err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
 	switch a.config.Uplink.Centre() {
 	case config.CentreMQTT:
 		sink, err = a.newMQTTSink()
@@ -180,11 +182,10 @@ func (a *Agent) newKafkaSink() (drain.Sink, error) {
 
 func (a *Agent) kafkaConfig() (kafkasink.Config, error) {
 	k := &a.config.Uplink.Kafka
-	client, err := KafkaClient(k, a.config.Gateway.Name)
+	client, err := a.logins.openKafka(k, a.config.Gateway.Name, a.uplinkMeter.dial)
 	if err != nil {
 		return kafkasink.Config{}, err
 	}
-	client.Dial = a.uplinkMeter.dial
 	mode, err := kafkasink.ParseMode(k.Mode)
 	return kafkasink.Config{
 		Client: client, Site: a.config.Gateway.Site, Topic: k.Topic, Mode: mode,
@@ -213,16 +214,4 @@ func (a *Agent) targetOf(p metadata.PartitionID) int64 {
 	}
 	c, _ := a.store.Stream(p.Stream)
 	return c.FirstTarget + int64(p.Partition)
-}
-
-// KafkaClient returns the settings of the connections to a central Kafka cluster. name is that of the gateway.
-func KafkaClient(k *config.Kafka, name string) (kafka.Config, error) {
-	c := kafka.Config{Brokers: k.Brokers, ClientID: "cistern-" + name, RequestTimeout: k.Timeout}
-	var err error
-	if c.TLS, err = k.TLS.Load(); err != nil || k.SASL.Mechanism == "" {
-		return c, err
-	}
-	password, err := config.ReadSecret(k.SASL.PasswordFile)
-	c.SASL = &kafka.SASL{Mechanism: k.SASL.Mechanism, User: k.SASL.User, Password: password}
-	return c, err
 }

@@ -5,14 +5,15 @@ import (
 	"net"
 	"sync/atomic"
 
-	"cistern/gossip/port"
+	"cistern/bridge/dialer"
 )
 
 // connMeter counts the bytes on all connections of a sink, with the overhead of TLS. It does not see TCP and IP headers,
 // nor retransmissions.
 type connMeter struct {
 	written, read atomic.Int64
-	dialer        func(ctx context.Context, network, address string) (net.Conn, error) // nil: that of package net
+	network       dialer.Dialer
+	dialer        func(ctx context.Context, network, address string) (net.Conn, error) // nil: network.Dial
 }
 
 func (m *connMeter) counts() (written, read int64) { return m.written.Load(), m.read.Load() }
@@ -21,7 +22,7 @@ func (m *connMeter) counts() (written, read int64) { return m.written.Load(), m.
 func (m *connMeter) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	dial := m.dialer
 	if dial == nil {
-		dial = (&net.Dialer{Control: port.LimitSegments}).DialContext
+		dial = m.network.Dial
 	}
 	c, err := dial(ctx, network, address)
 	if err != nil {

@@ -3,7 +3,6 @@ package agent
 import (
 	"fmt"
 
-	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/mqttsink"
 )
@@ -19,13 +18,11 @@ func (a *Agent) newMQTTSink() (drain.Sink, error) {
 	if c.ClientID == "" {
 		c.ClientID = "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name
 	}
-	var err error
-	if c.Password, err = config.ReadSecret(m.PasswordFile); err != nil {
+	login, err := a.logins.open(m.TLS, m.PasswordFile)
+	if err != nil {
 		return nil, err
 	}
-	if c.TLS, err = m.TLS.Load(); err != nil {
-		return nil, err
-	}
+	c.Password, c.TLS = login.Password, login.TLS
 	return mqttsink.New(c)
 }
 

@@ -5,7 +5,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/natssink"
 )
@@ -13,13 +12,13 @@ import (
 // newNATSSink returns a sink for a JetStream stream.
 func (a *Agent) newNATSSink() (drain.Sink, error) {
 	n := &a.config.Uplink.NATS
-	client := nats.Options{Name: "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name, User: n.User}
-	var err error
-	if client.Password, err = config.ReadSecret(n.PasswordFile); err != nil {
+	login, err := a.logins.open(n.TLS, n.PasswordFile)
+	if err != nil {
 		return nil, err
 	}
-	if client.TLSConfig, err = n.TLS.Load(); err != nil {
-		return nil, err
+	client := nats.Options{Name: "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name}
+	if n.User != "" {
+		client.UserInfo = func() (string, string) { return n.User, login.Password() }
 	}
 	if n.CredsFile != "" {
 		// The client reads the file only when it connects. Read it now to report mistakes at the start.
@@ -31,6 +30,6 @@ func (a *Agent) newNATSSink() (drain.Sink, error) {
 		}
 	}
 	return natssink.New(natssink.Config{
-		URLs: n.URLs, Client: client, Site: a.config.Gateway.Site, Stream: n.Stream, Subject: n.Subject, Dial: a.uplinkMeter.dial, Logger: a.log,
+		URLs: n.URLs, Client: client, TLS: login.TLS, Site: a.config.Gateway.Site, Stream: n.Stream, Subject: n.Subject, Dial: a.uplinkMeter.dial, Logger: a.log,
 	})
 }

@@ -46,6 +46,9 @@ func (a *Agent) checkWarnings(d *status.Document) {
 		"records that are not drained take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
 	h.Update(status.ClockUnset, d.Gateway.Clock == clockUnset, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	h.Update(status.ClockUnsynced, d.Gateway.Clock == clockUnsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	zone := zoneWarning(&a.config.Uplink)
+	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
+	h.Update(status.UplinkLosesLarge, a.uplinkMeter.network.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
 	a.warnings.Check(h, d)
 	if sessions := a.sessionStore.Load(); sessions != nil {
 		problem := sessions.Problem()

@@ -34,6 +34,7 @@ centre. Problems follow, each with its cure, and then the gateways, the worst
 first. --wide adds more columns.
 
 --config names a file with the section [uplink.kafka], as gateways have it.
+It may have [uplink.proxy] too, for a proxy with a login.
 Without --brokers and --config, the configuration of this machine's gateway is
 used.
 
@@ -55,9 +56,9 @@ and a file with users:
 
 // fleetCommand holds the flags of `cistern fleet`.
 type fleetCommand struct {
-	config, user, passwordFile, caFile string
-	brokers                            []string
-	tls                                bool
+	config, user, passwordFile, caFile, proxy string
+	brokers                                   []string
+	tls                                       bool
 
 	topic, site       string
 	json, wide, watch bool
@@ -82,6 +83,7 @@ func newFleet() *cobra.Command {
 	flags.StringVar(&f.caFile, "ca-file", "", "the `FILE` with the cluster's authority, for TLS")
 	flags.StringVar(&f.user, "user", "", "the `NAME` of a user there (SCRAM-SHA-512)")
 	flags.StringVar(&f.passwordFile, "password-file", "", "the `FILE` with the user's password")
+	flags.StringVar(&f.proxy, "proxy", "", "the `URL` of a proxy: http://HOST:PORT or socks5://HOST:PORT")
 	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all settings")
 	flags.StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic")
 	flags.StringVar(&f.site, "site", "", "show only the site with this `NAME`")
@@ -137,57 +139,61 @@ func fleetError(err error) error {
 
 // client returns the settings of the connections to the centre.
 func (f *fleetCommand) client() (kafka.Config, error) {
-	k, err := f.kafka()
+	u, err := f.uplink()
 	if err != nil {
 		return kafka.Config{}, err
 	}
-	client, err := agent.KafkaClient(&k, "fleet")
+	if f.proxy != "" {
+		u.Proxy = config.Proxy{URL: f.proxy}
+	}
+	client, err := agent.KafkaClient(&u, "fleet")
 	if err != nil {
 		return client, usageError("", "%w", err)
 	}
 	return client, nil
 }
 
-func (f *fleetCommand) kafka() (config.Kafka, error) {
+func (f *fleetCommand) uplink() (config.Uplink, error) {
 	if len(f.brokers) == 0 && (f.tls || f.caFile+f.user+f.passwordFile != "") {
-		return config.Kafka{}, usageError("name --brokers, too, or write these settings into [uplink.kafka] of the file", "--tls, --ca-file, --user and --password-file need --brokers")
+		return config.Uplink{}, usageError("name --brokers, too, or write these settings into [uplink.kafka] of the file", "--tls, --ca-file, --user and --password-file need --brokers")
 	}
 	if len(f.brokers) == 0 {
 		return f.kafkaFromFile()
 	}
 	if f.config != "" {
-		return config.Kafka{}, usageError("write brokers into [uplink.kafka] of the file, or use only flags", "--brokers and --config exclude each other")
+		return config.Uplink{}, usageError("write brokers into [uplink.kafka] of the file, or use only flags", "--brokers and --config exclude each other")
 	}
-	k := config.Default().Uplink.Kafka
+	u := config.Default().Uplink
+	k := &u.Kafka
 	for _, b := range f.brokers {
 		if _, _, err := net.SplitHostPort(b); err != nil {
-			return k, usageError("addresses look like kafka.example.com:9092", "--brokers has %q, which is not an address", b)
+			return u, usageError("addresses look like kafka.example.com:9092", "--brokers has %q, which is not an address", b)
 		}
 	}
 	k.Brokers = f.brokers
 	k.TLS.Enabled, k.TLS.CAFile = f.tls || f.caFile != "", f.caFile
 	if (f.user == "") != (f.passwordFile == "") {
-		return k, usageError("a login needs both", "one of --user and --password-file is missing")
+		return u, usageError("a login needs both", "one of --user and --password-file is missing")
 	}
 	if f.user != "" {
 		k.SASL = config.SASL{Mechanism: kafka.ScramSHA512, User: f.user, PasswordFile: f.passwordFile}
 	}
-	return k, nil
+	return u, nil
 }
 
 // kafkaFromFile reads the file in --config, or else the configuration of this machine's gateway.
-func (f *fleetCommand) kafkaFromFile() (config.Kafka, error) {
+func (f *fleetCommand) kafkaFromFile() (config.Uplink, error) {
 	files := []string{f.config}
 	if f.config == "" {
 		files = []string{localConfig, packagedConfig}
 	}
 	for _, file := range files {
-		k, err := config.LoadKafka(file)
+		u, err := config.LoadKafka(file)
 		if err == nil || f.config != "" || !errors.Is(err, config.ErrNoFile) {
-			return k, err
+			return u, err
 		}
 	}
-	return config.Kafka{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "the address of the central Kafka cluster is missing")
+	return config.Uplink{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "the address of the central Kafka cluster is missing")
 }
 
 // pipeInterval is the interval of --watch if the output is no terminal.

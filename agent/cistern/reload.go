@@ -50,7 +50,7 @@ func (r *reloader) reload() {
 	setLevel(r.level, next.Log.Level)
 	var later []string
 	for _, key := range r.running.Changes(&next) {
-		if key != "log.level" {
+		if key != "log.level" && !r.running.IsReadAgain(key, &next) {
 			later = append(later, key)
 		}
 	}

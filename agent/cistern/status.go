@@ -136,6 +136,9 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 		t.add("earlier", line)
 	}
 	t.add("uplink", uplinkLine(&d.Uplink))
+	if p := d.Uplink.Pacing; p != nil && (len(p.Schedule) > 0 || p.DailyBytes > 0) && g.TimeZone != "" {
+		t.add("time zone", printable(g.TimeZone))
+	}
 	t.add("flash", flashLine(&d.Storage))
 	t.add("mqtt", mqttLine(&d.MQTT))
 	if d.Kafka != nil {

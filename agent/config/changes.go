@@ -40,8 +40,8 @@ func collect(all map[string]reflect.Value, path string, v reflect.Value) {
 	}
 }
 
-// Changes returns the keys that differ between c and next, sorted. If a key names a file that is read
-// at the start only, a change of the file counts as well. Both have to come from Load.
+// Changes returns the keys that differ between c and next, sorted. A change of a file counts as well, if
+// it is read at the start only, or is a password or an authority of [uplink]. Both have to come from Load.
 func (c *Config) Changes(next *Config) (keys []string) {
 	before, after := c.values(), next.values()
 	all := maps.Clone(before)
@@ -57,4 +57,10 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	}
 	slices.Sort(keys)
 	return slices.Compact(keys)
+}
+
+// IsReadAgain reports whether a key names the same file of [uplink] in c and next. The running gateway uses its new
+// content.
+func (c *Config) IsReadAgain(key string, next *Config) bool {
+	return strings.HasPrefix(key, "uplink.") && IsFileKey(key) && c.values()[key].Equal(next.values()[key])
 }

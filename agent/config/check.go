@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"cistern/bridge/admission"
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/machine"
@@ -35,6 +37,8 @@ func (d *document) check(c *Config) {
 	d.checkRoutes(c)
 	d.checkSources(c)
 	d.checkUplink(&c.Uplink)
+	d.checkProxy(&c.Uplink.Proxy)
+	d.checkSASL(&c.Uplink.Kafka.SASL)
 	d.checkNATS(&c.Uplink.NATS)
 	d.checkBoard(&c.Board)
 	d.checkRequired(c)
@@ -280,6 +284,41 @@ func (d *document) checkUplink(u *Uplink) {
 	d.checkBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
 		"is %q; a topic must not contain + or #, and not begin with $", u.MQTT.Prefix)
+}
+
+func (d *document) checkProxy(p *Proxy) {
+	if p.URL != "" {
+		d.checkURL("uplink.proxy.url", p.URL, "http://host:3128", "socks5://host:1080")
+	}
+	d.checkUser("uplink.proxy", p.User, p.PasswordFile)
+}
+
+// saslExtension matches an extension of OAUTHBEARER (RFC 7628, section 3.1).
+var saslExtension = regexp.MustCompile(`^[A-Za-z]+=[ -~]+$`)
+
+func (d *document) checkSASL(s *SASL) {
+	const path = "uplink.kafka.sasl"
+	if !d.hasKeysIn(path) {
+		return
+	}
+	if s.TokenFile == "" {
+		d.require(s.User != "", path, `for example user = "gateway-1"`, "user is missing")
+		d.require(s.PasswordFile != "", path, `for example password_file = "/etc/cistern/kafka-password"`, "password_file is missing")
+	}
+	if s.Mechanism != kafka.OAuthBearer {
+		d.require(s.TokenFile+s.TokenURL+s.Scope+s.CAFile == "" && len(s.Extensions) == 0, path, "",
+			"token_file, token_url, scope, ca_file and extensions need mechanism = %q", kafka.OAuthBearer)
+		return
+	}
+	d.require((s.TokenFile == "") != (s.TokenURL == ""), path, "", "%s needs either token_file or token_url", kafka.OAuthBearer)
+	if s.TokenURL != "" {
+		u, err := url.Parse(s.TokenURL)
+		d.require(err == nil && u.User == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http"), path+".token_url", "",
+			`must look like "https://login.example.com/oauth2/token", without user and password`)
+	}
+	for _, e := range s.Extensions {
+		d.require(saslExtension.MatchString(e), path+".extensions", "", `has %q; must look like "logicalCluster=lkc-123"`, e)
+	}
 }
 
 func (d *document) checkNATS(n *CentralNATS) {

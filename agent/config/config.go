@@ -25,7 +25,7 @@ type Config struct {
 	Board   Board                   `toml:"board"`
 	Machine map[string]any          `toml:"machine"` // checked by package machine
 
-	stamps map[string]string // size and time of the files that are read at the start only, by key
+	stamps map[string]string // size and time of the files, by key; see namedFile.isStamped
 	from   origin
 }
 

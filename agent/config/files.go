@@ -9,8 +9,6 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
-
-	"cistern/gossip/textfile"
 )
 
 // namedFile is a file that a key of the configuration names.
@@ -43,9 +41,10 @@ func (f *namedFile) mayComeFromMosquitto() bool {
 	return f.key == "mqtt.password_file" || f.key == "kafka.key_file" || strings.HasPrefix(f.key, "mqtt.listener[")
 }
 
-// readOnce reports whether the gateway reads the file at its start only. It reads the files of [mqtt],
-// [kafka] and [status] and client certificates again when they change.
-func (f *namedFile) readOnce() bool {
+// isStamped reports whether Changes includes a new content of the file. The gateway reads most of these files at its
+// start only. Passwords and authorities of [uplink] are read again, but a change by the site's settings restarts the
+// gateway: only a new connection tests them during the trial.
+func (f *namedFile) isStamped() bool {
 	return !strings.HasPrefix(f.key, "mqtt.") && !strings.HasPrefix(f.key, "kafka.") && !strings.HasPrefix(f.key, "status.") &&
 		!strings.HasSuffix(f.key, ".cert_file") && !strings.HasSuffix(f.key, "tls.key_file")
 }
@@ -101,7 +100,7 @@ func (c *Config) checkFiles(d *document) {
 			d.fail(f.key, "chmod 600 "+*f.path, "%s holds secrets, and others may read it (mode %04o; allowed are 0600 and 0400)",
 				*f.path, info.Mode().Perm())
 		default:
-			if f.readOnce() {
+			if f.isStamped() {
 				c.stamps[f.key] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 			}
 			if err := unix.Access(*f.path, unix.R_OK); err != nil {
@@ -109,19 +108,6 @@ func (c *Config) checkFiles(d *document) {
 			}
 		}
 	}
-}
-
-// secretBytesMax is the largest size of a file with a password.
-const secretBytesMax = 4096
-
-// ReadSecret returns the password in a file, without line ends after it. If the path is empty, it
-// returns "".
-func ReadSecret(path string) (string, error) {
-	if path == "" {
-		return "", nil
-	}
-	b, err := textfile.Read(path, secretBytesMax)
-	return strings.TrimRight(string(b), "\r\n"), err
 }
 
 // socketPathMax is the longest path of a unix socket on Linux, in bytes.

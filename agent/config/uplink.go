@@ -26,6 +26,7 @@ type Uplink struct {
 	RampUp         bool           `toml:"ramp_up"`
 	Weights        map[string]int `toml:"weights"` // of the lanes, by name
 	Rebatch        shape.Rebatch  `toml:"rebatch"` // merges batches unless Bytes is 0
+	Proxy          Proxy          `toml:"proxy"`
 	Kafka          Kafka          `toml:"kafka"`
 	MQTT           CentralMQTT    `toml:"mqtt"`
 	NATS           CentralNATS    `toml:"nats"`
@@ -69,6 +70,13 @@ func (u *Uplink) Addresses() []string {
 	return u.NATS.URLs
 }
 
+// Proxy is a proxy on the way to the centre. It is not used if URL is empty.
+type Proxy struct {
+	URL          string `toml:"url"` // http://host:port or socks5://host:port
+	User         string `toml:"user"`
+	PasswordFile string `toml:"password_file"`
+}
+
 // Kafka is a central Kafka cluster.
 type Kafka struct {
 	Brokers      []string      `toml:"brokers"`
@@ -86,6 +94,13 @@ type SASL struct {
 	Mechanism    string `toml:"mechanism"`
 	User         string `toml:"user"`
 	PasswordFile string `toml:"password_file"`
+
+	// For OAUTHBEARER. With TokenURL, User is the client id, and PasswordFile has the client secret.
+	TokenFile  string   `toml:"token_file"`
+	TokenURL   string   `toml:"token_url"`
+	Scope      string   `toml:"scope"`
+	CAFile     string   `toml:"ca_file"`    // of TokenURL
+	Extensions []string `toml:"extensions"` // each "name=value"
 }
 
 // CentralMQTT is a central MQTT broker.
@@ -111,22 +126,24 @@ type CentralNATS struct {
 	TLS          certs.Client `toml:"tls"`
 }
 
-// LoadKafka reads the section [uplink.kafka] of a configuration. Errors in other sections are ignored. So the
-// file of a gateway can be used on a machine that lacks the files and addresses in them.
-func LoadKafka(file string) (Kafka, error) {
+// LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.
+// So the file of a gateway can be used on a machine that lacks the files and addresses in them.
+func LoadKafka(file string) (Uplink, error) {
 	text, err := textfile.Read(file, fileBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
-		return Kafka{}, fmt.Errorf("%w: %s", ErrNoFile, file)
+		return Uplink{}, fmt.Errorf("%w: %s", ErrNoFile, file)
 	}
 	if err != nil {
-		return Kafka{}, fmt.Errorf("can't read the configuration: %w", err)
+		return Uplink{}, fmt.Errorf("can't read the configuration: %w", err)
 	}
 	c, d := read(input{file, text})
 	c.resolve(d)
 	c.checkFiles(d)
-	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool { return e.Key != "" && !strings.HasPrefix(e.Key, "uplink.kafka") })
+	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool {
+		return e.Key != "" && !strings.HasPrefix(e.Key, "uplink.kafka") && !strings.HasPrefix(e.Key, "uplink.proxy")
+	})
 	if len(d.errors) == 0 && len(c.Uplink.Kafka.Brokers) == 0 {
 		d.fail("uplink.kafka.brokers", "the addresses of the central Kafka cluster, such as [\"kafka.example.com:9092\"]", "is missing")
 	}
-	return c.Uplink.Kafka, d.err()
+	return c.Uplink, d.err()
 }

@@ -117,7 +117,8 @@ func TestLoadKafka(t *testing.T) {
 			if err := os.WriteFile(file, []byte(test.text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			k, err := LoadKafka(file)
+			u, err := LoadKafka(file)
+			k := u.Kafka
 			if test.want == "" && (err != nil || !slices.Equal(k.Brokers, []string{"a:1"}) || !k.TLS.Enabled) {
 				t.Errorf("got %+v, %v", k, err)
 			}

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"context"
 	"crypto/tls"
 	"encoding/binary"
 	"encoding/json"
@@ -145,7 +146,7 @@ func TestReaderErrors(t *testing.T) {
 			Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationRead, Allow: true}),
 		kfake.User(kafka.ScramSHA512, "other", "secret"), kfake.Superuser(kafka.ScramSHA512, "admin", "secret")}
 	login := func(user, password string) kafka.Config {
-		return kafka.Config{SASL: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: user, Password: password}}
+		return kafka.Config{SASL: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: user, Secret: func(context.Context) (string, error) { return password, nil }}}
 	}
 	for name, test := range map[string]struct {
 		opts        []kfake.Opt
@@ -184,7 +185,7 @@ func TestReaderTLS(t *testing.T) {
 		fault, cure string
 	}{
 		{[]byte{21, 3, 3, 0, 2, 2, 80}, kafka.Config{}, "the centre requires TLS at this port", "use --tls"}, // as Kafka 3.9 does
-		{nil, kafka.Config{TLS: &tls.Config{}}, "the centre does not answer with TLS at this port", "connect without TLS"},
+		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the centre does not answer with TLS at this port", "connect without TLS"},
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {

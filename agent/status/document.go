@@ -41,7 +41,8 @@ type Gateway struct {
 	Data          string    `json:"data"`
 	Started       time.Time `json:"started"`
 	UptimeSeconds float64   `json:"uptime_seconds"`
-	Clock         string    `json:"clock"` // synced, kept (by a battery or a host), unsynced or unset
+	Clock         string    `json:"clock"`     // synced, kept (by a battery or a host), unsynced or unset
+	TimeZone      string    `json:"time_zone"` // such as "Europe/Berlin, UTC+01:00"
 }
 
 // Storage describes the journal and its file system.

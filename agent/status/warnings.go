@@ -160,8 +160,8 @@ var (
 		"Correct the reason that is named; other messages are stored. `cistern tail --stream cistern.refused --from beginning` shows the latest refused messages.")
 	SubscriptionsRefused = define(mqtt.SubscriptionsRefused, Warn, "subscriptions of devices are refused",
 		"Allow the device to read these topics in the file of access rules, which is read again within seconds. Or correct its subscription.")
-	FileWrong = define(mqtt.FileWrong, Warn, "a file of access rules or certificates has errors",
-		"Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate stays in use.")
+	FileWrong = define(mqtt.FileWrong, Warn, "a file of access rules, certificates or passwords has errors",
+		"Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use.")
 	CertificateExpires = define(mqtt.CertificateExpires, Warn, "a listener's certificate expires soon",
 		"Replace the files by the new certificate and its key. New connections use it at once, and open ones stay.")
 	SourceDown = define("SOURCE_DOWN", Warn, "nothing is read from an external MQTT broker",
@@ -174,6 +174,12 @@ var (
 		"Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, add `--file FILE`, and name that file in password_file of [mqtt].")
 	ClockUnset = define("CLOCK_UNSET", Warn, "the clock was never set",
 		"Check with `timedatectl` that a time service runs; a clock with a battery helps, too. When the clock is set, records that are still here get their right times.")
+	ClockWrong = define("CLOCK_WRONG", Warn, "the clock differs from that of the centre",
+		"Set the clock, with `timedatectl set-ntp true`. Until then a record whose time the topic refuses (message.timestamp.after.max.ms, if the clock is ahead) gets the centre's time, and keeps its own in the header cistern.time.")
+	TimeZoneUnknown = define("TIME_ZONE_UNKNOWN", Warn, "the time zone is not known",
+		"Set TZ in the gateway's environment to a name from `timedatectl list-timezones`, and restart the gateway.")
+	UplinkLosesLarge = define("UPLINK_LOSES_LARGE_PACKETS", Warn, "large packets vanish on the way to the centre",
+		"Lower the MTU of the modem's interface, or use `sysctl net.ipv4.tcp_mtu_probing=1`. Until then the gateway sends small packets, and tests large ones once a day.")
 	UpdateRolledBack = define("UPDATE_ROLLED_BACK", Warn, "the last update failed and was rolled back",
 		"Correct the reason that is named, and apply the update again or another one. The gateway runs its former version without faults.")
 	UpdateOnTrial = define("UPDATE_ON_TRIAL", Info, "an update is on trial",

@@ -1,11 +1,16 @@
-// Package certs makes TLS configurations from certificate files, and uses renewed
-// files without a restart. Client is for connections that the gateway opens, Server
-// for those that it accepts.
+// Package certs makes TLS configurations from certificate files, and reads passwords. It uses renewed files without a
+// restart. Client is for connections that the gateway opens, Server for those that it accepts.
 package certs
 
 import (
+	"cmp"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"os"
+	"strings"
+
+	"cistern/gossip/textfile"
 )
 
 // Client is the TLS configuration for connections that the gateway opens. The tags are the
@@ -18,8 +23,80 @@ type Client struct {
 	ServerName string `toml:"server_name"` // expected in the server's certificate; "" for the host name of the address
 }
 
-// Load reads the files and returns the configuration, or nil if TLS is not enabled. The client
-// certificate is read again for each connection.
+// Login has the present TLS configuration and password for connections to one server. It reads their files again when
+// they have changed. While a file is missing or has errors, its former content stays in use.
+type Login struct {
+	tls      *textfile.Value[*tls.Config]
+	password *textfile.Value[string]
+	secrets  []string // paths; may be empty
+}
+
+// Open reads the files of f, and the password or token in passwordFile; "" for none. It returns an error if one of them
+// can't be used.
+func (f Client) Open(passwordFile string) (*Login, error) {
+	if !f.Enabled {
+		f = Client{}
+	}
+	l := &Login{
+		tls:      textfile.NewValue(func(*tls.Config) (*tls.Config, error) { return f.Load() }, f.CAFile, f.CertFile, f.KeyFile),
+		password: textfile.NewValue(func(former string) (string, error) { return readPassword(passwordFile, former) }, passwordFile),
+		secrets:  []string{f.KeyFile, passwordFile},
+	}
+	if err := l.readError(); err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+// TLS returns the configuration for the next connection, or nil without TLS. The caller must not change it.
+func (l *Login) TLS() *tls.Config {
+	c, _ := l.tls.Get() // Problem returns the error
+	return c
+}
+
+// Password returns the password for the next connection, or "" without a file.
+func (l *Login) Password() string {
+	password, _ := l.password.Get() // Problem returns the error
+	return password
+}
+
+func (l *Login) readError() error {
+	_, tlsErr := l.tls.Get()
+	_, passwordErr := l.password.Get()
+	return cmp.Or(tlsErr, passwordErr)
+}
+
+// Problem returns an error if the gateway could not start with the present files.
+func (l *Login) Problem() error {
+	if err := l.readError(); err != nil {
+		return fmt.Errorf("%w; the content that was read before stays in use until the gateway is started again", err)
+	}
+	for _, path := range l.secrets {
+		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o077 != 0 {
+			return fmt.Errorf("others may read %s, so the gateway will not start again: `chmod 600 %s`", path, path)
+		}
+	}
+	return nil
+}
+
+// passwordBytesMax is the largest size of a file with a password. Tokens have some kilobytes.
+const passwordBytesMax = 32 << 10
+
+// readPassword returns the password in a file, without line ends after it. A file that had a password and is empty now is
+// being written, or its writer has failed.
+func readPassword(path, former string) (string, error) {
+	if path == "" {
+		return "", nil
+	}
+	b, err := textfile.Read(path, passwordBytesMax)
+	password := strings.TrimRight(string(b), "\r\n")
+	if err == nil && password == "" && former != "" {
+		err = fmt.Errorf("%s is empty", path)
+	}
+	return password, err
+}
+
+// Load reads the files once and returns the configuration, or nil if TLS is not enabled.
 func (f Client) Load() (*tls.Config, error) {
 	if !f.Enabled {
 		return nil, nil
@@ -35,16 +112,26 @@ func (f Client) Load() (*tls.Config, error) {
 	if f.CertFile == "" {
 		return c, nil
 	}
-	cert, err := tls.LoadX509KeyPair(f.CertFile, f.KeyFile)
+	pair, err := readPair(f.CertFile, f.KeyFile)
 	if err != nil {
-		return nil, fmt.Errorf("cert_file and key_file: %w", err)
+		return nil, err
 	}
-	c.Certificates = []tls.Certificate{cert} // only for callers; connections use GetClientCertificate
-	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		if now, err := tls.LoadX509KeyPair(f.CertFile, f.KeyFile); err == nil {
-			return &now, nil
-		}
-		return &cert, nil // one of the two files is being replaced
-	}
+	c.Certificates = []tls.Certificate{pair}
+	// Without this function, Go sends no certificate to a server that names other authorities.
+	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return c, nil
+}
+
+// readPair reads a certificate and its key.
+func readPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, certErr := textfile.Read(certFile, fileBytesMax)
+	key, keyErr := textfile.Read(keyFile, fileBytesMax)
+	if err := errors.Join(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return pair, fmt.Errorf("%s with %s: %w", certFile, keyFile, err)
+	}
+	return pair, nil
 }

@@ -3,9 +3,7 @@ package certs
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"cistern/gossip/textfile"
@@ -74,117 +72,83 @@ func (f *Server) User(c *tls.ConnectionState) (string, error) {
 // changed. If the new ones have errors, the former certificate stays in force.
 type Keeper struct {
 	files Server
+	value *textfile.Value[loaded]
+}
 
-	mu     sync.Mutex
-	watch  *textfile.Watch
+// loaded is the content of a listener's files.
+type loaded struct {
 	config *tls.Config // nil until the files have been read successfully
 	leaf   *x509.Certificate
 	trust  trust  // of config
 	loads  uint64 // successful readings of the files
-	err    error  // of the current files; nil if they are in use
 }
 
 // Open reads the files and returns a Keeper for them.
 func (f Server) Open() *Keeper {
-	paths := []string{f.CertFile, f.KeyFile}
-	if f.CAFile != "" {
-		paths = append(paths, f.CAFile)
-	}
-	if f.CRLFile != "" {
-		paths = append(paths, f.CRLFile)
-	}
-	k := &Keeper{files: f, watch: textfile.NewWatch(paths...)}
-	k.refresh()
+	k := &Keeper{files: f, value: textfile.NewValue(f.load, f.CertFile, f.KeyFile, f.CAFile, f.CRLFile)}
+	_, _ = k.value.Get() // Certificate returns the error
 	return k
 }
 
 // Config returns the listener's configuration. Each new connection gets the current certificate.
 func (k *Keeper) Config() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		k.refresh()
-		if k.config == nil {
-			return nil, k.err
+		l, err := k.value.Get()
+		if l.config == nil {
+			return nil, err
 		}
-		return k.config, nil
+		return l.config, nil
 	}}
 }
 
 // Certificate returns the certificate in use, or nil if no file could be loaded. The error is that of the
 // current files; the certificate may come from former ones.
 func (k *Keeper) Certificate() (*x509.Certificate, error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.refresh()
-	return k.leaf, k.err
+	l, err := k.value.Get()
+	if err != nil && l.leaf != nil {
+		err = fmt.Errorf("%w; the certificate that was read before stays in force until the gateway is started again", err)
+	}
+	return l.leaf, err
 }
 
 // Revision returns a number that increases when the result of Peer.Check may have changed.
 func (k *Keeper) Revision() uint64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.refresh()
-	return k.loads
+	l, _ := k.value.Get()
+	return l.loads
 }
 
 func (k *Keeper) currentTrust() trust {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.refresh()
-	return k.trust
+	l, _ := k.value.Get()
+	return l.trust
 }
 
 // User calls Server.User.
 func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
 
-// refresh reads the files again if they have changed. mu is held.
-func (k *Keeper) refresh() {
-	changed, err := k.watch.Changed()
-	if changed {
-		err = k.load()
-	}
-	if err == nil {
-		return
-	}
-	k.err = err
-	if k.leaf != nil {
-		k.err = fmt.Errorf("%w; the certificate that was read before stays in force until the gateway is started again", err)
-	}
-}
-
-// load reads the files, and uses them if they have no errors. mu is held.
-func (k *Keeper) load() error {
-	f := &k.files
-	cert, certErr := textfile.Read(f.CertFile, fileBytesMax)
-	key, keyErr := textfile.Read(f.KeyFile, fileBytesMax)
-	if err := errors.Join(certErr, keyErr); err != nil {
-		return err
-	}
-	pair, err := tls.X509KeyPair(cert, key)
+// load reads the files. former is their last content without errors.
+func (f Server) load(former loaded) (loaded, error) {
+	pair, err := readPair(f.CertFile, f.KeyFile)
 	if err != nil {
-		return fmt.Errorf("%s with %s: %w", f.CertFile, f.KeyFile, err)
+		return loaded{}, err
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
-	if f.CAFile != "" {
-		t, err := f.readTrust()
-		if err != nil {
-			return err
-		}
-		if t.roots.Equal(k.trust.roots) {
-			t.roots = k.trust.roots // Peer.Check compares the pointers
-		}
-		c.ClientCAs, c.ClientAuth = t.roots, tls.RequireAnyClientCert // verify checks it
-		if f.ClientCertificate == Optional {
-			c.ClientAuth = tls.RequestClientCert
-		}
-		// Unlike VerifyPeerCertificate, VerifyConnection is also called when a TLS session is resumed.
-		c.VerifyConnection = func(s tls.ConnectionState) error { return t.verify(s.PeerCertificates) }
-		k.trust = t
+	l := loaded{config: c, leaf: pair.Leaf, loads: former.loads + 1}
+	if f.CAFile == "" {
+		return l, nil
 	}
-	k.config, k.leaf, k.err = c, pair.Leaf, nil
-	k.loads++
-	return nil
+	if l.trust, err = f.readTrust(); err != nil {
+		return loaded{}, err
+	}
+	if l.trust.roots.Equal(former.trust.roots) {
+		l.trust.roots = former.trust.roots // Peer.Check compares the pointers
+	}
+	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verify checks it
+	if f.ClientCertificate == Optional {
+		c.ClientAuth = tls.RequestClientCert
+	}
+	// Unlike VerifyPeerCertificate, VerifyConnection is also called when a TLS session is resumed.
+	c.VerifyConnection = func(s tls.ConnectionState) error { return l.trust.verify(s.PeerCertificates) }
+	return l, nil
 }
 
 func readCAs(file string) (all []*x509.Certificate, err error) {

@@ -103,6 +103,10 @@ func (c *Client) address(node int32) (string, error) {
 
 // dial opens a connection that is ready for requests, within DialTimeout: TCP, TLS, versions, SASL.
 func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, error) {
+	secret, err := c.cfg.SASL.secret(ctx) // a request for a token has its own timeout
+	if err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DialTimeout)
 	defer cancel()
 	nc, err := c.cfg.Dial(ctx, "tcp", addr)
@@ -113,7 +117,7 @@ func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, erro
 		return nil, fmt.Errorf("broker %s: %w", addr, err)
 	}
 	conn := newConn(nc, node, addr, &c.cfg)
-	if err := c.handshake(ctx, conn); err != nil {
+	if err := c.handshake(ctx, conn, secret); err != nil {
 		conn.Close()
 		<-conn.Done()
 		return nil, err
@@ -126,7 +130,7 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 	if c.cfg.TLS == nil {
 		return nc, nil
 	}
-	cfg := c.cfg.TLS.Clone()
+	cfg := c.cfg.TLS().Clone()
 	if cfg.ServerName == "" {
 		host, _, err := net.SplitHostPort(addr)
 		if err != nil {
@@ -150,7 +154,7 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 }
 
 // handshake negotiates versions and authenticates.
-func (c *Client) handshake(ctx context.Context, conn *Conn) error {
+func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error {
 	v, err := negotiate(ctx, conn)
 	if err != nil {
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
@@ -159,7 +163,7 @@ func (c *Client) handshake(ctx context.Context, conn *Conn) error {
 	if c.cfg.SASL == nil {
 		return nil
 	}
-	if err := c.cfg.SASL.authenticate(ctx, conn); err != nil {
+	if err := c.cfg.SASL.authenticate(ctx, conn, secret); err != nil {
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
 	}
 	return nil

@@ -34,8 +34,8 @@ type Config struct {
 	Brokers  []string // bootstrap addresses, host:port
 	ClientID string
 
-	TLS  *tls.Config // nil for plain TCP
-	SASL *SASL       // nil for no authentication
+	TLS  func() *tls.Config // called for each connection; nil for plain TCP
+	SASL *SASL              // nil for no authentication
 
 	DialTimeout    time.Duration // DialTimeoutDefault if 0
 	RequestTimeout time.Duration // RequestTimeoutDefault if 0
@@ -60,12 +60,16 @@ func (c *Config) withDefaults() Config {
 
 // Principal returns the user of the connections: a text for messages, and the principal for kafka-acls.
 func (c *Config) Principal() (text, principal string) {
-	if c.SASL != nil {
+	switch {
+	case c.SASL != nil && c.SASL.Mechanism == OAuthBearer:
+		return "the user of the token", "User:SUBJECT_OF_THE_TOKEN"
+	case c.SASL != nil:
 		return fmt.Sprintf("user %q", c.SASL.User), "User:" + c.SASL.User
-	}
-	if c.TLS != nil && len(c.TLS.Certificates) > 0 && c.TLS.Certificates[0].Leaf != nil {
-		name := c.TLS.Certificates[0].Leaf.Subject.String()
-		return fmt.Sprintf("the certificate of %q", name), fmt.Sprintf("%q", "User:"+name)
+	case c.TLS != nil:
+		if own := c.TLS().Certificates; len(own) > 0 && own[0].Leaf != nil {
+			name := own[0].Leaf.Subject.String()
+			return fmt.Sprintf("the certificate of %q", name), fmt.Sprintf("%q", "User:"+name)
+		}
 	}
 	return "clients without a user name", "User:ANONYMOUS"
 }

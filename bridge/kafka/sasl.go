@@ -19,6 +19,7 @@ const (
 	Plain       = "PLAIN"
 	ScramSHA256 = "SCRAM-SHA-256"
 	ScramSHA512 = "SCRAM-SHA-512"
+	OAuthBearer = "OAUTHBEARER"
 )
 
 // Limits of SCRAM.
@@ -27,23 +28,54 @@ const (
 	scramIterationsMax = 1 << 18 // 16 times the limit of Kafka; more would keep a small processor busy for minutes
 )
 
-// SASL has the gateway's user and password at the cluster.
+// SASL has the gateway's login at the cluster.
 type SASL struct {
-	Mechanism string // one of Plain, ScramSHA256, ScramSHA512
-	User      string
-	Password  string
+	Mechanism string // one of Plain, ScramSHA256, ScramSHA512, OAuthBearer
+	User      string // not used by OAuthBearer
+	// Secret returns the password, or the token for OAuthBearer. It is called for each connection. nil: an empty one.
+	Secret     func(context.Context) (string, error)
+	Extensions []string // of OAuthBearer, each "name=value"
 }
 
-// authenticate logs in on a new connection. Its errors never contain the password.
-func (s *SASL) authenticate(ctx context.Context, c *Conn) error {
+// secret calls Secret. s may be nil.
+func (s *SASL) secret(ctx context.Context) (string, error) {
+	if s == nil || s.Secret == nil {
+		return "", nil
+	}
+	return s.Secret(ctx)
+}
+
+// String returns the user and the mechanism.
+func (s *SASL) String() string {
+	if s.Mechanism == OAuthBearer {
+		return "a token by " + s.Mechanism
+	}
+	return fmt.Sprintf("%s", s)
+}
+
+// authenticate logs in on a new connection. Its errors never contain the secret.
+func (s *SASL) authenticate(ctx context.Context, c *Conn, secret string) error {
 	if err := s.handshake(ctx, c); err != nil {
 		return err
 	}
-	if s.Mechanism == Plain {
-		_, err := s.exchange(ctx, c, []byte("\x00"+s.User+"\x00"+s.Password))
+	switch s.Mechanism {
+	case Plain:
+		_, err := s.exchange(ctx, c, []byte("\x00"+s.User+"\x00"+secret))
 		return err
+	case OAuthBearer:
+		return s.sendToken(ctx, c, secret)
 	}
-	return s.scram(ctx, c)
+	return s.scram(ctx, c, secret)
+}
+
+// sendToken logs in by OAUTHBEARER (RFC 7628). A broker that refuses the token answers with the reason.
+func (s *SASL) sendToken(ctx context.Context, c *Conn, token string) error {
+	fields := append([]string{"n,,", "auth=Bearer " + strings.TrimSpace(token)}, s.Extensions...)
+	reason, err := s.exchange(ctx, c, []byte(strings.Join(fields, "\x01")+"\x01\x01"))
+	if err == nil && len(reason) > 0 {
+		return fmt.Errorf("%w: %s: %w (%.200q)", ErrAuth, s, kerr.SaslAuthenticationFailed, reason)
+	}
+	return err
 }
 
 func (s *SASL) handshake(ctx context.Context, c *Conn) error {
@@ -64,10 +96,10 @@ func (s *SASL) handshake(ctx context.Context, c *Conn) error {
 }
 
 // scram logs in by SCRAM (RFC 5802). Like Kafka, it uses user and password without SASLprep.
-func (s *SASL) scram(ctx context.Context, c *Conn) error {
-	mechanism := scram.Auth{User: s.User, Pass: s.Password}.AsSha256Mechanism()
+func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
+	mechanism := scram.Auth{User: s.User, Pass: password}.AsSha256Mechanism()
 	if s.Mechanism == ScramSHA512 {
-		mechanism = scram.Auth{User: s.User, Pass: s.Password}.AsSha512Mechanism()
+		mechanism = scram.Auth{User: s.User, Pass: password}.AsSha512Mechanism()
 	}
 	session, message, err := mechanism.Authenticate(ctx, c.addr)
 	if err != nil {
@@ -83,7 +115,7 @@ func (s *SASL) scram(ctx context.Context, c *Conn) error {
 		}
 		done, next, err := session.Challenge(challenge)
 		if err != nil {
-			return fmt.Errorf("%w: user %q by %s: %w", ErrAuth, s.User, s.Mechanism, err)
+			return fmt.Errorf("%w: %s: %w", ErrAuth, s, err)
 		}
 		if done {
 			return nil
@@ -109,7 +141,7 @@ func (s *SASL) exchange(ctx context.Context, c *Conn, message []byte) ([]byte, e
 	req.SASLAuthBytes = message
 	resp, err := do[*kmsg.SASLAuthenticateResponse](ctx, c, req)
 	if errors.Is(err, io.ErrUnexpectedEOF) { // some brokers close the connection to refuse a user
-		return nil, fmt.Errorf("%w: user %q by %s: %w", ErrAuth, s.User, s.Mechanism, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrAuth, s, err)
 	}
 	if err != nil {
 		return nil, err

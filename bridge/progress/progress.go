@@ -86,6 +86,8 @@ type State struct {
 	Pending    int       // written bytes that it has not acknowledged
 	SentAt     time.Time // about when it last acknowledged bytes
 	ReceivedAt time.Time // when its last bytes arrived
+
+	Retransmits int // of the oldest unacknowledged packet
 }
 
 // Of returns the progress of the TCP connection below nc. It returns the zero State without TCP, and outside Linux.

@@ -15,5 +15,5 @@ func stateOf(fd int) State {
 	ago := func(ms uint32) time.Time { return time.Now().Add(-time.Duration(ms) * time.Millisecond) }
 	// A peer that is gone sends no acknowledgements. A peer that does not read sends some, and gets no data.
 	sentAt := ago(max(info.Last_ack_recv, info.Last_data_sent))
-	return State{Acked: info.Bytes_acked, Pending: int(pending), SentAt: sentAt, ReceivedAt: ago(info.Last_data_recv)}
+	return State{Acked: info.Bytes_acked, Pending: int(pending), SentAt: sentAt, ReceivedAt: ago(info.Last_data_recv), Retransmits: int(info.Retransmits)}
 }

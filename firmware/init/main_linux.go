@@ -113,6 +113,10 @@ func (s *system) prepare() (failed []error) {
 	if err := restrictChildren(); err != nil {
 		s.console.logf("%v", err)
 	}
+	// Some modems drop large packets without a notice.
+	if err := os.WriteFile("/proc/sys/net/ipv4/tcp_mtu_probing", []byte("1"), 0); err != nil {
+		s.console.logf("%v", err)
+	}
 	s.children = newChildren()
 	s.monitor = newMonitor(s.options.watchdog, s.console.logf)
 	return failed

@@ -15,11 +15,14 @@ import (
 // message that says so. Then TCP repeats a large segment for ever, while small ones pass.
 const (
 	segmentBytes      = 1220 // fits into 1,280 bytes, which each link of IPv6 has to take
-	smallSegmentBytes = 536  // fits into the 576 bytes of IPv4
+	SmallSegmentBytes = 536  // fits into the 576 bytes of IPv4
 )
 
 // LimitSegments is a Control function for a net.Dialer. It keeps the packets of both directions at 1,280 bytes or less.
 var LimitSegments = limitSegments(segmentBytes)
+
+// SmallSegments is LimitSegments for packets of 576 bytes.
+var SmallSegments = limitSegments(SmallSegmentBytes)
 
 func limitSegments(bytes int) func(network, address string, c syscall.RawConn) error {
 	return func(_, address string, c syscall.RawConn) error {
@@ -57,7 +60,7 @@ func (l *links) noteDial(addr string) (segment int) {
 		l.dialing[addr] = time.Now()
 	}
 	if l.small[addr] {
-		return smallSegmentBytes
+		return SmallSegmentBytes
 	}
 	return segmentBytes
 }
@@ -94,7 +97,7 @@ func (p *Port) Probe(ctx context.Context, addr, protocol string, timeout time.Du
 	p.links.small[addr] = losesLarge
 	p.links.mu.Unlock()
 	if losesLarge {
-		err = try(smallSegmentBytes)
+		err = try(SmallSegmentBytes)
 	}
 	if isAnswer(err) {
 		p.links.noteAnswer(addr)

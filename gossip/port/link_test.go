@@ -35,8 +35,8 @@ func TestProbeNamesTheFault(t *testing.T) {
 	await.True(t, func() bool {
 		return a.Probe(t.Context(), addr, "p", 50*time.Millisecond) == Link{IsBroken: true, LosesLarge: true}
 	}, "a broken link that loses large packets")
-	if got := a.links.noteDial(addr); got != smallSegmentBytes || !a.NeedsProbe(addr) {
-		t.Errorf("dials use segments of %d bytes, NeedsProbe is %v; want %d, true", got, a.NeedsProbe(addr), smallSegmentBytes)
+	if got := a.links.noteDial(addr); got != SmallSegmentBytes || !a.NeedsProbe(addr) {
+		t.Errorf("dials use segments of %d bytes, NeedsProbe is %v; want %d, true", got, a.NeedsProbe(addr), SmallSegmentBytes)
 	}
 }
 

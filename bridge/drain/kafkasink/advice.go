@@ -108,8 +108,11 @@ func (info requestInfo) advice(err error) (advice, bool) {
 func (s *Sink) connectError(err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
 	user, _ := s.cfg.Client.Principal()
+	isRefused := is(kerr.SaslAuthenticationFailed) || is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF)
 	switch c := &s.cfg.Client; {
-	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):
+	case isRefused && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
+		return fmt.Errorf("the centre refuses the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl] (%w)", err)
+	case isRefused:
 		return fmt.Errorf("the centre refuses %s, or the password: correct user and password_file in [uplink.kafka.sasl] (%w)", user, err)
 	case is(kafka.ErrTLS):
 		return fmt.Errorf("the centre requires TLS at this port: set enabled = true in [uplink.kafka.tls] (%w)", err)

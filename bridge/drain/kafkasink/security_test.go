@@ -1,6 +1,7 @@
 package kafkasink
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -24,6 +25,10 @@ import (
 	"cistern/bridge/kafka"
 )
 
+func secret(text string) func(context.Context) (string, error) {
+	return func(context.Context) (string, error) { return text, nil }
+}
+
 func TestTLSAndSASL(t *testing.T) {
 	files, server := certificates(t)
 	users := []kfake.Opt{kfake.EnableSASL(), kfake.SeedTopics(1, "secret"),
@@ -38,12 +43,12 @@ func TestTLSAndSASL(t *testing.T) {
 		fail string // text in the uplink's last error; empty if the drain works
 	}{
 		"TLS":               {opts: []kfake.Opt{kfake.SeedTopics(1, "secret"), kfake.TLS(server)}, tls: &files},
-		"TLS, PLAIN":        {opts: append(users, kfake.TLS(server)), tls: &files, sasl: &kafka.SASL{Mechanism: kafka.Plain, User: "p", Password: "p-secret"}},
-		"TLS, SCRAM 512":    {opts: append(users, kfake.TLS(server)), tls: &files, sasl: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: "s512", Password: "s512-secret"}},
-		"SCRAM 256":         {opts: users, sasl: &kafka.SASL{Mechanism: kafka.ScramSHA256, User: "s256", Password: "s256-secret"}},
-		"SCRAM 512 at 2.8":  {opts: append(users, kfake.MaxVersions(kversion.V2_8_0())), sasl: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: "s512", Password: "s512-secret"}},
-		"wrong password":    {opts: users, sasl: &kafka.SASL{Mechanism: kafka.ScramSHA256, User: "s256", Password: "guess"}, fail: "correct user and password_file"},
-		"PLAIN, wrong":      {opts: users, sasl: &kafka.SASL{Mechanism: kafka.Plain, User: "p", Password: "guess"}, fail: "correct user and password_file"},
+		"TLS, PLAIN":        {opts: append(users, kfake.TLS(server)), tls: &files, sasl: &kafka.SASL{Mechanism: kafka.Plain, User: "p", Secret: secret("p-secret")}},
+		"TLS, SCRAM 512":    {opts: append(users, kfake.TLS(server)), tls: &files, sasl: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: "s512", Secret: secret("s512-secret")}},
+		"SCRAM 256":         {opts: users, sasl: &kafka.SASL{Mechanism: kafka.ScramSHA256, User: "s256", Secret: secret("s256-secret")}},
+		"SCRAM 512 at 2.8":  {opts: append(users, kfake.MaxVersions(kversion.V2_8_0())), sasl: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: "s512", Secret: secret("s512-secret")}},
+		"wrong password":    {opts: users, sasl: &kafka.SASL{Mechanism: kafka.ScramSHA256, User: "s256", Secret: secret("guess")}, fail: "correct user and password_file"},
+		"PLAIN, wrong":      {opts: users, sasl: &kafka.SASL{Mechanism: kafka.Plain, User: "p", Secret: secret("guess")}, fail: "correct user and password_file"},
 		"no user":           {opts: users, fail: "[uplink.kafka.sasl]"},
 		"unknown authority": {opts: []kfake.Opt{kfake.SeedTopics(1, "secret"), kfake.TLS(server)}, tls: &certs.Client{Enabled: true}, fail: "ca_file"},
 		"wrong name": {opts: []kfake.Opt{kfake.SeedTopics(1, "secret"), kfake.TLS(server)},
@@ -65,7 +70,7 @@ func TestTLSAndSASL(t *testing.T) {
 					t.Fatal(err)
 				}
 				cfg.Time = tt.time
-				s.sink.Client.TLS = cfg
+				s.sink.Client.TLS = func() *tls.Config { return cfg }
 			}
 			log := newLog("secret", 0).fill(t, 5, 10)
 			g := c.gateway(s, log)

@@ -200,11 +200,11 @@ func TestTLS(t *testing.T) {
 	l := sinktest.NewLog("s", 0).Fill(t, 2, 4)
 	cfg := b.config()
 	cfg.URL = strings.Replace(cfg.URL, "mqtt:", "mqtts:", 1)
-	cfg.TLS = wrongCA
+	cfg.TLS = func() *tls.Config { return wrongCA }
 	g := sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, l)
 	g.Until("the certificate is refused", func(s drain.Status) bool { return strings.Contains(s.Uplink.LastError, "unknown authority") })
 	g.Stop()
-	cfg.TLS = client
+	cfg.TLS = func() *tls.Config { return client }
 	g = sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, l)
 	g.AwaitDrained(nil, l)
 }
@@ -214,7 +214,7 @@ func TestAddress(t *testing.T) {
 	if s := sink(t, Config{URL: "mqtt://h"}); s.broker.Address != "h:1883" {
 		t.Errorf("mqtt://h: got address %s, want h:1883", s.broker.Address)
 	}
-	if s := sink(t, Config{URL: "mqtts://h", TLS: &tls.Config{}}); s.broker.Address != "h:8883" || s.broker.TLS.ServerName != "h" {
+	if s := sink(t, Config{URL: "mqtts://h", TLS: func() *tls.Config { return &tls.Config{} }}); s.broker.Address != "h:8883" || s.broker.TLS.ServerName != "h" {
 		t.Errorf("mqtts://h: got address %s and certificate name %s, want h:8883 and h", s.broker.Address, s.broker.TLS.ServerName)
 	}
 }

@@ -55,7 +55,11 @@ func (s *Sink) connectV5(ctx context.Context) (*conn, error) {
 
 // connectWith opens a connection, sends CONNECT and reads CONNACK.
 func (s *Sink) connectWith(ctx context.Context, v packet.Version) (*conn, error) {
-	nc, err := s.broker.Open(ctx)
+	broker, err := s.settings()
+	if err != nil {
+		return nil, err
+	}
+	nc, err := broker.Open(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -64,21 +68,21 @@ func (s *Sink) connectWith(ctx context.Context, v packet.Version) (*conn, error)
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
 	defer stop()
 	nc.SetReadDeadline(time.Now().Add(s.timing.connect))
-	if _, err = nc.Write(s.connectPacket(v).AppendTo(nil)); err == nil {
+	if _, err = nc.Write(s.connectPacket(v, broker.Password).AppendTo(nil)); err == nil {
 		err = c.readConnack()
 	}
 	if err != nil {
 		nc.Close()
-		return nil, fmt.Errorf("%w%s", err, s.broker.PortHint(err))
+		return nil, fmt.Errorf("%w%s", err, broker.PortHint(err))
 	}
 	nc.SetReadDeadline(time.Time{})
 	c.window = newWindow(c.messages, c.flush)
 	return c, nil
 }
 
-func (s *Sink) connectPacket(v packet.Version) *packet.Connect {
+func (s *Sink) connectPacket(v packet.Version, password string) *packet.Connect {
 	p := &packet.Connect{Version: v, CleanStart: true, KeepAlive: uint16(KeepAlive / time.Second), ClientID: []byte(s.cfg.ClientID),
-		HasUserName: s.cfg.User != "", UserName: []byte(s.cfg.User), HasPassword: s.cfg.Password != "", Password: []byte(s.cfg.Password)}
+		HasUserName: s.cfg.User != "", UserName: []byte(s.cfg.User), HasPassword: password != "", Password: []byte(password)}
 	if v == packet.V5 {
 		p.Properties.SetNumber(packet.MaximumPacketSize, inBytesMax)
 	}

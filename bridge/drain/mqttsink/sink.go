@@ -43,12 +43,12 @@ type Config struct {
 	URL      string // mqtt://host[:1883], or with TLS mqtts://host[:8883]
 	ClientID string // unique, and always the same for this gateway
 	User     string
-	Password string
-	TLS      *tls.Config // nil: no TLS
-	Site     string      // part of the ids of records
-	Prefix   string      // of all topics
-	QoS      byte        // 1 or 2
-	Window   int         // messages that may be unacknowledged, up to 65535
+	Password func() string      // called for each connection; nil: none
+	TLS      func() *tls.Config // called for each connection; no TLS if it is nil or returns nil
+	Site     string             // part of the ids of records
+	Prefix   string             // of all topics
+	QoS      byte               // 1 or 2
+	Window   int                // messages that may be unacknowledged, up to 65535
 
 	Origin mqttmessage.Origin // marks the messages; nil: they have no mark
 
@@ -60,7 +60,7 @@ type Config struct {
 type Sink struct {
 	*recordsink.Sink
 	cfg          Config
-	broker       pahoconn.Config
+	broker       pahoconn.Config // the settings at the start
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
 	unsubscribed unsubscribed
@@ -72,14 +72,27 @@ type Sink struct {
 func New(cfg Config) (*Sink, error) {
 	s := &Sink{cfg: cfg, suspects: suspects{minTime: PoisonTime}}
 	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, AnswerTimeout, PingInterval, suspectPause
-	s.broker = pahoconn.Config{TLS: cfg.TLS, Dial: cfg.Dial.Dial}
-	if err := s.broker.SetURL(cfg.URL); err != nil {
+	var err error
+	if s.broker, err = s.settings(); err != nil {
 		return nil, err
 	}
 	s.uplink.Init(time.Now, cfg.Logger, drain.Uplink{Brokers: []string{cfg.URL}, Mode: "at_least_once"})
 	s.posts = newPosts(s)
 	s.Sink = recordsink.New(recordsink.Protocol{State: &s.uplink, Connect: s.connect, Open: s.open})
 	return s, nil
+}
+
+// settings returns the settings of a new connection, with the present password and certificates.
+func (s *Sink) settings() (pahoconn.Config, error) {
+	c := pahoconn.Config{Dial: s.cfg.Dial.Dial, Timeout: s.timing.connect}
+	if s.cfg.Password != nil {
+		c.Password = s.cfg.Password()
+	}
+	if s.cfg.TLS != nil {
+		c.TLS = s.cfg.TLS()
+	}
+	err := c.SetURL(s.cfg.URL)
+	return c, err
 }
 
 // Explanations of the mode at_least_once in the status, by MQTT version.
@@ -90,7 +103,6 @@ const (
 
 // connect connects and waits until the connection ends.
 func (s *Sink) connect(ctx context.Context, end context.CancelCauseFunc) error {
-	s.broker.Timeout = s.timing.connect
 	c, err := s.dial(ctx)
 	if err != nil {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)

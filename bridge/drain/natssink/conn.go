@@ -65,7 +65,7 @@ func (s *Sink) dial(ctx context.Context, end context.CancelCauseFunc) (*conn, er
 	var failures []error
 	for _, url := range s.cfg.URLs {
 		c := &conn{sink: s, ctx: ctx, end: end, waiting: map[chan answer]string{}, subjects: map[string]*subject{}}
-		d := &dialer{ctx: ctx, dial: s.cfg.Dial, secure: s.cfg.Client.TLSConfig != nil || strings.HasPrefix(url, "tls:")}
+		d := &dialer{ctx: ctx, dial: s.cfg.Dial, secure: strings.HasPrefix(url, "tls:")}
 		var err error
 		if c.Conn, err = s.options(url, d, c).Connect(); err == nil {
 			return c, nil
@@ -83,6 +83,10 @@ func (s *Sink) dial(ctx context.Context, end context.CancelCauseFunc) (*conn, er
 // a later connection.
 func (s *Sink) options(url string, d *dialer, c *conn) nats.Options {
 	o := s.cfg.Client
+	if s.cfg.TLS != nil {
+		o.TLSConfig = s.cfg.TLS()
+	}
+	d.secure = d.secure || o.TLSConfig != nil
 	o.Url, o.CustomDialer, o.Timeout = url, d, s.timing.connect
 	o.SkipHostLookup, o.IgnoreDiscoveredServers = true, true
 	o.AllowReconnect, o.ReconnectOnFlusherError = false, true // ends the connection

@@ -2,6 +2,7 @@ package natssink
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -35,8 +36,9 @@ const (
 // Config has the servers and the stream. agent/config has checked its values, except for
 // the characters in names.
 type Config struct {
-	URLs    []string     // nats://host[:4222] or tls://host[:4222], tried in this order
-	Client  nats.Options // name, credentials and TLS; the sink sets the rest
+	URLs    []string           // nats://host[:4222] or tls://host[:4222], tried in this order
+	Client  nats.Options       // name, credentials and TLS; the sink sets the rest
+	TLS     func() *tls.Config // replaces Client.TLSConfig for each connection, unless it is nil
 	Site    string
 	Stream  string // of JetStream
 	Subject string // template, with {stream} and {partition}

@@ -1,8 +1,6 @@
 package source
 
 import (
-	"fmt"
-
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/pahoconn"
 )
@@ -25,25 +23,19 @@ type Config struct {
 	URL          string       `toml:"url"`       // mqtt://host[:1883] or mqtts://host[:8883]
 	ClientID     string       `toml:"client_id"` // identifies the session at the broker: must not change, and only this gateway may use it
 	User         string       `toml:"user"`
-	PasswordFile string       `toml:"password_file"` // read at every connect
-	Topics       []string     `toml:"topics"`        // topic filters, all subscribed with QoS
+	PasswordFile string       `toml:"password_file"`
+	Topics       []string     `toml:"topics"` // topic filters, all subscribed with QoS
 	QoS          byte         `toml:"qos"`
 	Retained     string       `toml:"retained"` // RetainedSkip or RetainedIngest
 	Window       int          `toml:"window"`   // unacknowledged messages
-	TLS          certs.Client `toml:"tls"`      // read at every connect, so that renewed certificates need no restart
+	TLS          certs.Client `toml:"tls"`
 }
 
-// settings returns the settings of a new connection. It reads the files again.
+// settings returns the settings of a new connection, with the present password and certificates.
 func (s *Source) settings() (pahoconn.Config, error) {
 	c := &s.config
-	p := pahoconn.Config{ClientID: c.ClientID, User: c.User, Dial: s.dialNet,
+	p := pahoconn.Config{ClientID: c.ClientID, User: c.User, Password: s.login.Password(), TLS: s.login.TLS(), Dial: s.dialNet,
 		Timeout: s.timing.connect, CloseTimeout: s.timing.disconnect}
-	var err error
-	if p.Password, err = s.readSecret(c.PasswordFile); err != nil {
-		return p, fmt.Errorf("password_file: %w", err)
-	}
-	if p.TLS, err = c.TLS.Load(); err != nil {
-		return p, err
-	}
-	return p, p.SetURL(c.URL)
+	err := p.SetURL(c.URL)
+	return p, err
 }

@@ -242,7 +242,7 @@ var testConfig = Config{URL: "mqtt://broker", ClientID: "gateway-1", Topics: []s
 // start runs a source with a fakeBroker until the end of the test, or until the returned function is called.
 func start(t *testing.T, config Config, a Appender) (*Source, *fakeBroker, func()) {
 	t.Helper()
-	s, err := New(config, readPassword, fakeRouter{}, a, slog.New(slog.DiscardHandler))
+	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

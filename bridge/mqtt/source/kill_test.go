@@ -48,7 +48,7 @@ func child(url, path string) error {
 	config := testConfig
 	config.URL, config.Window = url, killWindow
 	a := &groupCommit{file: f}
-	s, err := New(config, readPassword, fakeRouter{}, a, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	if err != nil {
 		return err
 	}

@@ -3,13 +3,13 @@ package source
 import (
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/await"
 )
@@ -70,18 +70,19 @@ func waitForToken(t testing.TB, token mqtt.Token) {
 	}
 }
 
-func readPassword(file string) (string, error) {
-	if file == "" {
-		return "", nil
+// openLogin reads the files of config, which must be valid.
+func openLogin(config Config) *certs.Login {
+	login, err := config.TLS.Open(config.PasswordFile)
+	if err != nil {
+		panic(err)
 	}
-	b, err := os.ReadFile(file)
-	return strings.TrimSpace(string(b)), err
+	return login
 }
 
 // newTestSource returns a source with slowTiming.
 func newTestSource(t *testing.T, config Config, a Appender) *Source {
 	t.Helper()
-	s, err := New(config, readPassword, fakeRouter{}, a, slog.New(slog.DiscardHandler))
+	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

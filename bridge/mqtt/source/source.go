@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/admission"
+	"cistern/bridge/certs"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -30,15 +31,15 @@ type Router interface {
 
 // Source reads the messages of one external broker.
 type Source struct {
-	config     Config
-	readSecret func(file string) (string, error)
-	router     Router
-	appender   Appender
-	log        *slog.Logger
-	timing     timing
-	dialNet    func(ctx context.Context, network, address string) (net.Conn, error)
-	state      state
-	uplink     *Uplink // nil: the site does not drain to an MQTT broker
+	config   Config
+	login    *certs.Login
+	router   Router
+	appender Appender
+	log      *slog.Logger
+	timing   timing
+	dialNet  func(ctx context.Context, network, address string) (net.Conn, error)
+	state    state
+	uplink   *Uplink // nil: the site does not drain to an MQTT broker
 
 	hadSession bool                  // whether the source was connected before; used only by Run's goroutine
 	rejected   *admission.LogLimiter // for messages that can't be stored
@@ -75,11 +76,10 @@ var defaultTiming = timing{
 	backoffMax:  time.Minute,
 }
 
-// New returns a source, to be started with Run. It returns an error if the files in config can't be read.
-// readSecret returns the password in a file, or "" for an empty file name.
-func New(config Config, readSecret func(file string) (string, error), router Router, appender Appender, log *slog.Logger) (*Source, error) {
+// New returns a source, to be started with Run. login has the files that config names.
+func New(config Config, login *certs.Login, router Router, appender Appender, log *slog.Logger) (*Source, error) {
 	s := &Source{
-		config: config, readSecret: readSecret, router: router, appender: appender,
+		config: config, login: login, router: router, appender: appender,
 		log:     log.With("source", config.URL),
 		timing:  defaultTiming,
 		dialNet: new(net.Dialer).DialContext,

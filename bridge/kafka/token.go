@@ -1,0 +1,87 @@
+package kafka
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// tokenReuseMax is how long further connections use a token. It is short, so a revoked token needs no other care.
+	tokenReuseMax = time.Minute
+	// tokenAnswerBytesMax is the size limit of a token endpoint's answer.
+	tokenAnswerBytesMax = 256 << 10
+)
+
+// TokenEndpoint gets tokens for OAUTHBEARER by OAuth's client credentials grant (RFC 6749, section 4.4).
+type TokenEndpoint struct {
+	URL      string
+	ClientID string
+	Secret   func() string
+	Scope    string // "" for none
+	TLS      func() *tls.Config
+	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
+
+	mu    sync.Mutex // held during a request
+	token string
+	until time.Time // the end of the token's reuse
+}
+
+// Token returns a token for a new connection. Its errors contain neither secret nor token, and don't wrap their causes,
+// since callers would take these for faults of a broker.
+func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	now := time.Now()
+	if now.Before(e.until) {
+		return e.token, nil
+	}
+	token, lifetime, err := e.request(ctx)
+	if err != nil {
+		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", e.URL, err)
+	}
+	e.token, e.until = token, now.Add(min(lifetime/2, tokenReuseMax))
+	return token, nil
+}
+
+// request requests a new token. lifetime is 0 if the endpoint does not report it.
+func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeoutDefault)
+	defer cancel()
+	form := url.Values{"grant_type": {"client_credentials"}}
+	if e.Scope != "" {
+		form.Set("scope", e.Scope)
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, e.URL, strings.NewReader(form.Encode()))
+	if err != nil {
+		return "", 0, err
+	}
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	req.SetBasicAuth(url.QueryEscape(e.ClientID), url.QueryEscape(e.Secret()))
+	// A Transport follows no redirects, so the secret goes only to URL.
+	transport := &http.Transport{DialContext: e.Dial, TLSClientConfig: e.TLS(), TLSHandshakeTimeout: RequestTimeoutDefault, DisableKeepAlives: true}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return "", 0, err
+	}
+	defer resp.Body.Close()
+	var answer struct {
+		Token   string      `json:"access_token"`
+		Seconds json.Number `json:"expires_in"` // some endpoints send a string
+		Error   string      `json:"error"`
+	}
+	_ = json.NewDecoder(io.LimitReader(resp.Body, tokenAnswerBytesMax)).Decode(&answer) // after an error there is no token
+	if resp.StatusCode != http.StatusOK || answer.Token == "" {
+		return "", 0, fmt.Errorf("it answers %.100q", strings.TrimSpace(resp.Status+" "+answer.Error))
+	}
+	lifetime, _ = time.ParseDuration(answer.Seconds.String() + "s")
+	return answer.Token, lifetime, nil
+}
