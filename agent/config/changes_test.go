@@ -73,4 +73,8 @@ key_file = "cert.key"
 		}
 		first = load(text)
 	}
+	const key = "uplink.kafka.tls.ca_file"
+	if !first.IsReadAgain(key, load(text)) || first.IsReadAgain(key, load(strings.Replace(text, "ca.pem", "other.pem", 1))) {
+		t.Error("want that the same file is read again, and that another one needs a restart")
+	}
 }

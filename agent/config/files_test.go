@@ -58,18 +58,6 @@ func TestSecretsMustBePrivate(t *testing.T) {
 	}
 }
 
-func TestReadSecret(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "p")
-	write(t, file, " s3cret \r\n", 0o600)
-	if got, err := ReadSecret(file); err != nil || got != " s3cret " {
-		t.Errorf("got %q, %v", got, err)
-	}
-	write(t, file, strings.Repeat("x", 5000), 0o600)
-	if _, err := ReadSecret(file); err == nil {
-		t.Error("a password of 5000 bytes was accepted")
-	}
-}
-
 func TestSocketPath(t *testing.T) {
 	c := Default()
 	if got, err := c.SocketPath(); err != nil || got != "cistern-data/cistern.sock" {

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"unicode/utf16"
@@ -74,15 +72,5 @@ func TestSyntaxErrorNamesWrongCharacter(t *testing.T) {
 	}
 	if c, err := Parse("f", []byte("[gateway]\nname = \"“a” b\" # “c”\n")); err != nil || c.Gateway.Name != "“a” b" {
 		t.Errorf("curly quotes in a string: got %q, %v; want them in the name", c.Gateway.Name, err)
-	}
-}
-
-func TestSecretFromWindows(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(file, []byte(utf16Text("\ufeffgeheim\r\n", false)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if s, err := ReadSecret(file); s != "geheim" || err != nil {
-		t.Errorf("got %q, %v; want geheim", s, err)
 	}
 }

@@ -52,6 +52,7 @@ func (c *Checker) checkDrain(h *Health, d *Document) {
 	h.Update(DrainStopped, len(stopped) > 0, "%s", strings.Join(stopped, "; "))
 	checkQuarantine(h, d)
 	checkTimes(h, d)
+	checkClock(h, u)
 	checkPacing(h, d)
 }
 

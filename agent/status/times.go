@@ -46,6 +46,18 @@ func checkTimes(h *Health, d *Document) {
 	}
 }
 
+// clockErrorMin is the difference from the centre's clock from which on there is a warning.
+const clockErrorMin = 2 * time.Minute
+
+// checkClock warns about a clock that differs from that of the centre.
+func checkClock(h *Health, u *drain.Uplink) {
+	ahead, side := time.Duration(u.ClockAheadSeconds)*time.Second, "ahead of"
+	if ahead < 0 {
+		side = "behind"
+	}
+	h.Update(ClockWrong, ahead.Abs() >= clockErrorMin, "this gateway's clock is about %s %s the centre's", human.Age(ahead.Abs().Round(time.Minute)), side)
+}
+
 // limitTexts joins the texts about topics, each with its streams or partitions.
 func limitTexts(of *human.Groups) string {
 	var all []string

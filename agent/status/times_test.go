@@ -1,6 +1,7 @@
 package status
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -44,6 +45,16 @@ func TestTimeLimits(t *testing.T) {
 			if !strings.Contains(active[0].Detail, want) {
 				t.Errorf("%s: got detail %q, want %q in it", name, active[0].Detail, want)
 			}
+		}
+	}
+}
+
+func TestClockWarning(t *testing.T) {
+	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
+		h := new(Health)
+		checkClock(h, &drain.Uplink{ClockAheadSeconds: seconds})
+		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(ClockWrong)) != (want != "") || !strings.Contains(got, want) {
+			t.Errorf("%d s: got %s, want %q", seconds, got, want)
 		}
 	}
 }

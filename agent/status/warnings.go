@@ -175,7 +175,7 @@ var (
 	ClockUnset = define("CLOCK_UNSET", Warn, "the clock was never set",
 		"Check with `timedatectl` that a time service runs; a clock with a battery helps, too. When the clock is set, records that are still here get their right times.")
 	ClockWrong = define("CLOCK_WRONG", Warn, "the clock differs from that of the centre",
-		"Set the clock, with `timedatectl set-ntp true`. Until then a record whose time the topic refuses (message.timestamp.after.max.ms, if the clock is ahead) gets the centre's time, and keeps its own in the header cistern.time.")
+		"Set the clock: `timedatectl set-ntp true`. Records that a topic refuses (limit: message.timestamp.after.max.ms or before.max.ms) get the centre's time, and their own in the header cistern.time.")
 	TimeZoneUnknown = define("TIME_ZONE_UNKNOWN", Warn, "the time zone is not known",
 		"Set TZ in the gateway's environment to a name from `timedatectl list-timezones`, and restart the gateway.")
 	UplinkLosesLarge = define("UPLINK_LOSES_LARGE_PACKETS", Warn, "large packets vanish on the way to the centre",

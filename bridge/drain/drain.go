@@ -37,10 +37,11 @@ const (
 	StopGrace = 2 * time.Second
 	// QuietTime is how long a request without an answer may take to reach the centre.
 	QuietTime = 10 * time.Second
-	// RefusedRunMax is how many batches are quarantined in a row without a pause. More refusals suggest that
-	// the topic is set up wrong. Then only one batch is quarantined in each DeniedRetry. Refusals for a
-	// record's own size, topic or content don't count.
-	RefusedRunMax = 16
+	// RefusedRunMax is how many records are quarantined in a row without a pause. More refusals suggest that
+	// the topic is set up wrong. Then only one record is quarantined in each DeniedRetry, and from RefusedRunLong
+	// records on in each RefusedRetry. Refusals with Error.Own don't count.
+	RefusedRunMax  = 16
+	RefusedRunLong = 48
 )
 
 // Config of a Drainer.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"cistern/bridge/drain/shape"
 	"cistern/gossip/metadata"
@@ -44,41 +45,100 @@ func (s *session) handleRefusal(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
 	piece := Range{f.first(), f.next()}
 	suspects := Range{max(e.Records.From, piece.From), min(e.Records.To, piece.To)}
-	isNamed := suspects.From < suspects.To
+	isNamed := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
 	if err := s.learnLimit(&f, e, isNamed); err != nil {
 		return err
 	}
-	if !isNamed {
+	switch {
+	case isNamed && suspects != piece:
+		s.refusedRun = refusedRun{named: suspects} // the centre has no objection to the other records
+	case !isNamed || !s.mayQuarantine(e, piece):
 		suspects = piece
-		if f.records() > 1 {
-			suspects.From += f.records() / 2
-		}
+		suspects.From += f.records() / 2
 	}
 	s.suspects = suspects
 	if !f.alone || suspects != piece {
 		s.logger.Info("the centre refuses a batch: searching for the refused records", "first", f.first(), "last", f.next()-1, "error", failure)
 		return errRefused
 	}
-	if !e.Own && s.refusedRun >= RefusedRunMax {
-		s.refusedRun-- // the next attempt may quarantine one more
-		return &Error{Kind: Denied, Err: fmt.Errorf("%d batches in a row were refused for good and quarantined, so the topic seems to be set up wrong; one more is quarantined every %s: %w", RefusedRunMax, DeniedRetry, failure)}
+	if e.Reason == invalidTimestamp { // the drain has chosen the time, so the record is not the reason
+		return &Error{Kind: Denied, Reason: e.Reason, Err: failure}
 	}
-	return s.quarantineRecords(&f, failure)
+	if !s.mayQuarantine(e, piece) && !s.refusedRun.hasPaused {
+		s.refusedRun.hasPaused = true
+		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were refused and quarantined, so the topic seems to be set up wrong; one more is quarantined every %s: %w",
+			s.refusedRun.records, s.refusedRun.pause(), failure)}
+	}
+	err := s.quarantineRecords(&f, failure)
+	if err == errOmitted && !e.Own {
+		s.countRefusal(s.cursor.Position - piece.From)
+	}
+	return err
+}
+
+// refusedRun counts the records that were quarantined since the last acknowledgement, unless Error.Own was set.
+type refusedRun struct {
+	records   int64
+	named     Range // the centre has named these records, and not the others of their piece
+	hasPaused bool  // since the last record was quarantined
+}
+
+// pause returns the delay before the next attempt of a flow that needs an operator.
+func (r *refusedRun) pause() time.Duration {
+	if r.records >= RefusedRunLong {
+		return RefusedRetry
+	}
+	return DeniedRetry
+}
+
+// mayQuarantine reports whether refused records may be quarantined without a pause. Records that an operator sends
+// again were there before.
+func (s *session) mayQuarantine(e *Error, r Range) bool {
+	named := s.refusedRun.named
+	return e.Own || metadata.IsRetry(s.id.Stream) || named.From <= r.From && r.To <= named.To ||
+		s.refusedRun.records+r.To-r.From <= RefusedRunMax
+}
+
+// countRefusal adds quarantined records to the run. In a run the next record is probably refused too, so it is sent
+// alone: that saves the search.
+func (s *session) countRefusal(records int64) {
+	s.refusedRun.records += records
+	s.refusedRun.hasPaused = false
+	if next := s.cursor.Position; s.refusedRun.records > records && next >= s.suspects.To {
+		s.suspects = Range{next, next + 1}
+	}
 }
 
 // learnLimit returns errRefused if a limit of the centre explains why it refused a piece: the next pieces
 // will keep the limit. It returns nil if a record of the piece is the reason. isNamed: the centre has
 // reported which one.
 func (s *session) learnLimit(f *flight, e *Error, isNamed bool) error {
-	now := s.d.cfg.Now()
 	switch {
 	case isTooLarge(e.Reason) && !isNamed && f.records() > 1 && s.limits.refuseSize(f.bytes):
 		s.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
 		return errRefused
-	case e.Reason == invalidTimestamp && !f.retimed && s.limits.refuseTimes(&f.header, now):
-		s.logger.Info("the centre refuses the timestamps of records: sending them with newer ones, and the original ones in a header", "first", f.first(), "last", f.next()-1, "error", e)
+	case e.Reason == invalidTimestamp:
+		return s.learnTimes(f, e)
+	}
+	return nil
+}
+
+// learnTimes is learnLimit for a piece that was refused for its timestamps.
+func (s *session) learnTimes(f *flight, e *Error) error {
+	s.traits = s.sender.Traits() // the sink may have learned the centre's time from the refusal
+	now := s.centreTime()
+	hasMoved := (s.traits.ClockAhead - f.clockAhead).Abs() >= ageMin
+	if hasMoved {
+		s.limits.forgetTimes()
+	}
+	isLearned := (!f.retimed || hasMoved) && s.limits.refuseTimes(&f.header, now)
+	switch {
+	case hasMoved && (f.retimed || f.clockAhead != 0): // with a back-off, since the sink may guess the time
+		return e.Err
+	case isLearned:
+		s.logger.Info("the centre refuses the timestamps of records: sending them with its time, and their own in a header", "first", f.first(), "last", f.next()-1, "error", e)
 		return errRefused
-	case e.Reason == invalidTimestamp && f.retimed && f.header.MaxTimestamp < s.limits.times(now, s.traits.Times.AgeMax).oldest:
+	case f.retimed && f.header.MaxTimestamp < s.limits.times(now, s.traits.Times.AgeMax).oldest:
 		return fmt.Errorf("records become too old for the centre while they are on their way: %w", e.Err)
 	}
 	return nil
@@ -168,7 +228,6 @@ func (s *session) quarantine(b []byte, next int64, reason string, cause error) e
 	if err := s.omitRecords(after, Tallies{Quarantined: oneRange(next - first)}); err != nil {
 		return err
 	}
-	s.refusedRun++
 	s.logger.Error("records quarantined: the centre will never take them", "first", first, "last", next-1, "reason", reason, "error", cause)
 	return errOmitted
 }

@@ -398,7 +398,8 @@ func TestTimeAtGate(t *testing.T) {
 	})
 }
 
-// TestRefusedNewTime: a record is refused for its time, even with a new one. It is quarantined with its own time.
+// TestRefusedNewTime: a record is refused for its time, even with a new one. It waits, since the drain has chosen
+// that time.
 func TestRefusedNewTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeQuarantine{}
@@ -409,11 +410,11 @@ func TestRefusedNewTime(t *testing.T) {
 			}
 			return nil
 		})
-		if got := q.offsets(t); !slices.Equal(got, []int64{15}) || len(d.records) != 29 {
-			t.Fatalf("quarantined: got records %v, want 15; %d records arrived, want 29", got, len(d.records))
+		if len(q.batches) > 0 || !slices.Equal(d.offsets(), numbers(0, 15)) {
+			t.Fatalf("%d quarantined batches, want none; arrived: got records %v, want those before 15", len(q.batches), d.offsets())
 		}
-		if r := recordsOf(t, q.batches[0].Batch)[0]; r.Timestamp != 0 || len(r.Headers) > 0 {
-			t.Errorf("quarantined record: got %+v, want time 0 and no header", r)
+		if d = b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(15, 30)) {
+			t.Errorf("arrived later: got records %v, want 15 to 29", d.offsets())
 		}
 	})
 }
@@ -471,6 +472,51 @@ func TestRefusedRun(t *testing.T) {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
+}
+
+// TestRefusedForAnHour: a topic that refuses all records costs few requests and few quarantined records, also if the
+// centre names the records. Bad records that it names among good ones cause no pause.
+func TestRefusedForAnHour(t *testing.T) {
+	for name, c := range map[string]struct {
+		bad         Range
+		isNamed     bool
+		least, most int // quarantined records
+	}{
+		"all":                 {Range{0, 3000}, false, RefusedRunLong, 110},
+		"all, named":          {Range{0, 3000}, true, RefusedRunLong, 110},
+		"some in a row":       {Range{0, 40}, false, 40, 40},
+		"many among the good": {Range{1, 900}, true, 899, 899},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)
+				b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Term{}, Config{Quarantine: q})
+				refuse := func(piece []byte) error {
+					h, _ := batch.ParseHeader(piece)
+					if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
+						return nil
+					}
+					e := refusal("INVALID_RECORD")
+					if c.isNamed {
+						e.Records = c.bad
+					}
+					return e
+				}
+				var all delivery
+				for time.Since(end) < 2*RefusedRetry {
+					d := b.deliver(t, refuse)
+					all.records, all.refused = append(all.records, d.records...), all.refused+d.refused
+				}
+				kept := q.offsets(t)
+				if len(kept) < c.least || len(kept) > c.most || all.refused >= 300 {
+					t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.refused)
+				}
+				if !slices.Equal(all.offsets(), numbers(0, 3000, kept...)) {
+					t.Errorf("%d records arrived, want the other %d in order", len(all.records), 3000-len(kept))
+				}
+			})
+		})
+	}
 }
 
 // TestDamagedPiece: the centre reports a damaged piece. Only a stored batch with a wrong checksum is quarantined.

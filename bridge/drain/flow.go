@@ -26,7 +26,7 @@ type flow struct {
 
 	refusedPosition int64 // Position of the last refused sequence number; -1: none since the last acknowledgement
 	suspects        Range // records of which the centre refuses at least one: see handleRefusal
-	refusedRun      int   // batches quarantined since the last success
+	refusedRun      refusedRun
 	splitAt         int64 // first offset of the new live flow, see split
 
 	skipFrom int64 // Position at the last Skip
@@ -80,7 +80,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 func (f *flow) begin(c Cursor) {
 	f.cursor, f.skipFrom = c, c.Position
 	f.durable, f.storedInDoubt = identity{}, false
-	f.refusedPosition, f.suspects, f.refusedRun = -1, Range{}, 0
+	f.refusedPosition, f.suspects, f.refusedRun = -1, Range{}, refusedRun{}
 	f.show()
 }
 
@@ -278,7 +278,7 @@ func (f *flow) planRetry(err error) time.Duration {
 		return f.backoff.Next()
 	case kind == Denied:
 		f.setState(StateStopped, reasonText(err))
-		return DeniedRetry
+		return f.refusedRun.pause()
 	default:
 		// A broker that crashed may have stored batches without an answer, and forgotten their sequence
 		// numbers. It may also have lost acknowledged batches. So the position is looked up first.

@@ -93,6 +93,13 @@ func (l *limits) refuseTimes(h *batch.Header, now time.Time) bool {
 	return true
 }
 
+// forgetTimes removes the limits for times. They were learned with a wrong time of the centre.
+func (l *limits) forgetTimes() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.age, l.ahead = 0, 0
+}
+
 // times returns the timestamps that the centre accepts now. ageMax is the age limit in Traits, or 0.
 func (l *limits) times(now time.Time, ageMax time.Duration) times {
 	l.mu.Lock()

@@ -52,7 +52,7 @@ func (w *simulation) prepareRecords(records int, at int64) {
 		r := recordID{w.log.history, w.log.end + int64(i)}
 		w.broker.brokerLimits.stored[r] = at
 		if w.plan.poison && w.rng.IntN(20) == 0 {
-			w.broker.poison[r] = []string{messageTooLarge, "INVALID_RECORD", invalidTimestamp}[w.rng.IntN(3)]
+			w.broker.poison[r] = []string{messageTooLarge, "INVALID_RECORD", recordListTooLarge}[w.rng.IntN(3)]
 			w.missing[r] = true
 		}
 	}

@@ -49,7 +49,7 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 // piece is in flight.
 func (s *session) checkSenderAge() (bool, error) {
 	a := &s.aging
-	old := a.isOld(s.ready.header.MaxTimestamp, s.d.cfg.Now())
+	old := a.isOld(s.ready.header.MaxTimestamp, s.centreTime())
 	if old {
 		a.lastOld = time.Now()
 	}

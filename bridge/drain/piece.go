@@ -30,20 +30,21 @@ func (l *lingering) sent(c *chunk) {
 
 // readyPiece is the next piece to send.
 type readyPiece struct {
-	bytes   []byte
-	header  batch.Header // of bytes
-	stored  batch.Header // of the first stored batch that it is made of
-	used    int          // number of bytes of the chunk that no later piece needs
-	retimed bool         // with newer timestamps than its records have
-	memory  *chunk       // the memory that bytes is a part of
+	bytes      []byte
+	header     batch.Header  // of bytes
+	stored     batch.Header  // of the first stored batch that it is made of
+	used       int           // number of bytes of the chunk that no later piece needs
+	retimed    bool          // with the present time in the place of its records' timestamps
+	clockAhead time.Duration // Traits.ClockAhead when it was made
+	memory     *chunk        // the memory that bytes is a part of
 }
 
 // lateAfter is how long a piece with newer timestamps may wait before it is made again.
 const lateAfter = time.Second
 
-// isLate reports whether the piece has newer timestamps, and has waited so long that they are old again.
+// isLate reports whether the piece is retimed, and has waited so long that its timestamps are old again.
 func (p *readyPiece) isLate(now time.Time) bool {
-	return p.retimed && now.Sub(time.UnixMilli(p.header.MaxTimestamp)) > lateAfter
+	return p.retimed && now.Add(-p.clockAhead).Sub(time.UnixMilli(p.header.MaxTimestamp)) > lateAfter
 }
 
 // errReadAgain has prepare read the log again.
@@ -131,7 +132,7 @@ func (s *session) shape(h *batch.Header) (bool, error) {
 	}
 	s.traits = s.sender.Traits()
 	s.setTimes(s.traits.Times)
-	taken := s.limits.times(s.d.cfg.Now(), s.traits.Times.AgeMax)
+	taken := s.limits.times(s.centreTime(), s.traits.Times.AgeMax)
 	reach := min(max(h.Size(), s.d.cfg.Shaper.Reach()), len(s.chunk.rest))
 	run, o := taken.mergeable(s.chunk.rest[:reach], h), s.options(h, &taken)
 	scratch := s.d.pool.get()
@@ -145,7 +146,8 @@ func (s *session) shape(h *batch.Header) (bool, error) {
 		s.d.pool.put(scratch)
 		return s.handleDamage(err)
 	}
-	s.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, used: piece.Used, retimed: o.Newest != 0, memory: s.chunk}
+	s.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, used: piece.Used, retimed: o.Newest != 0,
+		clockAhead: s.traits.ClockAhead, memory: s.chunk}
 	if piece.Copied {
 		s.ready.memory = s.accountFor(piece.Bytes)
 	} else {
@@ -156,6 +158,9 @@ func (s *session) shape(h *batch.Header) (bool, error) {
 	}
 	return true, nil
 }
+
+// centreTime returns the present time of the centre, as far as the last traits have it.
+func (s *session) centreTime() time.Time { return s.d.cfg.Now().Add(-s.traits.ClockAhead) }
 
 // correctTimes corrects the times in h, the header of the next stored batch, if the real ones are known. They decide whether
 // the centre accepts the batch.

@@ -144,6 +144,8 @@ type Traits struct {
 	Codecs []metadata.Codec
 	// Times describes how the target treats the timestamps of records.
 	Times Times
+	// ClockAhead is the gateway's time minus the centre's; 0: not known. Limits of times count from the centre's time.
+	ClockAhead time.Duration
 	// Remembers is how long the target recognises records that a producer sends again, counted from the
 	// timestamp of the producer's last record. Older records need a sender that was opened with Opening.Old.
 	// 0: the age of records does not matter.

@@ -38,12 +38,13 @@ type session struct {
 
 // flight is a piece in flight.
 type flight struct {
-	header  batch.Header
-	bytes   int
-	alone   bool // nothing else was in flight when it was sent
-	retimed bool // with newer timestamps than its records have
-	memory  *chunk
-	pass    *pace.Pass // nil: no gate
+	header     batch.Header
+	bytes      int
+	alone      bool          // nothing else was in flight when it was sent
+	retimed    bool          // as in readyPiece
+	clockAhead time.Duration // as in readyPiece
+	memory     *chunk
+	pass       *pace.Pass // nil: no gate
 }
 
 func (f *flight) first() int64 { return f.header.BaseOffset }
@@ -233,12 +234,13 @@ func (s *session) send() {
 	p := s.ready
 	s.ready = nil
 	f := flight{
-		header:  p.header,
-		bytes:   len(p.bytes),
-		alone:   len(s.flights) == 0,
-		retimed: p.retimed,
-		memory:  p.memory,
-		pass:    s.gate.use(),
+		header:     p.header,
+		bytes:      len(p.bytes),
+		alone:      len(s.flights) == 0,
+		retimed:    p.retimed,
+		clockAhead: p.clockAhead,
+		memory:     p.memory,
+		pass:       s.gate.use(),
 	}
 	s.assertProducer(f.first(), f.next())
 	s.flights = append(s.flights, f)
@@ -287,7 +289,7 @@ func (s *session) acknowledge(f flight, upstream int64) {
 	s.limits.takeSize(f.bytes)
 	s.hasAck = true
 	s.backoff.Reset()
-	s.refusedPosition, s.refusedRun = -1, 0
+	s.refusedPosition, s.refusedRun = -1, refusedRun{}
 	if f.retimed {
 		s.mu.Lock()
 		s.counts.Retimed.add(oneRange(f.records()), 1)

@@ -31,6 +31,8 @@ type Uplink struct {
 	ModeWhy string `json:"mode_why,omitempty"`
 	// Drops describes the acknowledged records that the centre does not keep, as far as is known.
 	Drops string `json:"drops,omitempty"`
+	// ClockAheadSeconds is the gateway's time minus the centre's; 0: not known.
+	ClockAheadSeconds int64 `json:"clock_ahead_seconds,omitempty"`
 	// Created are the topics that this process has created.
 	Created []string `json:"topics_created,omitempty"`
 

@@ -200,7 +200,8 @@ func TestReadTopicConfig(t *testing.T) {
 		{map[string]string{"cleanup.policy": "compact", "retention.ms": day}, TopicConfig{}},
 		{map[string]string{"cleanup.policy": "compact,delete", "retention.ms": day}, TopicConfig{AgeMax: 24 * time.Hour, AgeSetting: "retention.ms"}},
 		{map[string]string{"message.timestamp.before.max.ms": "5000", "message.timestamp.difference.max.ms": never}, TopicConfig{AgeMax: 5 * time.Second, AgeSetting: "message.timestamp.before.max.ms"}},
-		{map[string]string{"message.timestamp.difference.max.ms": "5000", "cleanup.policy": "delete", "retention.ms": day}, TopicConfig{AgeMax: 5 * time.Second, AgeSetting: "message.timestamp.difference.max.ms"}},
+		{map[string]string{"message.timestamp.difference.max.ms": "5000", "cleanup.policy": "delete", "retention.ms": day}, TopicConfig{AgeMax: 5 * time.Second, AgeSetting: "message.timestamp.difference.max.ms", AheadMax: 5 * time.Second, AheadSetting: "message.timestamp.difference.max.ms"}},
+		{map[string]string{"message.timestamp.after.max.ms": "5000"}, TopicConfig{AheadMax: 5 * time.Second, AheadSetting: "message.timestamp.after.max.ms"}},
 		{map[string]string{"message.timestamp.before.max.ms": never, "retention.ms": "x"}, TopicConfig{}},
 	} {
 		var entries []kmsg.DescribeConfigsResponseResourceConfig

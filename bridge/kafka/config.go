@@ -16,7 +16,7 @@ const (
 	BrokersMax    = 4096    // of a cluster
 	PartitionsMax = 100_000 // of a topic
 
-	// ResponseBytesMax bounds all responses but those to Fetch. A decoded response can take many times its
+	// ResponseBytesMax bounds all responses but those to Fetch and Produce. A decoded response can take many times its
 	// encoded size, and small gateways have little memory.
 	ResponseBytesMax = 1 << 20
 	// FetchBytesMax is the max_bytes of a Fetch request. Brokers may exceed it by one batch.

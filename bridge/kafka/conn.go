@@ -178,6 +178,9 @@ func (c *Conn) push(req kmsg.Request, extra time.Duration, done func(kmsg.Respon
 	if kmsg.Key(req.Key()) == kmsg.Fetch {
 		sizeMax = FetchResponseBytesMax
 	}
+	if produce, ok := req.(*kmsg.ProduceRequest); ok {
+		sizeMax += errorBytesMax(produce)
+	}
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	p := pending{

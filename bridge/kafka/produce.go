@@ -3,7 +3,10 @@ package kafka
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
+
+	"cistern/segstore/batch"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -21,10 +24,42 @@ type Batch struct {
 
 // Produced is the result of one batch.
 type Produced struct {
-	BaseOffset    int64   // at the centre, -1 if unknown
-	LogAppendTime bool    // the broker replaced the records' times by the time of arrival
-	Err           error   // nil if the batch is stored
-	Invalid       []int32 // indexes in the batch of the records that caused Err, nil if unknown
+	BaseOffset    int64     // at the centre, -1 if unknown
+	LogAppendTime int64     // the time of arrival that replaced the records' times, in ms since 1970; 0 if they were kept
+	Err           error     // nil if the batch is stored
+	Invalid       []int32   // indexes in the batch of the records that caused Err, nil if unknown
+	Accepted      TimeRange // if Err is about timestamps, the ones that the broker accepts; zero if unknown
+}
+
+// TimeRange is a range of timestamps, in ms since 1970, as a broker reports it. From and To may have overflowed.
+type TimeRange struct{ From, To int64 }
+
+// acceptedTimes returns the range in Kafka's message about a refused timestamp, or zero for other messages.
+func acceptedTimes(message *string) (r TimeRange) {
+	if message == nil {
+		return r
+	}
+	_, text, _ := strings.Cut(*message, "timestamp should be within ")
+	if _, err := fmt.Sscanf(text, "[%d, %d]", &r.From, &r.To); err != nil {
+		return TimeRange{}
+	}
+	return r
+}
+
+// recordErrorBytes is the room in a Produce response for the message about one refused record.
+const recordErrorBytes = 256
+
+// errorBytesMax returns the room for a message about each record of a request. Kafka sends them without a limit.
+func errorBytesMax(req *kmsg.ProduceRequest) int {
+	var records int64
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			if h, err := batch.ParseHeader(p.Records); err == nil {
+				records += int64(h.Count)
+			}
+		}
+	}
+	return int(min(records*recordErrorBytes, FetchResponseBytesMax))
 }
 
 // Produce sends batches in one request, at most one for each partition, and returns when it is written. Then
@@ -61,30 +96,30 @@ func (c *Conn) Produce(txn *string, batches []Batch, extra time.Duration, done f
 
 // Produce sends a small batch to the leader of its partition, and waits for the result. It uses the connection for
 // requests other than Produce, so the batch does not queue behind large ones.
-func (c *Client) Produce(ctx context.Context, leader int32, b Batch) error {
+func (c *Client) Produce(ctx context.Context, leader int32, b Batch) Produced {
 	addr, err := c.address(leader)
 	if err != nil {
-		return err
+		return Produced{Err: err}
 	}
 	conn, err := c.connTo(ctx, leader, addr)
 	if err != nil {
-		return err
+		return Produced{Err: err}
 	}
-	results := make(chan error, 1)
+	results := make(chan Produced, 1)
 	err = conn.Produce(nil, []Batch{b}, 0, func(r []Produced, err error) {
-		if err == nil {
-			err = r[0].Err
+		if err != nil {
+			r = []Produced{{Err: err}}
 		}
-		results <- err
+		results <- r[0]
 	})
 	if err != nil {
-		return err
+		return Produced{Err: err}
 	}
 	select {
-	case err := <-results:
-		return err
+	case r := <-results:
+		return r
 	case <-ctx.Done():
-		return ctx.Err()
+		return Produced{Err: ctx.Err()}
 	}
 }
 
@@ -122,12 +157,15 @@ func (c *Conn) readProduced(resp *kmsg.ProduceResponse, targets []topicPartition
 		case !ok:
 			results[i] = Produced{BaseOffset: -1, Err: missing("Produce", to.topic, to.partition)}
 		case p.ErrorCode != 0:
-			results[i] = Produced{BaseOffset: -1, Err: c.produceError(p, to)}
+			results[i] = Produced{BaseOffset: -1, Err: c.produceError(p, to), Accepted: acceptedTimes(p.ErrorMessage)}
 			for _, r := range p.ErrorRecords {
 				results[i].Invalid = append(results[i].Invalid, r.RelativeOffset)
+				if results[i].Accepted == (TimeRange{}) {
+					results[i].Accepted = acceptedTimes(r.ErrorMessage)
+				}
 			}
 		default:
-			results[i] = Produced{BaseOffset: p.BaseOffset, LogAppendTime: p.LogAppendTime > 0}
+			results[i] = Produced{BaseOffset: p.BaseOffset, LogAppendTime: max(p.LogAppendTime, 0)}
 		}
 	}
 	return results

@@ -50,7 +50,7 @@ func (s *SASL) String() string {
 	if s.Mechanism == OAuthBearer {
 		return "a token by " + s.Mechanism
 	}
-	return fmt.Sprintf("%s", s)
+	return fmt.Sprintf("user %q by %s", s.User, s.Mechanism)
 }
 
 // authenticate logs in on a new connection. Its errors never contain the secret.
@@ -146,7 +146,7 @@ func (s *SASL) exchange(ctx context.Context, c *Conn, message []byte) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
-	if err := codeError(resp.ErrorCode, "user %q by %s", s.User, s.Mechanism); err != nil {
+	if err := codeError(resp.ErrorCode, "%s", s); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrAuth, err)
 	}
 	return resp.SASLAuthBytes, nil

@@ -85,6 +85,8 @@ type TopicConfig struct {
 	LogAppendTime bool          // message.timestamp.type: the broker replaces the records' times by the time of arrival
 	AgeMax        time.Duration // older records are refused, or soon deleted by retention.ms; 0 for no limit
 	AgeSetting    string        // the name of the setting in AgeMax
+	AheadMax      time.Duration // records further in the future are refused; 0 for no limit
+	AheadSetting  string        // the name of the setting in AheadMax
 }
 
 // TopicConfigs returns the settings of topics, by name. A topic is missing if the broker does not report its
@@ -95,7 +97,7 @@ func (c *Client) TopicConfigs(ctx context.Context, topics ...string) (map[string
 		r := kmsg.NewDescribeConfigsRequestResource()
 		r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
 		r.ConfigNames = []string{"max.message.bytes", "segment.bytes", "cleanup.policy", "retention.ms",
-			"message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"}
+			"message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms"}
 		req.Resources = append(req.Resources, r)
 	}
 	resp, err := requestAny[*kmsg.DescribeConfigsResponse](ctx, c, req)
@@ -128,12 +130,19 @@ func readTopicConfig(entries []kmsg.DescribeConfigsResponseResourceConfig) Topic
 	if strings.Contains(values["cleanup.policy"], "delete") {                                  // compaction alone deletes no old records
 		ages = append(ages, "retention.ms")
 	}
-	for _, name := range ages {
-		if age := duration(values[name]); age > 0 && (c.AgeMax == 0 || age < c.AgeMax) {
-			c.AgeMax, c.AgeSetting = age, name
+	c.AgeMax, c.AgeSetting = lowestLimit(values, ages...)
+	c.AheadMax, c.AheadSetting = lowestLimit(values, "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms")
+	return c
+}
+
+// lowestLimit returns the lowest of some settings in milliseconds, and its name. It returns 0 if none is a limit.
+func lowestLimit(values map[string]string, names ...string) (limit time.Duration, setting string) {
+	for _, name := range names {
+		if d := duration(values[name]); d > 0 && (limit == 0 || d < limit) {
+			limit, setting = d, name
 		}
 	}
-	return c
+	return limit, setting
 }
 
 // duration parses milliseconds. It returns 0 if value is no number, is negative, or exceeds a Duration.

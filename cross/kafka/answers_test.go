@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/shape"
 	"cistern/gossip/await"
 )
@@ -54,6 +55,24 @@ func TestErrorCodesAreHandled(t *testing.T) {
 			checkReceived(t, b, log, 0)
 		})
 	}
+}
+
+// A gateway whose clock is years ahead learns the broker's time from a refusal. The broker has a message for each record.
+func TestClockAhead(t *testing.T) {
+	const ahead = 5 * 365 * day
+	b := sharedBroker(t)
+	log := newBacklog(newTopic(t, b, "ahead"), 0)
+	setTopicConfig(t, b, log.id.Stream, strings.Replace(ageSetting(), "before", "after", 1), "3600000")
+	g := drainTo(t, b, log, newState(), func(c *kafkasink.Config) { c.Now = func() time.Time { return time.Now().Add(ahead) } })
+	await.True(t, func() bool { // the broker applies the setting some time after it has confirmed it
+		log.fillAged(t, 1, 15_000, -ahead)
+		g.awaitDrained()
+		return g.d.Status().Partitions[0].Retimed > 0
+	}, "retimed records")
+	if got := time.Duration(g.d.Status().Uplink.ClockAheadSeconds) * time.Second; (got - ahead).Abs() > time.Minute {
+		t.Errorf("the clock is %s ahead in the status, want %s", got, ahead)
+	}
+	checkReceived(t, b, log, 0)
 }
 
 // If a topic has the time of arrival as timestamp (LogAppendTime), the original time of a record is in

@@ -1,6 +1,7 @@
 package kafkasink
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -42,7 +43,7 @@ var adviceByCode = map[int16]advice{
 	kerr.MessageTooLarge.Code:    {`topic "{topic}" takes no batch as large as this one`, setTopic + "max.message.bytes=1048588`"},
 	kerr.RecordListTooLarge.Code: {`a batch is larger than a segment of topic "{topic}"`, setTopic + "segment.bytes=1073741824`"},
 	kerr.InvalidTimestamp.Code: {`topic "{topic}" takes no records as old, or as far ahead, as these`,
-		setTopic + "message.timestamp.before.max.ms=9223372036854775807`"},
+		"check this gateway's clock, or raise the limit: " + setTopic + "{time setting}=9223372036854775807`"},
 	kerr.InvalidRecord.Code:                {`a record does not fit the settings of topic "{topic}"`, "check them: " + describe},
 	kerr.NotEnoughReplicas.Code:            {fewISR, "start the brokers that are missing in the ISR: " + describe},
 	kerr.NotEnoughReplicasAfterAppend.Code: {fewISR, "start the brokers that are missing in the ISR: " + describe},
@@ -55,8 +56,9 @@ var adviceByCode = map[int16]advice{
 
 // requestInfo has the topic and the mode of a failed request.
 type requestInfo struct {
-	topic string
-	mode  Mode
+	topic       string
+	mode        Mode
+	timeSetting string // the topic's limit behind INVALID_TIMESTAMP; "" if it is not known
 }
 
 // advisedError is an error with its text for operators.
@@ -141,5 +143,6 @@ func (info requestInfo) unsupported() advice {
 // fillIn replaces the words in braces in a text of an advice.
 func (s *Sink) fillIn(text string, info requestInfo) string {
 	user, principal := s.cfg.Client.Principal()
-	return strings.NewReplacer("{server}", s.cfg.Client.Brokers[0], "{topic}", info.topic, "{user}", user, "{principal}", principal).Replace(text)
+	return strings.NewReplacer("{server}", s.cfg.Client.Brokers[0], "{topic}", info.topic, "{user}", user, "{principal}", principal,
+		"{time setting}", cmp.Or(info.timeSetting, "message.timestamp.after.max.ms")).Replace(text)
 }

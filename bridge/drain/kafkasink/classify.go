@@ -62,11 +62,11 @@ var produced = map[int16]drain.ErrorKind{
 	kerr.InvalidRequiredAcks.Code:         drain.Denied,
 }
 
-// own has the codes that refuse a record for its own size or content.
+// own has the codes that refuse a record for its own size. INVALID_RECORD is not among them: a topic that checks
+// a schema may return it for all records.
 var own = map[int16]bool{
 	kerr.MessageTooLarge.Code:    true,
 	kerr.RecordListTooLarge.Code: true,
-	kerr.InvalidRecord.Code:      true,
 }
 
 // denied has the codes that only an operator can end, for any request.

@@ -49,7 +49,7 @@ func (c *testCentre) refuseRecord(t *testing.T, e *kerr.Error, log *fakeLog, off
 }
 
 func TestPoisonRecordIsQuarantined(t *testing.T) {
-	for _, e := range []*kerr.Error{kerr.MessageTooLarge, kerr.InvalidTimestamp, kerr.InvalidRecord, kerr.RecordListTooLarge} {
+	for _, e := range []*kerr.Error{kerr.MessageTooLarge, kerr.InvalidRecord, kerr.RecordListTooLarge} {
 		run(t, e.Message, func(t *testing.T) {
 			c := fakeCentre(t, kfake.SeedTopics(1, "poison"))
 			log := newLog("poison", 0)
@@ -82,7 +82,7 @@ func TestPoisonRecordIsQuarantined(t *testing.T) {
 func TestTopicRefusesAllRecords(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := fakeCentre(t, kfake.SeedTopics(1, "all"))
-		fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.InvalidTimestamp, Count: -1})
+		fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.InvalidRecord, Count: -1})
 		log := newLog("all", 0).fill(t, 40, 10)
 		g := c.gateway(setup{}, log)
 		g.waitUntil("the partition is stopped", func(s drain.Status) bool { return s.Partitions[0].State == drain.StateStopped })
@@ -100,7 +100,7 @@ func TestTopicRefusesAllRecords(t *testing.T) {
 func TestFullQuarantineStopsPartition(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := fakeCentre(t, kfake.SeedTopics(1, "full"))
-		fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.InvalidTimestamp, Count: -1})
+		fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.InvalidRecord, Count: -1})
 		log := newLog("full", 0).fill(t, 5, 10)
 		q := &fakeQuarantine{err: errors.New("no space left")}
 		g := c.gateway(setup{quarantine: q}, log)

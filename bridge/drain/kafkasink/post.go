@@ -80,14 +80,21 @@ func (s *Sink) post(ctx context.Context, name, key string, value []byte) error {
 		value = nil // a tombstone
 	}
 	builder := batch.NewBuilder(metadata.CodecGzip) // every broker supports it
-	if _, err := builder.Append(&batch.Record{Timestamp: s.cfg.Now().UnixMilli(), Key: []byte(key), Value: value}); err != nil {
+	if _, err := builder.Append(&batch.Record{Timestamp: s.clock.now().UnixMilli(), Key: []byte(key), Value: value}); err != nil {
 		return err
 	}
 	b, err := builder.AppendTo(nil, batch.NoProducer)
 	if err != nil {
 		return err
 	}
-	return s.client.Produce(ctx, topic.Partitions[partition].Leader, kafka.Batch{Topic: name, Partition: partition, Bytes: b})
+	r := s.client.Produce(ctx, topic.Partitions[partition].Leader, kafka.Batch{Topic: name, Partition: partition, Bytes: b})
+	switch {
+	case r.LogAppendTime > 0:
+		s.clock.noteArrival(r.LogAppendTime)
+	case r.Accepted != kafka.TimeRange{}:
+		s.clock.set(brokerTime(r.Accepted, 0))
+	}
+	return r.Err
 }
 
 // CreatePostsCommand returns the command that creates a topic for Post.

@@ -40,6 +40,10 @@ type producerBatch struct {
 	count  int32
 	sent   bool // set just before the batch is sent; only for senders with a lease
 	done   func(upstream int64, err error)
+
+	latest     int64         // the latest timestamp
+	isCurrent  bool          // when it was queued, its timestamps were the centre's time, as far as that was known
+	clockAhead time.Duration // Traits.ClockAhead at that time
 }
 
 // Target returns the topic and partition at the centre.
@@ -72,6 +76,7 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 		count:  h.Count,
 		done:   done,
 	}
+	s.sink.noteTimes(p, h)
 	if s.lease != nil {
 		s.reportToLease(p, h)
 	}
@@ -108,7 +113,8 @@ func (s *sender) Close() {
 func (p *producerBatch) finish(r kafka.Produced) {
 	switch {
 	case r.Err == nil:
-		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime)
+		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime > 0)
+		p.sender.sink.clock.noteStored()
 		upstream := int64(-1)
 		if r.BaseOffset >= 0 {
 			upstream = r.BaseOffset + int64(p.count)
@@ -129,7 +135,11 @@ func (p *producerBatch) refusalError(r kafka.Produced) error {
 			return &drain.Error{Kind: drain.Recode, Reason: kafka.Code(r.Err), Err: r.Err}
 		}
 	}
-	err := classifyProduce(sink.advise(r.Err, requestInfo{topic: topic, mode: p.sender.mode}))
+	info := requestInfo{topic: topic, mode: p.sender.mode}
+	if errors.Is(r.Err, kerr.InvalidTimestamp) {
+		info.timeSetting = sink.learnTime(p, r.Accepted)
+	}
+	err := classifyProduce(sink.advise(r.Err, info))
 	switch e, _ := errors.AsType[*drain.Error](err); drain.KindOf(err) {
 	case drain.Retry:
 		sink.topics.setStale(topic)

@@ -59,6 +59,7 @@ type Sink struct {
 	topics topics
 	old    oldRecords // state of the leases for old records
 	posts  posts
+	clock  centreClock
 
 	mu      sync.Mutex
 	running context.Context // the context of Run, nil if Run is not running
@@ -90,6 +91,7 @@ func New(cfg Config) (*Sink, error) {
 	s := &Sink{cfg: cfg, client: kafka.New(cfg.Client), dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
 	s.uplink.Init(cfg.Now, cfg.Logger, drain.Uplink{Brokers: cfg.Client.Brokers})
 	s.topics.init()
+	s.clock.own = cfg.Now
 	return s, nil
 }
 
@@ -113,6 +115,9 @@ func expand(template, site, stream string) string {
 func (s *Sink) Uplink() drain.Uplink {
 	u := s.uplink.Status()
 	u.Created = s.topics.created()
+	if by, isTested := s.clock.ahead(); isTested {
+		u.ClockAheadSeconds = int64(by.Round(time.Second) / time.Second)
+	}
 	if reason := s.old.noLeaseReason(); reason != "" {
 		u.ModeWhy += "; " + reason
 	}

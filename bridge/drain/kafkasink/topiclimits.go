@@ -93,6 +93,15 @@ func (t *topics) setStored(name string, replaced bool) {
 	}
 }
 
+// refuseTimes notes that a topic has refused timestamps, so it does not replace them. It returns the topic's settings.
+func (t *topics) refuseTimes(name string) kafka.TopicConfig {
+	state := t.state(name)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	state.limits.config.LogAppendTime = false
+	return state.limits.config
+}
+
 // refuseCodec notes that a topic has refused a codec, and reports whether another codec is left to try.
 func (t *topics) refuseCodec(name string, refused metadata.Codec) bool {
 	state := t.state(name)
@@ -173,5 +182,7 @@ func (s *Sink) readSettings(ctx context.Context, cluster *kafka.Cluster) {
 
 // traits returns the limits of the sender's topic.
 func (s *sender) traits() drain.Traits {
-	return s.sink.topics.traits(s.to.Topic, s.broker.conn.Version(kmsg.Produce))
+	t := s.sink.topics.traits(s.to.Topic, s.broker.conn.Version(kmsg.Produce))
+	t.ClockAhead, _ = s.sink.clock.ahead()
+	return t
 }

@@ -86,12 +86,12 @@ func TestRefusedBatchInTransaction(t *testing.T) {
 			c := fakeCentre(t, kfake.SeedTopics(1, "refused")).forMode(ModeTransaction)
 			log := newLog("refused", 0).fill(t, 60, 10)
 			refused := int64(at*10 + 3)
-			c.refuseRecord(t, kerr.InvalidTimestamp, log, refused)
+			c.refuseRecord(t, kerr.InvalidRecord, log, refused)
 			g := c.gateway(setupFor(ModeTransaction, nil), log)
 			g.awaitDrained(log)
 			g.stop()
 			c.expect("refused", 0, log.id, slices.Concat(offsets(0, refused), offsets(refused+1, 600)))
-			if got := g.quarantine.names(); !slices.Equal(got, []string{fmt.Sprintf("refused/0@%d-%d INVALID_TIMESTAMP", refused, refused)}) {
+			if got := g.quarantine.names(); !slices.Equal(got, []string{fmt.Sprintf("refused/0@%d-%d INVALID_RECORD", refused, refused)}) {
 				t.Errorf("quarantine holds %v, want the record at offset %d", got, refused)
 			}
 		})

@@ -1,0 +1,156 @@
+package kafkasink
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"cistern/bridge/drain"
+	"cistern/bridge/kafka"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+const (
+	hourMs = 3_600_000
+	years  = 5 * 365 * 24 * time.Hour
+)
+
+// limitTimes makes the broker refuse timestamps like Kafka, with limits in ms. If isTerse, the answer has no message.
+// It returns the number of refusals.
+func (c *testCentre) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
+	refusals := new(atomic.Int64)
+	c.fake.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		c.fake.KeepControl()
+		topic := r.(*kmsg.ProduceRequest).Topics[0]
+		answer := kmsg.ProduceResponseTopicPartition{}
+		now, index := time.Now().UnixMilli(), int32(0)
+		for record := range batch.Records(topic.Partitions[0].Records, batch.DecodedBytesMax) {
+			if now-record.Timestamp > before || record.Timestamp-now > after {
+				text := fmt.Sprintf("Timestamp %d of message with offset %d is out of range. The timestamp should be within [%d, %d]", record.Timestamp, index, now-before, now+after)
+				answer.ErrorCode = kerr.InvalidTimestamp.Code
+				if !isTerse {
+					answer.ErrorRecords = append(answer.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: &text})
+				}
+			}
+			index++
+		}
+		if answer.ErrorCode == 0 {
+			return nil, nil, false
+		}
+		refusals.Add(1)
+		resp := r.ResponseKind().(*kmsg.ProduceResponse)
+		resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{answer}}}
+		return resp, nil, true
+	})
+	return refusals
+}
+
+// TestWrongClock: records of a gateway with a wrong clock arrive once and in order, with an accepted time and their own.
+// That holds also after the clock was put right.
+func TestWrongClock(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		ahead         time.Duration
+		before, after int64
+		isTerse       bool // the broker does not report its time
+		hidesSettings bool
+		mode          Mode
+		records       int // of a batch; 0: 10
+	}{
+		"two hours":            {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs},
+		"years":                {ahead: years, before: math.MaxInt64, after: hourMs},
+		"years, two limits":    {ahead: years, before: hourMs, after: hourMs},
+		"behind":               {ahead: -3 * time.Hour, before: hourMs, after: math.MaxInt64},
+		"settings are hidden":  {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, hidesSettings: true},
+		"transactions":         {ahead: years, before: math.MaxInt64, after: hourMs, mode: ModeTransaction},
+		"answer of megabytes":  {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, records: 9000},
+		"time is not reported": {ahead: 10 * time.Hour, before: hourMs, after: 60_000, isTerse: true},
+	} {
+		run(t, name, func(t *testing.T) {
+			c := fakeCentre(t, kfake.SeedTopics(1, "clock"), kfake.MaxVersions(kversion.Stable())).forMode(tt.mode)
+			refusals := c.limitTimes(tt.before, tt.after, tt.isTerse)
+			if tt.hidesSettings {
+				c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeConfigs}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+			}
+			var ahead atomic.Int64
+			ahead.Store(int64(tt.ahead))
+			s := setupFor(tt.mode, nil)
+			s.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+			log := newLog("clock", 0)
+			log.appendAt(t, max(tt.records, 10), metadata.CodecSnappy, s.now().UnixMilli(), 0)
+			g := c.gateway(s, log)
+			g.awaitDrained(log)
+			if got := g.sink.Uplink().ClockAheadSeconds; got != int64(tt.ahead.Seconds()) {
+				t.Errorf("the clock is %d s ahead in the status, want %s", got, tt.ahead)
+			}
+
+			wrong := s.now().UnixMilli()
+			ahead.Store(0)
+			log.appendAt(t, 10, metadata.CodecSnappy, wrong, 0)
+			log.append(t, 10, metadata.CodecSnappy)
+			g.awaitDrained(log)
+			if got := g.sink.Uplink().ClockAheadSeconds; got != 0 {
+				t.Errorf("the corrected clock is %d s ahead in the status, want 0", got)
+			}
+			g.stop()
+			c.expect("clock", 0, log.id, offsets(0, log.HighWatermark()))
+			c.expectTimes("clock", log)
+			if n := refusals.Load(); n > 20 || n > 2 && !tt.isTerse || len(g.quarantine.names()) > 0 {
+				t.Errorf("got %d refusals, want a few; quarantine holds %v, want nothing", n, g.quarantine.names())
+			}
+		})
+	}
+}
+
+// If no accepted time is found, records wait. The reason names the clock and the limit for times in the future.
+func TestWrongClockWithoutAcceptedTime(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := fakeCentre(t, kfake.SeedTopics(1, "clock"))
+		c.limitTimes(math.MaxInt64, hourMs, true)
+		now := func() time.Time { return time.Now().Add(years) }
+		log := newLog("clock", 0)
+		log.appendAt(t, 10, metadata.CodecSnappy, now().UnixMilli(), 0)
+		g := c.gateway(setup{now: now}, log)
+		time.Sleep(10 * time.Minute)
+		s := g.waitUntil("the reason", func(s drain.Status) bool {
+			return strings.Contains(s.Partitions[0].Reason, "clock") && strings.Contains(s.Partitions[0].Reason, "message.timestamp.after.max.ms")
+		})
+		if s.Partitions[0].Quarantined > 0 || s.Uplink.ClockAheadSeconds != 0 {
+			t.Errorf("got status %+v, want no quarantined record and no guess of the clock", s)
+		}
+	})
+}
+
+// A wrong clock is noticed although the topic takes all times: the centre reports when a post has arrived.
+func TestPostShowsWrongClock(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := fakeCentre(t, kfake.SeedTopics(1, "posts"))
+		c.fake.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
+			resp := r.ResponseKind().(*kmsg.ProduceResponse)
+			resp.Topics = []kmsg.ProduceResponseTopic{{Topic: "posts", Partitions: []kmsg.ProduceResponseTopicPartition{{LogAppendTime: time.Now().UnixMilli()}}}}
+			return resp, nil, true
+		})
+		g := c.gateway(setup{now: func() time.Time { return time.Now().Add(years) }})
+		if err := g.sink.Post(t.Context(), "posts", "k", []byte("v")); err != nil {
+			t.Fatal(err)
+		}
+		if got := g.sink.Uplink().ClockAheadSeconds; got != int64(years.Seconds()) {
+			t.Errorf("the clock is %d s ahead in the status, want %s", got, years)
+		}
+	})
+}
+
+func TestBrokerTimeWithKnownLimit(t *testing.T) {
+	if got := brokerTime(kafka.TimeRange{From: 1000, To: 9000}, 2*time.Second); got != 7000 {
+		t.Errorf("got %d, want 7000", got)
+	}
+}
