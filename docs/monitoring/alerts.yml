@@ -469,8 +469,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a file of access rules or certificates has errors"
-          description: "Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate stays in use. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: a file of access rules, certificates or passwords has errors"
+          description: "Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use. `cistern status` has the details."
       - alert: CisternCertificateExpires
         expr: cistern_warning{code="CERTIFICATE_EXPIRES"} == 1
         for: 15m
@@ -513,6 +513,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the clock was never set"
           description: "Check with `timedatectl` that a time service runs; a clock with a battery helps, too. When the clock is set, records that are still here get their right times. `cistern status` has the details."
+      - alert: CisternClockWrong
+        expr: cistern_warning{code="CLOCK_WRONG"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the clock differs from that of the centre"
+          description: "Set the clock: `timedatectl set-ntp true`. Records that a topic refuses (limit: message.timestamp.after.max.ms or before.max.ms) get the centre's time, and their own in the header cistern.time. `cistern status` has the details."
+      - alert: CisternTimeZoneUnknown
+        expr: cistern_warning{code="TIME_ZONE_UNKNOWN"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the time zone is not known"
+          description: "Set TZ in the gateway's environment to a name from `timedatectl list-timezones`, and restart the gateway. `cistern status` has the details."
+      - alert: CisternUplinkLosesLargePackets
+        expr: cistern_warning{code="UPLINK_LOSES_LARGE_PACKETS"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: large packets vanish on the way to the centre"
+          description: "Lower the MTU of the modem's interface, or use `sysctl net.ipv4.tcp_mtu_probing=1`. Until then the gateway sends small packets, and tests large ones once a day. `cistern status` has the details."
       - alert: CisternUpdateRolledBack
         expr: cistern_warning{code="UPDATE_ROLLED_BACK"} == 1
         for: 15m
