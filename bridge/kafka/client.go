@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -182,7 +183,11 @@ func (c *Client) connTo(ctx context.Context, node int32, addr string) (*Conn, er
 		return nil, ctx.Err()
 	}
 	if s.conn != nil && s.conn.Err() == nil {
-		return s.conn, nil
+		if s.conn.renewAt.IsZero() || time.Now().Before(s.conn.renewAt) {
+			return s.conn, nil
+		}
+		// The broker would close the connection at the next request, which looks like an outage.
+		time.AfterFunc(c.cfg.RequestTimeout, s.conn.Close) // other requests may be in flight
 	}
 	s.conn, err = c.dial(ctx, node, addr)
 	s.failed.Store(err != nil)

@@ -24,6 +24,7 @@ type Conn struct {
 	timeout   time.Duration
 	formatter *kmsg.RequestFormatter
 	versions  versions
+	renewAt   time.Time     // shortly before the broker ends the SASL session; zero: never
 	closed    chan struct{} // closed when the reader has ended
 
 	// writing is held from the encoding of a request to the end of its write, so that requests leave in

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -148,6 +150,9 @@ func (s *SASL) exchange(ctx context.Context, c *Conn, message []byte) ([]byte, e
 	}
 	if err := codeError(resp.ErrorCode, "%s", s); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrAuth, err)
+	}
+	if ms := resp.SessionLifetimeMillis; ms > 0 {
+		c.renewAt = time.Now().Add(time.Duration(min(ms, math.MaxInt32)) * time.Millisecond * 9 / 10)
 	}
 	return resp.SASLAuthBytes, nil
 }

@@ -3,7 +3,10 @@ package kafka
 import (
 	"errors"
 	"strings"
+	"sync/atomic"
 	"testing"
+
+	"cistern/gossip/await"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -37,4 +40,25 @@ func TestUserOnListenerWithoutSASL(t *testing.T) {
 	if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrAuth) || !strings.Contains(err.Error(), "takes no user") {
 		t.Errorf("got %v, want ErrAuth with advice", err)
 	}
+}
+
+// A connection whose SASL session has ended is not used again.
+func TestNewConnectionAfterSession(t *testing.T) {
+	c, cluster := newClient(t)
+	c.cfg.SASL = &SASL{Mechanism: OAuthBearer}
+	var logins atomic.Int64
+	cluster.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
+		cluster.KeepControl()
+		resp := r.ResponseKind()
+		if login, ok := resp.(*kmsg.SASLAuthenticateResponse); ok && logins.Add(1) == 1 {
+			login.SessionLifetimeMillis = 1
+		}
+		return resp, nil, r.Key() == int16(kmsg.SASLHandshake) || r.Key() == int16(kmsg.SASLAuthenticate)
+	})
+	await.True(t, func() bool {
+		if _, err := c.Metadata(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return logins.Load() > 1
+	}, "a second login")
 }

@@ -81,7 +81,7 @@ func (s *Sink) advise(err error, info requestInfo) error {
 	}
 	fault, cure := s.fillIn(a.fault, info), s.fillIn(a.cure, info)
 	text := fmt.Sprintf("%s: %s (%v)", fault, cure, err)
-	if code := kafka.Code(err); code != "" {
+	if code := kafka.Code(err); code != "" && !errors.Is(err, kerr.InvalidRecord) { // only its message has the reason
 		text = fmt.Sprintf("%s (%s): %s", fault, code, cure)
 	}
 	return &advisedError{text, err}
