@@ -3,6 +3,7 @@ package shape
 import (
 	"bytes"
 	"log/slog"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -187,6 +188,25 @@ func TestNewest(t *testing.T) {
 	for i := range moved {
 		if moved[i].Timestamp-moved[0].Timestamp != records[i].Timestamp-records[0].Timestamp {
 			t.Fatalf("record %d: the time since the first record has changed", i)
+		}
+	}
+}
+
+// A record of a clock that was set by hand keeps its time in the header when it is retimed.
+func TestOwnTimeOfUntrustedClock(t *testing.T) {
+	for at, want := range map[int64]bool{5000: false, plausibleFrom: true} {
+		builder := batch.NewBuilder(metadata.CodecNone)
+		builder.MarkClockUnset()
+		if _, err := builder.Append(&batch.Record{Timestamp: at, Value: []byte("v")}); err != nil {
+			t.Fatal(err)
+		}
+		stored, err := builder.AppendTo(nil, batch.NoProducer)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p, err := New(Config{}).Next(stored, nil, Options{OwnTime: true, Newest: 9000})
+		if got := bytes.Contains(p.Bytes, []byte(strconv.FormatInt(at, 10))); err != nil || got != want {
+			t.Errorf("time %d: got it in a header = %t, %v; want %t", at, got, err, want)
 		}
 	}
 }

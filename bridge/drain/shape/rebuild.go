@@ -16,10 +16,13 @@ import (
 const HeaderID = "cistern.id"
 
 // HeaderTime is the key of the header that Options.OwnTime adds to each record, behind its own headers. Its value is
-// the time at which the record was stored, in ms since 1970. If the clock was not set at that time, and the time of the
-// boot is not known, the header is left out. Such a record has the header batch.HeaderClock, with the boot and the time
-// since then.
+// the time at which the record was stored, in ms since 1970. If the clock could not be trusted, and the time of the
+// boot is not known, the record also has the header batch.HeaderClock, with the boot and the time since then. HeaderTime
+// is left out then if it would be before plausibleFrom.
 const HeaderTime = "cistern.time"
+
+// plausibleFrom is the start of 2024, in ms since 1970. A clock that was set by hand shows a later time.
+const plausibleFrom = 1_704_067_200_000
 
 // Limits of building batches.
 const (
@@ -243,7 +246,7 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 		w.id = strconv.AppendInt(w.id[:w.prefix], w.raw.Offset, 10)
 		all = append(all, batch.RecordHeader{Key: HeaderID, Value: w.id})
 	}
-	if o.OwnTime && w.hasTime {
+	if o.OwnTime && (w.hasTime || w.raw.Timestamp >= plausibleFrom) {
 		if _, has := w.raw.Header(HeaderTime); !has {
 			w.time = strconv.AppendInt(w.time[:0], w.raw.Timestamp, 10)
 			all = append(all, batch.RecordHeader{Key: HeaderTime, Value: w.time})
