@@ -30,7 +30,11 @@ func zoneWarning(u *config.Uplink) string {
 		return ""
 	}
 	_, err := time.LoadLocation(name)
-	if err == nil || strings.HasPrefix(name, "/") && time.Local.String() != "UTC" {
+	if strings.HasPrefix(name, "/") {
+		data, _ := os.ReadFile(name) // a missing file has no valid data
+		_, err = time.LoadLocationFromTZData(name, data)
+	}
+	if err == nil {
 		return ""
 	}
 	return fmt.Sprintf("TZ=%q is not the name of a time zone, such as Europe/Berlin: schedule and daily_bytes use UTC", name)

@@ -27,14 +27,15 @@ func (s *script) everySecret() (toml string, secrets []string) {
 		"mqtt.listener":     "address = '127.0.0.1:0'",
 		"mqtt.source":       "url = 'mqtts://127.0.0.1:1'\nclient_id = 'reader'\ntopics = ['a/#']\nuser = 'source-user'",
 		"kafka":             "listen = '127.0.0.1:0'",
-		"uplink.kafka.sasl": "mechanism = 'PLAIN'\nuser = 'sasl-user'",
+		"uplink.kafka.sasl": "mechanism = 'OAUTHBEARER'\nuser = 'sasl-user'",
+		"uplink.proxy":      "url = 'http://127.0.0.1:1'\nuser = 'proxy-user'",
 		"status":            "http = '127.0.0.1:0'",
 	}
 	s.must("site", "init", "--key", "site.key")
 	s.stdin = "password-of-press-7"
 	s.must("user", "add", "press-7", "--file", "users")
 	toml = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n"
-	secrets = []string{"password-of-press-7", "press-7", "source-user", "sasl-user", "secret-in-a-comment"}
+	secrets = []string{"password-of-press-7", "press-7", "source-user", "sasl-user", "proxy-user", "secret-in-a-comment"}
 	table, header := "", ""
 	for line := range strings.Lines(config.Sample) {
 		if m := regexp.MustCompile(`^(?:# |##   )?(\[+([a-z.]+)\]+)`).FindStringSubmatch(line); m != nil {

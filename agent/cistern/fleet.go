@@ -83,7 +83,7 @@ func newFleet() *cobra.Command {
 	flags.StringVar(&f.caFile, "ca-file", "", "the `FILE` with the cluster's authority, for TLS")
 	flags.StringVar(&f.user, "user", "", "the `NAME` of a user there (SCRAM-SHA-512)")
 	flags.StringVar(&f.passwordFile, "password-file", "", "the `FILE` with the user's password")
-	flags.StringVar(&f.proxy, "proxy", "", "the `URL` of a proxy: http://HOST:PORT or socks5://HOST:PORT")
+	flags.StringVar(&f.proxy, "proxy", "", "the `URL` of a proxy: http://... or socks5://...")
 	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all settings")
 	flags.StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic")
 	flags.StringVar(&f.site, "site", "", "show only the site with this `NAME`")

@@ -32,7 +32,7 @@ type Dialer struct {
 	Proxy *Proxy // nil for none
 
 	mu         sync.Mutex
-	stalledAt  time.Time // the end of the last connection that had stalled
+	stalledAt  time.Time // the end of the first stalled connection within stallsWithin
 	smallUntil time.Time
 }
 
@@ -72,10 +72,12 @@ func (d *Dialer) noteEnd(opened time.Time, s progress.State) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	if opened.After(d.stalledAt) && now.Sub(d.stalledAt) < stallsWithin {
+	switch {
+	case now.Sub(d.stalledAt) >= stallsWithin:
+		d.stalledAt = now
+	case opened.After(d.stalledAt):
 		d.smallUntil = now.Add(smallFor)
 	}
-	d.stalledAt = now
 }
 
 // conn reports its last state to its Dialer.

@@ -135,3 +135,18 @@ func TestProxy(t *testing.T) {
 		})
 	}
 }
+
+// Stalls of connections that overlap in time don't hide each other.
+func TestStallsOfTwoConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var d Dialer
+		stalled, begun := progress.State{Retransmits: 5, Pending: 5000}, time.Now()
+		for _, opened := range []time.Duration{0, 10 * time.Second, 31 * time.Second} {
+			time.Sleep(30 * time.Second)
+			d.noteEnd(begun.Add(opened), stalled)
+		}
+		if !d.LosesLarge() {
+			t.Error("packets are still large")
+		}
+	})
+}
