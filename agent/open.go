@@ -93,7 +93,7 @@ func (a *Agent) firstTarget(s *metadata.StreamConfig) int64 {
 }
 
 func (a *Agent) openIngest() error {
-	c := ingest.Config{Store: a.store, DailyWriteBudget: a.config.Storage.DailyWriteBudget, Logger: a.log}
+	c := ingest.Config{Store: a.store, DailyWriteBudget: a.config.Storage.DailyWriteBudget, CheckLarge: a.checkLarge, Logger: a.log}
 	if a.site != nil {
 		c.Journal = a.site.forward
 	}

@@ -329,7 +329,7 @@ func readBatch(file vfs.File, at int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if h.Size() > 2*metadata.BatchBytesMax {
+	if h.Size() > batch.BuilderBytesMax {
 		return nil, fmt.Errorf("%w: %d bytes", batch.ErrTooLarge, h.Size())
 	}
 	b = slices.Grow(b, h.Size()-len(b))[:h.Size()]

@@ -112,7 +112,8 @@ func (a *Agent) openSite() error {
 	if s.gossip, err = gossip.New(gossip.Config{
 		Name: a.config.Gateway.Name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: a.config.Gateway.Site,
 		Profile: gossipProfile, Logger: a.log, Busy: a.newActivity(),
-		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: c.BootstrapExpect, Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats()},
+		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: c.BootstrapExpect, Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats(),
+			SegmentBytes: a.config.Storage.SegmentBytes},
 	}); err != nil {
 		return explainListen(keyGossip, err)
 	}
@@ -163,7 +164,7 @@ func (a *Agent) allowsRareHeartbeats() bool { return a.config.Uplink.Order != co
 // openReplicas makes the parts that replicate records.
 func (s *site) openReplicas() {
 	a := s.a
-	s.peers = peer.New(peer.Config{Name: a.config.Gateway.Name, Dial: s.port.Dial, OnReset: s.checkPeer, Logger: a.log})
+	s.peers = peer.New(peer.Config{Name: a.config.Gateway.Name, Dial: s.port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkLarge, Logger: a.log})
 	s.replicas = replica.NewManager(replica.Config{
 		Store: a.store, Peers: s.peers, Controller: s.quorum, MinInsync: controller.MinInsync, Settings: s.settingsHere,
 		ReplicaLagMax: a.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: a.config.Storage.ScrubEvery, Logger: a.log,

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"cistern/bridge/mqtt"
 )
 
 // Note is about a line of a mosquitto.conf without an exact counterpart.
@@ -170,8 +172,8 @@ func (w *writer) writeGeneral() {
 	}
 	w.writeConnections()
 	w.writeSessionExpiry()
-	w.writeNumber(all, "max_packet_size", "packet_bytes_max", 128, 900_000)
-	w.writeNumber(all, "message_size_limit", "packet_bytes_max", 128, 900_000)
+	w.writeNumber(all, "max_packet_size", "packet_bytes_max", 128, mqtt.PacketBytesMax)
+	w.writeNumber(all, "message_size_limit", "packet_bytes_max", 128, mqtt.PacketBytesMax)
 	if o, ok := w.use(all, "max_keepalive"); ok {
 		if n, err := strconv.Atoi(o.value); err == nil && n > 0 && n <= 18*60*60 {
 			w.printf("keep_alive_max = \"%ds\"\n", n)

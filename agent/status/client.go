@@ -18,6 +18,7 @@ import (
 	"unicode/utf8"
 
 	"cistern/firmware/machine"
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -141,8 +142,8 @@ func escapeControls(text []byte) []byte {
 	})
 }
 
-// lineBytesMax limits one line of a tail. Escaped JSON can be several times as long as the record.
-const lineBytesMax = 8 << 20
+// lineBytesMax limits one line of a tail. Escaped JSON can be six times as long as the record.
+const lineBytesMax = 7 * metadata.LargeBatchBytesMax
 
 // Tail calls show for each record that matches q. It returns nil when q.Count is reached or the
 // gateway stops.

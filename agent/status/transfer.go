@@ -13,6 +13,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/export"
+	"cistern/gossip/metadata"
 )
 
 // RecordTransfer exports stored records, and imports those of another gateway.
@@ -75,7 +76,7 @@ func (s *Server) importChunk(w http.ResponseWriter, r *http.Request) {
 	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	_ = control.SetWriteDeadline(time.Now().Add(2 * transferTimeout))
 	var c export.Chunk
-	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, export.ChunkBytes+chunkHeadMax)).Decode(&c); err != nil {
+	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.LargeBatchBytesMax+chunkHeadMax)).Decode(&c); err != nil {
 		writeJSON(w, http.StatusBadRequest, errorBody{fmt.Sprintf("bad chunk: %v", err)})
 		return
 	}

@@ -44,7 +44,7 @@ func (m *recordMemory) take(ctx context.Context, h share.Holder, size int, end f
 	}
 	need := int64(classBytes(class))
 	if m.pool.Used()+need > recordsBytesMax { // otherwise the room of one large batch would go to many, which then grow
-		need = max(need, metadata.BatchBytesMax)
+		need = max(need, metadata.LargeBatchBytesMax)
 	}
 	use, err := m.pool.Acquire(ctx, h, need, end)
 	if err != nil {

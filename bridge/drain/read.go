@@ -143,7 +143,7 @@ func (s *session) handleReadError(err error) error {
 // readBatch reads the batch that has an offset, and returns the offset at which the next one begins. That
 // is taken from the next batch, since the header may be damaged.
 func (s *session) readBatch(offset int64) (raw []byte, next int64, err error) {
-	run, err := s.log.Read(offset, nil, 2*metadata.BatchBytesMax)
+	run, err := s.log.Read(offset, nil, 2*metadata.LargeBatchBytesMax)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -14,10 +14,11 @@ import (
 
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 )
 
-// ChunkBytes is the maximum size of the batches in a Chunk. The largest batch fits.
+// ChunkBytes is the maximum size of the batches in a Chunk. A larger batch is a Chunk of its own.
 const ChunkBytes = metadata.BatchBytesMax
 
 // HeaderImported is the header of an imported record that has its origin:
@@ -143,11 +144,9 @@ func (f *File) importInto(ctx context.Context, dir string, c Chunk, to Importer,
 	defer in.Close()
 	buf := make([]byte, ChunkBytes)
 	for pos := int64(0); pos < f.Bytes; {
-		n, err := in.ReadAt(buf, pos)
-		if err != nil && !errors.Is(err, io.EOF) {
+		if c.Batches, err = readChunk(in, pos, buf); err != nil {
 			return err
 		}
-		c.Batches = buf[:n]
 		t, err := to.Import(ctx, c)
 		if err != nil {
 			return err
@@ -156,4 +155,16 @@ func (f *File) importInto(ctx context.Context, dir string, c Chunk, to Importer,
 		taken(t)
 	}
 	return nil
+}
+
+// readChunk reads batches from pos on into buf. If the first batch is larger than buf, it returns that one in a new buffer.
+func readChunk(in io.ReaderAt, pos int64, buf []byte) ([]byte, error) {
+	n, err := in.ReadAt(buf, pos)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	if h, err := batch.ParseHeader(buf[:n]); err == nil && h.Size() > len(buf) && h.Size() <= metadata.LargeBatchBytesMax {
+		return readChunk(in, pos, make([]byte, h.Size()))
+	}
+	return buf[:n], nil
 }

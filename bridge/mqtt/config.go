@@ -123,6 +123,10 @@ type Config struct {
 	Logger  *slog.Logger // nil for slog.Default()
 }
 
+// PacketBytesMax is the default of Limits.PacketBytes, and its largest value. The record of such a packet fits
+// metadata.LargeBatchBytesMax, with the longest topic as its key and in a header.
+const PacketBytesMax = 3_000_000
+
 // Limits of all servers.
 const (
 	connectBytesMax = 16 << 10 // size of a CONNECT
@@ -176,7 +180,7 @@ func (l Limits) withDefaults() Limits {
 		TakeoverPause:  cmp.Or(l.TakeoverPause, session.TakeoverPause),
 		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
-		PacketBytes:    cmp.Or(l.PacketBytes, 900_000),
+		PacketBytes:    cmp.Or(l.PacketBytes, PacketBytesMax),
 		WriteTime:      cmp.Or(l.WriteTime, 30*time.Second),
 		LingerTime:     cmp.Or(l.LingerTime, time.Second),
 		ReceiveMaximum: cmp.Or(l.ReceiveMaximum, 256),

@@ -29,7 +29,7 @@ func TestConnackProperties(t *testing.T) {
 	const missing = 999
 	for id, want := range map[packet.Property]uint32{
 		packet.ReceiveMaximum:    256,
-		packet.MaximumPacketSize: 900_000,
+		packet.MaximumPacketSize: PacketBytesMax,
 		packet.TopicAliasMaximum: missing, // clients with a session get no topic aliases
 	} {
 		if got := props.Number(id, missing); got != want {

@@ -122,13 +122,21 @@ func (c *conn) setAlias(alias int, topic []byte) error {
 	return nil
 }
 
+// awaitedBytes is the payload size from which a QoS 0 message waits for memory, as other messages do. A few pictures fill the
+// memory for records until their commit, and the next picture would be dropped.
+const awaitedBytes = 256 << 10
+
 // appendUnconfirmed appends a QoS 0 message. If it can't be stored now, it is dropped and counted.
 func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
 	var done ingest.Completion
 	if p.Retain {
 		done = c.expectRetained()
 	}
-	err := c.appendTo(noWait, d, p, done, 0)
+	ctx := noWait
+	if len(p.Payload) >= awaitedBytes {
+		ctx = c.ctx
+	}
+	err := c.appendTo(ctx, d, p, done, 0)
 	if err != nil && p.Retain {
 		done.Complete(0, 0, err)
 	}

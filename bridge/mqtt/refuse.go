@@ -124,6 +124,9 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 	c.s.count.refused.Inc()
 	c.reportRefusedMessage(p.Topic, why)
 	from := message.Refusal{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
+	if len(p.Payload) > metadata.BatchBytesMax { // only the stored part counts for the holder
+		p.Payload = p.Payload[:packet.CutBytes]
+	}
 	if !c.s.mayKeepRefused(c.holder, c.client, p) {
 		if p.QoS > 0 {
 			c.settle(seq, reason)

@@ -94,7 +94,7 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 		return nil, err
 	}
 	wait := time.Duration(req.MaxWaitMillis) * time.Millisecond
-	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTime(int(req.MaxBytes)+metadata.BatchBytesMax), kafka.ErrTimeout)
+	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTime(int(req.MaxBytes)+metadata.LargeBatchBytesMax), kafka.ErrTimeout)
 	defer cancelLimited()
 	resp, err := conn.Do(limited, req)
 	if err != nil {
@@ -129,7 +129,7 @@ func (p *fetchPool) connect(ctx context.Context) (*kafka.Conn, error) {
 		conn := p.pop()
 		switch {
 		case conn == nil:
-			return p.remote.dial(ctx, FetchWaitMax+transferTime(FetchBytesMax+metadata.BatchBytesMax))
+			return p.remote.dial(ctx, FetchWaitMax+transferTime(FetchBytesMax+metadata.LargeBatchBytesMax))
 		case conn.Err() == nil:
 			return conn, nil
 		}

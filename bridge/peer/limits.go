@@ -36,11 +36,11 @@ const (
 	ReadsMax      = 4                // at once to one gateway, for subscribers
 
 	// Limits of a Server. A frame has names besides the records.
-	produceFrameMax = metadata.BatchBytesMax + 512<<10
+	produceFrameMax = metadata.LargeBatchBytesMax + 512<<10
 	fetchFrameMax   = PartitionsMax*(metadata.StreamNameMax+64) + 1<<10
 	connsMax        = metadata.MembersMax * (1 + FetchesMax + ReadsMax)
 	pendingMax      = 2 * RequestsInFlight
-	pendingBytesMax = 2 * (bytesInFlight + metadata.BatchBytesMax)
+	pendingBytesMax = 2 * (bytesInFlight + metadata.LargeBatchBytesMax)
 	errorTextMax    = 512 // bytes of an error's text in an answer
 )
 

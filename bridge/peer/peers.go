@@ -23,7 +23,10 @@ type Config struct {
 	// OnReset is called when a gateway has closed or refused a connection, which suggests that it
 	// has stopped. It is not called after a timeout. It must not block, and may be nil.
 	OnReset func(to metadata.Member, err error)
-	Logger  *slog.Logger
+	// CheckLarge returns an error if a gateway does not take a batch of this size, which is above
+	// metadata.ClientBatchBytesMax. Older versions don't. It must not block, and may be nil.
+	CheckLarge func(gateway string, batchBytes int) error
+	Logger     *slog.Logger
 }
 
 // Peers has the connections to the other gateways. It can be used from New until Run ends, and

@@ -62,8 +62,8 @@ func checkBatch(acks int16, records []byte) (code int16, text *string) {
 		return kerr.InvalidRequiredAcks.Code, nil
 	case len(records) == 0:
 		return errcode.Of(replica.ErrCorrupt), textOf(fmt.Errorf("%w: it is empty", replica.ErrCorrupt))
-	case len(records) > metadata.ClientBatchBytesMax:
-		return errcode.Of(replica.ErrTooLarge), textOf(fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(records), metadata.ClientBatchBytesMax))
+	case len(records) > metadata.LargeBatchBytesMax:
+		return errcode.Of(replica.ErrTooLarge), textOf(fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(records), metadata.LargeBatchBytesMax))
 	}
 	return 0, nil
 }

@@ -308,7 +308,7 @@ func TestBadBatches(t *testing.T) {
 		p := startPeers(t, Config{})
 		o := newAnswers(t)
 		large := o.batch("s", 0, metadata.AcksAll, 1)
-		large.Batch = make([]byte, metadata.ClientBatchBytesMax+1)
+		large.Batch = make([]byte, metadata.LargeBatchBytesMax+1)
 		empty := o.batch("s", 1, metadata.AcksAll, 1)
 		empty.Batch = nil
 		p.Produce(to, []*replica.Append{large, empty, o.batch("s", 2, metadata.AcksAll, 5)})

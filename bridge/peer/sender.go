@@ -40,9 +40,9 @@ func (s *sender) add(batches []*replica.Append) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, a := range batches {
-		switch {
-		case len(a.Batch) > metadata.ClientBatchBytesMax: // the leader would close the connection
-			go finish(a, -1, fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(a.Batch), metadata.ClientBatchBytesMax))
+		switch err := s.checkSize(len(a.Batch)); {
+		case err != nil:
+			go finish(a, -1, fmt.Errorf("%w: %w", replica.ErrTooLarge, err))
 		case s.closed || !s.queue.add(a):
 			go s.refuse(batches[i:], errQueueFull)
 			s.wakeUp()
@@ -50,6 +50,18 @@ func (s *sender) add(batches []*replica.Append) {
 		}
 	}
 	s.wakeUp()
+}
+
+// checkSize returns an error if the leader would close the connection for a batch of this size.
+func (s *sender) checkSize(size int) error {
+	check := s.remote.peers.cfg.CheckLarge
+	switch {
+	case size > metadata.LargeBatchBytesMax:
+		return fmt.Errorf("%d bytes, at most %d", size, metadata.LargeBatchBytesMax)
+	case size > metadata.ClientBatchBytesMax && check != nil:
+		return check(s.remote.to.Name, size)
+	}
+	return nil
 }
 
 func (s *sender) wakeUp() {
@@ -63,7 +75,7 @@ func (s *sender) wakeUp() {
 func (s *sender) run(ctx context.Context) {
 	for s.await(ctx) {
 		began := time.Now()
-		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(bytesInFlight+metadata.BatchBytesMax))
+		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(bytesInFlight+metadata.LargeBatchBytesMax))
 		if err != nil {
 			s.refuseQueued(err)
 			continue

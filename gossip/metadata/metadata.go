@@ -23,7 +23,10 @@ const (
 	BatchBytesMax = 1_000_000 // one batch on flash; Kafka refuses more than 1,048,588 by default
 	// ClientBatchBytesMax is the size of the largest batch of a Kafka client. It is franz-go's default, which Kafka accepts.
 	ClientBatchBytesMax = 1_000_012
-	CommitBytesMax      = 1 << 20 // the largest commit_bytes
+	// LargeBatchBytesMax is the size of the largest batch of all. A batch above ClientBatchBytesMax has one record, such as
+	// a picture. It is only made while its stream does not drain.
+	LargeBatchBytesMax = 3 << 20
+	CommitBytesMax     = 1 << 20 // the largest commit_bytes
 )
 
 // Lanes are the retention priorities, the highest first. Each lane has its own

@@ -16,7 +16,7 @@ const ownBytesMin = 256
 // batch, also after the drain has added headers to its records.
 const (
 	pooledBitsMin = 14 // 16 KiB
-	pooledBitsMax = 22 // 4 MiB. Without added headers, a batch has less than 1 MiB
+	pooledBitsMax = 22 // 4 MiB. Without added headers, a batch has at most 3 MiB
 )
 
 var bufferPools [pooledBitsMax - pooledBitsMin + 1]sync.Pool

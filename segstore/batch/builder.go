@@ -42,14 +42,17 @@ func (b *Builder) Size() int { return HeaderLen + len(b.records) }
 // MarkClockUnset sets the bit of Header.ClockUnset until the next Reset.
 func (b *Builder) MarkClockUnset() { b.clockUnset = true }
 
+// SizeAlone returns the size of a batch with only r, uncompressed, or a few bytes more.
+func SizeAlone(r *Record) int { return HeaderLen + overheadMax + payloadLen(r) }
+
 // Append adds r to the batch; r.Offset is not used. If r does not fit any more, full is
-// true: finish this batch, and append r to the next one. If r is too large for any
-// batch, the error is ErrTooLarge.
+// true: finish this batch, and append r to the next one. Only a batch of one record exceeds
+// metadata.BatchBytesMax. If r is too large for any batch, the error is ErrTooLarge.
 func (b *Builder) Append(r *Record) (full bool, err error) {
 	payload := payloadLen(r)
-	if size := payload + overheadMax; HeaderLen+size > metadata.BatchBytesMax {
+	if size := payload + overheadMax; HeaderLen+size > metadata.LargeBatchBytesMax {
 		return false, fmt.Errorf("%w: one record of %d bytes, at most %d fit",
-			ErrTooLarge, size, metadata.BatchBytesMax-HeaderLen)
+			ErrTooLarge, size, metadata.LargeBatchBytesMax-HeaderLen)
 	}
 	if b.count == 0 {
 		b.base, b.max = r.Timestamp, r.Timestamp
@@ -57,7 +60,7 @@ func (b *Builder) Append(r *Record) (full bool, err error) {
 	timestampDelta := r.Timestamp - b.base
 	body := 1 + varintLen(timestampDelta) + varintLen(int64(b.count)) + payload
 	size := varintLen(int64(body)) + body
-	if b.Size()+size > metadata.BatchBytesMax {
+	if b.count > 0 && b.Size()+size > metadata.BatchBytesMax {
 		return true, nil
 	}
 	b.reserve(size)

@@ -114,7 +114,7 @@ func TestBatchSizeLimit(t *testing.T) {
 
 // The size limit of a record does not depend on the records before it.
 func TestLargestRecord(t *testing.T) {
-	longest := metadata.BatchBytesMax - HeaderLen - overheadMax - payloadLen(&Record{Value: make([]byte, 100_000)}) + 100_000
+	longest := metadata.LargeBatchBytesMax - SizeAlone(&Record{Value: make([]byte, 2_000_000)}) + 2_000_000
 	for _, before := range []int{0, 1} {
 		b := NewBuilder(metadata.CodecNone)
 		for range before {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -37,6 +38,10 @@ type Config struct {
 	// DailyWriteBudget is how many bytes streams with commit_window = "auto" may write to flash in
 	// a day. 0 means no limit: their commit window is 0.
 	DailyWriteBudget int64
+
+	// CheckLarge returns an error if some gateway can't store a batch of this size. It is called for records above
+	// metadata.BatchBytesMax, in streams that don't drain. If it is nil, such records are refused.
+	CheckLarge func(batchBytes int) error
 
 	Logger *slog.Logger
 }
@@ -92,6 +97,11 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 	if err != nil {
 		return err
 	}
+	if size := batch.SizeAlone(r); size > metadata.BatchBytesMax {
+		if err := a.checkLarge(id, size); err != nil {
+			return err
+		}
+	}
 	if p.log != nil {
 		switch p.log.Condition() {
 		case segstore.Full:
@@ -101,6 +111,26 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 		}
 	}
 	return p.collector.append(ctx, p, r, c, seq)
+}
+
+// checkLarge returns ErrTooLarge, with the cure, unless a partition takes a record above metadata.BatchBytesMax.
+func (a *Accumulator) checkLarge(id metadata.PartitionID, size int) error {
+	c, _, err := a.lookUp(id)
+	switch {
+	case err != nil:
+		return err
+	case c.Drains():
+		err = fmt.Errorf("stream %q goes to the centre and takes %s: route the topic to a stream with drain = false",
+			id.Stream, human.Count(metadata.BatchBytesMax))
+	case a.cfg.CheckLarge == nil || id.Stream == metadata.RefusedStream: // a large record would replace all other refused ones
+		err = fmt.Errorf("stream %q takes %s", id.Stream, human.Count(metadata.BatchBytesMax))
+	default:
+		err = a.cfg.CheckLarge(size)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %s bytes; %w", ErrTooLarge, human.Count(int64(size)), err)
+	}
+	return nil
 }
 
 func (a *Accumulator) partition(id metadata.PartitionID) (*partition, error) {

@@ -14,11 +14,12 @@ import (
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
 )
 
 const (
 	// PacketBytesMax limits the PUBLISH packets that paho gets. The guard cuts off the end of a larger one.
-	PacketBytesMax = 1 << 20
+	PacketBytesMax = metadata.LargeBatchBytesMax
 
 	guardBufferBytes = 16 << 10 // size of the read buffer, for many small packets
 	guardKeepBytes   = 64 << 10 // a larger packet buffer is not reused
