@@ -14,7 +14,7 @@ import (
 const problemsShown = 3
 
 // deviceCodes are the kinds of mqtt.Problem that name devices.
-var deviceCodes = []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop}
+var deviceCodes = []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop, KafkaRequestRefused}
 
 // withoutDevices returns d without client ids, users and topics. A client id is enough to disturb its device.
 func withoutDevices(d Document) *Document {

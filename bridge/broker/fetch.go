@@ -50,7 +50,7 @@ func (s *Server) answerFetch(ctx context.Context, c *client, req *kmsg.FetchRequ
 		return resp
 	}
 	resp.SessionID = c.session.id
-	f := &fetch{server: s, client: c, holder: s.holderOf(c), bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), withoutZstd: req.Version < fetchZstdVersion}
+	f := &fetch{server: s, client: c, holder: s.holderOf(c), bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), version: req.Version}
 	f.open(partitions)
 	f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 	for _, p := range f.all {
@@ -82,7 +82,7 @@ type fetch struct {
 	holder             share.Holder
 	all                []*fetched
 	bytesMin, bytesMax int
-	withoutZstd        bool // the client may not read zstd
+	version            int16 // of the request
 
 	records []byte     // of all partitions; nil before the first read
 	memory  *share.Use // of records
@@ -258,11 +258,10 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	if n == 0 {
 		return false
 	}
-	p.next = f.server.correct(f.records[from:], p.next)
-	if f.withoutZstd {
-		f.records = append(f.records[:from], f.server.replaceZstd(f.records[from:])...)
-		n = len(f.records) - from
+	if !f.convert(p, from, room) {
+		return false
 	}
+	n = len(f.records) - from
 	p.records, p.bytes = append(p.records, span{from, from + n}), p.bytes+n
 	f.left, f.bytes = f.left-n, f.bytes+n
 	if isLost || 2*n < room { // Read may stop at the end of a segment
@@ -270,6 +269,26 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	}
 	f.isFull = f.isFull || p.next < p.highWatermark
 	return false
+}
+
+// convert changes the batches in f.records[from:] to a form that the client reads, and moves p.next behind them. It returns
+// false if a batch can't be decoded.
+func (f *fetch) convert(p *fetched, from, room int) bool {
+	first, batches := p.next, f.records[from:]
+	p.next = f.server.correct(batches, first)
+	switch {
+	case f.version < fetchBatchVersion:
+		set, next, err := messageSet(batches, first, room)
+		f.records, p.next = append(f.records[:from], set...), next
+		if err != nil && len(set) == 0 {
+			p.fail(kerr.CorruptMessage)
+			return false
+		}
+	case f.version < fetchZstdVersion:
+		f.records = append(f.records[:from], f.server.replaceZstd(batches)...)
+	}
+	f.memory.Resize(int64(cap(f.records)))
+	return true
 }
 
 func (p *fetched) fail(err *kerr.Error) { p.code, p.log = err.Code, nil }

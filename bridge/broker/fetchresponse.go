@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// fetchResponse is a Fetch response of version 4 to 12. The records are written to the connection from the buffer into
+// fetchResponse is a Fetch response of version 2 to 12. The records are written to the connection from the buffer into
 // which they were read. kmsg would copy them.
 type fetchResponse struct {
 	kmsg.FetchResponse // without topics
@@ -92,7 +92,9 @@ func (e *fetchEncoder) partition(p *fetched, r *fetchResponse) {
 	e.int32(p.id.Partition)
 	e.int16(p.code)
 	e.int64(p.highWatermark)
-	e.int64(p.highWatermark) // last stable offset: there are no transactions
+	if e.version >= fetchBatchVersion {
+		e.int64(p.highWatermark) // last stable offset: there are no transactions
+	}
 	if e.version >= 5 {
 		e.int64(p.start)
 	}
@@ -100,7 +102,9 @@ func (e *fetchEncoder) partition(p *fetched, r *fetchResponse) {
 	if r.isCommitted {
 		aborted = 0
 	}
-	e.length(aborted, 4)
+	if e.version >= fetchBatchVersion {
+		e.length(aborted, 4)
+	}
 	if e.version >= 11 {
 		e.int32(-1) // preferred read replica: none
 	}

@@ -98,9 +98,21 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 		late.Stop()
 		s.logins.Delete(c)
 		slot.Remove()
-		if !c.hasRequest {
+		unsupported, ok := errors.AsType[*kafka.UnsupportedError](err)
+		switch {
+		case ok && (c.hasRequest || unsupported.Supported != nil && c.ClientID() != ""): // bytes of another protocol have no client id
+			s.reportUnsupported(c, unsupported)
+		case !c.hasRequest:
 			s.reportStranger(c, err)
 		}
+	}
+}
+
+// reportUnsupported reports a request that has ended its connection. The client only sees EOF.
+func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
+	s.count.refused.Inc()
+	if s.cfg.Problems != nil {
+		s.cfg.Problems.Report(mqtt.Problem{Kind: mqtt.KafkaRequestRefused, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
 	}
 }
 

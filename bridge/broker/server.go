@@ -147,7 +147,7 @@ func (s *Server) addRoutes() {
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrFetchRequest, 4, 12, kafka.CheckFetch(fetchPartitionsMax), s.fetch),
+		route(s, kmsg.NewPtrFetchRequest, 2, 12, kafka.CheckFetch(fetchPartitionsMax), s.fetch),
 		route(s, kmsg.NewPtrListOffsetsRequest, 1, 6, kafka.CheckListOffsets(fetchPartitionsMax), s.listOffsets),
 		route(s, kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, kafka.CheckOffsetForLeaderEpoch(fetchPartitionsMax), s.offsetForLeaderEpoch),
 	} {

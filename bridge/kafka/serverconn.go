@@ -81,7 +81,8 @@ func (c *ServerConn) Number() uint64 { return c.number }
 // End closes the connection. Pending requests get no response.
 func (c *ServerConn) End() { c.end() }
 
-// ClientID returns the client id in the last request. Only a Handler may call it, before it returns.
+// ClientID returns the client id in the last request. Only a Handler may call it, before it returns, and the function that
+// ServerConfig.Opened returns.
 func (c *ServerConn) ClientID() string { return c.client }
 
 // RequestMemory returns the request's part of Route.Memory. Only a Handler may call it, before it returns.
@@ -145,6 +146,7 @@ func (c *ServerConn) read() error {
 		}
 		route, err := c.server.route(r, size)
 		if err != nil {
+			c.peekClient()
 			return err
 		}
 		if admit := c.server.cfg.Admit; admit != nil {
@@ -292,6 +294,31 @@ func (a *arrivals) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// UnsupportedError ends a connection after a request whose type or version has no route. It wraps ErrProtocol.
+type UnsupportedError struct {
+	Key       kmsg.Key
+	Version   int16
+	Supported *VersionRange // nil if no version is
+}
+
+func (e *UnsupportedError) Error() string {
+	if e.Supported == nil {
+		return fmt.Sprintf("request type %d (%s) is not supported", e.Key, e.Key.Name())
+	}
+	return fmt.Sprintf("%s version %d, supported are %d to %d", e.Key.Name(), e.Version, e.Supported.Min, e.Supported.Max)
+}
+
+func (e *UnsupportedError) Unwrap() error { return ErrProtocol }
+
+// peekClient sets the client id from a request that is not read, if its bytes have arrived.
+func (c *ServerConn) peekClient() {
+	b, _ := c.in.Peek(c.in.Buffered())
+	s := scanner{b: b[headLen:]}
+	if id := s.skipHeader(); s.err == nil {
+		c.setClient(id)
+	}
+}
+
 // route returns the route for a request. It fails if the request's type, version or size is not accepted.
 func (s *Server) route(r requestHead, size int64) (Route, error) {
 	route, ok := s.routes[r.key]
@@ -299,11 +326,10 @@ func (s *Server) route(r requestHead, size int64) (Route, error) {
 	case r.key == kmsg.ApiVersions:
 		route = Route{Versions: VersionRange{0, 1<<15 - 1}, BytesMax: apiVersionsBytesMax}
 	case !ok:
-		return Route{}, fmt.Errorf("%w: request type %d is not supported", ErrProtocol, r.key)
+		return Route{}, &UnsupportedError{Key: r.key, Version: r.version}
 	}
 	if !route.Versions.has(r.version) {
-		return Route{}, fmt.Errorf("%w: %s version %d, supported are %d to %d",
-			ErrProtocol, r.key.Name(), r.version, route.Versions.Min, route.Versions.Max)
+		return Route{}, &UnsupportedError{r.key, r.version, &route.Versions}
 	}
 	if size < 0 || size > int64(route.BytesMax) {
 		return Route{}, fmt.Errorf("%w: %s of %d bytes, at most %d are accepted", ErrProtocol, r.key.Name(), size, route.BytesMax)

@@ -38,6 +38,7 @@ const (
 
 	SubscriptionsRefused = "SUBSCRIPTIONS_REFUSED"
 	BridgeLoop           = "BRIDGE_LOOP"
+	KafkaRequestRefused  = "KAFKA_REQUEST_REFUSED"
 
 	FileWrong           = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
 	CertificateExpires  = "CERTIFICATE_EXPIRES"  // it expires soon

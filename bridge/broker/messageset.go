@@ -1,0 +1,56 @@
+package broker
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/segstore/batch"
+)
+
+// fetchBatchVersion is the first version of Fetch whose clients read record batches. Telegraf uses version 3 by default.
+const fetchBatchVersion = 4
+
+// Positions in a message: offset, size, CRC, and the fields that the CRC covers.
+const (
+	messageSizeAt  = 8
+	messageCRCAt   = 12
+	messageMagicAt = 16
+)
+
+// messageSet returns the records of batches from the offset first on, as uncompressed messages of magic 1. That format has no
+// headers. The set ends with the message that reaches sizeMax bytes. next is the offset from which to go on. After an error,
+// the set has the records before it.
+func messageSet(batches []byte, first int64, sizeMax int) (set []byte, next int64, err error) {
+	for next = first; len(batches) > 0; {
+		var one []byte
+		if one, batches, err = batch.Next(batches); err != nil {
+			return set, next, err
+		}
+		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+			if err != nil {
+				return set, next, err
+			}
+			if r.Offset < next {
+				continue
+			}
+			set, next = appendMessage(set, &r), r.Offset+1
+			if len(set) >= sizeMax {
+				return set, next, nil
+			}
+		}
+		h, _ := batch.ParseHeader(one)   // Records has checked it
+		next = max(next, h.NextOffset()) // a batch for lost records is empty
+	}
+	return set, next, nil
+}
+
+func appendMessage(set []byte, r *batch.Record) []byte {
+	start := len(set)
+	set = (&kmsg.MessageV1{Offset: r.Offset, Magic: 1, Timestamp: r.Timestamp, Key: r.Key, Value: r.Value}).AppendTo(set)
+	m := set[start:]
+	binary.BigEndian.PutUint32(m[messageSizeAt:], uint32(len(m)-messageCRCAt))
+	binary.BigEndian.PutUint32(m[messageCRCAt:], crc32.ChecksumIEEE(m[messageMagicAt:]))
+	return set
+}
