@@ -26,8 +26,9 @@ FILTER is a part of the client id, the user, the address or the reason.
 
 SEEN is the time since the last packet of the device. MESSAGES counts those that
 it has sent on its present connection. PER MINUTE is their rate over about the
-last minute. A device that is away may connect to any gateway of the site, so
-each of them lists it. --wide adds the user.
+last minute. QoS lists their levels: at 0 the device gets no confirmation, and
+does not repeat a lost message. A device that is away may connect to any gateway
+of the site, so each of them lists it. --wide adds the user.
 `
 
 func newDevices() *cobra.Command {
@@ -82,7 +83,7 @@ func newDevicesForget() *cobra.Command {
 }
 
 // clientMax is the number of characters of a client id in a table of 80 columns.
-const clientMax = 24
+const clientMax = 20
 
 func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
 	if len(list.Devices) == 0 {
@@ -90,7 +91,7 @@ func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
 		return
 	}
 	t := table{left: []int{1, 2}, wide: wide}
-	head := []string{"CLIENT", "STATE", "ADDRESS", "SEEN", "MESSAGES", "PER MINUTE"}
+	head := []string{"CLIENT", "STATE", "ADDRESS", "SEEN", "MESSAGES", "PER MINUTE", "QoS"}
 	if wide {
 		t.left = append(t.left, 3)
 		head = slices.Insert(head, 3, "USER")
@@ -110,7 +111,7 @@ func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
 			seen = human.Age(max(0, time.Since(d.Seen)))
 		}
 		name := orDash(printable(d.Client))
-		cells := []string{name, state, orDash(d.Address), seen, messages, rate}
+		cells := []string{name, state, orDash(d.Address), seen, messages, rate, qosText(d.QoS)}
 		if wide {
 			cells = slices.Insert(cells, 3, orDash(printable(d.User)))
 		} else if long := []rune(name); len(long) > clientMax {
@@ -124,6 +125,11 @@ func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
 	if more := list.Total - len(list.Devices); more > 0 {
 		writeLine(b, "and %s; a filter finds them", human.Plural(int64(more), "more device"))
 	}
+}
+
+// qosText returns levels of QoS, such as "0,1", or "-".
+func qosText(levels []int) string {
+	return orDash(strings.ReplaceAll(strings.Trim(fmt.Sprint(levels), "[]"), " ", ","))
 }
 
 // refusal describes why a device or its messages are refused, or returns "".

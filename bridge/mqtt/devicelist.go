@@ -17,18 +17,21 @@ type Device struct {
 	Connected bool      `json:"connected"`
 	Seen      time.Time `json:"seen,omitzero"` // last packet, or end of the last connection; zero if that is not known
 	Messages  int64     `json:"messages"`      // received on this connection
+	QoS       []int     `json:"qos,omitempty"` // levels of these messages, ascending
 	Rate      float64   `json:"rate"`          // messages a second, over about the last minute
 }
 
 // activity has the numbers of a connection that Devices reads. Only the goroutine that has the connection changes them. It
 // updates the atomic ones once for all packets of a read, since thousands of messages a second are counted.
 type activity struct {
-	count    int64 // PUBLISHes from the client
-	nextMark mark  // the next value of rateSince
+	count    int64  // PUBLISHes from the client
+	levels   uint32 // bit n is set if a PUBLISH had QoS n
+	nextMark mark   // the next value of rateSince
 
-	messages  atomic.Int64  // count at the last update
-	seen      atomic.Int64  // time of the last update, in ns since Server.began
-	rateSince atomic.Uint64 // the encoded mark from which the rate is measured
+	messages   atomic.Int64  // count at the last update
+	levelsSeen atomic.Uint32 // levels at the last update
+	seen       atomic.Int64  // time of the last update, in ns since Server.began
+	rateSince  atomic.Uint64 // the encoded mark from which the rate is measured
 }
 
 // mark is a number of messages at a time.
@@ -45,6 +48,7 @@ const rateInterval = 30 * time.Second
 
 // update is called when the packets of a read are handled. now is the time since Server.began.
 func (a *activity) update(now time.Duration) {
+	a.levelsSeen.Store(a.levels)
 	a.messages.Store(a.count)
 	a.seen.Store(int64(now))
 	if at := uint32(now / time.Second); at-a.nextMark.at >= uint32(rateInterval/time.Second) {
@@ -64,6 +68,16 @@ func (a *activity) rate(now time.Duration) float64 {
 	since, messages := a.rateSince.Load(), uint32(a.messages.Load())
 	seconds := now.Seconds() - float64(since>>32)
 	return float64(messages-uint32(since)) / math.Max(1, seconds)
+}
+
+// qos returns the QoS levels of the client's messages, ascending.
+func (a *activity) qos() (all []int) {
+	for level := range 3 {
+		if a.levelsSeen.Load()&(1<<level) != 0 {
+			all = append(all, level)
+		}
+	}
+	return all
 }
 
 // Devices returns the clients that are connected to this gateway, and those that have a session and are connected to no
@@ -99,5 +113,5 @@ func (s *Server) Devices() iter.Seq[Device] {
 func (c *conn) device(now time.Time) Device {
 	elapsed := now.Sub(c.s.began)
 	return Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),
-		Rate: c.activity.rate(elapsed), Seen: now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()}
+		QoS: c.activity.qos(), Rate: c.activity.rate(elapsed), Seen: now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()}
 }

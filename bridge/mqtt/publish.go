@@ -33,6 +33,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		}
 	}
 	c.activity.count++
+	c.activity.levels |= 1 << p.QoS
 	c.s.count.received[p.QoS].Inc()
 	c.s.count.receivedBytes.Add(len(p.Payload))
 	if p.QoS == 2 {

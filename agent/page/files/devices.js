@@ -43,6 +43,7 @@ function show({devices, total}) {
       address: d.address ?? '-',
       seen: d.seen ? `${human.since(d.seen)} ago` : '-',
       rate: d.connected ? human.rate(d.rate) : '-',
+      qos: d.qos?.join(', ') ?? '-',
       refused: d.refused && (d.refused_count > 1 ? `${d.refused}, ${human.plural(d.refused_count, 'time')}` : d.refused),
     })
   })

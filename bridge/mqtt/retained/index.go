@@ -29,7 +29,7 @@ import (
 
 // Limits of retained messages.
 const (
-	TableBytesMax = 16 << 20               // size of the table: topics, payloads, and about 100 bytes for each
+	TableBytesMax = 16 << 20                    // size of the table: topics, payloads, and about 100 bytes for each
 	ValueBytesMax = metadata.LargeBatchBytesMax // of one message in the table: each record fits
 
 	// Messages may fill the table up to messagesBytesMax. The rest is for positions, and for leaders that write at once.
