@@ -55,7 +55,8 @@ type Agent struct {
 
 	// The parts, in the order in which open makes them.
 	store        *segstore.Store
-	site         *site // nil if the gateway has no site
+	instanceID   string // see newInstanceID
+	site         *site  // nil if the gateway has no site
 	bootTimes    *bootTimes
 	ingest       *ingest.Accumulator
 	refused      *refusedLog

@@ -18,7 +18,7 @@ func (a *Agent) Status() *status.Document {
 	now := time.Now()
 	d := &status.Document{
 		Gateway: status.Gateway{
-			Name: a.config.Gateway.Name, Site: a.config.Gateway.Site, Version: a.version, Data: a.config.Gateway.Data,
+			Name: a.config.Gateway.Name, Site: a.config.Gateway.Site, ID: a.reportID(), Version: a.version, Data: a.config.Gateway.Data,
 			Started: a.started, UptimeSeconds: now.Sub(a.started).Seconds(), Clock: a.clock.check(), TimeZone: zoneText(now),
 		},
 		Storage: a.storageStatus(),

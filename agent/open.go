@@ -52,6 +52,7 @@ func (a *Agent) openStore() error {
 		return err
 	}
 	a.store, a.flash = store, share.NewFlash(store.Stats().MaxBytes, a.reportShortage)
+	a.instanceID = a.newInstanceID()
 	if err := a.putStreams(); err != nil {
 		return err
 	}

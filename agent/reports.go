@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"slices"
@@ -60,12 +61,14 @@ type reports struct {
 	latest    []time.Time     // of the last reports, reportsPerMinute at most
 	refusedAt time.Time       // when the centre last refused a report; zero after a success
 	members   map[string]bool // of the site at the last report
-	removed   map[string]int  // gateways that have left the site, with the number of tombstones to send
+	removed   map[string]int  // keys at the centre that are not used any more, with the number of tombstones to send
+	posted    map[string]bool // keys under which this process has sent reports
 }
 
 // report is the report of one gateway, as JSON.
 type report struct {
 	gateway string
+	id      string
 	uplink  string
 	value   []byte
 }
@@ -76,7 +79,7 @@ func newReports(a *Agent, set *metrics.Set) *reports {
 	}
 	return &reports{
 		a: a, wake: make(chan struct{}, 1), unsent: lost("not sent"), unstored: lost("not stored"),
-		fleet: fleet.Fleet{Site: a.config.Gateway.Site}, removed: map[string]int{},
+		fleet: fleet.Fleet{Site: a.config.Gateway.Site, IsOnSite: true}, removed: map[string]int{}, posted: map[string]bool{},
 	}
 }
 
@@ -172,24 +175,54 @@ func (r *reports) report(ctx context.Context, next time.Duration) {
 		if one.gateway != d.Gateway.Name && !sendsFor(d, one) {
 			continue
 		}
-		if !r.post(ctx, one.gateway, one.value) {
+		key := status.ReportKey(d.Gateway.Site, one.gateway, one.id)
+		if !r.post(ctx, key, one.value) {
 			return
+		}
+		r.notePosted(one, key)
+	}
+	for key := range r.removed {
+		if !r.post(ctx, key, nil) {
+			return
+		}
+		r.removed[key]--
+		if r.removed[key] == 0 {
+			delete(r.removed, key)
 		}
 	}
-	for gateway := range r.removed {
-		if !r.post(ctx, gateway, nil) {
-			return
-		}
-		if r.removed[gateway]--; r.removed[gateway] == 0 {
-			delete(r.removed, gateway)
-		}
+	if own := []byte(r.a.instanceID + status.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.a.store.State().Get(postedFact)) {
+		r.a.store.State().Put(postedFact, own)
+	}
+}
+
+// postedFact has the instance ID of this gateway, followed by the key of its reports at the centre.
+const postedFact = "reports/key"
+
+// notePosted notes a report that the centre has under key, and the former key of its gateway for a tombstone. The key changes
+// with a name, when the gateway joins or leaves a site, and with the update from a version without IDs.
+func (r *reports) notePosted(one report, key string) {
+	delete(r.removed, key)
+	if r.posted[key] {
+		return
+	}
+	r.posted[key] = true
+	former, isOwn := r.key(one.gateway), true
+	switch fact := r.a.store.State().Get(postedFact); {
+	case one.gateway != r.a.config.Gateway.Name:
+	case fact != nil:
+		former, isOwn = strings.CutPrefix(string(fact), r.a.instanceID) // a copied card has the key of its original
+	case r.a.site == nil:
+		isOwn = r.a.store.Opened().Segments > 0 // a new gateway had no key, but its namesake may have this one
+	}
+	if isOwn && former != key {
+		r.removed[former] = 1
 	}
 }
 
 // sendsFor reports whether this gateway sends a report of another one: that one has no uplink, and this one is the first
 // that has. If two gateways do, the report arrives twice, which does no harm.
 func sendsFor(d *status.Document, other report) bool {
-	if other.uplink == drain.UplinkUp {
+	if other.uplink == drain.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // with another ID it has not joined yet
 		return false
 	}
 	for _, m := range d.Site.Members { // sorted by name
@@ -204,17 +237,17 @@ func sendsFor(d *status.Document, other report) bool {
 }
 
 // post sends a report to the centre, or a tombstone if value is nil. It returns false after a failure.
-func (r *reports) post(ctx context.Context, gateway string, value []byte) bool {
+func (r *reports) post(ctx context.Context, key string, value []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, postMax)
 	defer cancel()
-	err := r.poster.Post(ctx, metadata.StatusStream, r.key(gateway), value)
+	err := r.poster.Post(ctx, metadata.StatusStream, key, value)
 	if err == nil {
 		r.refusedAt = time.Time{}
 		r.a.health.Clear(status.ReportsRefused)
 		return true
 	}
 	r.unsent.Inc()
-	r.a.log.Debug("a report was not sent to the centre", "gateway", gateway, "error", err)
+	r.a.log.Debug("a report was not sent to the centre", "key", key, "error", err)
 	if drain.KindOf(err) != drain.Retry {
 		r.refusedAt = time.Now()
 		r.a.health.Set(status.ReportsRefused, "%s", err)
@@ -234,22 +267,24 @@ func (r *reports) noteMembers() {
 	if _, isMember := image.Member(r.a.config.Gateway.Name); !isMember {
 		return
 	}
+	keyOf := func(name string) string { return status.ReportKey(r.a.config.Gateway.Site, name, r.a.reportID()) }
 	members := map[string]bool{}
 	for _, m := range image.Members {
 		members[m.Name] = true
-		delete(r.removed, m.Name)
+		delete(r.removed, keyOf(m.Name))
 	}
 	for name := range r.members {
 		if !members[name] {
-			r.removed[name] = removedTombstones
+			r.removed[keyOf(name)], r.removed[r.key(name)] = removedTombstones, 1
 			r.fleet.Add(r.key(name), nil, time.Now())
 		}
 	}
 	r.members = members
 }
 
+// key returns the key of a gateway without its ID: on the site, and at the centre for older versions.
 func (r *reports) key(gateway string) string {
-	return status.ReportKey(r.a.config.Gateway.Site, gateway)
+	return status.ReportKey(r.a.config.Gateway.Site, gateway, "")
 }
 
 // collect makes the report of this gateway, and asks the others of the site for theirs. A gateway that does not answer in
@@ -262,7 +297,7 @@ func (r *reports) collect(ctx context.Context, d *status.Document, next time.Dur
 	if err != nil {
 		panic("encoding a report: " + err.Error()) // plain fields of structs we own
 	}
-	all := []report{{own.Gateway, own.Uplink, value}}
+	all := []report{{own.Gateway, own.ID, own.Uplink, value}}
 	if d.Site != nil && next > 0 {
 		all = append(all, r.collectOthers(ctx, d.Site)...)
 	}
@@ -292,7 +327,7 @@ func (r *reports) collectOthers(ctx context.Context, site *status.Site) []report
 			if err != nil || json.Unmarshal(value, &known) != nil || known.Gateway != m.Name || slices.ContainsFunc(known.Warnings, isRemoved) {
 				return
 			}
-			all[i] = report{m.Name, known.Uplink, value}
+			all[i] = report{m.Name, known.ID, known.Uplink, value}
 		})
 	}
 	asking.Wait()

@@ -16,7 +16,7 @@ func (a *Agent) newMQTTSink() (drain.Sink, error) {
 		Origin: a.origin,
 	}
 	if c.ClientID == "" {
-		c.ClientID = "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name
+		c.ClientID = "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name + "-" + a.instanceID
 	}
 	login, err := a.logins.open(m.TLS, m.PasswordFile)
 	if err != nil {

@@ -106,7 +106,7 @@ type SASL struct {
 // CentralMQTT is a central MQTT broker.
 type CentralMQTT struct {
 	URL          string       `toml:"url"`
-	ClientID     string       `toml:"client_id"` // "" for cistern-SITE-GATEWAY
+	ClientID     string       `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
 	User         string       `toml:"user"`
 	PasswordFile string       `toml:"password_file"`
 	Prefix       string       `toml:"prefix"` // of the MQTT topics

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -34,6 +33,8 @@ const silentAfter = 3
 // Fleet collects the reports of gateways. The zero value is empty. Its methods allow concurrent calls.
 type Fleet struct {
 	Site string // ignores the reports of other sites, unless it is ""
+	// IsOnSite means that all reports are from the gateways of one site, whose names are unique. Their IDs are ignored.
+	IsOnSite bool
 
 	mu       sync.Mutex
 	members  map[string]*member // by key
@@ -50,6 +51,10 @@ type member struct {
 	seen   time.Time          // arrival of the latest record
 	others map[string]absence // gateways that the report lists as away or left, by name
 	series map[string]*series // backlog over time, by stream; "" is the sum
+
+	// former has the last report of the process before this one. If that process reports again, two gateways share the key.
+	former   *member
+	isShared bool
 }
 
 // absence is the state of a gateway in the reports of another one.
@@ -75,6 +80,9 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.init()
+	if err == nil && r != nil {
+		key = f.keyOf(key, r, at)
+	}
 	m := f.members[key]
 	bytes := f.bytes + len(value)
 	if m != nil {
@@ -86,6 +94,9 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 		if m != nil {
 			m.seen = at
 		}
+		return
+	case m == nil && r == nil: // a tombstone without a report takes no room
+		delete(f.invalid, key)
 		return
 	case m == nil && len(f.members) >= GatewaysMax, bytes > reportsMax:
 		f.overflow++
@@ -99,13 +110,36 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	m.update(r, at)
 	f.history.add(m, at)
 	for name, a := range m.others {
-		if other := f.members[status.ReportKey(r.Site, name)]; a.isNews(other) {
+		if other := f.members[f.keyOfPeer(r, name)]; a.isNews(other) {
 			f.history.clear(other, at)
 		}
 	}
 }
 
+// keyOf returns the key of the member for a valid report. A gateway of an older version sends the reports of its site
+// under keys without their IDs. Then the report replaces the one under that key.
+func (f *Fleet) keyOf(key string, r *status.Report, at time.Time) string {
+	if f.IsOnSite {
+		r.ID = ""
+	}
+	if old := f.members[key]; old != nil && key != r.Key() {
+		f.bytes, old.bytes = f.bytes-old.bytes, 0
+		old.update(nil, at)
+		f.history.clear(old, at)
+	}
+	return r.Key()
+}
+
+// keyOfPeer returns the key of another gateway of r's site. That one may have a version without IDs.
+func (f *Fleet) keyOfPeer(r *status.Report, name string) string {
+	if key := status.ReportKey(r.Site, name, r.ID); f.members[key] != nil {
+		return key
+	}
+	return status.ReportKey(r.Site, name, "")
+}
+
 func (m *member) update(r *status.Report, at time.Time) {
+	m.noteProcess(r)
 	before := m.others
 	m.report, m.seen, m.others = r, at, nil
 	if r == nil || len(r.Away)+len(r.Left) == 0 {
@@ -123,6 +157,17 @@ func (m *member) update(r *status.Report, at time.Time) {
 	}
 	add(r.Away, Dead)
 	add(r.Left, Left)
+}
+
+// noteProcess keeps the latest report if r is from another process. Boots without a clock may have the same start time.
+func (m *member) noteProcess(r *status.Report) {
+	switch {
+	case r == nil || m.report == nil || r.Clock == "unset":
+		m.former, m.isShared = nil, false
+	case !r.Started.Equal(m.report.Started):
+		m.isShared = m.former != nil && r.Started.Equal(m.former.report.Started)
+		m.former = &member{report: m.report, seen: m.seen}
+	}
 }
 
 // isNews reports whether the absent gateway m has not reported since. m may be nil.
@@ -191,7 +236,7 @@ func limitLists(r *status.Report) {
 
 // checkReport returns an error for values that no gateway reports.
 func checkReport(key string, r *status.Report) error {
-	if r.Site == "" || r.Gateway == "" || r.Key() != key {
+	if r.Site == "" || r.Gateway == "" || r.Key() != key && status.ReportKey(r.Site, r.Gateway, "") != key {
 		return fmt.Errorf("a report of %q under another key", r.Key())
 	}
 	if r.NextSeconds < 0 || r.NextSeconds > int(nextMax.Seconds()) {
@@ -229,6 +274,7 @@ func (f *Fleet) View(now time.Time, correct func([]Gateway) []Gateway, more ...P
 	if correct != nil {
 		all = correct(all)
 	}
+	more = append(more, renameNamesakes(now, all)...)
 	return newView(now, f.Site, all, more)
 }
 
@@ -236,25 +282,32 @@ func (f *Fleet) gateways(now time.Time) []Gateway {
 	absent := f.absent()
 	all := make([]Gateway, 0, len(f.members))
 	for key, m := range f.members {
-		r := m.report
-		if r == nil {
-			continue
+		if m.report != nil {
+			all = append(all, m.gateway(now, absent[key]))
 		}
-		g := Gateway{Site: r.Site, Name: r.Gateway, State: Alive, SeenSeconds: max(0, now.Sub(m.seen).Seconds()), Report: r}
-		switch {
-		case r.NextSeconds == 0:
-			g.State = Left
-		case absent[key] != "":
-			g.State = absent[key]
-		case g.SeenSeconds > float64(silentAfter*r.NextSeconds):
-			g.State = Silent
+		if m.isShared && !f.IsOnSite {
+			all = append(all, m.former.gateway(now, ""))
 		}
-		if g.State != Alive {
-			g.Report = aged(r, g.SeenSeconds)
-		}
-		all = append(all, g)
 	}
 	return all
+}
+
+// gateway returns the state of m. absent is its state in the reports of others, or "".
+func (m *member) gateway(now time.Time, absent string) Gateway {
+	r := m.report
+	g := Gateway{Site: r.Site, Name: r.Gateway, State: Alive, SeenSeconds: max(0, now.Sub(m.seen).Seconds()), Report: r}
+	switch {
+	case r.NextSeconds == 0:
+		g.State = Left
+	case absent != "":
+		g.State = absent
+	case g.SeenSeconds > float64(silentAfter*r.NextSeconds):
+		g.State = Silent
+	}
+	if g.State != Alive {
+		g.Report = aged(r, g.SeenSeconds)
+	}
+	return g
 }
 
 // aged returns a copy of the last report of a gateway that reports no more. Its records still wait, and grow older.
@@ -279,7 +332,7 @@ func (f *Fleet) absent() map[string]string {
 	states := map[string]string{}
 	for _, m := range f.members {
 		for name, a := range m.others {
-			if key := status.ReportKey(m.report.Site, name); a.isNews(f.members[key]) && states[key] != Left {
+			if key := f.keyOfPeer(m.report, name); a.isNews(f.members[key]) && states[key] != Left {
 				states[key] = a.state
 			}
 		}
@@ -294,7 +347,7 @@ func (f *Fleet) invalidReports() []Problem {
 		site, name, _ := strings.Cut(key, "/")
 		p.Gateways = append(p.Gateways, Affected{site, name, i.latest, fmt.Sprintf("%s: %s", human.Plural(i.records, "record"), i.err)})
 	}
-	slices.SortFunc(p.Gateways, func(a, b Affected) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(p.Gateways, compareAffected)
 	if f.overflow > 0 {
 		p.Gateways = append(p.Gateways, Affected{Detail: fmt.Sprintf("%s beyond the limits: %s gateways, %d of them invalid, with %s of reports",
 			human.Plural(f.overflow, "record"), human.Count(GatewaysMax), invalidMax, human.Bytes(reportsMax))})

@@ -3,6 +3,7 @@ package fleet
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/agent/status"
@@ -14,6 +15,11 @@ var (
 	silentGateway = status.Warning{
 		Code: "GATEWAY_SILENT", Severity: status.Failing, Title: "a gateway does not report",
 		Advice: "Check its power, its network and its uplink. Records that it has confirmed are on its flash, and reach the centre when it is back.",
+	}
+	sameName = status.Warning{
+		Code: "GATEWAYS_SAME_NAME", Severity: status.Warn, Title: "gateways have the same name",
+		Advice: "Give each its own site and name in [gateway] of its configuration, and restart it. If a gateway or its card was replaced, " +
+			"delete the old row: `echo 'SITE/NAME@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`. The backlog of that row is only on the old card.",
 	}
 	invalidReport = status.Warning{
 		Code: "REPORT_INVALID", Severity: status.Warn, Title: "a gateway's report can't be read",
@@ -60,6 +66,40 @@ func problems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	}
 	slices.SortStableFunc(all, func(a, b Problem) int { return cmp.Compare(urgency(&a.Warning), urgency(&b.Warning)) })
 	return all
+}
+
+// renameNamesakes adds the ID to the name of each gateway whose site and name another one has, too. If they share the ID as
+// well, it adds the start time. It returns a problem with these gateways, or nothing without any.
+func renameNamesakes(now time.Time, all []Gateway) []Problem {
+	names, keys := map[[2]string]int{}, map[string]int{}
+	for i := range all {
+		if r := all[i].Report; r != nil {
+			names[[2]string{r.Site, r.Gateway}]++
+			keys[r.Key()]++
+		}
+	}
+	p := Problem{Warning: sameName}
+	for i := range all {
+		g, r := &all[i], all[i].Report
+		if r == nil || names[[2]string{r.Site, r.Gateway}] == 1 {
+			continue
+		}
+		g.Name = strings.TrimPrefix(r.Key(), r.Site+"/")
+		if keys[r.Key()] > 1 {
+			g.Name += r.Started.UTC().Format(" (Jan 2 15:04:05)")
+		}
+		since := now.Add(-time.Duration(g.SeenSeconds*float64(time.Second)) - max(0, r.Time.Sub(r.Started)))
+		p.Gateways = append(p.Gateways, Affected{g.Site, g.Name, since, g.State + ", " + human.Plural(r.Devices, "device")})
+	}
+	if len(p.Gateways) == 0 {
+		return nil
+	}
+	slices.SortFunc(p.Gateways, compareAffected)
+	return []Problem{p}
+}
+
+func compareAffected(a, b Affected) int {
+	return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name))
 }
 
 // ownWarning returns a reported warning with the advice of this program. Anybody who may write reports could otherwise advise

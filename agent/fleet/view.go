@@ -56,7 +56,7 @@ const (
 // Gateway is the latest report of one gateway.
 type Gateway struct {
 	Site         string         `json:"site"`
-	Name         string         `json:"name"`
+	Name         string         `json:"name"` // NAME@ID if another gateway has the same site and name
 	State        string         `json:"state"`
 	Condition    string         `json:"condition"`     // State, or the severity of the worst warning of a gateway that is alive: error or warning
 	Rank         int            `json:"rank"`          // of Condition; 0 is the worst

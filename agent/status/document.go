@@ -37,6 +37,7 @@ type Document struct {
 type Gateway struct {
 	Name          string    `json:"name"`
 	Site          string    `json:"site"`
+	ID            string    `json:"id"` // see Report.ID
 	Version       string    `json:"version"`
 	Data          string    `json:"data"`
 	Started       time.Time `json:"started"`

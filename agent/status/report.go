@@ -34,6 +34,7 @@ type Report struct {
 	Version     int       `json:"version"` // ReportVersion
 	Site        string    `json:"site"`
 	Gateway     string    `json:"gateway"`
+	ID          string    `json:"id,omitempty"` // distinguishes gateways of the same site and name; members of a site share it; "" in older versions
 	Software    string    `json:"software"`     // version of Cistern
 	Time        time.Time `json:"time"`         // by the gateway's clock
 	Clock       string    `json:"clock"`        // as in Gateway.Clock
@@ -84,17 +85,22 @@ func (r *Rates) Add(o Rates) {
 	r.DrainedBytes += o.DrainedBytes
 }
 
-// Key returns the key of the report's record: SITE/GATEWAY.
-func (r *Report) Key() string { return ReportKey(r.Site, r.Gateway) }
+// Key returns the key of the report's record.
+func (r *Report) Key() string { return ReportKey(r.Site, r.Gateway, r.ID) }
 
-// ReportKey returns the key of the reports of a gateway.
-func ReportKey(site, gateway string) string { return site + "/" + gateway }
+// ReportKey returns the key of the reports of a gateway: SITE/GATEWAY@ID, or SITE/GATEWAY if id is "".
+func ReportKey(site, gateway, id string) string {
+	if id == "" {
+		return site + "/" + gateway
+	}
+	return site + "/" + gateway + "@" + id
+}
 
 // NewReport returns the report of the gateway that d describes. The next one has to follow within next. It is 0 for the
 // last report before a stop.
 func NewReport(d *Document, next time.Duration) *Report {
 	r := &Report{
-		Version: ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, Software: d.Gateway.Version,
+		Version: ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
 		Time: time.Now().UTC().Truncate(time.Second), Clock: d.Gateway.Clock, NextSeconds: int(math.Ceil(next.Seconds())),
 		Started: d.Gateway.Started.UTC().Truncate(time.Second),
 		Uplink:  d.Uplink.State, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes,

@@ -219,3 +219,18 @@ func read(dir, name string) string {
 		return r
 	}, string(text)))
 }
+
+// HardwareID returns the serial number of the board, or else the permanent MAC address of the first built-in network interface.
+// It returns "" without either, as in most containers. root is as in ReadReport.
+func HardwareID(root string) string {
+	if serial := read(root, "proc/device-tree/serial-number"); serial != "" {
+		return serial
+	}
+	for _, link := range entries(root, "sys/class/net/*") {
+		device, err := filepath.EvalSymlinks(filepath.Join(link, "device"))
+		if err == nil && !strings.Contains(device, "/usb") && read(link, "addr_assign_type") == "0" {
+			return read(link, "address")
+		}
+	}
+	return ""
+}

@@ -40,7 +40,7 @@ var adviceByCode = map[int16]advice{
 		`set mode = "sequence" in [uplink.kafka], or raise transaction.max.timeout.ms of the brokers`},
 	kerr.UnsupportedCompressionType.Code: {`the centre takes the records for topic "{topic}" in no codec, and not without compression either`,
 		"read the log of the topic's leader: " + describe},
-	kerr.MessageTooLarge.Code:    {`topic "{topic}" takes no batch as large as this one`, setTopic + "max.message.bytes=1048588`"},
+	kerr.MessageTooLarge.Code:    {`topic "{topic}" takes no batch as large as this one`, setTopic + "max.message.bytes=4194304`"},
 	kerr.RecordListTooLarge.Code: {`a batch is larger than a segment of topic "{topic}"`, setTopic + "segment.bytes=1073741824`"},
 	kerr.InvalidTimestamp.Code: {`topic "{topic}" takes no records as old, or as far ahead, as these`,
 		"check this gateway's clock, or raise the limit: " + setTopic + "{time setting}=9223372036854775807`"},
