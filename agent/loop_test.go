@@ -205,3 +205,27 @@ func TestBridgeOfSource(t *testing.T) {
 		other.until("x")
 	})
 }
+
+// The steps of "In the place of a Mosquitto" in docs/access.md: its retained messages are retained at the gateway, also when
+// the source is removed.
+func TestRetainedMessagesComeAlong(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "").Address
+	old, picture := observe(t, broker), newPicture()
+	old.wait(old.client.Publish("plant/discovery", 0, true, "config"))
+	old.wait(old.client.Publish("plant/door", 1, true, picture))
+	old.wait(old.client.Publish("plant/setpoint", 1, true, "21"))
+	a := newAgent(t, localStream+fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'cistern'\ntopics = ['#']\nretained = 'ingest'", broker))
+	stop := run(t, a)
+	a.mqttAddress(t)
+	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 3 })
+	stop()
+	c := a.config
+	c.MQTT.Sources = nil
+	a = New(c, "test", testLog(t))
+	run(t, a)
+	device := observe(t, a.mqttAddress(t))
+	for _, want := range []string{"config", picture, "21"} {
+		device.expect(want)
+	}
+}

@@ -27,6 +27,16 @@ type reportReader struct {
 	t      *testing.T
 	client *kgo.Client
 	latest map[string]*status.Report // nil after a tombstone
+	keys   map[string]string         // of the records in latest
+	hasIDs bool                      // the keys of latest have the IDs
+}
+
+func (r *reportReader) keyOf(recordKey string) string {
+	if r.hasIDs {
+		return recordKey
+	}
+	key, _, _ := strings.Cut(recordKey, "@")
+	return key
 }
 
 func readReports(t *testing.T, centre *kfake.Cluster) *reportReader {
@@ -37,7 +47,7 @@ func readReports(t *testing.T, centre *kfake.Cluster) *reportReader {
 		t.Fatal(err)
 	}
 	t.Cleanup(client.Close)
-	return &reportReader{t, client, map[string]*status.Report{}}
+	return &reportReader{t: t, client: client, latest: map[string]*status.Report{}, keys: map[string]string{}}
 }
 
 // await reads reports until the condition holds.
@@ -50,7 +60,11 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*sta
 			r.t.Fatalf("no %s; the latest reports are %s", condition, text)
 		}
 		r.client.PollFetches(ctx).EachRecord(func(record *kgo.Record) {
-			r.latest[string(record.Key)] = nil
+			key := r.keyOf(string(record.Key))
+			if record.Value == nil && r.keys[key] != "" && r.keys[key] != string(record.Key) {
+				return // the tombstone of a former key
+			}
+			r.latest[key], r.keys[key] = nil, string(record.Key)
 			if record.Value == nil {
 				return
 			}
@@ -58,7 +72,7 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*sta
 			if err := json.Unmarshal(record.Value, report); err != nil || report.Key() != string(record.Key) {
 				r.t.Fatalf("%s=%s: %v", record.Key, record.Value, err)
 			}
-			r.latest[string(record.Key)] = report
+			r.latest[key] = report
 		})
 	}
 }
@@ -225,7 +239,7 @@ func TestReportHistory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a.reports.store(t.Context(), now.Add(time.Duration(i-39)*time.Minute), []report{{"g", "up", value}})
+		a.reports.store(t.Context(), now.Add(time.Duration(i-39)*time.Minute), []report{{gateway: "g", uplink: "up", value: value}})
 		await.True(t, func() bool { return a.store.Log(statusPartition).HighWatermark() == int64(i)+1 }, "%d stored reports", i+1)
 	}
 	if d := a.Status(); len(d.Streams) != 1 {

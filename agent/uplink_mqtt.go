@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 
 	"cistern/bridge/drain"
@@ -11,12 +12,9 @@ import (
 func (a *Agent) newMQTTSink() (drain.Sink, error) {
 	m := &a.config.Uplink.MQTT
 	c := mqttsink.Config{
-		URL: m.URL, ClientID: m.ClientID, User: m.User,
+		URL: m.URL, ClientID: a.uplinkClientID(), User: m.User,
 		Site: a.config.Gateway.Site, Prefix: m.Prefix, QoS: m.QoS, Window: m.Window, Dial: a.uplinkMeter.dial, Logger: a.log,
 		Origin: a.origin,
-	}
-	if c.ClientID == "" {
-		c.ClientID = "cistern-" + a.config.Gateway.Site + "-" + a.config.Gateway.Name + "-" + a.instanceID
 	}
 	login, err := a.logins.open(m.TLS, m.PasswordFile)
 	if err != nil {
@@ -24,6 +22,11 @@ func (a *Agent) newMQTTSink() (drain.Sink, error) {
 	}
 	c.Password, c.TLS = login.Password, login.TLS
 	return mqttsink.New(c)
+}
+
+// uplinkClientID returns the client id at a central MQTT broker. Gateways with the same one would disconnect each other.
+func (a *Agent) uplinkClientID() string {
+	return cmp.Or(a.config.Uplink.MQTT.ClientID, "cistern-"+a.config.Gateway.Site+"-"+a.config.Gateway.Name+"-"+a.instanceID)
 }
 
 // origin implements message.Origin. Copies of a card share the store ID, but have other names.

@@ -109,7 +109,7 @@ func (f *fakeAgent) Status() *status.Document {
 // Devices implements status.Gatherer.
 func (f *fakeAgent) Devices(filter string) *status.DeviceList {
 	all := []mqtt.Device{
-		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, Rate: 2.5},
+		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5},
 		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour)},
 		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},
 	}

@@ -160,8 +160,8 @@ var (
 		"Correct the reason that is named; other messages are stored. `cistern tail --stream cistern.refused --from beginning` shows the latest refused messages.")
 	SubscriptionsRefused = define(mqtt.SubscriptionsRefused, Warn, "subscriptions of devices are refused",
 		"Allow the device to read these topics in the file of access rules, which is read again within seconds. Or correct its subscription.")
-	KafkaRequestRefused = define(mqtt.KafkaRequestRefused, Warn, "Kafka clients are disconnected: the gateway does not take a request of theirs",
-		"Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". docs/kafka.md lists the features that a gateway lacks. The warning ends after ten minutes.")
+	KafkaRequestRefused = define(mqtt.KafkaRequestRefused, Warn, "Kafka clients are disconnected: a request is not supported",
+		"Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". If the request is not supported in any version, switch off the feature that sends it.")
 	FileWrong = define(mqtt.FileWrong, Warn, "a file of access rules, certificates or passwords has errors",
 		"Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use.")
 	CertificateExpires = define(mqtt.CertificateExpires, Warn, "a listener's certificate expires soon",

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"math"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -51,6 +52,11 @@ func TestDevices(t *testing.T) {
 		check(3300, 0.01, time.Hour+time.Second)
 		c.ping()
 		check(3300, 0.01, 0)
+		c.publish("a", 2, 1)
+		synctest.Wait()
+		if got := slices.Collect(g.Devices())[0].QoS; !slices.Equal(got, []int{0, 2}) {
+			t.Errorf("got the QoS levels %v, want 0 and 2", got)
+		}
 		c.nc.Close()
 	})
 }

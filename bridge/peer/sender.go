@@ -75,7 +75,7 @@ func (s *sender) wakeUp() {
 func (s *sender) run(ctx context.Context) {
 	for s.await(ctx) {
 		began := time.Now()
-		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(bytesInFlight+metadata.LargeBatchBytesMax))
+		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(max(bytesInFlight+metadata.BatchBytesMax, metadata.LargeBatchBytesMax)))
 		if err != nil {
 			s.refuseQueued(err)
 			continue

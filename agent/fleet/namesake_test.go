@@ -1,0 +1,72 @@
+package fleet
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+)
+
+// namesake returns a report of the gateway a/pi, whose process has started at a second.
+func namesake(id string, started int) *status.Report {
+	r := report("a", "pi", 0)
+	r.ID, r.Started = id, time.Unix(int64(started), 0)
+	return r
+}
+
+// A silent gateway is not hidden behind a living one of the same name.
+func TestNamesakes(t *testing.T) {
+	for name, c := range map[string]struct {
+		dead, living *status.Report
+		want         []string
+	}{
+		"two IDs":          {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 silent", "a/pi@02 alive"}},
+		"an older version": {namesake("", 1), namesake("02", 1), []string{"a/pi silent", "a/pi@02 alive"}},
+		"one ID":           {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) silent", "a/pi@01 (Jan 1 00:00:02) alive"}},
+	} {
+		var f Fleet
+		for i, r := range []*status.Report{c.living, c.dead, c.living} {
+			add(t, &f, r, time.Duration(i)*time.Second)
+		}
+		add(t, &f, c.living, time.Hour)
+		v := f.View(start.Add(time.Hour), nil)
+		if got := states(v); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+		if v.Summary.IsWell || strings.Contains(v.Summary.Text, "All messages are safe") {
+			t.Errorf("%s: got the summary %+v, want the silent gateway in it", name, v.Summary)
+		}
+		if len(v.Problems) != 2 || v.Problems[1].Code != sameName.Code || len(v.Problems[1].Gateways) != 2 {
+			t.Errorf("%s: got %+v, want a silent gateway, and two of the same name", name, v.Problems)
+		}
+	}
+}
+
+// One gateway is one row under its plain name: after restarts, and if an older gateway of its site sends its reports.
+func TestNoNamesake(t *testing.T) {
+	var f Fleet
+	for started, id := range []string{"", "01", "01"} {
+		value, _ := json.Marshal(namesake(id, started))
+		f.Add("a/pi", value, start)
+	}
+	add(t, &f, namesake("01", 3), 0)
+	if v := f.View(start, nil); !slices.Equal(states(v), []string{"a/pi alive"}) || len(v.Problems) > 0 {
+		t.Errorf("got %q with %+v, want a/pi without a problem", states(v), v.Problems)
+	}
+}
+
+// A gateway reports as dead only the member of its own site, not that of another site with the same names.
+func TestDeadNamesake(t *testing.T) {
+	var f Fleet
+	add(t, &f, namesake("01", 1), 0)
+	add(t, &f, namesake("02", 1), 0)
+	peer := report("a", "peer", 0)
+	peer.ID, peer.Away = "02", []string{"pi"}
+	add(t, &f, peer, time.Second)
+	if got, want := states(f.View(start.Add(time.Second), nil)), []string{"a/peer alive", "a/pi@01 alive", "a/pi@02 dead"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

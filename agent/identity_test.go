@@ -1,0 +1,89 @@
+package agent
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"testing"
+
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/gossip/await"
+
+	paho "github.com/eclipse/paho.mqtt.golang"
+)
+
+// copyCard returns c with a copy of its data folder.
+func copyCard(t *testing.T, c config.Config) config.Config {
+	original := c.Gateway.Data
+	c.Gateway.Data = newAgent(t, "").config.Gateway.Data
+	if err := os.CopyFS(c.Gateway.Data, os.DirFS(original)); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// Each gateway has one key at the centre: after a restart, an update and a new name. A namesake or a copy of its card neither
+// replaces nor deletes its report.
+func TestEachGatewayHasOneKey(t *testing.T) {
+	t.Parallel()
+	centre := reportCentre(t)
+	reader := readReports(t, centre)
+	reader.hasIDs = true
+	toml := fmt.Sprintf("[gateway]\nname = 'pi'\n[status]\nreport = '10s'\n[uplink]\nkafka.brokers = [%q]", centre.ListenAddrs()[0])
+	runOnce := func(c config.Config) (key string) {
+		t.Helper()
+		c.Status.Report /= 200
+		a := New(c, "test", testLog(t))
+		stop := run(t, a)
+		a.mqttAddress(t)
+		key = status.ReportKey("default", c.Gateway.Name, a.instanceID)
+		delete(reader.latest, key)
+		reader.await("report of "+key, func(latest map[string]*status.Report) bool { return latest[key] != nil })
+		await.True(t, func() bool { return string(a.store.State().Get(postedFact)) == a.instanceID+key }, "the former key to be deleted")
+		stop()
+		return key
+	}
+	first := newAgent(t, toml).config
+	older := New(first, "test", testLog(t)) // a version without IDs
+	older.config.Status.Report = 0
+	stop := run(t, older)
+	older.mqttAddress(t)
+	stop()
+	reader.latest["default/pi"] = &status.Report{}
+
+	want := []string{runOnce(first), runOnce(newAgent(t, toml).config), runOnce(copyCard(t, first))}
+	if again := runOnce(first); again != want[0] {
+		t.Errorf("after a restart the key is %s, want %s", again, want[0])
+	}
+	first.Gateway.Name = "hall"
+	want[0] = runOnce(first)
+	slices.Sort(want)
+	reader.await(fmt.Sprint("reports of exactly ", want), func(latest map[string]*status.Report) bool {
+		return slices.Equal(want, slices.DeleteFunc(slices.Sorted(maps.Keys(latest)), func(key string) bool { return latest[key] == nil }))
+	})
+}
+
+// At a central MQTT broker, gateways of the same name have client ids and retained reports of their own.
+func TestNamesakesAtMQTTCentre(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "").Address
+	centre, topics := observe(t, broker), make(chan string, 100)
+	centre.wait(centre.client.Subscribe("cistern.status/default/+", 1, func(_ paho.Client, m paho.Message) { topics <- m.Topic() }))
+	ids, seen := map[string]bool{}, map[string]bool{}
+	for range 2 {
+		a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nramp_up = false\nmqtt.url = 'mqtt://%s'", broker))
+		run(t, a)
+		observe(t, a.mqttAddress(t)).publish("x")
+		centre.expect("x")
+		ids[a.uplinkClientID()] = true
+	}
+	for len(seen) < 2 {
+		seen[await.Value(t, topics, "reports under two topics")] = true
+	}
+	if len(ids) != 2 {
+		t.Errorf("got the client ids %v, want two", ids)
+	}
+}

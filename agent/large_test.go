@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	paho "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/agent/config"
+	"cistern/bridge/mqtt"
+	"cistern/gossip"
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+const localStream = "[[stream]]\nname = 'mqtt'\n[[stream]]\nname = 'local'\ndrain = false\n[[mqtt.route]]\nfilter = 'plant/#'\nstream = 'local'\n"
+
+// newPicture returns a payload that can't be compressed, for a packet of nearly the largest size.
+func newPicture() string {
+	b := make([]byte, mqtt.PacketBytesMax-100)
+	rand.Read(b)
+	return string(b)
+}
+
+// mqttAddress waits until devices can connect.
+func (a *Agent) mqttAddress(t *testing.T) string {
+	t.Helper()
+	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
+	return a.mqtt.Load().Addrs()[0].String()
+}
+
+func (o *observer) expect(want string) {
+	o.t.Helper()
+	if got := await.Value(o.t, o.received, "a message of %d bytes", len(want)); got != want {
+		o.t.Fatalf("got %.20q of %d bytes, want %.20q of %d", got, len(got), want, len(want))
+	}
+}
+
+// A picture reaches subscribers at each QoS, and is retained after a restart. A stream that drains refuses it, with the cure.
+func TestPictures(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, localStream)
+	stop := run(t, a)
+	camera, picture := observe(t, a.mqttAddress(t)), ""
+	for qos := range byte(3) {
+		picture = newPicture()
+		camera.wait(camera.client.Publish("plant/door", qos, true, picture))
+		camera.expect(picture)
+	}
+	camera.wait(camera.client.Publish("drained/door", 1, false, picture))
+	if p := a.Status().MQTT.Problems; len(p) != 1 || !strings.Contains(p[0].Reason, "route the topic to a stream with drain = false") {
+		t.Errorf("got problems %+v, want the cure for the picture in a stream that drains", p)
+	}
+	if log := a.store.Log(refusedPartition); log.EndOffset() != 1 || log.Bytes() > 10_000 {
+		t.Errorf("%d refused messages take %d bytes, want the first part of one", log.EndOffset(), log.Bytes())
+	}
+	camera.client.Disconnect(0)
+	stop()
+	a = New(a.config, "test", testLog(t))
+	run(t, a)
+	observe(t, a.mqttAddress(t)).expect(picture)
+}
+
+// Pictures at QoS 0 cross a site in both directions, also more of them than the memory for records holds. They are refused
+// while a gateway can't take them.
+func TestPicturesOnSite(t *testing.T) {
+	t.Parallel()
+	local := newAgent(t, localStream).config
+	g := startSite(t, func(c *config.Config) { c.Streams, c.MQTT.Routes = local.Streams, local.MQTT.Routes })
+	defer g.g0.removeG1(t)
+	both := []*observer{observe(t, g.g0.a.mqttAddress(t)), observe(t, g.mqttAddress(t))}
+	picture := newPicture()
+	for _, camera := range both {
+		for _, token := range []paho.Token{camera.client.Publish("plant/door", 0, false, picture), camera.client.Publish("plant/door", 0, false, picture)} {
+			camera.wait(token)
+		}
+		for _, o := range slices.Concat(both, both) {
+			o.expect(picture)
+		}
+	}
+	for segmentBytes, cure := range map[int64]string{0: "g1 has an older version", 2 << 20: "g1 has segments of 2.0M: remove segment_bytes"} {
+		if err := g.site.gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = segmentBytes }); err != nil {
+			t.Fatal(err)
+		}
+		await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.a.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
+		err := g.g0.a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "local"}, &batch.Record{Value: []byte(picture)}, nil, 0)
+		if !errors.Is(err, ingest.ErrTooLarge) {
+			t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)
+		}
+	}
+}
+
+// Each record that ingest takes fits a segment. The smallest segments take those of streams that drain.
+func TestLargestRecordFitsSegment(t *testing.T) {
+	for segment, size := range map[string]int{"2MiB": 1 << 20, "3MiB": 2 << 20, "4MiB": metadata.LargeBatchBytesMax} {
+		a, p := open(t, localStream+"[storage]\nsegment_bytes = '"+segment+"'"), metadata.PartitionID{Stream: "local"}
+		value := make([]byte, size)
+		rand.Read(value)
+		a.append(t, p, batch.Record{Value: value[100:]})
+		if err := a.ingest.Append(t.Context(), p, &batch.Record{Value: value}, nil, 0); !errors.Is(err, ingest.ErrTooLarge) {
+			t.Errorf("a record of %d bytes with segments of %s: got %v, want %v", size, segment, err, ingest.ErrTooLarge)
+		}
+	}
+}
