@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"cistern/agent/config"
 	"cistern/agent/status"
@@ -32,10 +33,10 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 	centre := reportCentre(t)
 	reader := readReports(t, centre)
 	reader.hasIDs = true
-	toml := fmt.Sprintf("[gateway]\nname = 'pi'\n[status]\nreport = '10s'\n[uplink]\nkafka.brokers = [%q]", centre.ListenAddrs()[0])
+	toml := fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nkafka.brokers = [%q]", centre.ListenAddrs()[0])
 	runOnce := func(c config.Config) (key string) {
 		t.Helper()
-		c.Status.Report /= 200
+		c.Status.Report = 50 * time.Millisecond
 		a := New(c, "test", testLog(t))
 		stop := run(t, a)
 		a.mqttAddress(t)
@@ -75,6 +76,7 @@ func TestNamesakesAtMQTTCentre(t *testing.T) {
 	ids, seen := map[string]bool{}, map[string]bool{}
 	for range 2 {
 		a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nramp_up = false\nmqtt.url = 'mqtt://%s'", broker))
+		a.config.Status.Report = 200 * time.Millisecond
 		run(t, a)
 		observe(t, a.mqttAddress(t)).publish("x")
 		centre.expect("x")

@@ -71,8 +71,7 @@ func TestPictures(t *testing.T) {
 // while a gateway can't take them.
 func TestPicturesOnSite(t *testing.T) {
 	t.Parallel()
-	local := newAgent(t, localStream).config
-	g := startSite(t, func(c *config.Config) { c.Streams, c.MQTT.Routes = local.Streams, local.MQTT.Routes })
+	g := startSite(t, func(c *config.Config) { c.Streams[0].SiteOnly = true })
 	defer g.g0.removeG1(t)
 	both := []*observer{observe(t, g.g0.a.mqttAddress(t)), observe(t, g.mqttAddress(t))}
 	picture := newPicture()
@@ -89,7 +88,7 @@ func TestPicturesOnSite(t *testing.T) {
 			t.Fatal(err)
 		}
 		await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.a.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
-		err := g.g0.a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "local"}, &batch.Record{Value: []byte(picture)}, nil, 0)
+		err := g.g0.a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
 		if !errors.Is(err, ingest.ErrTooLarge) {
 			t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)
 		}

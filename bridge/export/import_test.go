@@ -28,7 +28,7 @@ func (g *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err e
 	if g.next == nil {
 		g.next = map[metadata.PartitionID]int64{}
 	}
-	if len(c.Batches) > ChunkBytes {
+	if h, _ := batch.ParseHeader(c.Batches); len(c.Batches) > max(ChunkBytes, h.Size()) {
 		return t, fmt.Errorf("got a chunk of %d bytes, want at most %d", len(c.Batches), ChunkBytes)
 	}
 	g.chunks++
@@ -42,7 +42,7 @@ func (g *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err e
 			break
 		}
 		rest = more
-		for r, err := range batch.Records(one, 1<<20) {
+		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
 			if err != nil {
 				return t, err
 			}
@@ -110,6 +110,20 @@ func TestImport(t *testing.T) {
 		if all, err = again.take(t, dir); err != nil || all.Records != 0 || all.Before != 30 || len(again.values) != n {
 			t.Errorf("second import: got %+v, %v; want no new record", all, err)
 		}
+	}
+}
+
+// A batch that is larger than a chunk is imported, in its place among the others.
+func TestImportPicture(t *testing.T) {
+	l, dir := newLog("local", 0, 0), t.TempDir()
+	values := []string{"before", fmt.Sprintf("%s", noise(5*ChunkBytes/2)), "after"}
+	for _, value := range values {
+		l.add(t, false, batch.Record{Value: []byte(value)})
+	}
+	export(t, newGateway(l), Options{Dir: dir})
+	var g fakeImporter
+	if all, err := g.take(t, dir); err != nil || !slices.Equal(g.values, values) {
+		t.Errorf("got %+v, %v; want 3 records", all, err)
 	}
 }
 

@@ -50,9 +50,9 @@ func TestLargestPacket(t *testing.T) {
 	g := start(t)
 	g.store.auto.Store(true)
 	c := g.connect(packet.V311, "dev")
-	c.publish("a", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax-9) })
+	c.publish("a", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax-10) })
 	c.expectAck(packet.TypePuback)
-	c.publish("a", 1, 2, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax-8) })
+	c.publish("a", 1, 2, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax-9) })
 	c.expectAck(packet.TypePuback) // it is refused, and confirmed, so that it is not repeated
 	if got := len(g.store.records("mqtt")); got != 1 {
 		t.Errorf("%d records, want 1", got)

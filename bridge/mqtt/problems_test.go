@@ -131,7 +131,7 @@ func TestRefusedMessagesAreReported(t *testing.T) {
 		reason string
 	}{
 		"reserved topic": {"$SYS/state", 1, "start with $"},
-		"too large":      {"plant/picture", 1 << 20, "packet_bytes_max"},
+		"too large":      {"plant/picture", PacketBytesMax, "packet_bytes_max"},
 		"wildcard":       {"plant/#", 1, "wildcards"},
 	} {
 		for _, v := range versions {

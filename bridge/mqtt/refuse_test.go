@@ -55,7 +55,7 @@ func withDup(p *packet.Publish) { p.Dup = true }
 // A message can't be stored in its stream. It is stored as refused, with the reason, and answered. The messages before and
 // after it are stored once.
 func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
-	large := func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("x", 1<<20)) }
+	large := func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("x", PacketBytesMax)) }
 	for _, tc := range []struct {
 		name, topic string
 		change      func(*packet.Publish)
@@ -139,7 +139,7 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 	}{
 		{"wildcard 3.1.1", packet.V311, func(p *packet.Publish) { p.Topic = []byte("a/#") }, 0},
 		{"wildcard 5", packet.V5, func(p *packet.Publish) { p.Topic = []byte("a/#") }, packet.TopicNameInvalid},
-		{"too large 5", packet.V5, func(p *packet.Publish) { p.Payload = make([]byte, 1<<20) }, packet.PacketTooLarge},
+		{"too large 5", packet.V5, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax) }, packet.PacketTooLarge},
 	} {
 		for _, dup := range []bool{true, false} {
 			t.Run(fmt.Sprint(tc.name, " DUP ", dup), func(t *testing.T) {
@@ -199,7 +199,7 @@ func TestAliasOfTooLargePublish(t *testing.T) {
 	c := g.connect(packet.V5, "dev")
 	withAlias := func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, 1) }
 	c.publish("small", 0, 0, withAlias)
-	c.publish("large", 1, 1, withAlias, func(p *packet.Publish) { p.Dup, p.Payload = true, make([]byte, 1<<20) })
+	c.publish("large", 1, 1, withAlias, func(p *packet.Publish) { p.Dup, p.Payload = true, make([]byte, PacketBytesMax) })
 	c.expectAck(packet.TypePuback)
 	c.publish("", 1, 2, withAlias)
 	c.expectAck(packet.TypePuback)
@@ -214,7 +214,7 @@ func TestTooLargePublishWithAlias(t *testing.T) {
 	c := g.connect(packet.V5, "dev")
 	withAlias := func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, 1) }
 	c.publish("a", 0, 0, withAlias)
-	c.publish("", 1, 1, withAlias, func(p *packet.Publish) { p.Dup, p.Payload = true, make([]byte, 1<<20) })
+	c.publish("", 1, 1, withAlias, func(p *packet.Publish) { p.Dup, p.Payload = true, make([]byte, PacketBytesMax) })
 	c.expectAck(packet.TypePuback)
 	if r := g.wantRefused(t, 1); string(r[0].Key) != "a" {
 		t.Errorf("the key is %q, want a", r[0].Key)

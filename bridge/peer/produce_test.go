@@ -321,6 +321,22 @@ func TestBadBatches(t *testing.T) {
 	})
 }
 
+// TestLargeBatches: the largest batch reaches a leader, unless that leader would close the connection for it.
+func TestLargeBatches(t *testing.T) {
+	for older, want := range map[error]error{nil: nil, errors.New("an older version"): replica.ErrTooLarge} {
+		synctest.Test(t, func(t *testing.T) {
+			to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
+			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return older }}), newAnswers(t)
+			large := o.batch("s", 0, metadata.AcksAll, 1)
+			large.Batch = append(large.Batch, make([]byte, metadata.LargeBatchBytesMax-len(large.Batch))...)
+			p.Produce(to, []*replica.Append{large})
+			if a := <-o.all; !errors.Is(a.Err, want) {
+				t.Errorf("got %v, want %v", a.Err, want)
+			}
+		})
+	}
+}
+
 // TestCallsAfterRun: when Run ends, all requests are answered with ErrUnreachable. So are later
 // ones.
 func TestCallsAfterRun(t *testing.T) {

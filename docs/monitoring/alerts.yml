@@ -464,6 +464,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: subscriptions of devices are refused"
           description: "Allow the device to read these topics in the file of access rules, which is read again within seconds. Or correct its subscription. `cistern status` has the details."
+      - alert: CisternKafkaRequestRefused
+        expr: cistern_warning{code="KAFKA_REQUEST_REFUSED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: Kafka clients are disconnected: a request is not supported"
+          description: "Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". If the request is not supported in any version, switch off the feature that sends it. `cistern status` has the details."
       - alert: CisternFileWrong
         expr: cistern_warning{code="FILE_WRONG"} == 1
         for: 15m

@@ -142,3 +142,19 @@ func TestLEDsWithoutDeviceAreLeftOut(t *testing.T) {
 		t.Errorf("got %+v, want only ACT", got)
 	}
 }
+
+// The ID does not depend on interfaces that come and go, or on random addresses.
+func TestHardwareID(t *testing.T) {
+	files := map[string]string{
+		"sys/class/net/docker0/address": "virtual", "sys/class/net/docker0/addr_assign_type": "0",
+		"sys/class/net/eth0/address": "random", "sys/class/net/eth0/addr_assign_type": "1", "sys/class/net/eth0/device/uevent": "",
+		"sys/class/net/eth1/address": "built-in", "sys/class/net/eth1/addr_assign_type": "0", "sys/class/net/eth1/device/uevent": "",
+	}
+	if got := HardwareID(writeFiles(t, files)); got != "built-in" {
+		t.Errorf("got %q, want the permanent address", got)
+	}
+	files["proc/device-tree/serial-number"] = "a3b1c2d4\x00"
+	if got := HardwareID(writeFiles(t, files)); got != "a3b1c2d4" {
+		t.Errorf("got %q, want the serial number", got)
+	}
+}
