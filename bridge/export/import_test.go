@@ -116,7 +116,7 @@ func TestImport(t *testing.T) {
 // A batch that is larger than a chunk is imported, in its place among the others.
 func TestImportPicture(t *testing.T) {
 	l, dir := newLog("local", 0, 0), t.TempDir()
-	values := []string{"before", fmt.Sprintf("%s", noise(5*ChunkBytes/2)), "after"}
+	values := []string{"before", string(noise(5 * ChunkBytes / 2)), "after"}
 	for _, value := range values {
 		l.add(t, false, batch.Record{Value: []byte(value)})
 	}

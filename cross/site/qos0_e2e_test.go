@@ -15,7 +15,7 @@ import (
 // is the leader. A subscriber at the third gateway gets only stored messages. (20 s)
 func TestQoS0SurvivesOtherGateways(t *testing.T) {
 	const count = 1000
-	s := startSite(t, 3, Stream(1, 2))
+	s := startSite(t, 3, Stream(3, 2))
 	for _, g := range s.Gateways {
 		others, received := s.Others(g), make(chan string, 2*count)
 		device, panel := s.connect(t, others[0], "device"), s.connect(t, others[1], "panel")
