@@ -1,4 +1,4 @@
-//go:build e2e && verify
+//go:build e2e
 
 package site
 
@@ -12,7 +12,7 @@ import (
 )
 
 // Messages at QoS 0 wait for a new leader, and none is lost: see docs/devices.md. Each gateway is killed once, so one of them
-// is the leader. A subscriber at the third gateway gets only stored messages. (20 s)
+// is the leader. A subscriber at the third gateway gets only stored messages. (2 s)
 func TestQoS0SurvivesOtherGateways(t *testing.T) {
 	const count = 1000
 	s := startSite(t, 3, Stream(3, 2))
