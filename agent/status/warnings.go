@@ -88,7 +88,7 @@ var (
 		"No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart.")
 	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
 		"Raise max_bytes in [storage], or bring the uplink back sooner. The warning ends when the gateway has run for eight days.")
-	Quarantined = define("QUARANTINED", Warn, "records are in quarantine, not at the centre",
+	Quarantined = define("QUARANTINED", Warn, "records are set aside in quarantine, not at the centre",
 		"When the centre can take them, `cistern drain retry` sends them again. `cistern dump FILE --records` shows them; if they are not needed, move the files away.")
 	TimeLimitNear = define("TIME_LIMIT_NEAR", Warn, "waiting records are almost too old for the centre",
 		"Bring the uplink back, or let the topic take older records. Records that are too old get a newer timestamp, and keep their own in the header cistern.time.")

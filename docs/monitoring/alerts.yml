@@ -217,7 +217,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: records are in quarantine, not at the centre"
+          summary: "{{ $labels.instance }}: records are set aside in quarantine, not at the centre"
           description: "When the centre can take them, `cistern drain retry` sends them again. `cistern dump FILE --records` shows them; if they are not needed, move the files away. `cistern status` has the details."
       - alert: CisternTimeLimitNear
         expr: cistern_warning{code="TIME_LIMIT_NEAR"} == 1

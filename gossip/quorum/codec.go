@@ -17,10 +17,10 @@ import (
 // stops at a version that it does not know, instead of applying something else.
 //
 // A new version is needed unless older gateways may ignore the new field. A new
-// kind of change needs none either: decodeChange recognises it as unknown. The lowest version that suffices is written.
+// kind of change needs none either: decodeChange recognises it as unknown.
 const (
-	changeVersion = 2 // adds streams in gzip, which older gateways would refuse while the others make them
-	imageVersion  = 3 // adds eras; 2 added assigned drainers and clocks
+	changeVersion = 1
+	imageVersion  = 3 // adds eras; 2 added assigned drainers and clocks. The lowest version that suffices is written.
 )
 
 // errNewer means that data was written by a newer version of Cistern.
@@ -31,11 +31,7 @@ func encodeChange(c metadata.Change) ([]byte, error) {
 	if !hasKind(c) {
 		return nil, fmt.Errorf("a change needs exactly one kind: %w", metadata.ErrInvalid)
 	}
-	version := byte(1)
-	if c.PutStream != nil && c.PutStream.Config.Codec == metadata.CodecGzip {
-		version = changeVersion
-	}
-	b, err := encode(version, &c)
+	b, err := encode(changeVersion, &c)
 	if err == nil && len(b) > ChangeBytesMax {
 		err = fmt.Errorf("%w: %d bytes, allowed are %d", ErrTooLarge, len(b), ChangeBytesMax)
 	}

@@ -71,16 +71,6 @@ func TestImageVersions(t *testing.T) {
 	}
 }
 
-// Older gateways would refuse a stream in gzip, and so have other metadata than the rest. They have to stop at it.
-func TestChangeVersions(t *testing.T) {
-	for codec, want := range map[metadata.Codec]byte{metadata.CodecZstd: 1, metadata.CodecGzip: 2} {
-		b, err := encodeChange(metadata.Change{PutStream: &metadata.PutStream{Config: metadata.StreamConfig{Codec: codec}}})
-		if err != nil || b[0] != want {
-			t.Errorf("%s: got version %d, %v, want %d", codec, b[0], err, want)
-		}
-	}
-}
-
 // Snapshots and changes of newer versions are refused.
 func TestNewerVersions(t *testing.T) {
 	img, _ := encodeImage(testImage())

@@ -33,7 +33,6 @@ var (
 // Stream returns the configuration of a table's stream.
 func Stream(name string) metadata.StreamConfig {
 	c := metadata.DefaultStreamConfig(metadata.TablePrefix + name)
-	c.Codec = metadata.CodecZstd // only gateways read a table, and all of it at each start
 	c.CommitWindow = 0
 	c.RetentionTime = time.Millisecond // replaced values may be deleted at once
 	return c
