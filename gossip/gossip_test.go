@@ -341,7 +341,8 @@ func TestNewRefuses(t *testing.T) {
 		"no key":        {Name: "a", Bind: "0.0.0.0:0"},
 		"a host name":   {Name: "a", Bind: "example.invalid:0", Key: k},
 		"a bad port":    {Name: "a", Bind: "127.0.0.1:70000", Key: k},
-		"a bad address": {Name: "a", Bind: "127.0.0.1:0", Advertise: "here", Key: k},
+		"a bad address": {Name: "a", Bind: "127.0.0.1:0", Advertise: "not here", Key: k},
+		"a local name":  {Name: "a", Bind: "0.0.0.0:0", Advertise: "localhost", Key: k},
 		"a large Meta":  {Name: "a", Bind: "127.0.0.1:0", Key: k, Meta: Meta{Zone: strings.Repeat("z", MetaBytesMax)}},
 		"a busy port":   {Name: "a", Bind: busy.Addr().String(), Key: k},
 	} {
@@ -363,5 +364,16 @@ func TestNewRefuses(t *testing.T) {
 	m.Close()
 	if err := m.Run(context.Background()); err == nil {
 		t.Error("Run after Close returned no error, want one")
+	}
+}
+
+func TestAdvertisedHostNameIsResolved(t *testing.T) {
+	m, err := New(Config{Name: "a", Bind: "127.0.0.1:0", Advertise: "localhost"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	if !strings.HasPrefix(m.Addr(), "127.0.0.1:") {
+		t.Errorf("the address is %s, want that of localhost", m.Addr())
 	}
 }

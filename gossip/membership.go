@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -19,7 +20,7 @@ import (
 type Config struct {
 	Name      string // unique on the site
 	Bind      string // IP address and port to listen on, TCP and UDP; port 0 is any
-	Advertise string // the address at which others reach it, if not Bind
+	Advertise string // the address at which others reach it, if not Bind; a host name is resolved once
 	Key       sitekey.Key
 	Older     []sitekey.Key // accepted as well, while the site changes its key
 	Join      []string      // host, host:port of other gateways; this one may be among them
@@ -124,9 +125,13 @@ func (m *Membership) advertise() (netip.AddrPort, error) {
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	ip, err := netip.ParseAddr(host)
+	found, err := net.ResolveIPAddr("ip", host) // memberlist carries no host names
 	if err != nil {
-		return netip.AddrPort{}, fmt.Errorf("address to advertise: %q is no IP address", host)
+		return netip.AddrPort{}, fmt.Errorf("address to advertise: %w", err)
+	}
+	ip, _ := netip.AddrFromSlice(found.IP)
+	if ip.IsLoopback() && !m.bind.Addr().IsLoopback() && net.ParseIP(host) == nil { // Debian resolves its own name to 127.0.1.1
+		return netip.AddrPort{}, fmt.Errorf("address to advertise: %s is %s here, which no other gateway reaches; write the IP address", host, found)
 	}
 	return netip.AddrPortFrom(ip.Unmap(), port), nil
 }
