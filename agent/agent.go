@@ -89,9 +89,7 @@ type Agent struct {
 
 // New returns an agent. It opens nothing yet.
 func New(c config.Config, version string, log *slog.Logger) *Agent {
-	if c.Gateway.Name == "" {
-		c.Gateway.Name, _ = os.Hostname()
-	}
+	c.Gateway.Name = Name(&c.Gateway)
 	recent := new(bundle.Log)
 	log = keepRecent(log, recent)
 	a := &Agent{

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"io/fs"
 	"math"
 	"os"
 	"path"
@@ -95,18 +96,24 @@ func availableMemory() uint64 {
 	if unix.Sysinfo(&info) == nil {
 		total = uint64(info.Totalram) * uint64(info.Unit)
 	}
-	// Of the control group: systemd's MemoryMax, or the limit of a container.
-	if groups, err := os.ReadFile("/proc/self/cgroup"); err == nil {
-		_, group, _ := strings.Cut(string(groups), "0::")
-		group, _, _ = strings.Cut(group, "\n")
-		if text, err := os.ReadFile(path.Join("/sys/fs/cgroup", group, "memory.max")); err == nil {
-			if n, err := strconv.ParseUint(string(bytes.TrimSpace(text)), 10, 64); err == nil {
-				total = min(total, n)
-			}
-		}
-	}
+	total = min(total, cgroupMemory(os.DirFS("/")))
 	if total == math.MaxUint64 {
 		return 0
 	}
 	return total
+}
+
+// cgroupMemory returns the limit of this process's control group in bytes, or math.MaxUint64: systemd's MemoryMax, or the
+// limit of a container. A container may have only its own group mounted, of cgroup v2 or v1.
+func cgroupMemory(root fs.FS) uint64 {
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup")
+	_, group, _ := strings.Cut(string(groups), "0::")
+	group, _, _ = strings.Cut(group, "\n")
+	for _, file := range []string{group + "/memory.max", "memory.max", "memory/memory.limit_in_bytes"} {
+		text, _ := fs.ReadFile(root, path.Join("sys/fs/cgroup", file))
+		if n, err := strconv.ParseUint(string(bytes.TrimSpace(text)), 10, 64); err == nil {
+			return n
+		}
+	}
+	return math.MaxUint64
 }

@@ -191,9 +191,7 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(done, of in
 	if gateway.data != "" {
 		c.Gateway.Data = gateway.data
 	}
-	if name = c.Gateway.Name; name == "" {
-		name, _ = os.Hostname()
-	}
+	name = agent.Name(&c.Gateway)
 	if errors.Is(reason, context.DeadlineExceeded) {
 		reason = errors.New("the gateway runs, but does not answer")
 	}

@@ -6,6 +6,8 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"os"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -87,6 +89,9 @@ func explainStart(err error, gateway *gatewayFlags) error {
 	}
 	if o := (*agent.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
 		return withHint(err, o.Cure+". `cistern config > cistern.toml` writes a configuration, which `cistern run` then reads")
+	}
+	if agent.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+		return withHint(err, fmt.Sprintf("the data folder needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
 	}
 	if path, owner := deniedOwner(err); errors.Is(err, fs.ErrPermission) && owner != "" && owner != "you" {
 		return withHint(err, path+" belongs to "+owner+": name a folder of yours with --data, or run the gateway as "+owner)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -61,11 +60,7 @@ func (f *gatewayFlags) stoppedMember() (*stoppedMember, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Gateway.Name == "" {
-		if c.Gateway.Name, err = os.Hostname(); err != nil {
-			return nil, err
-		}
-	}
+	c.Gateway.Name = agent.Name(&c.Gateway)
 	n, err := segstore.Inspect(c.Gateway.Data)
 	if err != nil {
 		return nil, withHint(err, "name the gateway's configuration with --config")

@@ -5,7 +5,7 @@ var (
 	// UnsafeCodes: messages are not confirmed, or confirmed ones were lost or are not on flash.
 	UnsafeCodes = []Code{
 		StoreLatched, DiskFullRefusing, MessagesUnconfirmed, GatewayRemoved, RecordsGivenUp,
-		RecordsLost, RecordsDropped, AssertionFailed, DataInMemory,
+		RecordsLost, RecordsDropped, AssertionFailed, DataInMemory, DataInContainer,
 	}
 	// DelayCodes: records can't be drained now.
 	DelayCodes = []Code{

@@ -68,6 +68,8 @@ var (
 		"Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart.")
 	DataInMemory = define("DATA_IN_MEMORY", Warn, "the data folder is in memory, and a power cut deletes its records",
 		"Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot.")
+	DataInContainer = define("DATA_IN_CONTAINER", Warn, "the data folder is in a container, and is deleted with it",
+		"Start the container with a volume for the data folder, such as `-v cistern:/data`. Wait until `cistern status` shows no backlog before you remove this container.")
 	GatewayDead = define("GATEWAY_DEAD", Warn, "a gateway is dead: the others of its site can't reach it",
 		"Check its power, its card and its network. Its devices have to use the other gateways until then.")
 	LinkBroken = define("LINK_BROKEN", Warn, "a gateway is alive, but others can't connect to its site port",

@@ -142,6 +142,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the data folder is in memory, and a power cut deletes its records"
           description: "Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot. `cistern status` has the details."
+      - alert: CisternDataInContainer
+        expr: cistern_warning{code="DATA_IN_CONTAINER"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the data folder is in a container, and is deleted with it"
+          description: "Start the container with a volume for the data folder, such as `-v cistern:/data`. Wait until `cistern status` shows no backlog before you remove this container. `cistern status` has the details."
       - alert: CisternGatewayDead
         expr: cistern_warning{code="GATEWAY_DEAD"} == 1
         for: 15m
