@@ -7,6 +7,7 @@ STATICCHECK  = honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TAGS         = e2e,targets,kafka,image,deb,docs,timed,verify
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 COMMIT       = $(shell git rev-parse HEAD 2>/dev/null)
+LINKER       = -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
 # One setting for programs and tests: what one of them compiled serves the others.
 export CGO_ENABLED = 0
@@ -24,7 +25,7 @@ help: ## what there is
 
 build: ## build/cistern, static and stripped
 	@echo 'compiling build/cistern: minutes the first time'
-	@$(GO) build -ldflags='-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)' -o build/ ./agent/cistern
+	@$(GO) build -ldflags='$(LINKER)' -o build/ ./agent/cistern
 
 PREFIX ?= /usr/local
 install: build ## cistern on the PATH, in PREFIX=/usr/local; asks for root by sudo where it has to
@@ -84,11 +85,18 @@ kafka-clients: ## Kafka tools and libraries at the gateways while these are kill
 	$(GO) test -tags e2e,verify -count=1 -timeout 60m -v ./cross/clients/kafkatools
 
 CLIENTS = $(CURDIR)/build/clients
-libraries: ## build/clients: these libraries (python3 with pip, npm, Maven, a JDK)
+TELEGRAF_PLUGINS = inputs.kafka_consumer,inputs.mqtt_consumer,outputs.postgresql,outputs.influxdb,parsers.json
+libraries: ## build/clients: these libraries, and the example's Telegraf and Kafka Connect (python3 with pip, npm, Maven, a JDK)
 	@mkdir -p $(CLIENTS) && cp cross/clients/programs/package.json $(CLIENTS)/
 	@python3 -m pip install -q --upgrade --target $(CLIENTS)/python -r cross/clients/programs/requirements.txt
 	@npm install --silent --no-audit --no-fund --prefix $(CLIENTS)
 	@mvn -B -q -f cross/clients/programs/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CLIENTS)/java
+	@mvn -B -q -f docs/example/connect/pom.xml dependency:copy-dependencies -DoutputDirectory=$(CLIENTS)/connect
+	@module=github.com/influxdata/telegraf@v$$(sed -n 's/.*image: telegraf://p' docs/example/compose.yaml); $(GO) mod download $$module && \
+		$(GO) build -C "$$($(GO) env GOMODCACHE)/$$module" -tags custom,$(TELEGRAF_PLUGINS) -ldflags='-s -w' -o $(CLIENTS)/ ./cmd/telegraf
+
+test-example: ## docs/example with Kafka, Telegraf, PostgreSQL, InfluxDB and Kafka Connect (root, make libraries)
+	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/example
 
 # nats-server takes longer to compile than all that is ours.
 NATS = ./bridge/drain/natssink
@@ -126,6 +134,18 @@ deb: ## Debian packages for armhf, arm64 and amd64, in build/deb
 test-deb: ## the packages' life on a real Debian for arm64, in an emulator (root)
 	$(GO) test -tags deb -count=1 -timeout 20m -v ./cross/deb
 	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cistern
+
+PLATFORM ?= linux/$(shell $(GO) env GOARCH)
+container: container-files ## the image "cistern" for PLATFORM=linux/amd64, linux/arm64 or linux/arm/v7 (buildah)
+	buildah build --format docker --platform $(PLATFORM) --build-context compile=build/container -f cross/container/Dockerfile -t cistern cross/container
+
+container-files: ## build/container: the files of that image; the Dockerfile makes them in the same way
+	@mkdir -p build/container/data && install -m 644 /etc/ssl/certs/ca-certificates.crt build/container/
+	@GOOS=linux GOARCH=$(word 2,$(subst /, ,$(PLATFORM))) GOARM=$(if $(filter %/v6,$(PLATFORM)),6,7) \
+		$(GO) build -ldflags='$(LINKER)' -o build/container/ ./agent/cistern && chmod 755 build/container/cistern
+
+test-container: ## the image for each platform: read-only, as an ordinary user, with a volume (root, buildah, qemu-user-static)
+	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
 
 # The image's tools: mtools and e2fsprogs, and apt for the board's e2fsck.
 BOARD       ?= pi

@@ -1,11 +1,7 @@
 // Test program for KafkaJS. Its arguments, input and output: see cross/clients/kafkatools/doc.go.
-const { CompressionCodecs, CompressionTypes, Kafka, logLevel } = require('kafkajs');
-const fzstd = require('fzstd');
+const { CompressionTypes, Kafka, logLevel } = require('kafkajs');
 const readline = require('readline');
 const [mode, bootstrap, topic, groupId] = process.argv.slice(2);
-
-// Gateways compress with zstd by default, which KafkaJS can't read by itself.
-CompressionCodecs[CompressionTypes.ZSTD] = () => ({ decompress: async (data) => Buffer.from(fzstd.decompress(data)) });
 
 const kafka = new Kafka({ brokers: bootstrap.split(','), logLevel: logLevel.NOTHING, retry: { retries: 100, maxRetryTime: 1000 } });
 
