@@ -145,7 +145,8 @@ func (s *Shaper) codec(h *batch.Header, o *Options) metadata.Codec {
 }
 
 // sizeMax returns the size limit of a batch before compression. limit is the limit after it. sizeMax assumes the
-// compression ratio of the stored batch b.
+// compression ratio of the stored batch b, but at least 1. With several gzip members or zstd frames, b states the size of
+// only one, which may be 0.
 func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 	h, err := batch.ParseHeader(b)
 	switch {
@@ -155,7 +156,8 @@ func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 		return batch.BuilderBytesMax // the compression ratio is not known
 	}
 	limit -= limit / reserveShare
-	return int(min(int64(limit)*int64(batch.SectionSize(b))/int64(len(b)-batch.HeaderLen+1), batch.BuilderBytesMax))
+	expected := int64(limit) * int64(batch.SectionSize(b)) / int64(len(b)-batch.HeaderLen+1)
+	return int(min(max(expected, int64(limit)), batch.BuilderBytesMax))
 }
 
 // gather adds the records of up to n stored batches to w's builder, until the piece is full. It returns an error only if
