@@ -69,6 +69,10 @@ type destination struct {
 	partition metadata.PartitionID
 	key       []byte
 	other     *destination // for payloads that route does not take; nil if it takes any
+
+	// The route of the connection's last retained message, and its time in ms since 1970. Only set if other is.
+	retainedBy *route
+	retainedAt int64
 }
 
 // forPayload returns the destination of a message to d's topic.
