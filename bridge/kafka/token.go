@@ -46,7 +46,8 @@ func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 	}
 	token, lifetime, err := e.request(ctx)
 	if err != nil {
-		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", e.URL, err)
+		endpoint, _, _ := strings.Cut(e.URL, "?") // a query may have a key
+		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", endpoint, err)
 	}
 	e.token, e.until = token, now.Add(min(lifetime/2, tokenReuseMax))
 	return token, nil
