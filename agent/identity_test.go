@@ -39,7 +39,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 		c.Status.Report = 50 * time.Millisecond
 		a := New(c, "test", testLog(t))
 		stop := run(t, a)
-		a.mqttAddress(t)
+		a.awaitMQTT(t)
 		key = status.ReportKey("default", c.Gateway.Name, a.instanceID)
 		delete(reader.latest, key)
 		reader.await("report of "+key, func(latest map[string]*status.Report) bool { return latest[key] != nil })
@@ -51,7 +51,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 	older := New(first, "test", testLog(t)) // a version without IDs
 	older.config.Status.Report = 0
 	stop := run(t, older)
-	older.mqttAddress(t)
+	older.awaitMQTT(t)
 	stop()
 	reader.latest["default/pi"] = &status.Report{}
 
@@ -78,7 +78,7 @@ func TestNamesakesAtMQTTCentre(t *testing.T) {
 		a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nramp_up = false\nmqtt.url = 'mqtt://%s'", broker))
 		a.config.Status.Report = 200 * time.Millisecond
 		run(t, a)
-		observe(t, a.mqttAddress(t)).publish("x")
+		observe(t, a.awaitMQTT(t)).publish("x")
 		centre.expect("x")
 		ids[a.uplinkClientID()] = true
 	}

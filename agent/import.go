@@ -202,6 +202,7 @@ func (c *recordTransfer) findImported(ctx context.Context, in *incoming, ends ma
 // has ended, since the next chunk is compared with the logs.
 func (c *recordTransfer) appendChunk(ctx context.Context, in *incoming) (t export.ImportResult, err error) {
 	var open confirmations
+	ctx = ingest.Imported{Context: ctx}
 	t.Bytes, t.Next, err = in.each(func(r *batch.Record, p metadata.PartitionID, from batch.RecordHeader) error {
 		switch {
 		case export.Covers(in.Drained, r.Offset):

@@ -28,13 +28,6 @@ func newPicture() string {
 	return string(b)
 }
 
-// mqttAddress waits until devices can connect.
-func (a *Agent) mqttAddress(t *testing.T) string {
-	t.Helper()
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
-	return a.mqtt.Load().Addrs()[0].String()
-}
-
 func (o *observer) expect(want string) {
 	o.t.Helper()
 	if got := await.Value(o.t, o.received, "a message of %d bytes", len(want)); got != want {
@@ -47,7 +40,7 @@ func TestPictures(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, localStream)
 	stop := run(t, a)
-	camera, picture := observe(t, a.mqttAddress(t)), ""
+	camera, picture := observe(t, a.awaitMQTT(t)), ""
 	for qos := range byte(3) {
 		picture = newPicture()
 		camera.wait(camera.client.Publish("plant/door", qos, true, picture))
@@ -64,7 +57,23 @@ func TestPictures(t *testing.T) {
 	stop()
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
-	observe(t, a.mqttAddress(t)).expect(picture)
+	observe(t, a.awaitMQTT(t)).expect(picture)
+}
+
+// A picture in an export does not stop its import into a stream that drains.
+func TestImportOfPicture(t *testing.T) {
+	b := batch.NewBuilder(metadata.CodecNone)
+	_, err := b.Append(&batch.Record{Key: []byte("plant/door"), Value: []byte(newPicture())})
+	chunk := testChunk(t, 0, 0)
+	if err == nil {
+		chunk.Batches, err = b.AppendTo(nil, batch.NoProducer)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &recordTransfer{Agent: open(t, threePartitions)}
+	c.importChunk(t, chunk, 1)
+	c.importChunk(t, testChunk(t, 1, 3), 3)
 }
 
 // Pictures at QoS 0 cross a site in both directions, also more of them than the memory for records holds. They are refused
@@ -73,7 +82,7 @@ func TestPicturesOnSite(t *testing.T) {
 	t.Parallel()
 	g := startSite(t, func(c *config.Config) { c.Streams[0].SiteOnly = true })
 	defer g.g0.removeG1(t)
-	both := []*observer{observe(t, g.g0.a.mqttAddress(t)), observe(t, g.mqttAddress(t))}
+	both := []*observer{observe(t, g.g0.a.awaitMQTT(t)), observe(t, g.awaitMQTT(t))}
 	picture := newPicture()
 	for _, camera := range both {
 		for _, token := range []paho.Token{camera.client.Publish("plant/door", 0, false, picture), camera.client.Publish("plant/door", 0, false, picture)} {

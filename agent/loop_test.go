@@ -217,14 +217,14 @@ func TestRetainedMessagesComeAlong(t *testing.T) {
 	old.wait(old.client.Publish("plant/setpoint", 1, true, "21"))
 	a := newAgent(t, localStream+fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'cistern'\ntopics = ['#']\nretained = 'ingest'", broker))
 	stop := run(t, a)
-	a.mqttAddress(t)
+	a.awaitMQTT(t)
 	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 3 })
 	stop()
 	c := a.config
 	c.MQTT.Sources = nil
 	a = New(c, "test", testLog(t))
 	run(t, a)
-	device := observe(t, a.mqttAddress(t))
+	device := observe(t, a.awaitMQTT(t))
 	for _, want := range []string{"config", picture, "21"} {
 		device.expect(want)
 	}

@@ -98,7 +98,7 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 		return err
 	}
 	if size := batch.SizeAlone(r); size > metadata.BatchBytesMax {
-		if err := a.checkLarge(id, size); err != nil {
+		if err := a.checkLarge(ctx, id, size); err != nil {
 			return err
 		}
 	}
@@ -113,13 +113,18 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 	return p.collector.append(ctx, p, r, c, seq)
 }
 
+// Imported is a context for Append of a record that another gateway has confirmed. It may be large in any stream: it
+// can't be refused any more, and would stop the records behind it.
+type Imported struct{ context.Context }
+
 // checkLarge returns ErrTooLarge, with the cure, unless a partition takes a record above metadata.BatchBytesMax.
-func (a *Accumulator) checkLarge(id metadata.PartitionID, size int) error {
+func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, size int) error {
 	c, _, err := a.lookUp(id)
+	_, isImported := ctx.(Imported)
 	switch {
 	case err != nil:
 		return err
-	case c.Drains():
+	case c.Drains() && !isImported:
 		err = fmt.Errorf("stream %q goes to the centre and takes %s: route the topic to a stream with drain = false",
 			id.Stream, human.Count(metadata.BatchBytesMax))
 	case a.cfg.CheckLarge == nil || id.Stream == metadata.RefusedStream: // a large record would replace all other refused ones
