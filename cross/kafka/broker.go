@@ -164,7 +164,8 @@ func (b *Broker) Start(ctx context.Context) error {
 	b.process = p
 	if err := b.await(ctx); err != nil {
 		p.Kill()
-		return fmt.Errorf("the broker in %s does not answer: %w\n%s", b.dir, err, p.Output())
+		log, _ := os.ReadFile(filepath.Join(b.dir, "broker.log")) // a test removes the folder
+		return fmt.Errorf("the broker in %s does not answer: %w\n%s%s", b.dir, err, p.Output(), log[max(0, len(log)-4000):])
 	}
 	return nil
 }

@@ -39,7 +39,7 @@ func TestConsumersReadPublishedMessages(t *testing.T) {
 	var input, want []string
 	for i := range messages {
 		input = append(input, fmt.Sprintf(`{"celsius":%d,"place":"Kühlhaus"}`, i))
-		want = append(want, "plant/line3/kiln|"+input[i]+"|unit=celsius,line=3,cistern.site=default")
+		want = append(want, "plant/line3/kiln|"+input[i]+"|mqtt.topic=plant/line3/kiln,unit=celsius,line=3,cistern.site=default")
 	}
 	in := exec.CommandContext(await.Context(t), pub, "-h", host, "-p", port, "-V", "mqttv5", "-q", "1",
 		"-t", "plant/line3/kiln", "-l", "-D", "publish", "user-property", "unit", "celsius", "-D", "publish", "user-property", "line", "3")
