@@ -85,7 +85,8 @@ func (z *zookeeper) start() error {
 	if err != nil {
 		return err
 	}
-	config := fmt.Sprintf("dataDir=%s\nclientPortAddress=%s\nclientPort=%s\nadmin.enableServer=false\nminSessionTimeout=1000\nmaxSessionTimeout=3600000\n", z.dir, host, port)
+	// Sessions expire only at a tick. With the default of 3 s, a killed broker's session would keep its restart out.
+	config := fmt.Sprintf("tickTime=100\ndataDir=%s\nclientPortAddress=%s\nclientPort=%s\nadmin.enableServer=false\nminSessionTimeout=1000\nmaxSessionTimeout=3600000\n", z.dir, host, port)
 	file := filepath.Join(z.dir, "zookeeper.properties")
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		return err
