@@ -46,7 +46,7 @@ func (l *logins) problems() (list []mqtt.Problem) {
 	return list
 }
 
-// openProxy returns the proxy on the way to the centre, or nil if there is none.
+// openProxy returns the proxy of [uplink.proxy], or nil without a url.
 func (l *logins) openProxy(p *config.Proxy) (*dialer.Proxy, error) {
 	if p.URL == "" {
 		return nil, nil

@@ -56,9 +56,10 @@ func TestTimeInEnvelope(t *testing.T) {
 	}
 }
 
-// The largest payload that a device can send fits a Kafka topic with default limits, although base64 is a third longer.
+// The largest payload of a stream that drains fits a Kafka topic with default limits, although base64 is a third longer.
 func TestLargeEnvelope(t *testing.T) {
-	picture := make([]byte, 900_000)
+	const topicBytesMax = 1_048_588 // the default of max.message.bytes
+	picture := make([]byte, metadata.BatchBytesMax-100)
 	rand.NewChaCha8([32]byte{}).Read(picture)
 	run := stored(t, metadata.CodecGzip, 0, 1, false, []batch.Record{{Value: picture}})
 	all := pieces(t, nil, run, Options{Envelope: true})
@@ -66,7 +67,7 @@ func TestLargeEnvelope(t *testing.T) {
 	if err := json.Unmarshal(decodeAll(t, all)[0].Value, &got); err != nil || !bytes.Equal(got.Base64, picture) {
 		t.Errorf("got %d other bytes, %v", len(got.Base64), err)
 	}
-	if slices.ContainsFunc(all, func(p Piece) bool { return len(p.Bytes) > metadata.BatchBytesMax }) {
-		t.Errorf("the piece has %d bytes, want at most %d", len(all[0].Bytes), metadata.BatchBytesMax)
+	if slices.ContainsFunc(all, func(p Piece) bool { return len(p.Bytes) > topicBytesMax }) {
+		t.Errorf("the piece has %d bytes, want at most %d", len(all[0].Bytes), topicBytesMax)
 	}
 }
