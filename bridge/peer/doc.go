@@ -61,6 +61,6 @@
 // the answer waits for a higher one. A gateway of an older version sends no log start;
 // then the reader sends it the next request only after a while.
 //
-// Fetch sessions (KIP-227) are not used: a site has few partitions, and an answer only
-// has partitions with changes.
+// Followers and subscribers use fetch sessions: see [replica.Session]. A gateway of an older
+// version answers with the session id 0, so each request to it has all partitions.
 package peer

@@ -51,6 +51,7 @@ func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
 	req.ReplicaID = int32(r.Node)
 	req.ReplicaState.ID, req.ReplicaState.Epoch = int32(r.Node), int64(r.Incarnation)
 	req.MaxWaitMillis = int32(max(0, min(r.MaxWait, FetchWaitMax)).Milliseconds())
+	req.SessionID, req.SessionEpoch = r.Session.ID, r.Session.Epoch
 	req.MinBytes = 1
 	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
 	for i, f := range r.Partitions {
@@ -109,6 +110,7 @@ func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
 		Incarnation: uint64(req.ReplicaState.Epoch),
 		MaxWait:     max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)),
 		MaxBytes:    int(max(0, min(req.MaxBytes, FetchBytesMax))),
+		Session:     replica.Session{ID: req.SessionID, Epoch: req.SessionEpoch},
 	}
 	for id, p := range requestPartitions(req) {
 		r.Partitions = append(r.Partitions, replica.FetchPartition{
@@ -131,6 +133,7 @@ func encodeFetchAnswer(a *replica.FetchAnswer) *kmsg.FetchResponse {
 	if a == nil {
 		return resp
 	}
+	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
 		f := &a.Partitions[i]
 		if i == 0 || f.Partition.Stream != a.Partitions[i-1].Partition.Stream {
@@ -164,7 +167,7 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 
 // decodeFetchAnswer decodes an answer. The follower checks its partitions and offsets.
 func decodeFetchAnswer(resp *kmsg.FetchResponse, gateway string) *replica.FetchAnswer {
-	a := &replica.FetchAnswer{}
+	a := &replica.FetchAnswer{SessionID: resp.SessionID}
 	for id, p := range answerPartitions(resp) {
 		f := replica.FetchedPartition{
 			Partition:     id,

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"cistern/bridge/kafka/errcode"
+	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -22,6 +23,7 @@ func encodeReadRequest(r *replica.ReadRequest) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.IsolationLevel = readCommitted
 	req.MaxWaitMillis = int32(max(0, min(r.MaxWait, FetchWaitMax)).Milliseconds())
+	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(r.Node), r.Session.ID, r.Session.Epoch
 	req.MinBytes = 1
 	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
 	for i, f := range r.Partitions {
@@ -41,6 +43,8 @@ func encodeReadRequest(r *replica.ReadRequest) *kmsg.FetchRequest {
 
 func decodeReadRequest(req *kmsg.FetchRequest) *replica.ReadRequest {
 	r := &replica.ReadRequest{
+		Node:     metadata.NodeID(req.ReplicaState.ID),
+		Session:  replica.Session{ID: req.SessionID, Epoch: req.SessionEpoch},
 		MaxWait:  max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)),
 		MaxBytes: int(max(0, min(req.MaxBytes, FetchBytesMax))),
 	}
@@ -55,6 +59,7 @@ func decodeReadRequest(req *kmsg.FetchRequest) *replica.ReadRequest {
 
 func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 	resp := kmsg.NewPtrFetchResponse()
+	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
 		if i == 0 || x.Partition.Stream != a.Partitions[i-1].Partition.Stream {
@@ -76,7 +81,7 @@ func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 // comes from a gateway of an older version, which does not know this kind of request. Then the error
 // is ErrOlderVersion.
 func decodeReadAnswer(resp *kmsg.FetchResponse, gateway string) *replica.ReadAnswer {
-	a := &replica.ReadAnswer{}
+	a := &replica.ReadAnswer{SessionID: resp.SessionID}
 	for id, p := range answerPartitions(resp) {
 		x := replica.ReadResult{
 			Partition: id,

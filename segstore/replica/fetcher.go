@@ -30,10 +30,14 @@ type fetcher struct {
 	refused map[metadata.PartitionID]*refusedFetch // partitions that the leader refused, with their back-off
 	lastErr error                                  // the error of the last request
 
-	mu     sync.Mutex
-	reason string                         // why the leader does not answer, "" if it does
-	cancel context.CancelFunc             // ends the wait for an answer; nil: no request is open
-	epochs map[metadata.PartitionID]int32 // leader epochs of all partitions that follow this leader, as of the last request
+	session     requester
+	incarnation uint64                 // of this gateway, in the session
+	outside     []metadata.PartitionID // partitions that an answer has taken out of the session
+
+	mu        sync.Mutex
+	reason    string                                  // why the leader does not answer, "" if it does
+	cancel    context.CancelFunc                      // ends the wait for an answer; nil: no request is open
+	positions map[metadata.PartitionID]FetchPartition // the last ones of all partitions that follow this leader; only run changes them
 }
 
 // refusedFetch is the back-off of one partition that the leader refuses. The other partitions are
@@ -45,7 +49,7 @@ type refusedFetch struct {
 }
 
 func newFetcher(m *Manager, leader metadata.NodeID) *fetcher {
-	return &fetcher{m: m, leader: leader, wake: make(chan struct{}, 1), refused: map[metadata.PartitionID]*refusedFetch{}, epochs: map[metadata.PartitionID]int32{}}
+	return &fetcher{m: m, leader: leader, wake: make(chan struct{}, 1), refused: map[metadata.PartitionID]*refusedFetch{}, positions: map[metadata.PartitionID]FetchPartition{}}
 }
 
 // interrupt ends the current wait, also for an answer: the next request may have other partitions.
@@ -65,7 +69,7 @@ func (f *fetcher) run(ctx context.Context) {
 	backoff := retry.Backoff{Min: fetchRetryMin, Max: fetchRetryMax}
 	for ctx.Err() == nil {
 		r := f.request()
-		if len(r.Partitions) == 0 {
+		if len(r.Partitions) == 0 && r.Session.ID == 0 {
 			f.sleep(ctx, r.MaxWait)
 			continue
 		}
@@ -73,8 +77,10 @@ func (f *fetcher) run(ctx context.Context) {
 		f.noteAnswer(err)
 		switch {
 		case changed:
+			f.session.reset()
 			clear(f.refused)
 		case err != nil:
+			f.session.reset()
 			f.sleep(ctx, backoff.Next())
 		default:
 			backoff.Reset()
@@ -119,36 +125,60 @@ func (f *fetcher) failure() string {
 	return f.reason
 }
 
-// request returns the next request: it has the end of each log that follows this leader.
+// request returns the next request. The first one of a session has the end of each log that follows this leader.
 func (f *fetcher) request() *FetchRequest {
 	self, incarnation := f.m.Self()
-	r := &FetchRequest{Node: self, Incarnation: incarnation, MaxWait: FetchWaitMax, MaxBytes: FetchBytesMax}
-	all := f.m.all()
+	if incarnation != f.incarnation {
+		f.incarnation = incarnation
+		f.session.reset()
+	}
+	r := &FetchRequest{Node: self, Incarnation: incarnation, MaxBytes: FetchBytesMax}
+	r.Session, r.MaxWait = f.session.begin(f.m.now())
+	due := f.due(r.Session)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	clear(f.epochs)
-	for _, l := range all {
+	if r.Session.ID == 0 {
+		clear(f.positions)
+	}
+	for _, l := range due {
 		leader, p, ok := l.nextFetch()
 		if !ok || leader != f.leader {
+			delete(f.positions, l.id)
 			continue
 		}
-		f.epochs[p.Partition] = p.LeaderEpoch
-		if refused := f.refused[p.Partition]; refused != nil && refused.until > f.m.now() {
+		p.Drained, p.HasSubscribers = l.log.Drained(), f.m.remote.hasWatchers(l.id) || metadata.IsTable(l.id.Stream)
+		f.positions[l.id] = p
+		if refused := f.refused[l.id]; refused != nil && refused.until > f.m.now() {
 			r.MaxWait = min(r.MaxWait, refused.until-f.m.now())
+			f.outside = append(f.outside, l.id)
 			continue
 		}
-		p.Drained, p.HasSubscribers = l.log.Drained(), f.m.remote.hasWatchers(p.Partition) || metadata.IsTable(p.Partition.Stream)
 		r.Partitions = append(r.Partitions, p)
 	}
 	return r
 }
 
-// hasRequested reports whether p was in the last request, with the same leader epoch.
+// due returns the replicas that may have to be in the next request.
+func (f *fetcher) due(s Session) (due []*local) {
+	outside := f.outside
+	f.outside = nil
+	if s.ID == 0 {
+		return f.m.all()
+	}
+	for _, id := range outside {
+		if l := f.m.local(id); l != nil {
+			due = append(due, l)
+		}
+	}
+	return due
+}
+
+// hasRequested reports whether p is in the session or waits for its back-off, with the same leader epoch.
 func (f *fetcher) hasRequested(p FetchPartition) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	epoch, ok := f.epochs[p.Partition]
-	return ok && epoch == p.LeaderEpoch
+	last, ok := f.positions[p.Partition]
+	return ok && last.LeaderEpoch == p.LeaderEpoch
 }
 
 // noteResult starts or extends the back-off of a partition after an error, and ends it after a
@@ -200,7 +230,8 @@ func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err
 	default:
 		return false, err
 	}
-	f.handleAnswer(r, answer)
+	f.session.answered(answer.SessionID)
+	f.handleAnswer(answer)
 	return false, nil
 }
 
@@ -236,19 +267,16 @@ type laneCommit struct {
 
 // handleAnswer applies an answer, and returns when its records are on flash. If one partition
 // fails, the error is logged, and the others are still written.
-func (f *fetcher) handleAnswer(r *FetchRequest, a *FetchAnswer) {
+func (f *fetcher) handleAnswer(a *FetchAnswer) {
 	commits := map[string]*laneCommit{}
-	requested := make(map[metadata.PartitionID]FetchPartition, len(r.Partitions))
-	for _, p := range r.Partitions {
-		requested[p.Partition] = p
-	}
 	for i := range a.Partitions {
 		answer := &a.Partitions[i]
-		p, ok := requested[answer.Partition]
+		p, ok := f.positions[answer.Partition]
 		l := f.m.local(answer.Partition)
 		if !ok || l == nil {
 			continue
 		}
+		f.outside = append(f.outside, l.id)
 		c, entries, err := l.fetched(p, answer)
 		f.noteResult(l.id, err)
 		if err != nil {

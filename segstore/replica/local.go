@@ -22,7 +22,7 @@ type local struct {
 	mu                 sync.Mutex
 	p                  *Partition
 	waiting            []waiting                 // appends, ordered by end
-	polls              map[*poll]int             // open requests that include this partition, with its index there
+	polls              map[*poll]struct{}        // of the sessions that include this partition
 	drainedSent        map[metadata.NodeID]int64 // the drained offset that each follower was sent last
 	drainer            metadata.NodeID           // from the site's metadata: see drainedSource
 	saved              time.Duration             // when the checkpoint was last stored
@@ -51,7 +51,7 @@ type waiting struct {
 // after them from the log.
 func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, error) {
 	c, _ := m.cfg.Store.Stream(id.Stream)
-	l := &local{m: m, id: id, log: log, lane: c.Lane, polls: map[*poll]int{}, drainedSent: map[metadata.NodeID]int64{}}
+	l := &local{m: m, id: id, log: log, lane: c.Lane, polls: map[*poll]struct{}{}, drainedSent: map[metadata.NodeID]int64{}}
 	stored, err := loadCheckpoint(m.cfg.Store.State(), id)
 	if err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 		if l.p.Role() == RoleLeader {
 			l.m.counts.elections.Add(1)
 		}
-		l.wake(wakeNow)
+		l.wake()
 	}
 	l.finish(e)
 	return changed
@@ -112,7 +112,7 @@ func (l *local) admit(h *batch.Header, base int64, acks metadata.Acks) (int32, e
 func (l *local) placed() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.wake(wakeNow)
+	l.wake()
 }
 
 // appended is called when the journal has written or refused a batch that this gateway leads.
@@ -194,7 +194,7 @@ func (l *local) finish(e Effects) {
 		}
 		done, l.waiting = l.waiting[:n:n], l.waiting[n:]
 		l.unsaved = true
-		l.wake(wakeSoon)
+		l.wake()
 	}
 	if e.Broken != "" && !l.broken {
 		l.broken = true

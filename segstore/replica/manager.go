@@ -57,10 +57,14 @@ type Config struct {
 // Locks are taken in this order: applying, Manager.mu, local.mu, the log's own. While Manager.mu or
 // local.mu is held, no change is proposed and no append is answered.
 type Manager struct {
-	cfg    Config
-	log    *slog.Logger
-	start  time.Time
-	alters chan struct{} // semaphore for open ISR changes
+	cfg     Config
+	log     *slog.Logger
+	start   time.Time
+	alters  chan struct{} // semaphore for open ISR changes
+	stopped chan struct{} // closed when Run ends
+
+	fetches sessions[FetchPartition] // of followers
+	reads   sessions[ReadFrom]       // of gateways with subscribers
 
 	applying sync.Mutex        // serialises Apply
 	checked  map[string]uint64 // stream ids that checkStream has checked, by name
@@ -71,8 +75,7 @@ type Manager struct {
 	image       *metadata.Image
 	locals      map[metadata.PartitionID]*local
 	fetchers    map[metadata.NodeID]*fetcher
-	polls       map[metadata.NodeID]*poll // open Fetch requests, by follower
-	running     context.Context           // the context of Run; nil: not running
+	running     context.Context // the context of Run; nil: not running
 	watchers    map[chan struct{}]struct{}
 	wg          sync.WaitGroup
 
@@ -98,11 +101,12 @@ func NewManager(cfg Config) *Manager {
 		cfg.Settings = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
 	}
 	m := &Manager{
-		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, altersMax),
+		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, altersMax), stopped: make(chan struct{}),
 		self: metadata.NoNode, image: metadata.NewImage(),
-		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*local{}, fetchers: map[metadata.NodeID]*fetcher{}, polls: map[metadata.NodeID]*poll{},
+		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*local{}, fetchers: map[metadata.NodeID]*fetcher{},
 		watchers: map[chan struct{}]struct{}{},
 	}
+	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadFrom]{}
 	m.mender, m.remote = newMender(m), newRemote(m)
 	return m
 }
@@ -145,16 +149,18 @@ func (m *Manager) Run(ctx context.Context) error {
 func (m *Manager) stop() {
 	m.mu.Lock()
 	m.running = nil
-	polls := m.polls
-	m.polls = map[metadata.NodeID]*poll{}
 	m.mu.Unlock()
-	for _, p := range polls {
-		p.end()
-	}
+	close(m.stopped)
 	m.wg.Wait()
 	for _, l := range m.all() {
 		l.close()
 	}
+}
+
+func (m *Manager) isRunning() bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.running != nil
 }
 
 func (m *Manager) all() []*local {

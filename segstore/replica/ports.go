@@ -35,6 +35,7 @@ type FetchRequest struct {
 	Incarnation uint64          // of the follower's process
 	MaxWait     time.Duration   // how long the leader may wait for changes before it answers
 	MaxBytes    int             // of all records together; the first batch is sent whatever its size
+	Session     Session
 	Partitions  []FetchPartition
 }
 
@@ -54,8 +55,11 @@ type FetchPartition struct {
 	HasSubscribers bool
 }
 
-// FetchAnswer has the partitions of the request that have changed.
+func (p FetchPartition) partition() metadata.PartitionID { return p.Partition }
+
+// FetchAnswer has the partitions of the session that have changed.
 type FetchAnswer struct {
+	SessionID  int32 // 0: the session has ended, or the leader has an older version
 	Partitions []FetchedPartition
 }
 

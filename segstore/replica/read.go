@@ -11,6 +11,8 @@ import (
 
 // ReadRequest requests committed records for subscribers at another gateway.
 type ReadRequest struct {
+	Node       metadata.NodeID // of that gateway
+	Session    Session
 	MaxWait    time.Duration // how long the gateway may wait for changes before it answers
 	MaxBytes   int           // of all records together; the first batch is sent whatever its size
 	Partitions []ReadFrom
@@ -24,8 +26,11 @@ type ReadFrom struct {
 	MaxBytes      int   // of records; with 0 the answer has only the high watermark
 }
 
-// ReadAnswer has the partitions of the request that have changed.
+func (f ReadFrom) partition() metadata.PartitionID { return f.Partition }
+
+// ReadAnswer has the partitions of the session that have changed.
 type ReadAnswer struct {
+	SessionID  int32 // as in FetchAnswer
 	Partitions []ReadResult
 }
 
@@ -42,66 +47,23 @@ type ReadResult struct {
 // Read answers from the replicas here, as soon as one of the partitions has changed.
 func (m *Manager) Read(ctx context.Context, r *ReadRequest) *ReadAnswer {
 	a := &ReadAnswer{}
-	m.mu.RLock()
-	running := m.running
-	m.mu.RUnlock()
-	if running == nil {
+	if !m.isRunning() {
 		for _, f := range r.Partitions {
 			a.Partitions = append(a.Partitions, ReadResult{Partition: f.Partition, Err: ErrUnknownPartition})
 		}
 		return a
 	}
-	p := &poll{wake: make(chan struct{}, 1), dirty: map[int]urgency{}}
-	defer m.listen(p, r)()
 	left := min(r.MaxBytes, FetchBytesMax)
-	add := func(i int) {
-		if x, changed := m.readFrom(&r.Partitions[i], left); changed {
-			left -= len(x.Records)
-			a.Partitions = append(a.Partitions, x)
+	check := func(f ReadFrom, _ bool) (ReadResult, urgency) {
+		x, changed := m.readFrom(&f, left)
+		if !changed {
+			return x, unchanged
 		}
+		left -= len(x.Records)
+		return x, atOnce
 	}
-	for i := range r.Partitions {
-		add(i)
-	}
-	expired := time.NewTimer(min(r.MaxWait, FetchWaitMax))
-	defer expired.Stop()
-	var changed []int
-	for len(a.Partitions) == 0 {
-		select {
-		case <-p.wake:
-		case <-expired.C:
-			return a
-		case <-ctx.Done():
-			return a
-		case <-running.Done():
-			return a
-		}
-		changed, _ = p.takeDirty(changed[:0])
-		for _, i := range changed {
-			add(i)
-		}
-	}
+	a.Partitions, a.SessionID = serve(ctx, m, &m.reads, r.Node, r.Session, r.Partitions, r.MaxWait, check)
 	return a
-}
-
-// listen registers p at the replicas here, which wake it when they change. end unregisters it.
-func (m *Manager) listen(p *poll, r *ReadRequest) (end func()) {
-	var all []*local
-	for i := range r.Partitions {
-		if l := m.local(r.Partitions[i].Partition); l != nil {
-			l.mu.Lock()
-			l.polls[p] = i
-			l.mu.Unlock()
-			all = append(all, l)
-		}
-	}
-	return func() {
-		for _, l := range all {
-			l.mu.Lock()
-			delete(l.polls, p)
-			l.mu.Unlock()
-		}
-	}
 }
 
 // readFrom returns the answer for one partition, with at most left bytes of records.

@@ -31,24 +31,37 @@ var ErrOlderVersion = errors.New("it has an older version, which does not send r
 var errBehind = errors.New("its replica is behind")
 
 // remote has the logs that subscribers here read. It polls another gateway for each log without an in-sync replica here.
-// Each of these gateways gets one open request for all partitions.
+// Each of these gateways gets one session for all partitions.
 type remote struct {
 	m *Manager
 
-	mu    sync.Mutex
-	logs  map[metadata.PartitionID]*SiteLog
-	polls map[metadata.NodeID]*sourcePoll
-	older map[metadata.NodeID]bool // gateways with an older version, which are logged once
+	mu          sync.Mutex
+	logs        map[metadata.PartitionID]*SiteLog
+	polls       map[metadata.NodeID]*sourcePoll
+	prefetching map[*SiteLog]struct{}    // logs that may have prefetched records
+	older       map[metadata.NodeID]bool // gateways with an older version, which are logged once
 }
 
-// sourcePoll is the open request to one gateway.
+// sourcePoll is the session with one gateway.
 type sourcePoll struct {
-	logs   []*SiteLog
-	cancel context.CancelFunc
+	session requester
+	outside []*SiteLog // logs that the last answer has taken out of the session
+
+	// remote.mu guards these fields:
+	logs   map[metadata.PartitionID]requestedLog
+	cancel context.CancelFunc // ends the open request
+	isOld  bool               // a log is missing in the session
+}
+
+// requestedLog is a log with the offset of its last request.
+type requestedLog struct {
+	*SiteLog
+	offset int64
 }
 
 func newRemote(m *Manager) *remote {
-	return &remote{m: m, logs: map[metadata.PartitionID]*SiteLog{}, polls: map[metadata.NodeID]*sourcePoll{}, older: map[metadata.NodeID]bool{}}
+	return &remote{m: m, logs: map[metadata.PartitionID]*SiteLog{}, polls: map[metadata.NodeID]*sourcePoll{},
+		prefetching: map[*SiteLog]struct{}{}, older: map[metadata.NodeID]bool{}}
 }
 
 func (r *remote) log(id metadata.PartitionID) (*SiteLog, error) {
@@ -116,7 +129,8 @@ func (r *remote) update() {
 			if r.m.background(func(ctx context.Context) { r.poll(ctx, n, p) }) {
 				r.polls[n] = p
 			}
-		case p.cancel != nil && !slices.Contains(p.logs, l):
+		case p.cancel != nil && p.logs[l.id].SiteLog != l:
+			p.isOld = true
 			p.cancel()
 		}
 	}
@@ -177,8 +191,11 @@ func (r *remote) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 		cancel()
 		switch {
 		case err == nil:
-			r.handleAnswer(n, p, request, a)
-		case !isInterrupted:
+			r.handleAnswer(n, p, a)
+		case isInterrupted:
+			p.session.reset()
+		default:
+			p.session.reset()
 			r.m.log.Debug("a gateway does not send records to subscribers here; trying others", "gateway", r.m.Image().NameOf(n), "error", err)
 			for _, l := range p.logs {
 				l.avoid(n)
@@ -190,22 +207,52 @@ func (r *remote) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 
 // request returns the next request to a gateway. If there is none, the poll has ended.
 func (r *remote) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *ReadRequest {
+	self, _ := r.m.Self()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	request := &ReadRequest{MaxWait: FetchWaitMax, MaxBytes: prefetchMax}
-	p.logs, p.cancel = nil, cancel
-	for _, l := range r.logs {
-		request.MaxBytes -= l.prefetchedBytes()
-		if l.source() == n {
-			p.logs = append(p.logs, l)
-			request.Partitions = append(request.Partitions, l.next())
+	if p.isOld {
+		p.session.reset()
+	}
+	for _, l := range p.outside {
+		r.prefetching[l] = struct{}{}
+	}
+	request := &ReadRequest{Node: self, MaxBytes: r.prefetchRoom()}
+	request.Session, request.MaxWait = p.session.begin(r.m.now())
+	if self == metadata.NoNode { // the other gateway keeps sessions by node
+		request.Session = NoSession
+	}
+	due := p.outside
+	p.outside, p.cancel, p.isOld = nil, cancel, false
+	if request.Session.ID == 0 {
+		due, p.logs = slices.Collect(maps.Values(r.logs)), map[metadata.PartitionID]requestedLog{}
+	}
+	for _, l := range due {
+		if l.source() != n {
+			delete(p.logs, l.id)
+			continue
 		}
+		next := l.next()
+		p.logs[l.id] = requestedLog{l, next.Offset}
+		request.Partitions = append(request.Partitions, next)
 	}
 	if len(p.logs) == 0 {
 		delete(r.polls, n)
 		return nil
 	}
 	return request
+}
+
+// prefetchRoom returns the bytes that may still be prefetched. r.mu is held.
+func (r *remote) prefetchRoom() int {
+	room := prefetchMax
+	for l := range r.prefetching {
+		bytes := l.prefetchedBytes()
+		if bytes == 0 || r.logs[l.id] != l {
+			delete(r.prefetching, l)
+		}
+		room -= bytes
+	}
+	return room
 }
 
 func (l *SiteLog) prefetchedBytes() int {
@@ -228,20 +275,22 @@ func (l *SiteLog) next() ReadFrom {
 	return f
 }
 
-func (r *remote) handleAnswer(n metadata.NodeID, p *sourcePoll, request *ReadRequest, a *ReadAnswer) {
+func (r *remote) handleAnswer(n metadata.NodeID, p *sourcePoll, a *ReadAnswer) {
+	p.session.answered(a.SessionID)
 	failed := false
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
-		k := slices.IndexFunc(p.logs, func(l *SiteLog) bool { return l.id == x.Partition })
-		if k < 0 {
+		l, ok := p.logs[x.Partition]
+		if !ok {
 			continue
 		}
+		p.outside = append(p.outside, l.SiteLog)
 		if x.Err == nil || errors.Is(x.Err, ErrOffsetOutOfRange) || errors.Is(x.Err, ErrCorrupt) { // readers continue behind lost records
-			p.logs[k].handleResult(x, request.Partitions[k].Offset)
+			l.handleResult(x, l.offset)
 			continue
 		}
 		failed = true
-		p.logs[k].avoid(n)
+		l.avoid(n)
 		r.noteRefusal(n, x.Err)
 	}
 	if failed {
@@ -298,7 +347,7 @@ func (l *SiteLog) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, err
 	defer cancel()
 	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, ErrUnreachable)
 	sizeMax = max(1, sizeMax)
-	request := &ReadRequest{MaxBytes: sizeMax, Partitions: []ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
+	request := &ReadRequest{Session: NoSession, MaxBytes: sizeMax, Partitions: []ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
 	for _, n := range l.sources() {
 		a, err := l.m.cfg.Peers.Read(ctx, l.m.Image().Members[n], request)
 		if err == nil && len(a.Partitions) != 1 {

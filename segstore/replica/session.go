@@ -1,0 +1,211 @@
+package replica
+
+import (
+	"context"
+	"math"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+// Session is a request's place in a fetch session (KIP-227). In a session the answering gateway remembers the position in
+// each partition, so a record costs the same however many partitions are quiet.
+//
+// The zero value begins a session: the request has all partitions. An answer takes its partitions out of the session. The
+// next request has only the partitions to put back, with their new positions.
+type Session struct {
+	ID    int32 // from the last answer
+	Epoch int32 // the number of earlier requests in the session
+}
+
+// NoSession is the Session of a request that has no successor.
+var NoSession = Session{Epoch: -1}
+
+// requester is the requesting side of the sessions with one gateway. A session ends after FetchWaitMax, or when an answer
+// is lost. So a change that no event reports, like that of the drained offset, arrives that much later at most.
+type requester struct {
+	next Session
+	ends time.Duration
+}
+
+// begin returns the Session and the MaxWait of the next request.
+func (r *requester) begin(now time.Duration) (s Session, maxWait time.Duration) {
+	if r.next.ID == 0 || r.ends-now < watermarkDelay {
+		r.next, r.ends = Session{}, now+FetchWaitMax
+	}
+	return r.next, r.ends - now
+}
+
+// answered notes the session id of an answer. With 0 the next request begins a session.
+func (r *requester) answered(id int32) { r.next = Session{ID: id, Epoch: r.next.Epoch + 1} }
+
+// reset makes the next request begin a session.
+func (r *requester) reset() { r.answered(0) }
+
+// position is the part of a request for one partition.
+type position interface{ partition() metadata.PartitionID }
+
+// session is the answering side of a session.
+type session[P position] struct {
+	*poll
+	next      Session                    // of the next request; NoSession while one is open. sessions.mu guards it.
+	positions map[metadata.PartitionID]P // used by the open request only
+}
+
+// sessions has the newest session of each other gateway.
+type sessions[P position] struct {
+	mu     sync.Mutex
+	byNode map[metadata.NodeID]*session[P]
+}
+
+// serve answers a request from a gateway, as soon as check has reported a change. It returns the id for the next request. If
+// the session is not known, the id is 0 and there are no answers.
+func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P], from metadata.NodeID, at Session, positions []P,
+	maxWait time.Duration, check checkFunc[P, A]) (answers []A, id int32) {
+	s, id := all.take(from, at)
+	if s == nil {
+		return nil, 0
+	}
+	for _, p := range positions {
+		s.positions[p.partition()] = p
+		if l := m.local(p.partition()); l != nil {
+			s.watch(l)
+		}
+		s.markDirty(p.partition())
+	}
+	c := collector[P, A]{session: s, check: check}
+	c.await(ctx, m.stopped, min(maxWait, FetchWaitMax))
+	answers = c.finish()
+	if at == NoSession || ctx.Err() != nil {
+		s.end()
+		return answers, 0
+	}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	s.next = Session{ID: id, Epoch: at.Epoch + 1}
+	return answers, id
+}
+
+// take returns the session of a request, or nil if it is not known. A new session ends the gateway's last one.
+func (all *sessions[P]) take(from metadata.NodeID, at Session) (s *session[P], id int32) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	last := all.byNode[from]
+	if at.ID != 0 {
+		if last == nil || last.next != at {
+			return nil, 0
+		}
+		last.next = NoSession
+		return last, at.ID
+	}
+	s = &session[P]{poll: newPoll(), next: NoSession, positions: map[metadata.PartitionID]P{}}
+	if at == NoSession {
+		return s, 0
+	}
+	if last != nil {
+		last.end()
+	}
+	all.byNode[from] = s
+	return s, 1 + rand.Int32N(math.MaxInt32)
+}
+
+// urgency is how soon a partition's answer should be sent.
+type urgency int
+
+const (
+	unchanged urgency = iota // there is no answer
+	postponed                // the answer has no room: the partition is checked again at the next request
+	soon                     // with the next records, or after watermarkDelay
+	atOnce
+)
+
+// watermarkDelay is how long a new high watermark waits for records, to be sent in the same answer, unless
+// subscribers wait for it.
+const watermarkDelay = 20 * time.Millisecond
+
+// checkFunc returns the answer for one partition. isExpired means that the request's MaxWait is over.
+type checkFunc[P position, A any] func(p P, isExpired bool) (A, urgency)
+
+// collector collects the answer to one request.
+type collector[P position, A any] struct {
+	*session[P]
+	check     checkFunc[P, A]
+	urgent    []A
+	delayed   map[metadata.PartitionID]A // a later answer replaces it
+	postponed []metadata.PartitionID
+}
+
+// await checks changed partitions until the answer is urgent, or watermarkDelay or maxWait is over.
+func (c *collector[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
+	if c.checkDirty(); len(c.urgent) > 0 {
+		return
+	}
+	timer := time.NewTimer(maxWait)
+	defer timer.Stop()
+	for isDelayed := false; len(c.urgent) == 0; c.checkDirty() {
+		if !isDelayed && len(c.delayed) > 0 {
+			isDelayed = true
+			timer.Reset(min(maxWait, watermarkDelay))
+		}
+		select {
+		case <-c.wake:
+			continue
+		case <-timer.C:
+			if !isDelayed {
+				c.checkAll()
+			}
+		case <-ctx.Done():
+		case <-stopped:
+		case <-c.ended:
+		}
+		return
+	}
+	c.checkDirty() // the first partition of a commit has woken this goroutine, and the others belong into the same answer
+}
+
+// checkDirty checks the changed partitions. Their order is random, so all get their share of the answer's bytes.
+func (c *collector[P, A]) checkDirty() {
+	for id := range c.takeDirty() {
+		if p, ok := c.positions[id]; ok {
+			c.add(p, false)
+		}
+	}
+}
+
+func (c *collector[P, A]) checkAll() {
+	for _, p := range c.positions {
+		c.add(p, true)
+	}
+}
+
+func (c *collector[P, A]) add(p P, isExpired bool) {
+	id := p.partition()
+	switch answer, u := c.check(p, isExpired); u {
+	case postponed:
+		c.postponed = append(c.postponed, id)
+	case soon:
+		if c.delayed == nil {
+			c.delayed = map[metadata.PartitionID]A{}
+		}
+		c.delayed[id] = answer
+	case atOnce:
+		c.urgent = append(c.urgent, answer)
+		delete(c.delayed, id)
+		delete(c.positions, id)
+	}
+}
+
+// finish returns the answers, and takes their partitions out of the session.
+func (c *collector[P, A]) finish() []A {
+	for _, id := range c.postponed {
+		c.markDirty(id)
+	}
+	all := c.urgent
+	for id, answer := range c.delayed {
+		all = append(all, answer)
+		delete(c.positions, id)
+	}
+	return all
+}
