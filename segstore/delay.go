@@ -5,60 +5,59 @@ import (
 	"time"
 )
 
-// commitDelay is the group-commit delay of a lane on a site: it predicts how many groups are about
-// to arrive, so that one commit takes all of them and not only the first.
+// CommitDelay is a group-commit delay: it predicts how many submissions are about to arrive, so that one commit takes all
+// of them and not only the first. The zero value has no delay before the first commit.
 //
-// Groups come from several sources there: from devices, from gateways that send records to their
-// leader, and from a fetcher for each leader that is followed. As a rule each source has one group
-// under way, and submits the next shortly after the last was answered. Without a delay the lane
-// would by then be writing the groups of the other sources. The sources would split into two
-// halves that wait for each other's flush. A record would be confirmed after four flushes
-// instead of two and a half. So a commit waits a small part of its own duration for
-// the sources that were just answered.
-//
-// If the network is slower than that, or flushes are as fast as the network, no group arrives in
-// time. After such a delay the next commits are not delayed: 1, then 2, 4 and so on.
-//
-// A gateway on its own has one source, whose groups package ingest delays.
-type commitDelay struct {
-	expected int           // groups
+// As a rule each source has one submission under way, and makes the next shortly after the last was answered. Without a
+// delay the commit of the other sources would have begun by then. The sources would split into two halves that wait for each
+// other's flush: latency and the number of flushes double. So a commit waits a small part of its own duration for the sources
+// that were just answered. A single source never waits.
+type CommitDelay struct {
+	// Min is the delay if the usual share of a commit's duration is shorter. The delay never exceeds that duration.
+	Min time.Duration
+
+	expected int           // submissions
 	until    time.Time     // when the wait for them is over
 	typical  time.Duration // average duration of a commit
 	skip     int           // commits without a wait
-	backoff  int           // skip after the last wait in which no group arrived; 0 after another wait
+	backoff  int           // skip after the last wait in which nothing arrived; 0 after another wait
 }
 
 const (
-	delayShare   = 4 // the delay is at most this part of a commit's duration
+	delayShare   = 4 // the delay is this part of a commit's duration
 	delayMax     = 5 * time.Millisecond
 	delayHistory = 8  // number of commits in the average
 	delaySkipMax = 64 // commits
 )
 
-// ended is called after a commit. took is its duration. groups is the number of groups that were in the
+// Ended is called after a commit. took is its duration. n is the number of submissions that were in the
 // commit or were queued meanwhile: as many are expected at the next one.
-func (c *commitDelay) ended(groups int, took time.Duration, now time.Time) {
+func (c *CommitDelay) Ended(n int, took time.Duration, now time.Time) {
 	if c.typical == 0 {
 		c.typical = took
 	}
 	c.typical += (took - c.typical) / delayHistory
-	c.expected, c.until = groups, now.Add(min(c.typical/delayShare, delayMax))
+	c.expected, c.until = n, now.Add(min(max(c.typical/delayShare, c.Min), c.typical, delayMax))
 	if c.skip > 0 {
 		c.skip--
 		c.expected = 0
 	}
 }
 
-// wait returns how long to wait for more groups. groups is the number of queued ones.
-func (c *commitDelay) wait(groups int, now time.Time) time.Duration {
-	if groups >= c.expected {
+// Expected returns the number of submissions that the next commit waits for.
+func (c *CommitDelay) Expected() int { return c.expected }
+
+// Wait returns how long to wait for more submissions. n is the number of queued ones.
+func (c *CommitDelay) Wait(n int, now time.Time) time.Duration {
+	if n >= c.expected {
 		return 0
 	}
 	return max(c.until.Sub(now), 0)
 }
 
-// waited is called after a delay, with the number of groups that arrived during it.
-func (c *commitDelay) waited(arrived int) {
+// Waited may be called after a delay, with the number of submissions that arrived during it. If none did, the sources
+// are too slow, and the next commits are not delayed: 1, then 2, 4 and so on.
+func (c *CommitDelay) Waited(arrived int) {
 	c.backoff = min(max(2*c.backoff, 1), delaySkipMax)
 	if arrived > 0 {
 		c.backoff = 0
@@ -66,12 +65,13 @@ func (c *commitDelay) waited(arrived int) {
 	c.skip = c.backoff
 }
 
-// awaitGroups waits until the expected groups are queued, or the delay is over.
+// awaitGroups waits until the expected groups are queued, or the delay is over. On a site the sources are the partitions led
+// here, and a fetcher for each other leader. A gateway on its own has one source, whose groups package ingest delays.
 func (l *lane) awaitGroups(timer *time.Timer) {
 	first, stopped := l.queued()
 	here, waited := first, false
 	for first > 0 && !stopped {
-		wait := l.delay.wait(here, time.Now())
+		wait := l.delay.Wait(here, time.Now())
 		if wait == 0 {
 			break
 		}
@@ -84,7 +84,7 @@ func (l *lane) awaitGroups(timer *time.Timer) {
 		here, stopped = l.queued()
 	}
 	if waited {
-		l.delay.waited(here - first)
+		l.delay.Waited(here - first)
 	}
 }
 

@@ -10,34 +10,81 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
+func TestCommitDelay(t *testing.T) {
+	start := time.Unix(1000, 0)
+	const commit = 4 * time.Millisecond
+	for _, c := range []struct {
+		name    string
+		last    int           // records of the last commit
+		waiting int           // records for the next one
+		later   time.Duration // time since the last commit
+		want    time.Duration
+	}{
+		{"before the first commit", 0, 1, 0, 0},
+		{"a single device", 1, 1, 0, 0},
+		{"half of the records are waiting", 8, 4, 0, commit / delayShare},
+		{"all records are waiting", 8, 8, 0, 0},
+		{"more than expected", 8, 9, 0, 0},
+		{"some time has passed", 8, 4, commit / delayShare / 2, commit / delayShare / 2},
+		{"the delay is over", 8, 4, commit, 0},
+	} {
+		var d CommitDelay
+		if c.last > 0 {
+			d.Ended(c.last, commit, start)
+		}
+		if got := d.Wait(c.waiting, start.Add(c.later)); got != c.want {
+			t.Errorf("%s: delay %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+// The delay depends on the duration of recent commits.
+func TestCommitDelayAdapts(t *testing.T) {
+	var d CommitDelay
+	start := time.Unix(1000, 0)
+	d.Ended(2, time.Millisecond, start)
+	for range 100 { // the card becomes slow
+		d.Ended(2, time.Second, start)
+	}
+	if got := d.Wait(1, start); got != delayMax {
+		t.Errorf("delay %s with a slow card, want %s", got, delayMax)
+	}
+	for range 100 { // the card becomes fast again
+		d.Ended(2, time.Millisecond, start)
+	}
+	if got := d.Wait(1, start); got > time.Millisecond {
+		t.Errorf("delay %s with commits of 1 ms, want at most 1 ms", got)
+	}
+}
+
 // Commits take 4 ms, and no group arrives during a delay: the delays become rarer. Then a group
 // arrives during each delay: every commit is delayed.
 func TestDelayBacksOff(t *testing.T) {
 	now := time.Unix(1000, 0)
-	c := commitDelay{}
+	c := CommitDelay{}
 	var waited []int
 	for n := range 100 {
-		c.ended(2, 4*time.Millisecond, now)
-		if wait := c.wait(1, now); wait > 0 {
+		c.Ended(2, 4*time.Millisecond, now)
+		if wait := c.Wait(1, now); wait > 0 {
 			if wait != time.Millisecond {
 				t.Fatalf("a delay of %s after commits of 4 ms, want 1 ms", wait)
 			}
 			waited = append(waited, n)
-			c.waited(0)
+			c.Waited(0)
 		}
 	}
 	if want := []int{0, 2, 5, 10, 19, 36, 69}; len(waited) != len(want) || waited[len(waited)-1] != want[len(want)-1] {
 		t.Errorf("delays at commits %v, want %v", waited, want)
 	}
-	c = commitDelay{}
+	c = CommitDelay{}
 	for range 100 {
-		c.ended(3, time.Second, now)
-		if wait := c.wait(1, now); wait != delayMax {
+		c.Ended(3, time.Second, now)
+		if wait := c.Wait(1, now); wait != delayMax {
 			t.Fatalf("a delay of %s, want %s", wait, delayMax)
 		}
-		c.waited(1)
+		c.Waited(1)
 	}
-	if c.wait(3, now) != 0 || c.wait(1, now.Add(delayMax)) != 0 {
+	if c.Wait(3, now) != 0 || c.Wait(1, now.Add(delayMax)) != 0 {
 		t.Error("a delay with all groups queued, or after its end")
 	}
 }

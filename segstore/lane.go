@@ -78,7 +78,7 @@ type lane struct {
 	stopped bool
 	signal  chan struct{}
 	done    chan struct{}
-	delay   commitDelay // used by the goroutine only
+	delay   CommitDelay // used by the goroutine only
 	flushes flushtime.Meter
 	flushed atomic.Pointer[chan struct{}] // closed when the commit that is being written is on flash; nil: none is
 
@@ -227,7 +227,7 @@ func (l *lane) commitAll(groups []*Group) {
 	if several {
 		now := time.Now()
 		waiting, _ := l.queued()
-		l.delay.ended(len(groups)+waiting, now.Sub(began), now)
+		l.delay.Ended(len(groups)+waiting, now.Sub(began), now)
 	}
 }
 

@@ -115,6 +115,9 @@ func (u *collector) releaseBatch(s *sent) {
 		u.batchDone(s.group)
 	} else {
 		s.partition.late--
+		if s.partition.late < lateMax {
+			u.resume(s.partition.open)
+		}
 	}
 	delete(u.unanswered, s)
 	u.recycle(s)
@@ -126,7 +129,7 @@ func (u *collector) batchDone(g *group) {
 		return
 	}
 	now := time.Now()
-	u.delay.update(g.records+u.records, now.Sub(g.submitted), now)
+	u.delay.Ended(g.records+u.records, now.Sub(g.submitted), now)
 	for i, x := range u.groups {
 		if x == g {
 			u.groups = append(u.groups[:i], u.groups[i+1:]...)

@@ -16,23 +16,23 @@ import (
 // the group is on flash. On a site of several gateways the batches of a group are answered one by
 // one instead: see submit.go.
 //
-// The next group is sealed when the previous one was answered and the commitDelay is over. If
+// The next group is sealed when the previous one was answered and the group-commit delay is over. If
 // commit_bytes are waiting, it is sealed while the previous one is still being written.
 type collector struct {
 	acc *Accumulator
 
 	mu          sync.Mutex
-	waiting     []*waitingBatch // open and full batches, in order of their first record
-	deadline    time.Time       // the earliest end of a commit window of the waiting batches
-	bytes       int             // in waiting
-	commitBytes int             // the smallest commit_bytes of the waiting batches
-	records     int             // in waiting
-	held        int             // bytes in waiting and in batches without an answer
-	overdraft   overdraft       // the part of held that was added beyond the limit
-	outstanding int             // unfinished groups
-	delay       commitDelay
-	room        chan struct{} // closed when there may be room again
-	blocked     int           // calls of append that wait for room
+	waiting     []*waitingBatch      // open and full batches, in order of their first record
+	deadline    time.Time            // the earliest end of a commit window of the waiting batches
+	bytes       int                  // in waiting
+	commitBytes int                  // the smallest commit_bytes of the waiting batches
+	records     int                  // in waiting
+	held        int                  // bytes in waiting and in batches without an answer
+	overdraft   overdraft            // the part of held that was added beyond the limit
+	outstanding int                  // unfinished groups
+	delay       segstore.CommitDelay // counts records
+	room        chan struct{}        // closed when there may be room again
+	blocked     int                  // calls of append that wait for room
 	stopped     bool
 	freeBatches []*waitingBatch
 	freeGroups  []*group
@@ -46,15 +46,16 @@ type collector struct {
 
 // waitingBatch is a batch that collects records or waits for its commit, with the waiters for its records.
 type waitingBatch struct {
-	partition *partition
-	builder   *batch.Builder
-	codec     metadata.Codec // of the builder
-	clock     clockMark      // of the first record
-	producer  batch.Producer // identifies the clock if it is not set, see clocks
-	waiters   []waiter
-	draws     []*draw
-	data      []byte // the finished batch; the buffer is reused
-	bytes     int
+	partition     *partition
+	builder       *batch.Builder
+	codec         metadata.Codec // of the builder
+	clock         clockMark      // of the first record
+	producer      batch.Producer // identifies the clock if it is not set, see clocks
+	waiters       []waiter
+	draws         []*draw
+	data          []byte // the finished batch; the buffer is reused
+	bytes         int
+	deferredUntil time.Time // zero unless the batch is in journalState.deferred
 }
 
 type waiter struct {
@@ -129,10 +130,13 @@ func (u *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	size := b.builder.Size() - before
 	b.bytes += size
-	u.bytes += size
 	u.held += size
+	if !b.deferredUntil.IsZero() {
+		return nil
+	}
+	u.bytes += size
 	u.records++
-	if u.records == 1 || u.records == u.delay.expected || u.bytes >= u.commitBytes {
+	if u.records == 1 || u.records == u.delay.Expected() || u.bytes >= u.commitBytes {
 		u.wakeSealer()
 	}
 	return nil
@@ -196,22 +200,37 @@ func (u *collector) begin(p *partition, clock clockMark) error {
 	if clock.unset {
 		b.builder.MarkClockUnset()
 	}
+	u.resume(p.open)
 	p.open = b
-	deadline := time.Now().Add(u.window(p))
+	if p.late >= lateMax && p.config.Acks != metadata.AcksNone {
+		b.deferredUntil = time.Now().Add(deferMax)
+		u.deferred = append(u.deferred, b)
+		u.wakeSealer()
+		return nil
+	}
+	u.enqueue(b, u.window(p))
+	return nil
+}
+
+// enqueue adds a batch to those of the next group.
+func (u *collector) enqueue(b *waitingBatch, window time.Duration) {
+	deadline := time.Now().Add(window)
 	if len(u.waiting) == 0 || deadline.Before(u.deadline) {
 		u.deadline = deadline
 		u.wakeSealer()
 	}
-	if len(u.waiting) == 0 || p.config.CommitBytes < u.commitBytes {
-		u.commitBytes = p.config.CommitBytes
+	if bytes := b.partition.config.CommitBytes; len(u.waiting) == 0 || bytes < u.commitBytes {
+		u.commitBytes = bytes
 	}
 	u.waiting = append(u.waiting, b)
-	return nil
+	u.bytes += b.bytes
+	u.records += len(b.waiters)
 }
 
 // undo removes the batch that begin opened, if the record was too large for it.
 func (u *collector) undo(p *partition) {
 	if p.open.builder.Count() == 0 {
+		u.resume(p.open)
 		u.waiting = u.waiting[:len(u.waiting)-1]
 		u.release(p.open)
 		p.open = nil

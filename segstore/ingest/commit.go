@@ -44,8 +44,9 @@ const idleWait = time.Hour
 func (u *collector) due() (g *group, wait time.Duration, stop bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	idle := u.resumeDue()
 	if len(u.waiting) == 0 {
-		return nil, idleWait, u.stopped && u.outstanding == 0
+		return nil, idle, u.stopped && u.outstanding == 0
 	}
 	enough := u.bytes >= u.commitBytes
 	switch {
@@ -53,8 +54,8 @@ func (u *collector) due() (g *group, wait time.Duration, stop bool) {
 		return nil, idleWait, false // the finisher wakes the sealer
 	case !enough && !u.stopped:
 		now := time.Now()
-		if wait = max(u.deadline.Sub(now), u.delay.wait(u.records, now)); wait > 0 {
-			return nil, wait, false
+		if wait = max(u.deadline.Sub(now), u.delay.Wait(u.records, now)); wait > 0 {
+			return nil, min(wait, idle), false
 		}
 	}
 	return u.collect(), 0, false
@@ -132,7 +133,7 @@ func (u *collector) complete(g *group, b *waitingBatch, e *segstore.Entry) {
 func (u *collector) releaseGroup(g *group, took time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.delay.update(g.records+u.records, took, time.Now())
+	u.delay.Ended(g.records+u.records, took, time.Now())
 	u.held -= g.bytes
 	for _, b := range g.batches {
 		u.release(b)

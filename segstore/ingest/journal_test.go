@@ -176,7 +176,7 @@ func TestUnansweredPartitionDelaysOthersOnce(t *testing.T) {
 		if took := time.Since(begin); took > 4*groupWaitMax {
 			t.Errorf("100 records of the other partition took %s, want at most %s", took, 4*groupWaitMax)
 		}
-		time.Sleep(groupWaitMax)
+		time.Sleep(deferMax)
 		synctest.Wait()
 		for _, b := range j.take() {
 			b.Done(b)
@@ -187,6 +187,40 @@ func TestUnansweredPartitionDelaysOthersOnce(t *testing.T) {
 		}
 		if u := acc.collector("normal"); u.held != 0 || acc.partitions[metadata.PartitionID{Stream: "a"}].late != 0 {
 			t.Errorf("after all answers: %d bytes, want 0", u.held)
+		}
+	})
+}
+
+// Behind lateMax late batches, records share a batch until there is an answer, or until deferMax is over.
+func TestLatePartitionGetsFewBatches(t *testing.T) {
+	j := newFakeJournal(stream("a", 1, 0))
+	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
+		c, seq := &answers{}, uint64(0)
+		var all []*Batch
+		step := func(records int, pause time.Duration, batches int) {
+			t.Helper()
+			for range records {
+				put(t, acc, 0, seq, c)
+				seq++
+				time.Sleep(time.Millisecond)
+			}
+			time.Sleep(pause)
+			synctest.Wait()
+			if all = append(all, j.take()...); len(all) != batches {
+				t.Fatalf("%d batches after %d records, want %d", len(all), seq, batches)
+			}
+		}
+		step(1, groupWaitMax, 1)
+		step(100, 0, lateMax)
+		all[0].Done(all[0])
+		step(0, 0, lateMax+1)
+		step(100, deferMax, lateMax+2)
+		for _, b := range all[1:] {
+			b.Done(b)
+		}
+		synctest.Wait()
+		if c.count() != int(seq) || !slices.IsSorted(c.seqs) {
+			t.Errorf("answers: %v, want %d in order", c.seqs, seq)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -15,7 +16,13 @@ import (
 //     batches are late: no group waits for them, nor for later batches of the same partitions.
 //   - A batch counts against the memory limit until its Done is called. Partitions with late batches
 //     may fill only half of the memory.
+//
+// A leader takes only a few batches of a partition at a time. If each record of a late partition became a batch, they would
+// arrive faster than they are answered, and the partition would stay late for ever. So behind lateMax late batches, the open
+// one is deferred: it collects records until one of them is answered, for deferMax at most.
 const (
+	lateMax       = 5 // as forward.InFlightMax
+	deferMax      = 250 * time.Millisecond
 	groupWaitMax  = 50 * time.Millisecond
 	closeWait     = time.Second
 	batchOverhead = 256 // memory that is pending for each batch besides its records
@@ -24,7 +31,8 @@ const (
 // journalState is the state of a collector that only a Journal needs.
 type journalState struct {
 	// The collector's mu guards these fields:
-	groups     []*group // unfinished groups, oldest first
+	groups     []*group        // unfinished groups, oldest first
+	deferred   []*waitingBatch // oldest first; not in waiting, bytes and records of the collector
 	unanswered map[*sent]struct{}
 	freeSent   []*sent // for reuse
 	lastNumber uint64  // of a batch
@@ -169,4 +177,26 @@ func (u *collector) endGroup(g *group) {
 	clear(g.sent)
 	u.retire(g)
 	u.wakeSealer()
+}
+
+// resume ends the deferral of a batch, if it has one. b may be nil.
+func (u *collector) resume(b *waitingBatch) {
+	if b == nil || b.deferredUntil.IsZero() {
+		return
+	}
+	b.deferredUntil = time.Time{}
+	i := slices.Index(u.deferred, b)
+	u.deferred = slices.Delete(u.deferred, i, i+1)
+	u.enqueue(b, 0)
+}
+
+// resumeDue ends the deferrals that are over. It returns the time until the next one is.
+func (u *collector) resumeDue() time.Duration {
+	for len(u.deferred) > 0 {
+		if wait := time.Until(u.deferred[0].deferredUntil); wait > 0 && !u.stopped {
+			return wait
+		}
+		u.resume(u.deferred[0])
+	}
+	return idleWait
 }
