@@ -216,6 +216,9 @@ func (g *Log) Condition() Condition {
 	return Ready
 }
 
+// FlushTime returns the typical duration of a commit of the log's lane, 0 if there was none lately.
+func (g *Log) FlushTime() time.Duration { return g.lane.flushes.Typical() }
+
 // Watch returns a channel that gets a value after the high watermark has moved, and a
 // function that ends the watch. One value may stand for several moves.
 func (g *Log) Watch() (<-chan struct{}, func()) {

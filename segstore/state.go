@@ -197,12 +197,16 @@ func (s *State) all() ([]stateEntry, uint64) {
 func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	const missesMax = 16 // facts that don't fit. Thousands may be dirty, and a commit must not pay for all of them.
+	misses := 0
 	for key := range s.dirty {
 		e := s.entries[key]
 		if need := e.size(); need <= slack {
 			slack -= need
 			e.appendFrame(enc)
 			keys = append(keys, key)
+		} else if misses++; misses == missesMax {
+			break
 		}
 	}
 	for _, key := range keys {

@@ -31,6 +31,8 @@ type testSite struct {
 	gateways []*siteGateway
 	slow     atomic.Int32 // number of the gateway whose card is slow, 0 for none
 	rng      *rand.Rand
+	used     int32         // number of partitions to which run publishes
+	pause    time.Duration // of a device after a confirmation, at most
 
 	running sync.WaitGroup
 	stop    context.CancelFunc
@@ -115,7 +117,7 @@ func (s *testSite) Produce(to metadata.Member, batches []*replica.Append) {
 
 func newSite(t testing.TB, delay time.Duration) *testSite {
 	ctx, stop := context.WithCancel(t.Context())
-	s := &testSite{t: t, delay: delay, image: metadata.NewImage(), stop: stop, rng: rand.New(rand.NewPCG(siteSeed, 0))}
+	s := &testSite{t: t, delay: delay, used: sitePartitions, pause: 1, image: metadata.NewImage(), stop: stop, rng: rand.New(rand.NewPCG(siteSeed, 0))}
 	for i := range 3 {
 		g := &siteGateway{card: vfstest.NewSlowCard(vfs.OS)}
 		var err error
@@ -200,11 +202,12 @@ func (s *testSite) run(devices int, warmUp, span time.Duration) (latencies []tim
 	var all sync.WaitGroup
 	measuring := false
 	for i := range devices {
-		d := &device{to: s.gateways[i%3].acc, p: metadata.PartitionID{Stream: "s", Partition: int32(i/3*5+i) % sitePartitions}, done: make(chan error, 1)}
+		d := &device{to: s.gateways[i%3].acc, p: metadata.PartitionID{Stream: "s", Partition: int32(i/3*5+i) % s.used}, done: make(chan error, 1)}
 		all.Go(func() {
 			time.Sleep(s.random(10 * time.Millisecond))
 			for {
 				s.sleepDelay()
+				time.Sleep(s.random(s.pause))
 				latency, err := d.publish(ctx)
 				if ctx.Err() != nil {
 					return

@@ -51,7 +51,7 @@ func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
 		drainer.flash.blockSyncs.Store(true)
 		for range 2 { // the drainer is still writing the first batch when the second one comes
 			former.m.Deliver([]*Append{{Partition: testPartition, Batch: d.batch(t, 10), Acks: metadata.AcksAll, Done: func(*Append) {}}})
-			synctest.Wait()
+			time.Sleep(2 * roundWaitMax)
 		}
 		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: next.node, PartitionEpoch: site.state(testPartition).PartitionEpoch}})
 		site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})

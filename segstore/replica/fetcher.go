@@ -302,7 +302,8 @@ func (f *fetcher) handleAnswer(a *FetchAnswer) {
 // commit submits the commits of all lanes at the same time, and waits for them.
 func (f *fetcher) commit(commits map[string]*laneCommit) {
 	done := make(chan *laneCommit, len(commits))
-	for _, b := range commits {
+	for lane, b := range commits {
+		f.m.rounds[lane].noteFollowing(b.parts[0].l.log.FlushTime())
 		b.group.Done = func(*segstore.Group) { done <- b }
 		f.m.cfg.Store.Submit(&b.group)
 	}

@@ -115,16 +115,35 @@ func (p *Partition) staysOut(n metadata.NodeID) bool {
 // Tick is called a few times per ReplicaLagMax: it shrinks the ISR, requests another leader if
 // this gateway can't lead, and repeats requests that got no answer.
 func (p *Partition) Tick(now time.Duration) Effects {
-	for _, f := range p.followers {
-		if f.end >= p.log.PlacedOffset() {
-			f.caughtUp = now // a follower with nothing to fetch does not lag
-		}
-	}
+	p.noteCaughtUp(now)
 	fx := p.act(now, Effects{})
 	if p.cantLead(now) {
 		fx.Elect = p.electOther(now, metadata.NoNode)
 	}
 	return fx
+}
+
+// noteCaughtUp notes that followers with nothing to fetch do not lag.
+func (p *Partition) noteCaughtUp(now time.Duration) {
+	for _, f := range p.followers {
+		if f.end >= p.log.PlacedOffset() {
+			f.caughtUp = now
+		}
+	}
+}
+
+// isQuiet reports whether Tick would only call noteCaughtUp, until another method is called.
+func (p *Partition) isQuiet(now time.Duration) bool {
+	if p.role != RoleLeader {
+		return p.state.Leader != p.opt.Self
+	}
+	for n, f := range p.followers {
+		isBehind, mayJoin := f.end < p.log.PlacedOffset(), now-f.lastFetch <= p.opt.ReplicaLagMax
+		if isInSync := p.state.InISR(n); isInSync && isBehind || !isInSync && mayJoin {
+			return false
+		}
+	}
+	return p.alter.request == nil && !p.unsure
 }
 
 // Altered handles the controller's answer to a request from Effects. With an err it is unknown

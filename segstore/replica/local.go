@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -18,6 +19,8 @@ type local struct {
 	id   metadata.PartitionID
 	log  *segstore.Log
 	lane string
+
+	isQuiet atomic.Bool // tick has nothing to do; changed under mu
 
 	mu                 sync.Mutex
 	p                  *Partition
@@ -78,6 +81,7 @@ func (l *local) registered(incarnation uint64) {
 // It reports whether role, leader or epoch changed: fetchers then need a new request.
 func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, minInsync int) (changed bool) {
 	l.mu.Lock()
+	l.endQuiet()
 	role, leader, epoch := l.p.Role(), l.p.Leader(), l.p.LeaderEpoch()
 	l.left = state == nil && (l.left || l.p.HasReplica())
 	e := l.p.ApplyImage(l.m.now(), state, image.Incarnation, minInsync)
@@ -104,6 +108,7 @@ func (l *local) setFetchError(reason string) {
 func (l *local) admit(h *batch.Header, base int64, acks metadata.Acks) (int32, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.endQuiet()
 	return l.p.Admit(h, base, acks)
 }
 
@@ -167,12 +172,35 @@ func (l *local) failed() {
 	l.finish(l.p.Failed(l.m.now()))
 }
 
+// tick makes the regular checks. A quiet replica needs none, so a gateway pays only for the partitions that are in use.
 func (l *local) tick() {
+	if l.isQuiet.Load() {
+		return
+	}
 	l.mu.Lock()
 	if l.unsaved && l.m.now()-l.saved >= checkpointInterval {
 		l.save()
 	}
 	l.finish(l.p.Tick(l.m.now()))
+	l.truncateTail()
+	l.startMendAll()
+
+	l.mu.Lock()
+	l.isQuiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !(l.left && l.p.HighWatermark() < l.log.EndOffset()))
+	l.mu.Unlock()
+	// A follower is in no session if its journal was still writing when it got its role.
+	if leader, p, ok := l.nextFetch(); ok {
+		if f := l.m.fetcher(leader); !f.hasRequested(p) {
+			f.interrupt()
+		}
+	}
+}
+
+// endQuiet is called at each event. It has to come first if the event may put a follower behind. l.mu is held.
+func (l *local) endQuiet() {
+	if l.isQuiet.Swap(false) {
+		l.p.noteCaughtUp(l.m.now())
+	}
 }
 
 func (l *local) altered(a *metadata.AlterPartition, r metadata.Result, err error) {
@@ -183,6 +211,7 @@ func (l *local) altered(a *metadata.AlterPartition, r metadata.Result, err error
 // finish carries out the protocol's effects, and unlocks l.mu. Appends are answered after that,
 // since their Done may call this package again.
 func (l *local) finish(e Effects) {
+	l.endQuiet()
 	var done, failed []waiting
 	restoreProducers := l.p.HasIncompleteProducers() && !l.restoringProducers // happens after an unclean election that removed many records
 	l.restoringProducers = l.restoringProducers || restoreProducers
@@ -232,9 +261,13 @@ func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mustMendAll || l.m.now() < l.mendAllUntil {
+		l.endQuiet()
 		return metadata.NoNode, FetchPartition{}, false
 	}
 	leader, r, ok := l.p.NextFetch()
+	if !ok && l.p.Role() == RoleFollower {
+		l.endQuiet() // tick has to add it to a session later
+	}
 	if !l.p.caughtUp {
 		r.HighWatermark = -1 // so the leader answers, even if it has no records
 	}

@@ -63,6 +63,7 @@ type Manager struct {
 	alters  chan struct{} // semaphore for open ISR changes
 	stopped chan struct{} // closed when Run ends
 
+	rounds  map[string]*rounds       // by lane
 	fetches sessions[FetchPartition] // of followers
 	reads   sessions[ReadFrom]       // of gateways with subscribers
 
@@ -107,6 +108,10 @@ func NewManager(cfg Config) *Manager {
 		watchers: map[chan struct{}]struct{}{},
 	}
 	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadFrom]{}
+	m.rounds = map[string]*rounds{}
+	for _, lane := range metadata.Lanes {
+		m.rounds[lane] = newRounds(cfg.Store)
+	}
 	m.mender, m.remote = newMender(m), newRemote(m)
 	return m
 }
@@ -135,10 +140,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		case <-tick.C:
 			for _, l := range m.all() {
 				l.tick()
-				l.truncateTail()
-				l.startMendAll()
 			}
-			m.followLate()
 			m.remote.update()
 		}
 	}
@@ -333,18 +335,6 @@ func (m *Manager) followLeaders() {
 	m.mu.RUnlock()
 	for _, f := range fetchers { // without m.mu: a fetcher may need it while it holds its own lock
 		f.interrupt()
-	}
-}
-
-// followLate finds followers that are in no request yet, because their journal was still writing
-// when they got their role. Their fetchers send new requests.
-func (m *Manager) followLate() {
-	for _, l := range m.all() {
-		if leader, p, ok := l.nextFetch(); ok {
-			if f := m.fetcher(leader); !f.hasRequested(p) {
-				f.interrupt()
-			}
-		}
 	}
 }
 

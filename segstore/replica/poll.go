@@ -120,6 +120,7 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchAnswer {
 // drained offset has changed since the last answer to the follower.
 func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer FetchedPartition, changed bool) {
 	l.mu.Lock()
+	l.endQuiet()
 	answer, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
 	if answer.Err == nil && answer.Diverging == nil { // both logs agree, so its drained offset counts
 		l.learnDrained(r.Node, fp.Drained)

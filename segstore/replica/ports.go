@@ -27,6 +27,8 @@ type Append struct {
 
 	BaseOffset int64
 	Err        error
+
+	round *rounds // at the leader, if the batch is in a round
 }
 
 // FetchRequest is a follower's request to one leader for the next records of several partitions.

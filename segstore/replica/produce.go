@@ -56,9 +56,8 @@ func (m *Manager) Produce(batches []*Append) {
 		}
 		g.add(l, a)
 	}
-	for _, g := range groups {
-		g.group.Done = g.done
-		m.cfg.Store.Submit(&g.group)
+	for lane, g := range groups {
+		m.rounds[lane].submit(g)
 	}
 }
 
@@ -84,6 +83,12 @@ func (g *leaderGroup) add(l *local, a *Append) {
 	}})
 }
 
+func (g *leaderGroup) merge(more *leaderGroup) {
+	g.group.Delay = min(g.group.Delay, more.group.Delay)
+	g.group.Entries = append(g.group.Entries, more.group.Entries...)
+	g.locals, g.appends = append(g.locals, more.locals...), append(g.appends, more.appends...)
+}
+
 // done is called when the group is on flash here.
 func (g *leaderGroup) done(*segstore.Group) {
 	for i := range g.group.Entries {
@@ -98,8 +103,12 @@ func (g *leaderGroup) done(*segstore.Group) {
 
 // answer sets the result of an append, and calls Done.
 func (a *Append) answer(base int64, err error) {
-	a.BaseOffset, a.Err = base, err
+	round := a.round
+	a.BaseOffset, a.Err, a.round = base, err, nil
 	a.Done(a)
+	if round != nil {
+		round.answered()
+	}
 }
 
 func (a *Append) fail(err error) { a.answer(-1, fmt.Errorf("%s: %w", a.Partition, err)) }

@@ -90,6 +90,7 @@ func (l *local) addMended(first, next int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unsaved = true
+	l.endQuiet()
 	err := l.eachBatch(first, func() int64 { return min(next, l.log.EndOffset()) }, func(h *batch.Header) {
 		if h.BaseOffset < next {
 			l.p.Recovered(h)
