@@ -69,7 +69,7 @@ func (s *site) apply(before, image *metadata.Image) {
 	s.cursors.UpdateDrained(before, image)
 	s.disconnectDevices(before, image)
 	if image != before {
-		s.a.saveCursors(image)
+		s.a.saveCursors(before, image)
 	}
 }
 

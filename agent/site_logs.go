@@ -143,15 +143,15 @@ func (a *Agent) saveLastCursors(of *logOwner) {
 	r, err := quorum.Inspect(a.quorumDir())
 	switch {
 	case err == nil && (r.Site == of.Site || of.Site == ""):
-		a.saveCursors(r.Image)
+		a.saveCursors(metadata.NewImage(), r.Image)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		a.log.Warn("the quorum's file can't be read: this gateway may have only drain cursors of some minutes ago", "error", err)
 	}
 }
 
 // saveCursors calls centre.SaveCursors.
-func (a *Agent) saveCursors(image *metadata.Image) {
-	if err := centre.SaveCursors(a.store, a.config.Gateway.Name, image); err != nil {
+func (a *Agent) saveCursors(before, image *metadata.Image) {
+	if err := centre.SaveCursors(a.store, a.config.Gateway.Name, before, image); err != nil {
 		a.log.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", "error", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"cistern/agent/status"
 	"cistern/firmware/board"
 	"cistern/gossip/atomicfile"
+	"cistern/gossip/metadata"
 )
 
 // stopLimits are the time limits of a stop. A normal stop takes tens of milliseconds; only a part that hangs
@@ -104,7 +105,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 	withTimeout(a.site.cursors.WriteLast)
 	siteErr := parts.stop(limits.part, "site")
 	if image := a.site.quorum.Image(); image.Site != "" && image.Site == a.site.owner.Site {
-		a.saveCursors(image)
+		a.saveCursors(metadata.NewImage(), image)
 	}
 	withTimeout(a.site.leave)
 	return errors.Join(drainErr, siteErr)

@@ -201,7 +201,7 @@ func testSavedSeed(t *testing.T, isDrained bool) {
 
 func save(t *testing.T, store *segstore.Store, image *metadata.Image) {
 	t.Helper()
-	if err := SaveCursors(store, "a", image); err != nil {
+	if err := SaveCursors(store, "a", metadata.NewImage(), image); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -13,8 +13,8 @@ import (
 
 // SaveCursors saves the site's drain cursors in the store. If this gateway leaves the site, or loses the quorum's file, its
 // drain goes on from there with the same producer ids. These are computed from the log's seed, so a new seed is made
-// durable at once.
-func SaveCursors(store *segstore.Store, gateway string, image *metadata.Image) error {
+// durable at once. before is the image of the last call, or an empty one: partitions without a change are skipped.
+func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.Image) error {
 	state, hasNewSeed := store.State(), false
 	self, _ := image.Member(gateway)
 	for _, log := range store.Logs() {
@@ -24,7 +24,11 @@ func SaveCursors(store *segstore.Store, gateway string, image *metadata.Image) e
 			continue
 		}
 		key, drained := drain.StateKey(p), image.Drains[p]
-		if !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch() && len(state.Get(key)) > 0 {
+		isSaved := len(state.Get(key)) > 0
+		if isSaved && isUnchanged(before, image, p) {
+			continue
+		}
+		if isSaved && !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch() {
 			continue // the site may have gone on without some of these records, and has given their offsets to others
 		}
 		cursor := siteCursor(store, image, p, 0)
@@ -41,6 +45,13 @@ func SaveCursors(store *segstore.Store, gateway string, image *metadata.Image) e
 		return nil
 	}
 	return store.SaveFacts()
+}
+
+// isUnchanged reports whether two images have the same state and cursor of a partition that the second one has.
+func isUnchanged(before, image *metadata.Image, p metadata.PartitionID) bool {
+	was, a, b := before.Partition(p), before.Drains[p], image.Drains[p]
+	return was != nil && was.PartitionEpoch == image.Partition(p).PartitionEpoch && before.Streams[p.Stream].ID == image.Streams[p.Stream].ID &&
+		a.LeaderEpoch == b.LeaderEpoch && bytes.Equal(a.Cursor, b.Cursor)
 }
 
 // siteCursor returns the site's drain cursor of a partition. If the site has none, it returns a new one that begins at

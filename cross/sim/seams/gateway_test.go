@@ -196,6 +196,7 @@ func (p *process) follow(ctx context.Context) error {
 	changed, _ := p.Watch()
 	var node metadata.NodeID
 	var incarnation, storeIncarnation uint64
+	saved := metadata.NewImage()
 	for before := p.Image(); ctx.Err() == nil; {
 		p.receive(p.s.image())
 		image := p.Image()
@@ -208,7 +209,8 @@ func (p *process) follow(ctx context.Context) error {
 		}
 		p.cursors.UpdateDrained(before, image)
 		if image != before {
-			_ = centre.SaveCursors(p.store, p.g.name, image) // the next change repeats it
+			_ = centre.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
+			saved = image
 		}
 		before = image
 		m, r := image.Members[node], p.registration()
