@@ -309,7 +309,7 @@ func (s *site) gossipUpdate() func(*gossip.Meta) {
 	s.mu.Unlock()
 	uplink := "none"
 	if s.a.drain != nil {
-		uplink = s.a.drain.Status().Uplink.State
+		uplink = s.a.drain.UplinkState()
 	}
 	free, _ := vfs.OS.Free(s.a.config.Gateway.Data) // 0 if it is not known
 	free = free >> flashFreeShift << flashFreeShift

@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -220,6 +221,9 @@ func DecodeCursor(stored []byte) (Cursor, error) {
 
 // IsPaused reports whether a partition with this stored record is paused. Without a record it is not.
 func IsPaused(stored []byte) bool {
+	if !bytes.Contains(stored, []byte("paused")) { // the status checks thousands of records
+		return false
+	}
 	r, err := decodeRecord(stored)
 	return err == nil && r.Paused
 }

@@ -109,6 +109,9 @@ type Status struct {
 	BufferBytesMax int
 }
 
+// UplinkState returns the State of Status().Uplink, without the cost of all partitions.
+func (d *Drainer) UplinkState() string { return d.cfg.Sink.Uplink().State }
+
 // Status returns the state of the drain.
 func (d *Drainer) Status() Status {
 	d.mu.Lock()

@@ -68,6 +68,7 @@ type Manager struct {
 	reads   sessions[ReadFrom]       // of gateways with subscribers
 
 	applying sync.Mutex        // serialises Apply
+	applied  *metadata.Image   // the last one, unless it has to be applied again
 	checked  map[string]uint64 // stream ids that checkStream has checked, by name
 
 	mu          sync.RWMutex
@@ -185,6 +186,9 @@ func (m *Manager) Registered(self metadata.NodeID, incarnation uint64) error {
 	for _, l := range m.all() {
 		l.registered(incarnation)
 	}
+	m.applying.Lock()
+	m.applied = nil
+	m.applying.Unlock()
 	return m.Apply(image)
 }
 
@@ -216,8 +220,24 @@ func (m *Manager) Apply(image *metadata.Image) error {
 	if self == metadata.NoNode {
 		return nil
 	}
+	defer m.notifyWatchers()
+	if image == m.applied {
+		return nil
+	}
+	err := m.applyPartitions(image, self)
+	m.applied = image
+	if err != nil {
+		m.applied = nil
+	}
+	if isNew {
+		m.remote.changed()
+	}
+	return err
+}
+
+// applyPartitions applies the state of all partitions, and returns the first error.
+func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (failure error) {
 	m.isNeeded.Store(needs(image, self))
-	var failure error
 	moved := false
 	for name, s := range image.Streams {
 		if err := m.checkStream(name, s.ID); err != nil {
@@ -242,14 +262,10 @@ func (m *Manager) Apply(image *metadata.Image) error {
 	if moved {
 		m.followLeaders()
 	}
-	if isNew {
-		m.remote.changed()
-	}
-	m.notifyWatchers()
 	return failure
 }
 
-// Watch returns a channel that gets a value after Apply has applied other metadata, and a function
+// Watch returns a channel that gets a value after each Apply, and a function
 // that ends the subscription.
 func (m *Manager) Watch() (<-chan struct{}, func()) {
 	ch := make(chan struct{}, 1)
