@@ -22,12 +22,12 @@ import (
 func TestFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s0, s1, r0 := metadata.PartitionID{Stream: "s"}, metadata.PartitionID{Stream: "s", Partition: 1}, metadata.PartitionID{Stream: "r"}
-		request := &replica.FetchRequest{Node: 3, Incarnation: 1<<63 + 5, MaxWait: 250 * time.Millisecond, MaxBytes: 12345,
+		request := &replica.FetchRequest{Node: 3, Incarnation: 1<<63 + 5, MaxWait: 250 * time.Millisecond, MaxBytes: 12345, Session: replica.Session{ID: 8, Epoch: 9},
 			Partitions: []replica.FetchPartition{
 				{Partition: s0, LeaderEpoch: 7, Offset: 1 << 40, LastEpoch: 6, HighWatermark: 1<<40 - 3, Drained: 1 << 38},
 				{Partition: r0, LastEpoch: -1, HasSubscribers: true},
 				{Partition: s1, LeaderEpoch: 1, Offset: 2, LastEpoch: 3}}}
-		want := &replica.FetchAnswer{Partitions: []replica.FetchedPartition{
+		want := &replica.FetchAnswer{SessionID: 8, Partitions: []replica.FetchedPartition{
 			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Drained: 1 << 39, Producers: make([]byte, replica.ProducersBytesMax), Records: []byte("records")},
 			{Partition: r0, LeaderEpoch: 0, HighWatermark: 5, Diverging: &replica.Divergence{Epoch: -1, EndOffset: 0}},
 			{Partition: s1, LeaderEpoch: -1, Drained: -1, Diverging: &replica.Divergence{Epoch: 4, EndOffset: 1 << 41}},

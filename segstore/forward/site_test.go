@@ -243,23 +243,26 @@ func (s *testSite) run(devices int, warmUp, span time.Duration) (latencies []tim
 // The latency and the number of commits of a site whose cards take 4.3 ms for a commit. A single device waits for one
 // commit and the network. Several devices share commits. Without the group-commit delay (segstore), 16 devices need 0.75
 // commits per message, with a median latency of 17 ms. With it they need 0.43 to 0.48, and 10.5 to 12.9 ms, depending on
-// the order of the goroutines.
+// the order of the goroutines. With one partition, all share a round (replica): without rounds they need 0.4, and 9.3 ms.
 func TestLatencyAndCommits(t *testing.T) {
 	for _, r := range []struct {
-		devices int
-		median  time.Duration // at most
-		commits float64       // per message
-	}{{1, 6500 * time.Microsecond, 3.1}, {16, 16 * time.Millisecond, 0.6}} {
-		t.Run(fmt.Sprint(r.devices), func(t *testing.T) {
+		devices    int
+		partitions int32
+		median     time.Duration // at most
+		commits    float64       // per message
+	}{
+		{1, sitePartitions, 6500 * time.Microsecond, 3.1},
+		{16, sitePartitions, 16 * time.Millisecond, 0.6},
+		{16, 1, 7500 * time.Microsecond, 0.3},
+	} {
+		t.Run(fmt.Sprint(r.devices, " devices, ", r.partitions, " partitions"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const warmUp, span = 500 * time.Millisecond, time.Second
 				s := newSite(t, 300*time.Microsecond)
+				s.used = r.partitions
 				latencies, commits := s.run(r.devices, warmUp, span)
 				s.close()
-				if len(latencies) == 0 {
-					t.Fatal("no message was confirmed")
-				}
-				median, perMessage := latencies[len(latencies)/2], float64(commits)/float64(len(latencies))
+				median, perMessage := medianOf(t, latencies), float64(commits)/float64(len(latencies))
 				t.Logf("seed %d: %.0f/s, median %s, %.3f commits per message", siteSeed, float64(len(latencies))/span.Seconds(), median, perMessage)
 				if median > r.median || perMessage > r.commits {
 					t.Errorf("median %s, %.2f commits per message; want at most %s, %.2f", median, perMessage, r.median, r.commits)
@@ -267,4 +270,32 @@ func TestLatencyAndCommits(t *testing.T) {
 			})
 		})
 	}
+}
+
+func medianOf(t *testing.T, sorted []time.Duration) time.Duration {
+	if len(sorted) == 0 {
+		t.Fatal("no message was confirmed")
+	}
+	return sorted[len(sorted)/2]
+}
+
+// The cards stall once, so the partition is late. Records arrive faster than its leader takes single ones. The latency returns
+// to that of a few commits. Without deferred batches (ingest) it stays above 200 ms.
+func TestSpeedReturnsAfterAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2*time.Millisecond)
+		s.used, s.pause = 1, 100*time.Millisecond
+		setFlush := func(d time.Duration) {
+			for _, g := range s.gateways {
+				g.card.SetFlush(d)
+			}
+		}
+		time.AfterFunc(300*time.Millisecond, func() { setFlush(200 * time.Millisecond) })
+		time.AfterFunc(400*time.Millisecond, func() { setFlush(4 * time.Millisecond) })
+		latencies, _ := s.run(200, 2*time.Second, 500*time.Millisecond)
+		s.close()
+		if median := medianOf(t, latencies); median > 60*time.Millisecond {
+			t.Errorf("median latency %s after the stall, want at most 60 ms", median)
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,6 +30,11 @@ type fakeSite struct {
 	gateways     []*fakeGateway // by node ID - 1
 	noRecalls    bool           // Recall requests get no answer
 	segmentBytes int64          // 0: the default
+
+	listed    atomic.Int64 // partitions in all Fetch and Read requests
+	isOlder   atomic.Bool  // gateways answer like a version without sessions
+	loseEvery atomic.Int64 // one of so many answers to Fetch is lost; 0: none
+	answers   atomic.Int64
 }
 
 type fakeGateway struct {
@@ -225,13 +231,31 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 	if m == nil {
 		return nil, errNoConnection
 	}
+	r.Session = p.site.noteRequest(r.Session, len(r.Partitions))
 	a := m.Fetch(ctx, r)
+	if p.site.losesAnswer() {
+		return nil, errNoConnection
+	}
 	for i := range a.Partitions {
 		if part := &a.Partitions[i]; part.Err != nil { // like bridge/peer
 			part.Err = fmt.Errorf("gateway %d: %w", to.ID, part.Err)
 		}
 	}
 	return a, nil
+}
+
+// noteRequest counts a request, and returns its session as the other gateway sees it.
+func (site *fakeSite) noteRequest(s Session, partitions int) Session {
+	site.listed.Add(int64(partitions))
+	if site.isOlder.Load() {
+		return NoSession
+	}
+	return s
+}
+
+func (site *fakeSite) losesAnswer() bool {
+	n := site.loseEvery.Load()
+	return n > 0 && site.answers.Add(1)%n == 0
 }
 
 func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallRequest) (*RecallAnswer, error) {
@@ -249,6 +273,7 @@ func (p fakePeers) Read(ctx context.Context, to metadata.Member, r *ReadRequest)
 	if m == nil {
 		return nil, errNoConnection
 	}
+	r.Session = p.site.noteRequest(r.Session, len(r.Partitions))
 	a := m.Read(ctx, r)
 	if p.manager(to.ID) == nil || ctx.Err() != nil {
 		return nil, errNoConnection

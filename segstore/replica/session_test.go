@@ -1,0 +1,151 @@
+package replica
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+func partitionOf(n int) metadata.PartitionID {
+	return metadata.PartitionID{Stream: "s", Partition: int32(n)}
+}
+
+// Followers, and gateways with subscribers but no replica, list only the partition of a record in their requests.
+func TestRecordDoesNotPayForQuietPartitions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const partitions, records = 100, 20
+		site := newFakeSite(t, 5, partitions, 2)
+		var subscribers []*fakeSubscriber
+		for _, g := range site.gateways {
+			for n := range partitions {
+				s := g.subscribe(partitionOf(n), 0)
+				defer close(s.end)
+				subscribers = append(subscribers, s)
+			}
+		}
+		time.Sleep(time.Second)
+		before, d := site.listed.Load(), &fakeProducer{id: 7}
+		for range records {
+			site.produce(d.batch(t, 1), testPartition)
+			time.Sleep(time.Millisecond)
+		}
+		// Two followers confirm the record and its high watermark, and two other gateways read it.
+		if listed := site.listed.Load() - before; listed > 6*records {
+			t.Errorf("the requests for %d records listed %d partitions, want at most %d", records, listed, 6*records)
+		}
+		for i := range site.gateways {
+			if got := subscribers[i*partitions].next.Load(); got != records {
+				t.Errorf("the subscriber at gateway %d has %d of %d records", i+1, got, records)
+			}
+		}
+	})
+}
+
+// No partition drops out of its session: each record is confirmed long before the session ends.
+func TestSessionsKeepAllPartitions(t *testing.T) {
+	for name, disturb := range map[string]func(site *fakeSite, step int){
+		"lost answers":           func(site *fakeSite, _ int) { site.loseEvery.Store(7) },
+		"older version":          func(site *fakeSite, _ int) { site.isOlder.Store(true) },
+		"pauses across sessions": func(_ *fakeSite, step int) { time.Sleep(time.Duration(step) * 97 * time.Millisecond) },
+		"forgotten sessions": func(site *fakeSite, step int) {
+			all := &site.gateways[step%3].m.fetches
+			all.mu.Lock()
+			defer all.mu.Unlock()
+			for node, s := range all.byNode {
+				s.end()
+				delete(all.byNode, node)
+			}
+		},
+	} {
+		t.Run(name, inBubble(func(t *testing.T) {
+			const partitions = 7
+			site := newFakeSite(t, 3, partitions, 3)
+			time.Sleep(time.Second)
+			for step := range 40 {
+				disturb(site, step)
+				began, d := time.Now(), &fakeProducer{id: int64(1 + step)}
+				if err := site.gateways[0].deliver(d.batch(t, 1), partitionOf(step%partitions)); err != nil || time.Since(began) > tickInterval {
+					t.Fatalf("record %d took %s, want at most %s (%v)", step, time.Since(began), tickInterval, err)
+				}
+			}
+		}))
+	}
+}
+
+// Partitions for which an answer has no room come with the next answers, although the requests don't list them.
+func TestFullAnswerPostponesPartitions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const partitions = 12
+		site := newFakeSite(t, 3, partitions, 2)
+		leader := site.leader(testPartition)
+		follower := site.others(leader)[0]
+		follower.kill()
+		site.fence(follower)
+		time.Sleep(time.Second)
+		r := &FetchRequest{Node: follower.node, Incarnation: leader.m.Image().Incarnation(follower.node), MaxBytes: 1}
+		for n := range partitions {
+			if p := partitionOf(n); site.leader(p) == leader {
+				site.produce((&fakeProducer{id: 1}).batch(t, 1), p)
+				r.Partitions = append(r.Partitions, FetchPartition{Partition: p, LeaderEpoch: site.state(p).LeaderEpoch, LastEpoch: -1})
+			}
+		}
+		r.MaxWait = FetchWaitMax
+		for began, left := time.Now(), len(r.Partitions); left > 0; left-- {
+			a := leader.m.Fetch(t.Context(), r)
+			if len(a.Partitions) != 1 || len(a.Partitions[0].Records) == 0 || time.Since(began) > 0 {
+				t.Fatalf("with %d partitions left, got %+v after %s; want the records of one at once", left, a, time.Since(began))
+			}
+			r.Session, r.Partitions = Session{ID: a.SessionID, Epoch: r.Session.Epoch + 1}, nil
+		}
+		r.Session.Epoch--
+		if a := leader.m.Fetch(t.Context(), r); a.SessionID != 0 || len(a.Partitions) > 0 {
+			t.Errorf("a repeated request got %+v, want an empty answer without a session", a)
+		}
+	})
+}
+
+// A quiet partition gets no ticks. Its follower still has all of ReplicaLagMax for the next record, and no more.
+func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 1, 2)
+		d := &fakeProducer{id: 1}
+		site.fill(d, 1)
+		leader := site.leader(testPartition)
+		site.others(leader)[0].kill()
+		time.Sleep(FetchWaitMax - time.Second)
+		if !leader.m.local(testPartition).isQuiet.Load() {
+			t.Error("the partition is not quiet")
+		}
+		began := time.Now()
+		site.fill(d, 1)
+		if took := time.Since(began); took < ReplicaLagMaxDefault || took > ReplicaLagMaxDefault+2*tickInterval {
+			t.Errorf("the record waited %s for a dead follower, want %s", took, ReplicaLagMaxDefault)
+		}
+	})
+}
+
+// A round that waits for a dead follower delays the batches of other partitions once, by roundWaitMax.
+func TestStalledRoundDelaysOthersOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 1, 2)
+		leader := site.leader(testPartition)
+		alone := site.addStream("alone", 1)
+		for n := 0; site.leader(alone) != leader; n++ {
+			alone = site.addStream("alone"+string(rune('a'+n)), 1)
+		}
+		time.Sleep(time.Second)
+		site.others(leader)[0].kill()
+		leader.m.Deliver([]*Append{{Partition: testPartition, Batch: (&fakeProducer{id: 1}).batch(t, 1), Acks: metadata.AcksAll, Done: func(*Append) {}}})
+		began, d := time.Now(), &fakeProducer{id: 2}
+		for range 10 {
+			if err := leader.deliver(d.batch(t, 1), alone); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began); took != roundWaitMax {
+			t.Errorf("10 batches of another partition took %s, want %s", took, roundWaitMax)
+		}
+	})
+}
