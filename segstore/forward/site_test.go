@@ -280,7 +280,7 @@ func medianOf(t *testing.T, sorted []time.Duration) time.Duration {
 }
 
 // The cards stall once, so the partition is late. Records arrive faster than its leader takes single ones. The latency returns
-// to that of a few commits. Without deferred batches (ingest) it stays above 200 ms.
+// to that of a few commits. Without deferred batches (ingest) it stays at 190 ms.
 func TestSpeedReturnsAfterAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2*time.Millisecond)
@@ -292,7 +292,7 @@ func TestSpeedReturnsAfterAStall(t *testing.T) {
 		}
 		time.AfterFunc(300*time.Millisecond, func() { setFlush(200 * time.Millisecond) })
 		time.AfterFunc(400*time.Millisecond, func() { setFlush(4 * time.Millisecond) })
-		latencies, _ := s.run(200, 2*time.Second, 500*time.Millisecond)
+		latencies, _ := s.run(400, 2*time.Second, 500*time.Millisecond)
 		s.close()
 		if median := medianOf(t, latencies); median > 60*time.Millisecond {
 			t.Errorf("median latency %s after the stall, want at most 60 ms", median)

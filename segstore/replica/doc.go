@@ -46,7 +46,8 @@
 //     leader, since followers learn it from the batches that they fetch.
 //   - [Manager] connects partitions with the journal, the other gateways and the
 //     quorum. It has one fetcher for each leader that it follows. The records of
-//     one answer are written in one commit.
+//     one answer are written in one commit. session.go keeps the requests short, and
+//     rounds.go is the leader's group commit.
 //   - succession.go requests another leader if a follower has more records, or if
 //     this gateway can't lead.
 //   - Manager.Mend fetches records that flash lost here from another replica:
