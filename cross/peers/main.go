@@ -34,7 +34,11 @@ func main() {
 }
 
 // selection has the tables, servers and cells to measure. An empty list selects all.
-type selection struct{ tables, servers, cells []string }
+type selection struct {
+	tables, servers, cells []string
+	cistern                string
+	partitions             int
+}
 
 func isSelected(list []string, name string) bool {
 	return len(list) == 0 || slices.Contains(list, name)
@@ -42,7 +46,7 @@ func isSelected(list []string, name string) bool {
 
 func run() error {
 	b := bench{}
-	flag.IntVar(&b.rounds, "rounds", 3, "measurements of each cell; the median is shown")
+	flag.IntVar(&b.rounds, "rounds", 1, "measurements of each cell; the median is shown")
 	flag.DurationVar(&b.duration, "each", 4*time.Second, "length of a measurement")
 	flag.DurationVar(&b.warmup, "warmup", time.Second, "load before each measurement")
 	flag.DurationVar(&b.idle, "idle", time.Minute, "length of a measurement with idle connections")
@@ -57,6 +61,8 @@ func run() error {
 	flag.Func("part", "comma-separated tables: single, idle, replicated (default: all)", list(&s.tables))
 	flag.Func("only", "comma-separated servers (default: all)", list(&s.servers))
 	flag.Func("cells", "comma-separated cells, like 1x1 or 16@100 (default: all)", list(&s.cells))
+	flag.StringVar(&s.cistern, "cistern", "", "the gateway's binary; nothing is compiled then")
+	flag.IntVar(&s.partitions, "partitions", 1, "partitions of a site")
 	dir := flag.String("dir", "../../build/peers-data", "folder for binaries and data, on the disk to test")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -47,11 +47,6 @@ data = %q
 [[mqtt.listener]]
 address = %q
 anonymous = true
-[[stream]]
-name = "mqtt"
-commit_window = "0s" # the other servers do not collect writes either
-[log]
-level = "warn"
 `, filepath.Join(dir, "data"), address)
 }
 

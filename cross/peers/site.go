@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	members        = 3
-	sitePartitions = 3 // each gateway leads one
+	members          = 3
+	streamPartitions = 1000 // at most; a stream can have 1,024
 )
 
 // freeAddress reserves a loopback address until this process ends. The kernel does not use its port for
@@ -27,11 +27,11 @@ func freeAddress() (string, error) {
 
 // cisternSite starts a site of three gateways. A PUBACK is sent when all in-sync replicas have the record, at
 // least two.
-func cisternSite(partitioner string) startFunc {
-	return func(binary, dir string) (*processes, error) { return startSite(binary, dir, partitioner) }
+func cisternSite(partitions int, partitioner string) startFunc {
+	return func(binary, dir string) (*processes, error) { return startSite(binary, dir, partitions, partitioner) }
 }
 
-func startSite(binary, dir, partitioner string) (*processes, error) {
+func startSite(binary, dir string, partitions int, partitioner string) (*processes, error) {
 	r := &processes{dir: dir}
 	key := filepath.Join(dir, "site.key")
 	if out, err := exec.Command(binary, "site", "init", "--key", key, "--operator-key", filepath.Join(dir, "operator.key")).CombinedOutput(); err != nil {
@@ -53,17 +53,17 @@ func startSite(binary, dir, partitioner string) (*processes, error) {
 		if err != nil {
 			return r, err
 		}
-		if err := r.add(address, binary, memberConfig(dir, i, address, gossip[:], listen, partitioner), "run", "--config"); err != nil {
+		if err := r.add(address, binary, memberConfig(dir, i, address, gossip[:], listen, partitions, partitioner), "run", "--config"); err != nil {
 			return r, err
 		}
 	}
-	r.awaitReady = func(ctx context.Context) error { return awaitSync(ctx, socket(dir, 0)) }
+	r.awaitReady = func(ctx context.Context) error { return awaitSync(ctx, socket(dir, 0), partitions) }
 	return r, nil
 }
 
 func socket(dir string, i int) string { return filepath.Join(dir, fmt.Sprintf("s%d", i+1)) }
 
-func memberConfig(dir string, i int, address string, gossip []string, listen, partitioner string) string {
+func memberConfig(dir string, i int, address string, gossip []string, listen string, partitions int, partitioner string) string {
 	return fmt.Sprintf(`[gateway]
 name = "gateway-%d"
 data = %q
@@ -78,37 +78,37 @@ gossip = %q
 listen = %q
 join = ["%s"]
 bootstrap_expect = %d
-profile = "wired"
-[[stream]]
-name = "mqtt"
-partitions = %d
-partitioner = %q
-replicas = %d
-min_insync = 2
-commit_window = "0s"
-[log]
-level = "warn"
-`, i+1, filepath.Join(dir, fmt.Sprintf("data%d", i+1)), address, socket(dir, i), filepath.Join(dir, "site.key"),
-		gossip[i], listen, strings.Join(gossip, `", "`), members, sitePartitions, partitioner, members)
+%s`, i+1, filepath.Join(dir, fmt.Sprintf("data%d", i+1)), address, socket(dir, i), filepath.Join(dir, "site.key"),
+		gossip[i], listen, strings.Join(gossip, `", "`), members, streams(partitions, partitioner))
+}
+
+// streams returns the configuration of streams that have this number of partitions together. All messages go to the first.
+func streams(partitions int, partitioner string) (config string) {
+	for name := "mqtt"; partitions > 0; name = fmt.Sprint("idle-", partitions) {
+		n := min(partitions, streamPartitions)
+		config += fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\npartitioner = %q\n", name, n, partitioner)
+		partitions -= n
+	}
+	return config
 }
 
 // awaitSync waits until all partitions have all replicas in sync and are led by their preferred leader.
-func awaitSync(ctx context.Context, socket string) error {
+func awaitSync(ctx context.Context, socket string, partitions int) error {
 	client := status.NewClient(socket)
 	for {
 		d, err := client.Status(ctx)
-		if err == nil && isInSync(d) {
+		if err == nil && isInSync(d, partitions) {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("replicas are not in sync, or partitions do not have their preferred leader: %w", ctx.Err())
-		case <-time.After(10 * time.Millisecond):
+		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-func isInSync(d *status.Document) bool {
+func isInSync(d *status.Document, partitions int) bool {
 	n := 0
 	for _, s := range d.Streams {
 		for i := range s.Partitions {
@@ -119,7 +119,7 @@ func isInSync(d *status.Document) bool {
 			n++
 		}
 	}
-	return n >= sitePartitions
+	return n >= partitions
 }
 
 // natsCluster starts a JetStream cluster of three servers. With sync_interval "always", a PUBACK means that

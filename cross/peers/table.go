@@ -51,18 +51,25 @@ const natsPackage = "github.com/nats-io/nats-server/v2"
 // missing.
 func tables(ctx context.Context, dir string, s selection) ([]table, error) {
 	var all []table
-	for _, t := range []table{singleTable(dir), idleTable(dir), replicatedTable(dir)} {
+	for _, t := range []table{singleTable(dir), idleTable(dir), replicatedTable(dir, s.partitions)} {
 		if isSelected(s.tables, t.name) {
 			all = append(all, t.selected(s))
 		}
 	}
-	if err := rig.Build(ctx, ".", dir, natsPackage); err != nil {
-		return nil, err
-	}
-	if err := rig.Build(ctx, "../..", dir, "cistern/agent/cistern"); err != nil {
-		return nil, err
+	if s.cistern == "" {
+		if err := rig.Build(ctx, ".", dir, natsPackage); err != nil {
+			return nil, err
+		}
+		if err := rig.Build(ctx, "../..", dir, "cistern/agent/cistern"); err != nil {
+			return nil, err
+		}
 	}
 	for _, t := range all {
+		for i := range t.servers {
+			if s.cistern != "" && filepath.Base(t.servers[i].binary) == "cistern" {
+				t.servers[i].binary = s.cistern
+			}
+		}
 		for _, s := range t.servers {
 			if _, err := exec.LookPath(s.binary); err != nil {
 				return nil, fmt.Errorf("%s is not installed (Debian: apt-get install mosquitto): %w", s.name, err)
@@ -119,19 +126,18 @@ func idleTable(dir string) table {
 	return t
 }
 
-func replicatedTable(dir string) table {
+func replicatedTable(dir string, partitions int) table {
 	return table{
 		name:  "replicated",
 		title: "Three servers, a replica on each, two of them synced before the PUBACK",
 		servers: []server{
-			{"cistern", filepath.Join(dir, "cistern"), cisternSite("key")},
-			{"cistern-gateway", filepath.Join(dir, "cistern"), cisternSite("gateway")},
+			{"cistern", filepath.Join(dir, "cistern"), cisternSite(partitions, "key")},
+			{"cistern-gateway", filepath.Join(dir, "cistern"), cisternSite(max(members, partitions), "gateway")},
 			{"nats-r3", filepath.Join(dir, "nats-server"), natsCluster},
 		},
 		rows:    []row{{1, 1, 0}, {1, 32, 0}, {16, 1, 0}, {16, 32, 0}, {128, 1, 0}, {128, 32, 0}},
 		columns: []column{rate, ratio, p50, p99, cpu, device, rss},
 		remark: "CPU is the sum of the three processes, RSS that of the largest. Device bytes are per payload byte and replica,\n" +
 			"measured in a separate run on a loop device.",
-		wear: true,
 	}
 }
