@@ -55,7 +55,7 @@ func residentRow(ctx context.Context, p *plan, programs rig.Programs, bytes int6
 
 	row := []string{fmt.Sprint(bytes >> 20)}
 	publish := func(l load.Load) func(context.Context) error {
-		l.Address, l.Size, l.Duration = site.Gateway.Address, 256, each
+		l.Addresses, l.Size, l.Duration = []string{site.Gateway.Address}, 256, each
 		return func(ctx context.Context) error { _, err := load.Run(ctx, l); return err }
 	}
 	for _, step := range []func(context.Context) error{

@@ -51,6 +51,9 @@ func drainCPU(ctx context.Context, p *plan) error {
 		name := fmt.Sprintf("drain of batches of %.1f KiB, ", mean)
 		p.figure(name+"µs of CPU per KiB more than reading and sending", over, atMost(2))
 		p.figure(name+"records per CPU second relative to franz-go", perCPU(verbatim)/perCPU(franzGo), atLeast(5))
+		batches := fmt.Sprintf(" %s batches of %d records", size.codec, size.records)
+		p.comparison.Speed("verbatim"+batches, perCPU(verbatim), "franz-go", perCPU(franzGo))
+		p.comparison.Speed("merged"+batches, perCPU(merged), "franz-go", perCPU(franzGo))
 		t.row(fmt.Sprintf("%.1f KiB %s", mean, size.codec), fmt.Sprint(size.records), fmt.Sprintf("%.2f", perKiB(sendOnly)),
 			fmt.Sprintf("%.2f", perKiB(verbatim)), fmt.Sprintf("%.2f", over), fmt.Sprintf("%.1f", over*mean), fmt.Sprintf("%.1f", perKiB(merged)), fmt.Sprintf("%.1f", perKiB(franzGo)),
 			count(perCPU(verbatim)/1000), count(perCPU(merged)/1000), count(perCPU(franzGo)/1000),

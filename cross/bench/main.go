@@ -6,7 +6,8 @@
 // for each group of appends. It has no index, no partitions and no recovery.
 //
 // Compare only figures of the same run. The journal and the baseline take turns, each in its
-// own process, and the tables show the median of several rounds.
+// own process, and the tables show the median of several rounds. The last line names the
+// measurements in which the baseline was faster.
 //
 // Begin with the sections in this file.
 package main
@@ -25,6 +26,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"cistern/cross/rig"
 )
 
 // plan has the options of a run.
@@ -36,7 +39,9 @@ type plan struct {
 	duration time.Duration // of a measurement
 	quick    bool
 
-	figures []string // for the end of the output
+	// For the end of the output
+	figures    []string
+	comparison rig.Comparison
 }
 
 type section struct {
@@ -129,6 +134,7 @@ func run() error {
 	if len(p.figures) > 0 {
 		fmt.Fprintf(p.out, "\n%s\n", strings.Join(p.figures, "\n"))
 	}
+	fmt.Fprintf(p.out, "\n%s\n", &p.comparison)
 	return nil
 }
 

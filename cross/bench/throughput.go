@@ -80,12 +80,16 @@ func compare(ctx context.Context, p *plan, t table, s Setting) error {
 	}
 	ring, ours := median(results["ring"], Result.perSecond), median(results["segstore"], Result.perSecond)
 	ringTail, oursTail := median(results["ring"], p99).P99, median(results["segstore"], p99).P99
+	device := "disk"
 	if s.Card {
+		device = "card"
 		name := fmt.Sprintf("journal on a simulated card, %d × %d × %d B, ", s.Producers, s.Batch, s.Size)
 		p.figure(name+"records/s relative to the ring", ours.perSecond()/ring.perSecond(), atLeast(0.9))
 		p.figure(name+"p99 relative to the ring", oursTail.Seconds()/ringTail.Seconds(), atMost(1.3))
 	}
-	t.row(fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size),
+	shape := fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size)
+	p.comparison.Speed(device+" "+shape, ours.perSecond(), "ring", ring.perSecond())
+	t.row(shape,
 		count(ring.perSecond()), count(ours.perSecond()), ratio(ours.perSecond(), ring.perSecond()),
 		millis(ring.P50), millis(ours.P50), millis(ringTail), millis(oursTail), ratio(p99(Result{P99: oursTail}), p99(Result{P99: ringTail})),
 		count(float64(ring.Syncs)/ring.Elapsed.Seconds()), count(float64(ours.Syncs)/ours.Elapsed.Seconds()),

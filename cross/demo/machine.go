@@ -30,7 +30,7 @@ type part struct {
 // parts returns the parts that have readings on this machine.
 func parts() []part {
 	return slices.DeleteFunc([]part{
-		{"load", load}, {"memory", memory}, {"cpu", processors}, {"disk", disks}, {"net", networks},
+		{"load", loadAverage}, {"memory", memory}, {"cpu", processors}, {"disk", disks}, {"net", networks},
 	}, func(p part) bool { return len(p.read()) == 0 })
 }
 
@@ -63,7 +63,7 @@ func (r reading) json(seq int64, at time.Time) []byte {
 	return append(b, '}')
 }
 
-func load() []reading {
+func loadAverage() []reading {
 	f := fields("/proc/loadavg")
 	if len(f) < 3 {
 		return nil

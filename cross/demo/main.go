@@ -3,7 +3,7 @@
 // Meanwhile the uplink is cut, and a gateway is killed and started again.
 //
 // At the end the demo prints a table with lost, duplicated and disordered messages. It exits
-// with status 1 if there are any.
+// with status 1 if there are any. Otherwise its last line compares the site's speed with that of the disk.
 package main
 
 import (
@@ -62,11 +62,18 @@ func run(ctx context.Context, s *screen) (ok bool, err error) {
 	if err != nil {
 		return false, cause(ctx, err)
 	}
-	s.table(result)
 	if !result.Good() {
+		s.table(result)
 		d.saveLogs()
+		return false, nil
 	}
-	return result.Good(), nil
+	comparison, err := d.compareSpeed(ctx, dir)
+	if err != nil {
+		return false, cause(ctx, err)
+	}
+	s.table(result)
+	s.note("%s", comparison)
+	return true, nil
 }
 
 // cause returns the error of ctx if it has ended, because that caused err.

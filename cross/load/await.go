@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"time"
 )
 
@@ -31,19 +30,9 @@ func AwaitConfirm(ctx context.Context, address string) error {
 }
 
 func publishOne(address string) error {
-	conn, err := net.DialTimeout("tcp", address, awaitTimeout)
-	if err != nil {
-		return err
+	c, err := connectAndPublish(Login{}, address, "load-await", awaitTimeout, Records(0, 1, 128))
+	if err == nil {
+		c.conn.Close()
 	}
-	c, err := connect(conn, awaitTimeout, "load-await", awaitTopic, 1, Records(0, 1, 128))
-	if err != nil {
-		return err
-	}
-	defer c.conn.Close()
-	c.queue(1, time.Now())
-	if err := c.flush(); err != nil {
-		return err
-	}
-	_, err = c.acks(nil)
 	return err
 }

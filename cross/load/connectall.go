@@ -12,18 +12,27 @@ import (
 // each. It returns the sorted times until their PUBACKs, and the number of connections that were
 // refused or lost.
 func ConnectAll(address string, logins []Login) (took []time.Duration, refused int) {
+	clients, took, failed := connectAll(address, logins, len(logins))
+	closeAll(clients)
+	return took, len(failed)
+}
+
+// connectAll is ConnectAll with a limit for the clients that connect at a time. It leaves the connections open.
+func connectAll(address string, logins []Login, atOnce int) (clients []*client, took []time.Duration, failed []error) {
 	pool := Records(0, 1, 128)
 	began := time.Now()
 	var running sync.WaitGroup
 	var mu sync.Mutex
-	var clients []*client
+	slots := make(chan struct{}, atOnce)
 	for i, l := range logins {
+		slots <- struct{}{}
 		running.Go(func() {
-			c, err := connectAndPublish(l, address, fmt.Sprintf("storm-%d", i), pool)
+			c, err := connectAndPublish(l, address, fmt.Sprintf("storm-%d", i), connectTimeout, pool)
+			<-slots
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				refused++
+				failed = append(failed, err)
 				return
 			}
 			clients = append(clients, c)
@@ -31,22 +40,25 @@ func ConnectAll(address string, logins []Login) (took []time.Duration, refused i
 		})
 	}
 	running.Wait()
+	slices.Sort(took)
+	return clients, took, failed
+}
+
+func closeAll(clients []*client) {
 	for _, c := range clients {
 		c.conn.Close()
 	}
-	slices.Sort(took)
-	return took, refused
 }
 
 // connectTimeout is for each answer of the server.
 const connectTimeout = time.Minute
 
-func connectAndPublish(l Login, address, id string, pool [][]byte) (*client, error) {
-	conn, err := net.DialTimeout("tcp", address, connectTimeout)
+func connectAndPublish(l Login, address, id string, timeout time.Duration, pool [][]byte) (*client, error) {
+	conn, err := net.DialTimeout("tcp", address, timeout)
 	if err != nil {
 		return nil, err
 	}
-	c, err := connectAs(l, conn, connectTimeout, id, awaitTopic, 1, pool)
+	c, err := connectAs(l, conn, timeout, id, awaitTopic, 1, pool)
 	if err != nil {
 		return nil, err
 	}

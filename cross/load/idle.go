@@ -4,47 +4,31 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"time"
+
+	"cistern/gossip/retry"
 )
 
-// settleTime is the time between the last connection and the measurement.
-const settleTime = 10 * time.Second
+// idleAtOnce is the number of clients that connect at a time. It is Mosquitto's listen backlog.
+const idleAtOnce = 100
 
-// Idle connects clients that publish nothing and send only a PINGREQ per keep alive interval. It
-// calls atStartAndEnd at the beginning and at the end of duration.
-func Idle(ctx context.Context, address string, clients int, duration time.Duration, atStartAndEnd func()) error {
-	pool := Records(0, 1, 128)
-	connected := make([]*client, 0, clients)
-	defer func() {
-		for _, c := range connected {
-			c.conn.Close()
-		}
-	}()
-	for i := range clients {
-		conn, err := net.DialTimeout("tcp", address, answerTimeout)
-		if err != nil {
-			return err
-		}
-		c, err := connect(conn, answerTimeout, fmt.Sprintf("idle-%d", i), awaitTopic, 1, pool)
-		if err != nil {
-			return err
-		}
-		connected = append(connected, c)
+// Idle connects clients, publishes a message from each, and waits for the time settle. After that they send only a
+// PINGREQ per keep alive interval. It calls atStartAndEnd at the beginning and at the end of duration.
+func Idle(ctx context.Context, address string, clients int, settle, duration time.Duration, atStartAndEnd func()) error {
+	connected, _, failed := connectAll(address, make([]Login, clients), idleAtOnce)
+	defer closeAll(connected)
+	if len(failed) > 0 {
+		return fmt.Errorf("%d of %d clients could not connect: %w", len(failed), clients, failed[0])
 	}
-	select {
-	case <-time.After(settleTime):
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := retry.Sleep(ctx, settle); err != nil {
+		return err
 	}
 	from := time.Now()
 	atStartAndEnd()
 	for n := 0; time.Since(from) < duration; n++ {
 		due := from.Add(time.Duration(n) * keepAlive * time.Second / time.Duration(clients))
-		select {
-		case <-time.After(time.Until(due)):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := retry.Sleep(ctx, time.Until(due)); err != nil {
+			return err
 		}
 		if err := connected[n%clients].ping(); err != nil {
 			return err

@@ -62,7 +62,7 @@ func TestLatencyIsTimeUntilPuback(t *testing.T) {
 		const delay, window, clients = 2 * time.Millisecond, 200 * time.Millisecond, 2
 		calls := 0
 		r, err := Run(t.Context(), Load{
-			dial: broker(delay, false), Clients: clients, InFlight: 1, Size: 256,
+			Addresses: []string{"a"}, dial: broker(delay, false), Clients: clients, InFlight: 1, Size: 256,
 			Warmup: 20 * time.Millisecond, Duration: window,
 			AtStartAndEnd: func() { calls++ },
 		})
@@ -78,7 +78,7 @@ func TestLatencyIsTimeUntilPuback(t *testing.T) {
 
 func TestRateLimitsMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, err := Run(t.Context(), Load{dial: broker(0, false), Clients: 4, InFlight: 1, Size: 256, Rate: 100, Duration: 300 * time.Millisecond})
+		r, err := Run(t.Context(), Load{Addresses: []string{"a"}, dial: broker(0, false), Clients: 4, InFlight: 1, Size: 256, Rate: 100, Duration: 300 * time.Millisecond})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -88,9 +88,44 @@ func TestRateLimitsMessages(t *testing.T) {
 	})
 }
 
+// A server that can't keep up must not be credited with the rate that was asked for.
+func TestRateCountsOnlyConfirmedMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, err := Run(t.Context(), Load{Addresses: []string{"a"}, dial: broker(100*time.Millisecond, false),
+			Clients: 1, InFlight: 1, Size: 256, Rate: 100, Warmup: time.Second, Duration: time.Second})
+		if err != nil || r.PerSecond() != 10 {
+			t.Errorf("got %.0f messages/s, %v; want 10", r.PerSecond(), err)
+		}
+	})
+}
+
+func TestLastingComparesLastSixthWithFirst(t *testing.T) {
+	from := time.Now()
+	client := tally{from: from, until: from.Add(time.Minute)}
+	for _, second := range []time.Duration{-1, 0, 1, 2, 9, 10, 30, 49, 59, 60} {
+		client.add(from.Add(second*time.Second), time.Millisecond)
+	}
+	if r := sum([]tally{client, client}, time.Minute); r.Lasting() != 0.25 || r.Messages != 16 {
+		t.Errorf("got %.2f and %d messages, want 0.25 and 16", r.Lasting(), r.Messages)
+	}
+}
+
+func TestSingleClientUsesAllServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		delays := map[string]time.Duration{"leader": time.Millisecond, "follower": 3 * time.Millisecond}
+		r, err := Run(t.Context(), Load{
+			Addresses: []string{"leader", "follower"}, Clients: 1, InFlight: 1, Size: 256, Warmup: time.Second, Duration: time.Second,
+			dial: func(address string) (net.Conn, error) { return broker(delays[address], false)(address) },
+		})
+		if err != nil || r.PerSecond() != 500 {
+			t.Errorf("got %.0f messages/s, %v; want 500", r.PerSecond(), err)
+		}
+	})
+}
+
 func TestWrongPubackIsAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, err := Run(t.Context(), Load{dial: broker(0, true), Clients: 1, InFlight: 1, Size: 128, Duration: time.Second})
+		_, err := Run(t.Context(), Load{Addresses: []string{"a"}, dial: broker(0, true), Clients: 1, InFlight: 1, Size: 128, Duration: time.Second})
 		if err == nil {
 			t.Error("got no error for a PUBACK with an unknown packet id")
 		}

@@ -21,11 +21,14 @@ type Disk struct {
 }
 
 // NewDisk makes and mounts a disk. It needs root, mkfs.ext4 and loop devices.
-func NewDisk(size int64) (*Disk, error) {
+func NewDisk(size int64) (*Disk, error) { return NewDiskIn(ramDir(), size) }
+
+// NewDiskIn is NewDisk with the file of the loop device in dir.
+func NewDiskIn(dir string, size int64) (*Disk, error) {
 	if os.Geteuid() != 0 {
 		return nil, fmt.Errorf("a loop-mounted disk needs root; this is user %d", os.Geteuid())
 	}
-	backing, err := os.CreateTemp(ramDir(), "cistern-disk-*")
+	backing, err := os.CreateTemp(dir, "cistern-disk-*")
 	if err != nil {
 		return nil, err
 	}

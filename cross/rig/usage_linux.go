@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -14,35 +13,29 @@ import (
 
 // Usage is the processor time and memory of a process.
 type Usage struct {
-	CPU time.Duration // user and system, all threads
-	RSS int64         // resident memory in bytes
+	CPU     time.Duration // user and system, all threads
+	RSS     int64         // resident memory in bytes
+	PeakRSS int64         // highest RSS since the start
 }
 
-// clockTicks is the kernel's USER_HZ, 100 on every architecture Go runs on.
-const clockTicks = 100
-
-// Usage reads the process's numbers from /proc.
+// Usage returns the process's numbers. The processor time is that of the scheduler, in nanoseconds: the
+// ticks in /proc are too coarse for a process at rest.
 func (p *Process) Usage() (Usage, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.PID()))
+	const schedulerClock = 2 // CPUCLOCK_SCHED; the id is made as in clock_getcpuclockid(3)
+	var cpu unix.Timespec
+	if err := unix.ClockGettime(int32(^p.PID()<<3|schedulerClock), &cpu); err != nil {
+		return Usage{}, fmt.Errorf("processor time of process %d: %w", p.PID(), err)
+	}
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID()))
 	if err != nil {
 		return Usage{}, err
 	}
-	// The second field is the command in brackets, which may contain spaces.
-	_, rest, _ := strings.Cut(string(text), ") ")
-	fields := strings.Fields(rest)
-	if len(fields) < 22 {
-		return Usage{}, fmt.Errorf("/proc/%d/stat has %d fields after the command", p.PID(), len(fields))
+	bytesOf := func(field string) (kib int64) {
+		_, rest, _ := strings.Cut(string(text), field)
+		_, _ = fmt.Sscan(rest, &kib) // a process that has ended has no memory
+		return kib << 10
 	}
-	var n [3]int64
-	for i, field := range []int{11, 12, 21} { // utime, stime, rss in pages
-		if n[i], err = strconv.ParseInt(fields[field], 10, 64); err != nil {
-			return Usage{}, fmt.Errorf("/proc/%d/stat: %w", p.PID(), err)
-		}
-	}
-	return Usage{
-		CPU: time.Duration(n[0]+n[1]) * (time.Second / clockTicks),
-		RSS: n[2] * int64(os.Getpagesize()),
-	}, nil
+	return Usage{CPU: time.Duration(cpu.Nano()), RSS: bytesOf("\nVmRSS:"), PeakRSS: bytesOf("\nVmHWM:")}, nil
 }
 
 // DeviceOf returns the name of the block device with this folder. If the device is a
