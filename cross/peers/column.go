@@ -3,68 +3,82 @@ package main
 import (
 	"fmt"
 	"strings"
+	"time"
 )
 
-// column is a column of a table. text formats the value of a server's result. first is the result of Cistern,
-// the first server.
+// column is a column of a table. text formats the value of a server's result. first is the result of the
+// row's first server.
 type column struct {
 	head string
 	text func(r, first *result) string
 }
 
+// number returns a column with this number of decimal places. A negative value was not measured.
+func number(head string, places int, value func(*result) float64) column {
+	return column{head, func(r, _ *result) string {
+		if value(r) < 0 {
+			return "–"
+		}
+		return fmt.Sprintf("%.*f", places, value(r))
+	}}
+}
+
+const mib = 1 << 20
+
 var (
-	rate = column{"messages/s", func(r, _ *result) string { return fmt.Sprintf("%.0f", r.PerSecond()) }}
+	rate    = number("messages/s", 0, (*result).PerSecond)
+	lasting = number("last sixth ÷ first", 2, (*result).Lasting)
+	p50     = column{"p50 ms", func(r, _ *result) string { return millis(r.Percentile(50)) }}
+	p99     = column{"p99 ms", func(r, _ *result) string { return millis(r.Percentile(99)) }}
+	cpu     = number("CPU s per million", 1, func(r *result) float64 { return r.cpu() * 1e6 / float64(max(1, r.Messages)) })
+	core    = number("% of a core", 2, func(r *result) float64 { return 100 * r.cpu() / r.seconds() })
+	packets = number("packets/s", 1, (*result).packetsPerSecond)
+	start   = number("first PUBACK after start, s", 2, func(r *result) float64 { return r.startTime.Seconds() })
+
+	firstRSS = number("RSS MiB, 5 s after connecting", 0, func(r *result) float64 { return float64(r.before.RSS) / mib })
+	lastRSS  = number("RSS MiB at the end", 0, func(r *result) float64 { return float64(r.after.RSS) / mib })
+	peakRSS  = number("peak RSS MiB", 0, func(r *result) float64 { return float64(r.after.PeakRSS) / mib })
+
+	written = number("bytes written per payload byte and replica", 1, func(r *result) float64 {
+		if r.after.written < 0 {
+			return -1
+		}
+		return float64(r.after.written-r.before.written) / float64(max(1, r.Messages)*payloadBytes*members)
+	})
 
 	ratio = column{"cistern is", func(r, first *result) string {
-		if r == first || r.row.rate > 0 {
+		if r == first || first.server.program != cistern || first.err != nil || r.Messages == 0 || r.cell.rate > 0 {
 			return "–"
 		}
-		return fmt.Sprintf("%.2f ×", first.PerSecond()/max(r.PerSecond(), 1))
-	}}
-
-	p50 = column{"p50 ms", percentile(50)}
-	p99 = column{"p99 ms", percentile(99)}
-
-	cpu = column{"CPU s per M", func(r, _ *result) string {
-		return fmt.Sprintf("%.1f", r.cpu.Seconds()*1e6/r.messages())
-	}}
-	flushes = column{"flushes per 1,000", func(r, _ *result) string {
-		return fmt.Sprintf("%.1f", float64(r.flushes)*1000/r.messages())
-	}}
-	rss = column{"RSS MB", func(r, _ *result) string { return fmt.Sprintf("%.0f", float64(r.rss)/1e6) }}
-
-	perConnection = column{"KiB per connection", func(r, _ *result) string {
-		return fmt.Sprintf("%.1f", float64(r.rss)/1024/float64(r.row.clients))
-	}}
-	core = column{"% of a core", func(r, _ *result) string {
-		return fmt.Sprintf("%.2f", 100*r.cpu.Seconds()/r.Elapsed.Seconds())
-	}}
-
-	device = column{"device bytes", func(r, _ *result) string {
-		if r.device < 0 {
-			return "–"
-		}
-		return fmt.Sprintf("%.2f", r.device)
+		return fmt.Sprintf("%.2f ×", first.PerSecond()/r.PerSecond())
 	}}
 )
 
-// percentile formats a percentile of the latency, in milliseconds.
-func percentile(p int) func(r, _ *result) string {
-	return func(r, _ *result) string { return fmt.Sprintf("%.2f", r.Percentile(p).Seconds()*1000) }
-}
+func millis(d time.Duration) string { return fmt.Sprintf("%.2f", d.Seconds()*1000) }
 
 func (t table) printHeader() {
-	fmt.Printf("\n### %s\n\n| clients × in flight | server |", t.title)
+	fmt.Print("\n| clients × in flight | server |")
 	for _, c := range t.columns {
 		fmt.Printf(" %s |", c.head)
 	}
 	fmt.Printf("\n|---|---|%s\n", strings.Repeat("--:|", len(t.columns)))
 }
 
-func (t table) printRow(server string, r, first *result) {
-	fmt.Printf("| %s | %s |", r.row, server)
-	for _, c := range t.columns {
-		fmt.Printf(" %s |", c.text(r, first))
+func (t table) printRow(r, first *result) {
+	load := ""
+	if r == first {
+		load = r.cell.String() + " "
+	}
+	fmt.Printf("| %s| %s |", load, r.server.name)
+	for i, c := range t.columns {
+		switch {
+		case r.err == nil:
+			fmt.Printf(" %s |", c.text(r, first))
+		case i == 0:
+			fmt.Printf(" %s |", r.failure())
+		default:
+			fmt.Print(" |")
+		}
 	}
 	fmt.Println()
 }

@@ -2,7 +2,11 @@ module cistern/cross/peers
 
 go 1.26.0
 
-require cistern v0.0.0
+require (
+	cistern v0.0.0
+	github.com/hanwen/go-fuse/v2 v2.12.1
+	golang.org/x/sys v0.49.0
+)
 
 require (
 	github.com/VictoriaMetrics/metrics v1.35.1 // indirect
@@ -47,7 +51,6 @@ require (
 	golang.org/x/crypto v0.58.0 // indirect
 	golang.org/x/net v0.60.0 // indirect
 	golang.org/x/sync v0.24.0 // indirect
-	golang.org/x/sys v0.49.0 // indirect
 	golang.org/x/time v0.16.0 // indirect
 	periph.io/x/conn/v3 v3.7.2 // indirect
 	periph.io/x/host/v3 v3.8.5 // indirect

@@ -1,13 +1,9 @@
-// Command peers compares Cistern with other MQTT servers under the same load. It prints three tables:
+// Command peers compares Cistern with other MQTT servers under the same load. The gateway has its default
+// configuration, and each cell takes a minute. The output is the Markdown tables of docs/performance.md, and
+// a last line with all cells in which Cistern was behind. Begin with table.go.
 //
-//   - single: one server. The others are Mosquitto, and NATS with and without a sync of every write.
-//   - idle: 10,000 connections that only ping, with the same servers.
-//   - replicated: three servers with a replica each. A site of three gateways, with each partitioner, and a NATS cluster
-//     that syncs every write.
-//
-// A PUBACK does not mean the same on all servers. With a single server, Cistern and the syncing NATS have the
-// message on flash, Mosquitto and the other NATS only in memory. With three servers, two of them have it on
-// flash.
+// A PUBACK does not mean the same on all servers. Cistern and NATS have synced the message to flash. Mosquitto
+// confirms from memory.
 //
 // Run it in its own folder, or with make bench-peers. It is a separate module, so that Cistern does not
 // depend on nats-server.
@@ -15,77 +11,94 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
-	"os/signal"
 	"path/filepath"
-	"slices"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
+
+	"cistern/cross/build"
+	"cistern/cross/rig"
 )
 
-func main() {
-	if err := run(); err != nil {
-		fmt.Fprintln(os.Stderr, "peers:", err)
-		os.Exit(1)
-	}
-}
+func main() { build.Command("peers", run) }
 
-// selection has the tables, servers and cells to measure. An empty list selects all.
-type selection struct {
-	tables, servers, cells []string
-	cistern                string
-	partitions             int
-}
-
-func isSelected(list []string, name string) bool {
-	return len(list) == 0 || slices.Contains(list, name)
-}
-
-func run() error {
-	b := bench{}
-	flag.IntVar(&b.rounds, "rounds", 1, "measurements of each cell; the median is shown")
-	flag.DurationVar(&b.duration, "each", 4*time.Second, "length of a measurement")
-	flag.DurationVar(&b.warmup, "warmup", time.Second, "load before each measurement")
-	flag.DurationVar(&b.idle, "idle", time.Minute, "length of a measurement with idle connections")
-	quick := flag.Bool("quick", false, "one short round, to test that everything runs")
-	var s selection
-	list := func(into *[]string) func(string) error {
-		return func(s string) error {
-			*into = strings.FieldsFunc(s, func(r rune) bool { return r == ',' })
-			return nil
-		}
+func run(ctx context.Context, args []string) error {
+	if len(args) == 2 && args[0] == cardArgument {
+		return serveCard(args[1])
 	}
-	flag.Func("part", "comma-separated tables: single, idle, replicated (default: all)", list(&s.tables))
-	flag.Func("only", "comma-separated servers (default: all)", list(&s.servers))
-	flag.Func("cells", "comma-separated cells, like 1x1 or 16@100 (default: all)", list(&s.cells))
-	flag.StringVar(&s.cistern, "cistern", "", "the gateway's binary; nothing is compiled then")
-	flag.IntVar(&s.partitions, "partitions", 1, "partitions of a site")
-	dir := flag.String("dir", "../../build/peers-data", "folder for binaries and data, on the disk to test")
-	flag.Parse()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-
-	if *quick {
-		b.rounds, b.warmup, b.duration, b.idle = 1, 200*time.Millisecond, 500*time.Millisecond, time.Second
-	}
-	if b.rounds < 1 {
-		return fmt.Errorf("-rounds %d: want at least 1", b.rounds)
-	}
-	var err error
-	if b.dir, err = filepath.Abs(*dir); err != nil {
-		return err
-	}
-	all, err := tables(ctx, b.dir, s)
+	b, s, err := parseFlags()
 	if err != nil {
 		return err
 	}
+	all, err := s.apply(tables(s.partitions))
+	if err != nil {
+		return err
+	}
+	if err := b.findPrograms(ctx, all); err != nil {
+		return err
+	}
+	if err := raiseFileLimit(); err != nil {
+		return err
+	}
+	syncTime, err := rig.SyncTime(b.dir)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("%s, %s/%s, %s, %d processors, a disk that syncs in %s ms. Each cell takes %s. Messages are JSON of %d bytes, with QoS 1.\n",
+		time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU(), millis(syncTime), b.duration, payloadBytes)
 	for _, t := range all {
-		if err := b.run(ctx, t); err != nil {
-			return fmt.Errorf("%s: %w", t.name, err)
+		err = errors.Join(err, b.run(ctx, t))
+		if ctx.Err() != nil {
+			return ctx.Err()
 		}
 	}
-	return nil
+	fmt.Printf("\n%s\n", &b.comparison)
+	return err
+}
+
+func parseFlags() (b *bench, s selection, err error) {
+	b = &bench{programs: map[string]string{}}
+	list := func(into *[]string) func(string) error {
+		return func(s string) error {
+			*into = strings.Split(s, ",")
+			return nil
+		}
+	}
+	flag.DurationVar(&b.duration, "each", time.Minute, "length of a cell")
+	quick := flag.Bool("quick", false, "short cells, to test that everything runs")
+	flag.Func("part", "comma-separated tables: single, idle, site, partitions, rest, board (default: all)", list(&s.tables))
+	flag.Func("only", "comma-separated servers: cistern, cistern-gateway, mosquitto, nats (default: all)", list(&s.servers))
+	flag.Func("cells", "comma-separated loads that replace those of the tables with messages: 16x32 is 16 clients with\n"+
+		"32 messages in flight each, 1000@1 is 1,000 clients with 1 message a second each", list(&s.cells))
+	flag.IntVar(&s.partitions, "partitions", 2000, "partitions of the larger site in the table \"partitions\", 2,048 at most")
+	binary := flag.String("cistern", "", "the gateway's binary (default: compiled from this source tree)")
+	dir := flag.String("dir", "../../build/peers-data", "folder for binaries and data, on the disk to test")
+	flag.Parse()
+
+	b.warmup, b.settle = time.Second, 5*time.Second
+	if *quick {
+		b.warmup, b.settle, b.duration = 200*time.Millisecond, 200*time.Millisecond, 600*time.Millisecond
+	}
+	if *binary != "" {
+		b.programs[cistern] = *binary
+	}
+	if b.dir, err = filepath.Abs(*dir); err != nil {
+		return nil, s, err
+	}
+	return b, s, os.MkdirAll(b.dir, 0o755)
+}
+
+// raiseFileLimit lets Mosquitto accept 10,000 connections. Go raises the limit only for its own process,
+// unless the program sets it.
+func raiseFileLimit() error {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return err
+	}
+	return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit)
 }

@@ -2,111 +2,199 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
+	"time"
 
 	"cistern/cross/load"
 	"cistern/cross/rig"
 )
 
-// server is a server to measure. It has one or several processes.
+// Names of the programs
+const (
+	cistern   = "cistern"
+	nats      = "nats-server"
+	mosquitto = "mosquitto"
+)
+
+// server is a server to measure. It has one or several processes of a program.
 type server struct {
-	name   string
-	binary string
-	start  startFunc
+	name    string
+	program string
+	start   func(context.Context, *processes) error // returns when the server is ready
 }
 
-// startFunc starts the processes of a server, with their data below dir. It does not wait until they are ready.
-type startFunc func(binary, dir string) (*processes, error)
+// findPrograms fills in b.programs for the servers of the tables. It compiles Cistern and nats-server.
+func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
+	for _, t := range all {
+		for _, s := range t.rows[len(t.rows)-1].servers {
+			if b.programs[s.program] != "" {
+				continue
+			}
+			path := filepath.Join(b.dir, s.program)
+			switch s.program {
+			case cistern:
+				err = rig.Build(ctx, "../..", b.dir, "cistern/agent/cistern")
+			case nats:
+				err = rig.Build(ctx, ".", b.dir, "github.com/nats-io/nats-server/v2")
+			case mosquitto:
+				path, err = findMosquitto()
+			}
+			if err != nil {
+				return err
+			}
+			b.programs[s.program] = path
+		}
+	}
+	return nil
+}
+
+func findMosquitto() (string, error) {
+	for _, name := range []string{mosquitto, "/usr/sbin/mosquitto"} { // not in the PATH of all users
+		if path, err := exec.LookPath(name); err == nil {
+			return path, nil
+		}
+	}
+	return "", errors.New("mosquitto is not installed (Debian: apt-get install mosquitto); -only cistern,nats measures without it")
+}
+
+// machine is where servers run.
+type machine struct {
+	dir           string   // for their data
+	commandPrefix []string // see rig.Gateway
+	hasOwnNetwork bool     // all packets on the loopback interface are theirs
+}
 
 // processes are the running processes of a server.
 type processes struct {
-	dir       string
+	machine
+	binary    string
 	all       []*rig.Process
 	addresses []string // MQTT address of each process
-
-	// awaitReady waits until a cluster is complete. It may be nil.
-	awaitReady func(context.Context) error
+	oomKills  int64    // of the whole computer, before the start
 }
 
-// run starts a server and waits until each process has confirmed a message.
-func (s server) run(ctx context.Context, dir string) (*processes, error) {
-	dir, err := os.MkdirTemp(dir, "data-")
-	if err != nil {
-		return nil, err
-	}
-	r, err := s.start(s.binary, dir)
-	if err == nil {
-		err = r.await(ctx)
-	}
-	if err != nil {
-		err = fmt.Errorf("starting %s: %w\n%s", s.name, err, r.output())
-		r.stop()
-		_ = os.RemoveAll(dir)
-		return nil, err
-	}
-	return r, nil
+func newProcesses(on machine, binary string) (p *processes, err error) {
+	on.dir, err = os.MkdirTemp(on.dir, "data-")
+	return &processes{machine: on, binary: binary, oomKills: oomKills()}, err
 }
 
-func (r *processes) await(ctx context.Context) error {
+// add starts another process. config makes its configuration from its MQTT address and its data folder. The
+// name of that file becomes the last argument.
+func (p *processes) add(config func(address, data string) string, args ...string) error {
+	address, err := rig.FreeAddress()
+	if err != nil {
+		return err
+	}
+	data := p.data(len(p.all))
+	if err := os.WriteFile(data+".conf", []byte(config(address, data)), 0o644); err != nil {
+		return err
+	}
+	line := slices.Concat(p.commandPrefix, []string{p.binary}, args, []string{data + ".conf"})
+	process, err := rig.Start(nil, line[0], line[1:]...)
+	if err != nil {
+		return err
+	}
+	p.all, p.addresses = append(p.all, process), append(p.addresses, address)
+	return nil
+}
+
+func (p *processes) data(process int) string { return filepath.Join(p.dir, fmt.Sprint(process+1)) }
+
+// startTimeout is long enough for a cluster to form on a busy computer.
+const startTimeout = time.Minute
+
+// awaitConfirm waits until each process has confirmed a message.
+func (p *processes) awaitConfirm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	for i, p := range r.all {
-		ctx, cancel := context.WithCancelCause(ctx)
+	for _, process := range p.all {
 		go func() {
 			select {
-			case <-p.Exited():
-				cancel(fmt.Errorf("process %d ended at once", i))
+			case <-process.Exited():
+				cancel()
 			case <-ctx.Done():
 			}
 		}()
-		err := load.AwaitConfirm(ctx, r.addresses[i])
-		cancel(nil)
-		if err != nil {
+	}
+	for _, address := range p.addresses {
+		if err := load.AwaitConfirm(ctx, address); err != nil {
 			return err
 		}
 	}
-	if r.awaitReady != nil {
-		return r.awaitReady(ctx)
-	}
 	return nil
 }
 
-// add starts another process. Its configuration file becomes the last argument.
-func (r *processes) add(address, binary, config string, args ...string) error {
-	name := fmt.Sprintf("%s/%d.conf", r.dir, len(r.all)+1)
-	if err := os.WriteFile(name, []byte(config), 0o644); err != nil {
-		return err
+var errOutOfMemory = errors.New("killed: out of memory")
+
+// explain adds the end of each process's output to err, if err is not nil. It returns errOutOfMemory if the
+// kernel has killed a process meanwhile.
+func (p *processes) explain(err error) error {
+	if err == nil {
+		return nil
 	}
-	p, err := rig.Start(nil, binary, append(args, name)...)
-	if err != nil {
-		return err
+	if oomKills() > p.oomKills {
+		return errOutOfMemory
 	}
-	r.all, r.addresses = append(r.all, p), append(r.addresses, address)
-	return nil
+	for i, process := range p.all {
+		out := process.Output()
+		err = fmt.Errorf("%w\nprocess %d: %s", err, i+1, out[max(0, len(out)-2000):])
+	}
+	return err
 }
 
-// output returns the output of all processes.
-func (r *processes) output() string {
-	var b strings.Builder
-	if r == nil {
-		return ""
+// stop kills the processes and removes their data. It syncs, so that the disk is idle for the next cell.
+func (p *processes) stop() {
+	for _, process := range p.all {
+		process.Kill()
 	}
-	for i, p := range r.all {
-		if out := strings.TrimSpace(p.Output()); out != "" {
-			fmt.Fprintf(&b, "process %d:\n%s\n", i+1, out)
+	_ = os.RemoveAll(p.dir)
+	syscall.Sync()
+}
+
+// counters are the counters of a server and its machine at one time.
+type counters struct {
+	rig.Usage // CPU of all processes, memory of the largest
+	at        time.Time
+	written   int64 // bytes, by the disk; -1 if not counted
+	packets   int64 // -1 if not counted
+	err       error // a process has ended
+}
+
+func (p *processes) counters() counters {
+	c := counters{at: time.Now(), written: -1, packets: -1}
+	for _, process := range p.all {
+		u, err := process.Usage()
+		c.CPU += u.CPU
+		c.RSS, c.PeakRSS = max(c.RSS, u.RSS), max(c.PeakRSS, u.PeakRSS)
+		c.err = errors.Join(c.err, err)
+	}
+	if device, err := rig.DeviceOf(p.dir); err == nil {
+		if disk, err := rig.DeviceCounters(device); err == nil {
+			c.written = disk.BytesWritten
 		}
 	}
-	return b.String()
+	if p.hasOwnNetwork {
+		c.packets = readCounter(fmt.Sprintf("/proc/%d/net/dev", p.all[0].PID()), "lo:", 1)
+	}
+	return c
 }
 
-func (r *processes) stop() {
-	if r == nil {
-		return
+func oomKills() int64 { return readCounter("/proc/vmstat", "\noom_kill ", 0) }
+
+// readCounter returns a number that follows a label in a file, or -1. The first one has index 0.
+func readCounter(file, label string, index int) int64 {
+	text, _ := os.ReadFile(file)
+	_, rest, _ := strings.Cut(string(text), label)
+	n := int64(-1)
+	if fields := strings.Fields(rest); index < len(fields) {
+		_, _ = fmt.Sscan(fields[index], &n)
 	}
-	for _, p := range r.all {
-		p.Kill()
-	}
-	_ = os.RemoveAll(r.dir)
+	return n
 }

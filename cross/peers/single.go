@@ -1,57 +1,46 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"path/filepath"
-	"time"
-
-	"cistern/cross/rig"
 )
 
-// startTimeout is long enough for a cluster to form on a busy computer.
-const startTimeout = 60 * time.Second
+var (
+	singleCistern   = server{"cistern", cistern, single(cisternConfig, "run", "--config")}
+	singleNATS      = server{"nats", nats, single(natsConfig(1), "-c")}
+	singleMosquitto = server{"mosquitto", mosquitto, single(mosquittoConfig, "-c")}
+)
 
-// single returns a start function for a server of one process. config makes the text of its configuration file.
-func single(config func(address, dir string) string, args ...string) startFunc {
-	return func(binary, dir string) (*processes, error) {
-		r := &processes{dir: dir}
-		address, err := rig.FreeAddress()
-		if err != nil {
-			return r, err
+// single returns the start function of a server with one process.
+func single(config func(address, data string) string, args ...string) func(context.Context, *processes) error {
+	return func(ctx context.Context, p *processes) error {
+		if err := p.add(config, args...); err != nil {
+			return err
 		}
-		return r, r.add(address, binary, config(address, dir), args...)
+		return p.awaitConfirm(ctx)
 	}
 }
 
-var (
-	singleCistern   = single(cisternConfig, "run", "--config")
-	singleMosquitto = single(mosquittoConfig, "-c")
-)
-
-// singleNATS syncs its data at this interval, or with every write if it is "always".
-func singleNATS(interval string) startFunc {
-	return single(func(address, dir string) string {
-		host, port, _ := net.SplitHostPort(address)
-		return fmt.Sprintf(`server_name: bench
-listen: "127.0.0.1:-1"
-jetstream { store_dir: %q, sync_interval: %s }
-mqtt { host: %q, port: %s }
-`, filepath.Join(dir, "data"), interval, host, port)
-	}, "-c")
+// cisternConfig has no tuning. It ends in [gateway], so that a site can add the name.
+func cisternConfig(address, data string) string {
+	return fmt.Sprintf("[[mqtt.listener]]\naddress = %q\n[gateway]\ndata = %q\n", address, data)
 }
 
-func cisternConfig(address, dir string) string {
-	return fmt.Sprintf(`[gateway]
-data = %q
-[[mqtt.listener]]
-address = %q
-anonymous = true
-`, filepath.Join(dir, "data"), address)
+// natsConfig syncs every write.
+func natsConfig(replicas int) func(address, data string) string {
+	return func(address, data string) string {
+		return fmt.Sprintf(`server_name: bench-%s
+listen: "127.0.0.1:-1"
+jetstream { store_dir: %q, sync_interval: always }
+mqtt { listen: %q, stream_replicas: %d }
+`, filepath.Base(data), data, address, replicas)
+	}
 }
 
 // mosquittoConfig has the persistence settings of Debian's package: the state is saved every 30 minutes.
-func mosquittoConfig(address, dir string) string {
+func mosquittoConfig(address, data string) string {
 	host, port, _ := net.SplitHostPort(address)
-	return fmt.Sprintf("listener %s %s\nallow_anonymous true\npersistence true\npersistence_location %s/\n", port, host, dir)
+	return fmt.Sprintf("listener %s %s\nallow_anonymous true\npersistence true\npersistence_file %s.db\n", port, host, data)
 }

@@ -3,154 +3,112 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"cistern/agent/status"
-	"cistern/gossip/porttest"
+	"cistern/cross/rig"
+	"cistern/gossip/retry"
 )
 
 const (
-	members          = 3
-	streamPartitions = 1000 // at most; a stream can have 1,024
+	members             = 3
+	streamPartitionsMax = 1000 // a round number below metadata.PartitionsMax
 )
 
-// freeAddress reserves a loopback address until this process ends. The kernel does not use its port for
-// outgoing connections.
-func freeAddress() (string, error) {
-	port, _, err := porttest.Claim()
-	return fmt.Sprintf("127.0.0.1:%d", port), err
+func freeAddresses(n int) (all []string, err error) {
+	all = make([]string, n)
+	for i := 0; i < n && err == nil; i++ {
+		all[i], err = rig.FreeAddress()
+	}
+	return all, err
 }
 
-// cisternSite starts a site of three gateways. A PUBACK is sent when all in-sync replicas have the record, at
-// least two.
-func cisternSite(partitions int, partitioner string) startFunc {
-	return func(binary, dir string) (*processes, error) { return startSite(binary, dir, partitions, partitioner) }
-}
-
-func startSite(binary, dir string, partitions int, partitioner string) (*processes, error) {
-	r := &processes{dir: dir}
-	key := filepath.Join(dir, "site.key")
-	if out, err := exec.Command(binary, "site", "init", "--key", key, "--operator-key", filepath.Join(dir, "operator.key")).CombinedOutput(); err != nil {
-		return r, fmt.Errorf("cistern site init: %w: %s", err, out)
-	}
-	var gossip [members]string
-	for i := range gossip {
-		var err error
-		if gossip[i], err = freeAddress(); err != nil {
-			return r, err
-		}
-	}
-	for i := range members {
-		address, err := freeAddress()
+// cisternSite is a site of three gateways. With one partition and no partitioner it has the default stream.
+func cisternSite(name string, partitions int, partitioner string) server {
+	return server{name, cistern, func(ctx context.Context, p *processes) error {
+		key := filepath.Join(p.dir, "site.key")
+		out, err := exec.Command(p.binary, "site", "init", "--key", key, "--operator-key", filepath.Join(p.dir, "operator.key")).CombinedOutput()
 		if err != nil {
-			return r, err
+			return fmt.Errorf("cistern site init: %w: %s", err, out)
 		}
-		listen, err := freeAddress()
+		addresses, err := freeAddresses(2 * members)
 		if err != nil {
-			return r, err
+			return err
 		}
-		if err := r.add(address, binary, memberConfig(dir, i, address, gossip[:], listen, partitions, partitioner), "run", "--config"); err != nil {
-			return r, err
+		gossip, listen := addresses[:members], addresses[members:]
+		for i := range members {
+			more := fmt.Sprintf("name = \"gateway-%d\"\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [\"%s\"]\n%s",
+				i+1, key, gossip[i], listen[i], strings.Join(gossip, `", "`), streamsConfig(partitions, partitioner))
+			if err := p.add(func(address, data string) string { return cisternConfig(address, data) + more }, "run", "--config"); err != nil {
+				return err
+			}
 		}
+		if err := p.awaitConfirm(ctx); err != nil {
+			return err
+		}
+		return awaitSync(ctx, filepath.Join(p.data(0), "cistern.sock"), partitions)
+	}}
+}
+
+// streamsConfig declares streams that have this number of partitions together. All messages go to the first.
+func streamsConfig(partitions int, partitioner string) (config string) {
+	if partitions == 1 && partitioner == "" {
+		return ""
 	}
-	r.awaitReady = func(ctx context.Context) error { return awaitSync(ctx, socket(dir, 0), partitions) }
-	return r, nil
-}
-
-func socket(dir string, i int) string { return filepath.Join(dir, fmt.Sprintf("s%d", i+1)) }
-
-func memberConfig(dir string, i int, address string, gossip []string, listen string, partitions int, partitioner string) string {
-	return fmt.Sprintf(`[gateway]
-name = "gateway-%d"
-data = %q
-[[mqtt.listener]]
-address = %q
-anonymous = true
-[status]
-socket = %q
-[site]
-key_file = %q
-gossip = %q
-listen = %q
-join = ["%s"]
-bootstrap_expect = %d
-%s`, i+1, filepath.Join(dir, fmt.Sprintf("data%d", i+1)), address, socket(dir, i), filepath.Join(dir, "site.key"),
-		gossip[i], listen, strings.Join(gossip, `", "`), members, streams(partitions, partitioner))
-}
-
-// streams returns the configuration of streams that have this number of partitions together. All messages go to the first.
-func streams(partitions int, partitioner string) (config string) {
 	for name := "mqtt"; partitions > 0; name = fmt.Sprint("idle-", partitions) {
-		n := min(partitions, streamPartitions)
-		config += fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\npartitioner = %q\n", name, n, partitioner)
+		n := min(partitions, streamPartitionsMax)
 		partitions -= n
+		config += fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", name, n)
+		if partitioner != "" {
+			config += fmt.Sprintf("partitioner = %q\n", partitioner)
+		}
 	}
 	return config
 }
 
 // awaitSync waits until all partitions have all replicas in sync and are led by their preferred leader.
 func awaitSync(ctx context.Context, socket string, partitions int) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
 	client := status.NewClient(socket)
 	for {
 		d, err := client.Status(ctx)
-		if err == nil && isInSync(d, partitions) {
+		if err == nil && partitionsInSync(d) == partitions {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("replicas are not in sync, or partitions do not have their preferred leader: %w", ctx.Err())
-		case <-time.After(100 * time.Millisecond):
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return fmt.Errorf("replicas are not in sync, or partitions do not have their preferred leader: %w", err)
 		}
 	}
 }
 
-func isInSync(d *status.Document, partitions int) bool {
-	n := 0
+func partitionsInSync(d *status.Document) (n int) {
 	for _, s := range d.Streams {
 		for i := range s.Partitions {
-			p := &s.Partitions[i]
-			if len(p.ISR) < members || p.UnderReplicated || p.Leader == "" || p.Leader != p.Replicas[0] {
-				return false
+			if p := &s.Partitions[i]; len(p.ISR) == members && !p.UnderReplicated && p.Leader == p.Replicas[0] {
+				n++
 			}
-			n++
 		}
 	}
-	return n >= partitions
+	return n
 }
 
-// natsCluster starts a JetStream cluster of three servers. With sync_interval "always", a PUBACK means that
+// natsCluster is a JetStream cluster of three servers. With sync_interval "always", a PUBACK means that
 // two of them have synced the message in their raft log. There are no subscribers, so NATS does not store
 // messages outside of the raft log. This is a little less work than in normal use.
-func natsCluster(binary, dir string) (*processes, error) {
-	r := &processes{dir: dir}
-	var routes [members]string
-	for i := range routes {
-		address, err := freeAddress()
-		if err != nil {
-			return r, err
-		}
-		routes[i] = "nats://" + address
+var natsCluster = server{"nats", nats, func(ctx context.Context, p *processes) error {
+	routes, err := freeAddresses(members)
+	if err != nil {
+		return err
 	}
-	for i := range members {
-		address, err := freeAddress()
-		if err != nil {
-			return r, err
-		}
-		host, port, _ := net.SplitHostPort(address)
-		config := fmt.Sprintf(`server_name: bench-%d
-listen: "127.0.0.1:-1"
-jetstream { store_dir: %q, sync_interval: always }
-cluster { name: bench, listen: %q, routes: [%s] }
-mqtt { host: %q, port: %s, stream_replicas: %d }
-`, i+1, filepath.Join(dir, fmt.Sprintf("data%d", i+1)), strings.TrimPrefix(routes[i], "nats://"),
-			strings.Join(routes[:], ", "), host, port, members)
-		if err := r.add(address, binary, config, "-c"); err != nil {
-			return r, err
+	for _, route := range routes {
+		more := fmt.Sprintf("cluster { name: bench, listen: %q, routes: [nats://%s] }\n", route, strings.Join(routes, ", nats://"))
+		if err := p.add(func(address, data string) string { return natsConfig(members)(address, data) + more }, "-c"); err != nil {
+			return err
 		}
 	}
-	return r, nil
-}
+	return p.awaitConfirm(ctx)
+}}

@@ -1,143 +1,148 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"os/exec"
-	"path/filepath"
-
-	"cistern/cross/rig"
+	"slices"
 )
 
-// table is a table of results. Each row is a load, and is measured with each server.
+// table is a table of results. Each load of a row is measured with each server of the row.
 type table struct {
 	name    string
 	title   string
 	remark  string
-	servers []server
 	rows    []row
 	columns []column
-	wear    bool // also measure the bytes written to the device
+	isBoard bool // the servers run on the small board
 }
 
-// row is a load.
 type row struct {
+	cell    cell
+	servers []server
+}
+
+// cell is a load. Without clients the servers are at rest.
+type cell struct {
 	clients  int
-	inFlight int     // messages in flight per client; 0: the clients only ping
-	rate     float64 // messages per second of each client; 0: as fast as possible
+	inFlight int // messages in flight per client; 0: the clients only ping
+	rate     int // messages per second of each client; 0: as fast as possible
 }
 
-func (r row) String() string {
-	if r.inFlight == 0 && r.rate == 0 {
-		return fmt.Sprintf("%d idle", r.clients)
+func (c cell) String() string {
+	switch {
+	case c.clients == 0:
+		return "at rest"
+	case c.inFlight == 0:
+		return fmt.Sprintf("%d idle", c.clients)
+	case c.rate > 0:
+		return fmt.Sprintf("%d × %d/s", c.clients, c.rate)
 	}
-	if r.rate > 0 {
-		return fmt.Sprintf("%d × %.0f/s", r.clients, r.rate)
-	}
-	return fmt.Sprintf("%d × %d", r.clients, r.inFlight)
+	return fmt.Sprintf("%d × %d", c.clients, c.inFlight)
 }
 
-// cell returns the load's name on the command line.
-func (r row) cell() string {
-	if r.rate > 0 {
-		return fmt.Sprintf("%d@%.0f", r.clients, r.rate)
+// parseCell parses a load like 16x32 or 1000@1.
+func parseCell(text string) (cell, error) {
+	var clients, n int
+	var kind rune
+	_, err := fmt.Sscanf(text, "%d%c%d", &clients, &kind, &n)
+	switch {
+	case err != nil || clients < 1 || n < 1:
+	case kind == 'x':
+		return cell{clients, n, 0}, nil
+	case kind == '@':
+		return cell{clients, 1, n}, nil
 	}
-	return fmt.Sprintf("%dx%d", r.clients, r.inFlight)
+	return cell{}, fmt.Errorf("-cells %q: want a load like 16x32 or 1000@1", text)
 }
 
-const natsPackage = "github.com/nats-io/nats-server/v2"
+// tables returns the default run: 29 cells. partitions is the size of the site with many partitions.
+func tables(partitions int) []table {
+	rows := func(servers []server, cells ...cell) (all []row) {
+		for _, c := range cells {
+			all = append(all, row{c, servers})
+		}
+		return all
+	}
+	one, few, many := cell{1, 1, 0}, cell{16, 1, 0}, cell{128, 32, 0}
+	site, byGateway := cisternSite("cistern", 1, ""), cisternSite("cistern-gateway", members, "gateway")
+	return []table{{
+		name: "single", title: "One gateway",
+		remark:  "Cistern and NATS (`sync_interval: always`) sync each message before they confirm it. Mosquitto confirms from memory.",
+		rows:    rows([]server{singleCistern, singleNATS, singleMosquitto}, one, few, many),
+		columns: []column{rate, ratio, lasting, p50, p99, cpu, peakRSS},
+	}, {
+		name: "idle", title: "Connections that only ping",
+		remark:  "Keep alive is 60 s.",
+		rows:    rows([]server{singleCistern, singleMosquitto}, cell{clients: 10_000}),
+		columns: []column{firstRSS, lastRSS, peakRSS, core},
+	}, {
+		name: "site", title: "A site of three gateways",
+		remark: "Three replicas, beside NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
+			"The single client sends to each server in turn. CPU is the sum of the three processes, RSS that of the largest.\n" +
+			"Written bytes are counted by the disk, so they include those of other programs.",
+		rows:    slices.Concat(rows([]server{site, natsCluster}, one), rows([]server{site, byGateway, natsCluster}, few, many)),
+		columns: []column{rate, ratio, lasting, p50, p99, cpu, written, peakRSS},
+	}, {
+		name: "partitions", title: "A site with few and with many partitions",
+		remark:  fmt.Sprintf("Each client has one topic. Their stream has %d partitions at most, and idle streams have the rest.", streamPartitionsMax),
+		rows:    rows([]server{cisternSite("16 partitions", 16, ""), cisternSite(fmt.Sprint(partitions, " partitions"), partitions, "")}, few),
+		columns: []column{rate, lasting, p50, p99, cpu, peakRSS},
+	}, {
+		name: "rest", title: "A site at rest",
+		remark:  "Packets and CPU are the sums of the three processes, RSS is that of the largest. Counting packets needs root.",
+		rows:    rows([]server{site, natsCluster}, cell{}),
+		columns: []column{packets, core, lastRSS},
+	}, {
+		name: "board", title: "A small board", isBoard: true,
+		remark:  "Cistern syncs each message before it confirms it. Mosquitto confirms from memory.",
+		rows:    rows([]server{singleCistern, singleMosquitto}, few, many, cell{1000, 1, 1}),
+		columns: []column{rate, ratio, lasting, p50, p99, core, peakRSS, start},
+	}}
+}
 
-// tables returns the selected tables. It builds Cistern and nats-server, and returns an error if a server is
-// missing.
-func tables(ctx context.Context, dir string, s selection) ([]table, error) {
-	var all []table
-	for _, t := range []table{singleTable(dir), idleTable(dir), replicatedTable(dir, s.partitions)} {
-		if isSelected(s.tables, t.name) {
-			all = append(all, t.selected(s))
-		}
-	}
-	if s.cistern == "" {
-		if err := rig.Build(ctx, ".", dir, natsPackage); err != nil {
-			return nil, err
-		}
-		if err := rig.Build(ctx, "../..", dir, "cistern/agent/cistern"); err != nil {
-			return nil, err
-		}
-	}
+// selection has the tables, servers and cells to measure. An empty list selects the default.
+type selection struct {
+	tables, servers, cells []string
+	partitions             int
+}
+
+// apply returns the selected tables, with the selected rows and servers.
+func (s selection) apply(all []table) (selected []table, err error) {
 	for _, t := range all {
-		for i := range t.servers {
-			if s.cistern != "" && filepath.Base(t.servers[i].binary) == "cistern" {
-				t.servers[i].binary = s.cistern
+		if len(s.tables) > 0 && !slices.Contains(s.tables, t.name) {
+			continue
+		}
+		if t.rows, err = s.rows(t.rows); err != nil {
+			return nil, err
+		}
+		if len(t.rows) > 0 {
+			selected = append(selected, t)
+		}
+	}
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("-part %q and -only %q select nothing; -help lists the names", s.tables, s.servers)
+	}
+	return selected, nil
+}
+
+func (s selection) rows(all []row) ([]row, error) {
+	if last := all[len(all)-1]; len(s.cells) > 0 && last.cell.inFlight > 0 {
+		all = nil
+		for _, text := range s.cells {
+			c, err := parseCell(text)
+			if err != nil {
+				return nil, err
 			}
-		}
-		for _, s := range t.servers {
-			if _, err := exec.LookPath(s.binary); err != nil {
-				return nil, fmt.Errorf("%s is not installed (Debian: apt-get install mosquitto): %w", s.name, err)
-			}
+			all = append(all, row{c, last.servers})
 		}
 	}
-	return all, nil
-}
-
-// selected returns the table with the selected servers and rows.
-func (t table) selected(s selection) table {
-	servers, rows := t.servers, t.rows
-	t.servers, t.rows = nil, nil
-	for _, server := range servers {
-		if isSelected(s.servers, server.name) {
-			t.servers = append(t.servers, server)
+	var selected []row
+	for _, r := range all {
+		r.servers = slices.DeleteFunc(slices.Clone(r.servers), func(server server) bool {
+			return len(s.servers) > 0 && !slices.Contains(s.servers, server.name)
+		})
+		if len(r.servers) > 0 {
+			selected = append(selected, r)
 		}
 	}
-	for _, r := range rows {
-		if isSelected(s.cells, r.cell()) {
-			t.rows = append(t.rows, r)
-		}
-	}
-	return t
-}
-
-func singleTable(dir string) table {
-	nats := filepath.Join(dir, "nats-server")
-	mosquitto := "mosquitto"
-	if _, err := exec.LookPath(mosquitto); err != nil {
-		mosquitto = "/usr/sbin/mosquitto" // not in the PATH of all users
-	}
-	return table{
-		name:  "single",
-		title: "One server",
-		servers: []server{
-			{"cistern", filepath.Join(dir, "cistern"), singleCistern},
-			{"nats-always", nats, singleNATS("always")},
-			{"nats-default", nats, singleNATS("2m")},
-			{"mosquitto", mosquitto, singleMosquitto},
-		},
-		rows:    []row{{1, 1, 0}, {1, 32, 0}, {16, 1, 0}, {16, 32, 0}, {128, 32, 0}, {2000, 1, 0}, {16, 1, 100}},
-		columns: []column{rate, ratio, p50, p99, cpu, flushes, rss},
-		remark:  "Flushes include those of other programs that use the same disk.",
-	}
-}
-
-func idleTable(dir string) table {
-	t := singleTable(dir)
-	t.name, t.title = "idle", "Connections that only ping"
-	t.rows = []row{{clients: 10_000}}
-	t.columns = []column{perConnection, core}
-	t.remark = "Keep alive is 60 s. Memory is the increase of the resident memory."
-	return t
-}
-
-func replicatedTable(dir string, partitions int) table {
-	return table{
-		name:  "replicated",
-		title: "Three servers, a replica on each, two of them synced before the PUBACK",
-		servers: []server{
-			{"cistern", filepath.Join(dir, "cistern"), cisternSite(partitions, "key")},
-			{"cistern-gateway", filepath.Join(dir, "cistern"), cisternSite(max(members, partitions), "gateway")},
-			{"nats-r3", filepath.Join(dir, "nats-server"), natsCluster},
-		},
-		rows:    []row{{1, 1, 0}, {1, 32, 0}, {16, 1, 0}, {16, 32, 0}, {128, 1, 0}, {128, 32, 0}},
-		columns: []column{rate, ratio, p50, p99, cpu, device, rss},
-		remark: "CPU is the sum of the three processes, RSS that of the largest. Device bytes are per payload byte and replica,\n" +
-			"measured in a separate run on a loop device.",
-	}
+	return selected, nil
 }

@@ -1,0 +1,66 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+)
+
+// The card is ext4 on a loop device, whose file is in a FUSE file system. The loop device turns each flush
+// into an fsync of that file, which takes cardFlush. So every program gets a real file system and page cache,
+// and needs no change. Reads and writes are as fast as memory.
+const (
+	cardBytes = 2000 << 20 // fits an int of 32 bits
+	cardFlush = 4 * time.Millisecond
+
+	// cardArgument makes this program serve the FUSE file system. A process that served its own file
+	// system could not be killed while it waits for it.
+	cardArgument = "card"
+)
+
+// serveCard mounts the FUSE file system on dir, prints a line, and serves it until it is unmounted.
+func serveCard(dir string) error {
+	server, err := fs.Mount(dir, &cardFolder{}, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true}})
+	if err != nil {
+		return err
+	}
+	fmt.Println("mounted")
+	server.Wait()
+	return nil
+}
+
+type cardFolder struct{ fs.Inode }
+
+func (d *cardFolder) Create(ctx context.Context, _ string, _, _ uint32, _ *fuse.EntryOut) (*fs.Inode, fs.FileHandle, uint32, unix.Errno) {
+	data, err := unix.Mmap(-1, 0, cardBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
+	if err != nil {
+		return nil, nil, 0, fs.ToErrno(err)
+	}
+	file := &cardFile{MemRegularFile: fs.MemRegularFile{Data: data}}
+	return d.NewPersistentInode(ctx, file, fs.StableAttr{}), nil, fuse.FOPEN_DIRECT_IO, 0
+}
+
+// cardFile is a file in memory with a slow fsync.
+type cardFile struct{ fs.MemRegularFile }
+
+// Open bypasses the page cache, which would count as memory of the board.
+func (*cardFile) Open(context.Context, uint32) (fs.FileHandle, uint32, unix.Errno) {
+	return nil, fuse.FOPEN_DIRECT_IO, 0
+}
+
+// Allocate refuses to punch holes, which MemRegularFile would ignore.
+func (*cardFile) Allocate(context.Context, fs.FileHandle, uint64, uint64, uint32) unix.Errno {
+	return unix.EOPNOTSUPP
+}
+
+// Fsync sleeps in the kernel, because time.Sleep is up to a millisecond late.
+func (*cardFile) Fsync(context.Context, fs.FileHandle, uint32) unix.Errno {
+	left := unix.NsecToTimespec(int64(cardFlush))
+	for unix.Nanosleep(&left, &left) == unix.EINTR {
+	}
+	return 0
+}

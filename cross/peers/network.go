@@ -1,0 +1,41 @@
+package main
+
+import (
+	"fmt"
+	"runtime"
+
+	"golang.org/x/sys/unix"
+)
+
+// inOwnNetwork calls do in a new network namespace, which has only a loopback interface. The namespace
+// belongs to one thread: do has to start processes and open connections without other goroutines.
+// Without root, do runs in the computer's network.
+func inOwnNetwork(on machine, do func(machine) error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
+		on.hasOwnNetwork = unix.Unshare(unix.CLONE_NEWNET) == nil
+		if on.hasOwnNetwork {
+			if err := setLoopbackUp(); err != nil {
+				done <- fmt.Errorf("loopback interface of a new network namespace: %w", err)
+				return
+			}
+		}
+		done <- do(on)
+	}()
+	return <-done
+}
+
+func setLoopbackUp() error {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	request, err := unix.NewIfreq("lo")
+	if err != nil {
+		return err
+	}
+	request.SetUint16(unix.IFF_UP)
+	return unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, request)
+}
