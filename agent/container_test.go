@@ -24,6 +24,9 @@ func TestCgroupMemory(t *testing.T) {
 		{"0::/\n", "memory.max", "64\n", 64},
 		{"0::/docker/1\n", "memory.max", "64\n", 64},
 		{"4:memory:/docker/1\n", "memory/memory.limit_in_bytes", "64\n", 64},
+		{"0::/edge.slice/cistern.service\n", "edge.slice/memory.max", "64\n", 64},
+		{"5:cpu:/\n4:memory:/system.slice/cistern.service\n0::/\n", "memory/system.slice/cistern.service/memory.limit_in_bytes", "64\n", 64},
+		{"4:memory:/edge.slice/cistern.service\n", "memory/edge.slice/memory.limit_in_bytes", "64\n", 64},
 		{"0::/\n", "memory.max", "max\n", math.MaxUint64},
 	} {
 		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte(c.groups)}, "sys/fs/cgroup/" + c.file: {Data: []byte(c.limit)}}

@@ -103,17 +103,25 @@ func availableMemory() uint64 {
 	return total
 }
 
-// cgroupMemory returns the limit of this process's control group in bytes, or math.MaxUint64: systemd's MemoryMax, or the
-// limit of a container. A container may have only its own group mounted, of cgroup v2 or v1.
+// cgroupMemory returns the lowest limit of this process's control group and of the groups above it, in bytes, or
+// math.MaxUint64: systemd's MemoryMax, or the limit of a container. A container may have only its own group mounted, as the root.
 func cgroupMemory(root fs.FS) uint64 {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup")
-	_, group, _ := strings.Cut(string(groups), "0::")
-	group, _, _ = strings.Cut(group, "\n")
-	for _, file := range []string{group + "/memory.max", "memory.max", "memory/memory.limit_in_bytes"} {
-		text, _ := fs.ReadFile(root, path.Join("sys/fs/cgroup", file))
-		if n, err := strconv.ParseUint(string(bytes.TrimSpace(text)), 10, 64); err == nil {
-			return n
+	limit := uint64(math.MaxUint64)
+	for _, version := range []struct{ label, mount, file string }{
+		{"0::", "sys/fs/cgroup", "memory.max"},
+		{":memory:", "sys/fs/cgroup/memory", "memory.limit_in_bytes"},
+	} {
+		_, group, _ := strings.Cut(string(groups), version.label)
+		group, _, _ = strings.Cut(group, "\n")
+		dir := version.mount
+		for name := range strings.SplitSeq(group, "/") { // the first name is empty
+			dir = path.Join(dir, name)
+			text, _ := fs.ReadFile(root, path.Join(dir, version.file))
+			if n, err := strconv.ParseUint(string(bytes.TrimSpace(text)), 10, 64); err == nil {
+				limit = min(limit, n)
+			}
 		}
 	}
-	return math.MaxUint64
+	return limit
 }
