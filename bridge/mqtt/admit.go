@@ -116,6 +116,10 @@ func (b *budget) Await(n int) bool {
 	return true
 }
 
+// IsScarce reports whether half of the memory is in use. Without this limit, the read buffers of busy clients would take all
+// memory, and the next packet would end one of their connections.
+func (b *budget) IsScarce() bool { return b.s.memory.used.Load() >= b.s.memory.left()/2 }
+
 // Reserve reserves n bytes. It returns false if there is no memory.
 func (b *budget) Reserve(n int) bool {
 	c := (*conn)(b)

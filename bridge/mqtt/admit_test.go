@@ -137,6 +137,32 @@ func TestStalledMessagesFreeMemory(t *testing.T) {
 	})
 }
 
+// Busy clients get larger read buffers than their messages need. These must not take the memory that others need.
+func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes = 256 << 10 })
+		g.store.auto.Store(true)
+		const messages = 100
+		var burst []byte
+		for i := range messages {
+			p := packet.Publish{QoS: 1, PacketID: uint16(i + 1), Topic: []byte("a"), Payload: make([]byte, 256)}
+			burst = p.AppendTo(burst, packet.V5)
+		}
+		var all []*client
+		for i := range 64 { // their largest buffers would be four times the memory
+			c := g.connect(packet.V5, fmt.Sprint("busy-", i))
+			go c.nc.Write(burst)
+			for range messages {
+				c.expectAck(packet.TypePuback)
+			}
+			all = append(all, c)
+		}
+		for _, c := range all {
+			c.ping()
+		}
+	})
+}
+
 // The server may end a connection while its client logs in. The race detector checks the locks.
 func TestEndDuringLogin(t *testing.T) {
 	s := New(Config{Auth: anyUser{}, UserAsClientID: true})

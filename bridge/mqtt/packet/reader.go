@@ -29,6 +29,7 @@ type Budget interface {
 type Awaiter interface {
 	Budget
 	Await(bytes int) bool // like Reserve; false after a timeout
+	IsScarce() bool       // if true, Readers reserve only the memory that a packet needs
 }
 
 // Reader splits the bytes of a connection into packets. It is for one goroutine. After a timeout of
@@ -176,9 +177,12 @@ func (r *Reader) await(n int) bool {
 	return r.budget == nil || r.budget.Reserve(n)
 }
 
-// growEarly doubles the buffer after a read that has filled it, since more data is likely. Without
-// memory for that, the buffer stays as it is.
+// growEarly doubles the buffer after a read that has filled it, since more data is likely. If
+// memory is scarce, the buffer stays as it is.
 func (r *Reader) growEarly() {
+	if b, ok := r.budget.(Awaiter); ok && b.IsScarce() {
+		return
+	}
 	if r.budget == nil || r.budget.Reserve(len(r.buf)) {
 		r.resize(2 * len(r.buf))
 	}
