@@ -39,12 +39,9 @@ const idleTime = 3 * time.Second
 // drainedRow measures a gateway that drains this backlog, and returns the row of the table.
 func drainedRow(ctx context.Context, p *plan, programs rig.Programs, bytes int64) ([]string, error) {
 	s := filledStore{filepath.Join(p.dir, "agent"), bytes}
-	if err := os.RemoveAll(s.Dir); err != nil {
-		return nil, err
-	}
 	defer os.RemoveAll(s.Dir)
-	if _, err := inChild[filledStore, string](ctx, "fill", s); err == nil || ctx.Err() != nil {
-		return nil, fmt.Errorf("the child that fills the store was not killed: %v", ctx.Err())
+	if err := s.fill(ctx); err != nil {
+		return nil, err
 	}
 	broker, err := newStubBroker()
 	if err != nil {

@@ -20,6 +20,17 @@ type filledStore struct {
 	Bytes int64 // size of the backlog
 }
 
+// fill makes the store in an empty folder. The child that writes it ends with SIGKILL.
+func (s filledStore) fill(ctx context.Context) error {
+	if err := os.RemoveAll(s.Dir); err != nil {
+		return err
+	}
+	if _, err := inChild[filledStore, string](ctx, "fill", s); err == nil || ctx.Err() != nil {
+		return fmt.Errorf("the child that fills the store was not killed: %v", ctx.Err())
+	}
+	return nil
+}
+
 // storeSlack is free space in the store, so that it recycles no segment.
 const storeSlack = 64 << 20
 
@@ -44,11 +55,8 @@ func opening(ctx context.Context, p *plan) error {
 	}
 	for _, bytes := range sizes {
 		s := filledStore{filepath.Join(p.dir, "store"), bytes}
-		if err := os.RemoveAll(s.Dir); err != nil {
+		if err := s.fill(ctx); err != nil {
 			return err
-		}
-		if _, err := inChild[filledStore, string](ctx, "fill", s); err == nil || ctx.Err() != nil {
-			return fmt.Errorf("the child that fills the store was not killed: %v", ctx.Err())
 		}
 		dropCaches()
 		o, err := inChild[filledStore, Opening](ctx, "reopen", s)
