@@ -216,7 +216,7 @@ bench-drain: ## the drain: CPU per KiB, memory, a shaped link, bytes on the wire
 bench-kafka: ## a gateway beside Apache Kafka, for clients that read (Java, Maven)
 	@$(GO) build -o build/ ./cross/bench && build/bench -kafka $(ARGS)
 
-bench-peers: ## the gateway beside Mosquitto and NATS with the same load
+bench-peers: ## the default gateway beside Mosquitto and NATS, and on a small board (root); 32 minutes, ARGS=-help
 	@cd cross/peers && $(GO) build -o ../../build/bench-peers . && ../../build/bench-peers $(ARGS)
 
 lint: ## gofmt, vet and staticcheck

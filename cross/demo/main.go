@@ -68,10 +68,10 @@ func run(ctx context.Context, s *screen) (ok bool, err error) {
 		return false, nil
 	}
 	comparison, err := d.compareSpeed(ctx, dir)
+	s.table(result)
 	if err != nil {
 		return false, cause(ctx, err)
 	}
-	s.table(result)
 	s.note("%s", comparison)
 	return true, nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"cistern/cross/load"
@@ -60,7 +59,7 @@ func (b *bench) run(ctx context.Context, t table) (err error) {
 	if t.isBoard {
 		board, err := newBoard()
 		if err != nil {
-			fmt.Printf("Skipped: %v.\n", err)
+			fmt.Printf("--- SKIP: %v.\n", err) // as in go test, so that make verify notices it
 			return nil
 		}
 		defer board.close()
@@ -70,28 +69,36 @@ func (b *bench) run(ctx context.Context, t table) (err error) {
 	fmt.Println(t.remark)
 	t.printHeader()
 	for _, row := range t.rows {
-		var results []*result
-		for _, s := range row.servers {
-			r := &result{cell: row.cell, server: s}
-			if row.cell.clients == 0 {
-				r.err = inOwnNetwork(on, func(on machine) error { return b.measure(ctx, on, r) })
-			} else {
-				r.err = b.measure(ctx, on, r)
-			}
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			if r.err != nil && !errors.Is(r.err, errOutOfMemory) {
-				err = errors.Join(err, fmt.Errorf("%s, %s, %s: %w", t.name, r.cell, s.name, r.err))
-			}
-			results = append(results, r)
-			t.printRow(r, results[0])
+		if ctx.Err() != nil {
+			break
 		}
-		for _, ours := range results {
-			for _, peer := range results {
-				if ours.server.program == cistern && peer.server.program != cistern && peer.err == nil {
-					b.compare(t, ours, peer)
-				}
+		err = errors.Join(err, b.runRow(ctx, on, t, row))
+	}
+	return err
+}
+
+func (b *bench) runRow(ctx context.Context, on machine, t table, row row) (err error) {
+	var results []*result
+	for _, s := range row.servers {
+		r := &result{cell: row.cell, server: s}
+		if row.cell.clients == 0 {
+			r.err = inOwnNetwork(on, func(on machine) error { return b.measure(ctx, on, r) })
+		} else {
+			r.err = b.measure(ctx, on, r)
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if r.err != nil && !errors.Is(r.err, errOutOfMemory) {
+			err = errors.Join(err, fmt.Errorf("%s, %s, %s: %w", t.name, r.cell, s.name, r.err))
+		}
+		results = append(results, r)
+		t.printRow(r, results[0])
+	}
+	for _, ours := range results {
+		for _, peer := range results {
+			if ours.server.program == cistern && peer.server.program != cistern && peer.err == nil {
+				b.compare(t, ours, peer)
 			}
 		}
 	}
@@ -100,7 +107,10 @@ func (b *bench) run(ctx context.Context, t table) (err error) {
 
 // compare adds the figures that matter for a load to the comparison.
 func (b *bench) compare(t table, ours, peer *result) {
-	name := fmt.Sprint(t.name, " ", ours.cell, strings.ReplaceAll(strings.TrimPrefix(ours.server.name, cistern), "-", " by "))
+	name := fmt.Sprint(t.name, " ", ours.cell)
+	if ours.server.name != cistern {
+		name += " of " + ours.server.name
+	}
 	cost := func(kind string, value func(*result) float64) {
 		b.comparison.Cost(name, kind, value(ours), peer.server.name, value(peer))
 	}

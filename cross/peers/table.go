@@ -71,7 +71,7 @@ func tables(partitions int) []table {
 		columns: []column{rate, ratio, lasting, p50, p99, cpu, peakRSS},
 	}, {
 		name: "idle", title: "Connections that only ping",
-		remark:  "Keep alive is 60 s.",
+		remark:  "Each client publishes one message, and then pings once a minute.",
 		rows:    rows([]server{singleCistern, singleMosquitto}, cell{clients: 10_000}),
 		columns: []column{firstRSS, lastRSS, peakRSS, core},
 	}, {
