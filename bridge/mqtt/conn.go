@@ -22,34 +22,34 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// conn is the connection of one client.
+// conn is the connection of one client. Its size is most of the memory of an idle client, so small fields stand together.
 type conn struct {
-	s          *Server
-	net        net.Conn
-	socket     syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
-	isPlain    bool            // net is the TCP connection itself, without TLS or WebSocket
-	copies     int             // of the output while it is written, see copiesOf
-	anonymous  bool            // the listener needs no user name
-	ctx        context.Context
-	cancel     context.CancelFunc
-	idReleased chan struct{}        // closed when c accepts no more messages, see releaseID
-	ended      atomic.Bool          // set with the mutex held, see end
-	isClosing  atomic.Bool          // the client is being disconnected, see Server.DisconnectClients
-	isStalled  atomic.Bool          // see numbered.Withdraws
-	isRevoked  atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
-	successor  atomic.Pointer[conn] // the connection that took over the client id
+	s         *Server
+	net       net.Conn
+	socket    syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
+	copies    int             // of the output while it is written, see copiesOf
+	isPlain   bool            // net is the TCP connection itself, without TLS or WebSocket
+	anonymous bool            // the listener needs no user name
+	ended     atomic.Bool     // set with the mutex held, see end
+	isClosing atomic.Bool     // the client is being disconnected, see Server.DisconnectClients
+	isStalled atomic.Bool     // see numbered.Withdraws
+	isRevoked atomic.Bool     // the login is no longer valid, or the client was forgotten: its will is dropped
+	ctx       context.Context
+	cancel    context.CancelFunc
+	released  chan struct{}        // see idReleased; guarded by Server.mu
+	successor atomic.Pointer[conn] // the connection that took over the client id
 
 	keepsIDUntil atomic.Int64 // in ns since Server.began; 0 unless c has taken its id from an open connection, see keepID
 
 	// Known after CONNECT, then constant.
 	version   packet.Version
 	isBridge  bool   // a Mosquitto bridge with MQTT 3.1 or 3.1.1
+	certified bool   // user is from the certificate
+	isNew     bool   // the client asked for a new session
 	notice    string // the topic on which a Mosquitto bridge reports its state, else ""
 	client    string
 	user      string        // as the client sent it, or from its certificate
-	certified bool          // user is from the certificate
 	rights    Rights        // nil if the client may use every topic
-	isNew     bool          // the client asked for a new session
 	keepAlive time.Duration // 1.5 times the keep alive; 0 without one
 	router    *Router
 
@@ -62,7 +62,6 @@ type conn struct {
 	activity        activity
 	scratch         *scratch // nil while no packet is handled
 	aliases         []string // MQTT 5 topic aliases; index alias-1
-	expiry          uint32   // see session.Client; an MQTT 5 client may change it with its DISCONNECT
 	replacedAddress string   // of the connection from which c took over the client id
 	routed          destinations
 
@@ -71,44 +70,44 @@ type conn struct {
 
 	postponed []metadata.PartitionID // see postpone
 
-	aliasBytes int  // size of aliases, reserved from Server.memory
-	noLocal    bool // a subscription has No Local, so records need the client id
-	hasNoRoom  bool // the store had no room for the session that the client asked for
+	aliasBytes int    // size of aliases, reserved from Server.memory
+	expiry     uint32 // see session.Client; an MQTT 5 client may change it with its DISCONNECT
+	noLocal    bool   // a subscription has No Local, so records need the client id
+	hasNoRoom  bool   // the store had no room for the session that the client asked for
 
-	reader        *fanout.Reader                 // nil without subscriptions
-	subscriptions map[string]packet.Subscription // of reader, by filter; the zero Subscription if it could not be saved with the session
-	found         *session.State                 // the session from earlier connections while it is restored, or nil
+	reader  *fanout.Reader  // nil without subscriptions
+	unsaved map[string]bool // filters of subscriptions that could not be saved with the session
+	found   *session.State  // the session from earlier connections while it is restored, or nil
 
 	// mu guards the fields below.
 	mu           sync.Mutex
 	changed      sync.Cond // signalled when the window has room, output was written, or the connection has ended
 	awaitsAcks   bool      // serve waits for acks to leave, for instance for room in the window
+	flushDue     bool      // Complete has returned true, and Flush was not called yet
+	isPaused     bool      // deliveries wait for a SUBACK, or for the next connection
+	isRestored   bool      // the session is complete: see state
+	needsSession bool      // the client has asked for a session, and got none since it had no rights
+	silent       bool      // the client gets no DISCONNECT: it has no CONNACK yet, has left, or is unreachable
+	closed       bool      // no more output is written
+	reason       packet.Reason
+	why          string // explains reason
 	acks         AckQueue
-	flushDue     bool        // Complete has returned true, and Flush was not called yet
 	resendTimer  *time.Timer // ends the connection after a message was postponed; nil until then
 	retaining    int         // see expectRetained
 	incoming     incoming    // QoS 2 messages from the client
 	output       output
 	deliveries   *deliveries // nil without subscriptions
-	isPaused     bool        // deliveries wait for a SUBACK, or for the next connection
-	isRestored   bool        // the session is complete: see state
-	needsSession bool        // the client has asked for a session, and got none since it had no rights
 	clientLimits clientLimits
-	reason       packet.Reason
-	why          string // explains reason
-	silent       bool   // the client gets no DISCONNECT: it has no CONNACK yet, has left, or is unreachable
-	closed       bool   // no more output is written
 
 	pieceWrittenAt atomic.Int64 // when a piece of a large message was written, since Server.began; see noteProgress
 
-	descriptor int // guarded by idle.mu
-
 	// For the limits of connections and memory, see admit.go.
-	slot     *admission.Conn
-	isClient atomic.Bool  // the client has logged in, so its names are constant
-	holder   share.Holder // set before isClient
-	bytes    atomic.Int64 // reserved from Server.memory
-	grownAt  atomic.Int64 // Unix time in ns of the last increase of bytes
+	slot       *admission.Conn
+	descriptor int32        // guarded by idle.mu
+	isClient   atomic.Bool  // the client has logged in, so its names are constant
+	holder     share.Holder // set before isClient
+	bytes      atomic.Int64 // reserved from Server.memory
+	grownAt    atomic.Int64 // Unix time in ns of the last increase of bytes
 }
 
 // scratch is memory for the decoding of packets. Idle connections have none.
@@ -119,12 +118,12 @@ type scratch struct {
 }
 
 func newConn(s *Server, nc net.Conn, anonymous bool) *conn {
-	c := &conn{s: s, net: nc, anonymous: anonymous, idReleased: make(chan struct{}), silent: true}
+	c := &conn{s: s, net: nc, anonymous: anonymous, silent: true}
 	c.socket, c.isPlain = progress.Socket(nc)
 	c.copies = copiesOf(nc)
 	c.clock.handshakeEnd = time.Now().Add(s.limits.ConnectTime)
 	c.incoming.startAt(rand.Uint32())
-	c.ctx, c.cancel = context.WithCancel(s.connCtx)
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.mu
 	c.in = packet.NewReader((*source)(c), connectBytesMax, (*budget)(c))
 	c.activity.begin(time.Since(s.began))
@@ -140,7 +139,7 @@ func (c *conn) renewContext() {
 	defer c.mu.Unlock()
 	if !c.ended.Load() {
 		c.cancel()
-		c.ctx, c.cancel = context.WithCancel(c.s.connCtx)
+		c.ctx, c.cancel = context.WithCancel(context.Background())
 	}
 }
 
@@ -189,24 +188,25 @@ func (c *conn) killLocked(r packet.Reason, why string) {
 
 // readClock has the times from which the deadline of a read follows.
 type readClock struct {
-	lastRead     time.Time // when the last bytes were read, or reading began again after a wait
-	lastProgress time.Time // see noteProgress
-	largeAt      time.Time // when a piece of a large message was written; zero if noteProgress has seen that it has arrived
-	wasBehind    bool      // at the last call of noteProgress, many bytes were on their way to the client
-	packetSince  time.Time // time of the last progress of an incomplete packet; zero without such a packet
-	packetBytes  int       // bytes that were read since then
-	armed        time.Time // the deadline that is set, or zero
-	fired        bool      // the deadline has passed; reads fail until another one is set
-	handshakeEnd time.Time // deadline of the CONNECT; zero after it
-	idleAt       time.Time // c becomes idle if no bytes arrive before; zero if it can't
-	isOverdue    bool      // see checkOwner
+	lastRead     time.Time     // when the last bytes were read, or reading began again after a wait
+	lastProgress time.Duration // since Server.began, like largeAt; see noteProgress
+	largeAt      time.Duration // when a piece of a large message was written; 0 if noteProgress has seen that it has arrived
+	packetSince  time.Time     // time of the last progress of an incomplete packet; zero without such a packet
+	packetBytes  int           // bytes that were read since then
+	armed        time.Time     // the deadline that is set, or zero
+	handshakeEnd time.Time     // deadline of the CONNECT; zero after it
+	idleAt       time.Time     // c becomes idle if no bytes arrive before; zero if it can't
+	reads        uint8         // since the last pause, see busyReads
+	isOverdue    bool          // see checkOwner
+	wasBehind    bool          // at the last call of noteProgress, many bytes were on their way to the client
+	fired        bool          // the deadline has passed; reads fail until another one is set
 }
 
-// A connection becomes idle when no bytes have arrived for idleAfter. If its client sends less often than that, the connection
-// becomes idle at once.
+// A connection becomes idle as soon as its packets are handled. But after busyReads reads without a pause of idleAfter, it
+// keeps its goroutine and its buffer until such a pause. That takes 10 KiB, and saves a fifth of the time for each read.
 const (
-	idleAfter   = 10 * time.Second
-	shrinkAfter = time.Second // used instead if the read buffer has grown
+	idleAfter = 500 * time.Millisecond
+	busyReads = 16
 )
 
 // noteOverdue sets isOverdue if no bytes were read for longer than the keep alive, or while this gateway was away from its
@@ -219,13 +219,13 @@ func (c *conn) noteOverdue(now time.Time) {
 }
 
 // received is called when n bytes were read.
-func (k *readClock) received(now time.Time, n int, isGrown bool) {
-	switch {
-	case now.Sub(k.lastRead) >= idleAfter:
-		k.idleAt = now
-	case isGrown:
-		k.idleAt = now.Add(shrinkAfter)
-	default:
+func (k *readClock) received(now time.Time, n int) {
+	if now.Sub(k.lastRead) >= idleAfter {
+		k.reads = 0
+	}
+	k.reads = min(k.reads+1, busyReads)
+	k.idleAt = now
+	if k.reads == busyReads {
 		k.idleAt = now.Add(idleAfter)
 	}
 	k.lastRead = now
@@ -244,12 +244,16 @@ func (k *readClock) received(now time.Time, n int, isGrown bool) {
 func (c *conn) noteProgress(now time.Time) {
 	k, tcp := &c.clock, progress.Of(c.net)
 	if at := c.pieceWrittenAt.Swap(0); at != 0 {
-		k.largeAt = c.s.began.Add(time.Duration(at))
+		k.largeAt = time.Duration(at)
+	}
+	var largeAt time.Time
+	if k.largeAt != 0 {
+		largeAt = c.s.began.Add(k.largeAt)
 	}
 	if c.socket == nil {
-		tcp.SentAt = k.largeAt
+		tcp.SentAt = largeAt
 	}
-	sendsLarge, isBehind := k.largeAt.After(k.lastRead.Add(-c.s.limits.WriteTime)), tcp.Pending > pieceBytes
+	sendsLarge, isBehind := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTime)), tcp.Pending > pieceBytes
 	last := k.lastRead
 	if (sendsLarge || isBehind || k.wasBehind) && tcp.SentAt.After(last) {
 		last = tcp.SentAt
@@ -261,15 +265,15 @@ func (c *conn) noteProgress(now time.Time) {
 		last = last.Add(max(0, min(c.s.limits.WriteTime-c.keepAlive, now.Sub(last))))
 	}
 	if tcp.Pending == 0 {
-		k.largeAt = time.Time{}
+		k.largeAt = 0
 	}
-	k.lastProgress, k.wasBehind = last, isBehind
+	k.lastProgress, k.wasBehind = last.Sub(c.s.began), isBehind
 }
 
 // keepAliveEnd returns the time at which the client counts as gone, if it has a keep alive.
 func (c *conn) keepAliveEnd() time.Time {
-	if k := &c.clock; k.lastProgress.After(k.lastRead) {
-		return k.lastProgress.Add(c.keepAlive)
+	if k := &c.clock; k.lastProgress > max(0, k.lastRead.Sub(c.s.began)) {
+		return c.s.began.Add(k.lastProgress + c.keepAlive)
 	}
 	return c.clock.lastRead.Add(c.keepAlive)
 }
@@ -304,7 +308,7 @@ func (s *source) Read(p []byte) (int, error) {
 		c.s.count.bytesIn.Add(n)
 		now := time.Now()
 		c.noteOverdue(now)
-		k.received(now, n, c.in.Grown())
+		k.received(now, n)
 		return n, nil
 	}
 	if err == nil {

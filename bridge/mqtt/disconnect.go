@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"syscall"
-	"time"
 
 	"cistern/bridge/mqtt/packet"
 )
@@ -16,7 +15,6 @@ func (c *conn) findDisconnect(err error) error {
 	if !errors.Is(err, errEnded) || c.successor.Load() == nil || !c.isPlain {
 		return err
 	}
-	c.net.SetReadDeadline(time.Time{})
 	rest := packet.NewReader(io.MultiReader(c.in.Rest(), io.LimitReader((*unreadBytes)(c), unreadBytesMax)), c.s.limits.PacketBytes, nil)
 	for {
 		h, body, end := rest.Next()
@@ -41,10 +39,7 @@ type unreadBytes conn
 
 // Read implements io.Reader.
 func (u *unreadBytes) Read(p []byte) (n int, err error) {
-	failed := u.socket.Read(func(fd uintptr) bool {
-		n, err = syscall.Read(int(fd), p)
-		return true
-	})
+	failed := u.socket.Control(func(fd uintptr) { n, err = syscall.Read(int(fd), p) })
 	if failed != nil || err != nil || n <= 0 {
 		return 0, io.EOF
 	}

@@ -32,7 +32,7 @@
 // # Goroutines
 //
 //	accept      one for each listener; it continues after errors of Accept
-//	serve       one for each active connection: reads, decodes and appends
+//	workers     a few for all connections with new bytes: read, decode and append; one more for each busy or slow client
 //	idle        one for all idle connections: answers their pings
 //	writers     as many as processors, while there is output
 //	write       one for each client that reads slowly
@@ -51,7 +51,8 @@
 // # Limits
 //
 // [Limits] bounds the memory of each client. It also bounds the memory of all clients together for read buffers, delivery
-// queues, subscriptions and topic aliases. An idle connection has neither buffers nor a goroutine.
+// queues, subscriptions and topic aliases. An idle connection has neither buffers nor a goroutine, and the poller of the Go
+// runtime does not know it: see tcp.go.
 //
 // When all clients together reach a limit, the server closes a connection of the user that has the most. Connections
 // that have not logged in are counted by address: see admit.go.

@@ -84,7 +84,7 @@ func (i *idle) run() {
 	})
 }
 
-// resume starts a goroutine for each connection with bytes to read. It answers a PINGREQ itself, and the connection stays idle:
+// resume passes each connection with bytes to read to the workers. It answers a PINGREQ itself, and the connection stays idle:
 // with thousands of clients, a thread woken for each ping would use most of the processor time.
 func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 	for _, e := range events {
@@ -92,7 +92,7 @@ func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 		c := i.take(int(e.Fd))
 		i.mu.Unlock()
 		if c != nil && !(c.answerPing(s) && i.add(c, c.deadline())) {
-			c.s.serving.Go(c.serve)
+			c.s.workers.Go(c.serve)
 		}
 	}
 }
@@ -134,9 +134,9 @@ func (c *conn) isLate(now time.Time) bool {
 	}
 	c.noteOverdue(now)
 	k := &c.clock
-	k.lastRead, k.idleAt = now, now.Add(shrinkAfter)
+	k.lastRead, k.idleAt = now, now.Add(idleAfter)
 	if !k.handshakeEnd.IsZero() {
-		k.handshakeEnd = now.Add(shrinkAfter)
+		k.handshakeEnd = now.Add(time.Second)
 	}
 	return true
 }
@@ -162,6 +162,9 @@ func (i *idle) add(c *conn, deadline time.Time) (added bool) {
 	at := time.Duration(0)
 	if !deadline.IsZero() {
 		at = max(1, deadline.Sub(i.began))
+	}
+	if t := tcpOf(c.net); t != nil {
+		t.detach(i.fd)
 	}
 	// During Control the descriptor can't be closed, and so not be used for another connection.
 	err := c.socket.Control(func(descriptor uintptr) {
@@ -193,7 +196,7 @@ func (i *idle) put(fd int, e idleConn) {
 		i.conns = append(i.conns, idleConn{})
 	}
 	i.conns[fd] = e
-	e.conn.descriptor = fd
+	e.conn.descriptor = int32(fd)
 	i.schedule(e.deadline)
 }
 
@@ -211,17 +214,18 @@ func (i *idle) take(fd int) *conn {
 func (i *idle) remove(c *conn) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if c.descriptor >= len(i.conns) || i.conns[c.descriptor].conn != c {
+	fd := int(c.descriptor)
+	if fd >= len(i.conns) || i.conns[fd].conn != c {
 		return false
 	}
-	i.take(c.descriptor)
+	i.take(fd)
 	return true
 }
 
-// wake starts a goroutine for c if c is idle.
+// wake passes c to the workers if c is idle.
 func (i *idle) wake(c *conn) {
 	if i.remove(c) {
-		c.s.serving.Go(c.serve)
+		c.s.workers.Go(c.serve)
 	}
 }
 
@@ -239,7 +243,7 @@ func (i *idle) schedule(at time.Duration) {
 	}
 }
 
-// expire starts a goroutine for each connection that has reached its deadline.
+// expire passes each connection that has reached its deadline to the workers.
 func (i *idle) expire() {
 	now := time.Since(i.began)
 	var due []*conn
@@ -259,6 +263,6 @@ func (i *idle) expire() {
 	i.schedule(first)
 	i.mu.Unlock()
 	for _, c := range due {
-		c.s.serving.Go(c.serve)
+		c.s.workers.Go(c.serve)
 	}
 }

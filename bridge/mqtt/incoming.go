@@ -50,8 +50,8 @@ type incoming struct {
 	// Only the goroutine of serve uses these fields.
 	nextStarts  searchStarts // replaces searchStarts when all messages before the number nextFrom are answered
 	nextFrom    uint32
-	released    []uint16  // packet ids of unanswered PUBRELs
-	saveRetryAt time.Time // after an error, the session is not saved before this time
+	released    []uint16      // packet ids of unanswered PUBRELs
+	saveRetryAt time.Duration // since Server.began; after an error, the session is not saved before it
 }
 
 // exchange is a QoS 2 message that the client has not released.
@@ -176,13 +176,13 @@ func (c *conn) finishReleases() {
 // saveSession saves the session. If that fails, the connection continues. If this gateway then fails, a message may be stored
 // twice, or a new message with the content and packet id of an old one may be taken for a repetition.
 func (c *conn) saveSession() {
-	if time.Now().Before(c.incoming.saveRetryAt) {
+	if time.Since(c.s.began) < c.incoming.saveRetryAt {
 		return
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
 	defer cancel()
 	if err := c.s.sessions.Save(ctx, c.client, c.state); err != nil {
-		c.incoming.saveRetryAt = time.Now().Add(saveRetry)
+		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
 		c.s.limiter.Warn("mqtt: a session is not saved, so QoS 2 messages may be stored twice if this gateway fails", "client", c.client, "error", err)
 	}
 }

@@ -86,7 +86,7 @@ const (
 
 // accept accepts connections until the listener is closed. It continues after all errors: if there are no descriptors left,
 // there will be some when clients disconnect.
-func (s *Server) accept(l *listener) {
+func (s *Server) accept(ctx context.Context, l *listener) {
 	backoff := retry.Backoff{Min: acceptPauseMin, Max: acceptPauseMax}
 	for {
 		nc, err := l.Accept()
@@ -100,7 +100,7 @@ func (s *Server) accept(l *listener) {
 			s.count.acceptErrors.Inc()
 			s.connections.EndPending()
 			s.problems.add(Problem{Kind: DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
-			if backoff.Sleep(s.connCtx) != nil {
+			if backoff.Sleep(ctx) != nil {
 				return
 			}
 		}

@@ -93,7 +93,7 @@ func (s *Server) Forget(ctx context.Context, client string) error {
 		c.isRevoked.Store(true)
 		c.end(packet.AdministrativeAction, "the operator has run `cistern devices forget`")
 		select {
-		case <-c.idReleased:
+		case <-c.idReleased():
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -63,9 +63,7 @@ func (c *conn) refuseLoop(p *packet.Subscribe) error {
 		if url == "" {
 			continue
 		}
-		if _, isKnown := c.subscriptions[filter]; isKnown { // or the session would deliver after each CONNECT
-			c.reader.Unsubscribe(filter)
-			delete(c.subscriptions, filter)
+		if c.removeSubscription(filter) { // or the session would deliver after each CONNECT
 			c.saveSubscriptions()
 		}
 		why := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)

@@ -128,7 +128,7 @@ func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
 // needs no search for a route and no allocation.
 type destinations struct {
 	slots []destination
-	long  destination // of the last topic that is too long for the cache
+	long  *destination // of the last topic that is too long for the cache
 }
 
 const (
@@ -140,8 +140,8 @@ const (
 // find returns the destination for a topic. It is valid until the next call.
 func (c *destinations) find(topic []byte, router *Router, client string) *destination {
 	if len(topic) > destinationTopicMax {
-		c.long = router.resolve(string(topic), client)
-		return &c.long
+		c.long = new(router.resolve(string(topic), client))
+		return c.long
 	}
 	h := topicHash(topic)
 	if len(c.slots) == 0 {

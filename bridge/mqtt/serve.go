@@ -18,10 +18,10 @@ var (
 	errStopping = errors.New("the server stops, or disconnects its clients")
 	errLeft     = errors.New("the client has sent DISCONNECT")
 	errLeftWill = errors.New("the client has sent DISCONNECT with the will message")
-	errIdle     = errors.New("the connection is idle") // it continues in another goroutine, see idle
+	errIdle     = errors.New("the connection is idle") // it continues in another goroutine, see idle and queueSubscribe
 )
 
-// serve handles the packets of the client, in a goroutine of its own. It returns when the connection has ended or is
+// serve handles the packets of the client, on a worker. It returns when the connection has ended or is
 // idle. When more bytes arrive on an idle connection, serve is called again.
 func (c *conn) serve() {
 	c.clock.idleAt = time.Now().Add(idleAfter)
@@ -45,6 +45,11 @@ func (c *conn) serve() {
 		}
 		c.prepareRead()
 	}
+	c.receiveAndFinish()
+}
+
+// receiveAndFinish calls receive, and then finish unless c continues in another goroutine.
+func (c *conn) receiveAndFinish() {
 	if err := c.receive(); !errors.Is(err, errIdle) {
 		c.finish(err)
 	}
@@ -57,6 +62,10 @@ func (c *conn) receive() error {
 		if errors.Is(err, errIdle) {
 			return err
 		}
+		if err == nil && h.Type == packet.TypeSubscribe {
+			c.queueSubscribe(h, body)
+			return errIdle
+		}
 		if err == nil {
 			err = c.handle(h, body)
 		}
@@ -68,6 +77,27 @@ func (c *conn) receive() error {
 			c.prepareRead()
 		}
 	}
+}
+
+// subscribePause is workers.pause for SUBSCRIBEs.
+const subscribePause = 5 * time.Millisecond
+
+// queueSubscribe handles a SUBSCRIBE on other workers, and then serves c again. From now on c belongs to them. All
+// subscriptions need the lock of the fan-out, and after a power cut thousands of clients wait for it.
+func (c *conn) queueSubscribe(h packet.Header, body []byte) {
+	c.s.subscribing.Go(func() {
+		if err := c.handle(h, body); err != nil {
+			c.reportPacket(err, h, body)
+			c.s.workers.Go(func() { c.finish(err) })
+			return
+		}
+		c.s.workers.Go(func() {
+			if !c.in.Ready() {
+				c.prepareRead()
+			}
+			c.receiveAndFinish()
+		})
+	})
 }
 
 // finish ends the connection. err is the result of receive.
@@ -109,9 +139,8 @@ func hasLeft(nc net.Conn) bool {
 	if socket == nil {
 		return false
 	}
-	nc.SetReadDeadline(time.Time{})
 	left := false
-	socket.Read(func(fd uintptr) bool { // reads only bytes that have arrived
+	socket.Control(func(fd uintptr) { // reads only bytes that have arrived
 		b := make([]byte, 4<<10)
 		for range hasLeftBytesMax / len(b) {
 			if n, err := syscall.Read(int(fd), b); n <= 0 {
@@ -119,7 +148,6 @@ func hasLeft(nc net.Conn) bool {
 				break
 			}
 		}
-		return true
 	})
 	return left
 }
@@ -191,7 +219,7 @@ func (c *conn) freeScratch() {
 		c.scratch.mapper.Clear()
 		c.s.scratch.Put(c.scratch)
 		c.scratch = nil
-		c.routed.long = destination{}
+		c.routed.long = nil
 	}
 }
 

@@ -42,10 +42,8 @@ type Server struct {
 	scratch      sync.Pool        // *scratch
 	idle         idle
 	writers      writers
-
-	// connCtx is the context of all connections. It ends when the server has stopped, after the last acks.
-	connCtx     context.Context
-	cancelConns context.CancelFunc
+	workers      workers
+	subscribing  workers // see conn.queueSubscribe
 
 	mu         sync.Mutex
 	listeners  []*listener
@@ -86,6 +84,8 @@ func New(config Config) *Server {
 	lasting.limit.Thing = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
 	s.memory.queues.of, s.memory.large.of = s.memory, s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
+	s.workers.running = &s.serving
+	s.subscribing.running, s.subscribing.pause = &s.serving, subscribePause
 	s.scratch.New = func() any { return new(scratch) }
 	s.sessions = config.Sessions
 	if s.sessions == nil {
@@ -93,7 +93,6 @@ func New(config Config) *Server {
 	}
 	s.registry, _ = s.sessions.(session.Registry)
 	s.sysTopics = newSysTopics(s)
-	s.connCtx, s.cancelConns = context.WithCancel(context.Background())
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
 		Report: s.reportShortage, Flash: config.Flash, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, Logger: log})
 	return s
@@ -121,7 +120,7 @@ func (s *Server) Run(ctx context.Context) error {
 		go s.idle.run()
 	}
 	for _, l := range s.listeners {
-		accepting.Go(func() { s.accept(l) })
+		accepting.Go(func() { s.accept(ctx, l) })
 		s.log.Info("mqtt: listening", "address", l.Addr().String(), "anonymous", l.anonymous)
 	}
 	accepting.Go(func() { s.sysTopics.run(ctx) })
@@ -156,7 +155,6 @@ func (s *Server) stop() {
 	s.idle.close()
 	s.serving.Wait()
 	timer.Stop()
-	s.cancelConns()
 }
 
 // DisconnectClients disconnects all clients, since this gateway is about to be switched off. Each client gets the remaining acks
@@ -201,7 +199,7 @@ func (s *Server) claimID(ctx context.Context, c *conn) error {
 		}
 		c.takeOver(ctx, old)
 		select {
-		case <-old.idReleased:
+		case <-old.idReleased():
 		case <-ctx.Done():
 			return fmt.Errorf("mqtt: client %q: its other connection did not end in time: %w", c.client, ctx.Err())
 		}
@@ -218,7 +216,7 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 	if pause := time.Duration(old.keepsIDUntil.Load()) - time.Since(c.s.began); pause > 0 {
 		select {
 		case <-time.After(pause):
-		case <-old.idReleased: // its client has closed it
+		case <-old.idReleased(): // its client has closed it
 			return
 		case <-ctx.Done():
 			old.successor.CompareAndSwap(c, nil)
@@ -243,13 +241,28 @@ func (s *Server) releaseID(c *conn) {
 	if s.clients[c.client] == c {
 		delete(s.clients, c.client)
 	}
-	select {
-	case <-c.idReleased:
-	default:
-		close(c.idReleased)
+	if c.released != nil && c.released != closedChannel {
+		close(c.released)
 	}
+	c.released = closedChannel
 	s.mu.Unlock()
 }
+
+// idReleased returns a channel that is closed when c accepts no more messages. Few connections ever need one.
+func (c *conn) idReleased() <-chan struct{} {
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	if c.released == nil {
+		c.released = make(chan struct{})
+	}
+	return c.released
+}
+
+var closedChannel = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
 
 // listener is an open listener.
 type listener struct {

@@ -108,9 +108,8 @@ func (c *conn) restoreState(s *session.State) error {
 		if err := c.reader.Restore(sub, c.partitions(sub.Filter)); err != nil {
 			return err
 		}
-		c.subscriptions[sub.Filter] = sub
 		if s.IsUnsaved {
-			c.subscriptions[sub.Filter] = packet.Subscription{} // the next SUBSCRIBE saves it
+			c.noteUnsaved(sub.Filter)
 		}
 		c.noLocal = c.noLocal || sub.Options.NoLocal()
 	}
@@ -294,14 +293,14 @@ func (c *conn) saveSubscriptions() error {
 		return nil
 	}
 	timeout := subscribeTime
-	if time.Now().Before(c.incoming.saveRetryAt) { // a client may send hundreds of SUBSCRIBEs
+	if time.Since(c.s.began) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBEs
 		timeout = saveTime
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
 	err := c.s.sessions.Save(ctx, c.client, c.state)
 	if err != nil {
-		c.incoming.saveRetryAt = time.Now().Add(saveRetry)
+		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
 		c.s.limiter.Warn("mqtt: the subscriptions of a session are not saved", "client", c.client, "error", err)
 	}
 	return err

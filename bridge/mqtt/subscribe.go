@@ -35,13 +35,14 @@ func (c *conn) subscribe(body []byte) error {
 			options |= packet.BridgeOptions
 		}
 		sub := packet.Subscription{Filter: string(filter), Options: options, ID: id}
-		reason := packet.QuotaExceeded
+		reason, isSaved := packet.QuotaExceeded, false
 		if len(ack.Reasons) < c.s.limits.Subscriptions { // so that a packet with many filters does not take long
+			isSaved = c.reader != nil && c.reader.Find(sub.Filter) == sub && !c.unsaved[sub.Filter]
 			reason = c.subscribeOne(sub)
 		}
-		if !reason.Failed() && c.subscriptions[sub.Filter] != sub {
+		if !reason.Failed() && !isSaved {
 			changed[len(ack.Reasons)] = sub.Filter
-			c.subscriptions[sub.Filter] = sub
+			delete(c.unsaved, sub.Filter)
 		}
 		ack.Reasons = append(ack.Reasons, byte(reason))
 	}
@@ -50,7 +51,7 @@ func (c *conn) subscribe(body []byte) error {
 		why = "the subscription is valid for this connection, but can't be saved with the session now"
 		for i, filter := range changed {
 			ack.Reasons[i] = byte(packet.UnspecifiedError)
-			c.subscriptions[filter] = packet.Subscription{} // the next SUBSCRIBE saves it
+			c.noteUnsaved(filter)
 		}
 	}
 	c.answerAll(&ack, packet.TypeSuback, why)
@@ -117,7 +118,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 		return packet.ImplementationSpecificError
 	}
 	c.expectDeliveries(nil)
-	if _, isKnown := c.subscriptions[filter]; !isKnown && c.reader.Count() >= c.s.limits.Subscriptions {
+	if c.reader.Count() >= c.s.limits.Subscriptions && !c.reader.Has(filter) {
 		return packet.QuotaExceeded
 	}
 	switch err := c.reader.Subscribe(s, c.partitions(filter)); {
@@ -139,7 +140,7 @@ func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	if c.reader != nil {
 		return
 	}
-	c.reader, c.subscriptions = c.s.fanout.Join(c, c.client, positions), map[string]packet.Subscription{}
+	c.reader = c.s.fanout.Join(c, c.client, positions)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.deliveries = &deliveries{reader: c.reader, hasSession: c.expiry != 0}
@@ -155,9 +156,7 @@ func (c *conn) unsubscribe(body []byte) error {
 	changed := false
 	for filter := range p.Filters() {
 		reason := packet.NoSubscriptionExisted
-		if _, isKnown := c.subscriptions[string(filter)]; isKnown {
-			c.reader.Unsubscribe(string(filter))
-			delete(c.subscriptions, string(filter))
+		if c.removeSubscription(string(filter)) {
 			reason = packet.Success
 			changed = true
 		}
@@ -168,6 +167,20 @@ func (c *conn) unsubscribe(body []byte) error {
 	}
 	c.answerAll(&ack, packet.TypeUnsuback, "")
 	return nil
+}
+
+// removeSubscription removes the subscription with a filter, and returns false if there is none.
+func (c *conn) removeSubscription(filter string) bool {
+	delete(c.unsaved, filter)
+	return c.reader != nil && c.reader.Unsubscribe(filter)
+}
+
+// noteUnsaved makes the next SUBSCRIBE with this filter save the session.
+func (c *conn) noteUnsaved(filter string) {
+	if c.unsaved == nil {
+		c.unsaved = map[string]bool{}
+	}
+	c.unsaved[filter] = true
 }
 
 // answerAll queues a SUBACK or UNSUBACK.

@@ -17,6 +17,7 @@ import (
 
 // open adds TLS and WebSocket to a connection, if the listener uses them.
 func (l *listener) open(nc net.Conn) net.Conn {
+	nc = newTCPConn(nc)
 	limitUnsent(nc)
 	if l.certs != nil {
 		nc = &encrypted{Conn: tls.Server(nc, l.tls), certs: l.certs, peer: l.certs.NewPeer()}

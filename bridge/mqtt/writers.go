@@ -61,7 +61,7 @@ func (w *writers) run() {
 	}
 }
 
-// writeAtOnce writes as much as possible without waiting. If bytes remain, it starts a goroutine that writes them.
+// writeAtOnce writes as much as possible without waiting. If bytes remain, a worker writes them.
 func (c *conn) writeAtOnce(s *socketWriter) {
 	c.mu.Lock()
 	b := c.output.take()
@@ -74,7 +74,7 @@ func (c *conn) writeAtOnce(s *socketWriter) {
 		}
 		if n < b.size() {
 			sent := n // the closure would move n to the heap
-			c.s.serving.Go(func() { c.write(b, sent) })
+			c.s.workers.Go(func() { c.write(b, sent) })
 			return
 		}
 	}

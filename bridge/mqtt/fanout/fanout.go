@@ -108,7 +108,7 @@ func MissedCounter(set *metrics.Set) *metrics.Counter {
 type Fanout struct {
 	c        Config
 	limits   tailLimits
-	searches *share.Pool   // turns for Reader.search
+	searches searches
 	finds    chan struct{} // semaphore for Find
 
 	mu         sync.RWMutex
@@ -142,7 +142,6 @@ func New(c Config) *Fanout {
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, warned: map[metadata.PartitionID]time.Time{}, resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
-		searches:   share.NewPool("", 1, 0, nil),
 		shareLimit: share.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 

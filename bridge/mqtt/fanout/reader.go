@@ -20,7 +20,7 @@ type Reader struct {
 	holder share.Holder
 	shapes shapes
 
-	isSearching atomic.Bool // see search
+	isSearching atomic.Bool // see searches
 
 	// Guarded by Fanout.mu.
 	saved         map[metadata.PartitionID]int64 // positions of a session that was away; nil after Restored
@@ -323,10 +323,16 @@ func (r *Reader) Subscriptions() (all []packet.Subscription) {
 }
 
 // Has reports whether there is a subscription with this filter.
-func (r *Reader) Has(filter string) bool {
+func (r *Reader) Has(filter string) bool { return r.Find(filter).Filter != "" }
+
+// Find returns the subscription with this filter, or the zero Subscription.
+func (r *Reader) Find(filter string) packet.Subscription {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()
-	return r.find(filter) != nil
+	if sub := r.find(filter); sub != nil {
+		return sub.Subscription
+	}
+	return packet.Subscription{}
 }
 
 // Positions returns the offset in each partition from which the session needs records.

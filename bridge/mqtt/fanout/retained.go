@@ -1,14 +1,15 @@
 package fanout
 
 import (
-	"context"
 	"slices"
 	"sort"
+	"sync"
 	"time"
 
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/share"
 )
 
 const (
@@ -212,8 +213,7 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 		}
 		if hasWildcard(x.sub.Filter) {
 			r.isSearching.Store(true)
-			next := x
-			r.f.running.Go(func() { r.search(next) })
+			r.f.queueSearch(x)
 			break
 		}
 		x.lookUp()
@@ -222,15 +222,55 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 	return retainedTopics{}, false
 }
 
-// search is lookUp for a filter with wildcards, which may go through all retained messages. Holders take turns, and the
-// readers that only resume don't wait.
-func (r *Reader) search(x retainedTopics) {
-	turn, _ := r.f.searches.Acquire(context.Background(), r.holder, 1, nil) // fails only if the context ends
-	x.lookUp()
-	turn.Release()
-	r.keepRetained(x)
-	r.isSearching.Store(false)
-	r.Resume()
+// searches are the calls of lookUp for filters with wildcards, which may go through all retained messages. One goroutine
+// makes them, so the readers that only resume don't wait. Holders take turns.
+type searches struct {
+	mu      sync.Mutex
+	waiting map[share.Holder][]retainedTopics // nil while the goroutine does not run
+	turns   []share.Holder                    // those with waiting searches; the first one has its turn
+}
+
+// queueSearch finds the next topics of x, and then resumes its reader.
+func (f *Fanout) queueSearch(x retainedTopics) {
+	s, holder := &f.searches, x.sub.reader.holder
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.waiting == nil {
+		s.waiting = map[share.Holder][]retainedTopics{}
+		f.running.Go(s.run)
+	}
+	if len(s.waiting[holder]) == 0 {
+		s.turns = append(s.turns, holder)
+	}
+	s.waiting[holder] = append(s.waiting[holder], x)
+}
+
+func (s *searches) run() {
+	for x, ok := s.next(false); ok; x, ok = s.next(true) {
+		r := x.sub.reader
+		x.lookUp()
+		r.keepRetained(x)
+		r.isSearching.Store(false)
+		r.Resume()
+	}
+}
+
+// next returns the next search. If there is none, run has to end. isDone removes the former search, and ends its turn.
+func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if isDone {
+		holder := s.turns[0]
+		s.turns, s.waiting[holder] = s.turns[1:], s.waiting[holder][1:]
+		if len(s.waiting[holder]) > 0 {
+			s.turns = append(s.turns, holder)
+		}
+	}
+	if len(s.turns) == 0 {
+		s.waiting, s.turns = nil, nil
+		return x, false
+	}
+	return s.waiting[s.turns[0]][0], true
 }
 
 // lookUp finds the next topics.
@@ -256,6 +296,9 @@ func (r *Reader) keepRetained(x retainedTopics) {
 	r.retained[0] = x
 	if len(x.topics) == 0 && x.after == "" {
 		r.retained = slices.Delete(r.retained, 0, 1)
+	}
+	if len(r.retained) == 0 {
+		r.retained = nil
 	}
 	r.countTopics()
 }

@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -15,8 +16,13 @@ var ErrShapes = fmt.Errorf("its filters have wildcards in too many different pla
 // most one filter of each shape. So the shapes bound the time that a client's filters take for each record, during which
 // the subscribers of the partition wait.
 type shapes struct {
-	filters map[string]int // by shape
-	levels  int            // of all shapes
+	counts []shapeCount // a map would take ten times the memory for the usual single shape
+	levels int          // of all shapes
+}
+
+type shapeCount struct {
+	shape   string
+	filters int
 }
 
 func hasWildcard(filter string) bool { return strings.ContainsAny(filter, "+#") }
@@ -36,9 +42,13 @@ func shapeOf(filter string) string {
 	return string(shape)
 }
 
+func (s *shapes) index(shape string) int {
+	return slices.IndexFunc(s.counts, func(c shapeCount) bool { return c.shape == shape })
+}
+
 func (s *shapes) hasRoom(filter string) bool {
 	shape := shapeOf(filter)
-	return shape == "" || s.filters[shape] > 0 || s.levels+len(shape) <= shapeLevelsMax
+	return shape == "" || s.levels+len(shape) <= shapeLevelsMax || s.index(shape) >= 0
 }
 
 // add adds a filter with n = 1, and removes it with n = -1.
@@ -47,15 +57,15 @@ func (s *shapes) add(filter string, n int) {
 	if shape == "" {
 		return
 	}
-	if s.filters == nil {
-		s.filters = map[string]int{}
-	}
-	if s.filters[shape] == 0 {
+	i := s.index(shape)
+	if i < 0 {
+		i = len(s.counts)
+		s.counts = append(s.counts, shapeCount{shape: shape})
 		s.levels += len(shape)
 	}
-	s.filters[shape] += n
-	if s.filters[shape] == 0 {
+	s.counts[i].filters += n
+	if s.counts[i].filters == 0 {
+		s.counts = slices.Delete(s.counts, i, i+1)
 		s.levels -= len(shape)
-		delete(s.filters, shape)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 )
 
 // Sizes of a Reader's buffer. It starts small, since most connections of a gateway are idle, and
@@ -14,6 +15,9 @@ const (
 	bufferMin = 512
 	bufferMax = 16 << 10 // a larger buffer is only for larger packets
 )
+
+// smallBuffers has unused buffers of bufferMin bytes. A client that sends seldom needs one for each packet.
+var smallBuffers = sync.Pool{New: func() any { return new([bufferMin]byte) }}
 
 // ErrNoMemory is returned by Next when a packet needs more buffer than the
 // Reader's Budget grants.
@@ -189,20 +193,26 @@ func (r *Reader) growEarly() {
 }
 
 func (r *Reader) resize(next int) {
-	buf := make([]byte, next)
+	var buf []byte
+	if next == bufferMin {
+		buf = smallBuffers.Get().(*[bufferMin]byte)[:]
+	} else {
+		buf = make([]byte, next)
+	}
 	r.end = copy(buf, r.buf[r.start:r.end])
 	r.start = 0
 	r.buf = buf
 }
 
-// Grown reports whether the buffer is larger than at first.
-func (r *Reader) Grown() bool { return len(r.buf) > bufferMin }
-
 // Shrink releases the buffer if it is empty. The next read starts with a small one.
 func (r *Reader) Shrink() {
-	if r.start == r.end {
-		r.Close()
+	if r.start != r.end {
+		return
 	}
+	if len(r.buf) == bufferMin {
+		smallBuffers.Put((*[bufferMin]byte)(r.buf))
+	}
+	r.Close()
 }
 
 // Close releases the buffer, with its content.

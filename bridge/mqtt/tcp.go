@@ -1,0 +1,213 @@
+package mqtt
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// tcpConn is a TCP connection that only has a descriptor until a Read or Write has to wait. Then it passes the descriptor to
+// the poller of the Go runtime, until detach. A net.TCPConn is always known to that poller, which takes 800 bytes.
+type tcpConn struct {
+	remote netip.AddrPort
+	writes atomic.Int32 // calls of Write that use file
+
+	mu                sync.RWMutex // locked for reading while fd is used
+	fd                int          // -1 after Close
+	file              *os.File     // owns fd; nil while the poller does not know it
+	readEnd, writeEnd time.Time    // the deadlines
+}
+
+// newTCPConn returns a tcpConn and closes nc. If that is not possible, for instance without a free descriptor, it returns nc.
+func newTCPConn(nc net.Conn) net.Conn {
+	tcp, ok := nc.(*net.TCPConn)
+	if !ok {
+		return nc
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return nc
+	}
+	fd := -1
+	_ = raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
+	if fd < 0 || err != nil {
+		return nc
+	}
+	remote, _ := tcp.RemoteAddr().(*net.TCPAddr)
+	tcp.Close()
+	return &tcpConn{remote: remote.AddrPort(), fd: fd}
+}
+
+// tcpOf returns the tcpConn below TLS and WebSocket, or nil.
+func tcpOf(nc net.Conn) *tcpConn {
+	if upper, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		return tcpOf(upper.NetConn())
+	}
+	t, _ := nc.(*tcpConn)
+	return t
+}
+
+// attach returns the file with which a call can wait. After Close it returns nil, whose methods fail.
+func (t *tcpConn) attach() *os.File {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.file == nil && t.fd >= 0 {
+		t.file = os.NewFile(uintptr(t.fd), "tcp")
+		t.file.SetReadDeadline(t.readEnd)
+		t.file.SetWriteDeadline(t.writeEnd)
+	}
+	return t.file
+}
+
+// detach takes the connection from the poller, unless a Write waits. No Read may run. An os.File can't give up its descriptor,
+// so the connection gets a new one, and the old one is removed from the epoll instance.
+func (t *tcpConn) detach(epoll int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.file == nil || t.writes.Load() > 0 {
+		return
+	}
+	fd, err := unix.FcntlInt(uintptr(t.fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return
+	}
+	_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_DEL, t.fd, nil) // fails if the connection has not been idle yet
+	t.file.Close()
+	t.fd, t.file = fd, nil
+}
+
+// try makes a system call that does not wait, unless the poller has the connection. If the caller has to continue with the
+// file, try returns EAGAIN.
+func (t *tcpConn) try(call func(int, []byte) (int, error), b []byte, deadline *time.Time) (n int, file *os.File, err error) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	switch {
+	case t.fd < 0:
+		return 0, nil, net.ErrClosed
+	case t.file != nil:
+		return 0, t.file, unix.EAGAIN
+	case !deadline.IsZero() && time.Until(*deadline) <= 0:
+		return 0, nil, os.ErrDeadlineExceeded
+	}
+	n, err = call(t.fd, b)
+	return max(n, 0), nil, err
+}
+
+func (t *tcpConn) Read(b []byte) (int, error) {
+	n, file, err := t.try(unix.Read, b, &t.readEnd)
+	if err == unix.EAGAIN {
+		if file == nil {
+			file = t.attach()
+		}
+		n, err = file.Read(b)
+	}
+	if n == 0 && len(b) > 0 && (err == nil || err == io.EOF) {
+		return 0, io.EOF
+	}
+	return n, netError("read", err)
+}
+
+func (t *tcpConn) Write(b []byte) (int, error) {
+	t.writes.Add(1)
+	defer t.writes.Add(-1)
+	n, file, err := t.try(unix.Write, b, &t.writeEnd)
+	if err == unix.EAGAIN || err == nil && n < len(b) {
+		if file == nil {
+			file = t.attach()
+		}
+		sent := n
+		n, err = file.Write(b[sent:])
+		n += sent
+	}
+	return n, netError("write", err)
+}
+
+// netError returns err as the package net would, or nil.
+func netError(op string, err error) error {
+	if err == nil {
+		return nil
+	}
+	if ofFile, ok := err.(*os.PathError); ok {
+		err = ofFile.Err
+	}
+	if err == os.ErrClosed || err == os.ErrInvalid {
+		err = net.ErrClosed
+	}
+	return &net.OpError{Op: op, Net: "tcp", Err: err}
+}
+
+func (t *tcpConn) Close() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	fd, file := t.fd, t.file
+	t.fd, t.file = -1, nil
+	switch {
+	case fd < 0:
+		return net.ErrClosed
+	case file != nil:
+		return file.Close()
+	}
+	return unix.Close(fd)
+}
+
+// CloseWrite closes the sending side.
+func (t *tcpConn) CloseWrite() error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return unix.Shutdown(t.fd, unix.SHUT_WR)
+}
+
+func (t *tcpConn) SetDeadline(end time.Time) error {
+	return errors.Join(t.SetReadDeadline(end), t.SetWriteDeadline(end))
+}
+
+func (t *tcpConn) SetReadDeadline(end time.Time) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.readEnd = end
+	if t.file == nil {
+		return nil
+	}
+	return t.file.SetReadDeadline(end)
+}
+
+func (t *tcpConn) SetWriteDeadline(end time.Time) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.writeEnd = end
+	if t.file == nil {
+		return nil
+	}
+	return t.file.SetWriteDeadline(end)
+}
+
+func (t *tcpConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(t.remote) }
+
+// LocalAddr returns an empty address. The server does not need it.
+func (t *tcpConn) LocalAddr() net.Addr { return &net.TCPAddr{} }
+
+// SyscallConn implements syscall.Conn. Only Control is supported.
+func (t *tcpConn) SyscallConn() (syscall.RawConn, error) { return (*rawTCP)(t), nil }
+
+type rawTCP tcpConn
+
+func (t *rawTCP) Control(f func(fd uintptr)) error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if t.fd < 0 {
+		return net.ErrClosed
+	}
+	f(uintptr(t.fd))
+	return nil
+}
+
+func (*rawTCP) Read(func(uintptr) bool) error  { return errors.ErrUnsupported }
+func (*rawTCP) Write(func(uintptr) bool) error { return errors.ErrUnsupported }

@@ -1,0 +1,116 @@
+package mqtt
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+// A task does not wait for the blocked tasks before it, except for the pauses.
+func TestBlockedTasks(t *testing.T) {
+	const blocked = 50 * sparesMax
+	for _, pause := range []time.Duration{0, subscribePause} {
+		synctest.Test(t, func(t *testing.T) {
+			w := workers{running: new(sync.WaitGroup), pause: pause}
+			began, last := time.Now(), make(chan struct{})
+			for range blocked {
+				w.Go(func() { <-last })
+			}
+			w.Go(func() { close(last) })
+			w.running.Wait()
+			if took, most := time.Since(began), (blocked/sparesMax+1)*pause; took > most {
+				t.Errorf("pause %s: the last task began after %s, want at most %s", pause, took, most)
+			}
+		})
+	}
+}
+
+// Tasks that wait for one lock don't get a goroutine each.
+func TestContendingTasks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := workers{running: new(sync.WaitGroup), pause: subscribePause}
+		lock, most := make(chan struct{}, 1), 0
+		for range 100 * sparesMax {
+			w.Go(func() {
+				lock <- struct{}{}
+				time.Sleep(100 * time.Microsecond)
+				w.mu.Lock()
+				most = max(most, w.busy)
+				w.mu.Unlock()
+				<-lock
+			})
+			synctest.Wait()
+		}
+		w.running.Wait()
+		if most > 4*sparesMax {
+			t.Errorf("%d tasks at once, want at most %d", most, 4*sparesMax)
+		}
+	})
+}
+
+// goroutineCounter is an Appender that notes the largest number of goroutines.
+type goroutineCounter struct {
+	intervalAppender
+	most atomic.Int64
+}
+
+func (a *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+	a.most.Store(max(a.most.Load(), int64(runtime.NumGoroutine())))
+	return a.intervalAppender.Append(ctx, p, r, c, seq)
+}
+
+// All clients send at the same moment, several times. They need few goroutines, and afterwards the poller of the runtime knows
+// none of them. Clients that have sent half a packet delay no other.
+func TestAllSendAtOnce(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the system can't stop a thread that has a lock while others run
+	const n, slow = 400, 2 * sparesMax
+	counter := new(goroutineCounter)
+	g := start(t, func(c *setup) { c.Appender = counter })
+	for range slow {
+		g.dial(packet.V311).write([]byte{byte(packet.TypeConnect) << 4})
+	}
+	var clients []*client
+	for i := range n {
+		clients = append(clients, g.connect(packet.V311, fmt.Sprint("sensor-", i)))
+	}
+	isQuiet := func() bool { return g.idleCount() == n }
+	await.True(t, isQuiet, "idle connections")
+	before := runtime.NumGoroutine()
+	for range 3 {
+		g.idle.mu.Lock()
+		for _, c := range clients {
+			c.publish("a", 1, 1)
+		}
+		g.idle.mu.Unlock()
+		for _, c := range clients {
+			c.expectAck(packet.TypePuback)
+		}
+		await.True(t, isQuiet, "idle connections")
+	}
+	if more := int(counter.most.Load()) - before; more > n/2 {
+		t.Errorf("%d more goroutines for %d clients, want at most %d", more, n, n/2)
+	}
+	g.mu.Lock()
+	for id, c := range g.clients {
+		if _, file, _ := tcpOf(c.net).try(unix.Write, nil, new(time.Time)); file != nil {
+			t.Errorf("the poller knows the idle connection of %s", id)
+		}
+	}
+	g.mu.Unlock()
+	for _, c := range clients {
+		c.nc.Close()
+	}
+}
