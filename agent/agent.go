@@ -131,6 +131,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
 		"mqtt", a.mqttAddresses(), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
+	if a.config.Gateway.MemoryLimit > 0 {
+		unmapProgram()
+	}
 
 	var failure error
 	select {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"fmt"
 	"io/fs"
 	"math"
 	"os"
@@ -9,8 +10,11 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -28,10 +32,13 @@ type heapLimit struct {
 	bytes   uint64
 	growth  int // as last set
 	samples []metrics.Sample
+	quiet   *time.Timer // calls releaseIfQuiet
+
+	allocated atomic.Uint64 // allocatedBytes when quiet was set
 }
 
-// limitMemory adjusts the garbage collector to limit, after each collection. GOMEMLIMIT and GOGC in
-// the environment take precedence; 0 sets no limit.
+// limitMemory adjusts the garbage collector to limit after each collection, and frees memory after bursts. GOMEMLIMIT and
+// GOGC in the environment take precedence; 0 sets no limit.
 func limitMemory(limit int64) {
 	if limit <= 0 || os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
 		return
@@ -41,6 +48,7 @@ func limitMemory(limit int64) {
 		"/memory/classes/heap/released:bytes", "/memory/classes/heap/free:bytes", "/memory/classes/heap/objects:bytes"} {
 		h.samples = append(h.samples, metrics.Sample{Name: name})
 	}
+	h.quiet = time.AfterFunc(quietTime, h.releaseIfQuiet)
 	h.afterCollection()
 }
 
@@ -49,6 +57,7 @@ func (h *heapLimit) afterCollection() {
 	type garbage struct{ _ [32]byte }
 	runtime.AddCleanup(new(garbage), func(h *heapLimit) {
 		h.adjust()
+		h.awaitQuiet()
 		h.afterCollection()
 	}, h)
 }
@@ -63,6 +72,76 @@ func (h *heapLimit) adjust() {
 		h.growth = growth
 		debug.SetGCPercent(growth)
 	}
+}
+
+// Go keeps the memory of a burst for minutes if the process then allocates little: only a collection frees garbage and the
+// stacks of ended goroutines, and only allocations start one.
+const (
+	quietTime  = time.Second
+	quietBytes = 256 << 10 // a process is quiet if it allocates less in quietTime
+	unusedMin  = 2 << 20   // less is not worth a collection
+)
+
+// readMetric returns the value of a metric of the Go runtime.
+func readMetric(name string) uint64 {
+	sample := []metrics.Sample{{Name: name}}
+	metrics.Read(sample)
+	return sample[0].Value.Uint64()
+}
+
+func allocatedBytes() uint64 { return readMetric("/gc/heap/allocs:bytes") }
+
+func (h *heapLimit) awaitQuiet() {
+	h.allocated.Store(allocatedBytes())
+	h.quiet.Reset(quietTime)
+}
+
+// releaseIfQuiet returns unused memory to the system, if the process is above its limit and has become quiet.
+func (h *heapLimit) releaseIfQuiet() {
+	if allocatedBytes()-h.allocated.Load() >= quietBytes {
+		h.awaitQuiet()
+		return
+	}
+	total := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
+	heap := readMetric("/memory/classes/heap/objects:bytes") + readMetric("/memory/classes/heap/free:bytes")
+	unused := int64(heap) - int64(readMetric("/gc/heap/live:bytes"))
+	if total > h.bytes && unused >= unusedMin {
+		debug.FreeOSMemory()
+		unmapProgram()
+	}
+}
+
+// unmapProgram removes the pages of the program file from the resident memory, since many were only needed for the start or
+// for a burst. They stay in the page cache until the system needs the memory, and return when they are used. Errors are ignored.
+func unmapProgram() {
+	maps, _ := os.ReadFile("/proc/self/smaps")
+	code, _, _, _ := runtime.Caller(0)
+	for _, r := range cleanMappings(string(maps), code) {
+		unix.Syscall(unix.SYS_MADVISE, r.start, r.end-r.start, unix.MADV_DONTNEED)
+	}
+}
+
+type addressRange struct{ start, end uintptr }
+
+// cleanMappings returns the read-only mappings of the file that has the address code. It omits those with pages that a
+// loader or a debugger has changed. smaps has the format of /proc/PID/smaps.
+func cleanMappings(smaps string, code uintptr) []addressRange {
+	byFile := map[string][]addressRange{}
+	var r addressRange
+	var file, program, access string
+	for line := range strings.Lines(smaps) {
+		switch f := strings.Fields(line); {
+		case len(f) >= 5 && !strings.HasSuffix(f[0], ":"):
+			fmt.Sscanf(f[0], "%x-%x", &r.start, &r.end)
+			access, file = f[1], f[3]+" "+f[4] // device and inode
+			if r.start <= code && code < r.end && f[4] != "0" {
+				program = file
+			}
+		case slices.Equal(f, []string{"Anonymous:", "0", "kB"}) && !strings.Contains(access, "w"):
+			byFile[file] = append(byFile[file], r)
+		}
+	}
+	return byFile[program]
 }
 
 // heapGrowth returns by how many percent the heap may grow between two collections. If possible, live heap,

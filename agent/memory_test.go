@@ -1,6 +1,14 @@
 package agent
 
-import "testing"
+import (
+	"fmt"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/gossip/await"
+)
 
 // TestHeapGrowth: the growth is smaller near memory_limit, but never below heapGrowthMin.
 func TestHeapGrowth(t *testing.T) {
@@ -15,5 +23,47 @@ func TestHeapGrowth(t *testing.T) {
 		if got := heapGrowth(c.limit, c.live, c.others); got != int(c.want) {
 			t.Errorf("limit %d, live %d, others %d: got %d %%, want %d", c.limit, c.live, c.others, got, c.want)
 		}
+	}
+}
+
+// The garbage of a burst is freed when the process is quiet, unless the process is below its limit.
+func TestReleaseAfterBurst(t *testing.T) {
+	collects := func(limit uint64, isQuiet bool) bool {
+		h := &heapLimit{bytes: limit, quiet: time.NewTimer(time.Hour)}
+		defer h.quiet.Stop()
+		h.awaitQuiet()
+		burst := make([]byte, 4*unusedMin)
+		runtime.KeepAlive(&burst)
+		if isQuiet {
+			h.awaitQuiet()
+		}
+		before := readMetric("/gc/cycles/forced:gc-cycles")
+		h.releaseIfQuiet()
+		return readMetric("/gc/cycles/forced:gc-cycles") > before
+	}
+	await.True(t, func() bool { return collects(1, true) }, "a collection")
+	if collects(1, false) {
+		t.Error("a collection during the burst")
+	}
+	if collects(1<<40, true) {
+		t.Error("a collection below the limit")
+	}
+}
+
+// Only pages that the program file has, too, are unmapped. Others would lose their content.
+func TestCleanMappings(t *testing.T) {
+	smaps := ""
+	for i, m := range []struct {
+		access, file string
+		changed      int
+	}{{"r-xp", "fe:00 7 /my cistern", 0}, {"r--p", "fe:00 7 /my cistern", 0}, {"r--p", "fe:00 7 /my cistern", 4},
+		{"rw-p", "fe:00 7 /my cistern", 0}, {"r--s", "fe:00 8 /raft.db", 0}, {"---p", "00:00 0", 0}} {
+		smaps += fmt.Sprintf("%x000-%x000 %s 00000000 %s\nAnonymous:  %d kB\nVmFlags: rd ex mr mw me\n", i+1, i+2, m.access, m.file, m.changed)
+	}
+	if got, want := cleanMappings(smaps, 0x1800), []addressRange{{0x1000, 0x2000}, {0x2000, 0x3000}}; !slices.Equal(got, want) {
+		t.Errorf("got %x, want %x", got, want)
+	}
+	if got := cleanMappings(smaps, 0x6800); got != nil {
+		t.Errorf("got %x for code outside of a file, want none", got)
 	}
 }
