@@ -36,6 +36,8 @@
 // The site also works with members that are distant, or behind a firewall that drops UDP:
 // see paths.go.
 //
+// On an idle site, heartbeats in a ring replace most probes: see rest.go.
+//
 // # Joining
 //
 // The configured addresses are tried for ever, and host names are resolved again and

@@ -61,9 +61,15 @@ func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, 
 // AckPayload implements memberlist.PingDelegate. The payload identifies this process.
 func (e events) AckPayload() []byte { return e.m.restarts.own[:] }
 
-// NotifyMsg, GetBroadcasts, LocalState and MergeRemoteState implement
-// memberlist.Delegate. They are for application messages, which gossip does not use.
-func (events) NotifyMsg([]byte)                {}
+// NotifyMsg implements memberlist.Delegate. The only message is a heartbeat, which has the name of its sender.
+func (e events) NotifyMsg(name []byte) {
+	select {
+	case e.m.rest.heartbeats <- string(name):
+	default:
+	}
+}
+
+// GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate. Gossip does not use them.
 func (events) GetBroadcasts(int, int) [][]byte { return nil }
 func (events) LocalState(bool) []byte          { return nil }
 func (events) MergeRemoteState([]byte, bool)   {}

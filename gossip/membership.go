@@ -46,7 +46,7 @@ type Membership struct {
 	lines     *lines
 	keys      *keys
 	neighbors neighbors // found by mDNS
-	worked    time.Time // when Busy last returned true; used by pauseProbes only
+	rest      rest
 
 	ran       atomic.Bool
 	list      atomic.Pointer[memberlist.Memberlist] // nil unless Run is running
@@ -64,6 +64,7 @@ var ErrNotRunning = errors.New("gossip does not run")
 // New opens the sockets. No packet is sent or read before Run.
 func New(c Config) (*Membership, error) {
 	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1)}
+	m.rest.heartbeats = make(chan string, 4)
 	if err := m.prepare(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}

@@ -38,6 +38,7 @@ type Meta struct {
 	LosesLarge    Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
 	// RareHeartbeats: see quorum.Config.
 	RareHeartbeats bool `msgpack:"rh,omitempty" json:"-"`
+	Resting        bool `msgpack:"r,omitempty" json:"-"` // it is idle, and sends heartbeats; set by Run, see rest.go
 	Leaving        bool `msgpack:"l,omitempty" json:"-"` // it is about to stop; set by Run
 }
 

@@ -22,22 +22,6 @@ var (
 	ErrUnknownMember = errors.New("unknown gateway")
 )
 
-// busyFor is how long members are probed at the full rate after Config.Busy last returned true.
-const busyFor = 10 * time.Second
-
-// pauseProbes delays memberlist's next probe on an idle site. Probes were half of all packets there.
-//
-// It runs in memberlist's probe goroutine, as part of the callback for an answered probe. After a probe
-// without an answer there is no callback, so the next one follows after ProbeInterval.
-func (m *Membership) pauseProbes() {
-	if m.config.Busy != nil && m.config.Busy() {
-		m.worked = time.Now()
-	}
-	if time.Since(m.worked) > busyFor {
-		_ = retry.Sleep(m.transport.ctx, m.config.Profile.ProbePause)
-	}
-}
-
 // Probe probes a member at once. It returns nil if the process has answered,
 // ErrRefused if the process has ended, and ErrSilent if there was no answer. After a
 // crash of the process, ErrRefused takes one round trip.

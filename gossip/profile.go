@@ -20,7 +20,7 @@ import (
 // SuspicionMaxMult times as long.
 type Profile struct {
 	ProbeInterval time.Duration // between two probes; each is for the next member
-	ProbePause    time.Duration // the same on an idle site, while members answer
+	ProbePause    time.Duration // the same on an idle gateway, while members answer; see also rest.go
 	ProbeTimeout  time.Duration // for the answer to a UDP probe, before indirect probes and TCP
 	ProbeAttempts int           // UDP probes of one Membership.Probe
 

@@ -1,6 +1,8 @@
 package gossip
 
 import (
+	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -37,9 +39,75 @@ func TestPacketsOfIdleSite(t *testing.T) {
 			t.Errorf("%.1f packets a second while the site is busy, want 25 to 31", n)
 		}
 		busy.Store(false)
+		time.Sleep(busyFor + time.Second)
+		if n := packets(all, time.Minute); n > 8.5 { // a heartbeat of each gateway in each heartbeatInterval
+			t.Errorf("%.1f packets a second while the site is idle, want at most 8.5", n)
+		}
+	})
+}
+
+// restingSite starts idle gateways, and waits until they rest. Those without Busy never rest, like older versions.
+func restingSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*gateway) {
+	k := newKey(t)
+	for i := range busy {
+		c := Config{Name: fmt.Sprint("g", i), Key: k, Busy: busy[i]}
+		if i > 0 {
+			c.Join = []string{all[0].Addr()}
+		}
+		all = append(all, n.start(t, c))
+	}
+	time.Sleep(youngFor)
+	return all
+}
+
+func never() bool { return false }
+
+// Silent gateways are declared dead long before the next probe of a resting site is due: neighbors in the ring, a gateway
+// that does not rest, and the one whose heartbeats it ignores.
+func TestFailureAtRest(t *testing.T) {
+	for name, c := range map[string]struct {
+		busy   []func() bool
+		silent []int
+	}{
+		"one of two":       {[]func() bool{never, never}, []int{1}},
+		"neighbors":        {[]func() bool{never, never, never, never, never}, []int{1, 2}},
+		"an older version": {[]func() bool{never, nil, never}, []int{1}},
+		"before that one":  {[]func() bool{never, nil, never}, []int{0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, n *memoryNetwork) {
+				all := restingSite(t, n, c.busy...)
+				for _, i := range c.silent {
+					n.setCut(all[i].Addr(), true)
+				}
+				time.Sleep(restPause / 4)
+				for i, g := range all {
+					for k, x := range g.Members() {
+						if !slices.Contains(c.silent, i) && slices.Contains(c.silent, k) != (x.State == Dead) {
+							t.Errorf("g%d sees %s as %s", i, x.Name, x.State)
+						}
+					}
+				}
+			})
+		})
+	}
+}
+
+// After a lost heartbeat the site rests again.
+func TestLostHeartbeat(t *testing.T) {
+	inBubble(t, func(t *testing.T, n *memoryNetwork) {
+		all := restingSite(t, n, never, never, never)
+		n.setCut(all[0].Addr(), true)
+		time.Sleep(heartbeatInterval + time.Millisecond)
+		n.setCut(all[0].Addr(), false)
 		time.Sleep(busyFor)
-		if n := packets(all, time.Minute); n > 20.5 {
-			t.Errorf("%.1f packets a second while the site is idle, want at most 20.5", n)
+		for _, x := range all[1].Members() {
+			if x.State != Alive || !x.Meta.Resting {
+				t.Errorf("%s is %s, resting: %t; want it alive and resting", x.Name, x.State, x.Meta.Resting)
+			}
+		}
+		if n := packets(all, 20*time.Second); n > 9 {
+			t.Errorf("%.1f packets a second, want at most 9", n)
 		}
 	})
 }

@@ -45,6 +45,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	parts.Go(func() { m.transport.paths.keepExchanging(ctx, list) })
 	parts.Go(func() { m.keepPublished(ctx, list) })
 	parts.Go(func() { m.keepSpreading(ctx, list) })
+	parts.Go(func() { m.keepResting(ctx, list) })
 	parts.Go(func() { m.keepDiscovering(ctx) })
 	<-ctx.Done()
 	parts.Wait()
