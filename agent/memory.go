@@ -48,7 +48,8 @@ func limitMemory(limit int64) {
 		"/memory/classes/heap/released:bytes", "/memory/classes/heap/free:bytes", "/memory/classes/heap/objects:bytes"} {
 		h.samples = append(h.samples, metrics.Sample{Name: name})
 	}
-	h.quiet = time.AfterFunc(quietTime, h.releaseIfQuiet)
+	h.quiet = time.AfterFunc(math.MaxInt64, h.releaseIfQuiet)
+	h.awaitQuiet()
 	h.afterCollection()
 }
 
