@@ -58,6 +58,8 @@ type Agent struct {
 	instanceID   string // see newInstanceID
 	site         *site  // nil if the gateway has no site
 	bootTimes    *bootTimes
+	dataDisk     board.Disk     // at the start
+	budget       *ingest.Budget // nil without a write budget
 	ingest       *ingest.Accumulator
 	refused      *refusedLog
 	tables       []*table.Table // run as one part

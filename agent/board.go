@@ -157,7 +157,7 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 
 // inspectBoard updates the board's report at each interval until ctx ends.
 func (a *Agent) inspectBoard(ctx context.Context) error {
-	dataDisk, powerFail := board.DiskOf(a.config.Gateway.Data), lastPowerFail(a.config.Gateway.Data)
+	dataDisk, powerFail := a.dataDisk.Device, lastPowerFail(a.config.Gateway.Data)
 	journal, wasUnderVoltage := int64(0), false
 	for {
 		r, written := board.ReadReport("/"), a.store.Stats().BytesWritten

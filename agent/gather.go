@@ -61,7 +61,9 @@ func (a *Agent) Status() *status.Document {
 }
 
 func (a *Agent) storageStatus() status.Storage {
-	s := status.Storage{Stats: a.store.Stats(), DailyWriteBudget: a.config.Storage.DailyWriteBudget, Lost: a.store.Losses()}
+	s := status.Storage{Stats: a.store.Stats(), Lost: a.store.Losses()}
+	s.DailyWriteBudget, s.WriteBudgetWhy = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
+	s.WriteAllowance, s.WaitsForBudget = a.budget.Status()
 	s.FreeBytes, _ = vfs.OS.Free(a.config.Gateway.Data) // 0 if it is not known
 	return s
 }

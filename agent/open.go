@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/mqtt/access"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
+	"cistern/firmware/board"
 	"cistern/gossip/metadata"
 	"cistern/gossip/share"
 	"cistern/segstore"
@@ -52,7 +53,7 @@ func (a *Agent) openStore() error {
 		return err
 	}
 	a.store, a.flash = store, share.NewFlash(store.Stats().MaxBytes, a.reportShortage)
-	a.instanceID = a.newInstanceID()
+	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskOf(a.config.Gateway.Data)
 	if err := a.putStreams(); err != nil {
 		return err
 	}
@@ -94,7 +95,9 @@ func (a *Agent) firstTarget(s *metadata.StreamConfig) int64 {
 }
 
 func (a *Agent) openIngest() error {
-	c := ingest.Config{Store: a.store, DailyWriteBudget: a.config.Storage.DailyWriteBudget, CheckLarge: a.checkLarge, Logger: a.log}
+	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
+	a.budget = ingest.NewBudget(a.store, daily)
+	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.checkLarge, Logger: a.log}
 	if a.site != nil {
 		c.Journal = a.site.forward
 	}

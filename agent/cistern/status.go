@@ -140,6 +140,7 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 		t.add("time zone", printable(g.TimeZone))
 	}
 	t.add("flash", flashLine(&d.Storage))
+	t.add("budget", budgetLine(&d.Storage))
 	t.add("mqtt", mqttLine(&d.MQTT))
 	if d.Kafka != nil {
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
@@ -248,10 +249,23 @@ func uplinkLine(u *drain.Uplink) string {
 }
 
 func flashLine(s *status.Storage) string {
-	line := fmt.Sprintf("%s of %s used, %s free on the file system; %s written in %s since start",
+	return fmt.Sprintf("%s of %s used, %s free on the file system; %s written in %s since start",
 		human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes), human.Bytes(s.BytesWritten), human.Plural(s.Commits, "commit"))
-	if s.DailyWriteBudget > 0 {
-		line += fmt.Sprintf(", budget %s a day", human.Bytes(s.DailyWriteBudget))
+}
+
+func budgetLine(s *status.Storage) string {
+	why := ""
+	if s.WriteBudgetWhy != "" { // older versions don't report it
+		why = ", " + printable(s.WriteBudgetWhy)
+	}
+	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), why)
+	switch {
+	case s.DailyWriteBudget == 0:
+		return "no limit on writes" + why
+	case s.WaitsForBudget:
+		return line + "; confirmations wait for it"
+	case s.WriteAllowance > 0:
+		return fmt.Sprintf("%s; %s of allowance left", line, human.Bytes(s.WriteAllowance))
 	}
 	return line
 }

@@ -44,9 +44,12 @@ type Gateway struct {
 type Storage struct {
 	MaxBytes         int64         `toml:"max_bytes"`
 	SegmentBytes     int64         `toml:"segment_bytes"`
-	DailyWriteBudget int64         `toml:"daily_write_budget"` // in bytes; 0 for no budget
+	DailyWriteBudget int64         `toml:"daily_write_budget"` // in bytes; 0 for no budget, or BudgetAuto
 	ScrubEvery       time.Duration `toml:"scrub_every"`        // 0 for never
 }
+
+// BudgetAuto is daily_write_budget = "auto": the budget depends on the disk.
+const BudgetAuto = int64(metadata.WindowAuto) // a word has one value for all keys
 
 // SegmentsMin is the number of segments that one lane needs: one that is written, the next one, and
 // two for stored records.

@@ -71,7 +71,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 	case into.Type() == reflect.TypeFor[metadata.Inverted]() && got == reflect.Bool:
 		into.SetBool(!v.(bool))
 	case isWord && want != reflect.String:
-		into.Set(reflect.ValueOf(words[text]))
+		into.Set(reflect.ValueOf(words[text]).Convert(into.Type()))
 	case into.CanInt() || into.CanUint():
 		d.readNumber(path, v, into, k)
 	case isList(into) && d.at[path].file != d.file && d.at[path].file != d.settings:

@@ -48,6 +48,7 @@ const (
 
 // CheckBoard sets and clears the warnings about the board.
 func CheckBoard(h *Health, d *Document) {
+	h.Update(WriteBudgetSpent, d.Storage.WaitsForBudget, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetWhy)
 	b := d.Board
 	if b == nil {
 		return
@@ -65,7 +66,7 @@ func CheckBoard(h *Health, d *Document) {
 		case disk.PreEOL == board.PreEOLWarning, disk.LifeUsed() >= lifeLow:
 			worn = append(worn, used)
 		}
-		if perDay := disk.Recent.PerDay(); disk.Device == b.DataOn && budget > 0 && perDay > overBudget*float64(budget) {
+		if perDay := disk.Recent.PerDay(); disk.Device == b.DataOn && isOverBudget(disk.Recent, &d.Storage) {
 			busy = fmt.Sprintf("%s: %s a day; budget %s; %s in the last %s, of which the journal wrote %s", disk.Device, human.Bytes(int64(perDay)),
 				human.Bytes(budget), human.Bytes(disk.Recent.Bytes), human.Seconds(disk.Recent.Seconds), human.Bytes(disk.Recent.Journal))
 		}
@@ -78,6 +79,20 @@ func CheckBoard(h *Health, d *Document) {
 	h.Update(UnderVoltageOnce, supply.UnderVoltageOnce && !supply.UnderVoltage, "since the gateway was started")
 	h.Update(BoardHot, b.Hottest() >= tooHot, "%.0f °C", b.Hottest())
 	h.Update(BoardPart, len(b.Problems) > 0, "%s", joinNames(b.Problems))
+}
+
+// isOverBudget reports whether too much was written to the disk with the data folder. The journal's writes above the
+// budget don't count while it has allowance left.
+func isOverBudget(w *board.Written, s *Storage) bool {
+	perDay, budget := w.PerDay(), float64(s.DailyWriteBudget)
+	if perDay <= 0 || budget == 0 {
+		return false
+	}
+	if s.WriteAllowance > 0 {
+		journal := perDay * float64(w.Journal) / float64(w.Bytes)
+		perDay -= max(journal-budget, 0)
+	}
+	return perDay > overBudget*budget
 }
 
 func (e *exposition) board(b *Board) {

@@ -119,3 +119,29 @@ func TestBoardMetrics(t *testing.T) {
 		}
 	}
 }
+
+// Waiting confirmations are reported. A burst within the allowance is no fault, but the writes of other programs are.
+func TestWriteBudgetWarnings(t *testing.T) {
+	for name, test := range map[string]struct {
+		allowance, journal, others int64 // GiB in a day
+		waits                      bool
+		want                       Code
+	}{
+		"a burst":           {allowance: 10, journal: 30, others: 1},
+		"other programs":    {allowance: 10, journal: 30, others: 3, want: CardWritesHigh},
+		"without allowance": {journal: 30, want: CardWritesHigh},
+		"waiting":           {journal: 8, waits: true, want: WriteBudgetSpent},
+	} {
+		disk := board.Disk{Device: "mmcblk0", Recent: &board.Written{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
+		var h Health
+		CheckBoard(&h, &Document{Board: &Board{Report: board.Report{Disks: []board.Disk{disk}}, DataOn: disk.Device},
+			Storage: Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WaitsForBudget: test.waits}})
+		var got Code
+		for _, a := range h.Active() {
+			got += a.Code
+		}
+		if got != test.want {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}

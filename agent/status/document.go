@@ -49,9 +49,12 @@ type Gateway struct {
 // Storage describes the journal and its file system.
 type Storage struct {
 	segstore.Stats
-	FreeBytes        int64           `json:"free_bytes"` // of the file system
-	DailyWriteBudget int64           `json:"daily_write_budget"`
-	Lost             []segstore.Loss `json:"lost,omitempty"` // confirmed records that flash lost and no other gateway has; the newest ranges last
+	FreeBytes        int64           `json:"free_bytes"`         // of the file system
+	DailyWriteBudget int64           `json:"daily_write_budget"` // bytes; 0 for no budget
+	WriteBudgetWhy   string          `json:"write_budget_why"`
+	WriteAllowance   int64           `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
+	WaitsForBudget   bool            `json:"waits_for_write_budget"` // confirmations did so in the last minute
+	Lost             []segstore.Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
 }
 
 // Stream is one stream and its partitions.

@@ -77,6 +77,9 @@ func (e *exposition) gateway(d *Document) {
 	e.Add("cistern_storage_max_bytes", "Flash that the journal may use.", s.MaxBytes)
 	e.Add("cistern_storage_free_bytes", "Free space of the file system.", s.FreeBytes)
 	e.Add("cistern_storage_written_bytes_total", "Bytes the journal wrote to the device.", s.BytesWritten)
+	e.Add("cistern_write_budget_bytes", "Bytes the journal may write in a day; 0 without a budget.", s.DailyWriteBudget)
+	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before confirmations wait for the write budget.", s.WriteAllowance)
+	e.Add("cistern_write_budget_waiting", "1 if confirmations waited for the write budget in the last minute.", s.WaitsForBudget)
 	e.Add("cistern_mqtt_connections", "Open connections of MQTT clients.", d.MQTT.Clients)
 	if d.Kafka != nil {
 		e.Add("cistern_kafka_connections", "Open connections of Kafka clients.", d.Kafka.Clients)

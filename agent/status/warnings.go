@@ -186,6 +186,8 @@ var (
 		"Lower the MTU of the modem's interface, or use `sysctl net.ipv4.tcp_mtu_probing=1`. Until then the gateway sends small packets, and tests large ones once a day.")
 	UpdateRolledBack = define("UPDATE_ROLLED_BACK", Warn, "the last update failed and was rolled back",
 		"Correct the reason that is named, and apply the update again or another one. The gateway runs its former version without faults.")
+	WriteBudgetSpent = define("WRITE_BUDGET_SPENT", Info, "confirmations wait for the write budget",
+		"This makes the card last: more records share a commit. For more speed, let devices send several messages at once, or raise daily_write_budget in [storage] (docs/site-planning.md).")
 	UpdateOnTrial = define("UPDATE_ON_TRIAL", Info, "an update is on trial",
 		"There is nothing to do. The update stays if the gateway is back in its site in time; otherwise the gateway returns to its former version by itself.")
 	SettingsOnTrial = define("SETTINGS_ON_TRIAL", Info, "new settings are on trial",

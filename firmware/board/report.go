@@ -58,7 +58,8 @@ type Disk struct {
 	Device string `json:"device"` // mmcblk0, nvme0n1
 	Kind   string `json:"kind"`
 	Bytes  int64  `json:"bytes"`
-	CID    string `json:"cid,omitempty"` // the card's identification register
+	Stick  bool   `json:"usb_stick,omitempty"` // removable and on USB: a stick, or a card in a reader
+	CID    string `json:"cid,omitempty"`       // the card's identification register
 	Name   string `json:"name,omitempty"`
 	Serial string `json:"serial,omitempty"`
 	// LifeA and LifeB are how much of its life an eMMC has used, for its two kinds of
@@ -87,6 +88,9 @@ func (d *Disk) ID() string {
 	}
 	return ""
 }
+
+// IsCard reports whether the disk is flash of little endurance: an SD card, an eMMC or a USB stick.
+func (d *Disk) IsCard() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
 
 // LifeUsed returns the greater of LifeA and LifeB.
 func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }
@@ -144,6 +148,8 @@ func readDisk(dir string) Disk {
 
 		WriteProtected: read(dir, "ro") == "1",
 	}
+	path, _ := filepath.EvalSymlinks(dir)
+	d.Stick = read(dir, "removable") == "1" && strings.Contains(path, "/usb")
 	// Values that can't be parsed stay 0, which means unknown.
 	_, _ = fmt.Sscan(read(dir, "size"), &d.Bytes)
 	if stat := strings.Fields(read(dir, "stat")); len(stat) > 6 {
@@ -154,36 +160,62 @@ func readDisk(dir string) Disk {
 	return d
 }
 
-// DiskOf returns the device of the disk that holds a folder. It is "" for a folder in
-// RAM, on the network or on several disks.
-func DiskOf(folder string) string {
-	var s unix.Stat_t
-	if err := unix.Stat(folder, &s); err != nil {
-		return ""
-	}
-	return diskOf("/", fmt.Sprintf("%d:%d", unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev))))
-}
+// DiskOf returns the disk that holds a folder, also below encryption, logical volumes and loop devices. Its Device is ""
+// for a folder in RAM, on an overlay, on the network or on several disks.
+func DiskOf(folder string) Disk { return diskOf("/", folder) }
 
-// diskOf finds a disk by the number of its device or partition, like "179:4".
-func diskOf(root, number string) string {
-	dir, err := filepath.EvalSymlinks(filepath.Join(root, "sys/dev/block", number))
-	for err == nil {
-		disks := entries(dir, "slaves/*") // below an encrypted device or a logical volume
-		if len(disks) == 0 {
+// layersMax ends the search in a container, where the path of a backing file may lead to the loop device itself.
+const layersMax = 8
+
+func diskOf(root, folder string) Disk {
+	dir, err := filepath.EvalSymlinks(blockDeviceOf(root, folder))
+	for layer := 0; err == nil && layer < layersMax; layer++ {
+		if read(dir, "partition") != "" {
+			dir = filepath.Dir(dir)
+		}
+		below := entries(dir, "slaves/*")
+		if file := read(dir, "loop/backing_file"); file != "" {
+			below = []string{blockDeviceOf(root, file)}
+		}
+		if len(below) == 0 {
+			return readDisk(dir)
+		}
+		if len(below) > 1 {
 			break
 		}
-		if len(disks) > 1 {
-			return ""
+		dir, err = filepath.EvalSymlinks(below[0])
+	}
+	return Disk{}
+}
+
+// blockDeviceOf returns the folder in sysfs of the device that has a file. That folder does not exist if there is none.
+func blockDeviceOf(root, file string) string {
+	var s unix.Stat_t
+	_ = unix.Stat(file, &s) // no device has the number 0:0
+	dir := filepath.Join(root, fmt.Sprintf("sys/dev/block/%d:%d", unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev))))
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
+	// btrfs makes up device numbers. The source of the innermost mount names the device.
+	file, _ = filepath.Abs(file)
+	if path, err := filepath.EvalSymlinks(file); err == nil {
+		file = path
+	}
+	mounts, _ := os.ReadFile(filepath.Join(root, "proc/self/mounts"))
+	var source, innermost string
+	for line := range strings.Lines(string(mounts)) {
+		f := strings.Fields(line)
+		if len(f) > 1 && len(f[1]) >= len(innermost) && strings.HasPrefix(file+"/", strings.TrimSuffix(f[1], "/")+"/") {
+			source, innermost = f[0], f[1]
 		}
-		dir, err = filepath.EvalSymlinks(disks[0])
 	}
-	if err != nil {
-		return ""
+	if !strings.HasPrefix(source, "/dev/") {
+		return dir
 	}
-	if read(dir, "partition") != "" {
-		dir = filepath.Dir(dir)
+	if path, err := filepath.EvalSymlinks(filepath.Join(root, source)); err == nil { // /dev/mapper has links
+		source = path
 	}
-	return filepath.Base(dir)
+	return filepath.Join(root, "sys/class/block", filepath.Base(source))
 }
 
 // NamedLED is an LED in /sys/class/leds.

@@ -1,11 +1,15 @@
 package board
 
 import (
+	"cmp"
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // writeFiles creates files like those of sysfs and procfs.
@@ -106,30 +110,62 @@ func TestDiskID(t *testing.T) {
 }
 
 func TestDiskOf(t *testing.T) {
-	root := writeFiles(t, map[string]string{
-		"sys/devices/mmcblk0/size": "1", "sys/devices/mmcblk0/mmcblk0p4/partition": "4", "sys/devices/sda/size": "1",
-	})
-	for path, to := range map[string]string{
-		"sys/dev/block/179:0": "devices/mmcblk0", "sys/dev/block/179:4": "devices/mmcblk0/mmcblk0p4",
-		"sys/dev/block/254:0": "devices/dm-0", "sys/devices/dm-0/slaves/mmcblk0p4": "devices/mmcblk0/mmcblk0p4", // encrypted
-		"sys/dev/block/254:1": "devices/dm-1", "sys/devices/dm-1/slaves/dm-0": "devices/dm-0",
-		"sys/dev/block/9:0": "devices/md0", "sys/devices/md0/slaves/sda": "devices/sda", "sys/devices/md0/slaves/sdb": "devices/sda",
+	data := t.TempDir()
+	var s unix.Stat_t
+	if err := unix.Stat(data, &s); err != nil {
+		t.Fatal(err)
+	}
+	number := fmt.Sprintf("sys/dev/block/%d:%d", unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev)))
+	for name, test := range map[string]struct {
+		device string // with the number of the folder
+		source string // of the folder's mount
+		want   string
+		isCard bool
+	}{
+		"a card":               {device: "mmcblk0", want: "mmcblk0", isCard: true},
+		"its partition":        {device: "mmcblk0/mmcblk0p4", want: "mmcblk0", isCard: true},
+		"encrypted":            {device: "dm-0", want: "mmcblk0", isCard: true},
+		"LVM on that":          {device: "dm-1", want: "mmcblk0", isCard: true},
+		"an image file":        {device: "loop0", want: "mmcblk0", isCard: true},
+		"btrfs":                {source: "/dev/mmcblk0p4", want: "mmcblk0", isCard: true},
+		"encrypted btrfs":      {source: "/dev/mapper/data", want: "mmcblk0", isCard: true},
+		"a USB stick":          {device: "usb1/sdb", want: "sdb", isCard: true},
+		"an SSD on USB":        {device: "usb1/sdc", want: "sdc"},
+		"an SSD in a hot slot": {device: "sda", want: "sda"},
+		"RAID":                 {device: "md0"},
+		"a loop in itself":     {device: "loop1"},
+		"tmpfs":                {source: "tmpfs"},
 	} {
-		path = filepath.Join(root, path)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
+		root := writeFiles(t, map[string]string{
+			"sys/devices/mmcblk0/device/type": "SD", "sys/devices/mmcblk0/mmcblk0p4/partition": "4", "dev/dm-0": "",
+			"sys/devices/sda/removable": "1", "sys/devices/usb1/sdb/removable": "1", "sys/devices/usb1/sdc/removable": "0",
+			"sys/devices/loop0/loop/backing_file": "/no/such/image", "sys/devices/loop1/loop/backing_file": data,
+			"proc/self/mounts": fmt.Sprintf("/dev/mmcblk0p4 / btrfs rw 0 0\n%s %s btrfs rw 0 0", cmp.Or(test.source, "none"), data),
+		})
+		const partition = "sys/devices/mmcblk0/mmcblk0p4"
+		links := map[string]string{
+			"sys/class/block/mmcblk0p4": partition, "sys/class/block/dm-0": "sys/devices/dm-0", "dev/mapper/data": "dev/dm-0",
+			"sys/devices/dm-0/slaves/mmcblk0p4": partition, "sys/devices/dm-1/slaves/dm-0": "sys/devices/dm-0",
+			"sys/devices/md0/slaves/sda": "sys/devices/sda", "sys/devices/md0/slaves/sdb": "sys/devices/usb1/sdb",
 		}
-		if err := os.Symlink(filepath.Join(root, "sys", to), path); err != nil {
-			t.Fatal(err)
+		if test.device != "" {
+			links[number] = "sys/devices/" + test.device
+		}
+		for path, to := range links {
+			path = filepath.Join(root, path)
+			if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.Symlink(filepath.Join(root, to), path); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := diskOf(root, data); got.Device != test.want || got.IsCard() != test.isCard {
+			t.Errorf("%s: got %+v, want %q, a card: %t", name, got, test.want, test.isCard)
 		}
 	}
-	for number, want := range map[string]string{"179:0": "mmcblk0", "179:4": "mmcblk0", "254:0": "mmcblk0", "254:1": "mmcblk0", "9:0": "", "0:26": ""} {
-		if got := diskOf(root, number); got != want {
-			t.Errorf("%s: got %q, want %q", number, got, want)
-		}
-	}
-	if got := DiskOf("/proc"); got != "" {
-		t.Errorf("/proc: got disk %q, want none", got)
+	if got := DiskOf("/proc"); got.Device != "" {
+		t.Errorf("/proc: got disk %q, want none", got.Device)
 	}
 }
 

@@ -35,9 +35,8 @@ type Config struct {
 	// PendingBytesDefault. Append blocks at this limit.
 	PendingBytesMax int
 
-	// DailyWriteBudget is how many bytes streams with commit_window = "auto" may write to flash in
-	// a day. 0 means no limit: their commit window is 0.
-	DailyWriteBudget int64
+	// Budget sets the commit window of streams with commit_window = "auto". If it is nil, their window is 0.
+	Budget *Budget
 
 	// CheckLarge returns an error if some gateway can't store a batch of this size. It is called for records above
 	// metadata.BatchBytesMax, in streams that don't drain. If it is nil, such records are refused.
@@ -48,8 +47,7 @@ type Config struct {
 
 // Accumulator collects records for every partition of one store.
 type Accumulator struct {
-	cfg    Config
-	budget *budget
+	cfg Config
 
 	mu         sync.RWMutex
 	partitions map[metadata.PartitionID]*partition
@@ -80,7 +78,6 @@ func New(cfg Config) *Accumulator {
 	}
 	return &Accumulator{
 		cfg:        cfg,
-		budget:     newBudget(cfg.DailyWriteBudget, cfg.Store.Stats),
 		partitions: map[metadata.PartitionID]*partition{},
 		collectors: map[string]*collector{},
 	}

@@ -262,27 +262,6 @@ func TestAppendErrors(t *testing.T) {
 	}
 }
 
-func TestBudgetWindow(t *testing.T) {
-	const latencyMax = 40 * time.Millisecond
-	for _, c := range []struct {
-		fill float64
-		want time.Duration
-	}{{1, 0}, {0.5, 0}, {0.25, latencyMax / 2}, {0, latencyMax}} {
-		if got := windowAt(c.fill, latencyMax); got != c.want {
-			t.Errorf("window at %.2f: %s, want %s", c.fill, got, c.want)
-		}
-	}
-	b := newBudget(24*3600*1000, nil) // 1,000 bytes a second, with a capacity of 3.6 MB
-	b.update(time.Second, 2_000_000)
-	if b.level != b.capacity+1000-2_000_000 {
-		t.Errorf("the level is %.0f after writing 2 MB, want %.0f", b.level, b.capacity+1000-2_000_000)
-	}
-	b.update(time.Second, 99_000_000)
-	if b.level != 0 {
-		t.Errorf("the level is %.0f after writing 99 MB, want 0", b.level)
-	}
-}
-
 func BenchmarkAppend(b *testing.B) {
 	s := openStore(b, stream("a", 1, 0))
 	acc := New(Config{Store: s})

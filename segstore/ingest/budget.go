@@ -1,70 +1,97 @@
 package ingest
 
 import (
+	"strconv"
 	"sync"
 	"time"
 
 	"cistern/segstore"
 )
 
-// budget sets the commit window of streams with commit_window = "auto": as short as the daily write
-// budget allows.
+// Budget sets the commit window of streams with commit_window = "auto", so that a store keeps to a daily write budget.
+// A nil Budget is no budget: the window is 0.
 //
-// It is a token bucket for the bytes written to flash. It fills evenly with a day's budget. Its capacity
-// is the budget of one hour. While the bucket is more than half full, commits do not wait, so only
-// flash limits the speed of a burst. Below that the commit window grows evenly, up to the stream's
-// commit_latency_max when the bucket is empty. So under a steady load either the writes stay within
-// the budget, or the window is at its maximum.
-type budget struct {
+// It is a token bucket for all bytes that the store writes, also as a follower. Its content is the allowance. While
+// allowance is left, no commit waits. After that a commit waits until the budget has made up for the commits before it,
+// for the stream's commit_latency_max at most. So under a steady load either the writes stay within the budget, or the
+// window is at its maximum.
+//
+// The allowance is stored in the padding of commits, so a restart does not renew it. Price: it does not grow while the
+// gateway is off. A load that is always above the budget leaves none for a burst.
+type Budget struct {
+	store     *segstore.Store
 	perSecond float64 // bytes
 	capacity  float64 // bytes
-	stats     func() segstore.Stats
 
 	mu      sync.Mutex
-	level   float64   // bytes that may be written now
+	spent   float64   // bytes; above capacity, commits wait
+	saved   float64   // spent, as the store has it
 	written int64     // Stats.BytesWritten at the last update
-	last    time.Time // of the last update
+	updated time.Time // of the last update
+	waited  time.Time // when a commit last had to wait
 }
 
-// budgetSpan sets the capacity: the bucket holds the budget of this time.
-const budgetSpan = time.Hour
+const (
+	// allowanceDays is the capacity of the bucket, in daily budgets. With the default budget of a card of 16 GB, that is an
+	// hour of 1,000 commits a second.
+	allowanceDays = 4
 
-func newBudget(daily int64, stats func() segstore.Stats) *budget {
-	perSecond := float64(daily) / (24 * time.Hour).Seconds()
-	b := &budget{perSecond: perSecond, capacity: perSecond * budgetSpan.Seconds(), stats: stats, last: time.Now()}
-	b.level = b.capacity
-	return b
+	budgetStep  = 10 * time.Millisecond // between updates
+	excessMax   = time.Minute           // writes beyond the allowance count up to the budget of this time
+	waitsRecent = time.Minute           // see Budget.Status
+
+	spentKey   = "budget/spent" // in the store's State: bytes, as a decimal number
+	spentSteps = 10_000         // spent is saved when it has changed by the capacity divided by this
+)
+
+// NewBudget returns a budget of daily bytes, or nil if daily is 0. A new store has the whole allowance.
+func NewBudget(store *segstore.Store, daily int64) *Budget {
+	if daily == 0 {
+		return nil
+	}
+	spent, _ := strconv.ParseInt(string(store.State().Get(spentKey)), 10, 64) // 0 in a new store
+	return &Budget{
+		store: store, perSecond: float64(daily) / (24 * time.Hour).Seconds(), capacity: allowanceDays * float64(daily),
+		spent: float64(spent), saved: float64(spent), updated: time.Now(),
+	}
 }
 
-// budgetStep is how often the level is updated.
-const budgetStep = 10 * time.Millisecond
+// Status returns the bytes that may be written without waiting, and whether a commit had to wait in the last minute.
+func (b *Budget) Status() (allowance int64, waits bool) {
+	if b == nil {
+		return 0, false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.update()
+	return int64(max(b.capacity-b.spent, 0)), time.Since(b.waited) < waitsRecent
+}
 
 // window returns the commit window of a stream. latencyMax is its commit_latency_max.
-func (b *budget) window(latencyMax time.Duration) time.Duration {
-	if b.perSecond == 0 {
+func (b *Budget) window(latencyMax time.Duration) time.Duration {
+	if b == nil {
 		return 0
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if now := time.Now(); now.Sub(b.last) >= budgetStep {
-		b.update(now.Sub(b.last), b.stats().BytesWritten)
-		b.last = now
+	if time.Since(b.updated) >= budgetStep {
+		b.update()
 	}
-	return windowAt(b.level/b.capacity, latencyMax)
-}
-
-// update adds the budget of the time that has passed, and subtracts the bytes written in it.
-func (b *budget) update(passed time.Duration, written int64) {
-	b.level += passed.Seconds()*b.perSecond - float64(written-b.written)
-	b.level = min(max(b.level, 0), b.capacity)
-	b.written = written
-}
-
-// windowAt returns the commit window when the bucket is filled to this part of its capacity.
-func windowAt(fill float64, latencyMax time.Duration) time.Duration {
-	const noWait = 0.5
-	if fill >= noWait {
+	if b.spent <= b.capacity {
 		return 0
 	}
-	return time.Duration((1 - fill/noWait) * float64(latencyMax))
+	b.waited = b.updated
+	return time.Duration(min((b.spent-b.capacity)/b.perSecond*float64(time.Second), float64(latencyMax)))
+}
+
+// update adds the bytes that were written since the last update, and subtracts the budget of that time.
+func (b *Budget) update() {
+	now, written := time.Now(), b.store.Stats().BytesWritten
+	b.spent += float64(written-b.written) - now.Sub(b.updated).Seconds()*b.perSecond
+	b.spent = min(max(b.spent, 0), b.capacity+excessMax.Seconds()*b.perSecond)
+	b.written, b.updated = written, now
+	if max(b.spent-b.saved, b.saved-b.spent) > b.capacity/spentSteps {
+		b.saved = b.spent
+		b.store.State().Put(spentKey, strconv.AppendInt(nil, int64(b.spent), 10))
+	}
 }

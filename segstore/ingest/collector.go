@@ -239,7 +239,7 @@ func (u *collector) undo(p *partition) {
 
 func (u *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow == metadata.WindowAuto {
-		return u.acc.budget.window(p.config.CommitLatencyMax)
+		return u.acc.cfg.Budget.window(p.config.CommitLatencyMax)
 	}
 	return p.config.CommitWindow
 }

@@ -1,0 +1,113 @@
+package ingest
+
+import (
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/segment"
+)
+
+// logger is a device that waits for each confirmation, on a store with a budget. Each record is a commit of one page.
+type logger struct {
+	t      *testing.T
+	store  *segstore.Store
+	budget *Budget
+	acc    *Accumulator
+}
+
+func startLogger(t *testing.T, dir string, dailyPages int64, latencyMax time.Duration) *logger {
+	s, err := segstore.Open(segstore.Config{Dir: dir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := stream("a", 1, metadata.WindowAuto)
+	c.CommitLatencyMax = latencyMax
+	if err := s.PutStream(c); err != nil {
+		t.Fatal(err)
+	}
+	l := &logger{t: t, store: s, budget: NewBudget(s, dailyPages*segment.PageSize)}
+	l.acc = New(Config{Store: s, Budget: l.budget})
+	t.Cleanup(func() { l.acc.Close(); s.Close() })
+	return l
+}
+
+// upload publishes n records, and returns how long they waited for their confirmations.
+func (l *logger) upload(n int) (waited time.Duration) {
+	for range n {
+		time.Sleep(budgetStep)
+		d, began := &device{answer: make(chan error, 1)}, time.Now()
+		if err := l.acc.Append(l.t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: []byte("x")}, d, 0); err != nil {
+			l.t.Fatal(err)
+		}
+		if err := <-d.answer; err != nil {
+			l.t.Fatal(err)
+		}
+		waited += time.Since(began)
+	}
+	return waited
+}
+
+// No confirmation waits while allowance is left, or without a budget. Then they wait until allowance has grown again.
+func TestConfirmationsWaitOnlyWithoutAllowance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const daily, latencyMax = 25, 50 * time.Millisecond
+		if waited := startLogger(t, t.TempDir(), 0, latencyMax).upload(10); waited != 0 {
+			t.Errorf("without a budget: waited %s", waited)
+		}
+		l := startLogger(t, t.TempDir(), daily, latencyMax)
+		check := func(when string, records int, want time.Duration) {
+			t.Helper()
+			waited := l.upload(records)
+			if allowance, waits := l.budget.Status(); waited != want || waits != (want > 0) || waits != (allowance == 0) {
+				t.Errorf("%s: waited %s, want %s; the status has %d bytes of allowance, waits: %t", when, waited, want, allowance, waits)
+			}
+		}
+		check("after the start", allowanceDays*daily-10, 0)
+		l.upload(20)
+		check("without allowance", 10, 10*latencyMax)
+		time.Sleep(24 * time.Hour)
+		check("a day later", daily-2, 0)
+	})
+}
+
+// Without allowance, commits wait as long as the budget needs, and not longer.
+func TestSteadyLoadKeepsToTheBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const perCommit, records = 10 * time.Second, 50
+		l := startLogger(t, t.TempDir(), int64(24*time.Hour/perCommit), time.Minute)
+		l.budget.spent = l.budget.capacity
+		l.upload(2)
+		if waited := l.upload(records); waited.Round(perCommit) != records*perCommit {
+			t.Errorf("%d commits waited %s, want %s each", records, waited, perCommit)
+		}
+	})
+}
+
+// A crash does not renew the allowance. Writes that bypass the Accumulator use it too, such as those of a follower.
+func TestAllowanceSurvivesACrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const daily, pages = 100, 50
+		dir, crashed := t.TempDir(), t.TempDir()
+		l := startLogger(t, dir, daily, time.Second)
+		b := batch.NewBuilder(metadata.CodecNone)
+		b.Append(&batch.Record{Value: make([]byte, pages*segment.PageSize)})
+		large, _ := b.AppendTo(nil, batch.NoProducer)
+		if _, err := l.store.Commit(segstore.Entry{Log: l.store.Log(metadata.PartitionID{Stream: "a"}), Batch: large}); err != nil {
+			t.Fatal(err)
+		}
+		l.upload(1)
+		synctest.Wait()
+		if err := os.CopyFS(crashed, os.DirFS(dir)); err != nil {
+			t.Fatal(err)
+		}
+		allowance, _ := startLogger(t, crashed, daily, time.Second).budget.Status()
+		if used := allowanceDays*daily - allowance/segment.PageSize; used < pages || used > pages+20 {
+			t.Errorf("%d pages of the allowance are used, want a few more than %d", used, pages)
+		}
+	})
+}
