@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -94,10 +95,15 @@ func (k *batchCheck) checkHeader(h *batch.Header) error {
 	return nil
 }
 
+// sections has buffers for decompressed records.
+var sections = sync.Pool{New: func() any { return new([]byte) }}
+
 // checkRecords decodes the records, and returns the latest timestamp.
 func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (latest int64, err error) {
 	latest = h.BaseTimestamp
-	for r, err := range batch.Records(b, batch.BuilderBytesMax) {
+	buf := sections.Get().(*[]byte)
+	defer sections.Put(buf)
+	for r, err := range batch.RecordsIn(buf, b, batch.BuilderBytesMax) {
 		switch {
 		case errors.Is(err, batch.ErrTooLarge):
 			return 0, refuse(kerr.MessageTooLarge, "%v", err)

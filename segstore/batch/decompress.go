@@ -37,14 +37,9 @@ func newZstdDecoder() any {
 	return d
 }
 
-// decompress returns src decompressed into a new buffer of at most sizeMax
-// bytes, or src itself if there is nothing to do.
-func decompress(codec metadata.Codec, src []byte, sizeMax int) ([]byte, error) {
-	return decompressTo(nil, codec, src, sizeMax)
-}
-
-// decompressTo is like decompress, but reuses buf if it is large enough: for gzip, and for zstd if the frame has its size.
-func decompressTo(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out []byte, err error) {
+// decompress returns src decompressed, at most sizeMax bytes, or src itself if there is nothing to do. It reuses buf if that
+// is large enough.
+func decompress(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out []byte, err error) {
 	switch codec {
 	case metadata.CodecNone:
 		if len(src) > sizeMax {
@@ -54,9 +49,9 @@ func decompressTo(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (ou
 	case metadata.CodecZstd:
 		out, err = decompressZstd(buf, src, sizeMax)
 	case metadata.CodecLZ4:
-		out, err = decompressLZ4(src, sizeMax)
+		out, err = decompressLZ4(buf, src, sizeMax)
 	case metadata.CodecSnappy:
-		out, err = decompressSnappy(src, sizeMax)
+		out, err = decompressSnappy(buf, src, sizeMax)
 	case metadata.CodecGzip:
 		out, err = decompressGzip(buf, src, sizeMax)
 	default:
@@ -79,8 +74,12 @@ const (
 	decompressMin    = 512
 )
 
-func firstBuffer(src []byte, sizeMax int) []byte {
-	return make([]byte, 0, min(sizeMax, max(decompressMin, growth(len(src), sizeMax))))
+// firstBuffer returns buf, emptied, or a new buffer if it is too small.
+func firstBuffer(buf, src []byte, sizeMax int) []byte {
+	if size := min(sizeMax, max(decompressMin, growth(len(src), sizeMax))); cap(buf) < size {
+		return make([]byte, 0, size)
+	}
+	return buf[:0]
 }
 
 func growth(size, sizeMax int) int {
@@ -103,7 +102,7 @@ func decompressZstd(buf, src []byte, sizeMax int) ([]byte, error) {
 		if err := d.Reset(bytes.NewReader(src)); err != nil {
 			return nil, err
 		}
-		return readBounded(d, firstBuffer(src, sizeMax), sizeMax)
+		return readBounded(d, firstBuffer(buf, src, sizeMax), sizeMax)
 	}
 	if frame.FrameContentSize > uint64(sizeMax) {
 		return nil, tooLarge(sizeMax)
@@ -146,7 +145,7 @@ func SectionSize(b []byte) int {
 // library would also take the legacy kind, and skip frames of user data.
 const lz4Magic = "\x04\x22\x4d\x18"
 
-func decompressLZ4(src []byte, sizeMax int) ([]byte, error) {
+func decompressLZ4(buf, src []byte, sizeMax int) ([]byte, error) {
 	if !bytes.HasPrefix(src, []byte(lz4Magic)) {
 		return nil, errors.New("no frame header")
 	}
@@ -157,7 +156,7 @@ func decompressLZ4(src []byte, sizeMax int) ([]byte, error) {
 		r.Reset(nil)
 		lz4Readers.Put(r)
 	}()
-	return readBounded(r, firstBuffer(src, sizeMax), sizeMax)
+	return readBounded(r, firstBuffer(buf, src, sizeMax), sizeMax)
 }
 
 // readBounded reads r to its end, which must come within sizeMax bytes. out is the first buffer, and empty.
@@ -188,14 +187,14 @@ const (
 	xerialHeader = len(xerialMagic) + 8
 )
 
-func decompressSnappy(src []byte, sizeMax int) ([]byte, error) {
+func decompressSnappy(buf, src []byte, sizeMax int) ([]byte, error) {
 	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
-		return appendSnappyBlock(nil, src, sizeMax)
+		return appendSnappyBlock(buf[:0], src, sizeMax)
 	}
 	if len(src) < xerialHeader {
 		return nil, io.ErrUnexpectedEOF
 	}
-	out := firstBuffer(src, sizeMax)
+	out := firstBuffer(buf, src, sizeMax)
 	for src = src[xerialHeader:]; len(src) > 0; {
 		if len(src) < 4 {
 			return nil, io.ErrUnexpectedEOF

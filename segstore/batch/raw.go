@@ -55,7 +55,7 @@ func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
 // returned records can be decoded. The zero value is ready for use. A RawReader keeps its buffer.
 type RawReader struct {
 	header  Header
-	section []byte // a buffer for decompressed gzip and zstd
+	section []byte // a buffer for decompressed records
 	in      []byte // the part that is not read yet
 	left    int32  // records to come
 	last    int64  // offset delta of the last record, -1 before the first
@@ -74,7 +74,7 @@ func (r *RawReader) Reset(b []byte, sizeMax int) error {
 			r.section = make([]byte, 0, size+size/4+1) // the next one may be a little larger
 		}
 	}
-	section, err := decompressTo(r.section, r.header.Codec(), b[HeaderLen:], sizeMax)
+	section, err := decompress(r.section, r.header.Codec(), b[HeaderLen:], sizeMax)
 	if err != nil {
 		return fmt.Errorf("base offset %d: %w", r.header.BaseOffset, err)
 	}

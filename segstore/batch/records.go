@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"iter"
 	"math"
+
+	"cistern/gossip/metadata"
 )
 
 // DecodedBytesMax limits the decompressed records of one batch. Batches made by gateways have at
@@ -17,9 +19,13 @@ const DecodedBytesMax = 32 << 20
 // sizeMax bounds the decompressed records section. The CRC is not checked: see
 // Verify. Keys and values share memory with b, or with the decompressed copy of
 // its records; they stay valid as long as b is not changed.
-func Records(b []byte, sizeMax int) iter.Seq2[Record, error] {
+func Records(b []byte, sizeMax int) iter.Seq2[Record, error] { return RecordsIn(nil, b, sizeMax) }
+
+// RecordsIn is like Records, but decompresses into *buf, which it replaces if it is too small. Keys and values stay valid
+// until buf is used again. buf may be nil.
+func RecordsIn(buf *[]byte, b []byte, sizeMax int) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		d, err := newDecoder(b, sizeMax)
+		d, err := newDecoder(buf, b, sizeMax)
 		if err != nil {
 			yield(Record{}, fmt.Errorf("decoding records: %w", err))
 			return
@@ -48,15 +54,21 @@ type decoder struct {
 	spare  []RecordHeader // allocated for the next records
 }
 
-func newDecoder(b []byte, sizeMax int) (*decoder, error) {
+func newDecoder(buf *[]byte, b []byte, sizeMax int) (*decoder, error) {
+	if buf == nil {
+		buf = new([]byte)
+	}
 	d := &decoder{last: -1}
 	if err := d.header.parseWhole(b); err != nil {
 		return nil, err
 	}
 	var err error
-	d.in, err = decompress(d.header.Codec(), b[HeaderLen:], max(0, min(sizeMax, SizeMax)))
+	d.in, err = decompress(*buf, d.header.Codec(), b[HeaderLen:], max(0, min(sizeMax, SizeMax)))
 	if err != nil {
 		return nil, fmt.Errorf("base offset %d: %w", d.header.BaseOffset, err)
+	}
+	if d.header.Codec() != metadata.CodecNone && cap(d.in) > cap(*buf) { // without a codec, d.in is a part of b
+		*buf = d.in
 	}
 	return d, nil
 }
