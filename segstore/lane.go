@@ -331,6 +331,7 @@ func (l *lane) write() (facts []string, err error) {
 	}
 	l.store.pool.makeSpare(mark)
 	l.store.stats.committed(len(data), len(l.placed))
+	l.store.stats.committedAt.Store(l.store.age())
 	if l.pos == 0 {
 		l.register()
 	}

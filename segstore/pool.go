@@ -15,8 +15,8 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// pool manages the segment files. A new file is filled with zeros. From then on it is
-// only overwritten, so that a commit costs one flush on every file system. A file is
+// pool manages the segment files. A new file is filled with zeros, or only allocated while commits are large.
+// From then on it is only overwritten, so that a commit costs one flush on every file system. A file is
 // deleted only if the configured segment size has changed.
 //
 // A file's number is its slot. Its header has the ID of the segment in it, so that
@@ -30,6 +30,8 @@ type pool struct {
 
 	makeMu  sync.Mutex   // one file is made at a time
 	waiting atomic.Int32 // calls of take that wait for makeMu: refill then makes no pauses
+
+	largeCommits atomic.Bool // the segment that was sealed last had them, see largeCommitBytes
 
 	mu       sync.Mutex
 	spare    []uint32
@@ -55,6 +57,10 @@ const (
 	noSpaceRetry  = 10 * time.Second // pause after the file system had no room
 	zeroPaceSleep = 20 * time.Millisecond
 )
+
+// largeCommitBytes is the average size of commits from which new files are only allocated. They read as zeros too. The first
+// write to their blocks costs a second flush and 12 KiB, which is less than zeros for a commit of this size.
+const largeCommitBytes = 64 << 10
 
 func slotName(slot uint32) string { return fmt.Sprintf("%08d%s", slot, slotSuffix) }
 
@@ -196,7 +202,7 @@ func (p *pool) refill(ctx context.Context) {
 	}
 }
 
-// make writes a new file full of zeros, and syncs it and its name. If must is set, it may
+// make creates a file that reads as zeros, and syncs it and its name. If must is set, it may
 // exceed maxBytes. Callers hold makeMu.
 func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
 	p.mu.Lock()
@@ -246,6 +252,9 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 			p.fs.Remove(tmp)
 		}
 	}()
+	if a, ok := f.(vfs.Allocator); ok && p.largeCommits.Load() && a.Allocate(p.size) == nil {
+		return f.Sync()
+	}
 	zeros := make([]byte, min(zeroChunk, p.size))
 	for pos := int64(0); pos < p.size; pos += int64(len(zeros)) {
 		if err := ctx.Err(); err != nil {

@@ -222,13 +222,13 @@ func (g *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behi
 	if err := g.store.readAt(f, span, int64(first.Pos), b.isPaced); err != nil {
 		return buf[:start], false, g.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
 	}
-	end := start
+	end, identity := start, segment.IdentityOf(g.store.id, r.seg.id)
 	for k := i; k < i+n; k++ {
 		ref := r.refs[k]
 		if *behind >= 0 && ref.Offset > *behind {
 			return buf[:end], false, nil
 		}
-		payload, next, err := g.checkFrame(span[ref.Pos-first.Pos:][:ref.Len], r.seg, ref)
+		payload, next, err := g.checkFrame(span[ref.Pos-first.Pos:][:ref.Len], identity, ref)
 		if err == nil && next <= offset {
 			err = errNoBatch
 			ref.Offset = offset
@@ -272,8 +272,8 @@ func (r run) lastOffset(i int) int64 {
 
 // checkFrame checks that a frame has the batch to which ref points. It returns the batch, and the
 // offset after it.
-func (g *Log) checkFrame(b []byte, seg *segmentInfo, ref segment.BatchRef) ([]byte, int64, error) {
-	f, _, err := segment.ParseFrame(b, segment.IdentityOf(g.store.id, seg.id), int64(ref.Pos))
+func (g *Log) checkFrame(b []byte, identity segment.Identity, ref segment.BatchRef) ([]byte, int64, error) {
+	f, _, err := segment.ParseFrame(b, identity, int64(ref.Pos))
 	if err != nil {
 		return nil, 0, err
 	}

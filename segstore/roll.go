@@ -78,6 +78,7 @@ func (l *lane) seal() {
 	seg, index := l.active, l.activeIndex
 	l.activeMu.Unlock()
 	l.store.index.put(seg.id, index)
+	l.store.pool.largeCommits.Store(uint64(l.pos) >= (l.seq-l.header.FirstSeq)*largeCommitBytes)
 	f := segment.Footer{Trailer: segment.Trailer{SegmentID: seg.id, FirstSeq: seg.firstSeq, LastSeq: seg.lastSeq,
 		AgeMillis: seg.age, Used: uint32(l.pos), Lane: l.index}, Index: index}
 	if n, err := writeFooter(l.file, f, int64(l.header.SizeBytes)); err != nil {

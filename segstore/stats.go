@@ -3,6 +3,7 @@ package segstore
 import (
 	"slices"
 	"sync/atomic"
+	"time"
 )
 
 // counters begin at 0 when the process starts.
@@ -12,6 +13,7 @@ type counters struct {
 	batches      atomic.Int64
 	latched      atomic.Int64
 	damaged      atomic.Int64
+	committedAt  atomic.Int64 // age of the store at the last commit, in ms
 }
 
 func (c *counters) committed(bytes, batches int) {
@@ -49,6 +51,9 @@ type Stats struct {
 func (s *Store) FlushStalls() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushes.Stalls() })
 }
+
+// IsIdle reports whether the store has had no commit for a second.
+func (s *Store) IsIdle() bool { return s.since(s.stats.committedAt.Load()) > time.Second }
 
 // Stats returns the current values.
 func (s *Store) Stats() Stats {

@@ -98,6 +98,11 @@ func (f *osFile) Sync() error {
 	}
 }
 
+// Allocate implements Allocator.
+func (f *osFile) Allocate(size int64) error {
+	return os.NewSyscallError("fallocate", unix.Fallocate(f.fd, 0, 0, size))
+}
+
 // ReadMemory implements MemoryReader with the page cache. File systems that can't tell count as memory.
 func (f *osFile) ReadMemory(b []byte, off int64) (ok bool, err error) {
 	n, err := unix.Preadv2(f.fd, [][]byte{b}, off, unix.RWF_NOWAIT)

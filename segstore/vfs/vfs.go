@@ -55,6 +55,13 @@ type File interface {
 	DropCache() error
 }
 
+// Allocator is a File that can reserve space without writing it.
+type Allocator interface {
+	File
+	// Allocate makes an empty file size bytes long. They read as zeros, and have room on the device. Not every file system can do so.
+	Allocate(size int64) error
+}
+
 // MemoryReader is a File that can read from memory only.
 type MemoryReader interface {
 	File

@@ -1,0 +1,78 @@
+package segstore
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/vfs"
+)
+
+// allocatingFS counts the files that are created, and those of them that are allocated.
+type allocatingFS struct {
+	vfs.FS
+	created, allocated int
+	err                error // of Allocate
+}
+
+type allocatedFile struct {
+	vfs.Allocator
+	fs *allocatingFS
+}
+
+func (fs *allocatingFS) Create(name string) (vfs.File, error) {
+	f, err := fs.FS.Create(name)
+	if err != nil || !strings.Contains(name, slotSuffix) {
+		return f, err
+	}
+	fs.created++
+	return allocatedFile{f.(vfs.Allocator), fs}, nil
+}
+
+func (f allocatedFile) Allocate(size int64) error {
+	if f.fs.err != nil {
+		return f.fs.err
+	}
+	f.fs.allocated++
+	return f.Allocator.Allocate(size)
+}
+
+// New files are not filled with zeros while commits are large, if the file system can allocate them. Their records survive
+// a crash like all others.
+func TestLargeCommitsAreWrittenOnce(t *testing.T) {
+	const segmentBytes, segments = 512 << 10, 8
+	for name, test := range map[string]struct {
+		commitBytes int
+		err         error
+		isAllocated bool
+	}{
+		"large":              {commitBytes: largeCommitBytes, isAllocated: true},
+		"small":              {commitBytes: largeCommitBytes / 2},
+		"without allocation": {commitBytes: largeCommitBytes, err: os.ErrInvalid},
+	} {
+		fs, dir, crashed := &allocatingFS{FS: vfs.OS, err: test.err}, t.TempDir(), t.TempDir()
+		s := openStore(t, Config{FS: fs, Dir: dir, SegmentBytes: segmentBytes})
+		if err := s.PutStream(testStream("a", 1)); err != nil {
+			t.Fatal(err)
+		}
+		id, records := metadata.PartitionID{Stream: "a"}, segments*segmentBytes/test.commitBytes
+		for range records {
+			if _, err := s.Commit(Entry{Log: s.Log(id), Batch: makeBatch(t, strings.Repeat("x", test.commitBytes))}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if test.isAllocated != (fs.allocated > 0) || test.isAllocated && fs.allocated < fs.created/2 {
+			t.Errorf("%s: %d of %d files were only allocated", name, fs.allocated, fs.created)
+		}
+		if err := os.CopyFS(crashed, os.DirFS(dir)); err != nil {
+			t.Fatal(err)
+		}
+		again := openStore(t, Config{Dir: crashed, SegmentBytes: segmentBytes})
+		if got := len(readValues(t, again.Log(id), 0)); got != records || again.Stats().Damaged > 0 {
+			t.Errorf("%s: %d of %d records after a crash, %d damaged ranges", name, got, records, again.Stats().Damaged)
+		}
+		s.Close()
+		again.Close()
+	}
+}
