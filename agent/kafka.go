@@ -43,6 +43,7 @@ func (a *Agent) openKafka() error {
 	}
 	if a.site == nil {
 		a.alone.Store(a.describeAlone())
+		c.IsIdle = a.store.IsIdle
 	} else {
 		c.Image, c.Dial, c.Leader = a.site.image, a.site.port.Dial, a.site.forward
 		c.Producers = a.site.replicas.Producers

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -41,7 +42,8 @@ type testLog struct {
 	*segstore.Log
 	mu                  sync.Mutex
 	lostFirst, lostNext int64
-	isPast              int64      // no gateway has records from here on; 0: not known
+	isPast              int64 // no gateway has records from here on; 0: not known
+	reads               atomic.Int32
 	asked               chan int64 // offsets behind the high watermark for which readers wait
 }
 
@@ -53,6 +55,7 @@ func (l *testLog) lose(first, next int64) {
 }
 
 func (l *testLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	l.reads.Add(1)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.lostFirst <= offset && offset < l.lostNext {

@@ -12,4 +12,10 @@
 // may be able to reach one gateway only: through a tunnel, a forwarded port, or because the others have no address
 // for clients. So each gateway answers requests for all partitions and groups. For partitions whose leader has no
 // address that the client can use, a gateway names itself.
+//
+// # Records are checked, not sent from the file
+//
+// Each batch is read into memory, and its checksum is checked before it leaves. So a reader never gets a bit that has changed on
+// flash, but the copy of another replica. Price: two copies and a CRC of each byte, where Apache Kafka calls sendfile.
+// Readers that keep all processors busy are slower than with Kafka. A single one gets its next records read ahead.
 package broker

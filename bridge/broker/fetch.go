@@ -33,7 +33,7 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 		if earlier != nil { // so a client has one response in memory
 			<-earlier
 		}
-		resp := s.answerFetch(ctx, c, req, func() { close(written) })
+		resp := s.answerFetch(ctx, c, s.holderOf(c), req, func() { c.fetchedAt = time.Now(); close(written) })
 		s.count.fetchedBytes.Add(len(resp.records))
 		s.charge(c, true, int64(len(resp.records)))
 		resp.ThrottleMillis = c.throttle.millis()
@@ -42,7 +42,7 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 }
 
 // answerFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
-func (s *Server) answerFetch(ctx context.Context, c *client, req *kmsg.FetchRequest, written func()) *fetchResponse {
+func (s *Server) answerFetch(ctx context.Context, c *client, h share.Holder, req *kmsg.FetchRequest, written func()) *fetchResponse {
 	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), isCommitted: req.IsolationLevel == 1, release: written}
 	partitions, code := c.session.update(req)
 	if code != 0 {
@@ -50,9 +50,18 @@ func (s *Server) answerFetch(ctx context.Context, c *client, req *kmsg.FetchRequ
 		return resp
 	}
 	resp.SessionID = c.session.id
-	f := &fetch{server: s, client: c, holder: s.holderOf(c), bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), version: req.Version}
+	f := &fetch{server: s, client: c, holder: h, bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), version: req.Version}
 	f.open(partitions)
-	f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
+	isQuick := time.Since(c.fetchedAt) < aheadTime
+	if c.ahead == nil || !f.adopt(<-c.ahead) {
+		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
+	}
+	writing := make(chan struct{}) // closed when this response has its turn, so that the next read does not delay it
+	if f.isFull && !f.failed && isQuick && s.memory.pool.Used() <= aheadBytesMax {
+		next, offer := f.next(), make(chan *fetch)
+		c.ahead = offer
+		c.Go(func() { next.readAhead(ctx, writing, offer) })
+	}
 	for _, p := range f.all {
 		if req.SessionEpoch <= epochFirst || p.hasChanged() {
 			resp.partitions = append(resp.partitions, p)
@@ -69,7 +78,7 @@ func (s *Server) answerFetch(ctx context.Context, c *client, req *kmsg.FetchRequ
 		c.session, resp.SessionID = fetchSession{}, 0 // a session keeps no names that a client has made up
 	}
 	if resp.records = f.records; f.records != nil {
-		resp.startWrite = func() (end func()) { return s.turns.take(f.holder) }
+		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.holder) }
 		resp.release = func() { s.memory.give(f.records, f.memory); written() }
 	}
 	return resp

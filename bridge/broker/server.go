@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -44,6 +45,8 @@ type Config struct {
 
 	// Logs returns the committed records of a partition, from here or from another gateway.
 	Logs func(metadata.PartitionID) (Log, error)
+	// IsIdle reports whether the gateway has stored nothing lately, so that readers may use all processors. It may be nil.
+	IsIdle func() bool
 	// Shaper corrects the times of records that were stored before the clock was set. nil: they stay as they are.
 	Shaper *shape.Shaper
 
@@ -127,7 +130,7 @@ func New(cfg Config) *Server {
 	s.count = newCounters(cfg.Metrics)
 	s.quotas.perSecond = cfg.Listener.ClientBytesPerSecond
 	s.checks, s.asking = newSlots(checksMax), newSlots(askingMax)
-	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(), newSlots(searchesMax)
+	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(cfg.IsIdle), newSlots(searchesMax)
 	s.addRoutes()
 	return s
 }
@@ -222,7 +225,11 @@ type client struct {
 	forwardedFor *group.Client // the client of another gateway; nil until that has introduced it
 
 	fetched chan struct{} // closed when the response to the last Fetch was written; nil before the first one
-	session fetchSession  // only used by the Fetch that is being answered
+
+	// Only used by the Fetch that is being answered.
+	session   fetchSession
+	fetchedAt time.Time     // when the last response was written
+	ahead     <-chan *fetch // see readAhead; nil before the first one
 
 	login    login    // used by any goroutine, see identity
 	readable readable // used by any goroutine

@@ -11,7 +11,7 @@ import (
 // A response waits for its turn, but not for a client that does not read.
 func TestTurnEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		all := turns{newSlots(1)}
+		all := turns{newSlots(1), func() bool { return true }}
 		endFirst := all.take(share.Holder{})
 		start := time.Now()
 		end := all.take(share.Holder{})
@@ -26,4 +26,19 @@ func TestTurnEnds(t *testing.T) {
 			t.Errorf("%d responses have a turn, want none", all.Used())
 		}
 	})
+}
+
+// Responses get half of the processors while the gateway stores records, and all of them otherwise.
+func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
+	for isIdle, want := range map[bool]int{false: 2, true: 4} {
+		synctest.Test(t, func(t *testing.T) {
+			all, start, got := turns{newSlots(4), func() bool { return isIdle }}, time.Now(), 0
+			for all.take(share.Holder{}); time.Since(start) == 0; all.take(share.Holder{}) {
+				got++
+			}
+			if got != want {
+				t.Errorf("idle %t: %d turns at once, want %d", isIdle, got, want)
+			}
+		})
+	}
 }
