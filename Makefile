@@ -213,7 +213,7 @@ bench: ## the journal's cost beside that of the simplest durable journal
 bench-drain: ## the drain: CPU per KiB, memory, a shaped link, bytes on the wire
 	@$(GO) build -o build/ ./cross/bench && build/bench -drain $(ARGS)
 
-bench-kafka: ## a gateway beside Apache Kafka, for clients that read (Java, Maven)
+bench-kafka: ## a gateway beside Apache Kafka, for clients that read and write (Java, Maven)
 	@$(GO) build -o build/ ./cross/bench && build/bench -kafka $(ARGS)
 
 bench-peers: ## the default gateway beside Mosquitto and NATS, and on a small board (root); 32 minutes, ARGS=-help

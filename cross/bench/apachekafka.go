@@ -2,210 +2,210 @@ package main
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
+	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
-	"github.com/twmb/franz-go/pkg/kversion"
 
 	"cistern/cross/kafka"
 	"cistern/cross/rig"
 )
 
-// speedTopic is read from both servers.
-const speedTopic = "speed"
+var kafkaEach = flag.Duration("each", time.Minute, "with -kafka: length of a row, which its servers share in turns")
 
-// server is a gateway or an Apache Kafka, with the same records.
-type server struct {
-	name    string
-	address string
-	pid     int
-	speeds  []float64 // MB/s of each round
-	memory  float64   // that only this process uses, in MB
+// The rows of the tables.
+var (
+	readLoads = []kafkaLoad{
+		{clients: 1, partitions: 1, batchBytes: 512 << 10},
+		{clients: 1, partitions: 1, batchBytes: 1 << 10},
+		{clients: 1, partitions: 8, batchBytes: 16 << 10, isLZ4: true},
+		{clients: 4, partitions: 8, batchBytes: 16 << 10},
+	}
+	produceLoads = []kafkaLoad{
+		{clients: 1, partitions: 1, batchBytes: 512 << 10},
+		{clients: 4, partitions: 8, batchBytes: 16 << 10, isLZ4: true},
+		{clients: 16, partitions: 1, batchBytes: 1 << 10, waits: true},
+	}
+)
+
+const (
+	turnBytesMax = 2 << 30 // that producers write in one turn
+	readBatches  = 30_000  // in a topic for readers, at most
+)
+
+// kafkaRace has a gateway and an Apache Kafka on the same disk.
+type kafkaRace struct {
+	*plan
+	each      time.Duration // of a row
+	readBytes int64         // in a topic for readers, at most
+	topics    int           // created so far
+
+	program string // of the gateway
+	gateway *rig.Gateway
+	address string // of the gateway, for Kafka clients
+	apache  *kafka.Broker
 }
 
-// apacheKafka measures how fast clients read from a gateway and from an Apache Kafka with the same records.
+// apacheKafka measures Kafka clients with a gateway as it is shipped, and with a warm Apache Kafka.
 func apacheKafka(ctx context.Context, p *plan) error {
-	size := 512 << 20
+	r := &kafkaRace{plan: p, each: *kafkaEach, readBytes: 256 << 20}
 	if p.quick {
-		size = 8 << 20
+		r.each, r.readBytes = time.Second, 4<<20
 	}
-	address, err := rig.FreeAddress()
+	programs, err := rig.BuildPrograms(ctx, filepath.Join(p.dir, "bin"))
 	if err != nil {
 		return err
 	}
-	gateway, err := startSpeedGateway(ctx, p, address, size)
-	if err != nil {
-		return err
-	}
-	defer gateway.Kill()
 	libs, err := kafka.FetchVersion(ctx, "build/kafka", kafka.Version, func(string, ...any) {})
 	if err != nil {
 		return err
 	}
-	libs.JVM = kafka.DefaultJVM
-	broker, err := kafka.NewBroker(ctx, libs, kafka.Options{Dir: filepath.Join(p.dir, "kafka"), Listen: "127.0.0.1:0"})
+	libs.JVM, r.program = kafka.DefaultJVM, programs.Cistern
+	r.apache, err = kafka.NewBroker(ctx, libs, kafka.Options{Dir: filepath.Join(p.dir, "kafka"), Properties: map[string]string{"log.segment.delete.delay.ms": "0"}})
 	if err != nil {
 		return err
 	}
-	if err := broker.Start(ctx); err != nil {
+	if err := r.apache.Start(ctx); err != nil {
 		return err
 	}
-	defer broker.Kill()
-	servers := []*server{
-		{name: "gateway", address: address, pid: gateway.Process().PID()},
-		{name: "Apache Kafka " + kafka.Version, address: broker.Addr(), pid: broker.PID()},
+	defer r.apache.Kill()
+	if err := r.readers(ctx); err != nil {
+		return err
 	}
-	for _, s := range servers {
-		if err := s.fill(ctx, size); err != nil {
-			return fmt.Errorf("%s: %w", s.name, err)
-		}
-	}
-	rounds := 3 * p.rounds // each takes a second
-	for range rounds {
-		for _, s := range servers {
-			if err := s.readAll(ctx); err != nil {
-				return fmt.Errorf("%s: %w", s.name, err)
-			}
-		}
-	}
-	t := newTable(p.out, "Kafka clients: a gateway beside Apache Kafka", fmt.Sprintf("One client reads a partition with %d MiB from the beginning. "+
-		"The same records on the same disk, in turns; the median of %d rounds.", size>>20, rounds), "server", "MB/s", "memory, MB", "with its files, MB")
-	for _, s := range servers {
-		var files float64
-		if s.memory, files, err = memoryOf(s.pid); err != nil {
-			return err
-		}
-		t.row(s.name, fmt.Sprintf("%.0f", s.speed()), fmt.Sprintf("%.0f", s.memory), fmt.Sprintf("%.0f", s.memory+files))
-	}
-	p.figure("reading from a gateway, as a multiple of reading from Apache Kafka", servers[0].speed()/servers[1].speed(), atLeast(1))
-	p.figure("memory of a gateway that serves Kafka clients, as a part of Apache Kafka's", servers[0].memory/servers[1].memory, atMost(0.05))
-	return nil
+	return r.producers(ctx)
 }
 
-func startSpeedGateway(ctx context.Context, p *plan, address string, size int) (*rig.Gateway, error) {
-	programs, err := rig.BuildPrograms(ctx, filepath.Join(p.dir, "bin"))
-	if err != nil {
-		return nil, err
-	}
-	dir := filepath.Join(p.dir, "gateway")
+// withGateway runs use with a gateway that has a new store.
+func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err error) {
+	dir := filepath.Join(r.dir, "gateway")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, err
+		return err
 	}
-	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "",
-		fmt.Sprintf("[storage]\nmax_bytes = %d\n[kafka]\nlisten = %q\n", 2*size+64<<20, address))
-	if err != nil {
-		return nil, err
+	defer os.RemoveAll(dir)
+	if r.address, err = rig.FreeAddress(); err != nil {
+		return err
 	}
-	return g, g.Start(ctx)
+	if r.gateway, err = rig.NewGateway(r.program, dir, filepath.Join(dir, "data"), "", fmt.Sprintf("[kafka]\nlisten = %q\n", r.address)); err != nil {
+		return err
+	}
+	if err := r.gateway.Start(ctx); err != nil {
+		return err
+	}
+	defer r.gateway.Kill()
+	return use()
 }
 
-// fill creates the topic and produces size bytes to it, in records of 1 KiB.
-func (s *server) fill(ctx context.Context, size int) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(s.address), kgo.MaxVersions(kversion.V2_8_0()), kgo.DefaultProduceTopic(speedTopic), kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.ProducerBatchMaxBytes(500_000), kgo.ProducerLinger(20*time.Millisecond))
-	if err != nil {
-		return err
+func (r *kafkaRace) newTopic() string {
+	r.topics++
+	return fmt.Sprint("speed-", r.topics)
+}
+
+// turn is a contestant that works for some time.
+type turn func(time.Duration) (work, error)
+
+// inTurns shares the time of a row among the contestants, and returns their MB/s. First warmUp runs, and is not counted.
+func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
+	if _, err := warmUp(r.each / 12); err != nil {
+		return nil, err
 	}
-	defer client.Close()
-	if _, err := kadm.NewClient(client).CreateTopic(ctx, 1, 1, nil, speedTopic); err != nil {
-		return err
-	}
-	var failed error
-	value := make([]byte, 1000)
-	for range size / 1024 {
-		for i := 0; i < len(value); i += 8 {
-			binary.LittleEndian.PutUint64(value[i:], rand.Uint64())
-		}
-		client.Produce(ctx, &kgo.Record{Value: slices.Clone(value)}, func(_ *kgo.Record, err error) {
+	rounds := 2 * r.rounds
+	sums := make([]work, len(contestants))
+	for range rounds {
+		for i, run := range contestants {
+			syscall.Sync() // so that nobody pays for the writes of the one before
+			w, err := run(r.each / time.Duration(rounds*len(contestants)))
 			if err != nil {
-				failed = err
+				return nil, err
 			}
-		})
+			sums[i].add(w)
+		}
 	}
-	return errors.Join(client.Flush(ctx), failed)
+	for _, w := range sums {
+		speeds = append(speeds, w.megabytes())
+	}
+	return speeds, nil
 }
 
-// readAll reads the topic with plain Fetch requests, and does not decode the records, so that the client costs little.
-func (s *server) readAll(ctx context.Context) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(s.address), kgo.MaxVersions(kversion.V2_8_0()))
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, speedTopic)
-	if err != nil {
-		return err
-	}
-	end, _ := ends.Lookup(speedTopic, 0)
-	all, err := kadm.NewClient(client).BrokerMetadata(ctx)
-	if err != nil {
-		return err
-	}
-	leader := client.Broker(int(all.Brokers[0].NodeID)) // there is only one
-	begin, bytes := time.Now(), 0
-	for next := int64(0); next < end.Offset; {
-		req := kmsg.NewPtrFetchRequest()
-		req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = 12, -1, 500, 1, 50<<20, -1
-		t, q := kmsg.NewFetchRequestTopic(), kmsg.NewFetchRequestTopicPartition()
-		q.FetchOffset, q.PartitionMaxBytes = next, 1<<20
-		t.Topic, t.Partitions = speedTopic, append(t.Partitions, q)
-		req.Topics = append(req.Topics, t)
-		answer, err := leader.Request(ctx, req)
+func (r *kafkaRace) readers(ctx context.Context) error {
+	t := newTable(r.out, "Kafka clients that read", fmt.Sprintf("Beside Apache Kafka %s, warmed up with each load. The records are in the page cache. %s for each row.",
+		kafka.Version, r.each), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
+	for i, l := range readLoads {
+		err := r.withGateway(ctx, func() error {
+			topic := r.newTopic()
+			var turns []turn
+			for _, address := range []string{r.address, r.apache.Addr()} {
+				if _, err := l.produce(ctx, address, topic, time.Minute, min(r.readBytes, readBatches*int64(l.batchBytes))); err != nil {
+					return err
+				}
+				turns = append(turns, func(d time.Duration) (work, error) { return l.read(address, topic, d) })
+			}
+			speeds, err := r.inTurns(turns[1], turns...)
+			if err != nil {
+				return err
+			}
+			ours, oursErr := memoryOf(r.gateway.Process().PID())
+			theirs, theirsErr := memoryOf(r.apache.PID())
+			t.row(l.String(), count(speeds[0]), count(speeds[1]), ratio(speeds[0], speeds[1]), count(ours), count(theirs))
+			r.figure("Kafka clients that read, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
+			if i == 0 {
+				r.figure("memory of a gateway that serves Kafka clients, as a part of Apache Kafka's", ours/theirs, atMost(0.05))
+			}
+			return errors.Join(oursErr, theirsErr)
+		})
 		if err != nil {
-			return err
+			return fmt.Errorf("readers, %s: %w", l, err)
 		}
-		got := answer.(*kmsg.FetchResponse).Topics[0].Partitions[0]
-		if err := kerr.ErrorForCode(got.ErrorCode); err != nil {
-			return err
-		}
-		bytes += len(got.RecordBatches)
-		next = nextOffset(got.RecordBatches, next)
 	}
-	s.speeds = append(s.speeds, float64(bytes)/1e6/time.Since(begin).Seconds())
 	return nil
 }
 
-// nextOffset returns the offset behind the last whole batch.
-func nextOffset(batches []byte, next int64) int64 {
-	for len(batches) > 27 {
-		length := 12 + int(binary.BigEndian.Uint32(batches[8:]))
-		if length > len(batches) {
-			break
+func (r *kafkaRace) producers(ctx context.Context) error {
+	t := newTable(r.out, "Kafka clients that write", "franz-go with acks=all; MB of values. The gateway has a new store in each turn, and syncs before it confirms. Apache Kafka "+
+		"does not sync. The disk's limit is a loop that appends one batch for each client and partition to a file, and calls fdatasync.",
+		"clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "disk", "ratio")
+	for _, l := range produceLoads {
+		gateway := func(d time.Duration) (w work, err error) {
+			err = r.withGateway(ctx, func() (err error) {
+				w, err = l.produce(ctx, r.address, r.newTopic(), d, turnBytesMax)
+				return err
+			})
+			return w, err
 		}
-		next = int64(binary.BigEndian.Uint64(batches)) + int64(binary.BigEndian.Uint32(batches[23:])) + 1
-		batches = batches[length:]
+		apache := func(d time.Duration) (work, error) {
+			topic := r.newTopic()
+			w, err := l.produce(ctx, r.apache.Addr(), topic, d, turnBytesMax)
+			return w, errors.Join(err, withAdmin(r.apache.Addr(), func(a *kadm.Client) error {
+				_, err := a.DeleteTopic(ctx, topic)
+				return err
+			}))
+		}
+		disk := func(d time.Duration) (work, error) {
+			return syncLoop(filepath.Join(r.dir, "loop"), l.clients*int(l.partitions*l.batchBytes), d)
+		}
+		speeds, err := r.inTurns(apache, gateway, apache, disk)
+		if err != nil {
+			return fmt.Errorf("producers, %s: %w", l, err)
+		}
+		t.row(l.String(), fmt.Sprintf("%.1f", speeds[0]), fmt.Sprintf("%.1f", speeds[1]), ratio(speeds[0], speeds[1]), fmt.Sprintf("%.1f", speeds[2]), ratio(speeds[0], speeds[2]))
 	}
-	return next
+	return nil
 }
 
-func (s *server) speed() float64 {
-	slices.Sort(s.speeds)
-	return s.speeds[len(s.speeds)/2]
-}
-
-// memoryOf returns the memory of a process, and that of the files that it has mapped, in MB. Its program is the largest of
-// them: Linux reads it again when the memory is needed.
-func memoryOf(pid int) (own, files float64, err error) {
+// memoryOf returns the memory of a process in MB, without the files that it has mapped: Linux reads them again when the memory
+// is needed.
+func memoryOf(pid int) (own float64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	for line := range strings.Lines(string(text)) {
 		var kb float64
 		if _, err := fmt.Sscanf(line, "RssAnon: %f", &kb); err == nil {
 			own = kb * 1024 / 1e6
 		}
-		if _, err := fmt.Sscanf(line, "RssFile: %f", &kb); err == nil {
-			files = kb * 1024 / 1e6
-		}
 	}
-	return own, files, err
+	return own, err
 }

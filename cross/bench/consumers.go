@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/broker"
@@ -245,39 +246,54 @@ func dialConsumer(address string) (*consumer, error) {
 	return &consumer{nc: nc}, err
 }
 
-// fetch returns the offset behind the next records, and their size.
+// fetch returns the offset behind the next records of benchStream, and their size.
 func (c *consumer) fetch(offset int64) (next int64, size int, err error) {
+	offsets := []int64{offset}
+	size, _, err = c.fetchAll(benchStream, offsets, 50<<20)
+	return offsets[0], size, err
+}
+
+// fetchAll fetches up to bytesMax from each partition of a topic, and moves offsets behind the records. It returns the size of
+// all whole batches, and whether all partitions are at their ends.
+func (c *consumer) fetchAll(topic string, offsets []int64, bytesMax int32) (size int, isAtEnd bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 11, 500, 1, 50<<20
-	t, p := kmsg.NewFetchRequestTopic(), kmsg.NewFetchRequestTopicPartition()
-	t.Topic, p.FetchOffset, p.PartitionMaxBytes = benchStream, offset, 50<<20
-	t.Partitions = append(t.Partitions, p)
-	req.Topics = append(req.Topics, t)
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic}}
+	for i, offset := range offsets {
+		p := kmsg.NewFetchRequestTopicPartition()
+		p.Partition, p.FetchOffset, p.PartitionMaxBytes = int32(i), offset, bytesMax
+		req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
+	}
 	if _, err := c.nc.Write(kmsg.NewRequestFormatter().AppendRequest(nil, req, 1)); err != nil {
-		return offset, 0, err
+		return 0, false, err
 	}
 	frame, err := c.frame()
 	if err != nil {
-		return offset, 0, err
+		return 0, false, err
 	}
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version = req.Version
 	if err := resp.ReadFrom(frame[4:]); err != nil {
-		return offset, 0, err
+		return 0, false, err
 	}
-	if len(resp.Topics) != 1 || resp.Topics[0].Partitions[0].ErrorCode != 0 {
-		return offset, 0, fmt.Errorf("fetch at offset %d: got %+v", offset, resp.Topics)
+	if len(resp.Topics) != 1 {
+		return 0, false, fmt.Errorf("fetch of %s: got %d topics, error code %d", topic, len(resp.Topics), resp.ErrorCode)
 	}
-	records := resp.Topics[0].Partitions[0].RecordBatches
-	next, size = offset, len(records)
-	for len(records) > 0 {
-		h, err := batch.ParseHeader(records)
-		if err != nil {
-			return next, size, err
+	isAtEnd = true
+	for _, p := range resp.Topics[0].Partitions {
+		if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
+			return 0, false, fmt.Errorf("fetch of %s/%d at offset %d: %w", topic, p.Partition, offsets[p.Partition], err)
 		}
-		next, records = h.NextOffset(), records[h.Size():]
+		for records := p.RecordBatches; ; {
+			h, err := batch.ParseHeader(records)
+			if err != nil || h.Size() > len(records) { // Apache Kafka cuts the last batch
+				break
+			}
+			offsets[p.Partition], size, records = h.NextOffset(), size+h.Size(), records[h.Size():]
+		}
+		isAtEnd = isAtEnd && offsets[p.Partition] >= p.HighWatermark
 	}
-	return next, size, nil
+	return size, isAtEnd, nil
 }
 
 // frame reads the next frame. It is valid until the next call.
