@@ -49,13 +49,18 @@ func TestReadAhead(t *testing.T) {
 				synctest.Wait()
 				return encoded, wasRead
 			}
-			c := &client{ServerConn: new(kafka.ServerConn)}
+			newClient := func() *client {
+				c := &client{ServerConn: new(kafka.ServerConn)}
+				c.login.who.Store(new(identity))
+				return c
+			}
+			c := newClient()
 			answer(c, twoBatches(0))
 			answer(c, twoBatches(2))
 			req := twoBatches(4)
 			change(req, &req.Topics[0].Partitions[0])
 			got, wasRead := answer(c, req)
-			if want, _ := answer(&client{ServerConn: new(kafka.ServerConn)}, req); !bytes.Equal(got, want) {
+			if want, _ := answer(newClient(), req); !bytes.Equal(got, want) {
 				t.Errorf("%s: the response differs from that of a new client: %d bytes, want %d", name, len(got), len(want))
 			}
 			if name == "the next records" && wasRead {

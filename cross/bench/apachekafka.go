@@ -75,10 +75,23 @@ func apacheKafka(ctx context.Context, p *plan) error {
 		return err
 	}
 	defer r.apache.Kill()
+	if err := r.warmUp(ctx); err != nil {
+		return fmt.Errorf("warming up Apache Kafka: %w", err)
+	}
 	if err := r.readers(ctx); err != nil {
 		return err
 	}
 	return r.producers(ctx)
+}
+
+// warmUp sends Apache Kafka many small requests, so that Java compiles its code.
+func (r *kafkaRace) warmUp(ctx context.Context) error {
+	l, topic := kafkaLoad{clients: 2, partitions: 2, batchBytes: 1 << 10}, r.newTopic()
+	if _, err := l.produce(ctx, r.apache.Addr(), topic, r.each/8, r.readBytes); err != nil {
+		return err
+	}
+	_, err := l.read(r.apache.Addr(), topic, r.each/8)
+	return err
 }
 
 // withGateway runs use with a gateway that has a new store.
@@ -109,17 +122,16 @@ func (r *kafkaRace) newTopic() string {
 // turn is a contestant that works for some time.
 type turn func(time.Duration) (work, error)
 
-// inTurns shares the time of a row among the contestants, and returns their MB/s. First warmUp runs, and is not counted.
+// inTurns shares the time of a row among the contestants, and returns their MB/s. warmUp gets the first tenth, which is not counted.
 func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
-	if _, err := warmUp(r.each / 12); err != nil {
+	if _, err := warmUp(r.each / 10); err != nil {
 		return nil, err
 	}
-	rounds := 2 * r.rounds
 	sums := make([]work, len(contestants))
-	for range rounds {
+	for range r.rounds {
 		for i, run := range contestants {
 			syscall.Sync() // so that nobody pays for the writes of the one before
-			w, err := run(r.each / time.Duration(rounds*len(contestants)))
+			w, err := run(r.each * 9 / 10 / time.Duration(r.rounds*len(contestants)))
 			if err != nil {
 				return nil, err
 			}
