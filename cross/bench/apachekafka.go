@@ -36,7 +36,7 @@ var (
 
 const (
 	turnBytesMax = 2 << 30 // that producers write in one turn
-	readBatches  = 30_000  // in a topic for readers, at most
+	readBatches  = 10_000  // in a topic for readers, at most
 )
 
 // kafkaRace has a gateway and an Apache Kafka on the same disk.
@@ -54,7 +54,7 @@ type kafkaRace struct {
 
 // apacheKafka measures Kafka clients with a gateway as it is shipped, and with a warm Apache Kafka.
 func apacheKafka(ctx context.Context, p *plan) error {
-	r := &kafkaRace{plan: p, each: *kafkaEach, readBytes: 256 << 20}
+	r := &kafkaRace{plan: p, each: *kafkaEach, readBytes: 128 << 20}
 	if p.quick {
 		r.each, r.readBytes = time.Second, 4<<20
 	}
