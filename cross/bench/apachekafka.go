@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"cistern/agent/status"
 	"cistern/cross/kafka"
 	"cistern/cross/rig"
 )
@@ -111,6 +113,16 @@ func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err erro
 		return err
 	}
 	defer r.gateway.Kill()
+	isListening := func(*status.Document) bool { // the status socket opens first
+		c, err := net.Dial("tcp", r.address)
+		if err == nil {
+			c.Close()
+		}
+		return err == nil
+	}
+	if err := r.gateway.AwaitStatus(ctx, isListening); err != nil {
+		return err
+	}
 	return use()
 }
 
@@ -163,6 +175,7 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 			}
 			ours, oursErr := memoryOf(r.gateway.Process().PID())
 			theirs, theirsErr := memoryOf(r.apache.PID())
+			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			t.row(l.String(), count(speeds[0]), count(speeds[1]), ratio(speeds[0], speeds[1]), count(ours), count(theirs))
 			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			r.figure("Kafka clients that read, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))

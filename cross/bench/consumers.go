@@ -43,6 +43,7 @@ func consumers(ctx context.Context, p *plan) error {
 			}
 		}
 		plain, ours := median(speeds["copy"], Result.perSecond), median(speeds[what], Result.perSecond)
+		p.comparison.Speed(what+" reads", ours.perSecond(), "a copy loop", plain.perSecond())
 		t.row(what, count(plain.perSecond()/1e6), count(ours.perSecond()/1e6), ratio(ours.perSecond(), plain.perSecond()))
 		p.figure("Kafka client, "+what+" reads relative to a plain copy loop", ours.perSecond()/plain.perSecond(), atLeast(0.8))
 	}
