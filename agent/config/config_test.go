@@ -70,7 +70,7 @@ func TestLimitsInSample(t *testing.T) {
 		{"[mqtt.source]", "window", 1, source.WindowMax},
 		{"uplink.rebatch", "bytes", shape.BytesMin, metadata.BatchBytesMax},
 		{"uplink.kafka", "request_bytes", metadata.BatchBytesMax, 64 << 20},
-		{"kafka", "client_bytes_per_second", 1 << 10, 1 << 40},
+		{"kafka", "client_bytes_per_second", 1 << 10, int64(1 << 40)},
 		{"board", "watchdog_timeout", watchdog.TimeoutMin, watchdog.TimeoutMax},
 	} {
 		for value, allowed := range map[any]bool{test.low: true, test.high: true, step(test.low, -1): false, step(test.high, 1): false} {
@@ -91,7 +91,7 @@ func step(n any, by int) any {
 	if d, ok := n.(time.Duration); ok {
 		return d + time.Duration(by)
 	}
-	return n.(int) + by
+	return reflect.ValueOf(n).Int() + int64(by)
 }
 
 func TestStreamsAndRoutes(t *testing.T) {
