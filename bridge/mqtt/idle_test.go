@@ -105,6 +105,7 @@ func TestBytesReadLate(t *testing.T) {
 func TestLateHandshake(t *testing.T) {
 	a := certstest.New(t, "authority")
 	g := startTLS(t, a)
+	g.dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool}).sendConnect("first") // so the server runs
 	dialTLS := func() (*client, *conn) {
 		clientEnd, serverEnd := tcpPair(t)
 		c := newConn(g.Server, g.listeners[0].open(serverEnd), true)

@@ -102,7 +102,7 @@ func (t *tcpConn) try(call func(int, []byte) (int, error), b []byte, deadline *t
 }
 
 func (t *tcpConn) Read(b []byte) (int, error) {
-	n, file, err := t.try(unix.Read, b, &t.readEnd)
+	n, file, err := t.try(syscall.Read, b, &t.readEnd)
 	if err == unix.EAGAIN {
 		if file == nil {
 			file = t.attach()
@@ -118,7 +118,7 @@ func (t *tcpConn) Read(b []byte) (int, error) {
 func (t *tcpConn) Write(b []byte) (int, error) {
 	t.writes.Add(1)
 	defer t.writes.Add(-1)
-	n, file, err := t.try(unix.Write, b, &t.writeEnd)
+	n, file, err := t.try(syscall.Write, b, &t.writeEnd)
 	if err == unix.EAGAIN || err == nil && n < len(b) {
 		if file == nil {
 			file = t.attach()
