@@ -154,6 +154,7 @@ var needsConfig = regexp.MustCompile(`write_config|use_conf|start_broker\(.*cmd=
 var skipped = map[string]string{
 	"01-connect-575314":                        "uses a client id of 65,000 bytes; the gateway allows 256",
 	"02-subpub-qos0-long-topic":                "expects an error for topics with more than 200 levels; the gateway limits only filters",
+	"02-subpub-recover-subscriptions":          "expects one order for the messages of a shared and another subscription; MQTT 5 has none (4.6), and the gateway reads them apart",
 	"02-subscribe-long-topic":                  "the same",
 	"03-publish-long-topic":                    "the same",
 	"03-publish-qos1-queued-bytes":             "needs Python 2, and Mosquitto does not run it either",
