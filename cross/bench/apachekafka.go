@@ -177,7 +177,6 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 			theirs, theirsErr := memoryOf(r.apache.PID())
 			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			t.row(l.String(), count(speeds[0]), count(speeds[1]), ratio(speeds[0], speeds[1]), count(ours), count(theirs))
-			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			r.figure("Kafka clients that read, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
 			if i == 0 {
 				r.figure("memory of a gateway that serves Kafka clients, as a part of Apache Kafka's", ours/theirs, atMost(0.05))

@@ -31,7 +31,7 @@ type rounds struct {
 	isUrgent    bool // a queued batch must not wait
 	submitting  bool // a goroutine is in Store.Submit; it also submits the groups queued meanwhile, in order
 	timer       *time.Timer
-	pausedUntil time.Time
+	pausedUntil time.Time // see noteFollowing
 
 	began      time.Time // of the last round
 	groups     int       // in the last round
