@@ -169,7 +169,7 @@ func (c *conn) unsubscribe(body []byte) error {
 	return nil
 }
 
-// removeSubscription removes the subscription with a filter, and returns false if there is none.
+// removeSubscription removes a subscription. It reports whether the client had one with this filter.
 func (c *conn) removeSubscription(filter string) bool {
 	delete(c.unsaved, filter)
 	return c.reader != nil && c.reader.Unsubscribe(filter)

@@ -142,7 +142,7 @@ func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64,
 	sums := make([]work, len(contestants))
 	for range r.rounds {
 		for i, run := range contestants {
-			syscall.Sync() // so that nobody pays for the writes of the one before
+			syscall.Sync() // the last contestant's writes must not slow this one
 			w, err := run(r.each * 9 / 10 / time.Duration(r.rounds*len(contestants)))
 			if err != nil {
 				return nil, err

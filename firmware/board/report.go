@@ -188,7 +188,7 @@ func diskOf(root, folder string) Disk {
 	return Disk{}
 }
 
-// blockDeviceOf returns the folder in sysfs of the device that has a file. That folder does not exist if there is none.
+// blockDeviceOf returns the sysfs folder of a file's block device. For a file without such a device, that folder does not exist.
 func blockDeviceOf(root, file string) string {
 	var s unix.Stat_t
 	_ = unix.Stat(file, &s) // no device has the number 0:0

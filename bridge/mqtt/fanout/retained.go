@@ -255,7 +255,8 @@ func (s *searches) run() {
 	}
 }
 
-// next returns the next search. If there is none, run has to end. isDone removes the former search, and ends its turn.
+// next returns the next search. ok is false if no search waits, and then run has to end. With isDone, next first removes the
+// finished search, and gives the turn to the next holder.
 func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
