@@ -47,7 +47,7 @@ type Agent struct {
 	warnings  status.Checker
 	board     *board.Board
 	lastBoard atomic.Pointer[status.Board] // the last board report; nil before the first
-	poweroff  func(context.Context) error  // switches the computer off; nil if the gateway does not run from an image
+	poweroff  func(context.Context) error  // switches the computer off; nil if the gateway may not
 	heartbeat heartbeat
 	received  rateMeter // of messages from devices and external brokers
 	routing   routing
@@ -84,7 +84,7 @@ type Agent struct {
 	sessionStore atomic.Pointer[session.Durable] // of MQTT clients; nil until devices can connect
 	status       *status.Server
 	reports      *reports
-	updates      *updates         // nil if the gateway does not run from an image
+	updates      *updates         // nil if the gateway does not run from the Debian package
 	folder       *settings.Folder // with the site's settings; nil in tests
 	settings     *siteSettings    // nil without folder
 }
@@ -175,9 +175,6 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start("watch", a.watch)
 	parts.start("board", a.inspectBoard)
 	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.checkJournal(ctx, a.store.CheckCommitters) })
-	if a.updates != nil {
-		parts.start("updates", a.updates.run)
-	}
 }
 
 // serve starts the status server, waits for the site, and starts the MQTT server and the readers of external

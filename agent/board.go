@@ -119,7 +119,7 @@ func (a *Agent) runWithBoard(ctx context.Context) error {
 }
 
 // awaitRestart waits until the power is back, and the button has not switched the gateway off. Then it returns
-// errRestart. Meanwhile it switches the computer off if the gateway runs from an image: at once for the button, and
+// errRestart. Meanwhile it switches the computer off if it may: at once for the button, and
 // after off_after for a power failure. A UPS that still has energy when the power is back would not switch the
 // computer on again.
 func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {

@@ -239,7 +239,7 @@ func TestStartWithoutPower(t *testing.T) {
 	g.awaitLED(board.SafeToCut)
 }
 
-// TestPoweroff: a gateway that runs from an image switches the computer off: after off_after without power, or at once if
+// TestPoweroff: a gateway that may do so switches the computer off: after off_after without power, or at once if
 // the button is held.
 func TestPoweroff(t *testing.T) {
 	for event, offAfter := range map[board.EventKind]string{board.PowerFailed: "20ms", board.ButtonHeld: "1h"} {

@@ -33,7 +33,7 @@ func (a *Agent) listenToOperators() {
 		a.status.Gate = &operator.Gate{Keys: a.config.Site.OperatorKeys(), File: filepath.Join(a.config.Gateway.Data, "operator")}
 	}
 	if a.updates != nil {
-		a.status.Machine = a.updates
+		a.status.Updates = a.updates
 	}
 }
 

@@ -44,15 +44,14 @@ func (a *Agent) Status() *status.Document {
 		a.site.describe(d, parked)
 	}
 	d.CountLost()
-	if a.updates != nil {
-		d.Machine = a.updates.lastState()
-	}
 	d.Board = a.describeBoard()
 	d.Settings = a.settings.describe()
 	a.describeQuarantine(d)
 	a.checkWarnings(d)
 	status.CheckBoard(a.health, d)
-	status.CheckMachine(a.health, d)
+	if a.updates != nil {
+		status.CheckUpdate(a.health, a.updates.Last())
+	}
 	status.CheckSettings(a.health, d.Settings)
 	status.CheckDevices(a.health, &d.MQTT)
 	d.Health = a.health.Active()

@@ -31,7 +31,7 @@ var ErrInUse = errors.New("another gateway uses this data folder")
 
 // open makes all parts. Of these only the journal's committers run already.
 func (a *Agent) open() error {
-	for _, step := range []func() error{a.openStore, a.openSite, a.prepareContainer, a.openBootTimes, a.openIngest, a.openTables, a.openSettings, a.openUsers, a.openKafka, a.openDrain, a.openStatus, a.openUpdates} {
+	for _, step := range []func() error{a.openStore, a.openSite, a.prepareContainer, a.openBootTimes, a.openIngest, a.openTables, a.openSettings, a.openUsers, a.openKafka, a.openDrain, a.openStatus, a.openSystem} {
 		if err := step(); err != nil {
 			return err
 		}

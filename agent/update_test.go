@@ -1,21 +1,18 @@
 package agent
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"cistern/agent/status"
-	"cistern/firmware/machine"
-	"cistern/firmware/machine/machinetest"
-	"cistern/firmware/slot"
+	"cistern/agent/update"
+	"cistern/agent/update/updatetest"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
@@ -89,76 +86,6 @@ func TestMissingListsFirstPartitions(t *testing.T) {
 	}
 }
 
-// TestTrialSettles: an update is good if nothing was missing for a time. After anything was missing, that time begins again.
-func TestTrialSettles(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var w trialWatch
-		isGood := func(missing ...string) bool {
-			return w.isGood(slog.New(slog.DiscardHandler), &status.Machine{Missing: missing}, time.Minute)
-		}
-		for range 2 {
-			if isGood() {
-				t.Error("got a good update at once, want it after a minute")
-			}
-			time.Sleep(time.Minute - 1)
-			if isGood() {
-				t.Error("got a good update before a minute")
-			}
-			time.Sleep(time.Nanosecond)
-			if !isGood() {
-				t.Error("got no good update after a minute")
-			}
-			if isGood("a partition") {
-				t.Error("got a good update while a partition is missing")
-			}
-		}
-	})
-}
-
-const testBoardModel = slot.BoardQemu
-
-// startMachine starts a fake system with release 1.0.
-func startMachine(t *testing.T, m *machinetest.Machine) *machine.Client {
-	t.Helper()
-	m.Release = slot.Release{Version: "1.0", Commit: "c0", Board: testBoardModel, Build: "build-1.0"}
-	if err := m.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(m.Stop)
-	t.Setenv(machine.Env, m.Socket())
-	return machine.NewClient(m.Socket())
-}
-
-// updateFile returns the path of an update to a version.
-func updateFile(t *testing.T, version string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), version+".update")
-	if _, err := machinetest.WriteUpdate(path, slot.Release{Version: version, Commit: "c1", Board: testBoardModel, Build: "build-" + version}, 1<<20); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
-// bootUpdate installs an update to a version, and boots it.
-func bootUpdate(t *testing.T, c *machine.Client, version string) {
-	t.Helper()
-	f, err := os.Open(updateFile(t, version))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if _, err := c.Update(t.Context(), f); err != nil {
-		t.Fatal(err)
-	}
-	if err := c.Reboot(t.Context(), true); err != nil {
-		t.Fatal(err)
-	}
-	await.True(t, func() bool {
-		s, err := c.State(t.Context())
-		return err == nil && s.LastUpdate.Result != machine.Written
-	}, "the update to boot")
-}
-
 // startClient starts an agent and returns a client for it.
 func startClient(t *testing.T, a *Agent) *status.Client {
 	t.Helper()
@@ -170,82 +97,50 @@ func startClient(t *testing.T, a *Agent) *status.Client {
 	return status.NewClient(socket)
 }
 
-// awaitMachine waits until the status has a state of the system for which isWanted returns true.
-func awaitMachine(t *testing.T, c *status.Client, isWanted func(*status.Document) bool) (d *status.Document) {
-	t.Helper()
-	await.True(t, func() bool {
-		var err error
-		d, err = c.Status(t.Context())
-		return err == nil && d.Machine != nil && isWanted(d)
-	}, "the state of the system")
-	return d
-}
-
 func has(d *status.Document, code status.Code) bool {
 	return slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == code })
 }
 
-// TestAgentAcceptsUpdate: the agent accepts an update once, after it has worked for a time. Until then there is a warning.
-func TestAgentAcceptsUpdate(t *testing.T) {
-	hasWarned := make(chan struct{}) // the system accepts the update after that
-	m := &machinetest.Machine{BeforeGood: func() { <-hasWarned }}
-	c := startMachine(t, m)
-	accept := sync.OnceFunc(func() { close(hasWarned) })
-	t.Cleanup(accept)
-	bootUpdate(t, c, "1.1")
-	a := newAgent(t, "")
-	client := startClient(t, a)
-	d := awaitMachine(t, client, func(d *status.Document) bool { return d.Machine.Trial && has(d, status.UpdateOnTrial) })
-	accept()
-	if d.Machine.Version != "1.1" || d.Machine.LastUpdate.Result != machine.Trying {
-		t.Errorf("on trial: got %+v, want version 1.1", d.Machine)
+// The agent passes a package to the installer, and has warnings for its trial and its rollback.
+func TestUpdateWarnings(t *testing.T) {
+	dir, verdict := t.TempDir(), make(chan string, 1)
+	path := filepath.Join(dir, "p.deb")
+	updatetest.WritePackage(t, path, "1.1", "arm64")
+	keysErr := update.WriteKeys(dir)
+	signature, signErr := update.Sign(path, filepath.Join(dir, update.PrivateFile))
+	content, readErr := os.ReadFile(path)
+	if err := errors.Join(keysErr, signErr, readErr); err != nil {
+		t.Fatal(err)
 	}
-	d = awaitMachine(t, client, func(d *status.Document) bool { return !d.Machine.Trial && !has(d, status.UpdateOnTrial) })
-	if d.Machine.LastUpdate.Result != machine.Good || has(d, status.UpdateRolledBack) {
-		t.Errorf("after the trial: got %+v, warnings %+v; want result %q, no warning of a rollback", d.Machine, d.Health, machine.Good)
+	t.Setenv(update.RootEnv, string(updatetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
+	t.Cleanup(func() { close(verdict) })
+	c := startClient(t, newAgent(t, ""))
+	await.True(t, func() bool {
+		s, err := c.UpdateState(t.Context())
+		return err == nil && s.Version == "1.0" && len(s.Missing) == 0
+	}, "the agent to be ready")
+	awaitWarnings := func(want string) {
+		t.Helper()
+		await.True(t, func() bool {
+			d, err := c.Status(t.Context())
+			if err != nil {
+				return false
+			}
+			got := ""
+			for _, w := range d.Health {
+				if strings.HasPrefix(string(w.Code), "UPDATE_") {
+					got += fmt.Sprint(w.Code, " ", w.Detail)
+				}
+			}
+			return got == want
+		}, "the warnings %q", want)
 	}
-	if took := d.Machine.LastUpdate.At.Sub(a.started); took < trialSettle {
-		t.Errorf("accepted after %s, want %s or more", took, trialSettle)
-	}
-	if got, want := fmt.Sprint(m.Requests()), "[update 1.1 reboot try good]"; got != want {
-		t.Errorf("requests to the system: got %s, want %s", got, want)
-	}
-}
-
-// TestRollbackWarning: the warning for a rolled back update has the reason.
-func TestRollbackWarning(t *testing.T) {
-	m := &machinetest.Machine{TrialFailure: func() string { return "the agent ended 5 times" }}
-	c := startMachine(t, m)
-	bootUpdate(t, c, "1.1")
-	client := startClient(t, newAgent(t, ""))
-	d := awaitMachine(t, client, func(d *status.Document) bool { return has(d, status.UpdateRolledBack) })
-	i := slices.IndexFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == status.UpdateRolledBack })
-	if want := "version 1.1: the agent ended 5 times"; d.Health[i].Detail != want || d.Machine.Version != "1.0" || !status.Healthy(d.Health) {
-		t.Errorf("got warning %+v, system %+v; want %q", d.Health[i], d.Machine, want)
-	}
-	if got, want := fmt.Sprint(m.Requests()), "[update 1.1 reboot try]"; got != want {
-		t.Errorf("requests to the system: got %s, want %s", got, want)
-	}
-}
-
-// TestNoMachine: updates are errors if the gateway does not run from an image.
-func TestNoMachine(t *testing.T) {
-	t.Setenv(machine.Env, "")
-	client := startClient(t, newAgent(t, ""))
-	var d *status.Document
-	await.True(t, func() (up bool) {
-		var err error
-		d, err = client.Status(t.Context())
-		return err == nil
-	}, "the agent to answer")
-	if d.Machine != nil {
-		t.Errorf("got system %+v, want none", d.Machine)
-	}
-	_, machineErr := client.Machine(t.Context())
-	_, updateErr := client.Update(t.Context(), strings.NewReader("x"), 1, "")
-	for _, err := range []error{machineErr, updateErr, client.Reboot(t.Context(), true)} {
-		if err != machine.ErrNoMachine {
-			t.Errorf("got error %v, want %v", err, machine.ErrNoMachine)
+	for _, attempt := range []struct{ why, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
+		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature, ""), c.InstallUpdate(t.Context(), "1.1")); err != nil {
+			t.Fatal(err)
 		}
+		awaitWarnings("UPDATE_ON_TRIAL version 1.1")
+		verdict <- attempt.why
+		awaitWarnings(attempt.want)
 	}
 }

@@ -2,10 +2,8 @@ package agent
 
 import (
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
-	"time"
 
 	"cistern/agent/status"
 	"cistern/gossip/metadata"
@@ -90,37 +88,4 @@ func someOf(names []string) string {
 		return strings.Join(names, ", ")
 	}
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
-}
-
-// trialWatch follows a trial, and logs changes.
-type trialWatch struct {
-	goodSince    time.Time // zero while anything is missing
-	missing      string
-	isUnanswered bool
-}
-
-// noteAnswer notes whether the system has answered.
-func (t *trialWatch) noteAnswer(log *slog.Logger, err error) {
-	switch {
-	case err != nil && !t.isUnanswered:
-		log.Warn("the system does not answer; trying again", "error", err)
-	case err == nil && t.isUnanswered:
-		log.Info("the system answers again")
-	}
-	t.isUnanswered = err != nil
-}
-
-// isGood reports whether the new version has worked for as long as settle.
-func (t *trialWatch) isGood(log *slog.Logger, m *status.Machine, settle time.Duration) bool {
-	missing := strings.Join(m.Missing, "; ")
-	switch {
-	case missing == "" && t.goodSince.IsZero():
-		t.goodSince = time.Now()
-		log.Info("update on trial: nothing is missing", "version", m.Version, "good_in", settle.String())
-	case missing != "" && missing != t.missing:
-		t.goodSince = time.Time{}
-		log.Info("update on trial", "version", m.Version, "missing", missing, "until", m.TrialEnds)
-	}
-	t.missing = missing
-	return missing == "" && time.Since(t.goodSince) >= settle
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -49,7 +50,7 @@ If the file is for another machine, skip the checks of this one:
 
     $ cistern config check cistern.toml --elsewhere
 
-With --overlay it checks both files together, as "run --overlay" reads them:
+With an overlay it checks both files together, as "run" reads them:
 
     $ cistern config check cistern.toml --overlay gateway.toml
     cistern.toml with gateway.toml is fine
@@ -78,6 +79,7 @@ func newConfigCheck() *cobra.Command {
 		Long:  configCheckHelp,
 		Args:  arguments(1, 1, "one FILE"),
 		RunE: func(c *cobra.Command, args []string) error {
+			overlay = cmp.Or(overlay, config.DefaultOverlay(args[0]))
 			conf, err := config.Load(args[0], overlay)
 			if err != nil {
 				return err
@@ -166,16 +168,13 @@ func (f *gatewayFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.data, "data", "", "the gateway's data `FOLDER` (default ./cistern-data)")
 }
 
-// localConfig is read if no flag names a configuration or a data folder.
-const localConfig = "cistern.toml"
-
 // load reads the configuration that the flags name. The flag --data overrides the file's data
 // folder.
 func (f *gatewayFlags) load() (config.Config, error) {
-	if _, err := os.Stat(localConfig); err == nil && f.config == "" && f.data == "" {
-		f.config = localConfig
+	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
+		f.config = config.MainFile
 	}
-	c, err := config.Load(f.config, f.overlay)
+	c, err := config.Load(f.config, cmp.Or(f.overlay, config.DefaultOverlay(f.config)))
 	if err != nil {
 		return c, err
 	}
@@ -186,13 +185,13 @@ func (f *gatewayFlags) load() (config.Config, error) {
 }
 
 // packagedConfig is the configuration of the installed package.
-var packagedConfig = "/etc/cistern/cistern.toml"
+var packagedConfig = config.PackageFolder + "/" + config.MainFile
 
 // loadExisting loads the configuration for commands that need an existing gateway. Without flags, and
 // without a gateway in this folder, it loads packagedConfig.
 func (f *gatewayFlags) loadExisting() (config.Config, error) {
 	if f.config == "" && f.data == "" {
-		_, configErr := os.Stat(localConfig)
+		_, configErr := os.Stat(config.MainFile)
 		_, dataErr := os.Stat(config.Default().Gateway.Data)
 		_, packagedErr := os.Stat(packagedConfig)
 		// If access to the package's file is denied, load returns the error.

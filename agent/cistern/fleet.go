@@ -185,7 +185,7 @@ func (f *fleetCommand) uplink() (config.Uplink, error) {
 func (f *fleetCommand) kafkaFromFile() (config.Uplink, error) {
 	files := []string{f.config}
 	if f.config == "" {
-		files = []string{localConfig, packagedConfig}
+		files = []string{config.MainFile, packagedConfig}
 	}
 	for _, file := range files {
 		u, err := config.LoadKafka(file)

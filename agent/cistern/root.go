@@ -71,7 +71,7 @@ func newRoot() *cobra.Command {
 		return usageError("see `"+c.CommandPath()+" --help`", "%w", err)
 	})
 	root.AddCommand(newRun(), newConfig(), newStatus(), newFleet(), newTail(), newDevices(), newSite(), newPartitions(),
-		newDrain(), newExport(), newImport(), newImportMosquitto(), newUser(), newOperator(), newDump(), newCheck(), newUpdate(), newBoard(), newBundle(), newVersion())
+		newDrain(), newExport(), newImport(), newImportMosquitto(), newUser(), newOperator(), newDump(), newCheck(), newCard(), newUpdate(), newBoard(), newBundle(), newVersion())
 	for _, more := range taggedCommands {
 		root.AddCommand(more())
 	}
@@ -99,7 +99,9 @@ func subcommands(c *cobra.Command, args []string) error {
 	}
 	var names []string
 	for _, sub := range c.Commands() {
-		names = append(names, sub.Name())
+		if !sub.Hidden {
+			names = append(names, sub.Name())
+		}
 	}
 	return usageError("the commands are "+strings.Join(names, ", "), "unknown command %q", c.Name()+" "+args[0])
 }

@@ -28,9 +28,10 @@ this folder if that exists, or the file that --config names:
     $ cistern run --config /etc/cistern/cistern.toml
 
 Gateways can share a configuration. The keys that differ, such as the gateway's
-name or zone, are then in a second file. Its keys override those of the first:
+name or zone, are then in a second file. Its keys override those of the first.
+It is gateway.toml beside cistern.toml, or the file that --overlay names:
 
-    $ cistern run --config cistern.toml --overlay gateway.toml
+    $ cistern run --config cistern.toml --overlay hall-1.toml
 
 Signals:
 

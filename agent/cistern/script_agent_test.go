@@ -16,7 +16,6 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt"
-	"cistern/firmware/machine"
 )
 
 // fakeAgent is a gateway that only has a status server. It returns the status from a script, and
@@ -47,8 +46,8 @@ func (s *script) startFake(file string) error {
 	if s.fake.doc.Uplink.State != "none" {
 		server.Drain = s.fake
 	}
-	if s.machine != nil {
-		server.Machine = fakeMachine{machine.NewClient(s.machine.Socket())}
+	if s.system != "" {
+		server.Updates = fakeUpdates{s.system}
 	}
 	if s.port != nil {
 		server.Remote = s.port.Listener(status.Protocol)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"cistern/agent"
-	"cistern/firmware/machine/machinetest"
+	"cistern/agent/update"
 	"cistern/gossip/await"
 	"cistern/gossip/port"
 )
@@ -31,8 +31,8 @@ import (
 //	fake FILE          start a fake gateway that only returns the status in FILE
 //	orders REGEXP      expect that the orders to the fake gateway match, one per line
 //	port KEY           the next fake gateway has a site port with this key, at $GATEWAY
-//	image VERSION [REASON]             the next fake gateway runs from an image; updates fail with REASON
-//	update FILE VERSION BOARD [BYTES]  write an update file, truncated to BYTES
+//	installed VERSION  the next fake gateway runs from a package; versions with "broken" fail their trial
+//	deb FILE VERSION ARCH [BYTES]  write a package, truncated to BYTES
 //	publish TOPIC TEXT publish a message with QoS 1, and wait for the confirmation
 //	mode FILE MODE     expect these permissions
 //	chmod FILE MODE    set these permissions
@@ -85,8 +85,8 @@ type script struct {
 	agent          *exec.Cmd
 	log            bytes.Buffer // of the agent
 	fake           *fakeAgent
-	port           *port.Port           // of the fake agent
-	machine        *machinetest.Machine // of the fake agent
+	port           *port.Port    // of the fake agent
+	system         update.System // of the fake agent
 }
 
 func newScript(t *testing.T) *script {
@@ -181,10 +181,10 @@ func (s *script) command(not bool, name string, args []string) error {
 		return s.startFake(args[0])
 	case "port":
 		return s.openPort(args[0])
-	case "image":
-		return s.image(args)
-	case "update":
-		return s.update(args)
+	case "installed":
+		return s.installed(args[0])
+	case "deb":
+		return s.deb(args)
 	case "orders":
 		return matches(s.fake.allOrders(), args[0], not)
 	case "publish":

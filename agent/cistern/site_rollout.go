@@ -60,7 +60,7 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 	if err := r.awaitSync(ctx, -1); err != nil {
 		return err
 	}
-	m, err := t.client.Machine(ctx)
+	s, err := t.client.UpdateState(ctx)
 	if err != nil {
 		return fmt.Errorf("can't get the version of %s: %w", t.name, err)
 	}
@@ -71,8 +71,8 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 			err = errors.Join(err, r.undoEvacuation(ctx, i))
 		}
 	}()
-	up.beforeReboot = func(ctx context.Context) error {
-		// Another gateway may have failed while the update was written.
+	up.beforeRestart = func(ctx context.Context) error {
+		// Another gateway may have failed while the package was sent.
 		if err := r.awaitSync(ctx, -1); err != nil {
 			return err
 		}
@@ -86,7 +86,7 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 		// most one of them continues.
 		return r.awaitSync(ctx, i)
 	}
-	if err := up.apply(ctx, m); err != nil {
+	if err := up.apply(ctx, s); err != nil {
 		return err
 	}
 	return r.awaitSync(ctx, i)
@@ -102,7 +102,7 @@ func (r *rollout) evacuate(ctx context.Context, i int) error {
 		count := func(d *status.Document) int { return leadsForOthers(d, t.name) }
 		if err := waitEvacuated(ctx, client, t.name, count); err != nil {
 			// The hint of waitEvacuated does not apply: the rollout ends the evacuation.
-			return withHint(errors.New(err.Error()), "the update was written, but not booted; `cistern partitions` shows the replicas that are behind")
+			return withHint(errors.New(err.Error()), "the package was not installed; `cistern partitions` shows the replicas that are behind")
 		}
 		r.progress.printLine("%s: leads no partition that another gateway could lead", t.name)
 		return nil

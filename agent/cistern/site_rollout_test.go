@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -17,9 +18,8 @@ import (
 
 	"cistern/agent/operator"
 	"cistern/agent/status"
-	"cistern/firmware/machine"
-	"cistern/firmware/machine/machinetest"
-	"cistern/firmware/slot"
+	"cistern/agent/update"
+	"cistern/agent/update/updatetest"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )
@@ -30,57 +30,47 @@ type fakeSite struct {
 
 	mu        sync.Mutex
 	doc       *status.Document
-	images    []*fakeImage    // by gateway
+	packages  []*fakePackage  // by gateway
 	listeners []*pipeListener // by gateway
 	isolated  string          // the gateway that can't end an evacuation, since it can't reach the others
 }
 
-// fakeImage is the image of one gateway. It boots at once, and every update is good.
-type fakeImage struct {
-	mu       sync.Mutex
-	state    machine.State
-	onWrite  func() // called after an update was written; may be nil
-	onReboot func() // called before the reboot; may be nil
+// fakePackage is the package of one gateway. Every update is good at once.
+type fakePackage struct {
+	mu        sync.Mutex
+	state     status.UpdateState
+	onReceive func() // called after a package was received; may be nil
+	onInstall func() // called before the installation; may be nil
 }
 
-// Machine implements status.MachineAdmin.
-func (b *fakeImage) Machine(context.Context) (*status.Machine, error) {
+// State implements status.UpdateAdmin.
+func (b *fakePackage) State(context.Context) (*status.UpdateState, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return &status.Machine{State: b.state}, nil
+	return new(b.state), nil
 }
 
-// Update implements status.MachineAdmin.
-func (b *fakeImage) Update(_ context.Context, file io.Reader) (w machine.WrittenUpdate, err error) {
-	manifest, err := slot.ReadHead(file, nil)
-	if err == nil {
-		_, err = io.Copy(io.Discard, file)
+// Receive implements status.UpdateAdmin.
+func (b *fakePackage) Receive(_ context.Context, file io.Reader, _, _ string) error {
+	_, err := io.Copy(io.Discard, file)
+	if b.onReceive != nil {
+		b.onReceive()
 	}
-	if err != nil {
-		return w, err
-	}
-	if b.onWrite != nil {
-		b.onWrite()
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.state.Other = machine.Slot{Slot: "b", Version: manifest.Version, Build: manifest.Build}
-	return machine.WrittenUpdate{Version: manifest.Version, Build: manifest.Build, Slot: "b"}, nil
+	return err
 }
 
-// Reboot implements status.MachineAdmin.
-func (b *fakeImage) Reboot(context.Context, bool) error {
-	if b.onReboot != nil {
-		b.onReboot()
+// Install implements status.UpdateAdmin.
+func (b *fakePackage) Install(_ context.Context, version string) error {
+	if b.onInstall != nil {
+		b.onInstall()
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s := &b.state
-	s.Version, s.Build, s.BootID = s.Other.Version, s.Other.Build, "boot-1"
+	b.state.Version, b.state.Last = version, update.Attempt{ID: "1", Version: version, Result: update.Good}
 	return nil
 }
 
-func (b *fakeImage) version() string {
+func (b *fakePackage) version() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.state.Version
@@ -197,11 +187,12 @@ func (s *fakeSite) change(f func(d *status.Document)) {
 // partition, of which the next gateway has a replica.
 func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "good.update")
-	if _, err := machinetest.WriteUpdate(path, slot.Release{Version: "1.1", Commit: "c0ffee", Board: slot.BoardQemu, Build: "build-1.1"}, 1<<20); err != nil {
+	path := filepath.Join(t.TempDir(), "good.deb")
+	updatetest.WritePackage(t, path, "1.1", "arm64")
+	if err := os.WriteFile(path+update.SignatureSuffix, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	file, err := readUpdate(path)
+	file, err := new(updateFlags).read(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -213,9 +204,9 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout)
 		site.doc.Site.Members = append(site.doc.Site.Members, status.Member{Name: name(n), ID: metadata.NodeID(n + 1), State: status.MemberAlive, Leads: 1})
 		site.doc.Streams[0].Partitions = append(site.doc.Streams[0].Partitions,
 			status.Partition{Partition: int32(n), Replication: status.Replication{Leader: name(n), Replicas: both, ISR: both}})
-		image := &fakeImage{state: machine.State{Version: "1.0", Board: slot.BoardQemu, Build: "build-1.0", Slot: "a", BootID: "boot-0"}}
+		installed := &fakePackage{state: status.UpdateState{Package: update.Package{Version: "1.0", Architecture: "arm64"}}}
 		l := newPipeListener()
-		server := &status.Server{Remote: l, Gate: openGate{}, Gatherer: site, Site: fakeGateway{site, name(n)}, Machine: image}
+		server := &status.Server{Remote: l, Gate: openGate{}, Gatherer: site, Site: fakeGateway{site, name(n)}, Updates: installed}
 		if err := server.Listen(); err != nil {
 			t.Fatal(err)
 		}
@@ -226,7 +217,7 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout)
 			_ = server.Run(ctx)
 		}()
 		t.Cleanup(func() { cancel(); <-ended })
-		site.images, site.listeners = append(site.images, image), append(site.listeners, l)
+		site.packages, site.listeners = append(site.packages, installed), append(site.listeners, l)
 		r.targets = append(r.targets, &target{name: name(n), client: status.NewRemoteClient(name(n), l.dial)})
 	}
 	return site, r
@@ -305,8 +296,8 @@ func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 	}
 }
 
-// Gateway c dies while the update is written to a. The rollout waits for c before it boots a.
-func TestRolloutWaitsForDeadGatewayBeforeReboot(t *testing.T) {
+// Gateway c dies while the package is sent to a. The rollout waits for c before it restarts a.
+func TestRolloutWaitsForDeadGatewayBeforeRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var site *fakeSite
 		waited := false
@@ -315,12 +306,12 @@ func TestRolloutWaitsForDeadGatewayBeforeReboot(t *testing.T) {
 				return
 			}
 			waited = true
-			if v := site.images[0].version(); v != "1.0" {
-				t.Errorf("a was booted while c was dead: got version %s, want 1.0", v)
+			if v := site.packages[0].version(); v != "1.0" {
+				t.Errorf("a was restarted while c was dead: got version %s, want 1.0", v)
 			}
 			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberAlive })
 		}))
-		site.images[0].onWrite = func() {
+		site.packages[0].onReceive = func() {
 			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberDead })
 		}
 		if err := r.run(t.Context()); err != nil {
@@ -339,7 +330,7 @@ func TestRolloutWaitsForDeadGatewayBeforeReboot(t *testing.T) {
 	})
 }
 
-// Another command evacuates gateway b while the update is written to a.
+// Another command evacuates gateway b while the package is sent to a.
 func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var site *fakeSite
@@ -350,7 +341,7 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 				site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = false })
 			}
 		}))
-		site.images[0].onWrite = func() {
+		site.packages[0].onReceive = func() {
 			site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = true })
 		}
 		if err := r.run(t.Context()); err != nil {
@@ -362,14 +353,14 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 	})
 }
 
-// The rollout is interrupted while a reboots, and gateway c can't reach the others. The evacuation of
+// The rollout is interrupted while a restarts, and gateway c can't reach the others. The evacuation of
 // a is then ended through gateway b.
 func TestInterruptedRolloutEndsEvacuation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, r := newRollout(t, 3, io.Discard)
 		ctx, cancel := context.WithCancel(t.Context())
 		site.isolated = "c"
-		site.images[0].onReboot = cancel
+		site.packages[0].onInstall = cancel
 		err := r.run(ctx)
 		if err == nil || strings.Contains(err.Error(), "still evacuated") {
 			t.Errorf("got %v, want only the interruption", err)
@@ -394,8 +385,8 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 				if err := r.run(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				for i, image := range site.images {
-					if v := image.version(); v != "1.1" {
+				for i, installed := range site.packages {
+					if v := installed.version(); v != "1.1" {
 						t.Errorf("gateway %d runs %s, want 1.1", i, v)
 					}
 				}

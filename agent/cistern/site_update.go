@@ -14,26 +14,26 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/status"
-	"cistern/firmware/machine"
+	"cistern/agent/update"
 	"cistern/gossip/human"
 	"cistern/gossip/retry"
 )
 
-const siteUpdateHelp = `Update installs the version in FILE on every gateway of the site, one after the
-other.
+const siteUpdateHelp = `Update installs the Debian package in FILE on every gateway of the site, one
+after the other. "cistern update" explains the signature and the trial.
 
-    $ cistern site update cistern-1.3-pi.update --gateway 10.0.0.11 --key-file site.key --dry-run
-    $ cistern site update cistern-1.3-pi.update --gateway 10.0.0.11 --key-file site.key
+    $ cistern site update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key --dry-run
+    $ cistern site update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
 
 The rollout goes zone by zone, and ends with the gateway in --gateway. A gateway
 is only updated while all others are alive and every replica is in sync. It gets
-the update, hands over the partitions that it leads, and boots the new version
+the package, hands over the partitions that it leads, and starts the new version
 on trial. When the update is good, and all replicas are in sync again, the next
 gateway follows.
 
 The rollout stops at the first failure. Run the same command again to continue.
-It skips gateways that already run the version, that have another board, or that
-do not run from an image.
+It skips gateways that already run the version, that have another architecture,
+or that do not run from the package.
 
 --dry-run shows the order, and exits with 1 if the rollout can't start now. If a
 problem may end by itself, such as a replica that is behind, the command waits:
@@ -44,20 +44,18 @@ able to reach them all.
 `
 
 func newSiteUpdate() *cobra.Command {
-	var gateway gatewayFlags
+	var gateway updateFlags
 	var dry bool
-	var downgrade string
 	c := &cobra.Command{
 		Use:   "update FILE",
 		Short: "install another version on every gateway, one by one",
 		Long:  siteUpdateHelp,
 		Args:  arguments(1, 1, "one FILE"),
 		RunE: func(c *cobra.Command, args []string) error {
-			file, err := readUpdate(args[0])
+			file, err := gateway.read(args[0])
 			if err != nil {
 				return err
 			}
-			file.downgrade = downgrade
 			fmt.Fprintln(c.OutOrStdout(), file)
 			r := &rollout{file: file, progress: newProgress(c)}
 			dialer, err := gateway.dialer()
@@ -84,8 +82,7 @@ func newSiteUpdate() *cobra.Command {
 			return r.run(c.Context())
 		},
 	}
-	gateway.addClientFlags(c)
-	downgradeFlag(c, &downgrade)
+	gateway.add(c)
 	c.Flags().BoolVar(&dry, "dry-run", false, "show the order, and change nothing")
 	return c
 }
@@ -176,25 +173,26 @@ func inOrder(members []status.Member) []status.Member {
 // does not answer is an error only if the site considers it alive. Otherwise it is a blocker, which
 // findBlocker reports.
 func (r *rollout) inspect(ctx context.Context, t *target, state string) error {
-	m, err := t.client.Machine(ctx)
+	s, err := t.client.UpdateState(ctx)
 	switch {
-	case errors.Is(err, machine.ErrNoMachine):
-		t.skipReason = "does not run from an image: update its package"
+	case errors.Is(err, update.ErrNoPackage):
+		t.skipReason = "does not run from the package"
 	case err != nil && ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil && state == status.MemberAlive:
 		return withHint(fmt.Errorf("can't get the version of %s: %w", t.name, err), "this machine has to reach every gateway's site port; nothing was changed")
 	case err != nil: // the rollout does not start before it is back
-	case m.Board != r.file.Board:
-		t.skipReason = "has the board " + printable(m.Board) + ", which needs another file"
-	case r.file.runsOn(m) && !m.Trial:
+	case s.Last.Result == update.Trying:
+		if s.Last.Version != r.file.Version { // it may restart at any moment
+			r.blocker = cmp.Or(r.blocker, t.name+" has version "+printable(s.Last.Version)+" on trial")
+		}
+	case s.Architecture != r.file.Architecture:
+		t.skipReason = "needs the package for " + printable(s.Architecture)
+	case s.Version == r.file.Version:
 		t.skipReason = "runs this version already"
 	}
-	if m != nil {
-		t.version = m.Version
-		if m.Trial && !r.file.runsOn(m) { // it may reboot at any moment
-			r.blocker = cmp.Or(r.blocker, t.name+" has version "+printable(m.Version)+" on trial")
-		}
+	if s != nil {
+		t.version = s.Version
 	}
 	return nil
 }

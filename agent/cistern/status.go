@@ -157,9 +157,6 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 	t.add("process", fmt.Sprintf("pid %d, %s of memory, %.1f s of CPU", d.Process.PID, human.Bytes(d.Process.RSSBytes), d.Process.CPUSeconds))
 	t.add("data", g.Data)
 	boardLines(&t, d.Board)
-	if d.Machine != nil {
-		t.add("image", imageLine(d.Machine))
-	}
 	t.write(b, p)
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -8,40 +9,59 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config"
 	"cistern/agent/status"
-	"cistern/firmware/machine"
+	"cistern/agent/update"
+	"cistern/gossip/atomicfile"
 )
 
-const updateHelp = `Update installs another version on a gateway that runs from a Cistern image. If
-the gateway was installed as a package, update the package instead.
+const updateHelp = `Update installs another version of the Debian package on a running gateway, on
+trial. The version stays when the gateway has accepted devices, with all of its
+replicas in sync, for 30 seconds. If that does not happen within 5 minutes, or
+the power fails, the gateway goes back to the former version by itself.
 
-    $ cistern update apply cistern-1.3-pi.update --gateway 10.0.0.11 --key-file site.key
-    $ cistern update status --gateway 10.0.0.11 --key-file site.key
+A gateway only accepts packages that are signed with your key for updates. Make
+the key once, and copy update.pub to /etc/cistern on each gateway. A folder from
+"cistern card new" has both files, and its cards get update.pub.
 
-The card has two slots. The update is written to the slot that is not in use,
-and booted on trial. The update is good, and stays, when the gateway accepts
-devices and its replicas are in sync again. Otherwise the gateway goes back to
-the old slot by itself.
+    $ cistern update keygen
+    $ cistern update sign cistern_1.3_arm64.deb
+    $ cistern update apply cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
 
 "cistern site update" updates every gateway of a site, one after the other.
 `
 
-const updateStatusHelp = `Status shows the version that a gateway runs, the version in the other slot, and
-the result of the last update.
+const updateStatusHelp = `Status shows the installed version, and the result of the last update.
 
     $ cistern update status --gateway 10.0.0.11 --key-file site.key
-    $ cistern update status --json | jq .last_update
+    $ cistern update status --json | jq .last
+`
+
+const updateKeygenHelp = `Keygen makes the key for updates in a folder; the default is this one.
+
+    $ cistern update keygen plant-7
+
+update.key signs packages. A package can do all that root can, so keep this file
+secret, and never on a gateway. update.pub belongs into /etc/cistern on each
+gateway. It may have several keys, one on each line.
+`
+
+const updateSignHelp = `Sign writes the signature of a package beside it, as FILE.sig. An operator who
+has both files can install the package without the key for updates.
+
+    $ cistern update sign cistern_1.3_arm64.deb --update-key plant-7/update.key
 `
 
 func newUpdate() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "update",
-		Short: "update a gateway that runs from an image",
+		Short: "install another version on a gateway, on trial",
 		Long:  updateHelp,
 		Args:  subcommands,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(newUpdateApply(), newUpdateStatus())
+	c.AddCommand(newUpdateApply(), newUpdateStatus(), newUpdateKeygen(), newUpdateSign())
+	c.AddCommand(installerCommands()...)
 	return c
 }
 
@@ -49,79 +69,106 @@ func newUpdateStatus() *cobra.Command {
 	var asJSON bool
 	c := gatewayCommand(&cobra.Command{
 		Use:   "status",
-		Short: "show the versions in both slots, and the last update",
+		Short: "show the installed version, and the last update",
 		Long:  updateStatusHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		m, err := client.Machine(c.Context())
+		s, err := client.UpdateState(c.Context())
 		if err != nil {
 			return err
 		}
 		if asJSON {
-			return writeJSON(c.OutOrStdout(), m)
+			return writeJSON(c.OutOrStdout(), s)
 		}
-		return showMachine(c.OutOrStdout(), m)
+		return showUpdateState(c.OutOrStdout(), s)
 	})
 	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
 	return c
 }
 
-func showMachine(w io.Writer, m *status.Machine) error {
-	var b strings.Builder
-	p := newColors(w)
-	var t pairs
-	fmt.Fprintf(&b, "%s  version %s, from slot %s\n", p.bold(printable(m.Hostname)), printable(m.Version), m.Slot)
-	if m.Trial {
-		t.add("trial", trialLine(m))
+func showUpdateState(w io.Writer, s *status.UpdateState) error {
+	last := "none"
+	switch u := s.Last; u.Result {
+	case "":
+	case update.Trying:
+		last = "version " + u.Version + ": on trial; " + trialLine(s)
+	default:
+		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}
-	t.add("other", otherLine(&m.Other))
-	t.add("update", lastUpdateLine(m.LastUpdate))
-	t.add("build", fmt.Sprintf("%s, commit %s, board %s", printable(m.Build), printable(m.Commit), printable(m.Board)))
-	t.write(&b, p)
-	_, err := io.WriteString(w, b.String())
+	_, err := fmt.Fprintf(w, "%s has version %s for %s\nlast update: %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture), printable(last))
 	return err
 }
 
-// imageLine returns the line about the image in `cistern status`.
-func imageLine(m *status.Machine) string {
-	line := fmt.Sprintf("version %s for %s, from slot %s", printable(m.Version), printable(m.Board), m.Slot)
-	if m.Trial {
-		return line + ", on trial; " + trialLine(m)
+func trialLine(s *status.UpdateState) string {
+	if len(s.Missing) > 0 {
+		return "waiting for: " + printable(strings.Join(s.Missing, "; "))
 	}
-	return line
+	return "all conditions are met"
 }
 
-func trialLine(m *status.Machine) string {
-	line := "all conditions are met"
-	if len(m.Missing) > 0 {
-		line = "waiting for: " + printable(strings.Join(m.Missing, "; "))
+func newUpdateKeygen() *cobra.Command {
+	return &cobra.Command{
+		Use:   "keygen [FOLDER]",
+		Short: "make the key that signs updates",
+		Long:  updateKeygenHelp,
+		Args:  arguments(0, 1, "one FOLDER at most"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if err := update.WriteKeys(append(args, ".")[0]); err != nil {
+				return err
+			}
+			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. Copy %s to %s on each gateway.",
+				update.PrivateFile, update.PublicFile, config.PackageFolder)
+		},
 	}
-	if m.TrialEnds.IsZero() {
-		return line
-	}
-	return line + "; until " + m.TrialEnds.Local().Format(time.TimeOnly)
 }
 
-func otherLine(s *machine.Slot) string {
-	switch {
-	case s.Problem != "":
-		return fmt.Sprintf("slot %s can't be booted: %s", s.Slot, printable(s.Problem))
-	case s.Version == "":
-		return fmt.Sprintf("slot %s has no version that boots", s.Slot)
+func newUpdateSign() *cobra.Command {
+	var key string
+	c := &cobra.Command{
+		Use:   "sign FILE",
+		Short: "sign a package for your gateways",
+		Long:  updateSignHelp,
+		Args:  arguments(1, 1, "one FILE"),
+		RunE: func(c *cobra.Command, args []string) error {
+			p, err := update.ReadPackage(args[0])
+			if err != nil {
+				return err
+			}
+			signature, err := update.Sign(args[0], key)
+			if err != nil {
+				return withHint(err, "--update-key names the key; `cistern update keygen` makes one")
+			}
+			path := args[0] + update.SignatureSuffix
+			if err := atomicfile.WriteBytes(path, []byte(signature+"\n")); err != nil {
+				return err
+			}
+			return writeLine(c.OutOrStdout(), "%s signs version %s for %s", path, p.Version, p.Architecture)
+		},
 	}
-	return fmt.Sprintf("slot %s has version %s", s.Slot, printable(s.Version))
+	c.Flags().StringVar(&key, "update-key", update.PrivateFile, "the key `FILE`")
+	return c
 }
 
-func lastUpdateLine(u *machine.Update) string {
-	if u == nil {
-		return "none yet"
-	}
-	line := fmt.Sprintf("version %s: %s", printable(u.Version), printable(u.Result))
-	if u.Why != "" {
-		line += ": " + printable(u.Why)
-	}
-	if !u.At.IsZero() {
-		line += " (" + u.At.Local().Format(time.DateTime) + ")"
-	}
-	return line
+// installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
+// version on trial. So "ready" must never change.
+func installerCommands() []*cobra.Command {
+	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(_ *cobra.Command, args []string) error {
+		keys, err := update.ReadPublicKeys(config.PackageFolder + "/" + update.PublicFile)
+		if err != nil {
+			return err
+		}
+		signature, err := update.ReadSignature(args[0])
+		if err != nil {
+			return err
+		}
+		return keys.Verify(args[0], signature)
+	}}
+	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		s, err := client.UpdateState(c.Context())
+		if err == nil && len(s.Missing) > 0 {
+			err = errors.New(strings.Join(s.Missing, "; "))
+		}
+		return err
+	})
+	return []*cobra.Command{verify, ready}
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,144 +9,123 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/status"
+	"cistern/agent/update"
 	"cistern/gossip/human"
 	"cistern/gossip/retry"
 )
 
-const updateApplyHelp = `Apply writes an update to the unused slot of a gateway, boots it on trial, and
-waits until it is good or was rolled back.
+const updateApplyHelp = `Apply sends a package to one gateway, installs it on trial, and waits until it
+is good or was rolled back. To update a whole site use "cistern site update".
 
-    $ cistern update apply cistern-1.3-pi.update --gateway 10.0.0.11 --key-file site.key
+    $ cistern update apply cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
 
-The gateway verifies the signature before it writes the update, and the whole
-update after that. It works as usual until the reboot. Then devices can't
-connect for about half a minute; on a site the other gateways take over. To
-update a whole site use "cistern site update".
+The signature is FILE.sig from "cistern update sign". Without that file, the
+command signs with update.key beside the site's key. Devices can't connect while
+the gateway restarts; on a site the other gateways take over.
 
 The gateway refuses a version that is older than the running one. To go back to
 it, name it: --downgrade 1.2
 
-Ctrl-C before the reboot leaves the gateway on its old version. Ctrl-C after it
-does not stop the trial; "cistern update status" shows the result.
+Ctrl-C does not stop a trial; "cistern update status" shows its result.
 `
 
 const (
 	updatePoll = 500 * time.Millisecond
-	// trialTimeout covers the stop of the gateway, two boots that check the data, and the trial
-	// between them.
+	// trialTimeout covers two restarts of the gateway that check its data, and the trial between them.
 	trialTimeout = 20 * time.Minute
 )
 
 func newUpdateApply() *cobra.Command {
-	var gateway gatewayFlags
-	var downgrade string
+	var flags updateFlags
 	c := &cobra.Command{
 		Use:   "apply FILE",
-		Short: "write an update to a gateway, and boot it on trial",
+		Short: "install a package on one gateway, on trial",
 		Long:  updateApplyHelp,
 		Args:  arguments(1, 1, "one FILE"),
 		RunE: func(c *cobra.Command, args []string) error {
-			file, err := readUpdate(args[0])
+			file, err := flags.read(args[0])
 			if err != nil {
 				return err
 			}
-			file.downgrade = downgrade
-			client, err := gateway.client()
+			client, err := flags.client()
 			if err != nil {
 				return err
 			}
 			fmt.Fprintln(c.OutOrStdout(), file)
-			m, err := client.Machine(c.Context())
+			s, err := client.UpdateState(c.Context())
 			if err != nil {
 				return err
 			}
-			up := &updater{name: cmp.Or(printable(m.Hostname), "the gateway"), client: client, file: file, progress: newProgress(c)}
-			return up.apply(c.Context(), m)
+			up := &updater{name: printable(s.Gateway), client: client, file: file, progress: newProgress(c)}
+			return up.apply(c.Context(), s)
 		},
 	}
-	gateway.addClientFlags(c)
-	downgradeFlag(c, &downgrade)
+	flags.add(c)
 	return c
 }
 
-// updater installs an update on one gateway.
+// updater installs a package on one gateway.
 type updater struct {
 	name     string
 	client   *status.Client
 	file     *updateFile
 	progress *progress
-	// beforeReboot is called when the update is written; nil for none.
-	beforeReboot func(context.Context) error
+	// beforeRestart is called when the gateway has the package; nil for none.
+	beforeRestart func(context.Context) error
 }
 
-// apply installs the update and waits for the result. If an earlier apply was interrupted, it
-// continues there.
-func (u *updater) apply(ctx context.Context, m *status.Machine) error {
-	switch {
-	case m.Board != u.file.Board:
-		return withHint(fmt.Errorf("%s has the board %s; the update is for %s", u.name, printable(m.Board), u.file.Board), "use the update file for its board")
-	case u.file.runsOn(m) && !m.Trial:
+// apply installs the package and waits for the result. If an earlier apply was interrupted, it continues there.
+func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
+	switch isTrying := s.Last.Result == update.Trying; {
+	case s.Architecture != u.file.Architecture:
+		return withHint(fmt.Errorf("the package is for %s, and %s needs %s", u.file.Architecture, u.name, printable(s.Architecture)), "use the package for its architecture")
+	case isTrying && s.Last.Version == u.file.Version:
+		return u.awaitResult(ctx, "")
+	case isTrying:
+		return withHint(fmt.Errorf("%s has version %s on trial", u.name, printable(s.Last.Version)), "wait until it is good or was rolled back: `cistern update status`")
+	case s.Version == u.file.Version:
 		u.progress.printLine("%s runs this version already", u.name)
 		return nil
-	case u.file.runsOn(m):
-		return u.awaitResult(ctx, "")
-	case m.Trial:
-		return withHint(fmt.Errorf("%s has version %s on trial", u.name, printable(m.Version)), "wait until it is good or was rolled back: `cistern update status`")
 	}
-	u.progress.printLine("%s runs version %s from slot %s", u.name, printable(m.Version), m.Slot)
-	if err := u.write(ctx, m); err != nil {
-		return err
+	u.progress.printLine("%s runs version %s", u.name, printable(s.Version))
+	meter := &upload{progress: u.progress, name: u.name, size: u.file.size}
+	err := u.file.send(ctx, u.client, meter.update)
+	meter.end()
+	if err != nil {
+		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(s.Version))
 	}
-	if u.beforeReboot != nil {
-		if err := u.beforeReboot(ctx); err != nil {
+	u.progress.printLine("%s: the package is verified", u.name)
+	if u.beforeRestart != nil {
+		if err := u.beforeRestart(ctx); err != nil {
 			return err
 		}
 	}
 	// The gateway stops after this request, so its answer may be lost.
-	if err := u.client.Reboot(ctx, true); err != nil && !errors.Is(err, status.ErrHungUp) {
-		return u.rebootError(ctx, err)
+	if err := u.client.InstallUpdate(ctx, u.file.Version); err != nil && !errors.Is(err, status.ErrHungUp) {
+		return u.installError(ctx, err)
 	}
-	return u.awaitResult(ctx, m.BootID)
+	return u.awaitResult(ctx, s.Last.ID)
 }
 
-// write sends the update to the gateway, which writes it to its unused slot.
-func (u *updater) write(ctx context.Context, m *status.Machine) error {
-	meter := &upload{progress: u.progress, name: u.name, size: u.file.size}
-	w, err := u.file.send(ctx, u.client, meter.update)
-	meter.end()
-	switch {
-	case ctx.Err() != nil:
-		return withHint(fmt.Errorf("interrupted while the update was written to %s", u.name),
-			"the gateway continues with version "+printable(m.Version)+"; its other slot can't boot until the command is run again")
-	case err != nil:
-		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(m.Version))
-	}
-	u.progress.printLine("%s: written to slot %s and verified", u.name, w.Slot)
-	return nil
-}
-
-// awaitResult waits until the gateway has booted the update, and the trial has ended. oldBoot is the
-// boot ID from before the reboot, or "" if the trial has begun already.
-func (u *updater) awaitResult(called context.Context, oldBoot string) error {
+// awaitResult waits until the trial has ended. formerID is that of the attempt before, or "" if the trial has begun already.
+func (u *updater) awaitResult(called context.Context, formerID string) error {
 	ctx, cancel := context.WithTimeout(called, trialTimeout)
 	defer cancel()
-	u.progress.printLine("%s: booting version %s on trial", u.name, u.file.Version)
+	u.progress.printLine("%s: installing version %s on trial", u.name, u.file.Version)
 	printed := ""
 	for {
-		m, err := u.client.Machine(ctx)
+		s, err := u.client.UpdateState(ctx)
 		switch {
-		case err != nil || m.BootID == oldBoot: // it is stopping or starting
-		case u.file.runsOn(m) && m.Trial:
-			if line := trialLine(m); line != printed {
-				printed = line
-				u.progress.printLine("%s: on trial; %s", u.name, line)
-			}
-		case u.file.runsOn(m):
-			u.progress.printLine("%s: good: it runs version %s from slot %s", u.name, printable(m.Version), m.Slot)
+		case err != nil || s.Last.ID == formerID: // it is stopping or starting
+		case s.Last.Result == update.Good && s.Version == u.file.Version:
+			u.progress.printLine("%s: good: it runs version %s", u.name, u.file.Version)
 			return nil
-		case !m.Trial:
-			return withHint(fmt.Errorf("%s went back to version %s: %s", u.name, printable(m.Version), lastUpdateLine(m.LastUpdate)),
-				"the gateway works as before the update; its log and console have the details")
+		case s.Last.Result != update.Trying:
+			return withHint(fmt.Errorf("%s went back to version %s: %s", u.name, printable(s.Version), printable(s.Last.Why)),
+				"the gateway works as before the update; `journalctl -u cistern-update -u cistern` on it has the details")
+		case s.Version == u.file.Version && trialLine(s) != printed:
+			printed = trialLine(s)
+			u.progress.printLine("%s: on trial; %s", u.name, printed)
 		}
 		if retry.Sleep(ctx, updatePoll) != nil {
 			return u.timeoutError(called, err)
@@ -159,20 +137,20 @@ func (u *updater) awaitResult(called context.Context, oldBoot string) error {
 // last is that of the last request, if any.
 func (u *updater) timeoutError(called context.Context, last error) error {
 	if called.Err() != nil {
-		return u.rebootError(called, called.Err())
+		return u.installError(called, called.Err())
 	}
 	err := fmt.Errorf("%s is neither good nor rolled back after %s", u.name, human.Age(trialTimeout))
 	if last != nil {
 		err = fmt.Errorf("%w: %w", err, last)
 	}
-	return withHint(err, "check whether it has another address now; its console shows its state")
+	return withHint(err, "check whether it has another address now; `journalctl -u cistern-update` on it shows its state")
 }
 
-// rebootError returns the error if the order to reboot failed, or if the command was interrupted
+// installError returns the error if the order to install failed, or if the command was interrupted
 // after it.
-func (u *updater) rebootError(ctx context.Context, err error) error {
+func (u *updater) installError(ctx context.Context, err error) error {
 	if ctx.Err() == nil {
-		return withHint(fmt.Errorf("%s: %w", u.name, err), "the update was written, but not booted; run the same command again")
+		return withHint(fmt.Errorf("%s: %w", u.name, err), "the package was not installed; run the same command again")
 	}
 	return withHint(fmt.Errorf("interrupted while %s tries version %s", u.name, u.file.Version),
 		"the gateway ends the trial by itself, and keeps the version or goes back; `cistern update status` shows the result")

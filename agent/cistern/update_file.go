@@ -1,61 +1,74 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/status"
-	"cistern/firmware/machine"
-	"cistern/firmware/slot"
+	"cistern/agent/update"
 	"cistern/gossip/human"
 )
 
-// updateFile is an update file and its manifest. Only its size is checked here. The gateway verifies
-// the signature, since it has the key.
-type updateFile struct {
-	slot.Manifest
-	path      string
-	size      int64
-	downgrade string // version, if the operator has named it: see status.Client.Update
+// updateFlags are the flags of the commands that install a package.
+type updateFlags struct {
+	gatewayFlags
+	key, downgrade string
 }
 
-// readUpdate reads the manifest of an update file, and checks that the file is complete.
-func readUpdate(path string) (*updateFile, error) {
-	f, err := os.Open(path)
+func (f *updateFlags) add(c *cobra.Command) {
+	f.addClientFlags(c)
+	c.Flags().StringVar(&f.key, "update-key", "", "sign the package with this key `FILE`")
+	downgradeFlag(c, &f.downgrade)
+}
+
+// updateFile is a package with its signature. The gateway verifies the signature, since it has the public key.
+type updateFile struct {
+	update.Package
+	path      string
+	size      int64
+	signature string
+	downgrade string // an older version that the operator has allowed
+}
+
+// read reads a package, and checks that it is complete.
+func (f *updateFlags) read(path string) (*updateFile, error) {
+	p, err := update.ReadPackage(path)
+	if errors.Is(err, update.ErrNotPackage) {
+		return nil, withHint(err, "packages have names like cistern_1.3_arm64.deb")
+	}
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	info, err := f.Stat()
+	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
-	if !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%s is not a file", path)
+	signature, err := f.signature(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, usageError("name the key with --update-key, or put "+filepath.Base(path)+update.SignatureSuffix+" beside the package: see `cistern update --help`",
+			"%s is not signed: %w", path, err)
 	}
-	u := &updateFile{path: path, size: info.Size()}
-	u.Manifest, err = slot.ReadHead(f, nil)
-	if err == nil {
-		var head int64
-		if head, err = f.Seek(0, io.SeekCurrent); err == nil && head+u.PackedBytes != u.size {
-			err = slot.ErrTruncated
-			if head+u.PackedBytes < u.size {
-				err = slot.ErrDamaged
-			}
-		}
+	return &updateFile{p, path, info.Size(), signature, f.downgrade}, err
+}
+
+// signature signs a package with --update-key. Without that flag it reads the package's signature, or else signs with the key
+// beside the site's key.
+func (f *updateFlags) signature(path string) (string, error) {
+	if f.key != "" {
+		return update.Sign(path, f.key)
 	}
-	if errors.Is(err, slot.ErrNotUpdate) {
-		return nil, withHint(fmt.Errorf("%s: %w", path, err), "updates have names like cistern-1.3-pi.update; an image (.img) is for an empty card")
+	if signature, err := update.ReadSignature(path); !errors.Is(err, fs.ErrNotExist) {
+		return signature, err
 	}
-	if err != nil {
-		return nil, withHint(fmt.Errorf("%s: %w", path, err), "copy the file again")
-	}
-	return u, nil
+	return update.Sign(path, filepath.Join(filepath.Dir(cmp.Or(f.remote.keyFile, os.Getenv(keyFileEnv))), update.PrivateFile))
 }
 
 // downgradeFlag adds the flag that allows an older version.
@@ -63,23 +76,19 @@ func downgradeFlag(c *cobra.Command, downgrade *string) {
 	c.Flags().StringVar(downgrade, "downgrade", "", "accept this older `VERSION`")
 }
 
-// String returns the file's name, version, board and size.
+// String returns the file's name, version, architecture and size.
 func (u *updateFile) String() string {
-	return fmt.Sprintf("%s: version %s (commit %s) for board %s, %s", u.path, u.Version, u.Commit, u.Board, human.Bytes(u.size))
+	return fmt.Sprintf("%s: version %s for %s, %s", u.path, u.Version, u.Architecture, human.Bytes(u.size))
 }
 
-// runsOn reports whether a gateway runs this build, on trial or permanently.
-func (u *updateFile) runsOn(m *status.Machine) bool { return m.Build == u.Build }
-
-// send uploads the file to a gateway, which writes it to its unused slot. It calls onProgress with
-// the number of bytes that were sent so far.
-func (u *updateFile) send(ctx context.Context, client *status.Client, onProgress func(int64)) (machine.WrittenUpdate, error) {
+// send uploads the file to a gateway. It calls onProgress with the number of bytes that were sent so far.
+func (u *updateFile) send(ctx context.Context, client *status.Client, onProgress func(int64)) error {
 	f, err := os.Open(u.path)
 	if err != nil {
-		return machine.WrittenUpdate{}, err
+		return err
 	}
 	defer f.Close()
-	return client.Update(ctx, &countingReader{r: f, onRead: onProgress}, u.size, u.downgrade)
+	return client.SendUpdate(ctx, &countingReader{r: f, onRead: onProgress}, u.size, u.signature, u.downgrade)
 }
 
 // countingReader calls onRead after each read, with the number of bytes read so far.

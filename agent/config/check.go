@@ -21,7 +21,6 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
-	"cistern/firmware/machine"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/sitekey"
@@ -106,10 +105,7 @@ func (d *document) checkGateway(c *Config) {
 	d.require(s.MaxBytes == 0 || s.MaxBytes >= SegmentsMin*s.SegmentBytes, "storage.max_bytes", "0 takes 80 % of the file system",
 		"is %s; at least %d segments of %s must fit", human.Bytes(s.MaxBytes), SegmentsMin, human.Bytes(s.SegmentBytes))
 
-	_, problems := machine.Read(c.Machine)
-	for _, p := range problems {
-		d.fail("machine."+p.Key, p.Hint, "%s", p.Problem)
-	}
+	c.Machine.Check(func(key, problem string) { d.fail("machine."+key, "", "%s", problem) })
 }
 
 func (d *document) checkSite(s *Site) {

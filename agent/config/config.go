@@ -8,6 +8,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
+	"cistern/firmware/card"
 	"cistern/gossip/metadata"
 )
 
@@ -23,7 +24,7 @@ type Config struct {
 	Status  Status                  `toml:"status"`
 	Log     Log                     `toml:"log"`
 	Board   Board                   `toml:"board"`
-	Machine map[string]any          `toml:"machine"` // checked by package machine
+	Machine card.Machine            `toml:"machine"`
 
 	stamps map[string]string // size and time of the files, by key; see namedFile.isStamped
 	from   origin

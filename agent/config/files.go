@@ -74,6 +74,12 @@ func (c *Config) resolve(d *document) {
 			*f.path = filepath.Join(filepath.Dir(at.file), *f.path)
 		}
 	}
+	// The package's service can't write beside its configuration.
+	if folder, _ := filepath.Abs(filepath.Dir(d.file)); folder == PackageFolder && !d.isSet("gateway.data") {
+		if _, err := os.Stat(c.Gateway.Data); err != nil {
+			c.Gateway.Data = packageData
+		}
+	}
 }
 
 // Secrets returns the files that only the gateway's user may read.

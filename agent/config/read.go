@@ -38,19 +38,9 @@ func Load(file, overlay string) (Config, error) { return load(file, overlay, "")
 
 // load is Load with the site's settings, whose keys override those of both files; see Config.WithSettings.
 func load(file, overlay, settings string) (Config, error) {
-	var inputs []input
-	for _, name := range []string{file, overlay, settings} {
-		if name == "" {
-			continue
-		}
-		text, err := textfile.Read(name, fileBytesMax)
-		if errors.Is(err, fs.ErrNotExist) {
-			return Config{}, fmt.Errorf("%w: %s", ErrNoFile, name)
-		}
-		if err != nil {
-			return Config{}, fmt.Errorf("can't read the configuration: %w", err)
-		}
-		inputs = append(inputs, input{name, text})
+	inputs, err := readInputs(file, overlay, settings)
+	if err != nil {
+		return Config{}, err
 	}
 	if len(inputs) == 0 {
 		return Default(), nil
@@ -71,6 +61,24 @@ func load(file, overlay, settings string) (Config, error) {
 		c.checkFiles(d)
 	}
 	return c, d.err()
+}
+
+// readInputs reads files. It skips names that are "".
+func readInputs(names ...string) (inputs []input, err error) {
+	for _, name := range names {
+		if name == "" {
+			continue
+		}
+		text, err := textfile.Read(name, fileBytesMax)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("%w: %s", ErrNoFile, name)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("can't read the configuration: %w", err)
+		}
+		inputs = append(inputs, input{name, text})
+	}
+	return inputs, nil
 }
 
 // ErrNoFile is the error if the configuration file does not exist.

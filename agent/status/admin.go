@@ -67,7 +67,7 @@ func (s *Server) handleOrders(mux *http.ServeMux) {
 	s.handleUserOrders(mux)
 	s.handleDeviceOrders(mux)
 	s.handleDrainOrders(mux)
-	s.handleMachineOrders(mux)
+	s.handleUpdateOrders(mux)
 	s.handleExportAndImport(mux)
 	s.handleSettings(mux)
 }

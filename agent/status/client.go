@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"unicode/utf8"
 
-	"cistern/firmware/machine"
+	"cistern/agent/update"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
@@ -223,7 +223,7 @@ func refusal(r *http.Response) error {
 	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
 		p.Error = r.Status
 	}
-	for _, known := range []error{ErrNoSite, ErrNoUplink, machine.ErrNoMachine} {
+	for _, known := range []error{ErrNoSite, ErrNoUplink, update.ErrNoPackage} {
 		if p.Error == known.Error() {
 			return known
 		}

@@ -27,9 +27,7 @@
 //	/drain/...     DrainAdmin
 //	/export        stored batches, unchanged (RecordTransfer), and /export/move
 //	/import        records of another gateway
-//	/machine       the state of the Cistern image under the gateway (MachineAdmin)
-//	/update        an update file for that image
-//	/reboot
+//	/update        the installed package, and a new one (UpdateAdmin)
 //
 // Without a login, the TCP address answers only to known host names: see admission.Hosts.
 //

@@ -23,9 +23,8 @@ type Document struct {
 	Kafka   *Kafka          `json:"kafka,omitempty"` // nil without a listener for Kafka clients
 	Sources []Source        `json:"sources"`
 	Process Process         `json:"process"`
-	Board   *Board          `json:"board,omitempty"`   // nil until the first inspection
-	Site    *Site           `json:"site,omitempty"`    // nil for a gateway on its own
-	Machine *Machine        `json:"machine,omitempty"` // nil if the gateway does not run from a Cistern image
+	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
+	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
 
 	Settings   *SettingsState `json:"settings,omitempty"`  // nil if the site has no settings of its own
 	Quarantine *Quarantine    `json:"set_aside,omitempty"` // nil if the quarantine is empty

@@ -72,7 +72,7 @@ type Server struct {
 	Drain    DrainAdmin     // nil if the gateway has no uplink
 	Transfer RecordTransfer // for exports and imports
 	Settings SettingsAdmin  // of the site, or of a gateway on its own
-	Machine  MachineAdmin   // nil if the gateway does not run from a Cistern image
+	Updates  UpdateAdmin    // nil if the gateway does not run from the Debian package
 	Page     http.Handler   // the web page and its data; see package page. May be nil
 	Sets     []*metrics.Set // further counters for /metrics
 

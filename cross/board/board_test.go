@@ -1,11 +1,9 @@
-//go:build image
+//go:build deb
 
 package board
 
 import (
-	"bytes"
 	"context"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,7 +12,6 @@ import (
 	"time"
 
 	"cistern/cross/vm"
-	"cistern/firmware/image"
 )
 
 // timeout is long enough for an emulated machine on a busy computer.
@@ -26,37 +23,25 @@ var consoles = map[string]string{vm.Virt: "ttyAMA0", vm.Pi3: "ttyAMA1,115200"}
 // line.
 func start(t *testing.T, c vm.Config, options string) *vm.VM {
 	t.Helper()
-	parts, err := image.FindParts(t.Context(), "../..")
+	kernel, err := vm.KernelFolder(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	guest := filepath.Join(dir, "guest")
+	guest := filepath.Join(dir, "init")
 	build := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", guest, "./guest")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH=arm64")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building the guest: %v\n%s", err, out)
 	}
-	program, err := os.ReadFile(guest)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.Kernel, c.Initrd = filepath.Join(parts.Kernel, "vmlinuz"), filepath.Join(dir, "initramfs")
+	c.Kernel, c.Initrd = filepath.Join(kernel, "vmlinuz"), filepath.Join(dir, "initramfs")
 	if c.DeviceTree != "" {
-		c.DeviceTree = filepath.Join(parts.Kernel, c.DeviceTree)
+		c.DeviceTree = filepath.Join(kernel, c.DeviceTree)
 	}
-	var archive bytes.Buffer
-	device := fs.ModeDevice | fs.ModeCharDevice
-	err = image.WriteCPIO(&archive, []image.Node{
-		{Path: "dev", Mode: fs.ModeDir | 0o755}, {Path: "proc", Mode: fs.ModeDir | 0o755}, {Path: "sys", Mode: fs.ModeDir | 0o755},
-		{Path: "dev/console", Mode: device | 0o600, Major: 5, Minor: 1}, {Path: "dev/null", Mode: device | 0o666, Major: 1, Minor: 3},
-		{Path: "init", Mode: 0o755, Content: program},
-	}, 0)
-	if err == nil {
-		err = os.WriteFile(c.Initrd, archive.Bytes(), 0o644)
-	}
-	if err != nil {
-		t.Fatal(err)
+	pack := exec.Command("sh", "-ec", "mkdir dev proc sys; mknod dev/console c 5 1; mknod dev/null c 1 3; find init dev proc sys | cpio -o -H newc >initramfs")
+	pack.Dir = dir
+	if out, err := pack.CombinedOutput(); err != nil {
+		t.Fatalf("packing the guest (root, cpio): %v\n%s", err, out)
 	}
 	c.CommandLine = "console=" + consoles[c.Machine] + " panic=10 loglevel=3 rdinit=/init " + options
 	m, err := vm.Start(context.Background(), c)

@@ -2,16 +2,14 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"cistern/firmware/image"
-	"cistern/firmware/licence"
+	tools "cistern/cross/build"
+	"cistern/cross/licence"
 )
 
 // arch is an architecture.
@@ -56,7 +54,7 @@ const nfpmPackage = "github.com/goreleaser/nfpm/v2/cmd/nfpm"
 
 // build makes packages of one version.
 type build struct {
-	source  image.Source
+	source  tools.Source
 	version string // in Debian's format
 	out     string // folder of the packages
 	work    string // folder of intermediate files, in out
@@ -64,11 +62,7 @@ type build struct {
 
 // newBuild builds nfpm, and makes the manual pages and completions for all packages.
 func newBuild(ctx context.Context, version, out string) (*build, error) {
-	root, err := image.FindRoot(".")
-	if err != nil {
-		return nil, err
-	}
-	source, err := image.FindSource(ctx, root, version)
+	source, err := tools.FindSource(ctx, version)
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +76,7 @@ func newBuild(ctx context.Context, version, out string) (*build, error) {
 	if err := os.MkdirAll(b.work, 0o755); err != nil {
 		return nil, err
 	}
-	if err := b.run(ctx, filepath.Join(root, "cross", "deb", "nfpm"), []string{"GOWORK=off"}, "go", "build", "-o", b.nfpm(), nfpmPackage); err != nil {
+	if err := b.run(ctx, filepath.Join(source.Root, "cross", "deb", "nfpm"), []string{"GOWORK=off"}, "go", "build", "-o", b.nfpm(), nfpmPackage); err != nil {
 		return nil, err
 	}
 	return b, b.docs(ctx)
@@ -107,7 +101,7 @@ func (b *build) docs(ctx context.Context) error {
 		return err
 	}
 	writer := filepath.Join(b.work, "docs-writer")
-	if err := b.source.Build(ctx, nil, writer, image.Agent, "-tags=docs"); err != nil {
+	if err := b.source.Build(ctx, nil, writer, tools.Agent, "-tags=docs"); err != nil {
 		return err
 	}
 	if err := b.run(ctx, b.source.Root, []string{b.epoch()}, writer, "docs", b.docsFolder()); err != nil {
@@ -118,7 +112,7 @@ func (b *build) docs(ctx context.Context) error {
 
 // pack makes the package for an architecture and returns its path.
 func (b *build) pack(ctx context.Context, a arch) (string, error) {
-	if err := b.source.Build(ctx, a.env, b.program(a), image.Agent); err != nil {
+	if err := b.source.Build(ctx, a.env, b.program(a), tools.Agent); err != nil {
 		return "", err
 	}
 	if err := b.licences(ctx, a); err != nil {
@@ -154,14 +148,6 @@ func (b *build) epoch() string { return fmt.Sprint("SOURCE_DATE_EPOCH=", b.sourc
 
 // run runs a tool. An error contains the tool's output.
 func (b *build) run(ctx context.Context, dir string, env []string, name string, args ...string) error {
-	c := exec.CommandContext(ctx, name, args...)
-	c.Dir, c.Env = dir, append(os.Environ(), env...)
-	out, err := c.CombinedOutput()
-	if errors.Is(err, exec.ErrNotFound) {
-		return fmt.Errorf("%s is not installed: %w", name, err)
-	}
-	if err != nil {
-		return fmt.Errorf("%s %s: %w\n%s", filepath.Base(name), args[0], err, out)
-	}
-	return nil
+	_, err := tools.Run(ctx, dir, env, name, args...)
+	return err
 }

@@ -21,7 +21,7 @@ const (
 // must stay until the purge.
 func TestPackageInDebian(t *testing.T) {
 	t.Parallel()
-	g := startGuest(t)
+	g := &startDebian(t, map[string]string{"older.deb": debFile(t, older, "arm64"), "newer.deb": debFile(t, newer, "arm64")}).guest
 	steps := []struct {
 		name string
 		run  func(*guest)
@@ -80,7 +80,7 @@ func checkRights(g *guest) {
 
 // checkUnit checks the service's unit with systemd's tools.
 func checkUnit(g *guest) {
-	if out := g.run("systemd-analyze verify --man=no cistern.service"); out != "" {
+	if out := g.run("systemd-analyze verify --man=no /lib/systemd/system/cistern*"); out != "" {
 		g.t.Errorf("systemd-analyze verify: %s", out)
 	}
 	out := g.checkOutput("systemd-analyze security --no-pager cistern.service | tail -1", "Overall exposure level for cistern.service: ")

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -17,41 +16,48 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
 	"cistern/cross/vm"
-	"cistern/firmware/image"
+	"cistern/gossip/retry"
 )
 
 const (
 	mqttPort = 1883
-	bootMax  = 4 * time.Minute // a boot usually takes 20 s, but longer on a busy computer
-	stepMax  = 3 * time.Minute // for a script
+	sitePort = 7611
+	bootMax  = 15 * time.Minute // a boot takes 20 s, or some minutes with cloud-init; longer on a busy computer
+	stepMax  = 10 * time.Minute // for a script
 )
 
-// guest is a Debian in an emulated machine.
+// guest is a Debian in an emulated machine or a container.
 type guest struct {
-	t  *testing.T
-	vm *vm.VM
+	t     *testing.T
+	shell string // its address, or the path of its socket
+	vm    *vm.VM // nil for a container
 }
 
-func startGuest(t *testing.T) *guest {
-	t.Helper()
-	parts, err := image.FindParts(t.Context(), filepath.Join("..", ".."))
-	must(t, err)
-	disk := debianDisk(t)
-	ports, err := vm.FreePorts(shellPort, mqttPort)
-	must(t, err)
-	start := time.Now()
-	m, err := vm.Start(t.Context(), vm.Config{
-		Machine: vm.Virt, Kernel: filepath.Join(parts.Kernel, "vmlinuz"), Disk: disk, Forward: ports,
-		CommandLine: "root=/dev/vda rw console=ttyAMA0 ip=dhcp loglevel=3",
-	})
-	must(t, err)
-	t.Cleanup(m.Kill)
-	g := &guest{t, m}
-	_, err = m.Await(within(t, bootMax), shellReady)
-	must(t, err)
-	g.run("systemctl is-system-running --wait || systemctl --failed")
-	t.Logf("Debian has started after %s", time.Since(start).Round(time.Second))
-	return g
+// awaitShell waits until the system has booted so far that its shell answers.
+func (g *guest) awaitShell() {
+	g.t.Helper()
+	if err := g.tryShell(); err != nil {
+		g.t.Fatalf("the system does not boot: %v\n%s", err, g.tail())
+	}
+}
+
+func (g *guest) tryShell() error {
+	for ctx := within(g.t, bootMax); ; {
+		attempt, cancel := context.WithTimeout(ctx, 10*time.Second) // the emulator accepts connections before the machine does
+		_, err := g.tryUntil(attempt, ":")
+		cancel()
+		if err == nil || g.vm != nil && g.vm.Reason() != vm.PoweredOn || retry.Sleep(ctx, 200*time.Millisecond) != nil {
+			return err
+		}
+	}
+}
+
+// tail returns the last output of an emulated machine.
+func (g *guest) tail() string {
+	if g.vm == nil {
+		return ""
+	}
+	return g.vm.Tail()
 }
 
 // run runs a script that must succeed, and returns its output.
@@ -59,7 +65,7 @@ func (g *guest) run(script string) string {
 	g.t.Helper()
 	out, err := g.try(script)
 	if err != nil {
-		g.t.Fatalf("%s\n%v\n%s\n%s", script, err, out, g.vm.Tail())
+		g.t.Fatalf("%s\n%v\n%s\n%s", script, err, out, g.tail())
 	}
 	return out
 }
@@ -81,8 +87,15 @@ const outputMax = 1 << 20
 func (g *guest) try(script string) (string, error) {
 	ctx, cancel := context.WithTimeoutCause(g.t.Context(), stepMax, fmt.Errorf("not within %s", stepMax))
 	defer cancel()
-	var d net.Dialer
-	c, err := d.DialContext(ctx, "tcp", g.vm.Address(shellPort))
+	return g.tryUntil(ctx, script)
+}
+
+func (g *guest) tryUntil(ctx context.Context, script string) (string, error) {
+	network := "tcp"
+	if g.vm == nil {
+		network = "unix"
+	}
+	c, err := new(net.Dialer).DialContext(ctx, network, g.shell)
 	if err != nil {
 		return "", err
 	}
@@ -91,7 +104,7 @@ func (g *guest) try(script string) (string, error) {
 	if _, err := fmt.Fprintf(c, "(\nset -eu\n%s\n) </dev/null 2>&1\necho \"exit $?\"\n", script); err != nil {
 		return "", err
 	}
-	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
+	if err := c.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
 		return "", err
 	}
 	all, err := io.ReadAll(io.LimitReader(c, outputMax))
@@ -112,12 +125,17 @@ func (g *guest) try(script string) (string, error) {
 func (g *guest) checkOutput(script string, want ...string) string {
 	g.t.Helper()
 	out := g.run(script)
+	checkContains(g.t, script, out, want)
+	return out
+}
+
+func checkContains(t *testing.T, script, out string, want []string) {
+	t.Helper()
 	for _, w := range want {
 		if !strings.Contains(out, w) {
-			g.t.Errorf("%s\ngot output\n%s\nwant %q in it", script, out, w)
+			t.Errorf("%s\ngot output\n%s\nwant %q in it", script, out, w)
 		}
 	}
-	return out
 }
 
 // publish publishes the messages from to to-1 with QoS 1, and waits until all are confirmed.

@@ -4,12 +4,14 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
-	"time"
 
+	"cistern/cross/rig"
 	"cistern/cross/rig/rigtest"
 )
 
@@ -21,31 +23,34 @@ const (
 	newerDebian = "1.1.0+2+g0123abc"
 )
 
-// debs has the paths of the packages. A key is like "v1.0.0 arm64".
-var debs = map[string]string{}
+var (
+	programs rig.Programs // for this computer
+	boots    atomic.Int64 // of containers
 
-func TestMain(m *testing.M) { rigtest.Main(m, makePackages, nil) }
+	debsFolder string
+	debsMu     sync.Mutex // held while a package is made
+)
 
-func makePackages(ctx context.Context, dir string) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
-	made := make(chan error)
-	versions := []struct{ version, debian, arch string }{
-		{older, "1.0.0", "arm64,armhf"},
-		{newer, newerDebian, "arm64"},
+func TestMain(m *testing.M) {
+	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
+		debsFolder = dir
+		programs, err = rig.BuildPrograms(ctx, dir)
+		return err
+	}, nil)
+}
+
+// debFile returns the path of a package. It makes each package once.
+func debFile(t *testing.T, version, arch string) string {
+	t.Helper()
+	debsMu.Lock()
+	defer debsMu.Unlock()
+	debian, err := debianVersion(version, 0)
+	must(t, err)
+	path := filepath.Join(debsFolder, fmt.Sprintf("cistern_%s_%s.deb", debian, arch))
+	if _, err := os.Stat(path); err != nil {
+		must(t, run(within(t, toolMax), []string{"-out", debsFolder, "-version", version, "-arch", arch}))
 	}
-	for _, p := range versions {
-		out := filepath.Join(dir, p.debian)
-		for _, a := range arches {
-			debs[p.version+" "+a.name] = filepath.Join(out, fmt.Sprintf("cistern_%s_%s.deb", p.debian, a.name))
-		}
-		go func() { made <- run(ctx, []string{"-out", out, "-version", p.version, "-arch", p.arch}) }()
-	}
-	var err error
-	for range versions {
-		err = errors.Join(err, <-made)
-	}
-	return err
+	return path
 }
 
 var must, within = rigtest.Must, rigtest.Within

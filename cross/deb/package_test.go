@@ -20,8 +20,8 @@ import (
 	"cistern/cross/load"
 )
 
-// toolMax is the timeout of a tool. The slowest one downloads and unpacks Debian, which can take some minutes.
-const toolMax = 10 * time.Minute
+// toolMax is the timeout of a tool. The slowest one downloads and unpacks Debian, which takes long for another architecture.
+const toolMax = 40 * time.Minute
 
 // tool runs a program that must succeed, and returns its output.
 func tool(t *testing.T, name string, args ...string) string {
@@ -38,9 +38,9 @@ func TestPackagesAreReproducible(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	must(t, run(within(t, 5*time.Minute), []string{"-out", dir, "-version", older, "-arch", "arm64"}))
-	first, err := os.ReadFile(debs[older+" arm64"])
+	first, err := os.ReadFile(debFile(t, older, "arm64"))
 	must(t, err)
-	second, err := os.ReadFile(filepath.Join(dir, filepath.Base(debs[older+" arm64"])))
+	second, err := os.ReadFile(filepath.Join(dir, filepath.Base(debFile(t, older, "arm64"))))
 	must(t, err)
 	if !bytes.Equal(first, second) {
 		t.Errorf("two builds differ, want the same bytes: %d and %d bytes", len(first), len(second))
@@ -48,7 +48,7 @@ func TestPackagesAreReproducible(t *testing.T) {
 }
 
 func TestPackageHasAllFiles(t *testing.T) {
-	deb := debs[older+" armhf"]
+	deb := debFile(t, older, "armhf")
 	if members := strings.Fields(tool(t, "ar", "t", deb)); members[len(members)-1] != "data.tar.xz" {
 		t.Errorf("got %v, want data.tar.xz: Debian 11 does not support zstd", members)
 	}
@@ -60,7 +60,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 		"-rwxr-xr-x root/root ", "/usr/bin/cistern\n", "/lib/systemd/system/cistern.service\n", "/usr/lib/sysusers.d/cistern.conf\n",
 		"./etc/cistern/cistern.toml\n", "/man1/cistern.1.gz\n", "/man1/cistern-site-init.1.gz\n", "/man5/cistern.toml.5.gz\n",
 		"/completions/cistern\n", "/_cistern\n", "/cistern.fish\n", "/examples/gpio.conf\n", "/doc/cistern/copyright\n",
-		"/doc/cistern/licences.txt\n", "/usr/lib/sysctl.d/60-cistern.conf\n",
+		"/doc/cistern/licences.txt\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
 	} {
 		if !strings.Contains(list, want) {
 			t.Errorf("%q is not in the package:\n%s", want, list)
@@ -88,7 +88,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 func TestArmhfPackageRunsOnARMv6(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
-	tool(t, "dpkg-deb", "-x", debs[older+" armhf"], root)
+	tool(t, "dpkg-deb", "-x", debFile(t, older, "armhf"), root)
 	cistern := filepath.Join(root, "usr/bin/cistern")
 	emulated := func(args ...string) *exec.Cmd {
 		c := exec.CommandContext(within(t, 2*time.Minute), "qemu-arm-static", append([]string{cistern}, args...)...)

@@ -30,6 +30,11 @@ func (b *build) files(a arch) ([]file, error) {
 		{b.packageFile("cistern.toml"), "/etc/cistern/cistern.toml", "0644", "config|noreplace"},
 		// The systemd tools of Debian 11 do not search /usr/lib.
 		{b.packageFile("cistern.service"), "/lib/systemd/system/cistern.service", "0644", ""},
+		{b.packageFile("cistern-update.service"), "/lib/systemd/system/cistern-update.service", "0644", ""},
+		{b.packageFile("cistern-update.path"), "/lib/systemd/system/cistern-update.path", "0644", ""},
+		{b.packageFile("cistern-poweroff.path"), "/lib/systemd/system/cistern-poweroff.path", "0644", ""},
+		{b.packageFile("update"), "/usr/lib/cistern/update", "0755", ""},
+		{b.packageFile("slot-shared.conf"), "/etc/rpi-image-gen/slot-shared.d/cistern.conf", "0644", ""},
 		{b.packageFile("sysusers.conf"), "/usr/lib/sysusers.d/cistern.conf", "0644", ""},
 		{b.packageFile("sysctl.conf"), "/usr/lib/sysctl.d/60-cistern.conf", "0644", ""},
 		{b.docsFolder() + "/bash/cistern", "/usr/share/bash-completion/completions/cistern", "0644", ""},
@@ -68,7 +73,7 @@ mtime: {{.Time}}
 description: |
   Keeps MQTT messages on flash until they are at the centre
   Devices publish over MQTT, each message is confirmed when it is on flash, and
-  everything reaches a central Kafka, NATS or MQTT cluster, however long the uplink
+  everything reaches a central Kafka or MQTT cluster, however long the uplink
   was down.
 depends: [systemd]
 scripts:

@@ -5,7 +5,7 @@ import (
 	"crypto/sha256"
 	"os"
 
-	"cistern/firmware/licence"
+	"cistern/cross/licence"
 )
 
 // bill is the bill of materials of one binary.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/firmware/licence"
+	"cistern/cross/licence"
 )
 
 func TestCycloneDXIsReproducible(t *testing.T) {

@@ -7,17 +7,17 @@ import (
 	"os"
 	"path/filepath"
 
-	"cistern/firmware/image"
+	tools "cistern/cross/build"
 )
 
 // builder compiles binaries from a copy of the source tree. Some are compiled twice, to check that the bytes
 // are the same. The copy stays the same even if the tree is edited meanwhile.
 type builder struct {
-	source image.Source // the copy
+	source tools.Source // the copy
 	dir    string       // temporary folder with the copy
 }
 
-func newBuilder(source image.Source) (*builder, error) {
+func newBuilder(source tools.Source) (*builder, error) {
 	dir, err := os.MkdirTemp("", "cistern-release-")
 	if err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func (b *builder) name(t target) string { return "cistern_" + b.source.Version +
 
 // compile compiles the agent for a target.
 func (b *builder) compile(ctx context.Context, t target, binary string, env ...string) error {
-	if err := b.source.Build(ctx, append(env, t.env...), binary, image.Agent); err != nil {
+	if err := b.source.Build(ctx, append(env, t.env...), binary, tools.Agent); err != nil {
 		return fmt.Errorf("%s: %w", t.name, err)
 	}
 	return nil

@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 	"strings"
 
-	"cistern/firmware/image"
+	tools "cistern/cross/build"
 )
 
 // check checks that a binary is static and for the target, and has the right version. It returns the size in
 // bytes.
-func check(t target, path string, s image.Source) (int64, error) {
+func check(t target, path string, s tools.Source) (int64, error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err

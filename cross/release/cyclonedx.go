@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/firmware/licence"
+	"cistern/cross/licence"
 )
 
 // The fields of CycloneDX 1.5 that this command uses.

@@ -14,8 +14,7 @@ import (
 	"strings"
 
 	"cistern/cross/build"
-	"cistern/firmware/image"
-	"cistern/firmware/licence"
+	"cistern/cross/licence"
 )
 
 func main() { build.Command("release", run) }
@@ -40,11 +39,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return fmt.Errorf("-prove: %w", err)
 	}
-	root, err := image.FindRoot(".")
-	if err != nil {
-		return err
-	}
-	source, err := image.FindSource(ctx, root, *version)
+	source, err := tools.FindSource(ctx, *version)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/firmware/image"
+	tools "cistern/cross/build"
 )
 
 func TestChooseParsesList(t *testing.T) {
@@ -78,17 +78,17 @@ func elfFile(t *testing.T, texts ...string) string {
 func TestCheckRefusesWrongBinaries(t *testing.T) {
 	program := elfFile(t, "v1.2.3", "c0ffee")
 	good := target{name: "good", machine: elf.EM_AARCH64}
-	source := image.Source{Version: "v1.2.3", Commit: "c0ffee"}
+	source := tools.Source{Version: "v1.2.3", Commit: "c0ffee"}
 	if size, err := check(good, program, source); err != nil || size < 64 {
 		t.Errorf("got %d bytes, %v; want 64 or more", size, err)
 	}
 	for want, c := range map[string]struct {
 		t target
-		s image.Source
+		s tools.Source
 	}{
 		"built for":                 {target{name: "other", machine: elf.EM_ARM}, source},
-		`does not contain "v1.2.4"`: {good, image.Source{Version: "v1.2.4", Commit: "c0ffee"}},
-		`does not contain "decaf"`:  {good, image.Source{Version: "v1.2.3", Commit: "decaf"}},
+		`does not contain "v1.2.4"`: {good, tools.Source{Version: "v1.2.4", Commit: "c0ffee"}},
+		`does not contain "decaf"`:  {good, tools.Source{Version: "v1.2.3", Commit: "decaf"}},
 		"want at most":              {target{name: "small", machine: elf.EM_AARCH64, bytesMax: 60}, source},
 	} {
 		if _, err := check(c.t, program, c.s); err == nil || !strings.Contains(err.Error(), want) {

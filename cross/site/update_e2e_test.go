@@ -14,102 +14,80 @@ import (
 	"testing"
 
 	"cistern/agent/status"
-	"cistern/firmware/machine"
-	"cistern/firmware/machine/machinetest"
-	"cistern/firmware/slot"
+	"cistern/agent/update"
+	"cistern/agent/update/updatetest"
 )
 
-// imageSite is a site whose gateways run from card images. Each has a fake system, which can
-// install updates and reboot.
-type imageSite struct {
-	site     *Site
-	machines []*machinetest.Machine
+// packageSite is a site whose gateways run from packages. Each has a fake installer.
+type packageSite struct {
+	site    *Site
+	systems []update.System
+	keys    string // folder with the key for updates
 
 	mu        sync.Mutex
-	boots     []string       // gateway and version, in order
-	problems  []string       // found at a reboot
+	restarts  []string       // gateway and version, in order
+	problems  []string       // found at a restart
 	badTrials map[string]int // by gateway: how many of its next trials fail
 }
 
-// startImages starts three gateways in two zones with version 1.0. A reboot of the fake
-// system restarts the gateway's process.
-func startImages(t *testing.T) *imageSite {
+// startPackages starts three gateways in two zones with version 1.0.
+func startPackages(t *testing.T) *packageSite {
 	t.Helper()
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	im := &imageSite{badTrials: map[string]int{}, site: &Site{toml: Stream(3, 2)}}
-	closeAtEnd(t, im.site)
-	must(t, im.site.prepare(programs))
+	ps := &packageSite{keys: t.TempDir(), badTrials: map[string]int{}, site: &Site{toml: Stream(3, 2)}}
+	closeAtEnd(t, ps.site)
+	must(t, ps.site.prepare(programs))
+	must(t, update.WriteKeys(ps.keys))
 	ctx := t.Context()
 	for i, zone := range []string{"north", "south", "north"} {
-		g, err := im.site.Add(3, fmt.Sprintf("zone = %q", zone))
+		g, err := ps.site.Add(3, fmt.Sprintf("zone = %q", zone))
 		must(t, err)
-		m := &machinetest.Machine{
-			Release:      slot.Release{Version: "1.0", Commit: "c0", Board: slot.BoardQemu, Build: "build-1.0"},
-			TrialFailure: func() string { return im.trialProblem(g) },
-			Down:         func() { im.shutDown(ctx, i) },
-			Up:           func(s machine.State) { im.boot(ctx, i, s) },
-		}
-		must(t, m.Start())
-		t.Cleanup(m.Stop)
-		im.machines = append(im.machines, m)
-		g.CommandPrefix = append(g.CommandPrefix, "env", machine.Env+"="+m.Socket())
+		system := updatetest.Start(t, "1.0", ps.keys, func(version string) string { return ps.try(ctx, i, version) })
+		ps.systems = append(ps.systems, system)
+		g.CommandPrefix = append(g.CommandPrefix, "env", update.RootEnv+"="+string(system))
 	}
-	for _, g := range im.site.Gateways {
+	for _, g := range ps.site.Gateways {
 		must(t, g.Start(ctx))
 	}
-	must(t, im.site.AwaitInSync(ctx))
-	return im
+	must(t, ps.site.AwaitInSync(ctx))
+	return ps
 }
 
-// trialProblem returns why a gateway's trial of a new version fails, or "".
-func (im *imageSite) trialProblem(g *Gateway) string {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	if im.badTrials[g.Gateway.Name] == 0 {
+// try checks the site and restarts gateway i. It returns why its trial of a version fails, or "".
+func (ps *packageSite) try(ctx context.Context, i int, version string) (why string) {
+	g := ps.site.Gateways[i]
+	ps.addProblems(i, ps.checkRestart(ctx, i)...)
+	if err := errors.Join(g.Terminate(), g.Start(ctx)); err != nil {
+		ps.addProblems(i, err.Error())
+	}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.restarts = append(ps.restarts, g.Gateway.Name+" "+version)
+	if ps.badTrials[g.Gateway.Name] == 0 {
 		return ""
 	}
-	im.badTrials[g.Gateway.Name]--
-	return "the agent ended 5 times"
+	ps.badTrials[g.Gateway.Name]--
+	return "it has ended 5 times"
 }
 
-// shutDown checks the site and stops the gateway's process.
-func (im *imageSite) shutDown(ctx context.Context, i int) {
-	problems := im.checkReboot(ctx, i)
-	if err := im.site.Gateways[i].Terminate(); err != nil {
-		problems = append(problems, err.Error())
-	}
-	im.addProblems(i, problems...)
-}
-
-// boot starts the gateway's process.
-func (im *imageSite) boot(ctx context.Context, i int, s machine.State) {
-	g := im.site.Gateways[i]
-	if err := g.Start(ctx); err != nil {
-		im.addProblems(i, err.Error())
-	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.boots = append(im.boots, g.Gateway.Name+" "+s.Version)
-}
-
-func (im *imageSite) addProblems(i int, problems ...string) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
+func (ps *packageSite) addProblems(i int, problems ...string) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
 	for _, p := range problems {
-		im.problems = append(im.problems, fmt.Sprintf("reboot of %s: %s", im.site.Gateways[i].Gateway.Name, p))
+		ps.problems = append(ps.problems, fmt.Sprintf("restart of %s: %s", ps.site.Gateways[i].Gateway.Name, p))
 	}
 }
 
-// checkReboot returns reasons why gateway i must not reboot now. All other gateways must be
+// checkRestart returns reasons why gateway i must not restart now. All other gateways must be
 // running and not on trial, all replicas in sync, and the gateway must lead no partition.
-func (im *imageSite) checkReboot(ctx context.Context, i int) (problems []string) {
-	for k, other := range im.site.Gateways {
+func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []string) {
+	for k, other := range ps.site.Gateways {
 		if k == i {
 			continue
 		}
-		if im.machines[k].State().Trial {
+		if ps.systems[k].Last().Result == update.Trying {
 			problems = append(problems, other.Gateway.Name+" is on trial")
 		}
 		d, err := other.quickStatus(ctx)
@@ -119,13 +97,13 @@ func (im *imageSite) checkReboot(ctx context.Context, i int) (problems []string)
 		}
 		for _, m := range d.Site.Members {
 			// On a busy machine, a running gateway may be suspected to be down.
-			isRunning := m.State == status.MemberAlive || m.State == status.MemberSuspect && im.site.byName(m.Name).Running()
+			isRunning := m.State == status.MemberAlive || m.State == status.MemberSuspect && ps.site.byName(m.Name).Running()
 			if !isRunning || m.Fenced {
 				problems = append(problems, fmt.Sprintf("status of %s: %s is %s, fenced %v", other.Gateway.Name, m.Name, m.State, m.Fenced))
 			}
 		}
 		for _, p := range Partitions(d) {
-			if len(p.ISR) != len(p.Replicas) || p.Leader == im.site.Gateways[i].Gateway.Name {
+			if len(p.ISR) != len(p.Replicas) || p.Leader == ps.site.Gateways[i].Gateway.Name {
 				problems = append(problems, fmt.Sprintf("status of %s: partition %d is led by %s, in sync %v", other.Gateway.Name, p.Partition, p.Leader, p.ISR))
 			}
 		}
@@ -133,21 +111,21 @@ func (im *imageSite) checkReboot(ctx context.Context, i int) (problems []string)
 	return problems
 }
 
-// takeBoots returns the boots and problems since the last call.
-func (im *imageSite) takeBoots() (boots, problems []string) {
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	boots, problems = im.boots, im.problems
-	im.boots, im.problems = nil, nil
-	return boots, problems
+// takeRestarts returns the restarts and problems since the last call.
+func (ps *packageSite) takeRestarts() (restarts, problems []string) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	restarts, problems = ps.restarts, ps.problems
+	ps.restarts, ps.problems = nil, nil
+	return restarts, problems
 }
 
 // update runs "cistern site update" through gateway-1, and returns its output and exit code.
-func (im *imageSite) update(t *testing.T, file string, flags ...string) (string, int) {
+func (ps *packageSite) update(t *testing.T, file string, flags ...string) (string, int) {
 	t.Helper()
-	s := im.site
+	s := ps.site
 	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "site", "update", file, "--gateway", s.Gateways[0].IP,
-		"--key-file", s.key(), "--operator-key", s.operatorKey())
+		"--key-file", s.key(), "--operator-key", s.operatorKey(), "--update-key", filepath.Join(ps.keys, update.PrivateFile))
 	line = append(line, flags...)
 	out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 	t.Logf("%s", out)
@@ -162,11 +140,11 @@ func (im *imageSite) update(t *testing.T, file string, flags ...string) (string,
 	return string(out), code
 }
 
-func checkBoots(t *testing.T, im *imageSite, want ...string) {
+func checkRestarts(t *testing.T, ps *packageSite, want ...string) {
 	t.Helper()
-	boots, problems := im.takeBoots()
-	if !slices.Equal(boots, want) {
-		t.Errorf("got boots %q, want %q", boots, want)
+	restarts, problems := ps.takeRestarts()
+	if !slices.Equal(restarts, want) {
+		t.Errorf("got restarts %q, want %q", restarts, want)
 	}
 	for _, p := range problems {
 		t.Error(p)
@@ -176,47 +154,46 @@ func checkBoots(t *testing.T, im *imageSite, want ...string) {
 // "cistern site update" updates one gateway after the other while devices publish. No record
 // is lost. The rollout stops if a gateway rolls back, and continues with the next call. (35 s)
 func TestRolloutLosesNothing(t *testing.T) {
-	im := startImages(t)
-	s := im.site
-	file := filepath.Join(t.TempDir(), "cistern-1.1-qemu.update")
-	_, err := machinetest.WriteUpdate(file, slot.Release{Version: "1.1", Commit: "c1", Board: slot.BoardQemu, Build: "build-1.1"}, 4<<20)
-	must(t, err)
+	ps := startPackages(t)
+	s := ps.site
+	file := filepath.Join(t.TempDir(), "cistern_1.1_arm64.deb")
+	updatetest.WritePackage(t, file, "1.1", "arm64")
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
 	awaitConfirmed(t, s, 300)
 
-	out, code := im.update(t, file, "--dry-run")
+	out, code := ps.update(t, file, "--dry-run")
 	if order := []string{"gateway-2", "gateway-3", "gateway-1"}; code != 0 || !inThisOrder(out, order) {
 		t.Errorf("dry run: got exit code %d and the output above, want 0 and the order %v", code, order)
 	}
-	checkBoots(t, im)
+	checkRestarts(t, ps)
 
-	im.mu.Lock()
-	im.badTrials["gateway-3"] = 1
-	im.mu.Unlock()
-	out, code = im.update(t, file)
-	if code != 1 || !strings.Contains(out, "gateway-3 went back to version 1.0: version 1.1: rolled back: the agent ended 5 times") ||
+	ps.mu.Lock()
+	ps.badTrials["gateway-3"] = 1
+	ps.mu.Unlock()
+	out, code = ps.update(t, file)
+	if code != 1 || !strings.Contains(out, "gateway-3 went back to version 1.0: it has ended 5 times") ||
 		!strings.Contains(out, "updated: gateway-2; not updated: gateway-1") {
 		t.Errorf("rollback: got exit code %d and the output above, want 1 and the reason", code)
 	}
-	checkBoots(t, im, "gateway-2 1.1", "gateway-3 1.0")
+	checkRestarts(t, ps, "gateway-2 1.1", "gateway-3 1.1")
 	must(t, s.AwaitInSync(t.Context()))
 	awaitNoneEvacuated(t, s)
 
-	out, code = im.update(t, file)
+	out, code = ps.update(t, file)
 	if code != 0 || !strings.Contains(out, "2 gateways updated to version 1.1; every replica is in sync") {
 		t.Errorf("second update: got exit code %d and the output above, want 0 and 2 gateways updated", code)
 	}
-	checkBoots(t, im, "gateway-3 1.1", "gateway-1 1.1")
+	checkRestarts(t, ps, "gateway-3 1.1", "gateway-1 1.1")
 	awaitNoneEvacuated(t, s)
-	for i, m := range im.machines {
-		if now := m.State(); now.Version != "1.1" || now.Trial || now.LastUpdate.Result != machine.Good {
+	for i, system := range ps.systems {
+		if now := system.Last(); now.Version != "1.1" || now.Result != update.Good {
 			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good update", i+1, now)
 		}
 	}
-	if out, code = im.update(t, file); code != 0 || !strings.Contains(out, "nothing to do") {
+	if out, code = ps.update(t, file); code != 0 || !strings.Contains(out, "nothing to do") {
 		t.Errorf("third update: got exit code %d and the output above, want 0 and nothing to do", code)
 	}
-	checkBoots(t, im)
+	checkRestarts(t, ps)
 	awaitConfirmed(t, s, 300)
 	finishAndCheck(t, s, f)
 }

@@ -3,7 +3,6 @@ package vm
 import (
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -14,7 +13,7 @@ import (
 // Machine types of the emulator.
 const (
 	Virt = "virt"    // a generic board with virtio devices
-	Pi3  = "raspi3b" // a Raspberry Pi 3 with an SD card and a USB network adapter
+	Pi3  = "raspi3b" // a Raspberry Pi 3, without a disk and a network
 )
 
 // Config describes a machine and the kernel that it boots.
@@ -29,12 +28,11 @@ type Config struct {
 
 	// Disk is the file of a raw image, or the address of an NBD server.
 	Disk string
-	// Forward maps TCP ports of the machine to addresses on this computer. FreePorts makes it.
+	// Forward maps TCP ports of a Virt machine to addresses on this computer. FreePorts makes it. Without ports, the machine
+	// has no network adapter.
 	Forward map[int]string
 	// Watchdog adds a hardware watchdog, an i6300esb, to a Virt machine.
 	Watchdog bool
-	// Console receives the output of the serial console. It may be nil.
-	Console io.Writer
 }
 
 // Host is the address by which programs in the machine connect to servers on this computer's loopback address.
@@ -88,8 +86,7 @@ func positive(n, defaultValue int) int {
 	return defaultValue
 }
 
-// arguments returns the emulator's arguments. With -no-reboot the emulator ends at a reset, so that the next
-// boot begins with the boot loader.
+// arguments returns the emulator's arguments. With -no-reboot the emulator ends at a reset.
 func (c *Config) arguments() []string {
 	a := []string{
 		"-no-reboot", "-nodefaults", "-no-user-config", "-display", "none",
@@ -105,16 +102,18 @@ func (c *Config) arguments() []string {
 	}
 	switch c.Machine {
 	case Virt:
-		a = append(a, "-machine", "virt", "-cpu", "cortex-a72", "-device", "virtio-net-device,netdev=net")
+		a = append(a, "-machine", "virt", "-cpu", "cortex-a72")
 		if c.Watchdog {
 			a = append(a, "-device", "i6300esb", "-watchdog-action", "reset")
 		}
 	case Pi3:
-		a = append(a, "-machine", "raspi3b", "-device", "usb-net,netdev=net")
+		a = append(a, "-machine", "raspi3b")
 	}
-	a = append(a, "-netdev", c.network())
+	if len(c.Forward) > 0 {
+		a = append(a, "-device", "virtio-net-device,netdev=net", "-netdev", c.network())
+	}
 	if c.Disk != "" {
-		a = append(a, "-drive", c.drive())
+		a = append(a, "-drive", "format=raw,cache=writeback,if=virtio,file="+c.Disk) // the guest flushes it, as it does with a card
 	}
 	return a
 }
@@ -125,13 +124,4 @@ func (c *Config) network() string {
 		n += fmt.Sprintf(",hostfwd=tcp:%s-:%d", c.Forward[port], port)
 	}
 	return n
-}
-
-// drive describes the disk. With cache=writeback the guest flushes it, as it does with a card.
-func (c *Config) drive() string {
-	d := "format=raw,cache=writeback,file=" + c.Disk
-	if c.Machine == Pi3 {
-		return d + ",if=sd"
-	}
-	return d + ",if=virtio"
 }

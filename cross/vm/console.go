@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
 	"strings"
 	"sync"
 )
@@ -19,23 +18,18 @@ var errOff = errors.New("the machine is off")
 
 // console keeps the newest output of a program. Goroutines can wait for a line of it.
 type console struct {
-	out io.Writer // receives all output too; may be nil
-
 	mu      sync.Mutex
 	buf     []byte
 	changed chan struct{} // closed at the next write
 	off     bool          // no more output will come
 }
 
-func newConsole(out io.Writer) *console {
-	return &console{out: out, changed: make(chan struct{})}
+func newConsole() *console {
+	return &console{changed: make(chan struct{})}
 }
 
-// Write never fails: an error of c.out must not stop the machine.
+// Write implements io.Writer.
 func (c *console) Write(b []byte) (int, error) {
-	if c.out != nil {
-		_, _ = c.out.Write(b)
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.buf = append(c.buf, b...)
@@ -86,11 +80,6 @@ func (c *console) search(text string) (line string, changed <-chan struct{}, off
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return lineWith(c.buf, text), c.changed, c.off
-}
-
-func (c *console) find(text string) string {
-	line, _, _ := c.search(text)
-	return line
 }
 
 // lineWith returns the first complete line of b that contains text, or "".

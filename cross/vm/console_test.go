@@ -9,7 +9,7 @@ import (
 )
 
 func TestAwaitReturnsCompleteLine(t *testing.T) {
-	c := newConsole(nil)
+	c := newConsole()
 	got := make(chan string, 1)
 	go func() {
 		line, err := c.await(t.Context(), "ready")
@@ -24,7 +24,7 @@ func TestAwaitReturnsCompleteLine(t *testing.T) {
 	if line, want := <-got, "the agent is ready after 3 s"; line != want {
 		t.Errorf("got line %q, want %q", line, want)
 	}
-	if c.find("more") != "" {
+	if lineWith(c.buf, "more") != "" {
 		t.Error("found an incomplete line, want none")
 	}
 	c.close()
@@ -37,7 +37,7 @@ func TestAwaitEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cause := errors.New("enough")
 	cancel(cause)
-	if _, err := newConsole(nil).await(ctx, "x"); !errors.Is(err, cause) {
+	if _, err := newConsole().await(ctx, "x"); !errors.Is(err, cause) {
 		t.Errorf("got %v, want %v", err, cause)
 	}
 }

@@ -1,12 +1,12 @@
-// Package vm runs emulated machines (qemu-system-aarch64). Start runs a kernel. Board.PowerOn boots a card
-// image: it replaces the Pi's boot loader, which the emulator does not have.
+// Package vm runs emulated machines (qemu-system-aarch64) with the Raspberry Pi's kernel.
 //
 // A machine is a child process. Tests can wait for lines on its serial console, and read why the machine
-// ended. A reset ends it too: to boot again, call PowerOn again.
+// ended. A reset ends it too.
 package vm
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,11 +14,27 @@ import (
 	"os/exec"
 	"sync"
 
+	"cistern/cross/build"
 	"cistern/cross/rig"
 )
 
 // emulator is the program; Debian's package is qemu-system-arm.
 const emulator = "qemu-system-aarch64"
+
+// KernelFolder returns the folder with vmlinuz and the device trees. The go command downloads it if necessary.
+func KernelFolder(ctx context.Context) (string, error) {
+	source, err := build.FindSource(ctx, "")
+	if err != nil {
+		return "", err
+	}
+	out, err := source.Go(ctx, "-C", "cross/vm/kernel", "mod", "download", "-json", "github.com/gokrazy/kernel.rpi")
+	if err != nil {
+		return "", err
+	}
+	var module struct{ Dir string }
+	err = json.Unmarshal([]byte(out), &module)
+	return module.Dir, err
+}
 
 // VM is one machine, from power on to its end.
 type VM struct {
@@ -52,8 +68,8 @@ func Start(ctx context.Context, c Config) (*VM, error) {
 		return nil, err
 	}
 	v := &VM{
-		console:  newConsole(c.Console),
-		errorOut: newConsole(nil),
+		console:  newConsole(),
+		errorOut: newConsole(),
 		forward:  c.Forward,
 		end:      PoweredOn,
 		ended:    make(chan struct{}),
@@ -164,17 +180,11 @@ func (v *VM) Await(ctx context.Context, text string) (string, error) {
 	return line, nil
 }
 
-// HasPrinted reports whether a line of the console contains text.
-func (v *VM) HasPrinted(text string) bool { return v.console.find(text) != "" }
-
 // Tail returns the last output of the machine and of the emulator, for the errors of tests.
 func (v *VM) Tail() string {
 	return fmt.Sprintf("--- last output of the machine (pid %d, %s):\n%s\n--- last output of the emulator:\n%s",
 		v.PID(), v.Reason(), v.console.tail(tailBytes), v.errorOut.tail(tailBytes))
 }
-
-// Output returns the console's output, the newest 256 KiB of it.
-func (v *VM) Output() string { return v.console.tail(consoleBytesMax) }
 
 // Address returns the address on this computer that is forwarded to a port of the machine.
 func (v *VM) Address(port int) string { return v.forward[port] }

@@ -1,0 +1,64 @@
+package config
+
+import (
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+)
+
+// Files and folders of the Debian package.
+const (
+	PackageFolder = "/etc/cistern"
+	packageData   = "/var/lib/cistern"
+	// MainFile is the usual name of a configuration, and OverlayFile that of its overlay.
+	MainFile    = "cistern.toml"
+	OverlayFile = "gateway.toml"
+)
+
+// DefaultOverlay returns the OverlayFile beside a MainFile, or "" if there is none.
+func DefaultOverlay(file string) string {
+	overlay := filepath.Join(filepath.Dir(file), OverlayFile)
+	if _, err := os.Lstat(overlay); err != nil || filepath.Base(file) != MainFile {
+		return ""
+	}
+	return overlay
+}
+
+// LoadForCard is Load for a folder whose MainFile and overlay will be in PackageFolder of a gateway. It returns the files that
+// the gateway needs: their paths on this computer, by their names there.
+func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
+	file := filepath.Join(folder, MainFile)
+	inputs, err := readInputs(file, overlay)
+	if err != nil {
+		return Config{}, nil, err
+	}
+	c, d := read(inputs...)
+	if len(d.errors) > 0 {
+		return c, nil, d.err()
+	}
+	d.require(!d.isSet("gateway.data") || strings.HasPrefix(path.Clean(c.Gateway.Data)+"/", packageData+"/"), "gateway.data",
+		"remove this key; to use a USB disk, mount it there", "is %q, but the service can only write to %s", c.Gateway.Data, packageData)
+	files := map[string]string{MainFile: file}
+	if overlay != "" {
+		files[OverlayFile] = overlay
+	}
+	for _, f := range c.files() {
+		name := strings.TrimPrefix(path.Clean(*f.path), PackageFolder+"/")
+		if !filepath.IsLocal(name) {
+			d.fail(f.key, "put the file into "+folder+", and name it without a folder", "is %q, which would not be on the card", *f.path)
+			continue
+		}
+		// A file of one gateway, like its certificate, may lie beside its overlay.
+		*f.path = filepath.Join(filepath.Dir(d.at[f.key].file), name)
+		if _, err := os.Stat(*f.path); err != nil {
+			*f.path = filepath.Join(folder, name)
+		}
+		d.require(files[name] == "" || files[name] == *f.path, f.key, "rename one", "%s and %s would be one file on the gateway", *f.path, files[name])
+		files[name] = *f.path
+	}
+	if len(d.errors) == 0 {
+		c.checkFiles(d)
+	}
+	return c, files, d.err()
+}

@@ -1,0 +1,146 @@
+package status
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+
+	"cistern/agent/update"
+)
+
+// UpdateState is the package that a gateway runs from, and its last update.
+type UpdateState struct {
+	update.Package
+	Gateway string         `json:"gateway"`
+	Last    update.Attempt `json:"last,omitzero"`
+	Missing []string       `json:"missing,omitempty"` // conditions for the end of a trial that the gateway does not meet
+}
+
+// UpdateAdmin updates a gateway that runs from the Debian package. update.System explains Receive and Install.
+type UpdateAdmin interface {
+	State(ctx context.Context) (*UpdateState, error)
+	Receive(ctx context.Context, file io.Reader, signature, downgrade string) error
+	Install(ctx context.Context, version string) error
+}
+
+// installOrder is the body of /update/install.
+type installOrder struct {
+	Version string `json:"version"`
+}
+
+const (
+	// updateStallMax is how long a client may send nothing of an update.
+	updateStallMax = 30 * time.Second
+	// updateTimeout is for the whole file: a package over a slow uplink.
+	updateTimeout = time.Hour
+	// lingerMax is how long the server reads on after an error. If it closed the connection with
+	// bytes unread, the client would not get the response.
+	lingerMax = 5 * time.Second
+)
+
+func (s *Server) handleUpdateOrders(mux *http.ServeMux) {
+	ready := func() error {
+		if s.Updates == nil {
+			return update.ErrNoPackage
+		}
+		return nil
+	}
+	handleOrder(mux, "GET /update", ready, func(ctx context.Context, _ *struct{}) (any, error) { return s.Updates.State(ctx) })
+	handleOrder(mux, "POST /update/install", ready, func(ctx context.Context, o *installOrder) (any, error) {
+		return struct{}{}, s.Updates.Install(ctx, o.Version)
+	})
+	mux.HandleFunc("POST /update", func(w http.ResponseWriter, r *http.Request) {
+		if err := ready(); err != nil {
+			writeJSON(w, http.StatusConflict, errorBody{err.Error()})
+			return
+		}
+		s.receiveUpdate(w, r)
+	})
+}
+
+// receiveUpdate passes a package on while it arrives.
+func (s *Server) receiveUpdate(w http.ResponseWriter, r *http.Request) {
+	select {
+	case s.updates <- struct{}{}:
+	default:
+		writeJSON(w, http.StatusServiceUnavailable, errorBody{"another update is being received; try again when it has ended"})
+		return
+	}
+	done := sync.OnceFunc(func() { <-s.updates })
+	defer done()
+	if r.ContentLength > update.BytesMax {
+		writeJSON(w, http.StatusRequestEntityTooLarge, errorBody{fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, update.BytesMax)})
+		return
+	}
+	control := http.NewResponseController(w)
+	_ = control.EnableFullDuplex() // the response may be written before the whole file is read
+	ctx, cancel := context.WithTimeout(r.Context(), updateTimeout)
+	defer cancel()
+	query := r.URL.Query()
+	err := s.Updates.Receive(ctx, &updateBody{http.MaxBytesReader(w, r.Body, update.BytesMax), control}, query.Get("signature"), query.Get("downgrade"))
+	done() // before the response, since the client may then send the next file at once
+	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
+	if err == nil {
+		writeJSON(w, http.StatusOK, struct{}{})
+		return
+	}
+	w.Header().Set("Connection", "close")
+	writeJSON(w, http.StatusUnprocessableEntity, errorBody{err.Error()})
+	_ = control.Flush()
+	_ = control.SetReadDeadline(time.Now().Add(lingerMax))
+	_, _ = io.Copy(io.Discard, r.Body)
+}
+
+// updateBody reads a request's body. It fails if the client sends nothing for updateStallMax.
+type updateBody struct {
+	io.Reader
+	control *http.ResponseController
+}
+
+// Read implements io.Reader.
+func (s *updateBody) Read(b []byte) (int, error) {
+	_ = s.control.SetReadDeadline(time.Now().Add(updateStallMax))
+	n, err := s.Reader.Read(b)
+	if errors.Is(err, io.EOF) { // see readOrder
+		_ = s.control.SetReadDeadline(time.Time{})
+	}
+	return n, err
+}
+
+// UpdateState returns the gateway's package and its last update, or update.ErrNoPackage.
+func (c *Client) UpdateState(ctx context.Context) (*UpdateState, error) {
+	return call[*UpdateState](ctx, c, http.MethodGet, "/update", nil)
+}
+
+// SendUpdate sends a package of size bytes, and returns when the gateway has verified it: see update.System.Receive.
+func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature, downgrade string) error {
+	query := url.Values{"signature": {signature}, "downgrade": {downgrade}}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/update?"+query.Encode(), file)
+	if err != nil {
+		return err
+	}
+	r.ContentLength = size
+	r.Header.Set("Expect", "100-continue") // a server that refuses the update does not get the file
+	body, err := c.do(r)
+	if err != nil {
+		return err
+	}
+	return body.Close()
+}
+
+// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
+func (c *Client) InstallUpdate(ctx context.Context, version string) error {
+	_, err := call[struct{}](ctx, c, http.MethodPost, "/update/install", installOrder{version})
+	return err
+}
+
+// CheckUpdate sets and clears the warnings about the last update.
+func CheckUpdate(h *Health, last update.Attempt) {
+	h.Update(UpdateOnTrial, last.Result == update.Trying, "version %s", last.Version)
+	h.Update(UpdateRolledBack, last.Result == update.RolledBack, "version %s: %s", last.Version, last.Why)
+}

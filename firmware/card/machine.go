@@ -1,0 +1,80 @@
+package card
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+	"net/netip"
+	"regexp"
+	"strings"
+)
+
+// dhcp is the Address of a machine without a fixed one.
+const dhcp = "dhcp"
+
+// Machine has the settings that the setup script gives to the operating system: [machine] in the configuration.
+type Machine struct {
+	Hostname  string   `toml:"hostname"`
+	Address   string   `toml:"address"` // "dhcp", or IPv4 with the prefix length
+	Router    string   `toml:"router"`
+	DNS       []string `toml:"dns"`
+	NTP       []string `toml:"ntp"`
+	Interface string   `toml:"interface"`
+}
+
+const label = `[0-9A-Za-z]([0-9A-Za-z-]{0,61}[0-9A-Za-z])?`
+
+var (
+	validHostname  = regexp.MustCompile(`^(` + label + `)?$`)
+	validServer    = regexp.MustCompile(`^` + label + `(\.` + label + `)*\.?$`)
+	validInterface = regexp.MustCompile(`^([0-9A-Za-z][0-9A-Za-z_.-]{0,14})?$`)
+)
+
+// Check calls fail for each key with an invalid value. Valid values have no character that is special to a shell.
+func (m *Machine) Check(fail func(key, problem string)) {
+	require := func(ok bool, key, value, rule string) {
+		if !ok {
+			fail(key, fmt.Sprintf("has %.80q; %s", value, rule))
+		}
+	}
+	require(validHostname.MatchString(m.Hostname), "hostname", m.Hostname, "must be at most 63 letters, digits and hyphens, no hyphen first or last")
+	require(validInterface.MatchString(m.Interface), "interface", m.Interface, `must be a name like "eth0"`)
+	network, err := netip.ParsePrefix(m.Address)
+	isFixed := err == nil && isHostAddress(network)
+	require(isFixed || m.Address == dhcp, "address", m.Address, `must be "dhcp", or the IPv4 address of a computer with its prefix length: "10.0.0.5/24"`)
+	if m.Router != "" {
+		router, _ := netip.ParseAddr(m.Router)
+		require(m.Address != dhcp, "router", m.Router, "is only allowed with a fixed address, since DHCP sets its own router")
+		require(!isFixed || network.Contains(router) && router != network.Addr(), "router", m.Router, "must be another address of "+network.Masked().String())
+	}
+	for _, server := range m.DNS {
+		a, _ := netip.ParseAddr(server)
+		require(a.Is4() && !a.IsUnspecified() && !a.IsMulticast(), "dns", server, `must be IPv4 addresses like "10.0.0.1"`)
+	}
+	for _, server := range m.NTP {
+		a, err := netip.ParseAddr(server)
+		require(err == nil && a.Zone() == "" || validServer.MatchString(server), "ntp", server, `must be names or addresses like "ntp.example.org"`)
+	}
+}
+
+// isHostAddress reports whether a computer can have an address: it is neither that of the network nor its broadcast address.
+func isHostAddress(p netip.Prefix) bool {
+	a := p.Addr()
+	if !a.Is4() || p.Bits() < 8 || a.IsLoopback() || a.IsMulticast() || a.IsUnspecified() {
+		return false
+	}
+	hostMask := uint32(math.MaxUint32) >> p.Bits()
+	host := binary.BigEndian.Uint32(a.AsSlice()) & hostMask
+	return p.Bits() >= 31 || host != 0 && host != hostMask
+}
+
+// Variables returns checked settings as assignments for the setup script. With usesGPIO the service gets access to the board's
+// lines and LEDs.
+func (m *Machine) Variables(usesGPIO bool) string {
+	text := fmt.Sprintf("hostname='%s' address='%s' router='%s' dns='%s' ntp='%s' interface='%s'",
+		m.Hostname, strings.TrimPrefix(m.Address, dhcp), m.Router, strings.Join(m.DNS, " "), strings.Join(m.NTP, " "), m.Interface)
+	if usesGPIO {
+		text += " gpio=yes"
+	}
+	return text
+}
