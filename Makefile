@@ -202,6 +202,8 @@ operations: ## operators copy cards, move gateways and rebuild the centre: 300 n
 targets: ## builds for every gateway we support, with their sizes
 	$(GO) test -tags targets -count=1 -timeout 30m -run TestRelease -v ./cross/release
 	GOARCH=386 $(GO) build -o /dev/null ./agent/cistern
+	GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null ./agent/cistern
+	GOOS=windows $(GO) build -o /dev/null ./agent/cistern
 
 release: ## build/release: static binaries, compiled twice to the same bytes; sums, licences, SBOMs
 	$(GO) test ./cross/build

@@ -8,7 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
+
+	"cistern/gossip/sys"
 
 	"cistern/agent/config"
 	"cistern/agent/login"
@@ -100,11 +101,11 @@ func exposedFiles(c *config.Config) (warnings []string) {
 // exposed returns a warning if others can read a file. uid is the user that the gateway runs as.
 func exposed(file, danger string, uid int) string {
 	info, err := os.Stat(file)
-	if err != nil || info.Mode().Perm()&0o077 == 0 {
+	if err != nil || !sys.IsExposed(info) {
 		return ""
 	}
 	cure := "chmod 600 " + file
-	if owner, ok := info.Sys().(*syscall.Stat_t); ok && uid != 0 && int(owner.Uid) != uid {
+	if owner, ok := sys.StatOf(info); ok && uid != 0 && owner.UID != uid {
 		cure = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, file)
 	}
 	return fmt.Sprintf("%s: other users of this computer can read it, and %s: %s", file, danger, cure)

@@ -15,8 +15,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Growth of the heap between two collections, in percent of the live heap. Half the growth doubles the collector's
@@ -112,16 +110,6 @@ func (h *heapLimit) releaseIfQuiet() {
 	}
 }
 
-// unmapProgram removes the pages of the program file from the resident memory, since many were only needed for the start or
-// for a burst. They stay in the page cache until the system needs the memory, and return when they are used. Errors are ignored.
-func unmapProgram() {
-	maps, _ := os.ReadFile("/proc/self/smaps")
-	code, _, _, _ := runtime.Caller(0)
-	for _, r := range cleanMappings(string(maps), code) {
-		unix.Syscall(unix.SYS_MADVISE, r.start, r.end-r.start, unix.MADV_DONTNEED)
-	}
-}
-
 type addressRange struct{ start, end uintptr }
 
 // cleanMappings returns the read-only mappings of the file that has the address code. It omits those with pages that a
@@ -171,12 +159,7 @@ const deviceMemoryMax = 64 << 20
 
 // availableMemory returns the memory that this process can get, in bytes, or 0 if that is not known.
 func availableMemory() uint64 {
-	var info unix.Sysinfo_t
-	total := uint64(math.MaxUint64)
-	if unix.Sysinfo(&info) == nil {
-		total = uint64(info.Totalram) * uint64(info.Unit)
-	}
-	total = min(total, cgroupMemory(os.DirFS("/")))
+	total := min(totalMemory(), cgroupMemory(os.DirFS("/")))
 	if total == math.MaxUint64 {
 		return 0
 	}

@@ -7,8 +7,6 @@ import (
 	"runtime/metrics"
 	"strconv"
 
-	"golang.org/x/sys/unix"
-
 	"cistern/agent/status"
 )
 
@@ -37,13 +35,4 @@ func residentBytes() int64 {
 		return 0
 	}
 	return pages * int64(os.Getpagesize())
-}
-
-// cpuSeconds returns the processor time of this process.
-func cpuSeconds() float64 {
-	var u unix.Rusage
-	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
-		return 0
-	}
-	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }

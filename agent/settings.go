@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -261,7 +262,12 @@ func (s *siteSettings) apply(needsRestart bool) error {
 	if needsRestart {
 		return errRestart
 	}
-	return syscall.Kill(syscall.Getpid(), syscall.SIGHUP)
+	self, err := os.FindProcess(os.Getpid())
+	if err != nil {
+		return err
+	}
+	defer self.Release()
+	return self.Signal(syscall.SIGHUP)
 }
 
 // prepare checks a document, and begins its trial when it is this gateway's turn.

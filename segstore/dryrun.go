@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sys/unix"
+	"cistern/gossip/sys"
 
 	"cistern/segstore/vfs"
 )
@@ -56,7 +56,7 @@ func (r *readOnly) Rename(from, to string) error {
 
 // MkdirAll checks whether the folder could be made, and files in it.
 func (r *readOnly) MkdirAll(dir string) error {
-	err := unix.Access(dir, unix.W_OK|unix.X_OK)
+	err := sys.CheckCreate(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && dir != filepath.Dir(dir):
 		return r.MkdirAll(filepath.Dir(dir))

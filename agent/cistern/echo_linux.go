@@ -1,42 +1,7 @@
 package main
 
-import (
-	"os"
+import "golang.org/x/sys/unix"
 
-	"golang.org/x/sys/unix"
-)
+const getTermios, setTermios = unix.TCGETS, unix.TCSETS
 
-func isTerminal(f *os.File) bool {
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
-}
-
-// echoOff hides typed characters until restore is called. Restore may be called more than once.
-func echoOff(f *os.File) (restore func(), err error) { return clearFlags(f, unix.ECHO) }
-
-// readKeys makes reads of a terminal return after each key, and hides the keys, until restore is called.
-func readKeys(f *os.File) (restore func(), err error) { return clearFlags(f, unix.ECHO|unix.ICANON) }
-
-// clearFlags clears local modes of a terminal until restore is called.
-func clearFlags(f *os.File, flags uint32) (restore func(), err error) {
-	fd := int(f.Fd())
-	was, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	if err != nil {
-		return nil, err
-	}
-	changed := *was
-	changed.Lflag &^= flags
-	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &changed); err != nil {
-		return nil, err
-	}
-	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, was) }, nil
-}
-
-// screenSize returns the numbers of lines and columns of a terminal, or 0 if they are unknown.
-func screenSize(f *os.File) (height, width int) {
-	size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ)
-	if err != nil {
-		return 0, 0
-	}
-	return int(size.Row), int(size.Col)
-}
+type localModes = uint32

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"runtime"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -55,6 +56,9 @@ func newRun() *cobra.Command {
 		Long:       runHelp,
 		Args:       arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
+			if runtime.GOOS != "linux" {
+				return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
+			}
 			hangups := hangup.Catch()
 			conf, err := gateway.load()
 			if err != nil {

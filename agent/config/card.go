@@ -1,6 +1,7 @@
 package config
 
 import (
+	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
@@ -45,7 +46,7 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 	}
 	for _, f := range c.files() {
 		name := strings.TrimPrefix(path.Clean(*f.path), PackageFolder+"/")
-		if !filepath.IsLocal(name) {
+		if !fs.ValidPath(name) {
 			d.fail(f.key, "put the file into "+folder+", and name it without a folder", "is %q, which would not be on the card", *f.path)
 			continue
 		}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"cistern/gossip/sys"
 )
 
 // namedFile is a file that a key of the configuration names.
@@ -102,14 +102,14 @@ func (c *Config) checkFiles(d *document) {
 			d.fail(f.key, f.missingHint(), "can't be read: %s", err)
 		case !info.Mode().IsRegular():
 			d.fail(f.key, "", "%s is not a file", *f.path)
-		case f.isSecret() && !f.mayComeFromMosquitto() && info.Mode().Perm()&0o077 != 0:
+		case f.isSecret() && !f.mayComeFromMosquitto() && sys.IsExposed(info):
 			d.fail(f.key, "chmod 600 "+*f.path, "%s holds secrets, and others may read it (mode %04o; allowed are 0600 and 0400)",
 				*f.path, info.Mode().Perm())
 		default:
 			if f.isStamped() {
 				c.stamps[f.key] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 			}
-			if err := unix.Access(*f.path, unix.R_OK); err != nil {
+			if err := sys.CheckRead(*f.path); err != nil {
 				d.fail(f.key, "it has to belong to the user that the gateway runs as", "%s can't be read: %s", *f.path, err)
 			}
 		}

@@ -5,7 +5,8 @@ import (
 	"os"
 	"os/user"
 	"strconv"
-	"syscall"
+
+	"cistern/gossip/sys"
 )
 
 // Of returns the owner of a file or folder.
@@ -14,7 +15,8 @@ func Of(path string) (uid int, ok bool) {
 	if err != nil {
 		return 0, false
 	}
-	return int(info.Sys().(*syscall.Stat_t).Uid), true
+	s, ok := sys.StatOf(info)
+	return s.UID, ok
 }
 
 // Name returns the name of a user, or the number if there is no name.

@@ -13,6 +13,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"cistern/gossip/sys"
+
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/textfile"
 )
@@ -218,7 +220,7 @@ func Edit(path string, change func(*File) error) error {
 		return err
 	}
 	defer folder.Close()
-	if err := lock(folder); err != nil {
+	if err := sys.Lock(folder); err != nil {
 		return fmt.Errorf("locking %s: %w", folder.Name(), err)
 	}
 	f, err := Open(path)

@@ -10,6 +10,8 @@ import (
 	"os"
 	"strings"
 
+	"cistern/gossip/sys"
+
 	"cistern/gossip/textfile"
 )
 
@@ -72,7 +74,7 @@ func (l *Login) Problem() error {
 		return fmt.Errorf("%w; the content that was read before stays in use until the gateway is started again", err)
 	}
 	for _, path := range l.secrets {
-		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o077 != 0 {
+		if info, err := os.Stat(path); err == nil && sys.IsExposed(info) {
 			return fmt.Errorf("others may read %s, so the gateway will not start again: `chmod 600 %s`", path, path)
 		}
 	}

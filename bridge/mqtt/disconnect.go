@@ -3,7 +3,8 @@ package mqtt
 import (
 	"errors"
 	"io"
-	"syscall"
+
+	"cistern/gossip/sys"
 
 	"cistern/bridge/mqtt/packet"
 )
@@ -39,7 +40,7 @@ type unreadBytes conn
 
 // Read implements io.Reader.
 func (u *unreadBytes) Read(p []byte) (n int, err error) {
-	failed := u.socket.Control(func(fd uintptr) { n, err = syscall.Read(int(fd), p) })
+	failed := u.socket.Control(func(fd uintptr) { n, err = sys.Read(fd, p) })
 	if failed != nil || err != nil || n <= 0 {
 		return 0, io.EOF
 	}

@@ -8,29 +8,13 @@ import (
 	"net/netip"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"cistern/bridge/admission"
-	"cistern/bridge/progress"
 	"cistern/gossip/retry"
 )
 
 // tcpKeepAlive is the interval of TCP keep-alive probes. They detect lost clients that use no MQTT keep alive. The interval
 // is short enough for NAT routers that drop idle connections after some minutes, and long enough for metered networks.
 const tcpKeepAlive = 2 * time.Minute
-
-// unsentBytesMax limits the bytes that wait in the kernel for a slow client. By default they are up to 4 MiB for each, which no
-// limit of the server counts, and which delay its acks. Bytes that are on their way are not limited.
-const unsentBytesMax = 64 << 10
-
-// limitUnsent applies unsentBytesMax. Errors are ignored: the connection works without the limit.
-func limitUnsent(nc net.Conn) {
-	if socket, _ := progress.Socket(nc); socket != nil {
-		_ = socket.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytesMax)
-		})
-	}
-}
 
 // Loopback reports whether only this machine can reach the listener.
 func (l Listener) Loopback() bool { return admission.IsLoopback(l.Address) }

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/gossip/sys"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/progress"
 )
@@ -143,7 +145,7 @@ func hasLeft(nc net.Conn) bool {
 	socket.Control(func(fd uintptr) { // reads only bytes that have arrived
 		b := make([]byte, 4<<10)
 		for range hasLeftBytesMax / len(b) {
-			if n, err := syscall.Read(int(fd), b); n <= 0 {
+			if n, err := sys.Read(fd, b); n <= 0 {
 				left = !errors.Is(err, syscall.EAGAIN)
 				break
 			}

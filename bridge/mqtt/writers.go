@@ -1,11 +1,9 @@
 package mqtt
 
 import (
-	"errors"
 	"runtime"
 	"sync"
 	"syscall"
-	"unsafe"
 )
 
 // writers are a few goroutines that write the output of all clients. That takes less time than a goroutine for each client.
@@ -108,19 +106,4 @@ func (s *socketWriter) writeSome(socket syscall.RawConn, b []byte) int {
 	_ = socket.Control(s.write)
 	s.b = nil
 	return s.n
-}
-
-// writeTo uses RawSyscall, so the Go scheduler does not see the system call, which never waits. Otherwise, for thousands of
-// calls per second, the scheduler would often start other threads.
-func (s *socketWriter) writeTo(fd uintptr) {
-	for {
-		n, _, err := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(&s.b[0])), uintptr(len(s.b)))
-		if errors.Is(err, syscall.EINTR) {
-			continue
-		}
-		if err == 0 {
-			s.n = int(n)
-		}
-		return
-	}
 }

@@ -12,8 +12,8 @@ import (
 //	cross ──▶ agent ──▶ bridge ──▶ segstore ──▶ gossip      agent ──▶ firmware
 var layers = []string{"gossip", "segstore", "bridge", "agent", "cross"}
 
-// shared are packages that every layer may import. They import no other package of this module.
-var shared = []string{module + "/gossip/atomicfile", module + "/gossip/human", module + "/gossip/retry"}
+// shared are packages that every layer may import. They import no package of this module but each other.
+var shared = []string{module + "/gossip/atomicfile", module + "/gossip/human", module + "/gossip/retry", module + "/gossip/sys"}
 
 // mayImport reports whether a package in layer from may import one in layer to.
 func mayImport(from, to string) bool {

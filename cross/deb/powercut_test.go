@@ -100,7 +100,7 @@ func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 	t.Parallel()
 	source, err := tools.FindSource(t.Context(), older)
 	must(t, err)
-	dir, file := t.TempDir(), filepath.Join(source.Root, "segstore/vfs/os.go")
+	dir, file := t.TempDir(), filepath.Join(source.Root, "segstore/vfs/os_linux.go")
 	text, err := os.ReadFile(file)
 	must(t, err)
 	const syncs = "unix.Fdatasync(f.fd)"

@@ -146,3 +146,10 @@ func (b *Board) Close() {
 		release()
 	}
 }
+
+// Chip is a GPIO chip.
+type Chip struct {
+	Device string `json:"device"` // gpiochip0
+	Label  string `json:"label"`
+	Lines  int    `json:"lines"`
+}

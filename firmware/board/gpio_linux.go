@@ -15,13 +15,6 @@ import (
 	"periph.io/x/host/v3/gpioioctl"
 )
 
-// Chip is a GPIO chip.
-type Chip struct {
-	Device string `json:"device"` // gpiochip0
-	Label  string `json:"label"`
-	Lines  int    `json:"lines"`
-}
-
 // Chips returns the GPIO chips.
 func Chips() (list []Chip, err error) {
 	list, err = []Chip{}, findChips()

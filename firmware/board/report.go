@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"cistern/gossip/sys"
 )
 
 // Report is the state of a board. Values that the board does not report are left out.
@@ -190,9 +190,11 @@ func diskOf(root, folder string) Disk {
 
 // blockDeviceOf returns the sysfs folder of a file's block device. For a file without such a device, that folder does not exist.
 func blockDeviceOf(root, file string) string {
-	var s unix.Stat_t
-	_ = unix.Stat(file, &s) // no device has the number 0:0
-	dir := filepath.Join(root, fmt.Sprintf("sys/dev/block/%d:%d", unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev))))
+	var s sys.Stat // no device has the number 0:0
+	if info, err := os.Stat(file); err == nil {
+		s, _ = sys.StatOf(info)
+	}
+	dir := filepath.Join(root, fmt.Sprintf("sys/dev/block/%d:%d", s.Major, s.Minor))
 	if _, err := os.Stat(dir); err == nil {
 		return dir
 	}

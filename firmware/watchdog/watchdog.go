@@ -10,9 +10,8 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Limits of a timeout. Hardware may support less. A Raspberry Pi's watchdog supports
@@ -25,6 +24,19 @@ const (
 // ErrKeepsRunning is returned by Close if the watchdog can't be stopped. It will then
 // reset the computer.
 var ErrKeepsRunning = errors.New("it can't be stopped (the driver's option nowayout), and will reset the gateway unless it is fed")
+
+// device has the kernel's operations on a watchdog. Tests replace it.
+type device interface {
+	support() (identity string, options uint32, err error)
+	setTimeout(seconds int) error
+	timeout() (seconds int, err error)
+	wasReset() bool // false also if the driver does not support it
+	feed() error
+	disarm() error // stops the watchdog, or returns ErrKeepsRunning
+	close() error
+}
+
+const magicClose = 0x100 // the option WDIOF_MAGICCLOSE
 
 // Watchdog is a running watchdog.
 type Watchdog struct {
@@ -45,7 +57,7 @@ func Open(path string, timeout time.Duration) (*Watchdog, error) {
 	switch {
 	case errors.Is(err, os.ErrPermission):
 		return nil, fmt.Errorf("%w: only root can open it; with systemd use RuntimeWatchdogSec instead", err)
-	case errors.Is(err, unix.EBUSY):
+	case errors.Is(err, syscall.EBUSY):
 		return nil, fmt.Errorf("%w: another process feeds it (systemd's RuntimeWatchdogSec, watchdogd)", err)
 	case err != nil:
 		return nil, err
@@ -104,7 +116,7 @@ func (w *Watchdog) WasReset() bool { return w.wasReset }
 func (w *Watchdog) Close() error {
 	return w.with(func(d device) error {
 		w.dev = nil
-		if w.options&unix.WDIOF_MAGICCLOSE == 0 {
+		if w.options&magicClose == 0 {
 			return errors.Join(ErrKeepsRunning, d.close())
 		}
 		return errors.Join(d.disarm(), d.close())

@@ -7,8 +7,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync"
-	"syscall"
+
+	"cistern/gossip/sys"
 )
 
 // Write creates or replaces the file at path; fill writes its content. After a power cut
@@ -73,8 +75,8 @@ func inherit(f *os.File, path string) error {
 	if err != nil {
 		return err
 	}
-	owner := info.Sys().(*syscall.Stat_t)
-	return f.Chown(int(owner.Uid), int(owner.Gid))
+	owner, _ := sys.StatOf(info) // Windows has no root
+	return f.Chown(owner.UID, owner.GID)
 }
 
 // MkdirAll creates a folder and its missing parents, and syncs the parents. Otherwise a power
@@ -102,6 +104,9 @@ var syncDir = SyncDir
 
 // SyncDir makes creations, renames and removals in a folder durable.
 func SyncDir(dir string) error {
+	if runtime.GOOS == "windows" { // it can't sync a folder
+		return nil
+	}
 	d, err := os.Open(dir)
 	if err != nil {
 		return err

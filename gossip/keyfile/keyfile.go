@@ -12,6 +12,8 @@ import (
 	"os"
 	"strings"
 
+	"cistern/gossip/sys"
+
 	"cistern/gossip/atomicfile"
 )
 
@@ -66,7 +68,7 @@ func (f *Format) Read(path string) (string, error) {
 	switch mode := st.Mode(); {
 	case !mode.IsRegular():
 		return "", fmt.Errorf("%s: %s is not a file", f.Name, path)
-	case mode.Perm()&0o177 != 0:
+	case sys.IsExposed(st) || mode.Perm()&0o100 != 0:
 		return "", fmt.Errorf("%s: %s has mode %04o, others could have read it; run: chmod 600 %s"+
 			" (and make a new key if others had access)", f.Name, path, mode.Perm(), path)
 	}

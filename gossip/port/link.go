@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/gossip/sys"
+
 	"cistern/gossip/sitekey"
 )
 
@@ -30,7 +32,7 @@ func limitSegments(bytes int) func(network, address string, c syscall.RawConn) e
 			return nil
 		}
 		return c.Control(func(fd uintptr) {
-			_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, bytes) // most links work without it
+			_ = sys.LimitSegments(fd, bytes) // most links work without it
 		})
 	}
 }

@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"syscall"
 	"time"
+
+	"cistern/gossip/sys"
 )
 
 const (
@@ -52,9 +53,9 @@ func stateOf(paths []string, now time.Time) (string, error) {
 		}
 		// A replaced file may be older than the one before it, so the inode counts. With another owner or mode, a
 		// file may become readable.
-		s := info.Sys().(*syscall.Stat_t)
+		s, _ := sys.StatOf(info)
 		settled = settled && now.Sub(info.ModTime()).Abs() >= settleTime
-		fmt.Fprintln(&b, info.ModTime().UnixNano(), info.Size(), s.Ino, s.Uid, s.Gid, s.Mode)
+		fmt.Fprintln(&b, info.ModTime().UnixNano(), info.Size(), s, info.Mode())
 	}
 	if !settled {
 		return "", nil

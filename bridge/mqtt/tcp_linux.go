@@ -10,8 +10,11 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"cistern/bridge/progress"
 )
 
 // tcpConn is a TCP connection that only has a descriptor until a Read or Write has to wait. Then it passes the descriptor to
@@ -211,3 +214,31 @@ func (t *rawTCP) Control(f func(fd uintptr)) error {
 
 func (*rawTCP) Read(func(uintptr) bool) error  { return errors.ErrUnsupported }
 func (*rawTCP) Write(func(uintptr) bool) error { return errors.ErrUnsupported }
+
+// unsentBytesMax limits the bytes that wait in the kernel for a slow client. By default they are up to 4 MiB for each, which no
+// limit of the server counts, and which delay its acks. Bytes that are on their way are not limited.
+const unsentBytesMax = 64 << 10
+
+// limitUnsent applies unsentBytesMax. Errors are ignored: the connection works without the limit.
+func limitUnsent(nc net.Conn) {
+	if socket, _ := progress.Socket(nc); socket != nil {
+		_ = socket.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytesMax)
+		})
+	}
+}
+
+// writeTo uses RawSyscall, so the Go scheduler does not see the system call, which never waits. Otherwise, for thousands of
+// calls per second, the scheduler would often start other threads.
+func (s *socketWriter) writeTo(fd uintptr) {
+	for {
+		n, _, err := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(&s.b[0])), uintptr(len(s.b)))
+		if errors.Is(err, syscall.EINTR) {
+			continue
+		}
+		if err == 0 {
+			s.n = int(n)
+		}
+		return
+	}
+}

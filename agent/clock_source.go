@@ -7,17 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
-
-// kernelSynced reports whether a time service sets the kernel's clock. It returns false if a sandbox forbids the system
-// call.
-func kernelSynced() bool {
-	var t unix.Timex
-	state, err := unix.Adjtimex(&t)
-	return err == nil && state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0
-}
 
 // serviceSynced reports whether systemd-timesyncd has set the clock since the boot.
 func serviceSynced(root string) bool {
@@ -62,10 +52,4 @@ func machineBoot() (name string, uptime func() time.Duration) {
 		up, _ := sinceBoot()
 		return up
 	}
-}
-
-func sinceBoot() (time.Duration, bool) {
-	var t unix.Timespec
-	err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t)
-	return time.Duration(t.Nano()), err == nil
 }

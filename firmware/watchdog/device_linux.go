@@ -8,17 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// device has the kernel's operations on a watchdog. Tests replace it.
-type device interface {
-	support() (identity string, options uint32, err error)
-	setTimeout(seconds int) error
-	timeout() (seconds int, err error)
-	wasReset() bool // false also if the driver does not support it
-	feed() error
-	disarm() error // stops the watchdog, or returns ErrKeepsRunning
-	close() error
-}
-
 // kernelDevice is an open /dev/watchdog.
 type kernelDevice struct{ f *os.File }
 

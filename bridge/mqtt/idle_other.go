@@ -1,0 +1,22 @@
+//go:build !linux
+
+package mqtt
+
+import (
+	"errors"
+	"net"
+	"time"
+)
+
+// The server needs epoll. Other systems only use this package to check a configuration.
+type idle struct{}
+
+func (*idle) open() error               { return errors.ErrUnsupported }
+func (*idle) run()                      {}
+func (*idle) close()                    {}
+func (*idle) add(*conn, time.Time) bool { return false }
+func (*idle) wake(*conn)                {}
+func (*conn) isLate(time.Time) bool     { return false }
+func (*socketWriter) writeTo(uintptr)   {}
+func newTCPConn(nc net.Conn) net.Conn   { return nc }
+func limitUnsent(net.Conn)              {}
