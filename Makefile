@@ -4,7 +4,7 @@
 
 GO          ?= go
 STATICCHECK  = honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TAGS         = e2e,targets,kafka,image,deb,docs,timed,verify
+TAGS         = e2e,targets,kafka,deb,docs,timed,verify
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 COMMIT       = $(shell git rev-parse HEAD 2>/dev/null)
 LINKER       = -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
@@ -131,8 +131,8 @@ test-monitoring: ## alert rules and dashboard, with Prometheus' own parser and q
 deb: ## Debian packages for armhf, arm64 and amd64, in build/deb
 	@$(GO) run ./cross/deb -version '$(VERSION)' $(ARGS)
 
-test-deb: ## the packages' life on a real Debian for arm64, in an emulator (root)
-	$(GO) test -tags deb -count=1 -timeout 20m -v ./cross/deb
+test-deb: ## packages, cards, updates, power cuts and the board, in emulators and containers (root)
+	$(GO) test -tags deb -count=1 -timeout 120m -v ./cross/deb ./cross/board
 	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cistern
 
 PLATFORM ?= linux/$(shell $(GO) env GOARCH)
@@ -146,28 +146,6 @@ container-files: ## build/container: the files of that image; the Dockerfile mak
 
 test-container: ## the image for each platform: read-only, as an ordinary user, with a volume (root, buildah, qemu-user-static)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
-
-# The image's tools: mtools and e2fsprogs, and apt for the board's e2fsck.
-BOARD       ?= pi
-image: build/cistern-image ## a card for BOARD=pi or qemu, with the site in CONFIG=folder/cistern.toml
-	@build/cistern-image build --board '$(BOARD)' --config '$(CONFIG)' --version '$(VERSION)'
-
-update: build/cistern-image ## a signed update for BOARD=, with KEY=folder/update.key
-	@build/cistern-image update --board '$(BOARD)' --key '$(KEY)' --version '$(VERSION)'
-
-# Root for writing to the card only: as root there is often no Go.
-flash: build build/cistern-image ## write IMG= (default: the newest) to DEV=/dev/sdX, with GATEWAY=file
-	@$(if $(filter-out 0,$(shell id -u)),sudo) build/cistern-image flash --checker build/cistern --gateway '$(GATEWAY)' $(ARGS) $(if $(IMG),'$(IMG)') '$(DEV)'
-
-qemu: ## boot a copy of IMG= in an emulator, or of a new image (qemu-system-arm, mtools)
-	@$(GO) build -o build/ ./cross/qemu && build/qemu -version '$(VERSION)' -image '$(IMG)' $(ARGS)
-
-test-image: ## the images: the same twice, power cuts, updates, a Raspberry Pi 3; in an emulator
-	$(GO) test -tags image -count=1 -timeout 15m -v ./cross/card ./firmware/image ./firmware/flash ./firmware/cistern-image ./cross/board
-
-.PHONY: build/cistern-image
-build/cistern-image:
-	@$(GO) build -o build/ ./firmware/cistern-image
 
 e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
 	$(GO) test -tags e2e -count=1 -timeout 20m -v ./cross/e2e ./cross/site ./cross/clients/kafkatools
@@ -230,7 +208,7 @@ lint-nats: ## the same for all that needs nats-server, and for the nested module
 	$(GO) vet -tags nats $(NATS) ./agent
 	$(GO) run $(STATICCHECK) -tags nats $(NATS) ./agent
 	cd cross/peers && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
-	cd firmware/parts && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
+	cd cross/vm/kernel && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
 	cd cross/monitoring && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
 	cd cross/page && $(GO) vet . && $(GO) run $(STATICCHECK) .
 	cd cross/clients/programs && $(GO) vet -tags verify ./... && $(GO) run $(STATICCHECK) -tags verify ./...

@@ -16,7 +16,7 @@
 // power failure each part has only a fraction of a second for that.
 //
 // The process goes on with all files closed until the power is back, or the button is held again (board.go). Then it
-// executes its program again, since a part that hung may still run. A gateway that runs from an image switches the
+// executes its program again, since a part that hung may still run. The package's service can switch the
 // computer off meanwhile.
 //
 // Faults of the board itself are only warnings.
