@@ -98,11 +98,8 @@ libraries: ## build/clients: these libraries, and the example's Telegraf and Kaf
 test-example: ## docs/example with Kafka, Telegraf, PostgreSQL, InfluxDB and Kafka Connect (root, make libraries)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/example
 
-# nats-server takes longer to compile than all that is ours.
-NATS = ./bridge/drain/natssink
-test-nats: ## the drain to NATS JetStream against a real server
-	$(GO) test -tags nats -count=1 -v $(NATS)
-	$(GO) test -tags nats -count=1 -run NATS -v ./agent
+test-nats: ## the recipe of docs/uplink.md for a nats-server as the centre, with a real one
+	cd cross/peers && $(GO) test -count=1 -run TestNATS -v .
 
 UPLOT        = 1.6.32
 UPLOT_SHA512 = 2883159c6ebccefbb95d751b0b82d010f9e1c0ec41b8bc96d401eda66e882935c89a46cb824332fa369b8cb8122cc6ac36e186cd09bf7a9ded3a4c93c6989023
@@ -204,9 +201,7 @@ lint: ## gofmt, vet and staticcheck
 	$(GO) vet -tags $(TAGS) ./...
 	$(GO) run $(STATICCHECK) -tags $(TAGS) ./...
 
-lint-nats: ## the same for all that needs nats-server, and for the nested modules
-	$(GO) vet -tags nats $(NATS) ./agent
-	$(GO) run $(STATICCHECK) -tags nats $(NATS) ./agent
+lint-nested: ## the same for the nested modules
 	cd cross/peers && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
 	cd cross/vm/kernel && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
 	cd cross/monitoring && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...

@@ -158,12 +158,9 @@ func (a *Agent) newSink() (sink drain.Sink, err error) {
 	if a.uplinkMeter.network.Proxy, err = a.logins.openProxy(&a.config.Uplink.Proxy); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	switch a.config.Uplink.Centre() {
-	case config.CentreMQTT:
+	if a.config.Uplink.Centre() == config.CentreMQTT {
 		sink, err = a.newMQTTSink()
-	case config.CentreNATS:
-		sink, err = a.newNATSSink()
-	default:
+	} else {
 		sink, err = a.newKafkaSink()
 	}
 	if err != nil {

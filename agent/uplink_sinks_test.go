@@ -65,8 +65,6 @@ func TestUplinkSecretsMissing(t *testing.T) {
 	for _, toml := range []string{
 		"[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\nuser = 'u'\npassword_file = '/nowhere'\n",
 		"[uplink.mqtt]\nurl = 'mqtts://127.0.0.1:1'\n[uplink.mqtt.tls]\nca_file = '/nowhere'\n",
-		"[uplink.nats]\nurls = ['nats://127.0.0.1:1']\nstream = 'S'\ncreds_file = '/nowhere'\n",
-		"[uplink.nats]\nurls = ['nats://127.0.0.1:1']\nstream = 'S'\nuser = 'u'\npassword_file = '/nowhere'\n",
 	} {
 		a := newAgent(t, "[[stream]]\nname = 'mqtt'\n"+toml)
 		if _, err := a.newSink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {

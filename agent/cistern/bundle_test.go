@@ -43,7 +43,7 @@ func (s *script) everySecret() (toml string, secrets []string) {
 			continue
 		}
 		m := regexp.MustCompile(`^(?:# |##   )(\w+_file) = `).FindStringSubmatch(line)
-		isOtherCentre := strings.HasPrefix(table, "uplink.mqtt") || strings.HasPrefix(table, "uplink.nats")
+		isOtherCentre := strings.HasPrefix(table, "uplink.mqtt")
 		if m == nil || isOtherCentre || m[1] == "acl_file" {
 			continue
 		}

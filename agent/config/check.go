@@ -38,7 +38,6 @@ func (d *document) check(c *Config) {
 	d.checkUplink(&c.Uplink)
 	d.checkProxy(&c.Uplink.Proxy)
 	d.checkSASL(&c.Uplink.Kafka.SASL)
-	d.checkNATS(&c.Uplink.NATS)
 	d.checkBoard(&c.Board)
 	d.checkRequired(c)
 }
@@ -259,19 +258,9 @@ func (d *document) checkUplink(u *Uplink) {
 		d.require(err == nil, "uplink.schedule", "", "%s", err)
 		u.Schedule = append(u.Schedule, window)
 	}
-	var keys []string
-	for key, isSet := range map[string]bool{
-		"uplink.kafka.brokers": len(u.Kafka.Brokers) > 0,
-		"uplink.mqtt.url":      u.MQTT.URL != "",
-		"uplink.nats.urls":     len(u.NATS.URLs) > 0,
-	} {
-		if isSet {
-			keys = append(keys, key)
-		}
-	}
-	slices.Sort(keys)
-	for _, key := range keys {
-		d.require(len(keys) == 1, key, "keep one of them", "a gateway can have only one uplink, but there are %s", strings.Join(keys, " and "))
+	for _, key := range []string{"uplink.kafka.brokers", "uplink.mqtt.url"} {
+		d.require(len(u.Kafka.Brokers) == 0 || u.MQTT.URL == "", key, "keep one of them",
+			"a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url")
 	}
 	for _, b := range u.Kafka.Brokers {
 		d.checkRemote("uplink.kafka.brokers", b, "kafka.example.com:9092")
@@ -315,20 +304,6 @@ func (d *document) checkSASL(s *SASL) {
 	for _, e := range s.Extensions {
 		d.require(saslExtension.MatchString(e), path+".extensions", "", `has %q; must look like "logicalCluster=lkc-123"`, e)
 	}
-}
-
-func (d *document) checkNATS(n *CentralNATS) {
-	d.checkTLS("uplink.nats.tls", &n.TLS)
-	for _, s := range n.URLs {
-		isEncrypted := d.checkURL("uplink.nats.urls", s, "nats://host:4222", "tls://host:4222")
-		n.TLS.Enabled = n.TLS.Enabled || isEncrypted
-	}
-	d.checkUser("uplink.nats", n.User, n.PasswordFile)
-	d.require(len(n.URLs) == 0 || n.Stream != "", "uplink.nats.stream", "add stream = \"...\"", "the name of the JetStream stream is missing")
-	d.require(n.CredsFile == "" || n.User == "", "uplink.nats.creds_file", "keep one of them", "can't be used together with user")
-	// The drain finds its position in the last message of a subject.
-	d.require(strings.Contains(n.Subject, "{stream}") && strings.Contains(n.Subject, "{partition}"), "uplink.nats.subject", "",
-		"is %q; must contain {stream} and {partition}, because each partition needs a subject of its own", n.Subject)
 }
 
 func (d *document) checkBoard(b *Board) {

@@ -70,9 +70,18 @@ func (d *document) fail(path, hint, problem string, args ...any) {
 
 const unknownKey = "unknown key"
 
+// removed has the keys and the values that earlier versions had, each with its replacement.
+var removed = map[string]string{
+	"uplink.nats": `a nats-server takes records over MQTT: write [uplink.mqtt] with url = "mqtt://HOST:1883", see docs/uplink.md`,
+}
+
 // failKey adds an error about an unknown key. Its hint is a similar key, or the table to which the key
 // belongs.
 func (d *document) failKey(table, key string, known []declaration) {
+	if instead, ok := removed[join(table, key)]; ok {
+		d.fail(join(table, key), instead, "was removed")
+		return
+	}
 	var names []string
 	for _, k := range known {
 		names = append(names, k.key)

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/textfile"
 )
 
-// Uplink configures the drain to the centre, which is one of Kafka, MQTT and NATS. Without any the
+// Uplink configures the drain to the centre, which is a Kafka cluster or an MQTT broker. Without one the
 // gateway only stores records.
 type Uplink struct {
 	Order          string         `toml:"order"`            // OrderStrict or OrderLiveFirst
@@ -29,7 +29,6 @@ type Uplink struct {
 	Proxy          Proxy          `toml:"proxy"`
 	Kafka          Kafka          `toml:"kafka"`
 	MQTT           CentralMQTT    `toml:"mqtt"`
-	NATS           CentralNATS    `toml:"nats"`
 }
 
 // Values of Uplink.Order.
@@ -43,7 +42,6 @@ const (
 	CentreNone  = ""
 	CentreKafka = "kafka"
 	CentreMQTT  = "mqtt"
-	CentreNATS  = "nats"
 )
 
 // Centre returns the kind of the configured centre.
@@ -53,8 +51,6 @@ func (u *Uplink) Centre() string {
 		return CentreKafka
 	case u.MQTT.URL != "":
 		return CentreMQTT
-	case len(u.NATS.URLs) > 0:
-		return CentreNATS
 	}
 	return CentreNone
 }
@@ -67,7 +63,7 @@ func (u *Uplink) Addresses() []string {
 	case CentreMQTT:
 		return []string{u.MQTT.URL}
 	}
-	return u.NATS.URLs
+	return nil
 }
 
 // Proxy is a proxy on the way to the centre. It is not used if URL is empty.
@@ -113,17 +109,6 @@ type CentralMQTT struct {
 	QoS          byte         `toml:"qos"`
 	Window       int          `toml:"window"` // largest number of unconfirmed messages
 	TLS          certs.Client `toml:"tls"`    // Enabled is set from the URL
-}
-
-// CentralNATS is a central NATS server with JetStream.
-type CentralNATS struct {
-	URLs         []string     `toml:"urls"`
-	Stream       string       `toml:"stream"`  // an existing stream of JetStream
-	Subject      string       `toml:"subject"` // template
-	User         string       `toml:"user"`
-	PasswordFile string       `toml:"password_file"`
-	CredsFile    string       `toml:"creds_file"`
-	TLS          certs.Client `toml:"tls"`
 }
 
 // LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.

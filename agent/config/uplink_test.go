@@ -55,26 +55,19 @@ tls.ca_file = "ca.pem"
 	}
 }
 
-func TestNATSKeys(t *testing.T) {
-	c, err := Parse("f", []byte("[uplink.nats]\nurls = ['tls://a:4222', 'nats://b']\nstream = 'S'\ncreds_file = 'c'"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if n := c.Uplink.NATS; c.Uplink.Centre() != CentreNATS || len(n.URLs) != 2 || !n.TLS.Enabled || n.CredsFile != "c" || n.Subject != "cistern.{site}.{stream}.{partition}" {
-		t.Errorf("got %+v, want two URLs, TLS, and the default subject", n)
-	}
+func TestNoCentre(t *testing.T) {
 	if way := (&Uplink{}).Centre(); way != CentreNone {
 		t.Errorf("without an uplink: got way %q, want none", way)
 	}
 }
 
 func TestRelativePathsOfUplinks(t *testing.T) {
-	c, err := Parse("f", []byte("[uplink.nats]\nuser='u'\npassword_file='p'\ntls.ca_file='ca'\n[uplink.mqtt]\nuser='u'\npassword_file='q'\ntls.ca_file='ca'\n"))
+	c, err := Parse("f", []byte("[uplink.mqtt]\nuser='u'\npassword_file='q'\ntls.ca_file='ca'\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.resolve(&document{file: "/etc/cistern/f"})
-	for _, path := range []string{c.Uplink.NATS.PasswordFile, c.Uplink.NATS.TLS.CAFile, c.Uplink.MQTT.PasswordFile, c.Uplink.MQTT.TLS.CAFile} {
+	for _, path := range []string{c.Uplink.MQTT.PasswordFile, c.Uplink.MQTT.TLS.CAFile} {
 		if !strings.HasPrefix(path, "/etc/cistern/") {
 			t.Errorf("got path %q, want it in /etc/cistern", path)
 		}
@@ -89,22 +82,19 @@ func TestUplinkErrors(t *testing.T) {
 		"empty span":       {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
 		"schedule kind":    {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
 		"unknown lane":     {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown key (did you mean "normal"?)`},
-		"two ways":         {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.nats]\nurls = ['nats://b']\nstream = 's'", `f:5:1: uplink.nats.urls: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.nats.urls`},
+		"two ways":         {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
 		"the other one":    {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
 		"mqtt url":         {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
 		"mqtt secret":      {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
 		"mqtt prefix":      {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
 		"mqtt user":        {"[uplink.mqtt]\npassword_file = 'p'", `needs a user as well`},
 		"mqtt password":    {"[uplink.mqtt]\npassword = 'p'", `name that with password_file`},
-		"nats url":         {"[uplink.nats]\nurls = ['h:4222']\nstream = 's'", `must look like "nats://host:4222"`},
 		"proxy kind":       {"[uplink.proxy]\nurl = 'ftp://h'", `must look like "http://host:3128" or "socks5://host:1080"`},
 		"proxy password":   {"[uplink.proxy]\nurl = 'http://u:p@h'", `secrets don't belong in the configuration`},
 		"no token":         {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'", `either token_file or token_url`},
 		"token with PLAIN": {"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\ntoken_file = 't'", `need mechanism = "OAUTHBEARER"`},
 		"extension":        {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\ntoken_file = 't'\nextensions = ['a']", `must look like "logicalCluster=`},
-		"nats stream":      {"[uplink.nats]\nurls = ['nats://h']", `the name of the JetStream stream is missing`},
-		"nats subject":     {"[uplink.nats]\nsubject = 'a.{stream}'", `each partition needs a subject of its own`},
-		"nats two users":   {"[uplink.nats]\nuser = 'u'\ncreds_file = 'c'", `keep one of them`},
+		"nats":             {"[uplink.nats]\nurls = ['nats://h']", `uplink.nats: was removed (a nats-server takes records over MQTT: write [uplink.mqtt]`},
 	})
 }
 

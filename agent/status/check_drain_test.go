@@ -191,7 +191,7 @@ func TestDrainStoppedDetail(t *testing.T) {
 
 // The detail names the configuration section of the uplink in use.
 func TestUplinkDownDetail(t *testing.T) {
-	for kind, want := range map[string]string{"kafka": "[uplink.kafka]: refused", "mqtt": "[uplink.mqtt]: refused", "nats": "[uplink.nats]: refused"} {
+	for kind, want := range map[string]string{"kafka": "[uplink.kafka]: refused", "mqtt": "[uplink.mqtt]: refused"} {
 		var h Health
 		new(Checker).Check(&h, &Document{Uplink: drain.Uplink{State: "down", Kind: kind, LastError: "refused"}})
 		if a := h.Active()[0]; a.Detail != want || strings.Contains(a.Advice, "[uplink.kafka]") {

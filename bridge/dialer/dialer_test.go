@@ -52,7 +52,7 @@ func TestSmallPacketsAfterTwoStalls(t *testing.T) {
 	}
 }
 
-// The proxies of the tests connect user "u" with password "right" to target. The centre speaks first, as NATS does.
+// The proxies of the tests connect user "u" with password "right" to target. The centre speaks first.
 const target, greeting = "centre.invalid:9092", "INFO"
 
 func serveHTTP(c net.Conn) {

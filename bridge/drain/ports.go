@@ -62,7 +62,7 @@ func (e *LostError) Error() string {
 	return fmt.Sprintf("the centre has lost records below offset %d that it had acknowledged", e.First)
 }
 
-// Sink sends batches to one kind of centre: Kafka, MQTT or NATS. Package kafkasink is the reference.
+// Sink sends batches to one kind of centre: Kafka or MQTT. Package kafkasink is the reference.
 type Sink interface {
 	// Run keeps the connection to the centre alive until ctx ends. Senders work only while it runs. It has
 	// reported all results when it returns.
@@ -124,7 +124,7 @@ type Sender interface {
 	Send(b []byte, h *batch.Header, sequence int32, done func(upstream int64, err error))
 	// Close withdraws the batches that were not sent yet. done is still called for them.
 	Close()
-	// Target returns the name of the sender's topic or subject for the status.
+	// Target returns the name of the sender's topic or broker for the status.
 	Target() string
 	// Traits returns the target's requirements for batches. They change with the centre's settings, and
 	// the sink learns from refusals: so they are read again after each failure, and from time to time.

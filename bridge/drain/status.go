@@ -19,7 +19,7 @@ const (
 
 // Uplink is the state of the connection to the centre, as `cistern status --json` shows it.
 type Uplink struct {
-	Kind      string    `json:"kind,omitempty"` // kafka, mqtt or nats; set by the agent
+	Kind      string    `json:"kind,omitempty"` // kafka or mqtt; set by the agent
 	State     string    `json:"state"`
 	Since     time.Time `json:"since,omitzero"` // of State
 	LastError string    `json:"error,omitempty"`

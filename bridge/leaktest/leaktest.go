@@ -1,5 +1,5 @@
 // Package leaktest fails the tests of a package if they leave a goroutine running. It checks goroutines of
-// Cistern, and of the MQTT and NATS clients.
+// Cistern, and of the MQTT client.
 package leaktest
 
 import (
@@ -37,7 +37,7 @@ func running() string {
 	var checked []string
 	buf := make([]byte, 4<<20)
 	for _, stack := range strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n") {
-		isChecked := strings.Contains(stack, "cistern/") || strings.Contains(stack, "paho.mqtt.golang.") || strings.Contains(stack, "nats-io/nats%2ego.")
+		isChecked := strings.Contains(stack, "cistern/") || strings.Contains(stack, "paho.mqtt.golang.")
 		if isChecked && !strings.Contains(stack, "TestMain") && !strings.Contains(stack, "leaktest.Main") {
 			checked = append(checked, stack)
 		}

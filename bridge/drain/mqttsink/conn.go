@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/drain/recordsink"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/retry"
 )
@@ -237,7 +236,7 @@ func (c *conn) watch() error {
 func (c *conn) checkSilence(now time.Time) (ping bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	timeout := c.sink.timing.answer + recordsink.SendTime(c.bytes)
+	timeout := c.sink.timing.answer + sendTime(c.bytes)
 	if len(c.flights) > 0 && now.Sub(c.progress) >= timeout {
 		return false, errUnanswered
 	}

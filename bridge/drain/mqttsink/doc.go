@@ -37,7 +37,7 @@
 // # Refused records
 //
 // [answers] has the meaning of each reason code. If the broker will never take a record, it is quarantined: see
-// [recordsink.Queue.Refused]. After a temporary refusal the record is sent again.
+// [queue.Refused]. After a temporary refusal the record is sent again.
 //
 // Other failures do not show whether the record is the reason: the codes 0x80 and 0x83, a closed connection,
 // and a message without an answer while others are answered. In MQTT 3.1.1 a broker can refuse a message only
@@ -51,6 +51,6 @@
 //
 // # The connection
 //
-// All flows share one connection ([conn]). Each flow has a [publisher], which publishes its records in order and
-// waits for the answers. At most Window messages and [WindowBytesMax] bytes are unacknowledged.
+// All flows share one connection ([conn]). Each flow has a [queue] and a [publisher], which publishes its records in order
+// and waits for the answers. At most Window messages and [WindowBytesMax] bytes are unacknowledged.
 package mqttsink

@@ -8,7 +8,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"cistern/bridge/drain/recordsink"
 	"cistern/bridge/drain/shape"
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
@@ -23,7 +22,7 @@ const (
 )
 
 // message returns the PUBLISH packet of a record. It shares the memory of the record.
-func (l *publisher) message(r *recordsink.Record, topic string, now time.Time) *packet.Publish {
+func (l *publisher) message(r *record, topic string, now time.Time) *packet.Publish {
 	p := &packet.Publish{QoS: l.conn.qos, Topic: []byte(topic), Payload: r.Value}
 	if l.conn.version != packet.V5 {
 		return p

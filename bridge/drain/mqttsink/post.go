@@ -36,13 +36,6 @@ func newPosts(s *Sink) *posts {
 	return &posts{sink: own}
 }
 
-// Run implements drain.Sink.
-func (s *Sink) Run(ctx context.Context) error {
-	s.posts.start(ctx)
-	defer s.posts.stop()
-	return s.Sink.Run(ctx)
-}
-
 func (p *posts) start(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

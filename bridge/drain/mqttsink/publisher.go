@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/recordsink"
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
@@ -24,11 +23,9 @@ type publisher struct {
 	held      int64  // offset of the first record that was held since Publish was called; -1: none
 }
 
-// Target names the broker.
-func (l *publisher) Target() string { return l.conn.sink.cfg.URL }
-
-// Publish publishes the queue's records until one fails or the connection ends.
-func (l *publisher) Publish(q *recordsink.Queue) error {
+// Publish publishes the queue's records until one fails or the connection ends. It returns after all answers. The error is
+// about the first record that was neither acknowledged nor refused.
+func (l *publisher) Publish(q *queue) error {
 	ctx, stop := context.WithCancel(l.conn.ctx)
 	defer stop()
 	l.held = -1
@@ -64,7 +61,7 @@ func (l *publisher) Publish(q *recordsink.Queue) error {
 
 // send publishes a record, unless it came from the broker, is too large for it, or is held until a later one was sent. It
 // returns an error only when ctx ends.
-func (l *publisher) send(ctx context.Context, r *recordsink.Record) (f *flight, err error) {
+func (l *publisher) send(ctx context.Context, r *record) (f *flight, err error) {
 	c, s := l.conn, l.conn.sink
 	f = &flight{offset: r.Offset, topic: s.topicOf(l.partition, r.Key), answer: make(chan error, 1)}
 	if mqttmessage.IsFrom(&r.Record, s.cfg.URL) {
@@ -107,7 +104,7 @@ func (l *publisher) send(ctx context.Context, r *recordsink.Record) (f *flight, 
 // handleAnswers waits for the answers in the order of the records. It reports records that have arrived or were
 // refused to q. After a failure it calls stop. It returns when all records are answered or the connection has
 // ended. The error is about the first record that has neither arrived nor was refused.
-func (l *publisher) handleAnswers(q *recordsink.Queue, flights <-chan *flight, stop func()) error {
+func (l *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func()) error {
 	suspects := &l.conn.sink.suspects
 	var first, last *flight // the first and the last record that failed
 	var failure error
@@ -123,7 +120,7 @@ func (l *publisher) handleAnswers(q *recordsink.Queue, flights <-chan *flight, s
 				suspects.arrived(l.partition, f.offset, first == nil)
 			}
 			if first == nil { // otherwise it is sent again, behind the failed one
-				q.Arrived(f.offset+1, -1)
+				q.Arrived(f.offset + 1)
 			}
 		case first != nil:
 			last = f

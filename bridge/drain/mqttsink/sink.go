@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/recordsink"
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Limits of the sink.
@@ -52,25 +52,28 @@ type Config struct {
 
 	Origin mqttmessage.Origin // marks the messages; nil: they have no mark
 
-	Dial   recordsink.Dialer
+	Dial   Dialer
 	Logger *slog.Logger
 }
 
 // Sink is the drain.Sink for an MQTT broker.
 type Sink struct {
-	*recordsink.Sink
+	Backoff retry.Backoff // between connections
+
 	cfg          Config
 	broker       pahoconn.Config // the settings at the start
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
 	unsubscribed unsubscribed
 	posts        *posts
+	places       places
+	queues       sync.WaitGroup                                         // their goroutines
 	timing       struct{ connect, answer, ping, suspect time.Duration } // tests set other values
 }
 
 // New returns a sink. It connects when Run is called.
 func New(cfg Config) (*Sink, error) {
-	s := &Sink{cfg: cfg, suspects: suspects{minTime: PoisonTime}}
+	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
 	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, AnswerTimeout, PingInterval, suspectPause
 	var err error
 	if s.broker, err = s.settings(); err != nil {
@@ -78,7 +81,6 @@ func New(cfg Config) (*Sink, error) {
 	}
 	s.uplink.Init(time.Now, cfg.Logger, drain.Uplink{Brokers: []string{cfg.URL}, Mode: "at_least_once"})
 	s.posts = newPosts(s)
-	s.Sink = recordsink.New(recordsink.Protocol{State: &s.uplink, Connect: s.connect, Open: s.open})
 	return s, nil
 }
 
@@ -101,8 +103,40 @@ const (
 	whyV311 = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
 )
 
-// connect connects and waits until the connection ends.
-func (s *Sink) connect(ctx context.Context, end context.CancelCauseFunc) error {
+// Run keeps a connection until ctx ends. A connection that lasted longer than the longest back-off
+// resets the back-off.
+func (s *Sink) Run(ctx context.Context) error {
+	s.posts.start(ctx)
+	defer s.posts.stop()
+	s.uplink.Become(drain.UplinkConnecting, nil)
+	for ctx.Err() == nil {
+		began := time.Now()
+		err := s.connect(ctx)
+		if ctx.Err() != nil {
+			break
+		}
+		s.uplink.Become(drain.UplinkDown, err)
+		if time.Since(began) > s.Backoff.Max {
+			s.Backoff.Reset()
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(s.Backoff.Next()):
+		case <-s.uplink.Wake():
+		}
+	}
+	s.queues.Wait()
+	s.uplink.Become(drain.UplinkOff, nil)
+	return nil
+}
+
+// RetryNow ends a back-off.
+func (s *Sink) RetryNow() { s.uplink.RetryNow() }
+
+// connect connects and waits until the connection ends. It returns the reason.
+func (s *Sink) connect(ctx context.Context) error {
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
 	c, err := s.dial(ctx)
 	if err != nil {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)
@@ -127,26 +161,27 @@ func (s *Sink) connect(ctx context.Context, end context.CancelCauseFunc) error {
 	return err
 }
 
-// open waits for a connection, and returns the publisher of a flow. It returns the position -1, since an MQTT
-// broker does not report which records it has. So the flow continues at its cursor.
-func (s *Sink) open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, _ drain.Opening) (recordsink.Publisher, int64, error) {
+// Open waits for a connection, and returns the sender of a flow. The flow continues at its cursor, since an MQTT
+// broker does not report which records it has.
+func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, _ drain.Opening) (drain.Sender, error) {
 	conn, err := s.uplink.Await(ctx)
 	if err != nil {
-		return nil, -1, err
+		return nil, err
 	}
 	to := drain.Target{Cluster: s.broker.Address, Topic: s.cfg.Prefix + metadata.Origin(p.Stream), Partition: p.Partition}
 	if c.Target != to {
 		c.Begin(time.Now(), to, 0)
 	}
-	return &publisher{conn: conn, partition: p, name: c.FlowName(s.cfg.Site, p)}, -1, nil
+	l := &publisher{conn: conn, partition: p, name: c.FlowName(s.cfg.Site, p)}
+	return s.startQueue(p, l.Publish), nil
 }
 
 // IsV311 reports whether the broker supports only MQTT 3.1.1.
-func (s *Sink) IsV311() bool { return s.Sink.Uplink().ModeWhy == whyV311 }
+func (s *Sink) IsV311() bool { return s.uplink.Status().ModeWhy == whyV311 }
 
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() drain.Uplink {
-	u := s.Sink.Uplink()
+	u := s.uplink.Status()
 	if u.ModeWhy == whyV311 {
 		u.Drops = "it supports only MQTT 3.1.1, in which a broker also confirms records that it denies: these are lost, and the gateway can't detect it"
 	} else {

@@ -116,15 +116,6 @@ func (n *Network) Dial(ctx context.Context, network, addr string) (net.Conn, err
 	return Buffered(c, n.Delay), nil
 }
 
-// DropAnswers drops all further answers on the present connections.
-func (n *Network) DropAnswers() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, c := range n.conns {
-		c.silent.Store(true)
-	}
-}
-
 // LoseAnswer drops the next answer on each connection, and closes the connection.
 func (n *Network) LoseAnswer() {
 	n.mu.Lock()
@@ -136,22 +127,16 @@ func (n *Network) LoseAnswer() {
 
 type networkConn struct {
 	net.Conn
-	silent    atomic.Bool // drops all answers
 	dropsNext atomic.Bool // drops the next answer, and closes the connection
 }
 
 func (c *networkConn) Read(b []byte) (int, error) {
-	for {
-		n, err := c.Conn.Read(b)
-		switch {
-		case err != nil:
-			return n, err
-		case c.dropsNext.Load():
-			c.Conn.Close()
-		case !c.silent.Load():
-			return n, nil
-		}
+	n, err := c.Conn.Read(b)
+	if err == nil && c.dropsNext.Load() {
+		c.Conn.Close()
+		return 0, net.ErrClosed
 	}
+	return n, err
 }
 
 // Cut closes all connections. It reports whether there was one.

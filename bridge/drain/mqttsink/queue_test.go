@@ -1,4 +1,4 @@
-package recordsink
+package mqttsink
 
 import (
 	"context"
@@ -14,65 +14,42 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	"cistern/bridge/leaktest"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
-
-// fakeCentre takes one record at a time. It is the smallest Protocol.
+// fakeCentre is a drain.Sink whose queues publish one record at a time, without a connection.
 type fakeCentre struct {
-	uplink drain.UplinkState[context.Context]
+	Sink
 	refuse func(offset int64) error // nil: all records are taken
 
-	mu         sync.Mutex
-	got        []int64
-	conns      int
-	disconnect context.CancelCauseFunc
+	mu  sync.Mutex
+	got []int64
 }
 
-func (c *fakeCentre) sink() *Sink {
-	c.uplink.Init(time.Now, sinktest.Logger(), drain.Uplink{})
-	s := New(Protocol{State: &c.uplink, Connect: c.connect, Open: c.open})
-	s.Backoff = retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}
-	return s
-}
-
-func (c *fakeCentre) connect(ctx context.Context, end context.CancelCauseFunc) error {
-	c.mu.Lock()
-	c.conns++
-	c.disconnect = end
-	c.mu.Unlock()
-	c.uplink.Up(ctx, func(*drain.Uplink) {})
+func (c *fakeCentre) Run(ctx context.Context) error {
 	<-ctx.Done()
-	return context.Cause(ctx)
+	c.queues.Wait()
+	return nil
 }
 
-func (c *fakeCentre) open(ctx context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.Opening) (Publisher, int64, error) {
-	connection, err := c.uplink.Await(ctx)
+func (c *fakeCentre) Uplink() drain.Uplink { return drain.Uplink{State: drain.UplinkUp} }
+
+func (c *fakeCentre) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.Opening) (drain.Sender, error) {
 	if cursor.Producer < 0 {
 		cursor.BeginAssigned(time.Now(), drain.Target{Topic: p.Stream}, 0, 0, 0)
 	}
-	return &publisher{c, connection}, -1, err
+	return c.startQueue(p, c.publish), nil
 }
 
-type publisher struct {
-	*fakeCentre
-	connection context.Context
-}
-
-func (p *publisher) Target() string { return "centre" }
-
-func (p *publisher) Publish(q *Queue) error {
-	for r := range q.Records(p.connection) {
+func (c *fakeCentre) publish(q *queue) error {
+	for r := range q.Records(context.Background()) {
 		if r == nil {
 			continue
 		}
-		if p.refuse != nil {
-			err := p.refuse(r.Offset)
+		if c.refuse != nil {
+			err := c.refuse(r.Offset)
 			if refusal, ok := err.(*drain.Error); ok {
 				q.Refused(r.Offset, refusal)
 			}
@@ -80,12 +57,12 @@ func (p *publisher) Publish(q *Queue) error {
 				return err
 			}
 		}
-		p.mu.Lock()
-		p.got = append(p.got, r.Offset)
-		p.mu.Unlock()
-		q.Arrived(r.Offset+1, -1)
+		c.mu.Lock()
+		c.got = append(c.got, r.Offset)
+		c.mu.Unlock()
+		q.Arrived(r.Offset + 1)
 	}
-	return context.Cause(p.connection)
+	return nil
 }
 
 // offsets returns all offsets from from to to-1.
@@ -102,19 +79,20 @@ func TestEachRecordOnce(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 20, 10)
 	log.Damage(155)
 	c := &fakeCentre{}
+	cuts := int64(0)
 	c.refuse = func(offset int64) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		switch {
 		case offset == 42:
 			return &drain.Error{Reason: "TOO_LARGE", Err: errors.New("too large")}
-		case offset%17 == 0 && c.conns <= int(offset/17):
-			c.disconnect(errors.New("gone"))
+		case offset%17 == 0 && cuts < offset/17:
+			cuts++
 			return errors.New("gone")
 		}
 		return nil
 	}
-	g := sinktest.Start(t, c.sink(), sinktest.Setup{}, log)
+	g := sinktest.Start(t, c, sinktest.Setup{}, log)
 	g.Until("all records are drained", func(drain.Status) bool {
 		g.Drainer.RetryNow() // ends the back-off of drain
 		return g.Cursor(log) == log.HighWatermark()
@@ -136,12 +114,11 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 4, 5)
 	log.Damage(5)
 	c := &fakeCentre{}
-	s := c.sink()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- s.Run(ctx) }()
+	go func() { ended <- c.Run(ctx) }()
 	cursor := drain.NewCursor(0)
-	sender, err := s.Open(ctx, log.ID, &cursor, drain.Opening{})
+	sender, err := c.Open(ctx, log.ID, &cursor, drain.Opening{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +195,7 @@ func TestSlowConnection(t *testing.T) {
 }
 
 func TestRememberedPlacesMax(t *testing.T) {
-	s := New(Protocol{})
+	s := &places{}
 	for i := range rememberedMax + 10 {
 		at := place{offset: int64(i)}
 		s.remember(at, at.offset+1)

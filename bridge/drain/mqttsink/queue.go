@@ -1,4 +1,4 @@
-package recordsink
+package mqttsink
 
 import (
 	"cmp"
@@ -13,49 +13,44 @@ import (
 	"cistern/segstore/batch"
 )
 
-// WindowBatches is the maximum number of batches in flight for each flow. It is high, since batches may be small.
-const WindowBatches = 64
+// windowBatches is the maximum number of batches in flight for each flow. It is high, since batches may be small.
+const windowBatches = 64
 
-// Publisher sends the records of one flow over one connection.
-type Publisher interface {
-	// Target names the destination for status and logs.
-	Target() string
-	// Publish sends the records that q.Records yields, and calls q.Arrived as they are
-	// acknowledged. When the centre refuses a record for good, it calls q.Refused and sends no
-	// more. It returns after all answers. The error is about the first record that was neither
-	// acknowledged nor refused.
-	Publish(q *Queue) error
-}
-
-// Record is a record with the first and the last offset of its batch, and the leader epoch.
-type Record struct {
+// record is a record with the leader epoch of its batch.
+type record struct {
 	batch.Record
-	First, Last int64
-	Epoch       int32 // leader epoch of the batch
+	Epoch int32
 	// Alone is set if the centre has probably refused the record before. Later records should wait
 	// for its answer, or they may arrive twice.
 	Alone bool
 }
 
-// Queue is the drain.Sender of one flow over one connection. Its goroutine runs the method run.
-type Queue struct {
+// queue is the drain.Sender of one flow over one connection. Its goroutine unpacks the batches for a publisher, which
+// reports up to which offset records have arrived.
+//
+//	drain ─Send─▶ queue ─Records─▶ publisher ─▶ broker
+//	      ◀─done─       ◀─Arrived─
+//
+// A batch may begin and end anywhere in a stored batch. When the broker refuses a record for good, the batch fails with
+// an error that names the record. drain then sends the record alone, and the others in other batches. The sink remembers
+// which records have arrived, and does not send them again.
+//
+// Only one batch is unpacked at a time. The waiting ones stay compressed, and count against the memory budget of drain.
+type queue struct {
 	sink      *Sink
 	partition metadata.PartitionID
-	to        Publisher
 	open      context.Context // until Close
 	close     context.CancelFunc
 	more      chan struct{} // gets a value after Send
 
 	recordsErr error // why Records ended; used only by the goroutine of run
 
-	mu       sync.Mutex
-	located  bool           // the centre has reported the position
-	batches  []*queuedBatch // unanswered batches, oldest first
-	taken    int            // number of batches that Records has yielded
-	next     int32          // the sequence number that Send accepts, -1: any
-	arrived  int64          // the centre has all records below this offset
-	upstream int64          // offset at the centre that corresponds to arrived; -1: not known
-	alone    int64          // the record to mark as Alone, -1: none
+	mu      sync.Mutex
+	batches []*queuedBatch // unanswered batches, oldest first
+	taken   int            // number of batches that Records has yielded
+	next    int32          // the sequence number that Send accepts, -1: any
+	arrived int64          // the centre has all records below this offset
+	alone   int64          // the record to mark as Alone, -1: none
 
 	refusal *drain.Error // of the first refused record since Publish was called
 	behind  place        // place after the last refused record; zero: none was refused
@@ -80,18 +75,18 @@ type queuedBatch struct {
 // batch failed.
 var errWithdrawn = errors.New("withdrawn before it was sent")
 
-// Target names the destination.
-func (q *Queue) Target() string { return q.to.Target() }
+// Target names the broker.
+func (q *queue) Target() string { return q.sink.cfg.URL }
 
 // Traits returns the window, and that sequence numbers may be used again.
-func (q *Queue) Traits() drain.Traits { return drain.Traits{Window: WindowBatches, Unnumbered: true} }
+func (q *queue) Traits() drain.Traits { return drain.Traits{Window: windowBatches, Unnumbered: true} }
 
 // Close withdraws the batches that were not sent yet.
-func (q *Queue) Close() { q.close() }
+func (q *queue) Close() { q.close() }
 
 // Send queues a batch. If its sequence number is not the next one, drain did not know yet that an earlier
 // batch had failed. The batch is withdrawn, or it would overtake the failed one.
-func (q *Queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
+func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.next >= 0 && q.next != sequence {
@@ -110,13 +105,21 @@ func (q *Queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 	}
 }
 
+// startQueue returns a new queue. Its goroutine calls publish while there are batches: see publisher.Publish.
+func (s *Sink) startQueue(p metadata.PartitionID, publish func(*queue) error) *queue {
+	q := &queue{sink: s, partition: p, more: make(chan struct{}, 1), next: -1, arrived: -1, alone: -1}
+	q.open, q.close = context.WithCancel(context.Background())
+	s.queues.Go(func() { q.run(publish) })
+	return q
+}
+
 // run publishes until the queue is closed.
-func (q *Queue) run() {
+func (q *queue) run(publish func(*queue) error) {
 	for q.open.Err() == nil {
 		select {
 		case <-q.more:
 			q.recordsErr = errWithdrawn
-			err := q.to.Publish(q)
+			err := publish(q)
 			q.fail(cmp.Or(err, q.recordsErr))
 		case <-q.open.Done():
 		}
@@ -127,8 +130,8 @@ func (q *Queue) run() {
 // Records yields the queue's records, beginning with the first that the centre lacks. When
 // the queue is empty it yields nil once and waits. A record is valid until the next one. The
 // sequence ends with ctx, when the queue is closed, and before a batch that can't be unpacked.
-func (q *Queue) Records(ctx context.Context) iter.Seq[*Record] {
-	return func(yield func(*Record) bool) {
+func (q *queue) Records(ctx context.Context) iter.Seq[*record] {
+	return func(yield func(*record) bool) {
 		for ctx.Err() == nil && q.open.Err() == nil {
 			if p, from, alone := q.take(); p != nil {
 				if !q.unpack(p, from, alone, yield) {
@@ -150,7 +153,7 @@ func (q *Queue) Records(ctx context.Context) iter.Seq[*Record] {
 
 // take returns the next batch, the first offset that the centre lacks, and the offset of the
 // record to mark as Alone.
-func (q *Queue) take() (p *queuedBatch, from, alone int64) {
+func (q *queue) take() (p *queuedBatch, from, alone int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.taken == len(q.batches) {
@@ -161,12 +164,12 @@ func (q *Queue) take() (p *queuedBatch, from, alone int64) {
 }
 
 // unpack yields the records of a batch from an offset on. It returns false if Records has to end.
-func (q *Queue) unpack(p *queuedBatch, from, alone int64, yield func(*Record) bool) bool {
+func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*record) bool) bool {
 	if _, err := batch.Verify(p.bytes); err != nil {
 		q.recordsErr = &drain.Error{Kind: drain.Corrupt, Reason: "CHECKSUM", Err: err}
 		return false
 	}
-	record := Record{First: p.header.BaseOffset, Last: p.header.LastOffset(), Epoch: p.header.LeaderEpoch}
+	next := record{Epoch: p.header.LeaderEpoch}
 	for r, err := range batch.Records(p.bytes, batch.DecodedBytesMax) {
 		if err != nil {
 			q.recordsErr = &drain.Error{Kind: drain.Refused, Reason: "UNDECODABLE", Err: err}
@@ -175,8 +178,8 @@ func (q *Queue) unpack(p *queuedBatch, from, alone int64, yield func(*Record) bo
 		if r.Offset < from {
 			continue
 		}
-		record.Record, record.Alone = r, r.Offset == alone
-		if !yield(&record) {
+		next.Record, next.Alone = r, r.Offset == alone
+		if !yield(&next) {
 			return false
 		}
 	}
@@ -184,19 +187,18 @@ func (q *Queue) unpack(p *queuedBatch, from, alone int64, yield func(*Record) bo
 }
 
 // Arrived reports that the centre has every record below next, except for refused ones.
-// upstream is the offset at the centre that corresponds to next; -1: none.
-func (q *Queue) Arrived(next, upstream int64) {
+func (q *queue) Arrived(next int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.refusal != nil {
-		q.remember(q.behind, next)
+		q.sink.places.remember(q.behind, next)
 		return
 	}
 	if q.behind != (place{}) { // the centre has taken a record that it had refused
-		q.remember(q.behind, 0)
+		q.sink.places.remember(q.behind, 0)
 		q.behind = place{}
 	}
-	q.arrived, q.upstream = next, upstream
+	q.arrived = next
 	q.reportDone()
 }
 
@@ -206,30 +208,22 @@ func (q *Queue) Arrived(next, upstream int64) {
 // drain sends the record again, alone. If the centre refuses it again, drain quarantines it, and later
 // records that have arrived are not sent again. If the centre takes it now, they are sent again, so that
 // the last value of a topic arrives last.
-func (q *Queue) Refused(offset int64, err *drain.Error) {
+func (q *queue) Refused(offset int64, err *drain.Error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.refusal == nil {
 		err.Kind, err.Records = drain.Refused, drain.Range{From: offset, To: offset + 1}
 		q.refusal = err
 	} else {
-		q.remember(q.behind, offset)
+		q.sink.places.remember(q.behind, offset)
 	}
 	q.behind = q.placeOf(offset + 1)
 }
 
-// remember stores for later queues that the centre has the records from a place up to next. A centre
-// that reports the position does not need it. The caller holds q.mu.
-func (q *Queue) remember(at place, next int64) {
-	if !q.located {
-		q.sink.remember(at, next)
-	}
-}
-
 // recall applies the stored position for the first batch. The caller holds q.mu.
-func (q *Queue) recall(first *batch.Header) {
+func (q *queue) recall(first *batch.Header) {
 	at := place{q.partition, first.LeaderEpoch, first.BaseOffset}
-	if next, known := q.sink.recall(at); known && !q.located {
+	if next, known := q.sink.places.recall(at); known {
 		q.arrived, q.alone = next, next
 		at.offset = next + 1
 		q.behind = at
@@ -237,7 +231,7 @@ func (q *Queue) recall(first *batch.Header) {
 }
 
 // placeOf returns the place of an offset. The caller holds q.mu.
-func (q *Queue) placeOf(offset int64) place {
+func (q *queue) placeOf(offset int64) place {
 	at := place{partition: q.partition, offset: offset}
 	for _, p := range q.batches {
 		if at.epoch = p.header.LeaderEpoch; offset < p.header.NextOffset() {
@@ -249,23 +243,19 @@ func (q *Queue) placeOf(offset int64) place {
 
 // reportDone calls done for the batches that have arrived. The caller holds q.mu, which keeps the
 // results in order.
-func (q *Queue) reportDone() {
+func (q *queue) reportDone() {
 	for len(q.batches) > 0 && q.batches[0].header.NextOffset() <= q.arrived {
 		p := q.batches[0]
 		q.batches[0] = nil
 		q.batches = q.batches[1:]
 		q.taken = max(0, q.taken-1)
-		if p.header.NextOffset() == q.arrived {
-			p.done(q.upstream, nil)
-		} else {
-			p.done(-1, nil)
-		}
+		p.done(-1, nil)
 	}
 }
 
 // fail reports err, or the refusal of a record, for the oldest batch and withdraws those behind
 // it. The records of the failed batch that have arrived are not sent again.
-func (q *Queue) fail(err error) {
+func (q *queue) fail(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.refusal != nil {
@@ -276,7 +266,7 @@ func (q *Queue) fail(err error) {
 		if i == 0 {
 			q.next = p.sequence
 			if q.arrived > p.header.BaseOffset {
-				q.remember(q.placeOf(p.header.BaseOffset), q.arrived)
+				q.sink.places.remember(q.placeOf(p.header.BaseOffset), q.arrived)
 			}
 		} else {
 			err = errWithdrawn
@@ -284,4 +274,38 @@ func (q *Queue) fail(err error) {
 		p.done(-1, err)
 	}
 	q.batches, q.taken = nil, 0
+}
+
+// places stores for later queues which records the broker has, since it does not report them.
+type places struct {
+	mu      sync.Mutex
+	arrived map[place]int64
+}
+
+// rememberedMax is the maximum number of stored places. Each failure and each refused record may add one.
+const rememberedMax = 4096
+
+// remember stores that the centre has the records from a place up to offset next. If there are rememberedMax places,
+// it drops them all, and their records may be sent again.
+func (s *places) remember(at place, next int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if next < at.offset {
+		delete(s.arrived, at)
+		return
+	}
+	if _, known := s.arrived[at]; !known && len(s.arrived) >= rememberedMax {
+		clear(s.arrived)
+	}
+	if s.arrived == nil {
+		s.arrived = map[place]int64{}
+	}
+	s.arrived[at] = next
+}
+
+func (s *places) recall(at place) (next int64, known bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	next, known = s.arrived[at]
+	return next, known
 }

@@ -1,4 +1,4 @@
-package recordsink
+package mqttsink
 
 import (
 	"context"
@@ -25,9 +25,7 @@ type batchingCentre struct {
 
 var errCut = errors.New("cut")
 
-func (*batchingCentre) Target() string { return "centre" }
-
-func (p *batchingCentre) Publish(q *Queue) error {
+func (p *batchingCentre) Publish(q *queue) error {
 	p.pending = nil
 	for r := range q.Records(context.Background()) {
 		if r != nil {
@@ -43,7 +41,7 @@ func (p *batchingCentre) Publish(q *Queue) error {
 	return nil
 }
 
-func (p *batchingCentre) answer(q *Queue) (refused bool, err error) {
+func (p *batchingCentre) answer(q *queue) (refused bool, err error) {
 	for _, offset := range p.pending {
 		switch {
 		case p.refused[offset]:
@@ -54,7 +52,7 @@ func (p *batchingCentre) answer(q *Queue) (refused bool, err error) {
 			return refused, errCut
 		default:
 			p.got = append(p.got, offset)
-			q.Arrived(offset+1, -1)
+			q.Arrived(offset + 1)
 		}
 	}
 	p.pending = nil
@@ -66,14 +64,11 @@ type fakeDrain struct {
 	t      *testing.T
 	sink   *Sink
 	sender drain.Sender
-	cursor drain.Cursor
+	to     *batchingCentre
 }
 
-func newFakeDrain(t *testing.T, to Publisher) *fakeDrain {
-	s := &fakeDrain{t: t, cursor: drain.NewCursor(0)}
-	s.sink = New(Protocol{Open: func(context.Context, metadata.PartitionID, *drain.Cursor, drain.Opening) (Publisher, int64, error) {
-		return to, -1, nil
-	}})
+func newFakeDrain(t *testing.T, to *batchingCentre) *fakeDrain {
+	s := &fakeDrain{t: t, sink: &Sink{}, to: to}
 	t.Cleanup(s.reopen)
 	s.reopen()
 	return s
@@ -86,7 +81,7 @@ func (s *fakeDrain) reopen() {
 		s.sink.queues.Wait()
 	}
 	if s.t.Context().Err() == nil {
-		s.sender, _ = s.sink.Open(s.t.Context(), metadata.PartitionID{Stream: "s"}, &s.cursor, drain.Opening{})
+		s.sender = s.sink.startQueue(metadata.PartitionID{Stream: "s"}, s.to.Publish)
 	}
 }
 

@@ -1,4 +1,4 @@
-package recordsink
+package mqttsink
 
 import (
 	"context"
@@ -17,15 +17,15 @@ const (
 	slowBytes = 2 << 10
 )
 
-// SendTime returns the time that unanswered bytes add to the timeout of an answer. A write returns when the kernel has its
+// sendTime returns the time that unanswered bytes add to the timeout of an answer. A write returns when the kernel has its
 // bytes, which is long before they arrive on a slow uplink.
-func SendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }
+func sendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }
 
 // Dialer dials the centre. If it is nil, a net.Dialer does.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dial connects. A write to the connection fails if it makes no progress for 30 s. Write deadlines of
-// client libraries are ignored, since a large record can take minutes on a slow uplink.
+// Dial connects. A write to the connection fails if it makes no progress for 30 s. Other write deadlines
+// are ignored, since a large record can take minutes on a slow uplink.
 func (d Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if d == nil {
 		d = new(net.Dialer).DialContext
