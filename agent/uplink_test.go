@@ -85,8 +85,7 @@ func TestUplinkDefaults(t *testing.T) {
 // TestModes: the configuration and the sink have the same names for modes.
 func TestModes(t *testing.T) {
 	for name, want := range map[string]kafkasink.Mode{
-		"auto": kafkasink.ModeAuto, "sequence": kafkasink.ModeSequence,
-		"transaction": kafkasink.ModeTransaction, "at_least_once": kafkasink.ModeAtLeastOnce,
+		"auto": kafkasink.ModeAuto, "sequence": kafkasink.ModeSequence, "at_least_once": kafkasink.ModeAtLeastOnce,
 	} {
 		c, err := config.Parse("f", []byte("[uplink.kafka]\nmode = '"+name+"'"))
 		if err != nil {

@@ -32,6 +32,7 @@ func TestCheckWarnings(t *testing.T) {
 		"latched":         {status.Document{Storage: status.Storage{Stats: segstore.Stats{Latched: true}}}, status.StoreLatched},
 		"uplink down":     {status.Document{Uplink: drain.Uplink{State: drain.UplinkDown}}, status.UplinkDown},
 		"uplink connects": {status.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},
+		"centre too old":  {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, TooOld: "the brokers lack Fetch"}}, status.CentreTooOld},
 		"centre drops":    {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Drops: "3 records"}}, status.CentreDrops},
 		"clock not set":   {status.Document{Gateway: status.Gateway{Clock: clockUnset}}, status.ClockUnset},
 		"broker down":     {status.Document{Sources: []status.Source{{Status: source.Status{Error: "refused"}}}}, status.SourceDown},

@@ -72,7 +72,8 @@ const unknownKey = "unknown key"
 
 // removed has the keys and the values that earlier versions had, each with its replacement.
 var removed = map[string]string{
-	"uplink.nats": `a nats-server takes records over MQTT: write [uplink.mqtt] with url = "mqtt://HOST:1883", see docs/uplink.md`,
+	"uplink.nats":                   `a nats-server takes records over MQTT: write [uplink.mqtt] with url = "mqtt://HOST:1883", see docs/uplink.md`,
+	"uplink.kafka.mode=transaction": `write mode = "sequence", which also stores each record once, and needs the right READ on the topics`,
 }
 
 // failKey adds an error about an unknown key. Its hint is a similar key, or the table to which the key
@@ -106,6 +107,10 @@ func (d *document) failKey(table, key string, known []declaration) {
 
 // failValue adds an error about a value that is not allowed.
 func (d *document) failValue(path string, v any, k declaration) {
+	if instead, ok := removed[fmt.Sprint(path, "=", v)]; ok {
+		d.fail(path, instead, "%q was removed", v)
+		return
+	}
 	example := strings.NewReplacer(`""`, `"..."`, "[]", `["..."]`).Replace(k.example)
 	problem, hint := "must look like "+example, ""
 	if k.allowed != "" {

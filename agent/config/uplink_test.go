@@ -89,6 +89,7 @@ func TestUplinkErrors(t *testing.T) {
 		"mqtt prefix":      {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
 		"mqtt user":        {"[uplink.mqtt]\npassword_file = 'p'", `needs a user as well`},
 		"mqtt password":    {"[uplink.mqtt]\npassword = 'p'", `name that with password_file`},
+		"transaction":      {"[uplink.kafka]\nmode = 'transaction'", `f:2:1: uplink.kafka.mode: "transaction" was removed (write mode = "sequence"`},
 		"proxy kind":       {"[uplink.proxy]\nurl = 'ftp://h'", `must look like "http://host:3128" or "socks5://host:1080"`},
 		"proxy password":   {"[uplink.proxy]\nurl = 'http://u:p@h'", `secrets don't belong in the configuration`},
 		"no token":         {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'", `either token_file or token_url`},

@@ -45,6 +45,7 @@ func (c *Checker) checkDrain(h *Health, d *Document) {
 	h.Update(UplinkDown, isDown && !siteHasUplink, "%s", uplinkError(u))
 	h.Update(NoUplinkConfigured, u.State == drain.UplinkNone && !siteHasUplink, "")
 	h.Update(TopicsCreated, len(u.Created) > 0, "%s did not exist", joinNames(u.Created))
+	h.Update(CentreTooOld, u.TooOld != "", "%s", u.TooOld)
 	h.Update(CentreDrops, u.Drops != "", "%s", u.Drops)
 	stopped := c.stoppedHere(d, now)
 	c.drainStopped.Store(len(stopped) > 0)

@@ -210,6 +210,8 @@ var (
 		"After a longer outage, records get a newer timestamp there, and keep their own in the header cistern.time. The command that is shown changes that.")
 	TopicsCreated = define("TOPICS_CREATED", Info, "topics were created at the centre",
 		"They have the centre's defaults for replicas and retention, which are enough for a trial. The note ends with a restart.")
+	CentreTooOld = define("CENTRE_TOO_OLD", Info, "the central Kafka is too old for exactly once",
+		"Update it to Kafka 2.8 or later. Or set mode = \"at_least_once\" in [uplink.kafka], and let consumers drop repeated records by the header cistern.id.")
 	CentreDrops = define("CENTRE_DROPS", Info, "the central broker may drop records that it has confirmed",
 		"Check that its access list allows this gateway all topics below the prefix. Let readers subscribe with persistent sessions.")
 )

@@ -150,8 +150,7 @@ type Traits struct {
 	// timestamp of the producer's last record. Older records need a sender that was opened with Opening.Old.
 	// 0: the age of records does not matter.
 	Remembers time.Duration
-	// Unnumbered: sequence numbers may be used again at once. Either the target has none, or
-	// opening the sender has ended all earlier requests.
+	// Unnumbered: sequence numbers may be used again at once. The target has none.
 	Unnumbered bool
 }
 

@@ -29,6 +29,8 @@ type Uplink struct {
 	// the sink has only one method, or has not chosen yet.
 	Mode    string `json:"mode,omitempty"`
 	ModeWhy string `json:"mode_why,omitempty"`
+	// TooOld names the requests that the brokers lack for exactly once. It is empty if at_least_once is configured.
+	TooOld string `json:"too_old,omitempty"`
 	// Drops describes the acknowledged records that the centre does not keep, as far as is known.
 	Drops string `json:"drops,omitempty"`
 	// ClockAheadSeconds is the gateway's time minus the centre's; 0: not known.

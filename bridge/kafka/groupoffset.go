@@ -17,29 +17,15 @@ type GroupOffset struct {
 	Metadata  string // any text of the committer's, at most 4096 bytes on Kafka
 }
 
-// CommitInTxn adds an offset to the transaction. It is committed
-// or dropped together with the transaction. Call AddGroup first.
-func (c *Client) CommitInTxn(ctx context.Context, t Transactor, o GroupOffset) error {
-	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Group = t.ID, t.Producer, t.Epoch, o.Group
-	req.Generation = -1 // a group without members
-	p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = o.Partition, o.Offset, -1, &o.Metadata
-	rt := kmsg.NewTxnOffsetCommitRequestTopic()
-	rt.Topic, rt.Partitions = o.Topic, append(rt.Partitions, p)
-	req.Topics = append(req.Topics, rt)
-	resp, err := request[*kmsg.TxnOffsetCommitResponse](ctx, c, o.Node, req)
+// Coordinator returns the node id of a consumer group's coordinator.
+func (c *Client) Coordinator(ctx context.Context, group string) (node int32, err error) {
+	req := kmsg.NewPtrFindCoordinatorRequest()
+	req.CoordinatorKey = group
+	resp, err := requestAny[*kmsg.FindCoordinatorResponse](ctx, c, req)
 	if err != nil {
-		return fmt.Errorf("offset of group %q: %w", o.Group, err)
+		return 0, fmt.Errorf("coordinator of %q: %w", group, err)
 	}
-	for _, rt := range resp.Topics {
-		for _, p := range rt.Partitions {
-			if rt.Topic == o.Topic && p.Partition == o.Partition {
-				return codeError(p.ErrorCode, "offset of group %q for %s/%d", o.Group, o.Topic, o.Partition)
-			}
-		}
-	}
-	return missing("TxnOffsetCommit", o.Topic, o.Partition)
+	return resp.NodeID, codeError(resp.ErrorCode, "coordinator of %q", group)
 }
 
 // Commit commits an offset of a group without members.
@@ -65,13 +51,12 @@ func (c *Client) Commit(ctx context.Context, o GroupOffset) error {
 	return missing("OffsetCommit", o.Topic, o.Partition)
 }
 
-// Committed returns the committed offset of a group. The error is
-// kerr.UnstableOffsetCommit while a transaction with an offset of the group is
-// open, and may be kerr.GroupIDNotFound if the group has committed nothing.
+// Committed returns the committed offset of a group. The error may be kerr.GroupIDNotFound if the group
+// has committed nothing.
 func (c *Client) Committed(ctx context.Context, node int32, group, topic string, partition int32) (GroupOffset, error) {
 	o := GroupOffset{Group: group, Node: node, Topic: topic, Partition: partition, Offset: -1}
 	req := kmsg.NewPtrOffsetFetchRequest()
-	req.Group, req.RequireStable = group, true
+	req.Group = group
 	t := kmsg.NewOffsetFetchRequestTopic()
 	t.Topic, t.Partitions = topic, []int32{partition}
 	req.Topics = append(req.Topics, t)

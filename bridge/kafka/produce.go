@@ -63,14 +63,12 @@ func errorBytesMax(req *kmsg.ProduceRequest) int {
 }
 
 // Produce sends batches in one request, at most one for each partition, and returns when it is written. Then
-// the batches' Bytes may be reused. txn is the transactional id of all batches, nil if they have none. extra
-// is added to the request timeout, for large batches on a slow uplink.
+// the batches' Bytes may be reused. extra is added to the request timeout, for large batches on a slow uplink.
 //
 // done is called once, as described for [Conn.Start]. It gets a result for each batch, in their order, or an
 // error. After an error, each batch may or may not be stored.
-func (c *Conn) Produce(txn *string, batches []Batch, extra time.Duration, done func([]Produced, error)) error {
+func (c *Conn) Produce(batches []Batch, extra time.Duration, done func([]Produced, error)) error {
 	req := kmsg.NewPtrProduceRequest()
-	req.TransactionID = txn
 	req.Acks = acksAll
 	req.TimeoutMillis = int32(c.timeout.Milliseconds())
 	var writeBy time.Time // the earliest of all batches
@@ -106,7 +104,7 @@ func (c *Client) Produce(ctx context.Context, leader int32, b Batch) Produced {
 		return Produced{Err: err}
 	}
 	results := make(chan Produced, 1)
-	err = conn.Produce(nil, []Batch{b}, 0, func(r []Produced, err error) {
+	err = conn.Produce([]Batch{b}, 0, func(r []Produced, err error) {
 		if err != nil {
 			r = []Produced{{Err: err}}
 		}

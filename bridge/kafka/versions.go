@@ -15,26 +15,21 @@ import (
 // The lowest have a feature that is needed:
 //   - Produce 3: record batches of the present format; zstd from 7 on
 //   - InitProducerID 3: a producer can go on after its records expired (KIP-360)
-//   - OffsetFetch 7: offsets in an open transaction are reported as unstable (KIP-447)
 var supported = map[kmsg.Key]VersionRange{
-	kmsg.Produce:            {3, 9},
-	kmsg.Fetch:              {10, 12},
-	kmsg.ListOffsets:        {2, 6},
-	kmsg.Metadata:           {5, 11},
-	kmsg.OffsetCommit:       {2, 8},
-	kmsg.OffsetFetch:        {7, 7},
-	kmsg.FindCoordinator:    {1, 3},
-	kmsg.SASLHandshake:      {1, 1},
-	kmsg.ApiVersions:        {0, 3},
-	kmsg.CreateTopics:       {2, 7},
-	kmsg.InitProducerID:     {3, 4},
-	kmsg.AddPartitionsToTxn: {0, 3},
-	kmsg.AddOffsetsToTxn:    {0, 3},
-	kmsg.EndTxn:             {0, 3},
-	kmsg.TxnOffsetCommit:    {0, 3},
-	kmsg.DescribeConfigs:    {1, 4},
-	kmsg.SASLAuthenticate:   {0, 2},
-	kmsg.DescribeProducers:  {0, 0},
+	kmsg.Produce:           {3, 9},
+	kmsg.Fetch:             {10, 12},
+	kmsg.ListOffsets:       {2, 6},
+	kmsg.Metadata:          {5, 11},
+	kmsg.OffsetCommit:      {2, 8},
+	kmsg.OffsetFetch:       {2, 7},
+	kmsg.FindCoordinator:   {1, 3},
+	kmsg.SASLHandshake:     {1, 1},
+	kmsg.ApiVersions:       {0, 3},
+	kmsg.CreateTopics:      {2, 7},
+	kmsg.InitProducerID:    {3, 4},
+	kmsg.DescribeConfigs:   {1, 4},
+	kmsg.SASLAuthenticate:  {0, 2},
+	kmsg.DescribeProducers: {0, 0},
 }
 
 // required are the requests that every mode of draining needs.

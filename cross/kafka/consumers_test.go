@@ -88,43 +88,40 @@ func compare(t *testing.T, out string, want []string) {
 
 // Broker and gateway are killed in turn while a backlog is drained.
 func TestKillsWhileDrainingLoseNothing(t *testing.T) {
-	for mode, kills := range map[string]string{"sequence": "bgbgb", "transaction": "gbg"} { // b: broker, g: gateway
-		t.Run(mode, func(t *testing.T) {
-			t.Parallel()
-			b := startBroker(t, nil)
-			g := startGateway(t, b, fmt.Sprintf("mode = %q\n", mode)) // in the table [uplink.kafka]
-			l := rig.NewLedger()
-			fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 2*time.Millisecond)
-			for i, process := range kills {
-				must(t, l.AwaitConfirmed(await.Context(t), 500))
-				if i > 0 {
-					awaitMoreRecords(t, b) // the gateway is draining now
-				}
-				if process == 'g' {
-					g.Kill()
-					must(t, g.Start(await.Context(t)))
-					continue
-				}
-				b.Kill()
-				must(t, l.AwaitConfirmed(await.Context(t), 1000))
-				must(t, b.Start(t.Context()))
-			}
-			must(t, fleet.Stop())
-			for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow machine the backlog is larger, too
-				awaitMoreRecords(t, b)
-			}
-			v, err := l.Compare(func(visit func(string, []byte)) error {
-				for _, r := range readRecords(t, b, metadata.DefaultStream, kgo.FetchIsolationLevel(kgo.ReadCommitted())) {
-					visit(string(r.Key), r.Value)
-				}
-				return nil
-			})
-			must(t, err)
-			t.Logf("kills %q: %d messages confirmed, %d records at the centre in %d topics", kills, v.Confirmed, v.Arrived, v.Topics)
-			if !v.Good() {
-				t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
-			}
-		})
+	const kills = "bgbgb" // b: broker, g: gateway
+	t.Parallel()
+	b := startBroker(t, nil)
+	g := startGateway(t, b, "")
+	l := rig.NewLedger()
+	fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 2*time.Millisecond)
+	for i, process := range kills {
+		must(t, l.AwaitConfirmed(await.Context(t), 500))
+		if i > 0 {
+			awaitMoreRecords(t, b) // the gateway is draining now
+		}
+		if process == 'g' {
+			g.Kill()
+			must(t, g.Start(await.Context(t)))
+			continue
+		}
+		b.Kill()
+		must(t, l.AwaitConfirmed(await.Context(t), 1000))
+		must(t, b.Start(t.Context()))
+	}
+	must(t, fleet.Stop())
+	for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow machine the backlog is larger, too
+		awaitMoreRecords(t, b)
+	}
+	v, err := l.Compare(func(visit func(string, []byte)) error {
+		for _, r := range readRecords(t, b, metadata.DefaultStream) {
+			visit(string(r.Key), r.Value)
+		}
+		return nil
+	})
+	must(t, err)
+	t.Logf("kills %q: %d messages confirmed, %d records at the centre in %d topics", kills, v.Confirmed, v.Arrived, v.Topics)
+	if !v.Good() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
 	}
 }
 

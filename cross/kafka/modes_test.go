@@ -19,7 +19,7 @@ func TestAutoChoosesSequence(t *testing.T) {
 	log.fill(t, 1, 10)
 	g := drainTo(t, sharedBroker(t), log, newState(), nil)
 	g.awaitDrained()
-	if u := g.d.Status().Uplink; u.Mode != "sequence" || u.ModeWhy == "" {
+	if u := g.d.Status().Uplink; u.Mode != "sequence" || u.ModeWhy == "" || u.TooOld != "" {
 		t.Errorf("got mode %q with the reason %q, want sequence and a reason", u.Mode, u.ModeWhy)
 	}
 }
@@ -28,34 +28,23 @@ func inMode(m kafkasink.Mode) func(*kafkasink.Config) {
 	return func(c *kafkasink.Config) { c.Mode = m }
 }
 
-// The drain crashes again and again. Each record arrives once, in every mode and after a change of the
-// mode.
-func TestCrashesInEachModeDuplicateNothing(t *testing.T) {
-	const sequence, transaction = kafkasink.ModeSequence, kafkasink.ModeTransaction
-	for name, modes := range map[string][]kafkasink.Mode{
-		"sequence":                        {sequence, sequence, sequence, sequence},
-		"transaction":                     {transaction, transaction, transaction, transaction},
-		"sequence, transaction, sequence": {sequence, transaction, transaction, sequence},
-	} {
-		t.Run(name, func(t *testing.T) {
-			log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
-			st := newState()
-			for _, m := range modes {
-				log.fill(t, 40, 10)
-				g := drainTo(t, sharedBroker(t), log, st, inMode(m))
-				before := log.HighWatermark() - 400
-				g.awaitCursor(func(cursor int64) bool { return cursor >= before+50 })
-				st = st.afterCrash()
-				g.stop()
-			}
-			g := drainTo(t, sharedBroker(t), log, st, inMode(modes[len(modes)-1]))
-			g.awaitDrained()
-			g.stop()
-			got := values(readRecords(t, sharedBroker(t), log.id.Stream, kgo.FetchIsolationLevel(kgo.ReadCommitted())))
-			if want := offsetsOf(log); !slices.Equal(got, want) {
-				t.Errorf("got %d committed records, want %d in order", len(got), len(want))
-			}
-		})
+// The drain crashes again and again. Each record arrives once.
+func TestCrashesDuplicateNothing(t *testing.T) {
+	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
+	st := newState()
+	for range 4 {
+		log.fill(t, 40, 10)
+		g := drainTo(t, sharedBroker(t), log, st, inMode(kafkasink.ModeSequence))
+		before := log.HighWatermark() - 400
+		g.awaitCursor(func(cursor int64) bool { return cursor >= before+50 })
+		st = st.afterCrash()
+		g.stop()
+	}
+	g := drainTo(t, sharedBroker(t), log, st, inMode(kafkasink.ModeSequence))
+	g.awaitDrained()
+	g.stop()
+	if got, want := values(readRecords(t, sharedBroker(t), log.id.Stream)), offsetsOf(log); !slices.Equal(got, want) {
+		t.Errorf("got %d records, want %d in order", len(got), len(want))
 	}
 }
 
@@ -117,21 +106,14 @@ func offsetsOf(log *backlog) []string {
 	return all
 }
 
-// readRecords returns all records of a topic with one partition, as read by a consumer with these options.
-func readRecords(t *testing.T, b *Broker, topic string, opts ...kgo.Opt) []*kgo.Record {
+// readRecords returns all records of a topic with one partition.
+func readRecords(t *testing.T, b *Broker, topic string) []*kgo.Record {
 	t.Helper()
 	a := admin(t, b)
 	ends, err := a.ListEndOffsets(await.Context(t), topic)
 	must(t, errors.Join(err, ends.Error()))
 	end, _ := ends.Lookup(topic, 0)
-	await.True(t, func() bool {
-		committed, err := a.ListCommittedOffsets(await.Context(t), topic)
-		must(t, err) // transactions end at the partitions some time after their answer
-		stable, _ := committed.Lookup(topic, 0)
-		return stable.Err == nil && stable.Offset >= end.Offset
-	}, "the end of all transactions of %s up to offset %d", topic, end.Offset)
-	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(b.Addr()), kgo.KeepControlRecords(),
-		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))...)
+	client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))
 	must(t, err)
 	defer client.Close()
 	ctx := await.Context(t)
@@ -141,9 +123,7 @@ func readRecords(t *testing.T, b *Broker, topic string, opts ...kgo.Opt) []*kgo.
 		must(t, fetches.Err())
 		fetches.EachRecord(func(r *kgo.Record) {
 			next = r.Offset + 1
-			if !r.Attrs.IsControl() {
-				all = append(all, r)
-			}
+			all = append(all, r)
 		})
 	}
 	return all

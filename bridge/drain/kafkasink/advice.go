@@ -32,12 +32,8 @@ var adviceByCode = map[int16]advice{
 		allow + "--operation Write --operation Read --topic {topic}`"},
 	kerr.ClusterAuthorizationFailed.Code: {"no right to a producer id, which keeps records from arriving twice, at the centre for {user}",
 		`set mode = "at_least_once" in [uplink.kafka], or allow it: ` + allow + "--operation IdempotentWrite --cluster`"},
-	kerr.TransactionalIDAuthorizationFailed.Code: {"no right to transactions at the centre for {user}",
-		allow + "--operation Write --operation Describe --transactional-id " + txnPrefix + prefixed},
-	kerr.GroupAuthorizationFailed.Code: {"no right to a group, which keeps the position, at the centre for {user}",
-		allow + "--operation Read --group " + txnPrefix + prefixed},
-	kerr.InvalidTransactionTimeout.Code: {"the centre allows no transactions of " + TxnTimeout.String(),
-		`set mode = "sequence" in [uplink.kafka], or raise transaction.max.timeout.ms of the brokers`},
+	kerr.GroupAuthorizationFailed.Code: {"no right to a group, which keeps a lease, at the centre for {user}",
+		allow + "--operation Read --group " + groupPrefix + prefixed},
 	kerr.UnsupportedCompressionType.Code: {`the centre takes the records for topic "{topic}" in no codec, and not without compression either`,
 		"read the log of the topic's leader: " + describe},
 	kerr.MessageTooLarge.Code:    {`topic "{topic}" takes no batch as large as this one`, setTopic + "max.message.bytes=4194304`"},
@@ -131,10 +127,7 @@ func (s *Sink) connectError(err error) error {
 // unsupported returns the advice for brokers that refuse a type of request without a reason. Batches without
 // compression were refused, too: see mayRefuseCodec.
 func (info requestInfo) unsupported() advice {
-	switch info.mode {
-	case ModeTransaction:
-		return advice{"the centre's brokers don't support the transactions that are needed", `set mode = "auto" in [uplink.kafka]`}
-	case ModeAtLeastOnce:
+	if info.mode == ModeAtLeastOnce {
 		return advice{"the centre's brokers refuse requests of this gateway", "read their log, or use Kafka 2.8 or later"}
 	}
 	return advice{"the centre's brokers seem to take no producer ids", `set mode = "at_least_once" in [uplink.kafka]`}

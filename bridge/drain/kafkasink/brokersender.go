@@ -148,8 +148,8 @@ func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error
 }
 
 // take removes the batches of the next request from the queue, and returns them with their size. These are
-// the oldest batches of each partition at the centre, as many as fit the request and the window. All have the
-// same transactional id. A batch never overtakes another one of its partition.
+// the oldest batches of each partition at the centre, as many as fit the request and the window. A batch
+// never overtakes another one of its partition.
 func (s *brokerSender) take() (batches []*producerBatch, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,7 +171,7 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 		if len(batches) == 0 && !idle && bytes > room {
 			full = true // the oldest batch is too large now: smaller ones must not overtake it for ever
 		}
-		fits := len(batches) == 0 || p.txn == batches[0].txn && size+bytes <= limit
+		fits := len(batches) == 0 || size+bytes <= limit
 		if full || seen[to] || !fits {
 			kept = append(kept, p)
 		} else {
@@ -197,7 +197,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 	}
 	sent := time.Now()
 	extra := s.window.sent(size)
-	err := s.conn.Produce(batches[0].txn, encoded, extra, func(results []kafka.Produced, err error) {
+	err := s.conn.Produce(encoded, extra, func(results []kafka.Produced, err error) {
 		<-s.slots
 		s.setAnswered(batches)
 		if err != nil {

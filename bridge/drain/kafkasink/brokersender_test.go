@@ -24,21 +24,11 @@ func TestTakeBatchesForRequest(t *testing.T) {
 	add("b", 0, 5)  // would fit, but must not overtake
 	add("a", 1, 30)
 	add("c", 0, 500) // larger than a request
-	first, second := "cistern/1", "cistern/2"
-	add("d", 0, 10)
-	add("e", 0, 10)
-	add("e", 1, 10)
-	add("d", 1, 10)
-	for i, txn := range []*string{&first, &second, &second, &first} { // a request has only one transactional id
-		s.queue[len(s.queue)-4+i].txn = txn
-	}
 	for _, want := range [][]string{
 		{"a/0:60", "a/1:30"},
 		{"a/0:10", "b/0:50"},
 		{"b/0:5"},
 		{"c/0:500"},
-		{"d/0:10", "d/1:10"},
-		{"e/0:10", "e/1:10"},
 		nil,
 	} {
 		batches, size := s.take()

@@ -61,7 +61,6 @@ type testCentre struct {
 	opts     []kfake.Opt    // of fake
 	realTime bool           // gateways get long timeouts
 
-	committed       bool // read uses the isolation level read_committed
 	dropsDuplicates bool // read drops duplicates
 }
 
@@ -165,11 +164,11 @@ func (c *testCentre) remove(topic string) {
 // forMode returns c with the consumers that a mode needs.
 func (c *testCentre) forMode(m Mode) *testCentre {
 	n := *c
-	n.committed, n.dropsDuplicates = m == ModeTransaction, m == ModeAtLeastOnce
+	n.dropsDuplicates = m == ModeAtLeastOnce
 	return &n
 }
 
-// read returns the values of a partition at the centre, as a consumer sees them: see committed and dropsDuplicates.
+// read returns the values of a partition at the centre, as a consumer sees them: see dropsDuplicates.
 func (c *testCentre) read(topic string, partition int32) []string {
 	c.t.Helper()
 	var values []string
@@ -188,11 +187,8 @@ func (c *testCentre) read(topic string, partition int32) []string {
 func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	c.t.Helper()
 	ctx := await.Context(c.t)
-	opts := []kgo.Opt{kgo.FetchMaxWait(10 * time.Millisecond), kgo.KeepControlRecords(),
+	opts := []kgo.Opt{kgo.FetchMaxWait(10 * time.Millisecond),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().AtStart()}})}
-	if c.committed {
-		opts = append(opts, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
-	}
 	client := c.client(opts...)
 	defer client.Close()
 	admin := kadm.NewClient(client)
@@ -201,16 +197,6 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 		c.t.Fatal(err)
 	}
 	end, _ := ends.Lookup(topic, partition)
-	if c.committed { // EndTxn returns before all partitions have the result of the transaction
-		await.True(c.t, func() bool {
-			offsets, err := admin.ListCommittedOffsets(ctx, topic)
-			if err != nil {
-				c.t.Fatal(err)
-			}
-			committed, _ := offsets.Lookup(topic, partition)
-			return committed.Offset >= end.Offset
-		}, "the commit of %s/%d at the centre up to offset %d", topic, partition, end.Offset)
-	}
 	var records []*kgo.Record
 	for next := int64(0); next < end.Offset; {
 		fetches := client.PollFetches(ctx)
@@ -219,9 +205,7 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 		}
 		fetches.EachRecord(func(r *kgo.Record) {
 			next = r.Offset + 1
-			if !r.Attrs.IsControl() {
-				records = append(records, r)
-			}
+			records = append(records, r)
 		})
 	}
 	return records

@@ -71,15 +71,13 @@ var own = map[int16]bool{
 
 // denied has the codes that only an operator can end, for any request.
 var denied = map[int16]drain.ErrorKind{
-	kerr.TopicAuthorizationFailed.Code:           drain.Denied,
-	kerr.ClusterAuthorizationFailed.Code:         drain.Denied,
-	kerr.TransactionalIDAuthorizationFailed.Code: drain.Denied,
-	kerr.GroupAuthorizationFailed.Code:           drain.Denied,
-	kerr.InvalidTopicException.Code:              drain.Denied,
-	kerr.InvalidReplicationFactor.Code:           drain.Denied,
-	kerr.InvalidPartitions.Code:                  drain.Denied,
-	kerr.PolicyViolation.Code:                    drain.Denied,
-	kerr.UnsupportedVersion.Code:                 drain.Denied,
-	kerr.InvalidRequest.Code:                     drain.Denied,
-	kerr.InvalidTransactionTimeout.Code:          drain.Denied,
+	kerr.TopicAuthorizationFailed.Code:   drain.Denied,
+	kerr.ClusterAuthorizationFailed.Code: drain.Denied,
+	kerr.GroupAuthorizationFailed.Code:   drain.Denied,
+	kerr.InvalidTopicException.Code:      drain.Denied,
+	kerr.InvalidReplicationFactor.Code:   drain.Denied,
+	kerr.InvalidPartitions.Code:          drain.Denied,
+	kerr.PolicyViolation.Code:            drain.Denied,
+	kerr.UnsupportedVersion.Code:         drain.Denied,
+	kerr.InvalidRequest.Code:             drain.Denied,
 }

@@ -71,7 +71,6 @@ func TestWrongClock(t *testing.T) {
 		"years, two limits":    {ahead: years, before: hourMs, after: hourMs},
 		"behind":               {ahead: -3 * time.Hour, before: hourMs, after: math.MaxInt64},
 		"settings are hidden":  {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, hidesSettings: true},
-		"transactions":         {ahead: years, before: math.MaxInt64, after: hourMs, mode: ModeTransaction},
 		"answer of megabytes":  {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, records: 9000},
 		"time is not reported": {ahead: 10 * time.Hour, before: hourMs, after: 60_000, isTerse: true},
 	} {

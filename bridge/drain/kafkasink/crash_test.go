@@ -94,7 +94,7 @@ func (n *crashConn) Read(b []byte) (int, error) {
 }
 
 // modes are the modes that most tests run in.
-var modes = []Mode{ModeSequence, ModeTransaction, ModeAtLeastOnce}
+var modes = []Mode{ModeSequence, ModeAtLeastOnce}
 
 // TestCrashAtEveryStep crashes a gateway at each step. A second one continues with the state on flash: with
 // or without the writes that were not synced.
@@ -220,47 +220,44 @@ func (c *testCentre) crashOnce(t *testing.T, mode Mode, at int, keepUnsynced boo
 // Two gateways begin with copies of a card. Its log is partly drained. Records on both cards arrive once, and
 // so do the later records of each gateway.
 func TestCopiedCard(t *testing.T) {
-	for _, mode := range []Mode{ModeSequence, ModeTransaction} {
-		run(t, mode.String(), func(t *testing.T) {
-			c := newCentre(t).forMode(mode)
-			stream := uniqueName("copied")
-			c.create(stream, 1)
-			first, s := newLog(stream, 0).fill(t, 3, 10), setup{state: newState(), term: drain.Term{Alone: true}}
-			s.sink.Mode = mode
-			g := c.gateway(s, first)
-			g.awaitDrained(first)
-			g.stop()
-			first.fill(t, 8, 10)
-			second := newLog(stream, 0).fill(t, 11, 10)
-			second.ownFrom = 110
-			states := []*fakeState{s.state.afterCrash(unsyncedKept), s.state.afterCrash(unsyncedKept)}
-			for range 3 {
-				var both []*gateway
-				for i, l := range []*fakeLog{first, second} {
-					s.state = states[i]
-					both = append(both, c.gateway(s, l))
-					l.fill(t, 3, 10)
-				}
-				both[0].awaitDrained(first)
-				both[1].awaitDrained(second)
-				both[0].stop()
-				both[1].stop()
+	virtual(t, func(t *testing.T) {
+		c := newCentre(t)
+		stream := uniqueName("copied")
+		c.create(stream, 1)
+		first, s := newLog(stream, 0).fill(t, 3, 10), setup{state: newState(), term: drain.Term{Alone: true}}
+		g := c.gateway(s, first)
+		g.awaitDrained(first)
+		g.stop()
+		first.fill(t, 8, 10)
+		second := newLog(stream, 0).fill(t, 11, 10)
+		second.ownFrom = 110
+		states := []*fakeState{s.state.afterCrash(unsyncedKept), s.state.afterCrash(unsyncedKept)}
+		for range 3 {
+			var both []*gateway
+			for i, l := range []*fakeLog{first, second} {
+				s.state = states[i]
+				both = append(both, c.gateway(s, l))
+				l.fill(t, 3, 10)
 			}
-			want := map[string]int{}
-			for _, l := range []*fakeLog{first, second} {
-				for _, o := range offsets(0, l.HighWatermark()) {
-					want[l.value(o)] = 1
-				}
+			both[0].awaitDrained(first)
+			both[1].awaitDrained(second)
+			both[0].stop()
+			both[1].stop()
+		}
+		want := map[string]int{}
+		for _, l := range []*fakeLog{first, second} {
+			for _, o := range offsets(0, l.HighWatermark()) {
+				want[l.value(o)] = 1
 			}
-			got := map[string]int{}
-			for _, v := range c.read(stream, 0) {
-				got[v]++
-			}
-			if !maps.Equal(got, want) {
-				t.Errorf("the centre has %d different records, want %d, each once", len(got), len(want))
-			}
-		})
-	}
+		}
+		got := map[string]int{}
+		for _, v := range c.read(stream, 0) {
+			got[v]++
+		}
+		if !maps.Equal(got, want) {
+			t.Errorf("the centre has %d different records, want %d, each once", len(got), len(want))
+		}
+	})
 }
 
 // Two gateways drain the same log with the same state. Their connections are slow, and closed at random.
@@ -303,11 +300,7 @@ func (c *testCentre) drainTwice(t *testing.T, mode Mode) {
 			}
 		})
 	}
-	rounds := 100
-	if mode == ModeTransaction && !isThorough {
-		rounds = 30 // slower, since the gateways fence each other
-	}
-	for range rounds {
+	for range 100 {
 		log.append(t, 10, metadata.CodecSnappy)
 		time.Sleep(2 * time.Millisecond)
 	}

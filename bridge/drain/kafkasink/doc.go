@@ -1,7 +1,6 @@
-// Package kafkasink drains to a Kafka cluster, in one of three modes:
+// Package kafkasink drains to a Kafka cluster, in one of two modes:
 //
 //	sequence       the broker's idempotence check stores each record once
-//	transaction    the position is committed together with the records
 //	at_least_once  a record may be stored twice, and has an id by which readers recognise it
 //
 // Begin with [Sink]: Open returns a sender for a partition, and Run keeps the uplink. [ModeAuto] chooses
@@ -11,8 +10,7 @@
 // # Sequence mode
 //
 // Each flow of a partition has a producer id at the centre, and a record's sequence number follows from its
-// offset. So all gateways send a record with the same numbers, and the broker stores it once. There are no
-// aborted transactions: readers of any isolation level see every record once.
+// offset. So all gateways send a record with the same numbers, and the broker stores it once.
 //
 //	senders (one per partition and flow)   broker senders (one per broker and flow)
 //	┌ sensors/0 ┐  Send: header rewritten   ┌ queue, order of Send ┐   one connection,
@@ -41,23 +39,6 @@
 //
 // Steps 1 to 3 need the right READ on the topic, sending needs WRITE. Records that are so old that the broker
 // may have forgotten their producer are sent under a lease: see package lease.
-//
-// # Transaction mode
-//
-// Each flow has a transactional id. The offset of a consumer
-// group with this id in its name is the flow's position:
-//
-//	cistern/<site>/<stream>/<partition>/<producer id of the flow>
-//
-// A new sender fences the last producer with this id, which aborts an open transaction. Then it reads the
-// group's offset. The sender sends the queued batches in transactions, one after the other:
-//
-//	coordinator   AddPartitionsToTxn ─┬─ AddOffsetsToTxn ──┐             EndTxn ─▶ done
-//	leader                            └─ Produce, up to 5 ─┤            ┌┘
-//	group                                in flight         └ TxnOffsetCommit
-//
-// A batch is acknowledged when its transaction is committed. Any failure ends the sender. Batches before a
-// refused one are still committed.
 //
 // # At least once
 //

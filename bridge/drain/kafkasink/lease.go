@@ -13,12 +13,23 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/kafka"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
 // coordinatorTimeout is the time for which old records wait for the coordinator of their group. Then they are
 // sent without a lease: some clusters have no coordinators.
 const coordinatorTimeout = time.Minute
+
+// Limits of the retries while a broker is busy, or a coordinator has just moved.
+const (
+	busyTimeout    = 10 * time.Second
+	busyBackoffMin = 20 * time.Millisecond
+	busyBackoffMax = 500 * time.Millisecond
+)
+
+// groupPrefix is the prefix of all groups of gateways.
+const groupPrefix = "cistern/"
 
 // oldRecords has the sink's state for records so old that the brokers may have forgotten their producer.
 type oldRecords struct {
@@ -64,7 +75,7 @@ func (p centrePartition) oldAge(ctx context.Context) time.Duration {
 // takeLease prepares a sender for old records: it takes the lease of the flow, and then looks up the position.
 // Without a lease, two gateways could send a record that the centre does not recognise as a duplicate.
 func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening) error {
-	r := &groupRegister{centrePartition: p, group: fmt.Sprintf("%sflow/%d", txnPrefix, c.Producer)}
+	r := &groupRegister{centrePartition: p, group: fmt.Sprintf("%sflow/%d", groupPrefix, c.Producer)}
 	taken, found, err := p.sink.old.leases.Take(ctx, r.group, r, p.sink.background, func() {
 		if opening.Waiter != nil {
 			opening.Waiter.Wait("another gateway drains these records")
@@ -167,11 +178,46 @@ func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
 	r.at.Offset, r.at.Metadata = e.Upstream, string(text)
 	err = r.sink.client.Commit(ctx, r.at)
 	if isBusy(err) {
-		if node, err := r.sink.client.Coordinator(ctx, kafka.GroupCoordinator, r.group); err == nil {
+		if node, err := r.sink.client.Coordinator(ctx, r.group); err == nil {
 			r.at.Node = node
 		}
 	}
 	return err
+}
+
+// committed returns a group's committed offset, or -1 if it has committed none.
+func (p centrePartition) committed(ctx context.Context, group string) (at kafka.GroupOffset, err error) {
+	err = retryBusy(ctx, func() error {
+		node, err := p.sink.client.Coordinator(ctx, group)
+		if err != nil {
+			return err
+		}
+		at, err = p.sink.client.Committed(ctx, node, group, p.to.Topic, p.to.Partition)
+		if errors.Is(err, kerr.GroupIDNotFound) {
+			return nil // the group has committed nothing
+		}
+		return err
+	})
+	return at, err
+}
+
+// retryBusy repeats try for busyTimeout, while a coordinator is busy or has just moved.
+func retryBusy(ctx context.Context, try func() error) error {
+	end := time.Now().Add(busyTimeout)
+	pause := retry.Backoff{Min: busyBackoffMin, Max: busyBackoffMax}
+	for {
+		err := try()
+		if err == nil || !isBusy(err) || time.Now().After(end) {
+			return err
+		}
+		if pause.Sleep(ctx) != nil {
+			return err
+		}
+	}
+}
+
+func isBusy(err error) bool {
+	return errors.Is(err, kerr.CoordinatorLoadInProgress) || errors.Is(err, kerr.CoordinatorNotAvailable) || errors.Is(err, kerr.NotCoordinator)
 }
 
 // reportToLease makes p.done report the result to the lease first.

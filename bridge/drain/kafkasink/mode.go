@@ -17,11 +17,10 @@ type Mode uint8
 const (
 	ModeAuto        Mode = iota // ModeSequence if the brokers support its requests, else ModeAtLeastOnce
 	ModeSequence                // the broker's idempotence check
-	ModeTransaction             // the position is committed together with the records
 	ModeAtLeastOnce             // none: readers can drop duplicates by their id
 )
 
-var modeNames = [...]string{"auto", "sequence", "transaction", "at_least_once"}
+var modeNames = [...]string{"auto", "sequence", "at_least_once"}
 
 // String returns the mode's name in a configuration.
 func (m Mode) String() string {
@@ -45,70 +44,70 @@ func ParseMode(name string) (Mode, error) {
 // produceZstd is the first version of Produce with zstd.
 const produceZstd = 7
 
-// selectMode returns the mode for the cluster, and the reason.
-func (s *Sink) selectMode(ctx context.Context) (mode Mode, reason string, err error) {
-	if s.cfg.Mode != ModeAuto {
-		return s.cfg.Mode, "set in the configuration", nil
-	}
-	versions, err := s.client.Versions(ctx)
-	if err != nil {
-		return ModeAuto, "", err
-	}
-	mode, reason = modeFor(versions)
-	return mode, reason, nil
+// choice is the mode for a cluster.
+type choice struct {
+	mode    Mode
+	reason  string
+	tooOld  string // see drain.Uplink.TooOld
+	cluster string // its id
 }
 
-// modeFor returns the mode for brokers with these requests, and the reason.
-func modeFor(versions map[kmsg.Key]int16) (mode Mode, reason string) {
+// selectMode returns the mode for brokers with these requests. configured is the mode in the configuration.
+func selectMode(configured Mode, versions map[kmsg.Key]int16) choice {
 	var lacks []string
 	for _, key := range []kmsg.Key{kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch} {
 		if _, ok := versions[key]; !ok {
 			lacks = append(lacks, key.Name())
 		}
 	}
-	if len(lacks) > 0 {
-		return ModeAtLeastOnce, fmt.Sprintf("the brokers lack %s, which exactly once needs: records may arrive twice, each with the same cistern.id", strings.Join(lacks, ", "))
+	// DescribeProducers marks Kafka 2.8, which also brought the ids that tell a topic from an earlier one of its name.
+	_, isRecent := versions[kmsg.DescribeProducers]
+	c := choice{mode: configured, reason: "set in the configuration"}
+	switch {
+	case configured == ModeAtLeastOnce:
+		return c
+	case len(lacks) > 0:
+		c.tooOld = fmt.Sprintf("the brokers lack %s, which exactly once needs: records may arrive twice", strings.Join(lacks, ", "))
+	case !isRecent:
+		c.tooOld = "the brokers lack DescribeProducers, as before Kafka 2.8: sequence numbers stop most repeated records, but exactly once is not assured"
 	}
-	return ModeSequence, "the brokers support idempotent producers"
+	switch {
+	case configured == ModeSequence:
+	case len(lacks) > 0:
+		c.mode, c.reason = ModeAtLeastOnce, c.tooOld+", each with the same cistern.id"
+		return c
+	default:
+		c.mode, c.reason = ModeSequence, "the brokers support idempotent producers"
+	}
+	if c.tooOld != "" {
+		c.reason += "; " + c.tooOld
+	}
+	return c
 }
 
-// Cursor.Epoch values of the modes without a producer epoch of their own. In sequence mode, Cursor.Epoch is
-// the producer epoch of the records.
-const (
-	epochAtLeastOnce  int16 = -1
-	epochTransactions int16 = -2
-)
+// epochAtLeastOnce is Cursor.Epoch in at_least_once mode. In sequence mode, Cursor.Epoch is the producer epoch of the records.
+const epochAtLeastOnce int16 = -1
 
 // modeOf returns the mode that last moved a cursor, ModeAuto for a new one.
 func modeOf(c *drain.Cursor) Mode {
 	switch {
 	case !c.IsOpened():
 		return ModeAuto
-	case c.Epoch == epochAtLeastOnce:
+	case c.Epoch < 0:
 		return ModeAtLeastOnce
-	case c.Epoch == epochTransactions:
-		return ModeTransaction
 	}
 	return ModeSequence
 }
 
-// changeMode prepares a cursor that another mode has moved. It looks up batches in doubt as that mode does.
+// changeMode prepares a cursor that the other mode has moved. After sequence mode it looks up batches in doubt.
 // Then it replaces the cursor by a new one at the same position.
 func (p centrePartition) changeMode(ctx context.Context, c *drain.Cursor, mode Mode) error {
 	was := modeOf(c)
 	if was == ModeAuto || was == mode {
 		return nil
 	}
-	if was != ModeAtLeastOnce && sameTopic(c.Target, p.to) {
-		var err error
-		if was == ModeTransaction {
-			_, err = p.takeOver(ctx, c)
-		} else {
-			err = p.lookUpOnChange(ctx, c)
-		}
-		if err != nil && mode != ModeAtLeastOnce && c.InDoubt {
-			return fmt.Errorf("mode %q left batches in doubt, which must be looked up before mode %q can begin: %w", was, mode, p.sink.advise(err, requestInfo{topic: p.to.Topic, mode: was}))
-		}
+	if was == ModeSequence && sameTopic(c.Target, p.to) {
+		err := p.lookUpOnChange(ctx, c)
 		if err != nil && ctx.Err() != nil {
 			return err
 		}

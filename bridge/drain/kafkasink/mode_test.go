@@ -1,6 +1,7 @@
 package kafkasink
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -9,12 +10,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/bridge/drain"
 	"cistern/bridge/drain/shape"
 )
 
 func TestParseMode(t *testing.T) {
-	for _, m := range []Mode{ModeAuto, ModeSequence, ModeTransaction, ModeAtLeastOnce} {
+	for _, m := range []Mode{ModeAuto, ModeSequence, ModeAtLeastOnce} {
 		if got, err := ParseMode(m.String()); got != m || err != nil {
 			t.Errorf("ParseMode(%q) = %v, %v", m, got, err)
 		}
@@ -25,92 +25,6 @@ func TestParseMode(t *testing.T) {
 	if _, err := ParseMode("exactly_once"); err == nil || !strings.Contains(err.Error(), "at_least_once") {
 		t.Errorf("unknown mode: got %v, want an error with the valid modes", err)
 	}
-}
-
-func TestModeFor(t *testing.T) {
-	all := func(change func(map[kmsg.Key]int16)) map[kmsg.Key]int16 {
-		v := map[kmsg.Key]int16{kmsg.Produce: 9, kmsg.InitProducerID: 4, kmsg.ListOffsets: 6, kmsg.Fetch: 12}
-		change(v)
-		return v
-	}
-	for _, c := range []struct {
-		name     string
-		versions map[kmsg.Key]int16
-		want     Mode
-		why      string
-	}{
-		{"all requests", all(func(map[kmsg.Key]int16) {}), ModeSequence, "idempotent producers"},
-		{"no producer ids", all(func(v map[kmsg.Key]int16) { delete(v, kmsg.InitProducerID) }), ModeAtLeastOnce, "lack InitProducerID"},
-		{"no zstd", all(func(v map[kmsg.Key]int16) { v[kmsg.Produce] = 6 }), ModeSequence, "idempotent producers"},
-		{"no Fetch", all(func(v map[kmsg.Key]int16) { delete(v, kmsg.Fetch) }), ModeAtLeastOnce, "lack Fetch"},
-	} {
-		if mode, why := modeFor(c.versions); mode != c.want || !strings.Contains(why, c.why) {
-			t.Errorf("%s: got %v, reason %q; want %v, reason with %q", c.name, mode, why, c.want, c.why)
-		}
-	}
-}
-
-func TestAutoModeInStatus(t *testing.T) {
-	t.Parallel()
-	for want, version := range map[Mode]*kversion.Versions{ModeSequence: kversion.V2_8_0(), ModeAtLeastOnce: kversion.V2_3_0()} {
-		run(t, want.String(), func(t *testing.T) {
-			c := fakeCentre(t, kfake.SeedTopics(1, "auto"), kfake.MaxVersions(version))
-			log := newLog("auto", 0).fill(t, 5, 10)
-			g := c.gateway(setup{}, log)
-			g.awaitDrained(log)
-			s := g.drainer.Status()
-			g.stop()
-			if s.Uplink.Mode != want.String() || s.Uplink.ModeWhy == "" {
-				t.Errorf("status: got mode %q, reason %q; want %s with a reason", s.Uplink.Mode, s.Uplink.ModeWhy, want)
-			}
-			c.expect("auto", 0, log.id, offsets(0, 50))
-		})
-	}
-}
-
-// TestTxnAdvice: the status has the cure for error codes
-// in transaction mode. TestAnswers tests the other modes.
-func TestTxnAdvice(t *testing.T) {
-	t.Parallel()
-	for _, tt := range []struct {
-		key  kmsg.Key
-		err  *kerr.Error
-		cure string
-	}{
-		{kmsg.FindCoordinator, kerr.TransactionalIDAuthorizationFailed, "--transactional-id cistern/"},
-		{kmsg.AddOffsetsToTxn, kerr.GroupAuthorizationFailed, "--operation Read --group cistern/"},
-		{kmsg.InitProducerID, kerr.InvalidTransactionTimeout, "transaction.max.timeout.ms"},
-		{kmsg.AddPartitionsToTxn, kerr.UnsupportedVersion, `set mode = "auto"`},
-	} {
-		run(t, tt.key.Name()+" "+tt.err.Message, func(t *testing.T) {
-			c := fakeCentre(t, kfake.SeedTopics(1, "advice")).forMode(ModeTransaction)
-			fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{tt.key}, Err: tt.err, Count: -1})
-			log := newLog("advice", 0).fill(t, 3, 10)
-			g := c.gateway(setupFor(ModeTransaction, nil), log)
-			g.waitUntil("the partition is stopped with the cure", func(s drain.Status) bool {
-				p := s.Partitions[0]
-				return p.State == drain.StateStopped && strings.Contains(p.Reason, tt.err.Message) && strings.Contains(p.Reason, tt.cure)
-			})
-			fault.Remove()
-			g.drainer.RetryNow()
-			g.awaitDrained(log)
-			g.stop()
-			c.expect("advice", 0, log.id, offsets(0, 30))
-		})
-	}
-}
-
-// If the brokers don't support the configured mode, the status has advice for another one.
-func TestUnsupportedMode(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "old"), kfake.MaxVersions(kversion.V2_3_0()))
-		g := c.gateway(setupFor(ModeTransaction, nil), newLog("old", 0).fill(t, 1, 10))
-		g.waitUntil("the partition is stopped with the cure", func(s drain.Status) bool {
-			p := s.Partitions[0]
-			return p.State == drain.StateStopped && strings.Contains(p.Reason, `set mode = "auto"`)
-		})
-		g.stop()
-	})
 }
 
 // In at_least_once mode each record has an id, and duplicates have the same one.
@@ -151,5 +65,112 @@ func TestRecordIDs(t *testing.T) {
 		if len(ids) != 250 || n <= 250 {
 			t.Errorf("got %d records with %d ids, want 250 ids and some duplicates", n, len(ids))
 		}
+	})
+}
+
+// setupFor returns the setup of a gateway with this mode.
+func setupFor(mode Mode, state *fakeState) setup {
+	s := setup{state: state}
+	s.sink.Mode, s.sink.Site = mode, "plant"
+	return s
+}
+
+// count counts the requests of a type.
+func (c *testCentre) count(key kmsg.Key) *kfake.FaultHandle {
+	return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Observe: true, Count: -1})
+}
+
+// After a change of the mode, the drain continues at its position, also after a crash.
+func TestModeChanges(t *testing.T) {
+	t.Parallel()
+	for _, from := range modes {
+		for _, to := range modes {
+			for _, crashed := range []bool{false, true} {
+				if crashed && from == ModeAtLeastOnce {
+					continue // records in doubt are sent again
+				}
+				run(t, fmt.Sprintf("%s to %s, crashed %v", from, to, crashed), func(t *testing.T) {
+					c := fakeCentre(t, kfake.SeedTopics(1, "change"))
+					log := newLog("change", 0).fill(t, 30, 10)
+					g := c.gateway(setupFor(from, nil), log)
+					g.awaitDrained(log)
+					state := g.state
+					if crashed {
+						state = state.afterCrash(unsyncedLost)
+					}
+					g.stop()
+					for _, mode := range []Mode{to, from} {
+						log.fill(t, 5, 10)
+						g = c.gateway(setupFor(mode, state), log)
+						g.awaitDrained(log)
+						g.stop()
+					}
+					c.expect("change", 0, log.id, offsets(0, 400))
+				})
+			}
+		}
+	}
+}
+
+// Brokers before Kafka 2.8 get all records, and the status says that exactly once is not assured.
+func TestOldBrokers(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		release          string
+		configured, want Mode
+		lacks            string
+	}{
+		{"2.8", ModeAuto, ModeSequence, ""},
+		{"2.8", ModeSequence, ModeSequence, ""},
+		{"2.7", ModeAuto, ModeSequence, "lack DescribeProducers"},
+		{"2.5", ModeSequence, ModeSequence, "lack DescribeProducers"},
+		{"2.5", ModeAtLeastOnce, ModeAtLeastOnce, ""},
+		{"2.3", ModeAuto, ModeAtLeastOnce, "lack InitProducerID"},
+		{"2.3", ModeSequence, ModeSequence, "lack InitProducerID"},
+		{"2.3", ModeAtLeastOnce, ModeAtLeastOnce, ""},
+	} {
+		run(t, fmt.Sprint(tt.configured, " at ", tt.release), func(t *testing.T) {
+			versions := kversion.FromString(tt.release)
+			versions.SetMaxKeyVersion(int16(kmsg.Produce), produceZstd-1) // see virtual
+			c := fakeCentre(t, kfake.SeedTopics(1, "old"), kfake.MaxVersions(versions))
+			log := newLog("old", 0).fill(t, 5, 10)
+			g := c.gateway(setupFor(tt.configured, nil), log)
+			g.awaitDrained(log)
+			u := g.drainer.Status().Uplink
+			g.stop()
+			if u.Mode != tt.want.String() || u.ModeWhy == "" || !strings.Contains(u.ModeWhy, u.TooOld) {
+				t.Errorf("got mode %q, reason %q; want %s, and a reason with %q", u.Mode, u.ModeWhy, tt.want, u.TooOld)
+			}
+			if !strings.Contains(u.TooOld, tt.lacks) || tt.lacks == "" && u.TooOld != "" {
+				t.Errorf("got too old: %q, want %q", u.TooOld, tt.lacks)
+			}
+			c.expect("old", 0, log.id, offsets(0, 50))
+		})
+	}
+}
+
+func TestBrokersWithoutFetch(t *testing.T) {
+	c := selectMode(ModeAuto, map[kmsg.Key]int16{kmsg.Produce: 9, kmsg.InitProducerID: 4, kmsg.ListOffsets: 6, kmsg.DescribeProducers: 0})
+	if c.mode != ModeAtLeastOnce || !strings.Contains(c.tooOld, "lack Fetch") {
+		t.Errorf("got %+v, want at_least_once, since Fetch is missing", c)
+	}
+}
+
+// If the batches in doubt of sequence mode can't be looked up, at_least_once mode continues all the same.
+func TestModeChangeWithoutLookup(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := fakeCentre(t, kfake.SeedTopics(1, "doubt")).forMode(ModeAtLeastOnce)
+		log := newLog("doubt", 0).fill(t, 30, 10)
+		g := c.gateway(setupFor(ModeSequence, nil), log)
+		g.awaitDrained(log)
+		state := g.state.afterCrash(unsyncedLost)
+		g.stop()
+		fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeProducers, kmsg.Fetch}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+		log.fill(t, 5, 10)
+		g = c.gateway(setupFor(ModeAtLeastOnce, state), log)
+		g.awaitDrained(log)
+		g.stop()
+		fault.Remove()
+		c.expect("doubt", 0, log.id, offsets(0, 350))
 	})
 }

@@ -26,15 +26,14 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 		s.topics.setStale(name)
 		return nil, classify(s.advise(kerr.LeaderNotAvailable, requestInfo{topic: name}))
 	}
-	mode, _ := s.uplink.mode()
+	mode := s.uplink.chosen.Load().mode
 	target := centrePartition{sink: s, from: p, leader: at.Leader, to: to}
 	isOld := opening.Old && mode == ModeSequence && !s.topics.replacesTimes(name)
 	prepare := opening
 	if isOld { // takeLease looks up the position
 		prepare = drain.Opening{Flow: opening.Flow}
 	}
-	txn, err := target.prepare(ctx, c, prepare, mode)
-	if err != nil {
+	if err := target.prepare(ctx, c, prepare, mode); err != nil {
 		return nil, s.openError(name, mode, err)
 	}
 	broker, err := s.brokerSender(ctx, connKey{at.Leader, opening.Flow})
@@ -61,11 +60,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	if err != nil {
 		return nil, s.openError(name, mode, err)
 	}
-	if mode != ModeTransaction {
-		return &newSender, nil
-	}
-	inTxn := &txnSender{sender: newSender, txn: txn.producer, position: txn.position, bytesMax: TxnBytesMin, wake: make(chan struct{}, 1)}
-	return inTxn, s.startTxnSender(inTxn)
+	return &newSender, nil
 }
 
 // topicOf returns the name of the topic for partition p. Logs that the gateway brought
@@ -77,25 +72,20 @@ func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) string {
 	return expand(s.cfg.Topic, s.cfg.Site, metadata.Origin(p.Stream))
 }
 
-// prepare sets the cursor's producer id and position for a mode. In
-// transaction mode it also takes over the flow's transactional id.
-func (p centrePartition) prepare(ctx context.Context, c *drain.Cursor, opening drain.Opening, mode Mode) (txn txnState, err error) {
+// prepare sets the cursor's producer id and position for a mode.
+func (p centrePartition) prepare(ctx context.Context, c *drain.Cursor, opening drain.Opening, mode Mode) error {
 	if err := p.changeMode(ctx, c, mode); err != nil {
-		return txn, err
+		return err
 	}
 	if mode == ModeSequence {
-		return txn, p.lookUp(ctx, c, opening)
+		return p.lookUp(ctx, c, opening)
 	}
 	isRecreated := c.IsOpened() && !c.Target.IsElsewhere(p.to) && !sameTopic(c.Target, p.to)
-	if mode == ModeTransaction {
-		txn, err = p.beginTxn(ctx, c)
-	} else {
-		p.beginAtLeastOnce(c)
+	p.beginAtLeastOnce(c)
+	if isRecreated {
+		return &drain.LostError{First: c.Position}
 	}
-	if err == nil && isRecreated {
-		err = &drain.LostError{First: c.Position}
-	}
-	return txn, err
+	return nil
 }
 
 // openError classifies an error of Open. It also marks the topic's
@@ -105,9 +95,6 @@ func (s *Sink) openError(topic string, mode Mode, err error) error {
 		return lost
 	}
 	s.topics.setStale(topic)
-	if mode == ModeTransaction {
-		return s.classifyTxn(topic, err)
-	}
 	return classify(s.advise(err, requestInfo{topic: topic, mode: mode}))
 }
 

@@ -16,7 +16,6 @@ func TestRequestsPerBatch(t *testing.T) {
 	for mode, limits := range map[Mode][2]float64{
 		ModeSequence:    {1.1, 1.1},
 		ModeAtLeastOnce: {1.1, 1.1},
-		ModeTransaction: {1.4, 5},
 	} {
 		run(t, mode.String(), func(t *testing.T) {
 			c := fakeCentre(t, kfake.SeedTopics(1, "requests")).forMode(mode)
@@ -24,8 +23,7 @@ func TestRequestsPerBatch(t *testing.T) {
 			g := c.gateway(setupFor(mode, nil), log)
 			g.awaitDrained(log) // the requests that open the sender are not counted
 			var counts []*kfake.FaultHandle
-			for _, key := range []kmsg.Key{kmsg.Produce, kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn,
-				kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch, kmsg.FindCoordinator, kmsg.OffsetFetch, kmsg.DescribeProducers} {
+			for _, key := range []kmsg.Key{kmsg.Produce, kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch, kmsg.FindCoordinator, kmsg.OffsetFetch, kmsg.DescribeProducers} {
 				counts = append(counts, c.count(key))
 			}
 			total := func() (n int) {

@@ -72,17 +72,24 @@ func (s *Sink) hasNewTopic(cluster *kafka.Cluster, ids map[string][16]byte) (isN
 	return isNew
 }
 
-// chooseMode chooses the mode, once for each cluster.
+// chooseMode chooses the mode, once for each cluster. It checks brokers that were too old again: they may have been updated.
 func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
-	if s.uplink.hasMode(cluster.ID) {
+	before := s.uplink.chosen.Load()
+	isChosen := before != nil && before.cluster == cluster.ID
+	if isChosen && before.tooOld == "" {
 		return nil
 	}
-	mode, reason, err := s.selectMode(ctx)
+	versions, err := s.client.Versions(ctx)
 	if err != nil {
 		return err
 	}
-	s.cfg.Logger.Info("uplink mode chosen", "mode", mode.String(), "reason", reason, "cluster", cluster.ID)
-	s.uplink.setMode(mode, reason, cluster.ID)
+	c := selectMode(s.cfg.Mode, versions)
+	c.cluster = cluster.ID
+	if isChosen && (c == *before || c.mode != before.mode) { // open senders have the mode
+		return nil
+	}
+	s.cfg.Logger.Info("uplink mode chosen", "mode", c.mode.String(), "reason", c.reason, "cluster", cluster.ID)
+	s.uplink.chosen.Store(&c)
 	return nil
 }
 

@@ -55,7 +55,7 @@ func (p centrePartition) endWhenReadable(ctx context.Context) (int64, error) {
 	if err != nil && kafka.Code(err) == "" {
 		return 0, err
 	}
-	pause := retry.Backoff{Min: txnBackoffMin, Max: txnBackoffMax}
+	pause := retry.Backoff{Min: busyBackoffMin, Max: busyBackoffMax}
 	for deadline := time.Now().Add(highWatermarkTimeout); ; {
 		end, err := p.sink.client.Offset(ctx, p.leader, p.to.Topic, p.to.Partition, kafka.Latest)
 		if err != nil || end >= logEnd {

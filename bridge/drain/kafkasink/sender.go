@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// sender sends the batches of one flow in sequence or at_least_once mode. It implements drain.Sender.
+// sender sends the batches of one flow. It implements drain.Sender.
 type sender struct {
 	sink   *Sink
 	broker *brokerSender
@@ -34,7 +34,6 @@ type sender struct {
 // producerBatch is a batch in the queue of a broker sender, or in flight.
 type producerBatch struct {
 	sender *sender
-	txn    *string // transactional id, nil outside transactions
 	batch  kafka.Batch
 	first  int64 // offset of the first record on flash
 	count  int32

@@ -88,8 +88,6 @@ func TestZombie(t *testing.T) {
 	keys := map[Mode][]kmsg.Key{
 		ModeSequence:    {kmsg.InitProducerID, kmsg.Produce},
 		ModeAtLeastOnce: {kmsg.Produce},
-		ModeTransaction: {kmsg.InitProducerID, kmsg.FindCoordinator, kmsg.OffsetFetch, kmsg.AddPartitionsToTxn, kmsg.Produce,
-			kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn},
 	}
 	for mode, list := range keys {
 		for _, key := range list {
