@@ -137,29 +137,29 @@ func New(cfg Config) *Server {
 
 func (s *Server) addRoutes() {
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrMetadataRequest, 0, 11, kafka.CheckMetadata(topicsMax), s.metadata),
-		route(s, kmsg.NewPtrDescribeClusterRequest, 0, 0, kafka.CheckDescribeCluster, s.describeCluster),
-		route(s, kmsg.NewPtrDescribeConfigsRequest, 0, 4, kafka.CheckDescribeConfigs(elementsMax), s.describeConfigs),
-		route(s, kmsg.NewPtrDescribeLogDirsRequest, 0, 2, kafka.CheckTopicPartitions(elementsMax, 2), s.describeLogDirs),
-		route(s, kmsg.NewPtrDescribeProducersRequest, 0, 0, kafka.CheckTopicPartitions(elementsMax, 0), s.describeProducers),
-		route(s, kmsg.NewPtrCreateTopicsRequest, 0, 7, kafka.CheckCreateTopics(elementsMax), s.createTopics),
-		route(s, kmsg.NewPtrFindCoordinatorRequest, 0, 3, kafka.CheckFindCoordinator, s.findCoordinator),
+		route(s, kmsg.NewPtrMetadataRequest, 0, 11, topicsMax, s.metadata),
+		route(s, kmsg.NewPtrDescribeClusterRequest, 0, 0, 0, s.describeCluster),
+		route(s, kmsg.NewPtrDescribeConfigsRequest, 0, 4, elementsMax, s.describeConfigs),
+		route(s, kmsg.NewPtrDescribeLogDirsRequest, 0, 2, elementsMax, s.describeLogDirs),
+		route(s, kmsg.NewPtrDescribeProducersRequest, 0, 0, elementsMax, s.describeProducers),
+		route(s, kmsg.NewPtrCreateTopicsRequest, 0, 7, elementsMax, s.createTopics),
+		route(s, kmsg.NewPtrFindCoordinatorRequest, 0, 3, 0, s.findCoordinator),
 		s.produceRoute(),
-		route(s, kmsg.NewPtrInitProducerIDRequest, 0, 4, kafka.CheckInitProducerID, s.initProducerID),
+		route(s, kmsg.NewPtrInitProducerIDRequest, 0, 4, 0, s.initProducerID),
 	} {
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrFetchRequest, 2, 12, kafka.CheckFetch(fetchPartitionsMax), s.fetch),
-		route(s, kmsg.NewPtrListOffsetsRequest, 1, 6, kafka.CheckListOffsets(fetchPartitionsMax), s.listOffsets),
-		route(s, kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, kafka.CheckOffsetForLeaderEpoch(fetchPartitionsMax), s.offsetForLeaderEpoch),
+		route(s, kmsg.NewPtrFetchRequest, 2, 12, 2*fetchPartitionsMax, s.fetch),
+		route(s, kmsg.NewPtrListOffsetsRequest, 1, 6, 2*fetchPartitionsMax, s.listOffsets),
+		route(s, kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, 2*fetchPartitionsMax, s.offsetForLeaderEpoch),
 	} {
 		r.BytesMax = fetchRequestMax
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrSASLHandshakeRequest, 0, 1, nil, s.saslHandshake),
-		route(s, kmsg.NewPtrSASLAuthenticateRequest, 0, 2, nil, s.authenticateOrIntroduce),
+		route(s, kmsg.NewPtrSASLHandshakeRequest, 0, 1, 0, s.saslHandshake),
+		route(s, kmsg.NewPtrSASLAuthenticateRequest, 0, 2, 0, s.authenticateOrIntroduce),
 	} {
 		r.BytesMax = saslBytesMax
 		s.kafka.Handle(r)
@@ -236,14 +236,14 @@ type client struct {
 	throttle throttle // used by any goroutine
 }
 
-// route returns the route to a handler. new makes an empty request, check checks its encoded form: see kafka.Route.
-func route[R kmsg.Request](s *Server, new func() R, min, max int16, check func(version int16, body []byte) error,
+// route returns the route to a handler. new makes an empty request, elementsMax is as in kafka.Route.
+func route[R kmsg.Request](s *Server, new func() R, min, max int16, elementsMax int,
 	handle func(ctx context.Context, c *client, req R, respond func(kmsg.Response))) kafka.Route {
 	return kafka.Route{
-		New:      func() kmsg.Request { return new() },
-		Versions: kafka.VersionRange{Min: min, Max: max},
-		BytesMax: adminBytesMax,
-		Check:    check,
+		New:         func() kmsg.Request { return new() },
+		Versions:    kafka.VersionRange{Min: min, Max: max},
+		BytesMax:    adminBytesMax,
+		ElementsMax: elementsMax,
 		Serve: func(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 			handle(ctx, conn.State.(*client), req.(R), respond)
 		},

@@ -230,14 +230,14 @@ func TestSkipTags(t *testing.T) {
 		"\x01\x05\x02abrest":     "rest",
 		"\x02\x00\x00\x01\x01xR": "R",
 	} {
-		got, err := skipTags([]byte(in))
+		got, err := afterTags([]byte(in))
 		if err != nil || string(got) != want {
-			t.Errorf("skipTags(%q) = %q, %v, want %q", in, got, err, want)
+			t.Errorf("afterTags(%q) = %q, %v, want %q", in, got, err, want)
 		}
 	}
 	for _, in := range []string{"", "\x01", "\x01\x00\x05abc", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", "\x01\x00\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01x"} {
-		if got, err := skipTags([]byte(in)); err == nil {
-			t.Errorf("skipTags(%q) = %q, want an error", in, got)
+		if got, err := afterTags([]byte(in)); err == nil {
+			t.Errorf("afterTags(%q) = %q, want an error", in, got)
 		}
 	}
 }
@@ -261,4 +261,11 @@ func FuzzDecode(f *testing.F) {
 			}
 		}
 	})
+}
+
+// afterTags returns the bytes behind the tagged fields at the start of b.
+func afterTags(b []byte) ([]byte, error) {
+	s := scanner{b: b, flexible: true, elementsMax: responseElementsMax}
+	s.skipTags()
+	return s.b, s.err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
-	"runtime"
 	"testing"
 	"testing/synctest"
 
@@ -26,8 +25,8 @@ func countingServer(handled *int) *Server {
 		*handled++
 		respond(nil)
 	}
-	s.Handle(Route{New: kmsg.Produce.Request, Versions: VersionRange{0, 13}, BytesMax: 1 << 20, Check: CheckProduce(100), Serve: count})
-	s.Handle(Route{New: kmsg.Fetch.Request, Versions: VersionRange{0, 18}, Check: CheckFetch(100), Serve: count})
+	s.Handle(Route{New: kmsg.Produce.Request, Versions: VersionRange{0, 9}, BytesMax: 1 << 20, ElementsMax: 200, Serve: count})
+	s.Handle(Route{New: kmsg.Fetch.Request, Versions: VersionRange{0, 12}, ElementsMax: 200, Serve: count})
 	return s
 }
 
@@ -69,165 +68,6 @@ func TestMalformedRequestEndsConn(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestCheckAcceptsValidRequests(t *testing.T) {
-	text := "text"
-	for version := int16(0); version <= 18; version++ {
-		p := kmsg.NewProduceRequestTopicPartition()
-		p.Partition, p.Records = 3, []byte("records")
-		p.UnknownTags.Set(77, []byte("tag"))
-		produce := &kmsg.ProduceRequest{Version: version, TransactionID: &text, Acks: -1}
-		produce.Topics = []kmsg.ProduceRequestTopic{{Topic: "a", Partitions: []kmsg.ProduceRequestTopicPartition{p, p}}, {Topic: "b"}}
-		if version <= 13 {
-			if err := CheckProduce(2)(version, produce.AppendTo(nil)); err != nil {
-				t.Errorf("Produce %d: %v", version, err)
-			}
-		}
-		fp := kmsg.NewFetchRequestTopicPartition()
-		fp.HighWatermark, fp.ReplicaDirectoryID[0] = 7, 1
-		fetch := &kmsg.FetchRequest{Version: version, ClusterID: &text, Rack: text}
-		fetch.ReplicaState.ID = 5
-		fetch.ReplicaState.UnknownTags.Set(9, []byte("tag"))
-		fetch.Topics = []kmsg.FetchRequestTopic{{Topic: "a", Partitions: []kmsg.FetchRequestTopicPartition{fp, fp}}}
-		fetch.ForgottenTopics = []kmsg.FetchRequestForgottenTopic{{Topic: "b", Partitions: []int32{1, 2}}}
-		if err := CheckFetch(3)(version, fetch.AppendTo(nil)); err != nil {
-			t.Errorf("Fetch %d: %v", version, err)
-		}
-		if err := CheckFetch(1)(version, fetch.AppendTo(nil)); err == nil {
-			t.Errorf("Fetch %d: more partitions than allowed were accepted", version)
-		}
-	}
-}
-
-func TestCheckMetadataAcceptsTrailingBytes(t *testing.T) {
-	if err := CheckMetadata(1)(11, make([]byte, 4+3)); err != nil {
-		t.Error(err)
-	}
-}
-
-func TestCheckResponseAcceptsValidResponses(t *testing.T) {
-	text := "text"
-	mustAccept := func(resp kmsg.Response) {
-		t.Helper()
-		last := resp.MaxVersion()
-		switch kmsg.Key(resp.Key()) {
-		case kmsg.Produce, kmsg.Fetch, kmsg.ApiVersions: // gateways may use newer versions with each other
-		default:
-			last = supported[kmsg.Key(resp.Key())].Max
-		}
-		for version := int16(0); version <= last; version++ {
-			resp.SetVersion(version)
-			body := resp.AppendTo(nil)
-			if err := checkResponse(resp, body); err != nil {
-				t.Errorf("%T version %d: %v", resp, version, err)
-			}
-			if err := checkResponse(resp, body[:len(body)-1]); err == nil && kmsg.Key(resp.Key()) != kmsg.ApiVersions {
-				t.Errorf("%T version %d without its last byte was accepted", resp, version)
-			}
-		}
-	}
-	fetched := kmsg.NewFetchResponseTopicPartition()
-	fetched.DivergingEpoch.Epoch, fetched.CurrentLeader.LeaderID, fetched.SnapshotID.Epoch = 1, 2, 3
-	fetched.CurrentLeader.UnknownTags.Set(5, []byte("tag"))
-	fetched.AbortedTransactions = make([]kmsg.FetchResponseTopicPartitionAbortedTransaction, 2)
-	fetched.RecordBatches = []byte("records")
-	mustAccept(&kmsg.FetchResponse{
-		Topics:  []kmsg.FetchResponseTopic{{Topic: "a", Partitions: []kmsg.FetchResponseTopicPartition{fetched, fetched}}},
-		Brokers: []kmsg.FetchResponseBroker{{Host: "h", Rack: &text}, {}},
-	})
-	produced := kmsg.NewProduceResponseTopicPartition()
-	produced.CurrentLeader.LeaderID, produced.ErrorMessage = 4, &text
-	produced.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{ErrorMessage: &text}, {}}
-	mustAccept(&kmsg.ProduceResponse{
-		Topics:  []kmsg.ProduceResponseTopic{{Topic: "a", Partitions: []kmsg.ProduceResponseTopicPartition{produced, produced}}},
-		Brokers: []kmsg.ProduceResponseBroker{{Host: "h", Rack: &text}, {}},
-	})
-	mustAccept(&kmsg.ApiVersionsResponse{
-		ApiKeys:           make([]kmsg.ApiVersionsResponseApiKey, 3),
-		SupportedFeatures: []kmsg.ApiVersionsResponseSupportedFeature{{Name: "a"}},
-		FinalizedFeatures: []kmsg.ApiVersionsResponseFinalizedFeature{{Name: "b"}},
-	})
-	tags := kmsg.Tags{}
-	tags.Set(9, []byte("tag"))
-	mustAccept(&kmsg.FindCoordinatorResponse{ErrorMessage: &text, Host: "h", UnknownTags: tags})
-	mustAccept(&kmsg.InitProducerIDResponse{UnknownTags: tags})
-	mustAccept(&kmsg.AddOffsetsToTxnResponse{UnknownTags: tags})
-	mustAccept(&kmsg.EndTxnResponse{UnknownTags: tags})
-	mustAccept(&kmsg.AddPartitionsToTxnResponse{Topics: []kmsg.AddPartitionsToTxnResponseTopic{{Topic: "a",
-		Partitions: []kmsg.AddPartitionsToTxnResponseTopicPartition{{UnknownTags: tags}, {}}}, {}}})
-	mustAccept(&kmsg.TxnOffsetCommitResponse{Topics: []kmsg.TxnOffsetCommitResponseTopic{{Topic: "a",
-		Partitions: []kmsg.TxnOffsetCommitResponseTopicPartition{{UnknownTags: tags}, {}}}, {}}})
-	mustAccept(&kmsg.OffsetCommitResponse{Topics: []kmsg.OffsetCommitResponseTopic{{Topic: "a",
-		Partitions: []kmsg.OffsetCommitResponseTopicPartition{{UnknownTags: tags}, {}}}, {}}})
-	mustAccept(&kmsg.OffsetFetchResponse{Topics: []kmsg.OffsetFetchResponseTopic{{Topic: "a",
-		Partitions: []kmsg.OffsetFetchResponseTopicPartition{{Metadata: &text, UnknownTags: tags}, {}}}, {}}})
-}
-
-// FuzzCheck checks that decoding allocates memory in
-// proportion to the size of a message that passed the check.
-func FuzzCheck(f *testing.F) {
-	f.Add(int16(0), int16(9), (&kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Add(int16(1), int16(12), (&kmsg.FetchRequest{Version: 12, Topics: []kmsg.FetchRequestTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Add(int16(2), int16(9), (&kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Add(int16(3), int16(12), (&kmsg.FetchResponse{Version: 12, Topics: []kmsg.FetchResponseTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Add(int16(4), int16(3), (&kmsg.ApiVersionsResponse{Version: 3, ApiKeys: make([]kmsg.ApiVersionsResponseApiKey, 1)}).AppendTo(nil))
-	f.Add(int16(5), int16(3), (&kmsg.FindCoordinatorResponse{Version: 3, Host: "h"}).AppendTo(nil))
-	f.Add(int16(6), int16(4), (&kmsg.InitProducerIDResponse{Version: 4}).AppendTo(nil))
-	f.Add(int16(7), int16(3), (&kmsg.AddPartitionsToTxnResponse{Version: 3, Topics: []kmsg.AddPartitionsToTxnResponseTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Add(int16(8), int16(3), (&kmsg.AddOffsetsToTxnResponse{Version: 3}).AppendTo(nil))
-	f.Add(int16(9), int16(3), (&kmsg.TxnOffsetCommitResponse{Version: 3, Topics: []kmsg.TxnOffsetCommitResponseTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Add(int16(10), int16(3), (&kmsg.EndTxnResponse{Version: 3}).AppendTo(nil))
-	f.Add(int16(11), int16(7), (&kmsg.OffsetFetchResponse{Version: 7, Topics: []kmsg.OffsetFetchResponseTopic{{Topic: "a"}}}).AppendTo(nil))
-	f.Fuzz(func(t *testing.T, kind, version int16, body []byte) {
-		if kind < 0 || int(kind) >= 2+len(checkedResponses) || version < 0 {
-			return
-		}
-		message, check, last := checked(kind)
-		if version > last {
-			return
-		}
-		message.SetVersion(version)
-		if check(version, body) != nil {
-			return
-		}
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		message.ReadFrom(body)
-		runtime.ReadMemStats(&after)
-		if grown := after.TotalAlloc - before.TotalAlloc; grown > 1<<20+uint64(len(body))*300 {
-			t.Errorf("decoding %d bytes allocated %d bytes", len(body), grown)
-		}
-	})
-}
-
-type message interface {
-	MaxVersion() int16
-	SetVersion(int16)
-	ReadFrom([]byte) error
-}
-
-// checkedResponses are the responses that checkResponse checks.
-var checkedResponses = []kmsg.Key{kmsg.Produce, kmsg.Fetch, kmsg.ApiVersions, kmsg.FindCoordinator, kmsg.InitProducerID,
-	kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn, kmsg.OffsetFetch, kmsg.OffsetCommit}
-
-// checked returns an empty message of a kind, its check, and the last version that is checked. Kinds: 0
-// Produce request, 1 Fetch request, then checkedResponses.
-func checked(kind int16) (m message, check func(version int16, body []byte) error, last int16) {
-	switch kind {
-	case 0:
-		m := &kmsg.ProduceRequest{}
-		return m, CheckProduce(100), m.MaxVersion()
-	case 1:
-		m := &kmsg.FetchRequest{}
-		return m, CheckFetch(100), m.MaxVersion()
-	}
-	resp := checkedResponses[kind-2].Response()
-	last = resp.MaxVersion()
-	if kind > 4 {
-		last = supported[checkedResponses[kind-2]].Max
-	}
-	return resp, func(_ int16, body []byte) error { return checkResponse(resp, body) }, last
 }
 
 // FuzzServer checks that no bytes from a client make the server panic or hang.

@@ -88,37 +88,15 @@ func decode(resp kmsg.Response, body []byte) error {
 	if av, ok := resp.(*kmsg.ApiVersionsResponse); ok {
 		return readApiVersions(av, body) // its header never has tagged fields
 	}
-	if resp.IsFlexible() {
-		var err error
-		if body, err = skipTags(body); err != nil {
-			return err
-		}
+	s := scanner{b: body, flexible: resp.IsFlexible(), elementsMax: responseElementsMax}
+	s.skipTags()
+	if s.err != nil {
+		return fmt.Errorf("tags of the header: %w", s.err)
 	}
-	if err := checkResponse(resp, body); err != nil {
+	if err := checkResponse(resp, s.b); err != nil {
 		return err
 	}
-	return resp.ReadFrom(body)
-}
-
-// skipTags returns b without the tagged fields of the response header at its start. Kafka defines none yet.
-func skipTags(b []byte) ([]byte, error) {
-	count, n := binary.Uvarint(b)
-	for ; n > 0; count-- {
-		b = b[n:]
-		if count == 0 {
-			return b, nil
-		}
-		_, key := binary.Uvarint(b)
-		if key <= 0 {
-			break
-		}
-		size, width := binary.Uvarint(b[key:])
-		if width <= 0 || size > uint64(len(b)-key-width) {
-			break
-		}
-		n = key + width + int(size)
-	}
-	return nil, errors.New("malformed tags")
+	return resp.ReadFrom(s.b)
 }
 
 // oldest returns the request to which the next response belongs.

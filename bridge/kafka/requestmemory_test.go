@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -69,7 +70,7 @@ func TestUnreadResponses(t *testing.T) {
 		r.Serve = func(_ context.Context, conn *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) {
 			resp := kmsg.NewPtrProduceResponse()
 			if conn.Number() <= greedyConns {
-				resp.Topics = []kmsg.ProduceResponseTopic{{Topic: strings.Repeat("t", responseBytes)}}
+				resp.Topics = slices.Repeat([]kmsg.ProduceResponseTopic{{Topic: strings.Repeat("t", 1<<10)}}, responseBytes>>10)
 			}
 			respond(resp)
 		}

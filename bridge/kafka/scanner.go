@@ -4,144 +4,63 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// tagsMax bounds the tagged fields of one structure. Kafka's largest has five.
-const tagsMax = 16
+const (
+	// responseElementsMax bounds the array elements and tagged fields of a response that has a layout.
+	responseElementsMax = 1 << 16
+	// kmsg decodes the content of the tagged fields with keys up to knownTagMax, and the tagged fields within them. The
+	// longest one that Kafka sends has a cluster id.
+	knownTagMax      = 2
+	knownTagBytesMax = 64
+)
 
 var errTruncated = errors.New("truncated")
 
-// scanner checks the lengths and counts in an encoded message before kmsg decodes it. kmsg trusts them: it
-// allocates an array by its announced length, which can take 200 times the bytes of the message, and loops
-// over an announced number of tagged fields for minutes.
-//
-// The methods skip one field each. After the first error they do nothing, and err has it. The content of
-// tagged fields is left to kmsg, unless it has arrays or tagged fields of its own.
-type scanner struct {
-	b           []byte
-	flexible    bool // the message has compact lengths and tagged fields
-	elementsMax int  // of all arrays together
-	elements    int
-	err         error
-}
-
-func (s *scanner) fail(err error) { s.b, s.err = nil, err }
-
-// finish returns the scanner's error, or one if bytes are left.
-func (s *scanner) finish() error {
-	if s.err == nil && len(s.b) > 0 {
+// CheckRequest returns an error if body is not an encoded request of the type and version of req, or has more than
+// elementsMax array elements and tagged fields together. It does not allocate memory for them.
+func CheckRequest(req kmsg.Request, body []byte, elementsMax int) error {
+	key := kmsg.Key(req.Key())
+	s := scanner{b: body, version: req.GetVersion(), flexible: req.IsFlexible(), elementsMax: elementsMax}
+	s.skipStruct(requestLayouts[key].fields)
+	// librdkafka 2.16 sends three more bytes if it asks for the metadata of all topics. Apache Kafka ignores them.
+	if len(s.b) > 0 && key != kmsg.Metadata {
 		return fmt.Errorf("%d bytes too many", len(s.b))
 	}
 	return s.err
 }
 
-// skip skips n bytes and returns them.
-func (s *scanner) skip(n int) []byte {
-	if s.err != nil {
+// checkResponse is CheckRequest for responses. Those without a layout pass.
+func checkResponse(resp kmsg.Response, body []byte) error {
+	l, ok := responseLayouts[kmsg.Key(resp.Key())]
+	if !ok {
 		return nil
 	}
-	if n < 0 || n > len(s.b) {
-		s.fail(errTruncated)
-		return nil
-	}
-	field := s.b[:n]
-	s.b = s.b[n:]
-	return field
+	s := scanner{b: body, version: resp.GetVersion(), flexible: resp.IsFlexible(), elementsMax: responseElementsMax}
+	s.skipStruct(l.fields)
+	return s.err
 }
 
-func (s *scanner) uvarint() uint64 {
-	v, n := binary.Uvarint(s.b)
-	if n <= 0 || v > 1<<32-1 {
-		s.fail(errTruncated)
-		return 0
-	}
-	s.b = s.b[n:]
-	return v
+// scanner counts the array elements and tagged fields of a message before kmsg decodes it. A limit of bytes can't
+// replace that: kmsg allocates 80 times the bytes of a message with tiny elements (TestAmplification), and a Produce
+// request with records may have 32 MiB.
+//
+// After the first error the methods do nothing, and err has it.
+type scanner struct {
+	b           []byte
+	version     int16
+	flexible    bool // the message has compact lengths and tagged fields
+	elementsMax int
+	elements    int
+	err         error
 }
 
-// length reads a length: a compact one, or an integer of size bytes. It is -1 for null.
-func (s *scanner) length(size int) int64 {
-	if s.flexible {
-		return int64(s.uvarint()) - 1
-	}
-	field := s.skip(size)
-	switch {
-	case field == nil:
-		return -1
-	case size == 2:
-		return int64(int16(binary.BigEndian.Uint16(field)))
-	}
-	return int64(int32(binary.BigEndian.Uint32(field)))
-}
-
-// skipString skips a string that may not be null.
-func (s *scanner) skipString() {
-	if n := s.length(2); n >= 0 {
-		s.skipLength(n)
-	} else {
-		s.fail(errTruncated)
-	}
-}
-
-func (s *scanner) skipNullableString() { s.skipLength(s.length(2)) }
-
-func (s *scanner) skipBytes() { s.skipLength(s.length(4)) }
-
-// skipLength skips a field of n bytes and returns it. A negative n stands for null.
-func (s *scanner) skipLength(n int64) []byte {
-	if n < 0 {
-		return nil
-	}
-	if n > int64(len(s.b)) {
-		s.fail(errTruncated)
-		return nil
-	}
-	return s.skip(int(n))
-}
-
-// skipTopic skips a topic's name, or its id in later versions.
-func (s *scanner) skipTopic(version int16) {
-	if version >= 13 {
-		s.skip(16)
-	} else {
-		s.skipString()
-	}
-}
-
-// skipArray skips an array, with a call of element for each of its elements.
-func (s *scanner) skipArray(element func()) {
-	n := s.length(4)
-	if n > int64(s.elementsMax-s.elements) {
-		s.fail(fmt.Errorf("too many elements, at most %d are accepted", s.elementsMax))
-		return
-	}
-	s.elements += int(max(n, 0))
-	for ; n > 0 && s.err == nil; n-- {
-		element()
-	}
-}
-
-// skipTags skips tagged fields. scanField, if not nil, scans the content of each.
-func (s *scanner) skipTags(scanField func(key uint64, field *scanner)) {
-	if !s.flexible {
-		return
-	}
-	n := s.uvarint()
-	if n > tagsMax {
-		s.fail(fmt.Errorf("%d tagged fields, at most %d are accepted", n, tagsMax))
-	}
-	for ; n > 0 && s.err == nil; n-- {
-		key := s.uvarint()
-		content := s.skipLength(int64(s.uvarint()))
-		if scanField == nil || s.err != nil {
-			continue
-		}
-		field := scanner{b: content, flexible: true, elementsMax: s.elementsMax, elements: s.elements}
-		scanField(key, &field)
-		if field.err != nil {
-			s.fail(field.err)
-		}
-		s.elements = field.elements
+func (s *scanner) fail(err error) {
+	if s.err == nil {
+		s.b, s.err = nil, err
 	}
 }
 
@@ -150,8 +69,94 @@ func (s *scanner) skipTags(scanField func(key uint64, field *scanner)) {
 func (s *scanner) skipHeader() (clientID []byte) {
 	flexible := s.flexible
 	s.flexible = false
-	clientID = s.skipLength(s.length(2))
+	clientID = s.skip(s.length(2))
 	s.flexible = flexible
-	s.skipTags(nil)
+	s.skipTags()
 	return clientID
+}
+
+func (s *scanner) skipStruct(fields []field) {
+	s.skipFields(fields)
+	s.skipTags()
+}
+
+func (s *scanner) skipFields(fields []field) {
+	for i := range fields {
+		switch f := &fields[i]; {
+		case !f.versions.has(s.version):
+		case f.kind == kindFixed:
+			s.skip(int64(f.size))
+		case f.kind == kindBytes:
+			s.skip(s.length(4))
+		case f.kind == kindString:
+			// kmsg encodes no response with a longer string, also if it is for another client.
+			if n := len(s.skip(s.length(2))); n > math.MaxInt16 {
+				s.fail(fmt.Errorf("a string of %d bytes, at most %d are accepted", n, math.MaxInt16))
+			}
+		default:
+			for n := s.count(s.length(4)); n > 0 && s.err == nil; n-- {
+				s.skipFields(f.fields)
+				if f.kind == kindStructs {
+					s.skipTags()
+				}
+			}
+		}
+	}
+}
+
+func (s *scanner) skipTags() {
+	if !s.flexible {
+		return
+	}
+	for n := s.count(s.uvarint()); n > 0 && s.err == nil; n-- {
+		key := s.uvarint()
+		if size := len(s.skip(s.uvarint())); key <= knownTagMax && size > knownTagBytesMax {
+			s.fail(fmt.Errorf("tagged field %d has %d bytes, at most %d are accepted", key, size, knownTagBytesMax))
+		}
+	}
+}
+
+// count counts n more elements, and returns n.
+func (s *scanner) count(n int64) int64 {
+	if n > int64(s.elementsMax-s.elements) {
+		s.fail(fmt.Errorf("too many elements, at most %d are accepted", s.elementsMax))
+		return 0
+	}
+	s.elements += int(n)
+	return n
+}
+
+// skip skips n bytes and returns them.
+func (s *scanner) skip(n int64) []byte {
+	if n > int64(len(s.b)) {
+		s.fail(errTruncated)
+		return nil
+	}
+	skipped := s.b[:n]
+	s.b = s.b[n:]
+	return skipped
+}
+
+func (s *scanner) uvarint() int64 {
+	v, n := binary.Uvarint(s.b)
+	if n <= 0 || v > math.MaxUint32 {
+		s.fail(errTruncated)
+		return 0
+	}
+	s.b = s.b[n:]
+	return int64(v)
+}
+
+// length reads a length: a compact one, or an integer of size bytes. It is 0 for null.
+func (s *scanner) length(size int64) int64 {
+	if s.flexible {
+		return max(0, s.uvarint()-1)
+	}
+	switch b := s.skip(size); len(b) {
+	case 2:
+		return max(0, int64(int16(binary.BigEndian.Uint16(b))))
+	case 4:
+		return max(0, int64(int32(binary.BigEndian.Uint32(b))))
+	}
+	return 0
 }

@@ -26,6 +26,8 @@ const (
 
 	// RequestBytesMax bounds requests whose Route sets no BytesMax.
 	RequestBytesMax = 64 << 10
+	// RequestElementsMax bounds requests whose Route sets no ElementsMax.
+	RequestElementsMax = 16
 )
 
 // ServerConfig has the limits of a [Server]. A connection at PendingMax
@@ -63,15 +65,15 @@ type Route struct {
 	New      func() kmsg.Request
 	Versions VersionRange
 	BytesMax int // size of a request, RequestBytesMax if 0
+	// ElementsMax bounds the array elements and tagged fields of a request together, and so the memory of its decoded
+	// form. RequestElementsMax if 0.
+	ElementsMax int
 
 	// Memory, if not nil, limits the bytes of the route's requests on all connections. A connection is not read while
 	// there is no room for its request. When the handler no longer needs the request, it releases
 	// [ServerConn.RequestMemory].
 	Memory *RequestMemory
 
-	// Check, if not nil, checks the encoded request before it is decoded, so that a small malformed request
-	// does not allocate much memory. See CheckProduce and CheckFetch.
-	Check func(version int16, body []byte) error
 	Serve Handler
 }
 
@@ -87,17 +89,17 @@ func NewServer(cfg ServerConfig) *Server {
 	return &Server{cfg: cfg, routes: map[kmsg.Key]Route{}, limiter: admission.NewLogLimiter(cfg.Logger)}
 }
 
-// Handle adds a route. It must not be called after Serve. An invalid route panics.
+// Handle adds a route. It must not be called after Serve. It panics for versions that requestLayouts lacks.
 func (s *Server) Handle(r Route) {
 	if r.New == nil || r.Serve == nil {
 		panic("kafka: route without a request or a handler")
 	}
 	req := r.New()
 	key := kmsg.Key(req.Key())
-	if r.Versions.Min < 0 || r.Versions.Min > r.Versions.Max || r.Versions.Max > req.MaxVersion() {
+	if l, ok := requestLayouts[key]; !ok || r.Versions.Min < 0 || r.Versions.Min > r.Versions.Max || r.Versions.Max > l.last {
 		panic(fmt.Sprintf("kafka: route for %s with versions %d to %d", key.Name(), r.Versions.Min, r.Versions.Max))
 	}
-	r.BytesMax = cmp.Or(r.BytesMax, RequestBytesMax)
+	r.BytesMax, r.ElementsMax = cmp.Or(r.BytesMax, RequestBytesMax), cmp.Or(r.ElementsMax, RequestElementsMax)
 	s.routes[key] = r
 }
 

@@ -324,7 +324,7 @@ func (s *Server) route(r requestHead, size int64) (Route, error) {
 	route, ok := s.routes[r.key]
 	switch {
 	case r.key == kmsg.ApiVersions:
-		route = Route{Versions: VersionRange{0, 1<<15 - 1}, BytesMax: apiVersionsBytesMax}
+		route = Route{Versions: allVersions, BytesMax: apiVersionsBytesMax}
 	case !ok:
 		return Route{}, &UnsupportedError{Key: r.key, Version: r.version}
 	}
@@ -348,15 +348,13 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 	}
 	req := route.New()
 	req.SetVersion(r.version)
-	s := scanner{b: body, flexible: req.IsFlexible()}
+	s := scanner{b: body, flexible: req.IsFlexible(), elementsMax: RequestElementsMax}
 	c.setClient(s.skipHeader())
 	if s.err != nil {
 		return s.err
 	}
-	if route.Check != nil {
-		if err := route.Check(r.version, s.b); err != nil {
-			return err
-		}
+	if err := CheckRequest(req, s.b, route.ElementsMax); err != nil {
+		return err
 	}
 	if err := req.ReadFrom(s.b); err != nil {
 		return err

@@ -4,14 +4,17 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"reflect"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
@@ -157,6 +160,21 @@ func answerWith(nc net.Conn, body []byte) {
 	}
 }
 
+// The largest request of a follower passes the check of the server.
+func TestLargestFetchRequest(t *testing.T) {
+	r := &replica.FetchRequest{}
+	for i := range PartitionsMax {
+		id := metadata.PartitionID{Stream: fmt.Sprint("s", i)}
+		r.Partitions = append(r.Partitions, replica.FetchPartition{Partition: id, HighWatermark: 1, Drained: 1, HasSubscribers: true})
+	}
+	req := encodeFetchRequest(r)
+	req.Version = 12
+	req.ForgottenTopics = slices.Repeat([]kmsg.FetchRequestForgottenTopic{{Partitions: []int32{0}}}, PartitionsMax)
+	if err := kafka.CheckRequest(req, req.AppendTo(nil), fetchElementsMax); err != nil {
+		t.Error(err)
+	}
+}
+
 // FuzzRequests: every request that passes the checks can be served, and gets one answer.
 func FuzzRequests(f *testing.F) {
 	req := encodeFetchRequest(&replica.FetchRequest{Partitions: []replica.FetchPartition{{}}})
@@ -165,13 +183,13 @@ func FuzzRequests(f *testing.F) {
 	f.Add((&kmsg.ProduceRequest{Version: 9, Acks: -1, Topics: []kmsg.ProduceRequestTopic{{Topic: "s", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}}).AppendTo(nil))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		fetch := &kmsg.FetchRequest{Version: 12}
-		if checkFetch(12, body) == nil && fetch.ReadFrom(body) == nil {
-			if r := decodeFetchRequest(fetch); r.MaxWait < 0 || r.MaxWait > FetchWaitMax || r.MaxBytes < 0 || r.MaxBytes > FetchBytesMax || len(r.Partitions) > 2*PartitionsMax {
+		if kafka.CheckRequest(fetch, body, fetchElementsMax) == nil && fetch.ReadFrom(body) == nil {
+			if r := decodeFetchRequest(fetch); r.MaxWait < 0 || r.MaxWait > FetchWaitMax || r.MaxBytes < 0 || r.MaxBytes > FetchBytesMax || len(r.Partitions) > fetchElementsMax {
 				t.Errorf("got %+v, want a request within the limits", r)
 			}
 		}
 		produce := &kmsg.ProduceRequest{Version: 9}
-		if checkProduce(9, body) == nil && produce.ReadFrom(body) == nil {
+		if kafka.CheckRequest(produce, body, produceElementsMax) == nil && produce.ReadFrom(body) == nil {
 			answers := 0
 			pending, batches := newPendingProduce(produce, func(kmsg.Response) { answers++ })
 			for _, a := range batches {

@@ -23,9 +23,11 @@ type Server struct {
 	produceWait time.Duration // 0 means ProduceWait; tests set a shorter time
 }
 
-var (
-	checkProduce = kafka.CheckProduce(ProducePartitionsMax)
-	checkFetch   = kafka.CheckFetch(PartitionsMax)
+// Limits of the elements in a request: each partition and its stream. In Fetch also its three tagged fields, and
+// a forgotten partition.
+const (
+	produceElementsMax = 2 * ProducePartitionsMax
+	fetchElementsMax   = 8 * PartitionsMax
 )
 
 // Serve answers requests on the connections of ln until ctx ends or ln fails, then closes ln. ln
@@ -39,18 +41,18 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		Logger:          s.Logger,
 	})
 	k.Handle(kafka.Route{
-		New:      func() kmsg.Request { return kmsg.NewPtrProduceRequest() },
-		Versions: versions[kmsg.Produce],
-		BytesMax: produceFrameMax,
-		Check:    checkProduce,
-		Serve:    s.produce,
+		New:         func() kmsg.Request { return kmsg.NewPtrProduceRequest() },
+		Versions:    versions[kmsg.Produce],
+		BytesMax:    produceFrameMax,
+		ElementsMax: produceElementsMax,
+		Serve:       s.produce,
 	})
 	k.Handle(kafka.Route{
-		New:      func() kmsg.Request { return kmsg.NewPtrFetchRequest() },
-		Versions: versions[kmsg.Fetch],
-		BytesMax: fetchFrameMax,
-		Check:    checkFetch,
-		Serve:    s.fetch,
+		New:         func() kmsg.Request { return kmsg.NewPtrFetchRequest() },
+		Versions:    versions[kmsg.Fetch],
+		BytesMax:    fetchFrameMax,
+		ElementsMax: fetchElementsMax,
+		Serve:       s.fetch,
 	})
 	return k.Serve(ctx, ln)
 }

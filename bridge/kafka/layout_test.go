@@ -1,0 +1,189 @@
+package kafka
+
+import (
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// message is a request or a response.
+type message interface {
+	SetVersion(int16)
+	AppendTo([]byte) []byte
+	ReadFrom([]byte) error
+}
+
+// messages returns an empty message of each version of each layout, always in the same order.
+func messages() (all []message) {
+	for key := range kmsg.Key(kmsg.MaxKey + 1) {
+		add := func(layouts map[kmsg.Key]layout, new func() message) {
+			l, ok := layouts[key]
+			for version := int16(0); ok && version <= l.last; version++ {
+				m := new()
+				m.SetVersion(version)
+				all = append(all, m)
+			}
+		}
+		add(requestLayouts, func() message { return key.Request() })
+		add(responseLayouts, func() message { return key.Response() })
+	}
+	return all
+}
+
+// check checks the encoding of m. elementsMax is only for requests.
+func check(m message, body []byte, elementsMax int) error {
+	if req, ok := m.(kmsg.Request); ok {
+		return CheckRequest(req, body, elementsMax)
+	}
+	return checkResponse(m.(kmsg.Response), body)
+}
+
+// filled returns the encoding of m with all fields set: each array has n elements, and each structure a tagged field.
+func filled(m message, n int) []byte {
+	var fill func(v reflect.Value)
+	fill = func(v reflect.Value) {
+		switch tags, isTags := v.Addr().Interface().(*kmsg.Tags); {
+		case isTags:
+			tags.Set(77, []byte("tag"))
+		case v.Kind() == reflect.Struct:
+			for f, value := range v.Fields() {
+				if f.Name != "Version" {
+					fill(value)
+				}
+			}
+		case v.Kind() == reflect.Pointer:
+			v.Set(reflect.New(v.Type().Elem()))
+			fill(v.Elem())
+		case v.Kind() == reflect.Slice:
+			v.Set(reflect.MakeSlice(v.Type(), n, n))
+			for i := range n {
+				fill(v.Index(i))
+			}
+		case v.Kind() == reflect.String:
+			v.SetString("text")
+		case v.CanInt():
+			v.SetInt(0x55)
+		}
+	}
+	fill(reflect.ValueOf(m).Elem())
+	return m.AppendTo(nil)
+}
+
+// allocated returns the bytes that decoding body allocates.
+func allocated(m message, body []byte) uint64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_ = m.ReadFrom(body)
+	runtime.ReadMemStats(&after)
+	return after.TotalAlloc - before.TotalAlloc
+}
+
+// Each layout ends where the encoding of kmsg ends, in each version.
+func TestLayouts(t *testing.T) {
+	for n := range 3 {
+		for _, m := range messages() {
+			body := filled(m, n)
+			if err := check(m, body, 100); err != nil {
+				t.Errorf("%T %+[1]v: %v", m, err)
+			}
+			if len(body) > 0 && check(m, body[:len(body)-1], 100) == nil {
+				t.Errorf("%T %+[1]v was accepted without its last byte", m)
+			}
+			if req, ok := m.(kmsg.Request); ok && (check(m, append(body, 0, 0, 0), 100) == nil) != (req.Key() == int16(kmsg.Metadata)) {
+				t.Errorf("%T %+[1]v: only Metadata may have bytes behind it", m)
+			}
+		}
+	}
+}
+
+// A request with more elements than allowed is refused. Tagged fields count.
+func TestElementsMax(t *testing.T) {
+	for _, m := range messages() {
+		if req, ok := m.(kmsg.Request); ok && len(filled(m, 10)) > len(filled(m, 9)) && req.Key() != int16(kmsg.SASLAuthenticate) {
+			if check(m, filled(m, 10), 9) == nil {
+				t.Errorf("%T version %d: 10 elements were accepted, want at most 9", m, req.GetVersion())
+			}
+		}
+	}
+	req := &kmsg.ProduceRequest{Version: 9}
+	body := filled(req, 2) // 2 topics, 4 partitions, 7 tagged fields
+	if enough, less := check(req, body, 13), check(req, body, 12); enough != nil || less == nil {
+		t.Errorf("13 elements: got %v with a limit of 13, %v with 12", enough, less)
+	}
+}
+
+// Wherever a message announces a large number, it is refused, or decoding it takes little memory.
+func TestAnnouncedNumbers(t *testing.T) {
+	for _, m := range messages() {
+		valid := filled(m, 1)
+		for i := range len(valid) - 4 {
+			for _, number := range [][]byte{{0x7f, 0xff, 0xff, 0xff}, {0xff, 0xff, 0xff, 0x07}, {0, 0xff, 0xff, 0xff}} {
+				body := slices.Concat(valid[:i], number, valid[i+4:])
+				if check(m, body, 100) == nil && allocated(m, body) > 64<<10 {
+					t.Errorf("%T with % x at %d of % x: decoding takes more than 64 KiB", m, number, i, valid)
+				}
+			}
+		}
+	}
+}
+
+// kmsg can't encode a longer string. Otherwise a member's protocol type would spoil ListGroups for all clients.
+func TestLongString(t *testing.T) {
+	req := &kmsg.DeleteGroupsRequest{Version: 2}
+	body := slices.Concat([]byte{2, 0x81, 0x80, 0x02}, []byte(strings.Repeat("g", 1<<15)), []byte{0})
+	if err := check(req, body, 1); err == nil || !strings.Contains(err.Error(), "a string of 32768 bytes") {
+		t.Errorf("got %v, want an error for the string", err)
+	}
+}
+
+// Tagged fields within a tagged field are not counted, so their bytes are limited.
+func TestTagsInTag(t *testing.T) {
+	req := &kmsg.FetchRequest{Version: 12}
+	for key := range uint32(100) {
+		req.ReplicaState.UnknownTags.Set(key, nil)
+	}
+	if err := check(req, req.AppendTo(nil), 1000); err == nil || !strings.Contains(err.Error(), "tagged field 1 has") {
+		t.Errorf("got %v, want an error for tagged field 1", err)
+	}
+}
+
+// TestAmplification has the reason for the scanner. It fails when kmsg is so frugal that a limit of bytes might do.
+func TestAmplification(t *testing.T) {
+	const count = 10_000
+	tagged := kmsg.ProduceRequestTopic{}
+	tagged.UnknownTags.Set(9, nil)
+	for name, topic := range map[string]kmsg.ProduceRequestTopic{"empty topics": {}, "topics with a tagged field": tagged} {
+		body := (&kmsg.ProduceRequest{Version: 9, Topics: slices.Repeat([]kmsg.ProduceRequestTopic{topic}, count)}).AppendTo(nil)
+		req := &kmsg.ProduceRequest{Version: 9}
+		times := allocated(req, body) / uint64(len(body))
+		t.Logf("%s: kmsg allocates %d times their bytes", name, times)
+		if times < 4 || check(req, body, count-1) == nil {
+			t.Errorf("%s take %d times their bytes; want more than 4, and a refusal", name, times)
+		}
+	}
+}
+
+// FuzzCheck checks that a message that has passed the check takes little memory besides its strings.
+func FuzzCheck(f *testing.F) {
+	for i, m := range messages() {
+		f.Add(uint16(i), filled(m, 1))
+	}
+	f.Fuzz(func(t *testing.T, kind uint16, body []byte) {
+		all := messages()
+		m := all[int(kind)%len(all)]
+		if check(m, body, 100) != nil {
+			return
+		}
+		times := uint64(2)
+		if _, ok := m.(kmsg.Response); ok { // they may have responseElementsMax elements
+			times = 300
+		}
+		if n := allocated(m, body); n > 1<<20+times*uint64(len(body)) {
+			t.Errorf("%T: decoding %d bytes allocated %d bytes", m, len(body), n)
+		}
+	})
+}
