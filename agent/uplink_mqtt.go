@@ -13,7 +13,7 @@ func (a *Agent) newMQTTSink() (drain.Sink, error) {
 	m := &a.config.Uplink.MQTT
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: a.uplinkClientID(), User: m.User,
-		Site: a.config.Gateway.Site, Prefix: m.Prefix, QoS: m.QoS, Window: m.Window, Dial: a.uplinkMeter.dial, Logger: a.log,
+		Site: a.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: a.uplinkMeter.dial, Logger: a.log,
 		Origin: a.origin,
 	}
 	login, err := a.logins.open(m.TLS, m.PasswordFile)

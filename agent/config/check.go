@@ -269,6 +269,7 @@ func (d *document) checkUplink(u *Uplink) {
 	d.checkBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
 		"is %q; a topic must not contain + or #, and not begin with $", u.MQTT.Prefix)
+	d.require(!strings.ContainsAny(u.MQTT.Space, "+#\x00"), "uplink.mqtt.space", "", "is %q; a topic must not contain + or #", u.MQTT.Space)
 }
 
 func (d *document) checkProxy(p *Proxy) {

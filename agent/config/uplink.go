@@ -106,6 +106,7 @@ type CentralMQTT struct {
 	User         string       `toml:"user"`
 	PasswordFile string       `toml:"password_file"`
 	Prefix       string       `toml:"prefix"` // of the MQTT topics
+	Space        string       `toml:"space"`  // replaces spaces in them
 	QoS          byte         `toml:"qos"`
 	Window       int          `toml:"window"` // largest number of unconfirmed messages
 	TLS          certs.Client `toml:"tls"`    // Enabled is set from the URL

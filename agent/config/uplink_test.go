@@ -87,6 +87,7 @@ func TestUplinkErrors(t *testing.T) {
 		"mqtt url":         {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
 		"mqtt secret":      {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
 		"mqtt prefix":      {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
+		"mqtt space":       {"[uplink.mqtt]\nspace = '+'", `f:2:1: uplink.mqtt.space: is "+"`},
 		"mqtt user":        {"[uplink.mqtt]\npassword_file = 'p'", `needs a user as well`},
 		"mqtt password":    {"[uplink.mqtt]\npassword = 'p'", `name that with password_file`},
 		"transaction":      {"[uplink.kafka]\nmode = 'transaction'", `f:2:1: uplink.kafka.mode: "transaction" was removed (write mode = "sequence"`},

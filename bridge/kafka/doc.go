@@ -23,7 +23,7 @@
 // A [Server] reads the requests of a connection one after the other. Its handlers may respond in any order;
 // the responses leave in the order of the requests. A connection with too many pending requests or bytes is
 // not read until some are answered. Sizes and counts in a request are checked before memory is allocated for
-// them: see [Route]. A malformed request ends its connection.
+// them: see [Route] and scanner. A malformed request ends its connection.
 //
 // Nothing in this package retries or works in the background.
 // Calls take a context, and return soon after it ends.

@@ -145,6 +145,10 @@ func TestTopics(t *testing.T) {
 	if got := s.topicOf(p, nil); got != "plant/s/3" {
 		t.Errorf("no key: got topic %q, want plant/s/3", got)
 	}
+	bare.cfg.Space = "%20"
+	if got := bare.topicOf(p, []byte(" a b/c")); got != "%20a%20b/c" {
+		t.Errorf("spaces are replaced: got topic %q, want %%20a%%20b/c", got)
+	}
 	if got := bare.topicOf(p, []byte("$SYS/x")); got != "s/3" {
 		t.Errorf("key $SYS/x without a prefix: got topic %q, want s/3", got)
 	}

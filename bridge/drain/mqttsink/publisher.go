@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -146,6 +147,9 @@ func (l *publisher) classify(f *flight, last int64, failure error) error {
 	suspects := &l.conn.sink.suspects
 	reason, kind, exact := l.interpret(f, failure)
 	if exact {
+		if retry.HungUp(failure) && l.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
+			failure = fmt.Errorf(`a nats-server needs space = "%%20" in [uplink.mqtt]; %w`, failure)
+		}
 		failure = f.describe(failure)
 	}
 	switch {

@@ -47,6 +47,7 @@ type Config struct {
 	TLS      func() *tls.Config // called for each connection; no TLS if it is nil or returns nil
 	Site     string             // part of the ids of records
 	Prefix   string             // of all topics
+	Space    string             // replaces each space in the topic of a record; empty: spaces stay
 	QoS      byte               // 1 or 2
 	Window   int                // messages that may be unacknowledged, up to 65535
 

@@ -14,7 +14,11 @@ const topicLevelsMax = 200 // with more levels Mosquitto closes the connection
 // topicOf returns the topic that a record is published to.
 func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
 	if len(key) > 0 && !strings.HasPrefix(string(key), metadata.StatusStream+"/") { // these topics are for Post
-		if topic := s.cfg.Prefix + string(key); isTopic(topic) {
+		topic := s.cfg.Prefix + string(key)
+		if s.cfg.Space != "" {
+			topic = strings.ReplaceAll(topic, " ", s.cfg.Space)
+		}
+		if isTopic(topic) {
 			return topic
 		}
 	}

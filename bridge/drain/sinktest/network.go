@@ -94,8 +94,6 @@ func (n *crashConn) Read(b []byte) (int, error) {
 
 // Network dials connections that tests can close, and whose answers they can drop.
 type Network struct {
-	Delay time.Duration // in each direction
-
 	mu    sync.Mutex
 	conns []*networkConn
 }
@@ -110,10 +108,7 @@ func (n *Network) Dial(ctx context.Context, network, addr string) (net.Conn, err
 	defer n.mu.Unlock()
 	c := &networkConn{Conn: nc}
 	n.conns = append(n.conns, c)
-	if n.Delay == 0 {
-		return c, nil
-	}
-	return Buffered(c, n.Delay), nil
+	return c, nil
 }
 
 // LoseAnswer drops the next answer on each connection, and closes the connection.
