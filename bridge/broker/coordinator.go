@@ -87,8 +87,12 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 	serveHere := func() { s.cfg.Groups.Serve(ctx, from, req, respond) }
 	coordinator, isOther := s.otherCoordinator()
 	if !isOther || c.isPeer {
-		defer takeSlot(s.checks, c.Holder).Release() // holders take turns, which they would not at the coordinator's mutex
-		serveHere()                                  // it refuses the request if this gateway does not coordinate
+		// Holders take turns, which they would not at the coordinator's mutex. A connection that has given way does not wait
+		// for its turn: the memory of its request is no longer counted.
+		if slot, err := s.checks.Acquire(ctx, c.Holder, 1, nil); err == nil {
+			defer slot.Release()
+			serveHere() // it refuses the request if this gateway does not coordinate
+		}
 		return
 	}
 	if c.forward == nil {

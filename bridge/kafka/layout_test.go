@@ -37,7 +37,8 @@ func messages() (all []message) {
 // check checks the encoding of m. elementsMax is only for requests.
 func check(m message, body []byte, elementsMax int) error {
 	if req, ok := m.(kmsg.Request); ok {
-		return CheckRequest(req, body, elementsMax)
+		_, err := CheckRequest(req, body, elementsMax)
+		return err
 	}
 	return checkResponse(m.(kmsg.Response), body)
 }

@@ -5,8 +5,10 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -87,9 +89,57 @@ func TestUnreadResponses(t *testing.T) {
 		for i := range 50 {
 			began := time.Now()
 			_, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{})
+			synctest.Wait() // connections that were ended have released their memory
 			if used := cfg.Pending.Used(); err != nil || time.Since(began) > time.Second || used > 2*poolBytes {
 				t.Fatalf("client %d: %v after %s, with %d bytes in use", i, err, time.Since(began), used)
 			}
+		}
+	})
+}
+
+// One holder sends small requests with many elements, on many connections at once. Their decoded forms stay within the limit,
+// and another holder gets its answer.
+func TestTinyElements(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const poolBytes, greedyConns, elements = 1 << 20, 50, 2000
+		cfg := ampleLimits
+		cfg.ConnsMax, cfg.Pending = 100, share.NewPool("", poolBytes, time.Hour, nil)
+		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
+			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
+			return nil
+		}
+		var decoded atomic.Int64 // elements of the requests that wait in the handler
+		r := route(kmsg.Produce, func(ctx context.Context, conn *ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
+			n := int64(len(req.(*kmsg.ProduceRequest).Topics))
+			if n == 0 {
+				respond(kmsg.NewPtrProduceResponse())
+			}
+			decoded.Add(n)
+			conn.Go(func() { <-ctx.Done(); decoded.Add(-n) })
+		})
+		r.ElementsMax = elements
+		s := NewServer(cfg)
+		s.Handle(r)
+		ln := serve(t, s)
+		request := kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ProduceRequest{Version: 9, Topics: make([]kmsg.ProduceRequestTopic, elements)}, 1)
+		var conns []net.Conn
+		for range greedyConns { // each gets room for the bytes of its request
+			nc := ln.dial()
+			defer nc.Close()
+			go nc.Write(request[:headLen])
+			synctest.Wait()
+			conns = append(conns, nc)
+		}
+		for _, nc := range conns {
+			go nc.Write(request[headLen:])
+			synctest.Wait()
+			if bytes := decoded.Load() * elementBytes; bytes > 2*poolBytes {
+				t.Fatalf("the decoded requests take %d bytes, want at most %d", bytes, 2*poolBytes)
+			}
+		}
+		began := time.Now()
+		if _, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{}); err != nil || time.Since(began) > time.Second {
+			t.Errorf("another holder: %v after %s", err, time.Since(began))
 		}
 	})
 }

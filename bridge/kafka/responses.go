@@ -52,9 +52,14 @@ func (s *Server) encode(resp kmsg.Response, version int16, pending *share.Use) k
 	}
 	resp.SetVersion(version)
 	r := &encodedResponse{resp, resp.AppendTo(nil)}
-	pending.Resize(pendingOverhead + 2*int64(len(r.bytes)))
-	s.cfg.Pending.Trim()
+	s.resize(pending, 2*int64(len(r.bytes)))
 	return r
+}
+
+// resize sets the memory of a pending request. Far above the limit, connections of the holder with the most end.
+func (s *Server) resize(pending *share.Use, bytes int64) {
+	pending.Resize(pendingOverhead + bytes)
+	s.cfg.Pending.Trim()
 }
 
 // responseQueue passes responses from a connection's handlers to its writer.

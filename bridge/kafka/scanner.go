@@ -20,17 +20,17 @@ const (
 
 var errTruncated = errors.New("truncated")
 
-// CheckRequest returns an error if body is not an encoded request of the type and version of req, or has more than
-// elementsMax array elements and tagged fields together. It does not allocate memory for them.
-func CheckRequest(req kmsg.Request, body []byte, elementsMax int) error {
+// CheckRequest returns the number of array elements and tagged fields in a request. It fails if they are more than
+// elementsMax, or if body is not an encoded request of the type and version of req.
+func CheckRequest(req kmsg.Request, body []byte, elementsMax int) (elements int, err error) {
 	key := kmsg.Key(req.Key())
 	s := scanner{b: body, version: req.GetVersion(), flexible: req.IsFlexible(), elementsMax: elementsMax}
 	s.skipStruct(requestLayouts[key].fields)
 	// librdkafka 2.16 sends three more bytes if it asks for the metadata of all topics. Apache Kafka ignores them.
 	if len(s.b) > 0 && key != kmsg.Metadata {
-		return fmt.Errorf("%d bytes too many", len(s.b))
+		return 0, fmt.Errorf("%d bytes too many", len(s.b))
 	}
-	return s.err
+	return s.elements, s.err
 }
 
 // checkResponse is CheckRequest for responses. Those without a layout pass.

@@ -34,6 +34,8 @@ const (
 	clientIDMax = 255
 	// pendingOverhead is the memory of a pending request besides its bytes and its decoded form.
 	pendingOverhead = 2 << 10
+	// elementBytes is the memory of an element of a decoded request, with its element in the response.
+	elementBytes = 128
 	// apiVersionsBytesMax bounds an ApiVersions request.
 	apiVersionsBytesMax = 1 << 10
 )
@@ -198,7 +200,7 @@ func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err er
 		c.server.limiter.Warn("connection closed: it has stopped in the middle of a request", "peer", c.nc.RemoteAddr(), "client", c.client)
 	}
 	if err == nil {
-		if err = c.serve(route, r, body); err != nil {
+		if err = c.serve(route, r, body); err != nil && !errors.Is(err, net.ErrClosed) {
 			err = fmt.Errorf("%w: %s version %d: %w", ErrProtocol, r.key.Name(), r.version, err)
 		}
 	}
@@ -353,8 +355,15 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 	if s.err != nil {
 		return s.err
 	}
-	if err := CheckRequest(req, s.b, route.ElementsMax); err != nil {
+	elements, err := CheckRequest(req, s.b, route.ElementsMax)
+	if err != nil {
 		return err
+	}
+	if decoded := int64(elements) * elementBytes; r.pending != nil && decoded > 2*int64(len(body)) {
+		c.server.resize(r.pending, decoded)
+		if c.ctx.Err() != nil { // this connection has given way
+			return net.ErrClosed
+		}
 	}
 	if err := req.ReadFrom(s.b); err != nil {
 		return err

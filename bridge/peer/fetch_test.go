@@ -170,7 +170,7 @@ func TestLargestFetchRequest(t *testing.T) {
 	req := encodeFetchRequest(r)
 	req.Version = 12
 	req.ForgottenTopics = slices.Repeat([]kmsg.FetchRequestForgottenTopic{{Partitions: []int32{0}}}, PartitionsMax)
-	if err := kafka.CheckRequest(req, req.AppendTo(nil), fetchElementsMax); err != nil {
+	if _, err := kafka.CheckRequest(req, req.AppendTo(nil), fetchElementsMax); err != nil {
 		t.Error(err)
 	}
 }
@@ -183,13 +183,13 @@ func FuzzRequests(f *testing.F) {
 	f.Add((&kmsg.ProduceRequest{Version: 9, Acks: -1, Topics: []kmsg.ProduceRequestTopic{{Topic: "s", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}}).AppendTo(nil))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		fetch := &kmsg.FetchRequest{Version: 12}
-		if kafka.CheckRequest(fetch, body, fetchElementsMax) == nil && fetch.ReadFrom(body) == nil {
+		if _, err := kafka.CheckRequest(fetch, body, fetchElementsMax); err == nil && fetch.ReadFrom(body) == nil {
 			if r := decodeFetchRequest(fetch); r.MaxWait < 0 || r.MaxWait > FetchWaitMax || r.MaxBytes < 0 || r.MaxBytes > FetchBytesMax || len(r.Partitions) > fetchElementsMax {
 				t.Errorf("got %+v, want a request within the limits", r)
 			}
 		}
 		produce := &kmsg.ProduceRequest{Version: 9}
-		if kafka.CheckRequest(produce, body, produceElementsMax) == nil && produce.ReadFrom(body) == nil {
+		if _, err := kafka.CheckRequest(produce, body, produceElementsMax); err == nil && produce.ReadFrom(body) == nil {
 			answers := 0
 			pending, batches := newPendingProduce(produce, func(kmsg.Response) { answers++ })
 			for _, a := range batches {

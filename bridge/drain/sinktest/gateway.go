@@ -8,11 +8,9 @@ import (
 	"os"
 	"slices"
 	"testing"
-	"time"
 
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
-	"cistern/gossip/metadata"
 )
 
 // epoch is the leader epoch of all records.
@@ -22,9 +20,6 @@ const epoch = 1
 type Setup struct {
 	State      *State
 	Quarantine *Quarantine
-	Order      drain.Order
-	Now        func() time.Time
-	OnCursor   func(drain.Status) // called after each move of a cursor, one call at a time for each partition
 }
 
 // Gateway is one running drainer.
@@ -54,10 +49,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	if g.State == nil {
 		g.State = NewState()
 	}
-	c := drain.Config{Sink: sink, State: g.State, Quarantine: g.Quarantine, Order: s.Order, Logger: Logger(), Now: s.Now}
-	if s.OnCursor != nil {
-		c.OnCursor = func(metadata.PartitionID, int64) { s.OnCursor(g.Drainer.Status()) }
-	}
+	c := drain.Config{Sink: sink, State: g.State, Quarantine: g.Quarantine, Logger: Logger()}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
 		if err := g.Drainer.Add(l, drain.Term{Epoch: epoch}); err != nil {
