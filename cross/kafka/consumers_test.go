@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-
 	"cistern/cross/rig"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"

@@ -2,7 +2,7 @@
 // them with Java 17 or newer, on loopback. Maven downloads Kafka.
 //
 // The tests use [Version] or the version in KAFKA_VERSION. Version 3.9 is the default because it
-// still has the oldest versions of the protocol, and transactions without KIP-890. make
+// still has the oldest versions of the protocol. make
 // test-kafka-all runs the tests with an older and a newer version, too.
 //
 // Tests with the build tag "kafka" run for every change (make test-kafka), those that also have the
