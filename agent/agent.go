@@ -52,6 +52,7 @@ type Agent struct {
 	received  rateMeter // of messages from devices and external brokers
 	routing   routing
 	today     func() time.Time // the time for the uplink's daily limit; nil: time.Now
+	clocks    segstore.Clock   // of the stores; zero except in tests
 
 	// The parts, in the order in which open makes them.
 	store        *segstore.Store

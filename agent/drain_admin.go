@@ -208,6 +208,9 @@ var errElsewhere = errors.New("another gateway drains the partition")
 
 // SkipDrain implements status.DrainAdmin.
 func (a *Agent) SkipDrain(ctx context.Context, o status.SkipOrder) (status.SkipAnswer, error) {
+	if o.Stream == metadata.QuarantineStream {
+		return a.skipQuarantined(&o)
+	}
 	p := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
 	if o.Partition < 0 {
 		return status.SkipAnswer{}, fmt.Errorf("no such partition: %d", o.Partition)

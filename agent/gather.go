@@ -60,7 +60,7 @@ func (a *Agent) Status() *status.Document {
 }
 
 func (a *Agent) storageStatus() status.Storage {
-	s := status.Storage{Stats: a.store.Stats(), Lost: a.store.Losses()}
+	s := status.Storage{Stats: a.store.Stats(), Lost: append(a.store.Losses(), a.quarantine.losses()...)}
 	s.DailyWriteBudget, s.WriteBudgetWhy = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	s.WriteAllowance, s.WaitsForBudget = a.budget.Status()
 	s.FreeBytes, _ = vfs.OS.Free(a.config.Gateway.Data) // 0 if it is not known

@@ -24,6 +24,7 @@ import (
 	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
+	"cistern/segstore/vfs"
 )
 
 // ErrInUse is the error if another agent uses the data folder.
@@ -41,7 +42,7 @@ func (a *Agent) open() error {
 
 func (a *Agent) storeConfig() segstore.Config {
 	c := &a.config.Storage
-	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: c.SegmentBytes, Logger: a.log}
+	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: c.SegmentBytes, Logger: a.log, FS: vfs.OS, Clock: a.clocks}
 }
 
 func (a *Agent) openStore() error {

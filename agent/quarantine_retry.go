@@ -1,86 +1,61 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
+	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/batch"
 )
 
-// `cistern drain retry` sends quarantined records again. The drain reads each file as the log of a separate
-// partition, with a cursor in the store's state. A file with a cursor is being sent, also after a restart. The files
-// of a partition are sent one at a time, the oldest first.
+// `cistern drain retry` sets the quarantined records of a partition aside. The drain sends them like any log that was set
+// aside, also after a restart. Records that are refused again begin the partition's next set.
 //
-//	order     cursor saved ─▶ sent ─▶ cursor at the end ─▶ file deleted ─▶ cursor deleted
-//	refused   the record is added to a log behind the file, and the cursor moves past it
-//
-// After a crash at any point each record is in one place. The only exception is a record that was just refused: see
-// removeDuplicates.
+//	set aside ─▶ cursor saved ─▶ sent ─▶ cursor at the end ─▶ set deleted ─▶ cursor deleted
 
-// sentAs returns the partition of a file in the drain. It is the same for copies of a card.
-func (f *quarantineFile) sentAs() metadata.PartitionID {
-	return metadata.PartitionID{Stream: fmt.Sprintf("%s%013x.%s", metadata.RetryPrefix, f.identity(), f.partition.Stream), Partition: f.partition.Partition}
+// retryLog has the records of a set that is sent again, under a name that has their origin.
+type retryLog struct {
+	*segstore.Log
+	id metadata.PartitionID
 }
 
-// identity returns a number that is unique for the file's records.
-func (f *quarantineFile) identity() int64 {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d", f.name(), f.first.offset, f.first.crc))
-	return 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
+// Partition returns the log's partition in the drain.
+func (l retryLog) Partition() metadata.PartitionID { return l.id }
+
+// retryLog returns the log for the drain. Its name is never used again, so a cursor that a crash has left does no harm.
+func (q *quarantine) retryLog(s *refusedSet) retryLog {
+	number, _, _ := strings.Cut(strings.TrimPrefix(s.name, metadata.ForeignPrefix), ".")
+	name := fmt.Sprintf("%s%x-%s.%s", metadata.RetryPrefix, q.store.ID(), number, s.origin.Stream)
+	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
 }
 
-// isSent reports whether a file is being sent again.
-func (q *quarantine) isSent(f *quarantineFile) bool {
-	return q.state != nil && len(q.state.Get(drain.StateKey(f.sentAs()))) > 0
-}
-
-// startRetry starts to send the files of a partition again, and returns the number of records. to is the target of the
-// live flow. If files of the partition are being sent already, startRetry changes nothing.
-func (q *quarantine) startRetry(p metadata.PartitionID, to drain.Target) (records int64, err error) {
+// startRetry starts to send the records of a partition again, and returns their number. If a retry of the partition is
+// under way, startRetry changes nothing.
+func (q *quarantine) startRetry(p metadata.PartitionID) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	files := slices.DeleteFunc(q.of(p), func(f *quarantineFile) bool { return !q.canBeSent(f) })
-	for _, f := range files {
-		if q.isSent(f) {
-			records += f.records
+	for _, s := range q.sets() {
+		if s.isSent && s.origin == p && s.count() > 0 {
+			return s.count(), nil
 		}
 	}
-	if records > 0 {
-		return records, nil
+	s := findSet(q.store, setName(p, false))
+	if s == nil || s.count() == 0 {
+		return 0, nil
 	}
-	for _, f := range files {
-		f.isOpen = false
-		c := drain.NewCursor(0)
-		c.Target, c.LogEpoch, c.Seed, c.Producer = to, drain.EpochForeign, f.identity(), f.identity()
-		if err := q.state.PutSync(drain.StateKey(f.sentAs()), drain.EncodeCursor(c)); err != nil {
-			return records, err
-		}
-		records += f.records
-	}
-	return records, nil
-}
-
-// canBeSent reports whether a file has records, and is not damaged.
-func (q *quarantine) canBeSent(f *quarantineFile) bool {
-	if f.records == 0 || !f.isSingle() {
-		return f.records > 0
-	}
-	b, err := q.batchAt(f, 0)
-	if err == nil {
-		_, err = batch.Verify(b)
-	}
-	return err == nil
+	records = s.count()
+	_, err = q.store.SetAside(s.name)
+	return records, err
 }
 
 // wake has retryQuarantined call advanceRetries now.
@@ -96,9 +71,7 @@ func (a *Agent) retryQuarantined(ctx context.Context) error {
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
 	for {
-		if err := a.advanceRetries(); err != nil {
-			a.log.Warn("quarantined records can't be sent again now", "error", err)
-		}
+		a.advanceRetries()
 		select {
 		case <-ctx.Done():
 			return nil
@@ -108,258 +81,67 @@ func (a *Agent) retryQuarantined(ctx context.Context) error {
 	}
 }
 
-// advanceRetries adds the next file of each partition to the drain, and deletes files whose records are at the
-// centre. The files of a paused partition wait.
-func (a *Agent) advanceRetries() error {
-	due, gone, err := a.quarantine.due()
-	for _, id := range gone { // an operator has moved the file away; the cursor stays, in case the operator moves it back
-		<-a.drain.Remove(id)
-	}
-	for _, f := range due {
-		if drain.IsPaused(a.drainState().Get(drain.StateKey(f.partition))) { // perhaps at another gateway
-			<-a.drain.Remove(f.sentAs())
-			a.quarantine.forget(f.sentAs())
+// advanceRetries calls advanceRetry for each set that is sent again.
+func (a *Agent) advanceRetries() {
+	for _, s := range a.quarantine.currentSets() {
+		if !s.isSent {
 			continue
 		}
-		err = errors.Join(err, a.advance(f))
+		if err := a.advanceRetry(s); err != nil {
+			a.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
+		}
 	}
-	return err
 }
 
-// advance adds a file to the drain, or deletes the file if all of its records are at the centre.
-func (a *Agent) advance(f *quarantineFile) error {
-	id := f.sentAs()
-	log, err := a.quarantine.openRetry(f)
-	if err != nil {
-		return err
+// advanceRetry adds a set to the drain, or deletes it if all of its records are sent. The set of a paused partition waits.
+func (a *Agent) advanceRetry(s *refusedSet) error {
+	q, state := a.quarantine, a.store.State()
+	log := q.retryLog(s)
+	key := drain.StateKey(log.id)
+	if drain.IsPaused(a.drainState().Get(drain.StateKey(s.origin))) { // perhaps at another gateway
+		<-a.drain.Remove(log.id)
+		return nil
 	}
-	if !a.drainsHere(id) {
-		if err := a.drain.Add(log, drain.Term{Epoch: drain.EpochForeign}); err != nil {
+	if state.Get(key) == nil {
+		if err := state.PutSync(key, a.retryCursor(s, log.id)); err != nil {
 			return err
 		}
 	}
-	if at, _ := a.drain.Cursor(id); at < log.end {
+	if !a.drainsHere(log.id) {
+		if err := a.addDrain(log, drain.Term{Epoch: drain.EpochForeign}); err != nil {
+			return err
+		}
+	}
+	at, _ := a.drain.Cursor(log.id)
+	log.SetCursor(at)
+	if max(at, log.StartOffset()) < log.EndOffset() {
 		return nil
 	}
-	<-a.drain.Remove(id)
-	if err := a.quarantine.remove(f); err != nil {
+	<-a.drain.Remove(log.id)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if err := q.remove(s); err != nil {
 		return err
 	}
-	a.quarantine.wake() // for the partition's next file
-	a.log.Info("quarantined records were sent again", "partition", f.partition, "records", f.records, "file", f.name()+batchSuffix)
-	return nil
-}
-
-// due returns the next file to send of each partition. gone are the partitions in the drain whose files an operator
-// has moved away.
-func (q *quarantine) due() (due []*quarantineFile, gone []metadata.PartitionID, err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	err = q.refresh()
-	first := map[metadata.PartitionID]*quarantineFile{}
-	isPresent := map[metadata.PartitionID]bool{}
-	for _, f := range q.files {
-		if f.records == 0 || !q.isSent(f) {
-			continue
-		}
-		isPresent[f.sentAs()] = true
-		if other := first[f.partition]; other == nil || f.compare(&other.quarantineName) < 0 {
-			first[f.partition] = f
-		}
-	}
-	for _, f := range first {
-		due = append(due, f)
-	}
-	for id := range q.sent {
-		if !isPresent[id] {
-			gone = append(gone, id)
-			delete(q.sent, id)
-		}
-	}
-	return due, gone, err
-}
-
-// openRetry returns the log of a file for the drain.
-func (q *quarantine) openRetry(f *quarantineFile) (*quarantineLog, error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if l := q.sent[f.sentAs()]; l != nil {
-		return l, nil
-	}
-	l, err := q.openLog(f)
-	if err != nil {
-		return nil, err
-	}
-	at, err := drain.DrainedOffset(q.state.Get(drain.StateKey(l.id)), l)
-	if err != nil {
-		return nil, err
-	}
-	behind := func(o *quarantineFile) bool { return o.major == f.major && o.minor > f.minor }
-	if err := q.removeDuplicates(f.partition, behind, func(r *batch.Record) (bool, error) { return l.has(r, at) }); err != nil {
-		return nil, err
-	}
-	q.sent[l.id] = l
-	return l, nil
-}
-
-// forget closes the log of a file that is not sent now. id is its partition in the drain.
-func (q *quarantine) forget(id metadata.PartitionID) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	delete(q.sent, id)
-}
-
-// remove deletes a file that was sent, and then the drain's cursor.
-func (q *quarantine) remove(f *quarantineFile) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if err := q.delete(f); err != nil {
-		return err
-	}
-	key := drain.StateKey(f.sentAs())
-	delete(q.sent, f.sentAs())
-	_, err := q.state.Drop(key, func(other string) bool { return other == key })
+	a.log.Info("quarantined records were sent again", "partition", s.origin, "records", log.EndOffset())
+	_, err := state.Drop(key, func(other string) bool { return other == key })
 	return err
 }
 
-// delete deletes a batch file and its .json file. If there are bytes behind the last whole batch, it renames the batch
-// file instead: they may be records that flash has damaged.
-func (q *quarantine) delete(f *quarantineFile) error {
-	name := f.name()
-	err := q.fs.Remove(q.path(name + reasonSuffix))
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		if q.sizes[name+batchSuffix] > f.bytes {
-			err = q.fs.Rename(q.path(name+batchSuffix), q.path(name+".rest"))
-			q.log.Error("the end of a file with quarantined records can't be read", "file", q.path(name+".rest"), "position", f.bytes)
-		} else {
-			err = q.fs.Remove(q.path(name + batchSuffix))
-		}
+// retryCursor returns the first cursor of a set, with the target of the partition's live flow. Copies of a card get the same
+// producer id only if they have the same records.
+func (a *Agent) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
+	c := drain.NewCursor(0)
+	c.LogEpoch = drain.EpochForeign
+	if _, n := s.lastNote(); n != nil {
+		sum := sha256.Sum256(fmt.Append(nil, id, n.Next, n.CRC, n.Last.UnixNano()))
+		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
+		c.Producer = c.Seed
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	if live, err := drain.DecodeCursor(a.drainState().Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
+		c.Target = live.Target
 	}
-	for _, suffix := range []string{reasonSuffix, batchSuffix} {
-		delete(q.sizes, name+suffix)
-	}
-	delete(q.files, name)
-	return q.fs.SyncDir(q.folder)
-}
-
-// restore sets the original partition of refused records. If they were sent again, it also sets their original
-// offsets, and returns their file. The caller holds q.mu.
-func (q *quarantine) restore(p *drain.Poison) (*quarantineFile, error) {
-	id := p.Partition
-	p.Partition.Stream, p.Batch = metadata.Origin(id.Stream), slices.Clone(p.Batch)
-	if !metadata.IsRetry(id.Stream) {
-		return nil, nil
-	}
-	l := q.sent[id]
-	if l == nil {
-		return nil, fmt.Errorf("the file that %s was sent from is gone", id)
-	}
-	first, epoch, err := l.origin(p.FirstOffset)
-	if err != nil {
-		return nil, err
-	}
-	p.FirstOffset, p.LastOffset = first, first+p.LastOffset-p.FirstOffset
-	if len(p.Batch) >= batch.HeaderLen {
-		batch.Stamp(p.Batch, first, epoch)
-	}
-	return l.file, nil
-}
-
-// removeDuplicates removes quarantined batches that the drain will send again. There are some if power failed after they
-// were added, and before the drain's cursor moved past them. willSend reports whether the drain still has to send a record.
-// The caller holds q.mu.
-func (q *quarantine) removeDuplicates(p metadata.PartitionID, from func(f *quarantineFile) bool, willSend func(r *batch.Record) (bool, error)) error {
-	for _, f := range q.of(p) {
-		if f.isSingle() || f.isOpen || !from(f) {
-			continue
-		}
-		for _, m := range f.newest {
-			b, err := q.batchAt(f, m.at)
-			if err != nil {
-				return err
-			}
-			isDuplicate, err := willSend(firstRecord(b))
-			if err != nil {
-				return err
-			}
-			if !isDuplicate {
-				continue
-			}
-			if err := q.markRemoved(f, m); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func firstRecord(b []byte) *batch.Record {
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
-		if err == nil {
-			return &r
-		}
-	}
-	return &batch.Record{Offset: -1}
-}
-
-// In a control batch this bit of the header's attributes is set. Such a batch has no records.
-const (
-	attributesAt = 22 // the attributes' low byte
-	controlBit   = 1 << 5
-)
-
-// markRemoved removes a batch from a log by marking it as a control batch.
-func (q *quarantine) markRemoved(f *quarantineFile, m batchMark) error {
-	name := f.name() + batchSuffix
-	b, err := q.batchAt(f, m.at)
-	if err != nil {
-		return err
-	}
-	size := q.sizes[name]
-	if err := q.grow(name, m.at+attributesAt, []byte{b[attributesAt] | controlBit}); err != nil {
-		return err
-	}
-	q.sizes[name] = size
-	updated := &quarantineFile{quarantineName: f.quarantineName}
-	if err := q.read(updated); err != nil {
-		return err
-	}
-	q.files[f.name()] = updated
-	if updated.records == 0 {
-		return q.delete(updated)
-	}
-	return nil
-}
-
-// removeDuplicatesOf removes quarantined batches of log that the drain will send again. It is called before that drain
-// begins.
-func (a *Agent) removeDuplicatesOf(log *segstore.Log) error {
-	p := log.Partition()
-	a.quarantine.mu.Lock()
-	defer a.quarantine.mu.Unlock()
-	var d *drain.Drainer
-	return a.quarantine.removeDuplicates(metadata.PartitionID{Stream: metadata.Origin(p.Stream), Partition: p.Partition}, func(f *quarantineFile) bool { return true },
-		func(r *batch.Record) (bool, error) {
-			if d == nil {
-				var err error
-				if d, err = storedDrainer(log, a.drainState(), drain.Term{Epoch: drain.EpochStored}); err != nil {
-					return false, err
-				}
-			}
-			left, err := d.Undrained(p, r.Offset+1)
-			if err != nil || !slices.ContainsFunc(left, func(l drain.Range) bool { return l.From <= r.Offset && r.Offset < l.To }) {
-				return false, err
-			}
-			b, err := log.Read(r.Offset, nil, 0)
-			if err != nil {
-				return false, nil // the drain can't read the record either
-			}
-			one, _, err := batch.Next(b)
-			return err == nil && hasRecord(one, r), nil
-		})
+	return drain.EncodeCursor(c)
 }
 
 // RetryDrain implements status.DrainAdmin. On a site it asks the other gateways with quarantined records, too.
@@ -388,6 +170,9 @@ func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer sta
 
 // retryHere sends the records in this gateway's quarantine again.
 func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err error) {
+	if o.Stream == metadata.QuarantineStream {
+		o.Stream = ""
+	}
 	here := a.quarantine.partitions()
 	for p := range here {
 		if o.Stream != "" && o.Stream != p.Stream || o.Partition != status.AllPartitions && o.Partition != p.Partition {
@@ -399,7 +184,7 @@ func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err e
 		return answer, err
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
-		records, failed := a.quarantine.startRetry(p, a.liveTarget(p))
+		records, failed := a.quarantine.startRetry(p)
 		if failed != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
 			continue
@@ -412,55 +197,17 @@ func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err e
 	return answer, err
 }
 
-// liveTarget returns the target of a partition's live flow.
-func (a *Agent) liveTarget(p metadata.PartitionID) drain.Target {
-	c, err := drain.DecodeCursor(a.drainState().Get(drain.StateKey(p)))
-	if err != nil {
-		return drain.Target{} // it was never drained
+// skipQuarantined is SkipDrain for metadata.QuarantineStream. It deletes all records, so their number stands for the offset.
+func (a *Agent) skipQuarantined(o *status.SkipOrder) (status.SkipAnswer, error) {
+	if o.To == status.SkipToEnd {
+		o.To = math.MaxInt64
 	}
-	return c.Target
-}
-
-// describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
-func (a *Agent) describeQuarantine(d *status.Document) {
-	if d.Quarantine = a.quarantine.status(); d.Quarantine == nil {
-		return
+	records, err := a.quarantine.discard(o.To, o.Try)
+	if err == nil && !o.Try && a.drain != nil {
+		a.drain.RetryNow() // partitions may wait for room
 	}
-	here := a.quarantine.partitions()
-	for i := range d.Streams {
-		s := &d.Streams[i]
-		for k := range s.Partitions {
-			if p := &s.Partitions[k]; s.Origin == "" {
-				p.InQuarantine = here[metadata.PartitionID{Stream: s.Name, Partition: p.Partition}]
-				s.InQuarantine += p.InQuarantine
-			}
-		}
+	if records > 0 && !o.Try {
+		a.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", o.Why)
 	}
-	if a.drain != nil {
-		d.Quarantine.Retries = a.quarantine.retries(a.drain.Status().Partitions)
-	}
-}
-
-// retries returns the number of records that are still to be sent again, and their state. running are the drain's
-// partitions.
-func (q *quarantine) retries(running []drain.PartitionStatus) (all []status.Retry) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	left := map[metadata.PartitionID]int64{}
-	for _, f := range q.files {
-		if f.records > 0 && q.isSent(f) {
-			left[f.partition] += f.records
-		}
-	}
-	for p, records := range left {
-		r := status.Retry{Partition: p.String(), Records: records, State: drain.StateWaiting}
-		for _, s := range running {
-			if metadata.IsRetry(s.Partition.Stream) && metadata.Origin(s.Partition.Stream) == p.Stream && s.Partition.Partition == p.Partition {
-				r.Records, r.State, r.Error = records-s.Cursor, s.State, s.Reason
-			}
-		}
-		all = append(all, r)
-	}
-	slices.SortFunc(all, func(a, b status.Retry) int { return cmp.Compare(a.Partition, b.Partition) })
-	return all
+	return status.SkipAnswer{Next: records, Records: records}, err
 }

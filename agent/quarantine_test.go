@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -9,10 +9,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -42,157 +45,99 @@ func refusedRecord(t *testing.T, offset int64, bytes int) drain.Poison {
 	return p
 }
 
-// A damaged batch has its own files.
-func TestQuarantineOfDamagedBatch(t *testing.T) {
-	data := t.TempDir()
-	q, err := openQuarantine(data, slog.New(slog.DiscardHandler))
+// quarantineOn opens a quarantine until the end of the test.
+func quarantineOn(t *testing.T, card vfs.FS, data string, segmentBytes int64) *quarantine {
+	q := openQuarantine(segstore.Config{Dir: data, FS: card, SegmentBytes: segmentBytes, Logger: slog.New(slog.DiscardHandler),
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}})
+	t.Cleanup(func() { q.close() })
+	return q
+}
+
+// quarantined returns the records that a tail shows, as "key: origin and reason".
+func quarantined(t *testing.T, from *quarantine) (lines []string) {
+	t.Helper()
+	q := status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Beginning: true}
+	err := (&Agent{quarantine: from}).Tail(t.Context(), q, func(r *status.TailRecord) error {
+		lines = append(lines, r.Key+": "+r.RefusedReason())
+		return nil
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // the drain may add a batch again after a crash
-		if err := q.Add(damagedBatch(10, 12, 500)); err != nil {
+	return lines
+}
+
+func (q *quarantine) mustAdd(t *testing.T, all ...drain.Poison) {
+	t.Helper()
+	for _, p := range all {
+		if err := q.Add(p); err != nil {
 			t.Fatal(err)
 		}
 	}
-	folder := filepath.Join(data, "quarantine")
-	if b, err := os.ReadFile(filepath.Join(folder, "mqtt-3-10-12.batch")); err != nil || len(b) != 500 {
-		t.Errorf("batch file: got %d bytes, %v; want 500", len(b), err)
-	}
-	var v refusalReason
-	b, err := os.ReadFile(filepath.Join(folder, "mqtt-3-10-12.json"))
-	if err != nil || json.Unmarshal(b, &v) != nil || v.FirstOffset != 10 || v.Reason != "MESSAGE_TOO_LARGE" {
-		t.Errorf("reason file: got %s, %v; want first offset 10, MESSAGE_TOO_LARGE", b, err)
-	}
-	entries, err := os.ReadDir(folder)
-	if err != nil || len(entries) != 2 {
-		t.Errorf("got files %v, %v; want 2", entries, err)
-	}
 }
 
-func TestQuarantineIsBounded(t *testing.T) {
-	data := t.TempDir()
-	folder := filepath.Join(data, "quarantine")
-	if err := os.MkdirAll(folder, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	old := filepath.Join(folder, "mqtt-3-0-9.batch")
-	if err := os.WriteFile(old, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Truncate(old, quarantineBytesMax-400); err != nil { // sparse
-		t.Fatal(err)
-	}
-	q, err := openQuarantine(data, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := q.Add(damagedBatch(10, 12, 500)); err == nil || !strings.Contains(err.Error(), "64M is the limit") {
-		t.Errorf("got %v, want an error with the limit", err)
-	}
-	entries, err := os.ReadDir(folder)
-	if err != nil || len(entries) != 1 {
-		t.Errorf("got files %v, %v; want only the old one", entries, err)
-	}
-}
-
-// TestQuarantineLimit: the size limit applies to the current files, after an operator has moved or deleted some.
+// A full quarantine takes no more records, except those that a retry brings back. It has room when they were deleted.
 func TestQuarantineLimit(t *testing.T) {
-	for name, add := range map[string]func(offset int64) drain.Poison{
-		"damaged batches": func(offset int64) drain.Poison { return damagedBatch(offset, offset, 1<<20) },
-		"records":         func(offset int64) drain.Poison { return refusedRecord(t, offset, 900_000) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			data := t.TempDir()
-			q, err := openQuarantine(data, slog.New(slog.DiscardHandler))
-			if err != nil {
-				t.Fatal(err)
-			}
-			offset := int64(0)
-			fill := func(least, most int) { // adds batches until the quarantine is full
-				t.Helper()
-				n := -1
-				for err = nil; err == nil; n++ {
-					offset++
-					err = q.Add(add(offset))
-				}
-				if n < least || n > most || !strings.Contains(err.Error(), "cistern drain retry") {
-					t.Fatalf("got %d batches before the limit, want %d to %d; error: %v", n, least, most, err)
-				}
-			}
-			fill(60, 80)
-			folder, elsewhere := filepath.Join(data, "quarantine"), filepath.Join(data, "elsewhere")
-			move := func(from, to string) {
-				t.Helper()
-				if err := os.Rename(from, to); err != nil {
-					t.Fatal(err)
-				}
-			}
-			move(folder, elsewhere)
-			fill(60, 80)
-			entries, err := os.ReadDir(folder)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, e := range entries[:len(entries)/2] {
-				if err := os.Remove(filepath.Join(folder, e.Name())); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if name == "damaged batches" {
-				fill(25, 45)
-			}
-			move(folder, elsewhere+"-2")
-			move(elsewhere, folder)
-			fill(0, 0)
-		})
+	q := quarantineOn(t, vfs.OS, t.TempDir(), 0)
+	added := int64(-1)
+	var err error
+	for ; err == nil; added++ {
+		err = q.Add(refusedRecord(t, added+1, 900_000))
 	}
+	if added != quarantineBytesMax/900_100 || !strings.Contains(err.Error(), "cistern drain retry") {
+		t.Fatalf("got %d records before the limit, and %v", added, err)
+	}
+	again := refusedRecord(t, 0, 900_000)
+	again.Partition.Stream = metadata.RetryPrefix + "0.mqtt"
+	q.mustAdd(t, again)
+	if n, err := q.discard(added, false); n != 0 || err == nil {
+		t.Errorf("deleting more records than were shown: got %d, %v; want an error", n, err)
+	}
+	if n, err := q.discard(added+1, false); n != added+1 || err != nil || q.status(nil) != nil {
+		t.Errorf("got %d deleted records, %v, and the status %+v; want %d and none", n, err, q.status(nil), added+1)
+	}
+	q.mustAdd(t, refusedRecord(t, added, 900_000))
 }
 
 // TestQuarantinePowerCuts: power fails at any point, and the drain adds its last batch again. Then the quarantine has all
-// batches once and in order.
+// batches once and in order, each with its reason.
 func TestQuarantinePowerCuts(t *testing.T) {
+	reasonOf := func(offset int64) string { return []string{"MESSAGE_TOO_LARGE", "INVALID_RECORD"}[offset/3%2] }
+	var want []string
+	for offset := range int64(12) {
+		want = append(want, fmt.Sprintf("device-%d: mqtt/3: %s: the topic takes 1000 bytes", offset, reasonOf(offset)))
+	}
 	cuts := 0
 	for cut, ended := int64(0), false; !ended; cut++ {
 		for seed, unsynced := range []vfstest.Outcome{vfstest.Lost, vfstest.Kept, vfstest.Mixed, vfstest.Noisy} {
 			card := vfstest.NewPowerCut()
-			q := quarantineOn(t, card)
+			q := quarantineOn(t, card, ".", segstore.SegmentBytesMin)
 			card.CutAfter(cut)
 			offset := int64(0)
 			add := func() error {
-				p := refusedRecord(t, offset, 50)
-				p.Reason = []string{"MESSAGE_TOO_LARGE", "INVALID_RECORD"}[offset/3%2]
+				p := refusedRecord(t, offset, 12_000) // some notes are in another segment than their batch
+				p.Reason = reasonOf(offset)
 				return q.Add(p)
 			}
 			for offset < 9 && add() == nil {
 				offset++
 			}
 			ended = offset == 9
-			q = quarantineOn(t, card.Crash(uint64(seed), vfstest.Tear{Sector: 512, Unsynced: unsynced}))
+			rest := card.Crash(uint64(seed), vfstest.Tear{Sector: 512, Unsynced: unsynced})
+			q.close()
+			q = quarantineOn(t, rest, ".", segstore.SegmentBytesMin)
 			for ; offset < 12; offset++ {
 				if err := add(); err != nil {
 					t.Fatalf("cut after %d (%s): %v", cut, card.CutAt(), err)
 				}
 			}
-			var got []int64
-			for _, f := range q.of(damagedBatch(0, 0, 0).Partition) {
-				log, err := q.openLog(f)
-				if err != nil {
-					t.Fatal(err)
-				}
-				err = log.each(0, func(_ logEntry, h *batch.Header, _ batchReader) error {
-					got = append(got, h.BaseOffset)
-					return nil
-				})
-				if err != nil {
-					t.Fatal(err)
-				}
+			if got := quarantined(t, q); !slices.Equal(got, want) {
+				t.Fatalf("cut after %d (%s), %v: got records %q, want %q", cut, card.CutAt(), unsynced, got, want)
 			}
-			if want := []int64{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11}; !slices.Equal(got, want) {
-				t.Errorf("cut after %d (%s), %v: got records %v, want %v", cut, card.CutAt(), unsynced, got, want)
+			if s := q.status(nil); s.Records != 12 || s.Key != "device-11" || len(s.Reasons) != 2 || s.Reasons[0].Records != 6 || s.Reasons[1].Records != 6 {
+				t.Fatalf("cut after %d (%s): got status %+v, want 12 records", cut, card.CutAt(), s)
 			}
-			if s := q.status(); s.Records != 12 || s.Key != "device-11" || len(s.Reasons) != 2 {
-				t.Errorf("cut after %d (%s): got status %+v, want 12 records", cut, card.CutAt(), s)
-			}
+			q.close()
 			cuts++
 		}
 	}
@@ -201,88 +146,76 @@ func TestQuarantinePowerCuts(t *testing.T) {
 	}
 }
 
-func quarantineOn(t *testing.T, card vfs.FS) *quarantine {
-	t.Helper()
-	q := newQuarantine(card, "quarantine", slog.New(slog.DiscardHandler))
-	if err := q.refresh(); err != nil {
-		t.Fatal(err)
-	}
-	return q
-}
-
-// TestQuarantineStatus: the status has the quarantined records, also after a restart, until an operator moves the files away.
+// TestQuarantineStatus: the status has the quarantined records, also after a restart. Those of a log that was set aside count
+// for their first stream. Damaged batches count, and are not sent again.
 func TestQuarantineStatus(t *testing.T) {
 	data := t.TempDir()
-	log := slog.New(slog.DiscardHandler)
-	q, err := openQuarantine(data, log)
-	if err != nil || q.status() != nil {
-		t.Fatalf("new quarantine: got status %+v, %v; want none", q.status(), err)
+	q := quarantineOn(t, vfs.OS, data, 0)
+	if names, _ := os.ReadDir(data); len(names) > 0 || q.status(nil) != nil {
+		t.Fatalf("new quarantine: got status %+v and files %v; want none", q.status(nil), names)
 	}
-	first, second := damagedBatch(10, 12, 500), damagedBatch(20, 20, 500)
-	second.Partition.Stream = "line-2"
-	for _, p := range []drain.Poison{first, second} {
-		if err := q.Add(p); err != nil {
-			t.Fatal(err)
+	damaged, aside, other := damagedBatch(10, 12, metadata.LargeBatchBytesMax), refusedRecord(t, 20, 500), refusedRecord(t, 20, 500)
+	aside.Partition.Stream, other.Partition.Stream = metadata.ForeignPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.StreamNameMax)
+	q.mustAdd(t, damaged, damaged, aside, other, aside) // the drain may add a batch again
+	for range 2 {
+		s := q.status(nil)
+		if s == nil || s.Records != 5 || s.Streams["mqtt"] != 4 || s.Streams[other.Partition.Stream] != 1 || s.Reason != damaged.Detail {
+			t.Errorf("got status %+v, want 5 records", s)
+		}
+		q.close()
+		q = quarantineOn(t, vfs.OS, data, 0)
+	}
+	for _, p := range []drain.Poison{damaged, damaged, other} {
+		if n, err := q.startRetry(p.Partition); n != 1 || err != nil {
+			t.Errorf("retry of %s: got %d records, %v; want 1", p.Partition, n, err)
 		}
 	}
-	folder := filepath.Join(data, "quarantine")
-	check := func(q *quarantine) {
-		t.Helper()
-		s := q.status()
-		if s == nil || s.Records != 4 || s.Streams["mqtt"] != 3 || s.Streams["line-2"] != 1 || s.Reason != first.Detail || s.Folder != folder {
-			t.Errorf("got status %+v, want 4 records", s)
-		}
-	}
-	check(q)
-	if q, err = openQuarantine(data, log); err != nil {
-		t.Fatal(err)
-	}
-	check(q)
-	if err := os.Rename(folder, folder+".done"); err != nil {
-		t.Fatal(err)
-	}
-	if s := q.status(); s != nil {
-		t.Errorf("status after the files were moved away: got %+v, want none", s)
-	}
-	if err := q.Add(first); err != nil {
-		t.Error(err)
+	if s := q.status(nil); s.Records != 5 || len(s.Retries) != 2 {
+		t.Errorf("got status %+v, want 5 records and 2 retries", s)
 	}
 }
 
-// TestQuarantineOfFormerVersions: files of former versions have one batch each. They can be sent again unless the batch is
-// damaged.
-func TestQuarantineOfFormerVersions(t *testing.T) {
-	data := t.TempDir()
-	folder := filepath.Join(data, "quarantine")
-	if err := os.MkdirAll(folder, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	whole := refusedRecord(t, 100, 50)
-	for name, content := range map[string][]byte{
-		"mqtt-3-100-100.batch": whole.Batch, "mqtt-3-100-100.json": []byte("{\n  \"reason\": \"MESSAGE_TOO_LARGE\",\n  \"detail\": \"too large\"\n}\n"),
-		"mqtt-3-200-219.batch": make([]byte, 500),
-	} {
-		if err := os.WriteFile(filepath.Join(folder, name), content, 0o600); err != nil {
+// A quarantine that can't be opened, and files of a former version, are named in the warning. The gateway runs.
+func TestQuarantineProblems(t *testing.T) {
+	for file, want := range map[string]string{"quarantine/mqtt-3@1.batch": "a former version has left", metadata.QuarantineStream + "/segments": "can't be opened"} {
+		a := newAgent(t, "")
+		file = filepath.Join(a.config.Gateway.Data, file)
+		if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
 			t.Fatal(err)
 		}
+		a.openFor(t)
+		health := a.Status().Health
+		if !slices.ContainsFunc(health, func(w status.ActiveWarning) bool {
+			return w.Code == status.Quarantined && strings.Contains(w.Detail, want)
+		}) {
+			t.Errorf("with %s: got %+v, want a warning with %q", file, health, want)
+		}
+		if err := a.quarantine.Add(refusedRecord(t, 0, 1)); (err != nil) != (a.Status().Quarantine.Problem != "") {
+			t.Errorf("with %s: adding a record returned %v", file, err)
+		}
 	}
-	q, err := openQuarantine(data, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	files := q.of(whole.Partition)
-	if len(files) != 2 || !q.canBeSent(files[0]) || q.canBeSent(files[1]) || q.status().Records != 21 {
-		t.Fatalf("got files %+v, status %+v; want 2 files with 21 records, the second one damaged", files, q.status())
-	}
-	log, err := q.openLog(files[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	b, err := log.Read(0, nil, 1<<20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if h, err := batch.Verify(b); err != nil || h.BaseOffset != 0 || h.Count != 1 || log.end != 1 {
-		t.Errorf("batch of the first file: got %+v, %v; want 1 record at offset 0", h, err)
-	}
+}
+
+// A tail that follows the quarantine gets records of sets that begin later, and none twice when a retry sets them aside.
+func TestTailFollowsQuarantine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := quarantineOn(t, vfstest.NewPowerCut(), ".", segstore.SegmentBytesMin)
+		q.mustAdd(t, refusedRecord(t, 0, 1))
+		var got []string
+		ended := make(chan error)
+		go func() {
+			query := status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Follow: true, Count: 2}
+			ended <- (&Agent{quarantine: q}).Tail(t.Context(), query, func(r *status.TailRecord) error { got = append(got, r.Key); return nil })
+		}()
+		for _, p := range []drain.Poison{refusedRecord(t, 1, 1), refusedRecord(t, 2, 1)} {
+			time.Sleep(time.Second)
+			q.mustAdd(t, p)
+			if _, err := q.startRetry(p.Partition); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := <-ended; err != nil || !slices.Equal(got, []string{"device-1", "device-2"}) {
+			t.Errorf("got %q, %v; want the two new records", got, err)
+		}
+	})
 }

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -80,10 +80,12 @@ func newRetrySetup(t *testing.T, failAt int) *retrySetup {
 func (p *retrySetup) open(a *Agent) {
 	p.t.Helper()
 	a.uplinkMeter.dialer = p.dial
+	a.clocks.Sleep = func(time.Duration) {} // a store sleeps with a lock, which stops virtual time
 	if err := a.open(); err != nil {
 		p.t.Fatal(err)
 	}
-	a.quarantine.fs = steppedFS{a.quarantine.fs, p.step}
+	a.quarantine.cfg.FS = steppedFS{vfs.OS, p.step} // for a new quarantine: power fails only once
+	a.quarantine.cfg.SegmentBytes = 256 << 10       // the folder is copied often
 	p.agent = a
 }
 
@@ -117,11 +119,14 @@ func (p *retrySetup) step(where string) error {
 		return nil
 	}
 	p.where = where
-	dir := p.t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(p.agent.config.Gateway.Data)); err != nil {
+	err := fs.ErrNotExist
+	for errors.Is(err, fs.ErrNotExist) { // the quarantine renames a spare segment meanwhile
+		p.data = p.t.TempDir()
+		err = os.CopyFS(p.data, os.DirFS(p.agent.config.Gateway.Data))
+	}
+	if err != nil {
 		p.t.Error(err)
 	}
-	p.data = dir
 	return errPower
 }
 
@@ -153,7 +158,7 @@ func (p *retrySetup) waitUntil(condition string, isTrue func() bool) {
 	deadline := time.Now().Add(time.Hour)
 	for p.restart() || !isTrue() {
 		if time.Now().After(deadline) {
-			p.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", p.where, condition, p.agent.quarantine.status(), p.agent.drain.Status().Partitions)
+			p.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", p.where, condition, p.agent.quarantine.status(nil), p.agent.drain.Status().Partitions)
 		}
 		time.Sleep(time.Second)
 	}
@@ -194,33 +199,28 @@ func (c steppedConn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// steppedFS has a step before each change, and one after it.
+// steppedFS has a step before each write to a file that it has opened, and one after it.
 type steppedFS struct {
 	vfs.FS
 	step func(string) error
 }
 
-func (s steppedFS) around(operation, name string, do func() error) error {
-	if err := s.step("before " + operation + " " + filepath.Base(name)); err != nil {
-		return err
+func (s steppedFS) Open(name string) (vfs.File, error) {
+	f, err := s.FS.Open(name)
+	return steppedFile{f, s.step}, err
+}
+
+type steppedFile struct {
+	vfs.File
+	step func(string) error
+}
+
+func (f steppedFile) WriteAt(b []byte, at int64) (int, error) {
+	if err := f.step("before a write to the quarantine"); err != nil {
+		return 0, err
 	}
-	if err := do(); err != nil {
-		return err
-	}
-	return s.step("after " + operation + " " + filepath.Base(name))
-}
-
-func (s steppedFS) Rename(from, to string) error {
-	return s.around("rename", to, func() error { return s.FS.Rename(from, to) })
-}
-
-func (s steppedFS) Remove(name string) error {
-	return s.around("remove", name, func() error { return s.FS.Remove(name) })
-}
-
-func (s steppedFS) Open(name string) (f vfs.File, err error) {
-	err = s.around("write", name, func() error { f, err = s.FS.Open(name); return err })
-	return f, err
+	n, err := f.File.WriteAt(b, at)
+	return n, errors.Join(err, f.step("after a write to the quarantine"))
 }
 
 // limit sets the topic's size limit for batches.
@@ -333,7 +333,7 @@ func (p *retrySetup) retry(refused int64) {
 		return err == nil
 	})
 	p.waitUntil(fmt.Sprintf("%d records are refused again", refused), func() bool {
-		s := p.agent.quarantine.status()
-		return s == nil && refused == 0 || s != nil && s.Records == refused && len(p.agent.quarantine.retries(nil)) == 0
+		s := p.agent.quarantine.status(nil)
+		return s == nil && refused == 0 || s != nil && s.Records == refused && len(s.Retries) == 0
 	})
 }

@@ -66,7 +66,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	if a.site != nil {
 		errs = append(errs, a.handOver(parts, limits))
 	}
-	errs = append(errs, parts.stop(limits.part, "updates", "settings", "journal check", "board", "watch", "drain", "clock", "tables", "forwarder", "peer server", "replicas", "journal"))
+	errs = append(errs, parts.stop(limits.part, "updates", "settings", "journal check", "board", "watch", "retries", "drain", "clock", "tables", "forwarder", "peer server", "replicas", "journal"))
 	closeErr := a.closeStore(limits.store)
 	took := time.Since(order.At)
 	if closeErr == nil {
@@ -115,7 +115,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 func (a *Agent) closeStore(limit time.Duration) error {
 	return within(limit, "closing the journal", func() error {
 		a.gate.Close()
-		return a.store.Close()
+		return errors.Join(a.store.Close(), a.quarantine.close())
 	})
 }
 

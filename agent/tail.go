@@ -34,6 +34,8 @@ type tailLog struct {
 	id   metadata.PartitionID
 	next int64
 	end  int64 // the tail stops there; -1 if it follows the log
+
+	annotate func(*status.TailRecord) // adds headers to a record; nil for none
 }
 
 // isSiteLog reports whether records may come from other gateways. Then they can be read later after most errors.
@@ -55,7 +57,21 @@ func (a *Agent) Tail(ctx context.Context, q status.TailQuery, emit func(*status.
 	if q.Count == 0 {
 		t.left = -1
 	}
-	logs, err := a.tailedLogs(&q)
+	var err error
+	if q.Stream == metadata.QuarantineStream {
+		err = t.tailQuarantine(ctx, a.quarantine, &q)
+	} else {
+		err = a.tailStreams(ctx, t, &q)
+	}
+	if errors.Is(err, errEnough) {
+		return nil
+	}
+	return err
+}
+
+// tailStreams is Tail for the streams in the journal.
+func (a *Agent) tailStreams(ctx context.Context, t *tail, q *status.TailQuery) error {
+	logs, err := a.tailedLogs(q)
 	if err != nil {
 		return err
 	}
@@ -79,11 +95,7 @@ func (a *Agent) Tail(ctx context.Context, q status.TailQuery, emit func(*status.
 		}
 	}
 	slices.SortFunc(t.logs, func(a, b *tailLog) int { return a.id.Compare(b.id) })
-	err = t.run(ctx, q.Follow, changed)
-	if errors.Is(err, errEnough) {
-		return nil
-	}
-	return err
+	return t.run(ctx, q.Follow, changed)
 }
 
 // tailedLogs returns the logs of the partitions in q. It opens those of the site at the same time, since the first answer of
@@ -235,6 +247,9 @@ func (t *tail) emitBatch(l *tailLog, b []byte) error {
 		isAll := t.filter == "#" // also refused messages with an invalid topic, and records of Kafka clients without one
 		if !isAll && (rec.Topic == "" || !packet.Match(t.filter, rec.Topic)) {
 			continue
+		}
+		if l.annotate != nil {
+			l.annotate(rec)
 		}
 		if err := t.emit(rec); err != nil {
 			return err

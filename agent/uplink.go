@@ -15,10 +15,7 @@ import (
 
 // openDrain creates the drain if an uplink is configured, and opens the quarantine.
 func (a *Agent) openDrain() error {
-	var err error
-	if a.quarantine, err = openQuarantine(a.config.Gateway.Data, a.log); err != nil {
-		return err
-	}
+	a.quarantine = openQuarantine(a.storeConfig())
 	if a.config.Uplink.Centre() == config.CentreNone {
 		return a.beginTerms()
 	}
@@ -33,8 +30,9 @@ func (a *Agent) openDrain() error {
 	if a.site != nil {
 		c.CutOff = a.site.cursors.IsCutOff
 	}
-	c.State, a.quarantine.state = a.drainState(), a.store.State()
+	c.State = a.drainState()
 	a.drain = drain.New(c)
+	a.advanceRetries() // before other logs can add to the quarantine: see removeUnpassed
 	if a.site != nil {
 		return a.drainForeignStreams() // the site assigns the other partitions later
 	}
@@ -64,9 +62,9 @@ func (a *Agent) isForCentre(log *segstore.Log) bool {
 }
 
 // addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
-func (a *Agent) addDrain(log *segstore.Log, term drain.Term) error {
-	if err := a.removeDuplicatesOf(log); err != nil {
-		return fmt.Errorf("%s: quarantine: %w", log.Partition(), err)
+func (a *Agent) addDrain(log drain.Log, term drain.Term) error {
+	if err := a.quarantine.removeUnpassed(log, a.drainState()); err != nil {
+		a.log.Warn("a quarantined record may be sent twice", "partition", log.Partition(), "error", err)
 	}
 	return a.drain.Add(log, term)
 }

@@ -44,6 +44,10 @@ can export them.
     $ cistern drain skip mqtt/3 --to end --why 'test data of the installation'
 
 Skip shows the offsets and times of the records, and asks for confirmation.
+
+Skip also deletes all records in this gateway's quarantine:
+
+    $ cistern drain skip cistern.quarantine --to end
 `
 
 const drainRetryHelp = `Retry sends quarantined records again. These are records that the centre
@@ -168,6 +172,12 @@ func newDrainSkip() *cobra.Command {
 		Long:  drainSkipHelp,
 		Args:  arguments(1, 1, "one STREAM/PARTITION"),
 	}, func(c *cobra.Command, client *status.Client, args []string) error {
+		if strings.TrimSuffix(args[0], "/0") == metadata.QuarantineStream {
+			if to != "end" {
+				return usageError("add --to end", "quarantined records can only be deleted all at once")
+			}
+			return skipQuarantined(c, client, o, yes)
+		}
 		id, err := parsePartition(args[0])
 		if err != nil {
 			return err
@@ -223,6 +233,26 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 	}
 	_, err = fmt.Fprintf(c.OutOrStdout(), "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
 	return err
+}
+
+// skipQuarantined is skip for the quarantine.
+func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder, yes bool) error {
+	o.Stream, o.Try = metadata.QuarantineStream, true
+	a, err := client.SkipDrain(c.Context(), o)
+	if err != nil {
+		return err
+	}
+	if a.Records > 0 {
+		writeLine(c.ErrOrStderr(), "%s will be deleted, and never reach the centre.", human.Plural(a.Records, "quarantined record"))
+		if err := confirm(c, o.Stream, yes); err != nil {
+			return err
+		}
+		o.To, o.Try = a.Next, false // not more than was shown
+		if a, err = client.SkipDrain(c.Context(), o); err != nil {
+			return err
+		}
+	}
+	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(a.Records, "quarantined record"))
 }
 
 // describeRange describes a range of records: their number, offsets and times.

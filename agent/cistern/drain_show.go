@@ -99,7 +99,7 @@ func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
 		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
 	}
 	t.add("backlog", drainBacklogLine(d))
-	if d.Quarantine != nil {
+	if d.Quarantine != nil && d.Quarantine.Records > 0 {
 		t.add("refused", quarantineLine(d.Quarantine))
 	}
 	t.write(b, p)

@@ -29,10 +29,9 @@ since.
 
 A patch is a file with batches that flash lost, and that were fetched from
 another gateway. Patches are listed after the segments. Dump also prints
-patches, quarantined batches, and the files of an export:
+patches, and the files of an export:
 
     $ cistern dump /var/lib/cistern/segments/00000000.patch
-    $ cistern dump /var/lib/cistern/quarantine/mqtt-0-100-120.batch
     $ cistern dump plant-7/mqtt-0/00000000000000000000.log --json
 
 Dump changes nothing. The gateway may be running: its newest segment may then

@@ -25,8 +25,8 @@ its cure, and then the partitions, the uplink, flash and the MQTT clients.
 The columns count records:
 
     BACKLOG      confirmed, and not at the centre yet
-    QUARANTINE   refused by the centre, or damaged; they are in the folder
-                 "quarantine" of the data folder
+    QUARANTINE   refused by the centre, or damaged; they are in the stream
+                 cistern.quarantine
     DROPPED      deleted before they were drained, to make room for newer ones
     LOST         lost by flash before they were drained, and not stored by
                  another gateway; with a + there may be more

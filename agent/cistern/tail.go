@@ -25,7 +25,9 @@ MQTT topic filter. Without it all records are printed.
 
 The stream cistern.refused has the messages that this gateway had to refuse,
 each with the reason: its topic begins with $, the client has no right to
-publish there, or it is too large.
+publish there, or it is too large. The stream cistern.quarantine has the records
+that the centre has refused from this gateway, each with its partition and the
+reason.
 
 Records of a partition are printed in order, but not those of different
 partitions. All printed records are on flash and confirmed. On a site these are

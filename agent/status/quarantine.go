@@ -11,16 +11,18 @@ import (
 	"cistern/gossip/human"
 )
 
-// Quarantine describes the quarantine: the folder for records that the centre refuses for good.
+// Quarantine describes the quarantine: the stream of records that the centre refuses for good.
 type Quarantine struct {
-	Folder  string           `json:"folder"`
 	Records int64            `json:"records"`
 	Streams map[string]int64 `json:"streams"`           // number of records by stream
-	Last    time.Time        `json:"last"`              // time of the newest record's refusal; only the hour is known after a restart
+	Last    time.Time        `json:"last"`              // time of the newest record's refusal
 	Key     string           `json:"key"`               // of the newest record: the MQTT topic, unless a route sets another key
 	Reason  string           `json:"reason"`            // of the newest record's refusal
 	Reasons []Refusal        `json:"reasons"`           // of all refusals, the latest last
 	Retries []Retry          `json:"retries,omitempty"` // under way
+
+	Problem      string `json:"problem,omitempty"`       // why the quarantine can't be opened
+	FormerFolder string `json:"former_folder,omitempty"` // with files of a former version's quarantine, which are not counted
 }
 
 // Refusal counts the records that the centre refused for one reason.
@@ -68,7 +70,7 @@ func AddRefusal(all []Refusal, r Refusal) []Refusal {
 	return AddRefusal(all[2:], rest)
 }
 
-// String returns the number of records by stream, the folder, the reasons, the newest record's key,
+// String returns the number of records by stream, the reasons, the newest record's key,
 // and the retries under way.
 func (a *Quarantine) String() string {
 	var streams, reasons, retries []string
@@ -78,7 +80,7 @@ func (a *Quarantine) String() string {
 	for _, r := range slices.Backward(a.Reasons) {
 		reasons = append(reasons, fmt.Sprintf("%s for %s", human.Count(r.Records), r.Reason))
 	}
-	text := fmt.Sprintf("%s in %s", joinNames(streams), a.Folder)
+	text := joinNames(streams)
 	if len(reasons) > 1 {
 		text += ", " + strings.Join(reasons, ", ")
 	}
@@ -116,8 +118,16 @@ func (s *Site) GatewaysWithQuarantine() (names []string) {
 // checkQuarantine sets and clears the warning about quarantined records.
 func checkQuarantine(h *Health, d *Document) {
 	var all []string
-	if d.Quarantine != nil {
-		all = append(all, d.Quarantine.String())
+	q := cmp.Or(d.Quarantine, &Quarantine{})
+	if q.Records > 0 {
+		all = append(all, q.String())
+	}
+	if q.Problem != "" {
+		all = append(all, "the quarantine can't be opened: "+q.Problem)
+	}
+	if q.FormerFolder != "" {
+		all = append(all, "a former version has left refused records in "+q.FormerFolder+
+			": only that version can send them again; `cistern dump FILE.batch` shows them; then delete the folder")
 	}
 	for _, name := range d.Site.GatewaysWithQuarantine() {
 		all = append(all, fmt.Sprintf("records at %s: `cistern status` there shows more", name))

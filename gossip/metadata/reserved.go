@@ -23,6 +23,9 @@ const (
 	// RefusedStream has the messages of devices that can never be stored elsewhere, with the reasons. Each
 	// gateway has its own, which is small and never drained.
 	RefusedStream = ReservedPrefix + "refused"
+	// QuarantineStream has the records that the centre refuses for good, with the reasons. Each gateway has its own,
+	// beside its journal. It is drained only on an operator's order.
+	QuarantineStream = ReservedPrefix + "quarantine"
 	// StatusStream has the reports of the gateways of a site in the last day. Each gateway has its own, which is never
 	// drained. At the centre, the topic with this name has the latest report of each gateway: see agent/status.Report.
 	StatusStream = ReservedPrefix + "status"

@@ -165,7 +165,7 @@ func (p *process) openDrain() {
 	p.must(err)
 	p.cursors = centre.NewCursors(centre.Config{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
-		Add:      func(log *segstore.Log, term drain.Term) error { return p.drain.Add(log, term) },
+		Add:      func(log drain.Log, term drain.Term) error { return p.drain.Add(log, term) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})
 	p.drain = drain.New(drain.Config{Sink: sink, State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Mender: p.replicas, Logger: p.log,
 		OnCursor: func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
