@@ -34,10 +34,11 @@ type quarantine struct {
 	cfg    segstore.Config
 	wakeUp chan struct{} // gets a value when retryQuarantined has to go on
 
-	mu      sync.Mutex
-	store   *segstore.Store // nil until the first record
-	stop    func()          // ends the store's Run
-	failure error           // of the last attempt to open the store or to add a batch
+	mu       sync.Mutex
+	store    *segstore.Store // nil until the first record
+	stop     func()          // ends the store's Run
+	failure  error           // of the last attempt to open the store
+	isClosed bool
 }
 
 // openQuarantine opens the quarantine beside the journal with this configuration. A quarantine that can't be opened does
@@ -56,6 +57,9 @@ func openQuarantine(journal segstore.Config) *quarantine {
 func (q *quarantine) open() error {
 	if q.store != nil {
 		return nil
+	}
+	if q.isClosed {
+		return segstore.ErrClosed
 	}
 	store, err := segstore.Open(q.cfg)
 	if err != nil {
@@ -77,6 +81,7 @@ func (q *quarantine) close() error {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.isClosed = true
 	if q.store == nil {
 		return nil
 	}
@@ -88,13 +93,8 @@ func (q *quarantine) close() error {
 func (q *quarantine) Add(p drain.Poison) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.failure = q.add(&p)
-	return q.failure
-}
-
-func (q *quarantine) add(p *drain.Poison) error {
-	if err := q.open(); err != nil {
-		return err
+	if q.failure = q.open(); q.failure != nil {
+		return q.failure
 	}
 	h, damage := batch.Verify(p.Batch)
 	if damage == nil {
@@ -104,7 +104,7 @@ func (q *quarantine) add(p *drain.Poison) error {
 	if err != nil {
 		return err
 	}
-	n := newRefusalNote(p)
+	n := newRefusalNote(&p)
 	if set.hasRepeat(n) {
 		return nil
 	}

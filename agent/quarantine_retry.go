@@ -100,6 +100,9 @@ func (a *Agent) advanceRetry(s *refusedSet) error {
 	key := drain.StateKey(log.id)
 	if drain.IsPaused(a.drainState().Get(drain.StateKey(s.origin))) { // perhaps at another gateway
 		<-a.drain.Remove(log.id)
+		if at, err := drain.DrainedOffset(state.Get(key), log); err == nil { // else it has not begun
+			log.SetCursor(at)
+		}
 		return nil
 	}
 	if state.Get(key) == nil {

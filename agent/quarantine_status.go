@@ -40,7 +40,7 @@ func (q *quarantine) status(running []drain.PartitionStatus) *status.Quarantine 
 	if names, _ := q.cfg.FS.List(former); len(names) > 0 {
 		out.FormerFolder = former
 	}
-	if q.store == nil && q.failure != nil { // the drain reports other failures
+	if q.failure != nil { // the drain reports failed writes
 		out.Problem = q.failure.Error()
 	}
 	for _, s := range q.sets() {

@@ -138,7 +138,7 @@ func (d *dumper) describeBatch(out *frameJSON, p metadata.PartitionID, b []byte)
 // batchFileMax is the largest file of batches in bytes. It is read into memory.
 const batchFileMax = 300 << 20
 
-// printBatchFile prints a file of quarantined or exported batches.
+// printBatchFile prints a file of exported batches, or of a former version's quarantine.
 func (d *dumper) printBatchFile(file string) error {
 	info, err := os.Stat(file)
 	if err != nil {

@@ -91,7 +91,7 @@ var (
 	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
 		"Raise max_bytes in [storage], or bring the uplink back sooner. The warning ends when the gateway has run for eight days.")
 	Quarantined = define("QUARANTINED", Warn, "records are set aside in quarantine, not at the centre",
-		"When the centre can take them, `cistern drain retry` sends them again. `cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them.")
+		"Correct the reason, then `cistern drain retry` sends them again. `cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them.")
 	TimeLimitNear = define("TIME_LIMIT_NEAR", Warn, "waiting records are almost too old for the centre",
 		"Bring the uplink back, or let the topic take older records. Records that are too old get a newer timestamp, and keep their own in the header cistern.time.")
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "this gateway's data about the site is out of date",

@@ -225,7 +225,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: records are set aside in quarantine, not at the centre"
-          description: "When the centre can take them, `cistern drain retry` sends them again. `cistern dump FILE --records` shows them; if they are not needed, move the files away. `cistern status` has the details."
+          description: "Correct the reason, then `cistern drain retry` sends them again. `cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. `cistern status` has the details."
       - alert: CisternTimeLimitNear
         expr: cistern_warning{code="TIME_LIMIT_NEAR"} == 1
         for: 15m
