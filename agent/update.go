@@ -18,12 +18,13 @@ type updates struct {
 	update.System
 	gateway string
 	trial   func() *trial
+	atStart string // ID of the last attempt when this process started
 }
 
 // openSystem connects the agent to the units of the Debian package, if it runs as its service.
 func (a *Agent) openSystem() error {
 	if root := os.Getenv(update.RootEnv); root != "" {
-		a.updates = &updates{update.System(root), a.config.Gateway.Name, a.trial}
+		a.updates = &updates{update.System(root), a.config.Gateway.Name, a.trial, update.System(root).Last().ID}
 	}
 	if file := os.Getenv(poweroffEnv); file != "" {
 		a.poweroff = func(context.Context) error { return atomicfile.WriteBytes(file, nil) }
@@ -35,5 +36,9 @@ func (a *Agent) openSystem() error {
 func (u *updates) State(ctx context.Context) (*status.UpdateState, error) {
 	last := u.Last() // first: the installer writes a result after it has changed the package
 	installed, err := u.Installed(ctx)
-	return &status.UpdateState{Package: installed, Gateway: u.gateway, Last: last, Missing: u.trial().missing()}, err
+	s := &status.UpdateState{Package: installed, Gateway: u.gateway, Last: last, Missing: u.trial().missing()}
+	if last.Result == update.Trying && last.ID != u.atStart {
+		s.Missing = []string{"the new version has not started yet"}
+	}
+	return s, err
 }

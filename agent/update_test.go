@@ -140,6 +140,9 @@ func TestUpdateWarnings(t *testing.T) {
 			t.Fatal(err)
 		}
 		awaitWarnings("UPDATE_ON_TRIAL version 1.1")
+		if s, err := c.UpdateState(t.Context()); err != nil || len(s.Missing) == 0 {
+			t.Errorf("the process from before the update passes its trial: %+v, %v", s, err)
+		}
 		verdict <- attempt.why
 		awaitWarnings(attempt.want)
 	}

@@ -99,7 +99,7 @@ func TestSiteUpdate(t *testing.T) {
 	for script, want := range map[string]string{
 		endsAtOnce: "it has ended 5 times: no such luck",
 		"echo exit 7 >DEBIAN/postinst; rm usr/lib/cistern/update":                                              "post-installation script subprocess returned error exit status 7",
-		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s",
+		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s: /var/lib/cistern/cistern.sock: no gateway is running there\n",
 		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
 	} {
 		d.runFailing(update("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")

@@ -104,7 +104,7 @@ func (d *desk) run(script string, want ...string) string {
 
 func (d *desk) runFailing(script string, want ...string) {
 	d.t.Helper()
-	d.t.Log(d.run("! "+script, want...))
+	d.run("! "+script, want...)
 }
 
 // container is a gateway in a container, in the network of a desk. It boots in seconds.
