@@ -26,7 +26,7 @@ func copyCard(t *testing.T, c config.Config) config.Config {
 	return c
 }
 
-// Each gateway has one key at the centre: after a restart, an update and a new name. A namesake or a copy of its card neither
+// Each gateway has one key at the centre: after a restart and a new name. A namesake or a copy of its card neither
 // replaces nor deletes its report.
 func TestEachGatewayHasOneKey(t *testing.T) {
 	t.Parallel()
@@ -48,13 +48,6 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 		return key
 	}
 	first := newAgent(t, toml).config
-	older := New(first, "test", testLog(t)) // a version without IDs
-	older.config.Status.Report = 0
-	stop := run(t, older)
-	older.awaitMQTT(t)
-	stop()
-	reader.latest["default/pi"] = &status.Report{}
-
 	want := []string{runOnce(first), runOnce(newAgent(t, toml).config), runOnce(copyCard(t, first))}
 	if again := runOnce(first); again != want[0] {
 		t.Errorf("after a restart the key is %s, want %s", again, want[0])

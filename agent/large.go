@@ -33,12 +33,9 @@ func (s *site) checkLarge(gateway string, batchBytes int) error {
 	return nil
 }
 
-// checkSegment returns an error if a large batch does not fit the segments of a gateway. segmentBytes is as in gossip.Meta.
+// checkSegment returns an error if a large batch does not fit the segments of a gateway.
 func checkSegment(gateway string, segmentBytes int64, batchBytes int) error {
-	switch {
-	case segmentBytes == 0:
-		return fmt.Errorf("gateway %s has an older version, which takes 1 MB: update it", gateway)
-	case segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.SegmentBytesDefault):
+	if segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.SegmentBytesDefault) {
 		return fmt.Errorf("gateway %s has segments of %s: remove segment_bytes from its [storage]", gateway, human.Bytes(segmentBytes))
 	}
 	return nil

@@ -92,15 +92,14 @@ func TestPicturesOnSite(t *testing.T) {
 			o.expect(picture)
 		}
 	}
-	for segmentBytes, cure := range map[int64]string{0: "g1 has an older version", 2 << 20: "g1 has segments of 2.0M: remove segment_bytes"} {
-		if err := g.site.gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = segmentBytes }); err != nil {
-			t.Fatal(err)
-		}
-		await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.a.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
-		err := g.g0.a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
-		if !errors.Is(err, ingest.ErrTooLarge) {
-			t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)
-		}
+	const cure = "g1 has segments of 2.0M: remove segment_bytes"
+	if err := g.site.gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
+		t.Fatal(err)
+	}
+	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.a.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
+	err := g.g0.a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
+	if !errors.Is(err, ingest.ErrTooLarge) {
+		t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)
 	}
 }
 

@@ -62,7 +62,6 @@ type reports struct {
 	refusedAt time.Time       // when the centre last refused a report; zero after a success
 	members   map[string]bool // of the site at the last report
 	removed   map[string]int  // keys at the centre that are not used any more, with the number of tombstones to send
-	posted    map[string]bool // keys under which this process has sent reports
 }
 
 // report is the report of one gateway, as JSON.
@@ -79,7 +78,7 @@ func newReports(a *Agent, set *metrics.Set) *reports {
 	}
 	return &reports{
 		a: a, wake: make(chan struct{}, 1), unsent: lost("not sent"), unstored: lost("not stored"),
-		fleet: fleet.Fleet{Site: a.config.Gateway.Site, IsOnSite: true}, removed: map[string]int{}, posted: map[string]bool{},
+		fleet: fleet.Fleet{Site: a.config.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
 	}
 }
 
@@ -199,22 +198,14 @@ func (r *reports) report(ctx context.Context, next time.Duration) {
 const postedFact = "reports/key"
 
 // notePosted notes a report that the centre has under key, and the former key of its gateway for a tombstone. The key changes
-// with a name, when the gateway joins or leaves a site, and with the update from a version without IDs.
+// with a name, and when the gateway joins or leaves a site.
 func (r *reports) notePosted(one report, key string) {
 	delete(r.removed, key)
-	if r.posted[key] {
+	if one.gateway != r.a.config.Gateway.Name {
 		return
 	}
-	r.posted[key] = true
-	former, isOwn := r.key(one.gateway), true
-	switch fact := r.a.store.State().Get(postedFact); {
-	case one.gateway != r.a.config.Gateway.Name:
-	case fact != nil:
-		former, isOwn = strings.CutPrefix(string(fact), r.a.instanceID) // a copied card has the key of its original
-	case r.a.site == nil:
-		isOwn = r.a.store.Opened().Segments > 0 // a new gateway had no key, but its namesake may have this one
-	}
-	if isOwn && former != key {
+	// A copied card has the key of its original, behind another instance ID.
+	if former, isOwn := strings.CutPrefix(string(r.a.store.State().Get(postedFact)), r.a.instanceID); isOwn && former != key {
 		r.removed[former] = 1
 	}
 }
@@ -282,7 +273,7 @@ func (r *reports) noteMembers() {
 	r.members = members
 }
 
-// key returns the key of a gateway without its ID: on the site, and at the centre for older versions.
+// key returns the key of a gateway on the site, which has no ID.
 func (r *reports) key(gateway string) string {
 	return status.ReportKey(r.a.config.Gateway.Site, gateway, "")
 }

@@ -25,9 +25,6 @@ import (
 // empty ones. The drain still sends the records that were set aside.
 const ownerKey = "site/of"
 
-// memberKey is in the folders of site members that were last opened by a version without ownerKey.
-const memberKey = "site/member"
-
 // logOwner is the value of ownerKey.
 type logOwner struct {
 	IsSite  bool   `msgpack:"member"`
@@ -46,9 +43,7 @@ func loadOwner(state *segstore.State) (o logOwner, err error) {
 		if err := msgpack.Unmarshal(b, &o); err != nil {
 			return o, fmt.Errorf("the owner of the logs (%s) can't be read: %w", ownerKey, err)
 		}
-		return o, nil
 	}
-	o.IsSite = len(state.Get(memberKey)) > 0
 	return o, nil
 }
 
@@ -184,7 +179,7 @@ func (s *site) claimLogs() (err error) {
 	o := &s.owner
 	left := id == "" && len(state.Get(removedKey)) > 0 // the site has gone on without records that only this gateway has
 	switch {
-	case o.IsSite && o.Site == "" && id != "": // the site was recovered, or the folder is of an older version
+	case o.IsSite && o.Site == "" && id != "": // the site was recovered
 		o.Site, o.Gateway = id, name
 	case !o.IsSite || o.Gateway != name || left:
 		if err := s.a.beginLogs(o, s.a.canKeepParked); err != nil {

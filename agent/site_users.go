@@ -145,9 +145,6 @@ func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
 // Users implements status.UserAdmin.
 func (u *siteUsers) Users(context.Context) (*status.SiteUsers, error) {
 	all := &status.SiteUsers{Site: u.site, Signed: len(u.operators) > 0, Users: []status.SiteUser{}, SCRAM: true}
-	for _, m := range u.a.site.image().Members {
-		all.SCRAM = all.SCRAM && m.Version == u.a.version
-	}
 	for name, value := range u.Range("") {
 		user := status.SiteUser{Name: name, Value: string(value), Counts: u.counts(name, value)}
 		if user.Value == users.Removed {

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"sync"
 
 	"cistern/bridge/mqtt"
@@ -86,19 +85,13 @@ func (a *Agent) runTables(ctx context.Context) error {
 	return nil
 }
 
-// makeTable makes the stream of a table, if the site has none. A gateway of another version may not
-// know what a table is, and would not keep its stream.
+// makeTable makes the stream of a table, if the site has none.
 func (s *site) makeTable(ctx context.Context, c metadata.StreamConfig) error {
 	if _, ok := s.stream(c.Name); ok {
 		return nil
 	}
 	changed, cancel := s.quorum.Watch()
 	defer cancel()
-	for _, m := range s.quorum.Image().Members {
-		if m.Version != s.a.version {
-			return fmt.Errorf("gateway %s has last run version %q, this one runs %q: update all gateways first", m.Name, m.Version, s.a.version)
-		}
-	}
 	if _, err := s.order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}

@@ -52,19 +52,15 @@ func (k *keys) marks() string {
 // accepted returns the keys that are not dropped.
 func (k *keys) accepted() []sitekey.Key { return k.all[:len(k.all)-int(k.dropped.Load())] }
 
-// choose selects the newest key that all these gateways accept, to encrypt with. Gateways of older versions
-// announce no keys. They accept the oldest.
+// choose selects the newest key that all these gateways accept, to encrypt with.
 func (k *keys) choose(others []Member) {
 	k.drop(others)
 	all := k.accepted()
 	if len(all) == 1 {
 		return
 	}
-	oldest := len(all) - 1
 	for i, one := range all {
-		if !slices.ContainsFunc(others, func(m Member) bool {
-			return m.Meta.Keys == "" && i != oldest || m.Meta.Keys != "" && !strings.Contains(m.Meta.Keys, mark(one))
-		}) {
+		if !slices.ContainsFunc(others, func(m Member) bool { return !strings.Contains(m.Meta.Keys, mark(one)) }) {
 			k.use(i)
 			return
 		}

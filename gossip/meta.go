@@ -25,7 +25,7 @@ type Meta struct {
 	Incarnation   uint64 `msgpack:"i,omitempty" json:"-"`                 // see metadata.Member.Incarnation
 	Uplink        string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the centre
 	FlashFree     int64  `msgpack:"ff,omitempty" json:"flash_free_bytes"`
-	SegmentBytes  int64  `msgpack:"sb,omitempty" json:"-"`                             // 0 in versions that take no batch above metadata.ClientBatchBytesMax
+	SegmentBytes  int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.ClientBatchBytesMax
 	FlashLatched  bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its flash has failed, so it confirms no records
 	FlushSeconds  int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
 	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`                             // the card stalls during flushes or fails, or did so in the last minutes

@@ -46,7 +46,7 @@ func TestPacketsOfIdleSite(t *testing.T) {
 	})
 }
 
-// restingSite starts idle gateways, and waits until they rest. Those without Busy never rest, like older versions.
+// restingSite starts idle gateways, and waits until they rest. Those without Busy never rest.
 func restingSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*gateway) {
 	k := newKey(t)
 	for i := range busy {
@@ -71,7 +71,7 @@ func TestFailureAtRest(t *testing.T) {
 	}{
 		"one of two":       {[]func() bool{never, never}, []int{1}},
 		"neighbors":        {[]func() bool{never, never, never, never, never}, []int{1, 2}},
-		"an older version": {[]func() bool{never, nil, never}, []int{1}},
+		"one without Busy": {[]func() bool{never, nil, never}, []int{1}},
 		"before that one":  {[]func() bool{never, nil, never}, []int{0}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -36,7 +36,7 @@ func newRestartDetector() *restartDetector {
 // setMark stores the mark in a member's answer. It does not block.
 func (p *restartDetector) setMark(name, addr string, mark []byte) {
 	if len(mark) != processMarkLen {
-		return // an older version, which sends no mark
+		return
 	}
 	at, err := netip.ParseAddrPort(addr)
 	if err != nil {

@@ -11,6 +11,8 @@ var (
 	ErrInUse = errors.New("the store is in use by another process")
 	// ErrForeign means that a file belongs to another store.
 	ErrForeign = errors.New("this segment belongs to another store")
+	// ErrFormat means that a version before 0.9.0, or a newer one, has written the store. Open changes nothing in it.
+	ErrFormat = errors.New("this version can't read its format: let the version that wrote the folder drain or export the records, then begin with an empty folder")
 )
 
 // Errors of appending. Nothing was confirmed.

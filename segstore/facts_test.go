@@ -95,40 +95,32 @@ func TestFactsWhenFull(t *testing.T) {
 	}
 }
 
-// The file system has no room left. Open still succeeds, with a new incarnation each time,
-// for a store of this version and of the first one.
+// The file system has no room left. Open still succeeds, with a new incarnation each time.
 func TestOpenWhenFull(t *testing.T) {
-	first := unpackFirstVersion(t, "v1-running")
-	for name, cfg := range map[string]Config{"new": {Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}, "first version": first} {
-		t.Run(name, func(t *testing.T) {
-			f := vfstest.NewFaulty(vfs.OS)
-			if cfg.FS = f; name == "new" {
-				s := openStore(t, cfg)
-				g := func() *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: 1}) }
-				if err := s.PutStream(testStream("a", 2)); err != nil {
-					t.Fatal(err)
-				}
-				for g().EndOffset() < 13 { // the segment is full
-					if err := appendValue(s, g(), t, "x"); err != nil {
-						t.Fatal(err)
-					}
-				}
-				s.Close()
-			}
-			f.Inject(vfstest.Rule{Op: vfstest.OpCreate, Err: syscall.ENOSPC})
-			seen := map[uint64]bool{}
-			for range 3 {
-				s, err := Open(cfg)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if seen[s.Incarnation()] || len(s.Unclean()) > 0 || len(s.Logs()) < 2 {
-					t.Errorf("incarnation %d after %v, unclean %v, %d logs; want a new one, none, and at least 2", s.Incarnation(), seen, s.Unclean(), len(s.Logs()))
-				}
-				seen[s.Incarnation()] = true
-				s.Close()
-			}
-		})
+	f := vfstest.NewFaulty(vfs.OS)
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin, FS: f}
+	s := openStore(t, cfg)
+	if err := s.PutStream(testStream("a", 2)); err != nil {
+		t.Fatal(err)
+	}
+	for g := s.Log(metadata.PartitionID{Stream: "a", Partition: 1}); g.EndOffset() < 13; { // the segment is full
+		if err := appendValue(s, g, t, "x"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.Close()
+	f.Inject(vfstest.Rule{Op: vfstest.OpCreate, Err: syscall.ENOSPC})
+	seen := map[uint64]bool{}
+	for range 3 {
+		s, err := Open(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if seen[s.Incarnation()] || len(s.Unclean()) > 0 || len(s.Logs()) < 2 {
+			t.Errorf("incarnation %d after %v, unclean %v, %d logs; want a new one, none, and at least 2", s.Incarnation(), seen, s.Unclean(), len(s.Logs()))
+		}
+		seen[s.Incarnation()] = true
+		s.Close()
 	}
 }
 

@@ -74,7 +74,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 
 func (n *Inspector) hasWitness() bool {
 	names, err := n.store.fs.List(n.store.cfg.Dir)
-	return err == nil && (slices.Contains(names, witnessFile) || slices.Contains(names, metaFile))
+	return err == nil && slices.Contains(names, witnessFile)
 }
 
 // Names returns the partition for each number in frames, as Open would find it. The caller must not

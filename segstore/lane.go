@@ -100,7 +100,6 @@ type lane struct {
 	snapPart  part          // the keys in that snapshot
 	parts     []part        // of a complete snapshot, oldest first: Open needs them
 	needed    atomic.Uint64 // segment ID of the first part: only older segments may be freed; 0: the lane is unused
-	oldFormat bool          // the newest snapshot is the first version's
 	factsOnly bool          // the active segment takes no records until there is room again
 
 	activeMu    sync.RWMutex // for readers

@@ -382,7 +382,7 @@ func (s logStart) encode() (b []byte) {
 	return b
 }
 
-// parseLogStart reads a logStart; older versions wrote fewer fields.
+// parseLogStart reads a logStart. Without bytes it returns the zero value.
 func parseLogStart(b []byte) logStart {
 	var v [5]uint64
 	for i := range v {

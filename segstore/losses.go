@@ -39,21 +39,13 @@ type loss struct {
 	Ref         uint32
 	First, Last int64
 	Age         int64 // of the store, in ms
-	GivenUp     any   // false, or the reason; the first version wrote true
+	GivenUp     any   // false, or the reason
 	Kept        int64 // records from First to Last that are not lost
 	Unknown     int64
 }
 
-// DecodeMsgpack reads a loss; older versions wrote five fields.
-func (l *loss) DecodeMsgpack(d *msgpack.Decoder) error {
-	return decodeFields(d, &l.Ref, &l.First, &l.Last, &l.Age, &l.GivenUp, &l.Kept, &l.Unknown)
-}
-
 func (l *loss) givenUp() string {
 	why, _ := l.GivenUp.(string)
-	if l.GivenUp == true {
-		why = "as far as they were not drained"
-	}
 	return why
 }
 

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/vmihailenco/msgpack/v5"
-
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -222,24 +220,6 @@ func TestCheckReportsMissingFile(t *testing.T) {
 		if err != nil || len(r.Problems) > 0 != lost {
 			t.Errorf("file removed: %v; got problems %v, error %v; want problems only if it was removed", lost, r.Problems, err)
 		}
-	}
-}
-
-// Losses that the first version stored are read after an update.
-func TestLossesOfTheFirstVersion(t *testing.T) {
-	pair := newReplicaPair(t)
-	pair.fill(1)
-	ref := pair.store.Log(pid(0)).ref
-	stored, err := msgpack.Marshal([][]any{{ref, 3, 4, 0, true}, {ref, 5, 6, 0, false}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pair.store.state.Put(lossesKey, stored)
-	pair.store.AddLoss(pid(0), 5, 6) // known already
-	pair.store.GiveUp(pair.store.Log(pid(0)), 7, 8, "for a reason")
-	got := pair.store.Losses()
-	if len(got) != 3 || got[0].GivenUp == "" || got[0].Last != 4 || got[1].GivenUp != "" || got[2].GivenUp != "for a reason" {
-		t.Errorf("got %+v, want 3 losses, of which the first and the last were given up", got)
 	}
 }
 

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vmihailenco/msgpack/v5"
+
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -65,6 +67,9 @@ func Open(cfg Config) (*Store, error) {
 }
 
 func (s *Store) open() error {
+	if err := s.checkFiles(); err != nil {
+		return err
+	}
 	if err := s.fs.MkdirAll(s.cfg.segmentDir()); err != nil {
 		return err
 	}
@@ -86,28 +91,40 @@ func (s *Store) open() error {
 	if err != nil && !errors.Is(err, errNoWitness) {
 		return err
 	}
-	old, failure := s.readMeta()
-	if failure != nil {
-		return failure
-	}
 	if w == nil {
-		if w, err = s.replaceWitness(old, err); err != nil {
+		if w, err = s.replaceWitness(err); err != nil {
 			return err
 		}
 	}
 	s.witness, s.id, s.incarnation, s.witnessNumber = w, w.Store, w.Starts, w.Number
-	if err := s.recover(old); err != nil {
+	if err := s.recover(); err != nil {
 		return err
 	}
-	return s.saveStart(old)
+	return s.saveStart()
 }
 
-// replaceWitness replaces a missing witness. It takes the store ID from the first version's file, or else
-// from the segments: then nothing proves that the journal is complete. A new store gets a random ID.
-func (s *Store) replaceWitness(old *oldMeta, why error) (w *witness, err error) {
-	if old != nil && old.witness.Store != (segment.StoreID{}) {
-		return &old.witness, nil
+// checkFiles refuses a folder with meta.db, which has facts that the journal lacks.
+func (s *Store) checkFiles() error {
+	if names, _ := s.fs.List(s.cfg.Dir); slices.Contains(names, "meta.db") { // Open reports a folder that can't be read
+		return fmt.Errorf("meta.db: %w", ErrFormat)
 	}
+	return nil
+}
+
+// checkFacts refuses facts that this version would miss or overwrite.
+func (s *Store) checkFacts() error {
+	if keys := s.state.Keys("dropped/"); len(keys) > 0 {
+		return fmt.Errorf("fact %s: %w", keys[0], ErrFormat)
+	}
+	if b := s.state.Get(lossesKey); len(b) > 0 && msgpack.Unmarshal(b, new([]loss)) != nil {
+		return fmt.Errorf("fact %s: %w", lossesKey, ErrFormat)
+	}
+	return nil
+}
+
+// replaceWitness replaces a missing witness. It takes the store ID from the segments: then nothing proves
+// that the journal is complete. A new store gets a random ID.
+func (s *Store) replaceWitness(why error) (w *witness, err error) {
 	w = &witness{}
 	if w.Store, s.witnessMissing, err = s.storeOfSegments(); err != nil || s.witnessMissing {
 		s.log.Error("without the witness the journal may be incomplete: all partitions count as unclean", "error", why)
@@ -148,16 +165,13 @@ func (s *Store) storeOfSegments() (id segment.StoreID, ok bool, err error) {
 }
 
 // saveStart makes the new incarnation and the findings of this start durable.
-func (s *Store) saveStart(old *oldMeta) error {
+func (s *Store) saveStart() error {
 	s.incarnation++
 	if s.factsLane().needed.Load() > 0 { // else there is nothing yet that could be lost
 		s.state.Put(startsKey, binary.BigEndian.AppendUint64(nil, s.incarnation))
 	}
 	err := s.SaveFacts()
 	isStored := err == nil && s.state.Get(startsKey) != nil
-	if err == nil {
-		err = s.replaceOldSnapshots(old)
-	}
 	if err != nil && !errors.Is(err, ErrFull) {
 		return err
 	}
@@ -167,10 +181,6 @@ func (s *Store) saveStart(old *oldMeta) error {
 	}
 	if err = errors.Join(err, failure); err != nil {
 		s.log.Warn("flash is full: the findings of this start are not stored, and the next start repeats the search", "error", err)
-		return nil
-	}
-	if old != nil {
-		s.removeMeta()
 	}
 	return nil
 }
@@ -209,8 +219,7 @@ type slotInfo struct {
 const openWorkers = 8 // parallel small reads are slightly faster on slow cards
 
 // recover finds the segments on flash, and recovers every lane from them.
-func (s *Store) recover(old *oldMeta) error {
-	s.loadOldMeta(old)
+func (s *Store) recover() error {
 	slots, err := s.listSlots()
 	if err != nil {
 		return err
@@ -240,7 +249,7 @@ func (s *Store) recover(old *oldMeta) error {
 	if foreign != "" && s.newestID == 0 {
 		return fmt.Errorf("%s: %w, and there is none of this store: move these files away, or restore the missing ones", foreign, ErrForeign)
 	}
-	if err := s.recoverLanes(byLane, bySlot, old); err != nil {
+	if err := s.recoverLanes(byLane, bySlot); err != nil {
 		return err
 	}
 	s.checkWitness()
@@ -261,7 +270,7 @@ func (s *Store) recycle(f slotInfo) {
 
 // recoverLanes replays the last segment of every lane. Then it adds the older segments
 // that are live according to the snapshots there.
-func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo, old *oldMeta) error {
+func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) error {
 	last := make([]*replay, len(s.lanes))
 	for i, l := range s.lanes {
 		slices.SortFunc(byLane[i], func(a, b slotInfo) int { return cmp.Compare(a.id, b.id) })
@@ -273,7 +282,7 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo, ol
 	if err := s.bindNames(); err != nil {
 		return err
 	}
-	expired := s.expiredSegments(last, bySlot, old)
+	expired := s.expiredSegments(last, bySlot)
 	for i, l := range s.lanes {
 		if last[i] == nil {
 			continue

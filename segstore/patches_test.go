@@ -586,8 +586,8 @@ func TestCheckLostEndOfLog(t *testing.T) {
 	})
 }
 
-// Patches of the first release can be read.
-func TestPatchOfTheFirstRelease(t *testing.T) {
+// The format of patches does not change.
+func TestPatchFormat(t *testing.T) {
 	file, err := hex.DecodeString("43495354504154010102030000000000000000000000001000000007000000030000000000000005000000000000000800000007b4276dd6ce99bdbd0000000062617463686573")
 	if err != nil {
 		t.Fatal(err)

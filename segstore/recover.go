@@ -44,14 +44,13 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 			return nil, err
 		}
 		if r.snapshot != nil {
-			snapshot, l.oldFormat = r.snapshot, l.oldFormat || r.snapshot.Lane == 0
+			snapshot = r.snapshot
 		}
 	}
 	r.snapshot, r.live = snapshot, map[uint64]bool{}
 	for _, seg := range snapshot.Live {
 		r.live[seg.ID] = true
 	}
-	l.oldFormat = l.oldFormat || snapshot.Lane == 0
 	l.seq = max(r.lastSeq, r.slot.last) + 1
 	l.confirmed.Store(l.seq - 1)
 	l.store.ageBase = max(l.store.ageBase, r.age, r.slot.age)
@@ -112,9 +111,9 @@ func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
 // expiredSegments returns a function that reports whether a segment has expired, according to the
 // newest snapshot of each lane. Segments begun after these are live. expiredSegments also reports live
 // segments that can't be read.
-func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo, old *oldMeta) func(id uint64) bool {
+func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo) func(id uint64) bool {
 	gone := func(id uint64) bool {
-		return old != nil && slices.Contains(old.freed, id) || slices.ContainsFunc(last, func(r *replay) bool {
+		return slices.ContainsFunc(last, func(r *replay) bool {
 			return r != nil && id <= r.snapshot.Last && !r.live[id]
 		})
 	}
@@ -276,8 +275,6 @@ func (s *Store) findLane(f *slotInfo, partitions map[uint32]uint8) error {
 				snap, err := parseSnapshot(fr.Payload)
 				if known = err == nil && snap.Lane > 0; known {
 					f.lane = snap.Lane - 1
-				} else if err == nil && len(snap.Partitions) > 0 {
-					f.lane, known = partitions[snap.Partitions[0].Ref]
 				}
 			case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
 				f.lane, known = partitions[fr.Partition]
@@ -311,7 +308,7 @@ func (s *Store) setLogBounds() {
 	}
 	damaged := s.damagedSegments()
 	for _, g := range s.logs {
-		noted := s.storedStart(g.Partition())
+		noted := parseLogStart(s.state.Get(startKey(g.Partition())))
 		if noted.restarts >= g.restarts {
 			g.start, g.knownEnd = max(g.start, noted.offset), max(g.knownEnd, noted.offset)
 		}
@@ -326,17 +323,6 @@ func (s *Store) setLogBounds() {
 		g.lastEpoch = g.epochs.last()
 		g.epoch = g.lastEpoch + 1
 	}
-}
-
-// storedStart returns the stored start of a log.
-func (s *Store) storedStart(p metadata.PartitionID) logStart {
-	start, key := s.state.Get(startKey(p)), "dropped/"+p.String()
-	if counts := s.state.Get(key); counts != nil { // older versions kept these apart
-		start = slices.Concat(start, make([]byte, max(0, 16-len(start))), counts)
-		s.state.Put(startKey(p), start)
-		s.state.remove(exactly(key))
-	}
-	return parseLogStart(start)
 }
 
 // firstHeld returns the log's first offset in any segment. Records below it have expired,

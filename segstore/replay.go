@@ -45,10 +45,7 @@ func (r *replay) frame(f segment.Frame) error {
 		if err != nil {
 			return err
 		}
-		if r.snapshot = &snap; snap.Last == 0 { // the first version's
-			r.snapshot.Last = r.slot.id
-			r.snapshot.Live = append(snap.Live, snapSegment{ID: r.slot.id, Slot: r.slot.slot})
-		}
+		r.snapshot = &snap
 		return r.restore(&snap)
 	case segment.FrameState, segment.FrameDrop:
 		return s.state.loadFrame(f)
@@ -110,11 +107,9 @@ func (r *replay) restore(snap *snapshot) error {
 		}
 		g.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case flash has lost its stream
 		g.start, g.end, g.restarts = p.Start, p.End, p.Restarts
-		if snap.Lane > 0 { // the first version kept them elsewhere
-			var err error
-			if g.epochs, err = decodeEpochs(p.Epochs); err != nil {
-				return err
-			}
+		var err error
+		if g.epochs, err = decodeEpochs(p.Epochs); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -123,6 +118,9 @@ func (r *replay) restore(snap *snapshot) error {
 // bindNames sets the names of the logs that were found, as their streams are named now.
 func (s *Store) bindNames() error {
 	s.state.forgetDropped()
+	if err := s.checkFacts(); err != nil {
+		return err
+	}
 	s.loaded = true
 	for _, note := range s.onLoaded {
 		note()

@@ -20,7 +20,7 @@ type snapshot struct {
 	State      []stateEntry
 	Live       []snapSegment // of all lanes, with those that were begun and not confirmed yet
 	Last       uint64        // the newest segment ID then: older segments that are not in Live have expired
-	Lane       uint8         // index + 1; 0: written by the first version
+	Lane       uint8         // index + 1
 	From, To   string        // keys of the part; partitions count with their logKey
 	Version    uint64        // of State at that time: facts from From to To that are missing here had been dropped
 }
@@ -46,33 +46,6 @@ type snapSegment struct {
 	More     uint32
 }
 
-// The first version wrote the first three fields of a snapshot, without epochs and More.
-
-func (s *snapshot) DecodeMsgpack(d *msgpack.Decoder) error {
-	return decodeFields(d, &s.Partitions, &s.State, &s.Live, &s.Last, &s.Lane, &s.From, &s.To, &s.Version)
-}
-
-func (p *snapPartition) DecodeMsgpack(d *msgpack.Decoder) error {
-	return decodeFields(d, &p.Ref, &p.Stream, &p.Partition, &p.Start, &p.End, &p.Restarts, &p.Epochs)
-}
-
-func (s *snapSegment) DecodeMsgpack(d *msgpack.Decoder) error {
-	return decodeFields(d, &s.ID, &s.Slot, &s.Begun, &s.More)
-}
-
-// decodeFields reads an array into fields. Older versions wrote fewer: the rest stay as they
-// are.
-func decodeFields(d *msgpack.Decoder, fields ...any) error {
-	n, err := d.DecodeArrayLen()
-	if n > len(fields) {
-		return fmt.Errorf("%d fields, this version knows %d", n, len(fields))
-	}
-	for i := 0; i < n && err == nil; i++ {
-		err = d.Decode(fields[i])
-	}
-	return err
-}
-
 // snapshotShare is the part of a segment that the small facts in a snapshot may take.
 const snapshotShare = 4
 
@@ -96,7 +69,7 @@ func appendSnapshot(dst []byte, s snapshot) ([]byte, error) {
 
 func parseSnapshot(b []byte) (s snapshot, err error) {
 	if err := msgpack.Unmarshal(b, &s); err != nil {
-		return s, fmt.Errorf("snapshot: %w", err)
+		return s, fmt.Errorf("snapshot (%v): %w", err, ErrFormat)
 	}
 	var live []snapSegment
 	for _, seg := range s.Live {

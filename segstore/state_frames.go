@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
-	"strings"
 
 	"cistern/segstore/segment"
 )
@@ -72,21 +71,12 @@ func (s *State) loadFrame(f segment.Frame) error {
 	return nil
 }
 
-// dropMark is a key prefix of the first version. Such a fact dropped all facts with the rest of its key as prefix.
-const dropMark = "dropped:"
-
 // load adds a copy of a fact that was found on flash. Copies come in any order. At the version seen the
 // fact had not been dropped.
 func (s *State) load(e stateEntry, seen uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.version = max(s.version, e.Version, seen)
-	if prefix, ok := strings.CutPrefix(e.Key, dropMark); ok && prefix != "" {
-		r := prefixed(prefix)
-		r.Version = e.Version
-		s.dropped = append(s.dropped, r)
-		return
-	}
 	e.seen = seen
 	if known := s.entries[e.Key]; e.Version > known.Version || e.Version == known.Version && seen > known.seen {
 		s.entries[e.Key] = e
@@ -98,12 +88,10 @@ func (s *State) loadPart(snap *snapshot) {
 	for _, e := range snap.State {
 		s.load(e, max(e.Version, snap.Version))
 	}
-	if snap.Lane > 0 {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.version = max(s.version, snap.Version)
-		s.dropped = append(s.dropped, span{snap.From, snap.To, snap.Version})
-	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.version = max(s.version, snap.Version)
+	s.dropped = append(s.dropped, span{snap.From, snap.To, snap.Version})
 }
 
 // forgetDropped is called when all copies of facts were loaded. It forgets a fact if a drop frame names

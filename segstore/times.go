@@ -77,12 +77,11 @@ func (g *Log) searchExtent(x, next extent, from, time int64) int64 {
 }
 
 // mayHave reports whether batches in a sealed segment may have this time or a later one. Batches with unknown times are
-// not later than the segment's last commit. Its time is known, since the store's age does not depend on clocks. Former
-// versions sometimes wrote no age.
+// not later than the segment's last commit. Its time is known, since the store's age does not depend on clocks.
 func (s *Store) mayHave(seg *segmentInfo, t segment.Times, time int64) bool {
 	if t >= segment.LatestTime(time) {
 		return true
 	}
 	sealed := s.cfg.Clock.Wall().Add(clockErrorMax - s.since(seg.age))
-	return t&segment.TimesUnknown != 0 && (seg.age == 0 || sealed.UnixMilli() >= time)
+	return t&segment.TimesUnknown != 0 && sealed.UnixMilli() >= time
 }

@@ -18,12 +18,11 @@ import (
 type timesTest struct {
 	*testing.T
 	*rand.Rand
-	cfg         Config
-	store       *Store
-	times       [2][]int64    // of the records of each partition, as readers see them
-	open        time.Duration // for which the store was open
-	off         time.Duration
-	hasOldIndex bool // some footers lack times: then no record is in the future
+	cfg   Config
+	store *Store
+	times [2][]int64    // of the records of each partition, as readers see them
+	open  time.Duration // for which the store was open
+	off   time.Duration
 }
 
 func (m *timesTest) now() int64 { return (m.open + m.off).Milliseconds() + 1_700_000_000_000 }
@@ -42,7 +41,7 @@ func (m *timesTest) append(p int) {
 		case kind < 4:
 			at -= m.Int64N(1 + 2*m.open.Milliseconds())
 			stored = at
-		case kind == 4 && !m.hasOldIndex:
+		case kind == 4:
 			at += m.Int64N(1e9)
 			stored = at
 		case kind == 5:
@@ -100,37 +99,10 @@ func (m *timesTest) check() {
 	}
 }
 
-// removeTimes makes the footers of some sealed segments such as former versions wrote them.
-func (m *timesTest) removeTimes() {
-	for _, seg := range m.store.segments {
-		if !seg.sealed.Load() || m.IntN(2) == 0 {
-			continue
-		}
-		file, err := m.cfg.FS.Open(m.store.pool.path(seg.slot))
-		if err != nil {
-			m.Fatal(err)
-		}
-		f, err := readFooter(file, seg.size, true)
-		if err != nil {
-			m.Fatal(err)
-		}
-		for _, e := range f.Index {
-			e.Times = segment.TimesUnknown
-		}
-		if _, err := writeFooter(file, f, seg.size); err != nil {
-			m.Fatal(err)
-		}
-		file.Close()
-	}
-}
-
 func (m *timesTest) reopen() {
 	if m.store != nil {
 		if err := m.store.Close(); err != nil {
 			m.Fatal(err)
-		}
-		if m.hasOldIndex {
-			m.removeTimes()
 		}
 		m.off += time.Duration(m.Int64N(int64(time.Hour)))
 	}
@@ -180,7 +152,7 @@ func TestOffsetForTime(t *testing.T) {
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &timesTest{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), hasOldIndex: seed%2 == 1}
+			m := &timesTest{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
 			m.cfg = Config{Dir: "store", FS: vfs.FS(vfstest.NewPowerCut()), SegmentBytes: SegmentBytesMin, MaxBytes: 200 * SegmentBytesMin,
 				Clock: Clock{Wall: func() time.Time { return time.UnixMilli(m.now()) }, Mono: func() time.Duration { return m.open }}}
 			m.run()

@@ -86,8 +86,8 @@ func parseWitness(b []byte) (*witness, error) {
 func (s *Store) readWitness() (w *witness, err error) {
 	err = readSlot(s.fs, filepath.Join(s.cfg.Dir, witnessFile), func(f vfs.File, size int64) error {
 		half := size / 2
-		if half%segment.PageSize > 0 {
-			half = size // older versions wrote a single witness
+		if size%(2*segment.PageSize) > 0 {
+			half = size // the file has lost its end: only the first witness can be found
 		}
 		failure := errNoWitness
 		for at := int64(0); at < size; at += half {

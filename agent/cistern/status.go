@@ -251,10 +251,7 @@ func flashLine(s *status.Storage) string {
 }
 
 func budgetLine(s *status.Storage) string {
-	why := ""
-	if s.WriteBudgetWhy != "" { // older versions don't report it
-		why = ", " + printable(s.WriteBudgetWhy)
-	}
+	why := ", " + printable(s.WriteBudgetWhy)
 	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), why)
 	switch {
 	case s.DailyWriteBudget == 0:

@@ -88,8 +88,6 @@ func newUser() *cobra.Command {
 type userList struct {
 	file string // "" for the users of the site
 	site gatewayFlags
-
-	lacksSCRAM bool // put has left out the keys for SCRAM
 }
 
 func (l *userList) addFlags(c *cobra.Command) {
@@ -168,9 +166,6 @@ func (l *userList) putRow(ctx context.Context, name, hash string) error {
 	})
 	if hash == "" && !isUser {
 		return fmt.Errorf("%w: %q", users.ErrNoUser, name)
-	}
-	if short := users.WithoutSCRAM(hash); !site.SCRAM && short != hash {
-		hash, l.lacksSCRAM = short, true
 	}
 	if !site.Signed {
 		return withUserHint(client.PutUser(ctx, name, hash))
@@ -260,9 +255,6 @@ func newUserAdd() *cobra.Command {
 			}
 			if err := list.put(c.Context(), args[0], password, generate); err != nil {
 				return err
-			}
-			if list.lacksSCRAM {
-				fmt.Fprintln(c.ErrOrStderr(), "note: for Kafka logins with SCRAM, set this password again when all gateways of the site are updated")
 			}
 			if generate {
 				_, err = fmt.Fprintln(c.OutOrStdout(), password)

@@ -76,13 +76,10 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	if f.Site != "" && !strings.HasPrefix(key, f.Site+"/") {
 		return
 	}
-	r, err := parseReport(key, value)
+	r, err := f.parseReport(key, value)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.init()
-	if err == nil && r != nil {
-		key = f.keyOf(key, r, at)
-	}
 	m := f.members[key]
 	bytes := f.bytes + len(value)
 	if m != nil {
@@ -110,32 +107,10 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	m.update(r, at)
 	f.history.add(m, at)
 	for name, a := range m.others {
-		if other := f.members[f.keyOfPeer(r, name)]; a.isNews(other) {
+		if other := f.members[status.ReportKey(r.Site, name, r.ID)]; a.isNews(other) {
 			f.history.clear(other, at)
 		}
 	}
-}
-
-// keyOf returns the key of the member for a valid report. A gateway of an older version sends the reports of its site
-// under keys without their IDs. Then the report replaces the one under that key.
-func (f *Fleet) keyOf(key string, r *status.Report, at time.Time) string {
-	if f.IsOnSite {
-		r.ID = ""
-	}
-	if old := f.members[key]; old != nil && key != r.Key() {
-		f.bytes, old.bytes = f.bytes-old.bytes, 0
-		old.update(nil, at)
-		f.history.clear(old, at)
-	}
-	return r.Key()
-}
-
-// keyOfPeer returns the key of another gateway of r's site. That one may have a version without IDs.
-func (f *Fleet) keyOfPeer(r *status.Report, name string) string {
-	if key := status.ReportKey(r.Site, name, r.ID); f.members[key] != nil {
-		return key
-	}
-	return status.ReportKey(r.Site, name, "")
 }
 
 func (m *member) update(r *status.Report, at time.Time) {
@@ -202,7 +177,7 @@ func (f *Fleet) countInvalid(key string, err error, at time.Time) {
 }
 
 // parseReport returns the report in a record, or nil for a tombstone.
-func parseReport(key string, value []byte) (*status.Report, error) {
+func (f *Fleet) parseReport(key string, value []byte) (*status.Report, error) {
 	if len(value) == 0 {
 		return nil, nil
 	}
@@ -221,6 +196,9 @@ func parseReport(key string, value []byte) (*status.Report, error) {
 	if err != nil {
 		return nil, fmt.Errorf("no report: %w", err)
 	}
+	if f.IsOnSite {
+		r.ID = ""
+	}
 	limitLists(r)
 	return r, checkReport(key, r)
 }
@@ -236,7 +214,7 @@ func limitLists(r *status.Report) {
 
 // checkReport returns an error for values that no gateway reports.
 func checkReport(key string, r *status.Report) error {
-	if r.Site == "" || r.Gateway == "" || r.Key() != key && status.ReportKey(r.Site, r.Gateway, "") != key {
+	if r.Site == "" || r.Gateway == "" || r.Key() != key {
 		return fmt.Errorf("a report of %q under another key", r.Key())
 	}
 	if r.NextSeconds < 0 || r.NextSeconds > int(nextMax.Seconds()) {
@@ -332,7 +310,7 @@ func (f *Fleet) absent() map[string]string {
 	states := map[string]string{}
 	for _, m := range f.members {
 		for name, a := range m.others {
-			if key := f.keyOfPeer(m.report, name); a.isNews(f.members[key]) && states[key] != Left {
+			if key := status.ReportKey(m.report.Site, name, m.report.ID); a.isNews(f.members[key]) && states[key] != Left {
 				states[key] = a.state
 			}
 		}

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"encoding/json"
 	"slices"
 	"strings"
 	"testing"
@@ -23,9 +22,8 @@ func TestNamesakes(t *testing.T) {
 		dead, living *status.Report
 		want         []string
 	}{
-		"two IDs":          {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 silent", "a/pi@02 alive"}},
-		"an older version": {namesake("", 1), namesake("02", 1), []string{"a/pi silent", "a/pi@02 alive"}},
-		"one ID":           {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) silent", "a/pi@01 (Jan 1 00:00:02) alive"}},
+		"two IDs": {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 silent", "a/pi@02 alive"}},
+		"one ID":  {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) silent", "a/pi@01 (Jan 1 00:00:02) alive"}},
 	} {
 		var f Fleet
 		for i, r := range []*status.Report{c.living, c.dead, c.living} {
@@ -45,14 +43,12 @@ func TestNamesakes(t *testing.T) {
 	}
 }
 
-// One gateway is one row under its plain name: after restarts, and if an older gateway of its site sends its reports.
+// One gateway is one row under its plain name, also after restarts.
 func TestNoNamesake(t *testing.T) {
 	var f Fleet
-	for started, id := range []string{"", "01", "01"} {
-		value, _ := json.Marshal(namesake(id, started))
-		f.Add("a/pi", value, start)
+	for started := range 3 {
+		add(t, &f, namesake("01", started), 0)
 	}
-	add(t, &f, namesake("01", 3), 0)
 	if v := f.View(start, nil); !slices.Equal(states(v), []string{"a/pi alive"}) || len(v.Problems) > 0 {
 		t.Errorf("got %q with %+v, want a/pi without a problem", states(v), v.Problems)
 	}

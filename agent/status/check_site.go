@@ -139,7 +139,7 @@ func (s *Site) HasUplink() bool {
 }
 
 // VotersInTouch returns the number of voters that are alive and can vote. A voter that has lost its
-// data about the site can't. It is recognised by its site ID, which older versions don't send.
+// data about the site can't. It is recognised by its site ID. A gateway without a site ID counts all.
 func (s *Site) VotersInTouch() (n int) {
 	self := s.Self()
 	hasSiteIDs := self != nil && self.Formed != ""

@@ -80,11 +80,7 @@ const answerBytesMax = 64 << 20
 
 // Status returns the gateway's state.
 func (c *Client) Status(ctx context.Context) (*Document, error) {
-	d, err := read[*Document](ctx, c, "/status", url.Values{})
-	if err == nil && d.Summary.Text == "" { // from a gateway of an earlier version
-		d.Complete()
-	}
-	return d, err
+	return read[*Document](ctx, c, "/status", url.Values{})
 }
 
 // call sends a request with body as JSON, if it is not nil, and decodes the response.

@@ -34,7 +34,7 @@ type Report struct {
 	Version     int       `json:"version"` // ReportVersion
 	Site        string    `json:"site"`
 	Gateway     string    `json:"gateway"`
-	ID          string    `json:"id,omitempty"` // distinguishes gateways of the same site and name; members of a site share it; "" in older versions
+	ID          string    `json:"id,omitempty"` // distinguishes gateways of the same site and name; members of a site share it
 	Software    string    `json:"software"`     // version of Cistern
 	Time        time.Time `json:"time"`         // by the gateway's clock
 	Clock       string    `json:"clock"`        // as in Gateway.Clock

@@ -18,7 +18,7 @@ type UserAdmin interface {
 type SiteUsers struct {
 	Site   string     `json:"site"`   // name, for signatures
 	Signed bool       `json:"signed"` // users need an operator's signature
-	SCRAM  bool       `json:"scram"`  // all gateways run one version, and it can read hashes with keys for SCRAM
+	SCRAM  bool       `json:"scram"`  // always true: hashes may have keys for SCRAM
 	Users  []SiteUser `json:"users"`  // sorted
 }
 

@@ -105,7 +105,7 @@ var (
 // parseHash parses a hash of `cistern user add` or any version of mosquitto_passwd. Its errors
 // don't contain the text, which may be a plain-text password.
 func parseHash(text string) (h hash, err error) {
-	fields := strings.Split(WithoutSCRAM(text), "$")
+	fields := strings.Split(withoutSCRAM(text), "$")
 	if len(fields) < 4 || fields[0] != "" {
 		return h, errFormat
 	}

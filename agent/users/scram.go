@@ -18,8 +18,8 @@ const scramPrefix = ":$scram$"
 // scramIterationsMin is the lowest number of iterations that clients accept.
 const scramIterationsMin = 4096
 
-// WithoutSCRAM returns a result of Hash without its keys for SCRAM. Gateways of older versions need that in the site's table.
-func WithoutSCRAM(hash string) string {
+// withoutSCRAM returns a result of Hash without its keys for SCRAM.
+func withoutSCRAM(hash string) string {
 	hash, _, _ = strings.Cut(hash, scramPrefix)
 	return hash
 }
@@ -27,7 +27,7 @@ func WithoutSCRAM(hash string) string {
 // scramSalt returns the salt and the iterations for the SCRAM keys of a hash. The salt follows from the $7$ hash, so the keys
 // become invalid if an editor replaces only that.
 func (h hash) scramSalt() (salt []byte, count int) {
-	sum := sha256.Sum256([]byte(scramPrefix + WithoutSCRAM(h.text)))
+	sum := sha256.Sum256([]byte(scramPrefix + withoutSCRAM(h.text)))
 	return sum[:saltBytes], max(h.iterations, scramIterationsMin)
 }
 

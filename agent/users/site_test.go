@@ -87,7 +87,7 @@ func TestRemovedUsers(t *testing.T) {
 func TestSCRAMKeys(t *testing.T) {
 	hash, _ := Hash("secret", false)
 	other, _ := Hash("other", false)
-	v, err := NewVerifier(write(t, "new:"+hash+"\nold:"+WithoutSCRAM(hash)+"\nedited:"+WithoutSCRAM(other)+hash[len(WithoutSCRAM(hash)):]+"\n"))
+	v, err := NewVerifier(write(t, "new:"+hash+"\nold:"+withoutSCRAM(hash)+"\nedited:"+withoutSCRAM(other)+hash[len(withoutSCRAM(hash)):]+"\n"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -108,7 +108,7 @@ func (s *Server) groupClient(c *client) group.Client {
 	if c.forwardedFor != nil {
 		return *c.forwardedFor
 	}
-	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Holder: c.Holder, IsUnknown: c.isPeer}
+	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Holder: c.Holder}
 	if rights := c.rights(); rights != nil {
 		from.MaySeeAll, from.MayChangeAll = rights.MayReceive(groupsTopic), rights.MayPublish(groupsTopic)
 	}
@@ -116,7 +116,7 @@ func (s *Server) groupClient(c *client) group.Client {
 }
 
 // authenticateOrIntroduce handles SaslAuthenticate. From another gateway the request is an introduction: it has the group.Client
-// whose requests follow. A former version answers it with an error, and serves the requests all the same.
+// whose requests follow.
 func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	if !c.isPeer {
 		s.saslAuthenticate(ctx, c, req, respond)

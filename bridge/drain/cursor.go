@@ -95,7 +95,6 @@ func (c *Cursor) IsOpened() bool { return !c.Fresh }
 
 // Begin sets the flow's target, whose end offset is upstream. Sequence numbers begin at 0.
 func (c *Cursor) Begin(now time.Time, to Target, upstream int64) {
-	c.Seed = cmp.Or(c.Seed, c.Producer) // an older version stored no seed
 	if c.Position != c.Base {
 		c.Seed, c.Base = c.derive("from", c.Position), c.Position
 	}
@@ -176,7 +175,7 @@ func (c *Cursor) reached() int64 { return max(c.Position, c.Skip) }
 // check returns an error if the cursor is invalid. Base may be above Position before the flow was opened: Begin
 // corrects it.
 func (c *Cursor) check() error {
-	if c.Position < 0 || c.Base > c.Position && c.IsOpened() || c.Producer < -1 || c.Skip < 0 || c.LogEpoch < -1 {
+	if c.Position < 0 || c.Base > c.Position && c.IsOpened() || c.Producer < 0 || c.Skip < 0 || c.LogEpoch < -1 {
 		return fmt.Errorf("stored cursor is invalid: %+v", *c)
 	}
 	return nil

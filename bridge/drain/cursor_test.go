@@ -9,8 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/vmihailenco/msgpack/v5"
-
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -123,26 +121,6 @@ func TestRecordFits(t *testing.T) {
 	r.Fork, r.Proof = &fork{At: most, Flows: r.Drained}, proof{From: most, To: most, Epoch: math.MaxInt32, Producer: most}
 	if n := len(r.encode()); n > segstore.StateValueMax || n > controller.CursorBytesMax {
 		t.Errorf("the largest record has %d bytes, the limits are %d and %d", n, segstore.StateValueMax, controller.CursorBytesMax)
-	}
-}
-
-// versionOne is a cursor as the first release stored it.
-var versionOne = map[string]any{
-	"v": 1, "pos": 90, "doubt": true, "base": 20, "pid": 5, "epoch": 6, "up": 7, "acked": 8, "inc": 2,
-	"to":   map[string]any{"c": "c", "t": "t", "p": 4},
-	"gaps": map[string]any{"n": 1, "r": 10}, "quar": map[string]any{"n": 2, "r": 20},
-}
-
-func TestRecordVersionOne(t *testing.T) {
-	b, err := msgpack.Marshal(versionOne)
-	if err != nil {
-		t.Fatal(err)
-	}
-	r, err := decodeRecord(b)
-	want := Cursor{Position: 90, InDoubt: true, Base: 20, Producer: 5, Epoch: 6, Upstream: 7, AckedAt: 8,
-		Target: Target{Cluster: "c", Topic: "t", Partition: 4}, LogEpoch: -1}
-	if err != nil || r.Live.Cursor != want || r.Counts != (Tallies{Gaps: Tally{1, 10}, Quarantined: Tally{2, 20}}) {
-		t.Errorf("got %+v, %v; want the cursor %+v", r, err, want)
 	}
 }
 

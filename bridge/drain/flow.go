@@ -52,9 +52,6 @@ type flowView struct {
 
 // newFlow returns a flow that goes on from a stored record.
 func newFlow(p *partition, kind Flow, r flowRecord) *flow {
-	if r.Producer < 0 { // an older version stored -1 for "no producer id yet"
-		r.Cursor = r.next(r.Position)
-	}
 	f := &flow{
 		partition: p,
 		kind:      kind,

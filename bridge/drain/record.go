@@ -12,8 +12,8 @@ import (
 	"cistern/segstore"
 )
 
-// recordVersion is the version of a stored record. Older versions can be read. Newer ones are refused: without
-// their new fields, records could be sent twice.
+// recordVersion is the version of a stored record. Other versions are refused: without all their fields, records
+// could be sent twice.
 const recordVersion = 2
 
 // Limits of the ranges in a partition's record.
@@ -163,34 +163,14 @@ func decodeRecord(b []byte) (record, error) {
 	if err := msgpack.Unmarshal(b, &v); err != nil {
 		return record{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
-	switch v.Version {
-	case 1:
-		return decodeV1(b)
-	case recordVersion:
-		var r record
-		if err := msgpack.Unmarshal(b, &r); err != nil {
-			return record{}, fmt.Errorf("stored cursor can't be read: %w", err)
-		}
-		r.unpack()
-		return r, r.check()
+	if v.Version != recordVersion {
+		return record{}, fmt.Errorf("stored cursor has version %d, this program knows only %d: drain with the version of Cistern that wrote it", v.Version, recordVersion)
 	}
-	return record{}, fmt.Errorf("stored cursor has version %d, this program knows %d: it was written by a newer one", v.Version, recordVersion)
-}
-
-// decodeV1 reads a record of version 1, which has one cursor, and no leader epoch.
-func decodeV1(b []byte) (record, error) {
-	var old struct {
-		Cursor      `msgpack:",inline"`
-		Gaps        Tally `msgpack:"gaps"`
-		Quarantined Tally `msgpack:"quar"`
-	}
-	if err := msgpack.Unmarshal(b, &old); err != nil {
+	var r record
+	if err := msgpack.Unmarshal(b, &r); err != nil {
 		return record{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
-	old.LogEpoch, old.Skip = -1, 0
-	r := newRecord(old.Base)
-	r.Live.Cursor = old.Cursor
-	r.Counts.Gaps, r.Counts.Quarantined = old.Gaps, old.Quarantined
+	r.unpack()
 	return r, r.check()
 }
 

@@ -317,11 +317,13 @@ func TestRetryNow(t *testing.T) {
 	})
 }
 
-// TestAddRefuses: Add returns an error if the stored record can't be decoded, or has a newer version.
+// TestAddRefuses: Add returns an error if the stored record can't be decoded, or has another version.
 func TestAddRefuses(t *testing.T) {
 	newer := newRecord(0)
 	newer.Version = recordVersion + 1
-	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode()} {
+	older := newRecord(0)
+	older.Version = recordVersion - 1
+	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode(), "an older version": older.encode()} {
 		state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 		d := New(Config{Sink: &fakeSink{}, State: state, Quarantine: noQuarantine{}})
 		if err := d.Add(newFakeLog(t, 0, 1), Term{}); err == nil || !strings.Contains(err.Error(), "s/0") {

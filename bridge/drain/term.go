@@ -85,11 +85,8 @@ func (r *record) begin(t Term, log Log) bool {
 	return true
 }
 
-// lacksProducer reports whether the log's records have no producer id yet. Only the first release stored
-// such logs.
-func (r *record) lacksProducer() bool {
-	return r.Live.LogEpoch < 0 && (!r.Live.IsOpened() || r.Live.Producer < 0)
-}
+// lacksProducer reports whether the log's records have no producer id yet: no term has begun since they were stored.
+func (r *record) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Live.IsOpened() }
 
 // assignProducer gives records without a producer id one, and returns false if there are none. The id
 // depends on the last batch. So copies of a card get the same id, unless records were added since.
@@ -140,7 +137,7 @@ func (r *record) splitByEpoch(term int32, log Log) {
 // endOf returns the offset behind the last record that the log has of the live flow's term.
 func (r *record) endOf(log Log) int64 {
 	switch {
-	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // stored by the first release
+	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is not known
 		return log.EndOffset()
 	case r.Live.LogEpoch < 0:
 		return r.Live.Position // nothing was sent

@@ -216,8 +216,8 @@ func TestForeignFirstTerm(t *testing.T) {
 	})
 }
 
-// TestCopiedBacklog: the first release stored no producer ids for records that it had not sent. Copies of its card send them
-// with the same ids, unless records were added before the update.
+// TestCopiedBacklog: a log has records, and no stored cursor. Copies of its card send them with the same producer ids,
+// unless records were added before the first term.
 func TestCopiedBacklog(t *testing.T) {
 	for name, differ := range map[string]bool{"no records added": false, "records added": true} {
 		t.Run(name, func(t *testing.T) {

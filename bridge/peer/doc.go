@@ -54,13 +54,11 @@
 // A gateway that has lost records on flash fetches them from another replica with
 // replica id -1, like a consumer (KIP-392). Any replica answers, not only the leader.
 // If it lacks the records as well, the tagged field resumeTag has the offset from which
-// on it has records. A gateway of an older version refuses the request.
+// on it has records.
 //
 // Subscribers on a gateway without a replica read in the same way, with the isolation
 // level read_committed. The request has the high watermark that the reader knows, and
-// the answer waits for a higher one. A gateway of an older version sends no log start;
-// then the reader sends it the next request only after a while.
+// the answer waits for a higher one.
 //
-// Followers and subscribers use fetch sessions: see [replica.Session]. A gateway of an older
-// version answers with the session id 0, so each request to it has all partitions.
+// Followers and subscribers use fetch sessions: see [replica.Session].
 package peer

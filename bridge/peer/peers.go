@@ -24,7 +24,7 @@ type Config struct {
 	// has stopped. It is not called after a timeout. It must not block, and may be nil.
 	OnReset func(to metadata.Member, err error)
 	// CheckLarge returns an error if a gateway does not take a batch of this size, which is above
-	// metadata.ClientBatchBytesMax. Older versions don't. It must not block, and may be nil.
+	// metadata.ClientBatchBytesMax. It must not block, and may be nil.
 	CheckLarge func(gateway string, batchBytes int) error
 	Logger     *slog.Logger
 }

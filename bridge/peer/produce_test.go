@@ -323,10 +323,10 @@ func TestBadBatches(t *testing.T) {
 
 // TestLargeBatches: the largest batch reaches a leader, unless that leader would close the connection for it.
 func TestLargeBatches(t *testing.T) {
-	for older, want := range map[error]error{nil: nil, errors.New("an older version"): replica.ErrTooLarge} {
+	for refusal, want := range map[error]error{nil: nil, errors.New("small segments"): replica.ErrTooLarge} {
 		synctest.Test(t, func(t *testing.T) {
 			to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
-			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return older }}), newAnswers(t)
+			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return refusal }}), newAnswers(t)
 			large := o.batch("s", 0, metadata.AcksAll, 1)
 			large.Batch = append(large.Batch, make([]byte, metadata.LargeBatchBytesMax-len(large.Batch))...)
 			p.Produce(to, []*replica.Append{large})

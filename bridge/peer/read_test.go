@@ -11,8 +11,6 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // All fields of a subscriber's request and of its answer arrive unchanged.
@@ -60,26 +58,4 @@ func TestRead(t *testing.T) {
 			}
 		}
 	})
-}
-
-// A gateway of an older version answers a subscriber's request as one for lost records, or as one of
-// a follower. Read recognises both answers.
-func TestReadFromOlderVersion(t *testing.T) {
-	id := metadata.PartitionID{Stream: "s"}
-	req := encodeReadRequest(&replica.ReadRequest{MaxBytes: 5000, Partitions: []replica.ReadFrom{{Partition: id, Offset: 17, MaxBytes: 5000}}})
-	if p := decodeFetchRequest(req).Partitions[0]; p.LeaderEpoch != -1 || p.Drained != 0 {
-		t.Errorf("got %+v, want a request that an older version does not accept from a follower", p)
-	}
-	recalled := kmsg.NewFetchResponseTopic()
-	recalled.Topic = id.Stream
-	recalled.Partitions = append(recalled.Partitions, encodeRecalledPartition(0, &replica.RecallAnswer{Records: []byte("x")}))
-	for want, resp := range map[error]*kmsg.FetchResponse{
-		replica.ErrOlderVersion: {Topics: []kmsg.FetchResponseTopic{recalled}},
-		replica.ErrNotLeader:    encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Partition: id, Err: replica.ErrNotLeader}}}),
-	} {
-		got := decodeReadAnswer(resp, "remote").Partitions
-		if len(got) != 1 || !errors.Is(got[0].Err, want) || got[0].Records != nil {
-			t.Errorf("got %+v, want %v", got, want)
-		}
-	}
 }

@@ -77,21 +77,15 @@ func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 	return resp
 }
 
-// decodeReadAnswer decodes the answer to a subscriber's Fetch. An answer without a log start
-// comes from a gateway of an older version, which does not know this kind of request. Then the error
-// is ErrOlderVersion.
+// decodeReadAnswer decodes the answer to a subscriber's Fetch.
 func decodeReadAnswer(resp *kmsg.FetchResponse, gateway string) *replica.ReadAnswer {
 	a := &replica.ReadAnswer{SessionID: resp.SessionID}
 	for id, p := range answerPartitions(resp) {
-		x := replica.ReadResult{
+		a.Partitions = append(a.Partitions, replica.ReadResult{
 			Partition: id,
 			Err:       errorOf(p.ErrorCode, gateway, nil), LogStart: p.LogStartOffset, HighWatermark: p.HighWatermark,
 			Records: p.RecordBatches, Resume: offsetOf(&p.UnknownTags, resumeTag),
-		}
-		if x.LogStart < 0 {
-			x = replica.ReadResult{Partition: x.Partition, Err: replica.ErrOlderVersion}
-		}
-		a.Partitions = append(a.Partitions, x)
+		})
 	}
 	return a
 }

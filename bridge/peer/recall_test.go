@@ -43,21 +43,14 @@ func TestRecall(t *testing.T) {
 	})
 }
 
-// A gateway of an older version refuses the request. The error must not mean that the gateway lacks
-// the records.
-func TestRecallFromOlderVersion(t *testing.T) {
+// A refusal or an empty answer must not mean that the gateway lacks the records.
+func TestRecallRefused(t *testing.T) {
 	id := metadata.PartitionID{Stream: "s"}
-	req := encodeRecallRequest(&replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000})
-	r := decodeFetchRequest(req)
-	resp := encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Partition: r.Partitions[0].Partition, Err: replica.ErrNotLeader}}})
+	resp := encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Partition: id, Err: replica.ErrNotLeader}}})
 	if got := decodeRecallAnswer(resp, id, "remote"); !errors.Is(got.Err, replica.ErrNotLeader) {
 		t.Errorf("got %+v, want ErrNotLeader", got)
 	}
 	if got := decodeRecallAnswer(encodeFetchAnswer(nil), id, "remote"); got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
 		t.Errorf("empty answer: got %+v, want an error that does not mean lost records", got)
-	}
-	// An older version sees an unknown follower with an epoch below all others.
-	if p := r.Partitions[0]; r.Node != -1 || p.LeaderEpoch != -1 || p.Drained != 0 {
-		t.Errorf("got %+v, want a request that an older version does not accept from a follower", r)
 	}
 }

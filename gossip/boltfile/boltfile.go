@@ -164,16 +164,6 @@ func (f *File) readKeys(buckets []string) error {
 	})
 }
 
-// SetAside renames a damaged file, so that it can be examined, and returns its new name. It
-// replaces a file that was set aside before.
-func SetAside(path string) (string, error) {
-	aside := path + ".damaged"
-	if err := os.Rename(path, aside); err != nil {
-		return "", err
-	}
-	return aside, atomicfile.SyncDir(filepath.Dir(path))
-}
-
 // Guard runs fn, and returns ErrDamaged if bbolt panics or reads an unmapped page.
 func Guard(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))

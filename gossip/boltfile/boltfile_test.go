@@ -85,22 +85,3 @@ func TestTruncatedWhileOpen(t *testing.T) {
 		})
 	}
 }
-
-func TestSetAside(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "file")
-	for _, content := range []string{"first", "second"} { // the newer file replaces the older one
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		aside, err := SetAside(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if b, err := os.ReadFile(aside); err != nil || string(b) != content {
-			t.Errorf("the file that was set aside has %q, %v; want %q", b, err, content)
-		}
-	}
-	if _, err := SetAside(path); err == nil {
-		t.Error("SetAside of a missing file succeeded")
-	}
-}

@@ -3,8 +3,7 @@ package controller
 import "cistern/gossip/metadata"
 
 // resume makes a replica the leader of a partition that has none. Decide proposes it only if no confirmed
-// record is lost by it. resume does not check that again: images from older versions lack the necessary fields,
-// and all gateways need the same result.
+// record is lost by it. resume does not check that again.
 func (d *draft) resume(r *metadata.Resume) metadata.Result {
 	p := d.img.Partition(r.Partition)
 	switch {

@@ -137,8 +137,7 @@ type PutDrain struct {
 	Epoch       int32 // the Drain.Epoch of the proposer
 	Cursor      []byte
 	// Seq numbers the cursors that a drainer proposes in the same epochs. A cursor
-	// that arrives after a later one is refused. 0: an older version, which does not
-	// number them.
+	// that arrives after a later one is refused. 0: the cursor has no number.
 	Seq int64
 }
 

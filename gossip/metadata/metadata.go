@@ -124,7 +124,7 @@ type StreamConfig struct {
 	Partitioner Partitioner `toml:"partitioner" msgpack:",omitempty"` // only matters on a site of several gateways
 
 	// FirstTarget is FirstTarget(site, Partitions) of the time when the stream was made. It never changes, so that
-	// the records of a key stay in one partition at the centre. 0: an older version made the stream.
+	// the records of a key stay in one partition at the centre.
 	FirstTarget int64 `msgpack:",omitempty"`
 
 	// CommitWindow is the group-commit delay. A longer one means more latency but
@@ -155,8 +155,8 @@ type StreamConfig struct {
 	MinInsync int `toml:"min_insync"`
 }
 
-// Inverted is a switch whose configuration key has the opposite meaning. So the zero value, which
-// metadata of older versions has, stands for the key's default true.
+// Inverted is a switch whose configuration key has the opposite meaning. So the zero value
+// stands for the key's default true.
 type Inverted bool
 
 // Drains reports whether the stream's records go to the centre. Streams with drain = false, and tables, are for the

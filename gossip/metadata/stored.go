@@ -2,9 +2,8 @@ package metadata
 
 import "github.com/vmihailenco/msgpack/v5"
 
-// storedStream is a StreamConfig as it is encoded, on flash and between gateways. Older versions refuse a stream in gzip,
-// and their default was zstd. So Codec is zstd for both. Their streams change to gzip with an update, and they can still open
-// the data folder and be members of the site.
+// storedStream is a StreamConfig as it is encoded, on flash and between gateways. The format has CodecZstd for gzip, the
+// default, and marks zstd with IsZstd.
 type storedStream struct {
 	streamFields `msgpack:",inline"`
 	IsZstd       bool `msgpack:",omitempty"` // otherwise CodecZstd stands for gzip

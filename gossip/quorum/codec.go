@@ -20,7 +20,7 @@ import (
 // kind of change needs none either: decodeChange recognises it as unknown.
 const (
 	changeVersion = 1
-	imageVersion  = 3 // adds eras; 2 added assigned drainers and clocks. The lowest version that suffices is written.
+	imageVersion  = 3 // 1 and 2 are the same without some fields
 )
 
 // errNewer means that data was written by a newer version of Cistern.
@@ -99,7 +99,7 @@ type sourceRecord struct {
 }
 
 func encodeImage(m *metadata.Image) ([]byte, error) {
-	r, version := imageRecord{Index: m.Index, Site: m.Site, NextID: m.NextID, Era: m.Era, Salt: m.Salt}, byte(1)
+	r := imageRecord{Index: m.Index, Site: m.Site, NextID: m.NextID, Era: m.Era, Salt: m.Salt}
 	for _, id := range slices.Sorted(maps.Keys(m.Members)) {
 		r.Members = append(r.Members, m.Members[id])
 	}
@@ -108,9 +108,6 @@ func encodeImage(m *metadata.Image) ([]byte, error) {
 	}
 	for p, d := range m.Drains {
 		r.Drains = append(r.Drains, drainRecord{p.Stream, p.Partition, d.LeaderEpoch, d.Cursor, d.Node, d.Epoch, d.Seq})
-		if d.Node != 0 || d.Epoch != 0 {
-			version = 2
-		}
 	}
 	slices.SortFunc(r.Drains, func(a, b drainRecord) int {
 		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Partition, b.Partition))
@@ -119,12 +116,9 @@ func encodeImage(m *metadata.Image) ([]byte, error) {
 		r.Sources = append(r.Sources, sourceRecord{name, m.Sources[name]})
 	}
 	for _, boot := range slices.Sorted(maps.Keys(m.Clocks)) {
-		r.Clocks, version = append(r.Clocks, clockRecord{boot, m.Clocks[boot]}), 2
+		r.Clocks = append(r.Clocks, clockRecord{boot, m.Clocks[boot]})
 	}
-	if m.Era > 0 {
-		version = imageVersion
-	}
-	return encode(version, &r)
+	return encode(imageVersion, &r)
 }
 
 func decodeImage(b []byte) (*metadata.Image, error) {

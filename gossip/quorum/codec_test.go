@@ -46,23 +46,17 @@ func TestImageEncoding(t *testing.T) {
 	}
 }
 
-// A snapshot has the oldest version that can represent the image, so that older gateways can read it. Snapshots of all
-// versions can be read.
+// Snapshots of all versions can be read.
 func TestImageVersions(t *testing.T) {
-	img, two := testImage(), metadata.PartitionID{Stream: "two"}
-	b, _ := encodeImage(img)
-	old, _ := decodeImage(b)
-	if b[0] != 1 || bytes.Contains(b, []byte("Clocks")) || old.Drains[two].Node != 0 || string(old.Drains[two].Cursor) != "c" {
-		t.Errorf("got version %d with drains %+v, want version 1 without drainers", b[0], old.Drains)
-	}
+	img := testImage()
 	img.Clocks["boot"] = metadata.Clock{Node: 1, BootAt: 5, Index: 3}
-	img.Drains[two] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9}
-	for _, version := range []byte{2, imageVersion} {
-		b, _ = encodeImage(img)
-		if got, err := decodeImage(b); err != nil || b[0] != version || !reflect.DeepEqual(got, img) {
-			t.Errorf("version %d, want %d: %v, %+v", b[0], version, err, got)
+	img.Drains[metadata.PartitionID{Stream: "two"}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9}
+	img.Era, img.Salt = 1, 2
+	b, _ := encodeImage(img)
+	for b[0] = 1; b[0] <= imageVersion; b[0]++ {
+		if got, err := decodeImage(b); err != nil || !reflect.DeepEqual(got, img) {
+			t.Errorf("version %d: got %+v, %v, want %+v", b[0], got, err, img)
 		}
-		img.Era, img.Salt = 1, 2
 	}
 	for i, all := 0, reflect.ValueOf(img).Elem(); i < all.NumField(); i++ {
 		if all.Field(i).IsZero() {

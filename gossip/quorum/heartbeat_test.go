@@ -35,19 +35,19 @@ func TestHeartbeatsOfIdleSite(t *testing.T) {
 	})
 }
 
-// During an update, some gateways have an older version, and still need frequent heartbeats.
-func TestHeartbeatsOfOlderVersions(t *testing.T) {
-	for name, older := range map[string][]string{"one": {"g2"}, "two": {"g1", "g3"}} {
+// Some gateways need frequent heartbeats, as with live_first.
+func TestMixedHeartbeats(t *testing.T) {
+	for name, frequent := range map[string][]string{"one": {"g2"}, "two": {"g1", "g3"}} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := newSite(t, 3)
-				s.older = map[string]bool{}
-				for _, g := range older {
-					s.older[g] = true
+				s.frequent = map[string]bool{}
+				for _, g := range frequent {
+					s.frequent[g] = true
 				}
 				s.start(names(3)...)
 				s.formed(names(3)...)
-				for _, next := range names(3) { // each version leads
+				for _, next := range names(3) { // each kind leads
 					for s.settledLeader() != next { // it may lose an election
 						_ = s.nodes[next].q.trans.startElection(t.Context())
 					}

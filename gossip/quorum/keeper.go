@@ -128,10 +128,10 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	if img.Site == "" {
 		return k.proposeAll(ctx, []metadata.Change{{Form: &metadata.Form{Site: newSiteID()}}})
 	}
-	if changes := dropUnsupported(k.Quorum.beginEra(img), k.Quorum.queryOthers); len(changes) > 0 {
+	if changes := k.Quorum.beginEra(img); len(changes) > 0 {
 		return k.proposeAll(ctx, changes)
 	}
-	return k.proposeAll(ctx, dropUnsupported(controller.Decide(time.Now(), img, k.liveness(img, members), k.Policy), k.Quorum.queryOthers))
+	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(img, members), k.Policy))
 }
 
 // lead reports whether this gateway is the raft leader and its image has all

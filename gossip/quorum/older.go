@@ -241,24 +241,3 @@ func (q *Quorum) beginEra(img *metadata.Image) []metadata.Change {
 	}
 	return []metadata.Change{{BeginEra: &metadata.BeginEra{Era: era, Salt: rand.Uint64()}}}
 }
-
-// dropUnsupported removes changes that the first release does not know, as long as a gateway with it is in
-// reach. That gateway would apply no further changes. query returns the answers of the other gateways.
-func dropUnsupported(changes []metadata.Change, query func() []answer) []metadata.Change {
-	isNew := func(c metadata.Change) bool { return c.BeginEra != nil || c.Resume != nil }
-	if slices.ContainsFunc(changes, isNew) && slices.ContainsFunc(query(), func(a answer) bool { return a.LastTerm == 0 }) {
-		return slices.DeleteFunc(changes, isNew)
-	}
-	return changes
-}
-
-// queryOthers returns the answers of all other gateways in reach.
-func (q *Quorum) queryOthers() []answer {
-	var names []string
-	for _, s := range q.Servers() {
-		if s.Name != q.c.Name {
-			names = append(names, s.Name)
-		}
-	}
-	return q.queryAll(names)
-}

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -196,27 +195,6 @@ func TestLateRequestsOfFormerLeader(t *testing.T) {
 			}
 		}
 	})
-}
-
-// Changes that the first release does not support are not proposed while a gateway of that release can be reached.
-func TestDropUnsupported(t *testing.T) {
-	era, resume, elect := metadata.Change{BeginEra: &metadata.BeginEra{}}, metadata.Change{Resume: &metadata.Resume{}}, metadata.Change{Elect: &metadata.Elect{}}
-	older, present := answer{Last: 9}, answer{Last: 9, LastTerm: 2}
-	for _, c := range []struct {
-		due     []metadata.Change
-		answers []answer
-		want    int
-	}{
-		{[]metadata.Change{era}, nil, 1},
-		{[]metadata.Change{era}, []answer{present, older}, 0},
-		{[]metadata.Change{elect, resume, elect}, []answer{present, present}, 3},
-		{[]metadata.Change{elect, resume, elect}, []answer{older, present}, 2},
-		{[]metadata.Change{elect, elect}, []answer{older}, 2},
-	} {
-		if got := dropUnsupported(slices.Clone(c.due), func() []answer { return c.answers }); len(got) != c.want {
-			t.Errorf("%d changes, answers %+v: %d are left, want %d", len(c.due), c.answers, len(got), c.want)
-		}
-	}
 }
 
 // The newest copy was made after a restart of the site. The older ones start first, and begin the same era once more. Their

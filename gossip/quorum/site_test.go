@@ -36,11 +36,11 @@ func inBubble(t *testing.T, test func(t *testing.T)) {
 
 // site has gateways in one process. The test sets the gossip states.
 type site struct {
-	t      testing.TB
-	net    *network
-	nodes  map[string]*node
-	expect int
-	older  map[string]bool // gateways of a version without rare heartbeats
+	t        testing.TB
+	net      *network
+	nodes    map[string]*node
+	expect   int
+	frequent map[string]bool // gateways without rare heartbeats
 
 	applying func()                      // called before each change is applied, if not nil
 	flushing func(name string, s *store) // called before each write of a gateway, if not nil
@@ -114,7 +114,7 @@ func (s *site) start(names ...string) {
 func (s *site) boot(name, addr, dir string) *node {
 	s.t.Helper()
 	n := &node{site: s, name: name, addr: addr, dir: dir, port: s.net.listen(s.t, name, addr)}
-	n.run(Config{Port: n.port, PeerName: fakePeerName, RareHeartbeats: !s.older[name]})
+	n.run(Config{Port: n.port, PeerName: fakePeerName, RareHeartbeats: !s.frequent[name]})
 	return n
 }
 

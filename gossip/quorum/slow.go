@@ -7,8 +7,8 @@ import (
 	"cistern/gossip"
 )
 
-// stalls reports whether flushes of a gateway's card take seconds, so that others wait for them. Older versions
-// announce only FlushSeconds, which rises later.
+// stalls reports whether flushes of a gateway's card take seconds, so that others wait for them. FlushSeconds
+// rises later than FlushStalls.
 func stalls(m gossip.Member) bool { return m.Meta.FlushStalls || m.Meta.FlushSeconds > 0 }
 
 // adaptTimeouts gives an election the time for a connection and a vote, if most voters are distant. Small

@@ -49,7 +49,7 @@ type answer struct {
 	Result  *metadata.Result `msgpack:"r,omitempty"`
 	Applied uint64           `msgpack:"a,omitempty"` // index of the last entry applied
 	Last    uint64           `msgpack:"l,omitempty"` // index of the last entry in the log
-	// LastTerm is the term of Last. The first release, which knows no eras, leaves it 0.
+	// LastTerm is the term of Last.
 	LastTerm uint64 `msgpack:"lt,omitempty"`
 	Site     string `msgpack:"site,omitempty"`
 	Removed  bool   `msgpack:"gone,omitempty"` // the client was removed from Site; only set by the raft leader

@@ -23,7 +23,7 @@ type ClockID struct {
 	Number   int16 // number of the clock, from 1 on. The header has it as the producer epoch
 }
 
-// ClockID returns the clock of a batch with ClockUnset. Batches of older versions have no ClockID.
+// ClockID returns the clock of a batch with ClockUnset. ok is false if the producer fields name none.
 func (h *Header) ClockID() (id ClockID, ok bool) {
 	return ClockID{h.Producer.ID, h.Producer.Epoch}, h.ClockUnset() && h.Producer.Epoch > 0
 }

@@ -1,15 +1,12 @@
 package forward
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 	"testing"
 
 	"cistern/gossip/metadata"
-	"cistern/segstore"
-	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 )
@@ -151,39 +148,6 @@ func restartWithParkedBatches(t *testing.T, forget bool) {
 	}
 	g.publish(p0, 101, 110, c)
 	g.wantRecords(p0, 110)
-}
-
-// The first release also parked batches that were not confirmed, and gave them even epochs. All are handed over, in
-// order.
-func TestParkedByFirstRelease(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		g := newGateway(t, 1, "s")
-		log, err := g.f.openParked(p0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for n, epoch := range []int32{1, 1, 2, 3, 4} {
-			b := batch.NewBuilder(metadata.CodecNone)
-			if _, err := b.Append(&batch.Record{Value: binary.BigEndian.AppendUint64(nil, uint64(n+1))}); err != nil {
-				t.Fatal(err)
-			}
-			encoded, err := b.AppendTo(nil, batch.Producer{ID: 7, Sequence: int32(n)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if _, err := g.store.Commit(segstore.Entry{Log: log, Batch: encoded, Admit: func(*batch.Header, int64) (int32, error) { return epoch, nil }}); err != nil {
-				t.Fatal(err)
-			}
-		}
-		g.close()
-		g.setLeaderError(replica.ErrNoLeader)
-		g.open()
-		c := &answers{}
-		g.publish(p0, 6, 9, c)
-		g.await("answers while the leader fails", c.reached(4))
-		g.setLeaderError(nil)
-		g.wantRecords(p0, 9)
-	})
 }
 
 // Records that can't be parked are refused after a while. When the leader answers again, new ones are taken.

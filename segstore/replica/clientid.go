@@ -28,14 +28,14 @@ const (
 	clientUserHashes = 1<<16 - 1
 	gatewayIDBit     = 1 << 62
 
-	// clientIDShift is the position of the number in the id that the client has. Former versions accept only such ids.
+	// clientIDShift is the position of the number in the id that the client has.
 	clientIDShift = 16
 )
 
 // NewClientID returns a random producer id for a Kafka client.
 func NewClientID() int64 { return (1 + rand.Int64N(clientNumberMask)) << clientIDShift }
 
-// IsClientID reports whether a gateway of this or a former version can have given id to a client.
+// IsClientID reports whether a gateway can have given id to a client.
 func IsClientID(id int64) bool { return id > 0 && id < gatewayIDBit && id%(1<<clientIDShift) == 0 }
 
 // ClientProducerID returns the producer id under which the batches of a client's epoch are stored. user is "" for clients

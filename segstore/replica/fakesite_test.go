@@ -32,7 +32,6 @@ type fakeSite struct {
 	segmentBytes int64          // 0: the default
 
 	listed    atomic.Int64 // partitions in all Fetch and Read requests
-	isOlder   atomic.Bool  // gateways answer like a version without sessions
 	loseEvery atomic.Int64 // one of so many answers to Fetch is lost; 0: none
 	answers   atomic.Int64
 }
@@ -247,9 +246,6 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 // noteRequest counts a request, and returns its session as the other gateway sees it.
 func (site *fakeSite) noteRequest(s Session, partitions int) Session {
 	site.listed.Add(int64(partitions))
-	if site.isOlder.Load() {
-		return NoSession
-	}
 	return s
 }
 

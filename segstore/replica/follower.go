@@ -220,7 +220,7 @@ func (p *Partition) Truncated(to int64) Effects {
 func (p *Partition) Restarted(at int64) Effects {
 	p.truncating = false
 	p.producers = NewProducers()
-	if t, err := DecodeProducers(p.restartProducers); err == nil && t.End() <= at { // older versions send none
+	if t, err := DecodeProducers(p.restartProducers); err == nil && t.End() <= at {
 		p.producers = t
 	}
 	fx := Effects{}

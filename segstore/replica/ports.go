@@ -61,7 +61,7 @@ func (p FetchPartition) partition() metadata.PartitionID { return p.Partition }
 
 // FetchAnswer has the partitions of the session that have changed.
 type FetchAnswer struct {
-	SessionID  int32 // 0: the session has ended, or the leader has an older version
+	SessionID  int32 // 0: the session has ended
 	Partitions []FetchedPartition
 }
 

@@ -31,7 +31,7 @@ func (t *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(t.end))
 	b = binary.AppendUvarint(b, uint64(t.epoch+1))
 	ids := append(t.byRank(false), t.byRank(true)...)
-	for _, id := range ids[:min(len(ids), ProducersMax)] { // former versions can't read more
+	for _, id := range ids[:min(len(ids), ProducersMax)] { // DecodeProducers reads no more
 		one := t.byID[id].encode(id, t.end)
 		if len(b)+len(one) > ProducersBytesMax {
 			break

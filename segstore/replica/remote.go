@@ -25,9 +25,6 @@ const (
 	prefetchLogMax = 64 << 10         // of one log
 )
 
-// ErrOlderVersion is the error of a gateway whose version does not send committed records to others.
-var ErrOlderVersion = errors.New("it has an older version, which does not send records to subscribers at other gateways: update it")
-
 var errBehind = errors.New("its replica is behind")
 
 // remote has the logs that subscribers here read. It polls another gateway for each log without an in-sync replica here.
@@ -38,8 +35,7 @@ type remote struct {
 	mu          sync.Mutex
 	logs        map[metadata.PartitionID]*SiteLog
 	polls       map[metadata.NodeID]*sourcePoll
-	prefetching map[*SiteLog]struct{}    // logs that may have prefetched records
-	older       map[metadata.NodeID]bool // gateways with an older version, which are logged once
+	prefetching map[*SiteLog]struct{} // logs that may have prefetched records
 }
 
 // sourcePoll is the session with one gateway.
@@ -61,7 +57,7 @@ type requestedLog struct {
 
 func newRemote(m *Manager) *remote {
 	return &remote{m: m, logs: map[metadata.PartitionID]*SiteLog{}, polls: map[metadata.NodeID]*sourcePoll{},
-		prefetching: map[*SiteLog]struct{}{}, older: map[metadata.NodeID]bool{}}
+		prefetching: map[*SiteLog]struct{}{}}
 }
 
 func (r *remote) log(id metadata.PartitionID) (*SiteLog, error) {
@@ -291,24 +287,9 @@ func (r *remote) handleAnswer(n metadata.NodeID, p *sourcePoll, a *ReadAnswer) {
 		}
 		failed = true
 		l.avoid(n)
-		r.noteRefusal(n, x.Err)
 	}
 	if failed {
 		r.update()
-	}
-}
-
-// noteRefusal logs once that a gateway has an older version.
-func (r *remote) noteRefusal(n metadata.NodeID, err error) {
-	if !errors.Is(err, ErrOlderVersion) {
-		return
-	}
-	r.mu.Lock()
-	isNew := !r.older[n]
-	r.older[n] = true
-	r.mu.Unlock()
-	if isNew {
-		r.m.log.Warn("subscribers here may miss the records of some partitions", "gateway", r.m.Image().NameOf(n), "error", err)
 	}
 }
 
@@ -372,7 +353,7 @@ func (l *SiteLog) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, err
 			l.setBounds(x.LogStart, x.HighWatermark)
 			l.mu.Unlock()
 			return buf, fmt.Errorf("%s, offset %d: %w", l.id, offset, segstore.ErrOffsetOutOfRange)
-		case errors.Is(x.Err, ErrUnknownPartition), errors.Is(x.Err, ErrOlderVersion):
+		case errors.Is(x.Err, ErrUnknownPartition):
 			l.avoid(n)
 		}
 		failed = fmt.Errorf("gateway %s does not have the records now: %w", l.m.Image().NameOf(n), cmp.Or(x.Err, errBehind))

@@ -47,7 +47,6 @@ func TestRecordDoesNotPayForQuietPartitions(t *testing.T) {
 func TestSessionsKeepAllPartitions(t *testing.T) {
 	for name, disturb := range map[string]func(site *fakeSite, step int){
 		"lost answers":           func(site *fakeSite, _ int) { site.loseEvery.Store(7) },
-		"older version":          func(site *fakeSite, _ int) { site.isOlder.Store(true) },
 		"pauses across sessions": func(_ *fakeSite, step int) { time.Sleep(time.Duration(step) * 97 * time.Millisecond) },
 		"forgotten sessions": func(site *fakeSite, step int) {
 			all := &site.gateways[step%3].m.fetches

@@ -78,7 +78,7 @@ func (f Footer) AppendTo(dst []byte) []byte {
 			summary = binary.AppendUvarint(summary, v)
 		}
 	}
-	for _, id := range ids { // former versions ignore these
+	for _, id := range ids {
 		summary = binary.AppendUvarint(summary, uint64(f.Index[id].Times))
 	}
 	size := len(refs) + len(summary) + TrailerLen
@@ -215,12 +215,8 @@ func parseSummary(tail []byte) (Footer, []partitionRefs, error) {
 			TruncatedTo: int64(truncated) - 1}
 		order = append(order, o)
 	}
-	hasTimes := len(d.b) > 0
 	for _, o := range order {
-		e := f.Index[o.id]
-		if e.Times = TimesUnknown; hasTimes {
-			e.Times = Times(d.next())
-		}
+		f.Index[o.id].Times = Times(d.next())
 	}
 	if d.failed {
 		return f, nil, errFooterSummary

@@ -240,30 +240,6 @@ func TestFooterRoundTrip(t *testing.T) {
 	}
 }
 
-// Former versions wrote footers without times.
-func TestFooterWithoutTimes(t *testing.T) {
-	x := Index{}
-	x.Append(4, 0, 10, 0, PageSize, 100)
-	x.Append(9, 7, 8, 0, 2*PageSize, 100)
-	b := Footer{Trailer: Trailer{SegmentID: 1, Used: 1 << 20}, Index: x}.AppendTo(nil)
-	tr, err := ParseTrailer(b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b = b[:len(b)-TrailerLen-len(x)] // each time 0 has one byte
-	tr.summaryLen -= uint32(len(x))
-	tr.summaryCRC = crcOf(b[len(b)-int(tr.summaryLen):])
-	f, err := ParseFooter(tr.appendTo(b))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for ref, e := range x {
-		if got := f.Index[ref]; got.Base != e.Base || len(got.Refs) != 1 || got.Times != TimesUnknown {
-			t.Errorf("partition %d: got %+v, want %+v with unknown times", ref, got, e)
-		}
-	}
-}
-
 func TestTimes(t *testing.T) {
 	const ms = 1_700_000_000_123
 	early, late := LatestTime(ms), LatestTime(ms+2000)

@@ -6,7 +6,7 @@ import "math"
 // 0 means that more times are unknown: see TimesUnknown.
 type Times uint32
 
-// TimesUnknown stands for batches that were written before the clock was set, or by a version without Times.
+// TimesUnknown stands for batches that were written before the clock was set.
 const TimesUnknown Times = 1
 
 // LatestTime returns the Times of a batch whose latest record has this time, in ms since 1970.

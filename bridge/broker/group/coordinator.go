@@ -217,7 +217,7 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 	case *kmsg.SyncGroupRequest:
 		c.sync(r, answer)
 	case *kmsg.HeartbeatRequest:
-		answer(Refusal(r, c.heartbeat(from, r)))
+		answer(Refusal(r, c.heartbeat(r)))
 	case *kmsg.LeaveGroupRequest:
 		answer(c.leave(r))
 	case *kmsg.OffsetCommitRequest:

@@ -16,8 +16,7 @@
 // # Owners and limits
 //
 // A group belongs to the user who made it (owner.go). The owner's row is written with the group's other rows, and deleted with
-// the last of them. It is a row of its own, since former versions read the others. Groups of former versions go to the first
-// user who uses them.
+// the last of them.
 //
 // Each group counts for its owner at the limits that all share: groups, memory, waiting writes, and the table. The
 // coordinator is the table's only writer, and makes room itself (room.go): it deletes whole groups, the oldest first.

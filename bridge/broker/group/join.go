@@ -9,8 +9,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"cistern/segstore/table"
 )
 
 // protocolsMax limits the protocols of one member. Clients have one for each assignment strategy.
@@ -306,17 +304,12 @@ func (g *group) synced(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupRespo
 	return resp
 }
 
-func (c *Coordinator) heartbeat(from Client, r *kmsg.HeartbeatRequest) int16 {
+func (c *Coordinator) heartbeat(r *kmsg.HeartbeatRequest) int16 {
 	g := c.groups[r.Group]
 	if g == nil {
 		return kerr.UnknownMemberID.Code
 	}
-	code := g.touch(r.MemberID, r.InstanceID, r.Generation, preparingRebalance)
-	if code == 0 && g.owner == (owner{}) && !from.IsUnknown { // the group was made by a former version
-		g.owner = c.claim(from, g.name)
-		c.enqueue(g.owner, []table.Change{g.owner.change(g.name)}, func(int16) {}) // each commit stores it, too
-	}
-	return code
+	return g.touch(r.MemberID, r.InstanceID, r.Generation, preparingRebalance)
 }
 
 func (c *Coordinator) leave(r *kmsg.LeaveGroupRequest) kmsg.Response {

@@ -19,13 +19,9 @@ type Client struct {
 
 	// Rights to the groups of other users. They never include joining one.
 	MaySeeAll, MayChangeAll bool
-
-	// IsUnknown marks a client at a gateway of a former version, which forwards requests without their user. It may use every
-	// group, as before the update, and becomes the owner of none.
-	IsUnknown bool
 }
 
-// owner is the client that made a group. Groups of former versions have the zero value.
+// owner is the client that made a group. The zero value is no owner.
 type owner struct {
 	Holder share.Holder // without a user, every client may use the group
 	// IsListed says that Config.Users had the user. Otherwise the user has a certificate, or a password at another gateway,
@@ -81,8 +77,7 @@ func (c *Coordinator) isVacant(name string, o owner) bool {
 // claim returns the owner of a group after a client has joined it or committed for it.
 func (c *Coordinator) claim(from Client, name string) owner {
 	o := c.ownerOf(name)
-	switch {
-	case from.IsUnknown, from.Holder.User != "" && from.Holder.User == o.Holder.User, !c.isVacant(name, o):
+	if from.Holder.User != "" && from.Holder.User == o.Holder.User || !c.isVacant(name, o) {
 		return o
 	}
 	return owner{Holder: from.Holder, IsListed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
@@ -90,7 +85,7 @@ func (c *Coordinator) claim(from Client, name string) owner {
 
 // mayUse reports whether a client may make a request for a group. hasRight says that it may do so for those of all users.
 func (c *Coordinator) mayUse(from Client, name string, hasRight bool) bool {
-	if hasRight || from.IsUnknown {
+	if hasRight {
 		return true
 	}
 	o := c.ownerOf(name)

@@ -135,10 +135,6 @@ func TestOwnerChanges(t *testing.T) {
 			m.from.Holder = share.Holder{Address: "10.0.0.2"}
 			return m.store(1)
 		},
-		"former version": func(_ *testSite, m *consumer) int16 {
-			m.from.IsUnknown = true
-			return m.store(1)
-		},
 		"set by an operator": func(_ *testSite, m *consumer) int16 {
 			m.from.MayChangeAll = true
 			return m.store(1)

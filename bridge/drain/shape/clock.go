@@ -20,8 +20,8 @@ const (
 // that may become one piece. Only headers change, since the times of records are relative to the header's base
 // timestamp. If the time of the boot is not known, a batch stays as it is, with Header.ClockUnset.
 //
-// Batches have the id of their clock, so only one batch of each clock is decompressed. Batches of former versions lack
-// the id, and all of them are decompressed.
+// Batches have the id of their clock, so only one batch of each clock is decompressed. A batch without an id is
+// always decompressed.
 func (s *Shaper) Correct(run []byte) {
 	if s == nil {
 		return

@@ -109,8 +109,8 @@ func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	expect("clock set by hand", take(boot, 9_000_000, batch.ClockID{Producer: -77, Number: 2}), right)
 	expect("of another process", take(boot, 700, batch.ClockID{Producer: 4711, Number: 1}), right)
 	expect("of another boot", take("other", 700, batch.ClockID{Producer: 4712, Number: 1}), shown(700))
-	expect("of a former version", take(boot, 800, batch.ClockID{Producer: 4711}), right)
-	expect("of a former version, damaged", damage(take(boot, 800, batch.ClockID{Producer: 4711})), shown(800))
+	expect("without an id", take(boot, 800, batch.ClockID{Producer: 4711}), right)
+	expect("without an id, damaged", damage(take(boot, 800, batch.ClockID{Producer: 4711})), shown(800))
 
 	for i := range 2 * clocksMax {
 		expect("one of many clocks", take(boot, int64(i), batch.ClockID{Producer: int64(i), Number: 3}), right)

@@ -18,7 +18,7 @@ import (
 //	1 kind · v partition · v offset · v time in ms since 1970 · v length · stream ·
 //	v length · client id, 0, address, 0, user · if kind is whole: the message as an MQTT 5 PUBLISH without its topic
 //
-// where v is a varint. Older versions wrote neither address nor user, and the client id only if kind is whole.
+// where v is a varint.
 type value []byte
 
 // Kinds of values. Unknown kinds, of later versions, are ignored.

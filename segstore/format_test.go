@@ -1,0 +1,78 @@
+package segstore
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/segment"
+)
+
+// readFolder returns the content of each file below dir.
+func readFolder(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return err
+		}
+		b, err := os.ReadFile(path)
+		files[path] = string(b)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
+
+// A store with data in the format of another version is refused, and no byte of it changes.
+func TestOtherFormatsAreRefused(t *testing.T) {
+	array := func(fields ...any) []byte {
+		b, _ := msgpack.Marshal(fields)
+		return b
+	}
+	snapshot := func(fields ...any) func(*Store) error {
+		return func(s *Store) error {
+			l := s.factsLane()
+			l.work.Lock()
+			defer l.work.Unlock()
+			l.enc.Reset(l.header, l.pos)
+			l.enc.End(append(l.enc.Begin(segment.FrameSnapshot, 0), array(fields...)...))
+			l.changes = append(l.changes, &change{})
+			l.flush()
+			return l.latched
+		}
+	}
+	for name, write := range map[string]func(*Store) error{
+		"meta.db":                    func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "meta.db"), []byte("x"), 0o600) },
+		"counts of dropped records":  func(s *Store) error { return s.state.PutSync("dropped/a/0", make([]byte, 8)) },
+		"loss with fewer fields":     func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, true})) },
+		"snapshot with fewer fields": snapshot(nil, nil, nil),
+		"snapshot with more fields":  snapshot(nil, nil, nil, 1, 1, "", "", 1, "new"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+			s := openStore(t, cfg)
+			if err := s.PutStream(testStream("a", 1)); err != nil {
+				t.Fatal(err)
+			}
+			if err := errors.Join(appendValue(s, s.Log(metadata.PartitionID{Stream: "a"}), t, "x"), write(s), s.Close()); err != nil {
+				t.Fatal(err)
+			}
+			before := readFolder(t, cfg.Dir)
+			if _, err := Open(cfg); !errors.Is(err, ErrFormat) {
+				t.Errorf("got %v, want ErrFormat", err)
+			}
+			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
+				t.Error("Open has changed the folder")
+			}
+		})
+	}
+}
