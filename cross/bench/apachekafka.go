@@ -48,7 +48,6 @@ type kafkaRace struct {
 	readBytes int64         // in a topic for readers, at most
 	topics    int           // created so far
 
-	program string // of the gateway
 	gateway *rig.Gateway
 	address string // of the gateway, for Kafka clients
 	apache  *kafka.Broker
@@ -60,15 +59,11 @@ func apacheKafka(ctx context.Context, p *plan) error {
 	if p.quick {
 		r.each, r.readBytes = time.Second, 4<<20
 	}
-	programs, err := rig.BuildPrograms(ctx, filepath.Join(p.dir, "bin"))
-	if err != nil {
-		return err
-	}
 	libs, err := kafka.FetchVersion(ctx, "build/kafka", kafka.Version, func(string, ...any) {})
 	if err != nil {
 		return err
 	}
-	libs.JVM, r.program = kafka.DefaultJVM, programs.Cistern
+	libs.JVM = kafka.DefaultJVM
 	r.apache, err = kafka.NewBroker(ctx, libs, kafka.Options{Dir: filepath.Join(p.dir, "kafka"), Properties: map[string]string{"log.segment.delete.delay.ms": "0"}})
 	if err != nil {
 		return err
@@ -99,17 +94,11 @@ func (r *kafkaRace) warmUp(ctx context.Context) error {
 // withGateway runs use with a gateway that has a new store.
 func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err error) {
 	dir := filepath.Join(r.dir, "gateway")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
 	defer os.RemoveAll(dir)
 	if r.address, err = rig.FreeAddress(); err != nil {
 		return err
 	}
-	if r.gateway, err = rig.NewGateway(r.program, dir, filepath.Join(dir, "data"), "", fmt.Sprintf("[kafka]\nlisten = %q\n", r.address)); err != nil {
-		return err
-	}
-	if err := r.gateway.Start(ctx); err != nil {
+	if r.gateway, err = r.startGateway(ctx, dir, "", fmt.Sprintf("[kafka]\nlisten = %q\n", r.address)); err != nil {
 		return err
 	}
 	defer r.gateway.Kill()
@@ -176,7 +165,7 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 			ours, oursErr := memoryOf(r.gateway.Process().PID())
 			theirs, theirsErr := memoryOf(r.apache.PID())
 			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
-			t.row(l.String(), count(speeds[0]), count(speeds[1]), ratio(speeds[0], speeds[1]), count(ours), count(theirs))
+			t.row(l, count(speeds[0]), count(speeds[1]), speeds[0]/speeds[1], count(ours), count(theirs))
 			r.figure("Kafka clients that read, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
 			if i == 0 {
 				r.figure("memory of a gateway that serves Kafka clients, as a part of Apache Kafka's", ours/theirs, atMost(0.05))
@@ -218,7 +207,7 @@ func (r *kafkaRace) producers(ctx context.Context) error {
 			return fmt.Errorf("producers, %s: %w", l, err)
 		}
 		r.comparison.Speed("producers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
-		t.row(l.String(), fmt.Sprintf("%.1f", speeds[0]), fmt.Sprintf("%.1f", speeds[1]), ratio(speeds[0], speeds[1]), fmt.Sprintf("%.1f", speeds[2]), ratio(speeds[0], speeds[2]))
+		t.row(l, speeds[0], speeds[1], speeds[0]/speeds[1], speeds[2], speeds[0]/speeds[2])
 	}
 	return nil
 }

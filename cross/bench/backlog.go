@@ -2,102 +2,142 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
-	"cistern/agent/status"
 	"cistern/cross/load"
 	"cistern/cross/rig"
 	"cistern/gossip/retry"
+	"cistern/segstore"
+	"cistern/segstore/vfs"
 )
 
-// backlog measures the resident memory of a gateway with and without a backlog: idle, with
-// publishing clients, and while it drains.
-func backlog(ctx context.Context, p *plan) error {
-	programs, err := rig.BuildPrograms(ctx, filepath.Join(p.dir, "bin"))
-	if err != nil {
+// filledStore is a store with a backlog, in Dir/data.
+type filledStore struct {
+	Dir   string
+	Bytes int64 // size of the backlog
+}
+
+// storeSlack is free space in the store, so that it recycles no segment.
+const storeSlack = 64 << 20
+
+// fill makes the store in an empty folder. The child that writes it ends with SIGKILL.
+func (s filledStore) fill(ctx context.Context) error {
+	if err := os.RemoveAll(s.Dir); err != nil {
 		return err
 	}
-	sizes, each := []int64{0, 4 << 30}, 4*time.Second
-	if p.quick {
-		sizes, each = []int64{0, 64 << 20}, 500*time.Millisecond
-	}
-	t := newTable(p.out, "Resident memory of the agent", "Highest value during each step, in MB.",
-		"backlog MiB", "started", "16 clients × 100/s", "128 clients × 32 in flight", "draining")
-	for _, bytes := range sizes {
-		row, err := residentRow(ctx, p, programs, bytes, each)
-		if err != nil {
-			return err
-		}
-		t.row(row...)
+	if _, err := inChild[filledStore, string](ctx, "fill", s); err == nil || ctx.Err() != nil {
+		return fmt.Errorf("the child that fills the store was not killed: %v", ctx.Err())
 	}
 	return nil
 }
 
-// residentRow measures a gateway with this backlog, and returns the row of the table.
-func residentRow(ctx context.Context, p *plan, programs rig.Programs, bytes int64, each time.Duration) ([]string, error) {
-	s := filledStore{filepath.Join(p.dir, "agent"), bytes}
-	defer os.RemoveAll(s.Dir)
-	if err := s.fill(ctx); err != nil {
-		return nil, err
-	}
-	site, err := rig.StartSite(ctx, programs, filepath.Join(s.Dir, "store"), "")
+// fillStore fills a store and kills its own process during an append.
+func fillStore(s filledStore) (string, error) {
+	j, err := newJournal(Setting{Dir: s.Dir, Partitions: 1}, vfs.OS, s.Bytes+storeSlack)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	defer site.Close()
-	site.Uplink.Cut()
-
-	row := []string{fmt.Sprint(bytes >> 20)}
-	publish := func(l load.Load) func(context.Context) error {
-		l.Addresses, l.Size, l.Duration = []string{site.Gateway.Address}, 256, each
-		return func(ctx context.Context) error { _, err := load.Run(ctx, l); return err }
+	if err := j.fill(int(s.Bytes)); err != nil {
+		return "", err
 	}
-	for _, step := range []func(context.Context) error{
-		func(ctx context.Context) error { return retry.Sleep(ctx, each/2) },
-		publish(load.Load{Clients: 16, InFlight: 1, Rate: 100}),
-		publish(load.Load{Clients: 128, InFlight: 32}),
-		func(ctx context.Context) error { return drainFor(ctx, site, drainTime) },
-	} {
-		rss, err := residentWhile(ctx, site.Gateway.Process(), step)
-		if err != nil {
-			return nil, err
-		}
-		row = append(row, fmt.Sprintf("%.1f", float64(rss)/1e6))
-	}
-	return row, nil
+	go func() { _ = j.fill(prefillRecord) }()
+	return "", syscall.Kill(os.Getpid(), syscall.SIGKILL)
 }
 
-// drainTime is longer than the retry interval of the uplink.
-const drainTime = 12 * time.Second
+// opening measures the time to open a store whose process was killed during an append.
+func opening(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "Start after kill -9", "As root, the page cache was dropped before.", "stored MiB", "ms")
+	for _, bytes := range either(p, []int64{1 << 30, 4 << 30}, []int64{64 << 20}) {
+		s := filledStore{filepath.Join(p.dir, "gateway"), bytes}
+		if err := s.fill(ctx); err != nil {
+			return err
+		}
+		syscall.Sync()
+		_ = os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0)
+		store, err := segstore.Open(segstore.Config{Dir: filepath.Join(s.Dir, "data"), MaxBytes: bytes + storeSlack})
+		if err != nil {
+			return err
+		}
+		took := millis(store.Opened().Took)
+		p.figure(fmt.Sprintf("opening %d GiB after kill -9, ms", bytes>>30), took, atMost(float64(50+2*(bytes>>30))))
+		t.row(bytes>>20, took)
+		if err := errors.Join(store.Close(), os.RemoveAll(s.Dir)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
-// drainFor drains for this time, or until there is no backlog.
-func drainFor(ctx context.Context, site *rig.Site, d time.Duration) error {
-	before, err := site.Gateway.Status(ctx)
+// memory measures the resident memory of a gateway with and without a backlog: idle, with
+// publishing clients, and while it drains.
+func memory(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "Memory", "Highest resident memory of the gateway during each step, in MB.",
+		"backlog MiB", "after the start", "16 clients × 100/s", "128 clients × 32 in flight", "draining")
+	for _, bytes := range []int64{0, either[int64](p, 4<<30, 64<<20)} {
+		rss, _, err := measureBacklog(ctx, p, bytes, load.Load{Clients: 16, InFlight: 1, Rate: 100}, load.Load{Clients: 128, InFlight: 32})
+		if err != nil {
+			return err
+		}
+		t.row(bytes>>20, count(rss[0]), count(rss[1]), count(rss[2]), count(rss[3]))
+	}
+	return nil
+}
+
+// drainMemory measures the speed and the resident memory of a gateway that drains a large backlog.
+func drainMemory(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "A long backlog", "A gateway drains batches of 256 KiB to a stub of a broker.", "backlog MiB", "MB/s", "MB of memory more than at rest")
+	rss, got, err := measureBacklog(ctx, p, either[int64](p, 4<<30, 64<<20))
 	if err != nil {
 		return err
 	}
-	site.Uplink.Restore(site.Centre.Address())
-	limited, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	var last *status.Document
-	_ = site.Gateway.AwaitDrained(limited, func(now *status.Document) { last = now })
-	if last == nil || last.Uplink.Bytes <= before.Uplink.Bytes {
-		return fmt.Errorf("nothing was drained in %s", d)
+	p.figure(fmt.Sprintf("memory to drain %d MiB, MB more than idle", got.Stored>>20), rss[1]-rss[0], atMost(16))
+	t.row(got.Stored>>20, count(got.bytesPerSecond()/1e6), rss[1]-rss[0])
+	return nil
+}
+
+// measureBacklog starts a gateway with a backlog of so many bytes, and without an uplink. It returns the gateway's highest
+// resident memory in MB: at rest, with each load, and while it drains all records to a stub of a broker.
+func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Load) (rss []float64, got received, err error) {
+	s := filledStore{filepath.Join(p.dir, "gateway"), bytes}
+	defer os.RemoveAll(s.Dir)
+	broker, brokerErr := newStubBroker()
+	uplink, uplinkErr := rig.NewUplink()
+	if err := errors.Join(brokerErr, uplinkErr, s.fill(ctx)); err != nil {
+		return nil, got, err
 	}
-	return ctx.Err()
+	defer broker.close()
+	defer uplink.Close()
+	broker.advertise(uplink.Address())
+	g, err := p.startGateway(ctx, s.Dir, uplink.Address(), "")
+	if err != nil {
+		return nil, got, err
+	}
+	defer g.Kill()
+	step := func(do func() error) {
+		highest, failure := residentWhile(g.Process(), do)
+		rss, err = append(rss, float64(highest)/1e6), errors.Join(err, failure)
+	}
+	each := either(p, 4*time.Second, 500*time.Millisecond)
+	step(func() error { return retry.Sleep(ctx, each) })
+	for _, l := range loads {
+		l.Addresses, l.Size, l.Duration = []string{g.Address}, 256, each
+		step(func() error { _, err := load.Run(ctx, l); return err })
+	}
+	uplink.Restore(broker.address())
+	step(func() error { return g.AwaitDrained(ctx, nil) })
+	return rss, broker.take(), err
 }
 
 // residentWhile calls do and returns the highest resident memory of the process meanwhile.
-func residentWhile(ctx context.Context, p *rig.Process, do func(context.Context) error) (int64, error) {
+func residentWhile(p *rig.Process, do func() error) (highest int64, err error) {
 	done := make(chan error, 1)
-	go func() { done <- do(ctx) }()
-	ticks := time.NewTicker(20 * time.Millisecond)
-	defer ticks.Stop()
-	var highest int64
-	for {
+	go func() { done <- do() }()
+	for ticks := time.Tick(20 * time.Millisecond); ; {
 		u, err := p.Usage()
 		if err != nil {
 			return 0, err
@@ -106,7 +146,7 @@ func residentWhile(ctx context.Context, p *rig.Process, do func(context.Context)
 		select {
 		case err := <-done:
 			return highest, err
-		case <-ticks.C:
+		case <-ticks:
 		}
 	}
 }

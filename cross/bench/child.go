@@ -3,28 +3,18 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 )
 
-// Every measurement runs in a child process, so that it does not depend on the memory of the
-// one before. The child is this program with childArgument, the name of a task, and the
-// task's input as JSON.
+// A child process is this program with childArgument, the name of a task, and the task's input as JSON.
 const childArgument = "measure"
-
-var errNotChild = errors.New("not called as a child")
 
 // tasks are the tasks of a child. Input and result are JSON.
 var tasks = map[string]func(in string) (any, error){
-	"journal": task(measureJournal),
-	"fill":    task(fillStore),
-	"reopen":  task(reopenStore),
-	"memory":  task(measureMemory),
-	"drain":   task(measureDrain),
-	"read":    task(measureReading),
+	"fill":  task(fillStore),
+	"drain": task(measureDrain),
 }
 
 func task[In, Out any](do func(In) (Out, error)) func(string) (any, error) {
@@ -37,21 +27,13 @@ func task[In, Out any](do func(In) (Out, error)) func(string) (any, error) {
 	}
 }
 
-// asChild runs a task and prints its result. It returns errNotChild if this process is not a
-// child.
-func asChild(args []string, out io.Writer) error {
-	if len(args) != 3 || args[0] != childArgument {
-		return errNotChild
-	}
-	do, ok := tasks[args[1]]
-	if !ok {
-		return fmt.Errorf("no task %q", args[1])
-	}
-	result, err := do(args[2])
+// asChild runs a task and prints its result.
+func asChild(name, in string) error {
+	result, err := tasks[name](in)
 	if err != nil {
 		return err
 	}
-	return json.NewEncoder(out).Encode(result)
+	return json.NewEncoder(os.Stdout).Encode(result)
 }
 
 // inChild runs a task in a child process and returns its result.

@@ -27,7 +27,6 @@ type repeatingLog struct {
 	mem          []byte
 	batches      [][]byte // in mem
 	batchRecords int64    // number of records in a batch
-	payload      int64    // size of all values in batches
 
 	mu        sync.Mutex
 	repeatEnd int64    // end of the repeated batches
@@ -44,11 +43,10 @@ func newRepeatingLog(c DrainSetting) (*repeatingLog, error) {
 	}
 	rng, total := rand.New(rand.NewPCG(1, 2)), int64(0)
 	for used := 0; used < repeatedBytes && len(l.batches) < repeatedMax; {
-		b, payload, err := readings(rng, c)
+		b, err := readings(rng, c)
 		if err != nil {
 			return nil, err
 		}
-		l.payload += payload
 		copy(l.mem[used:], b)
 		l.batches = append(l.batches, l.mem[used:used+len(b)])
 		used, total = used+len(b), total+int64(len(b))
@@ -58,27 +56,17 @@ func newRepeatingLog(c DrainSetting) (*repeatingLog, error) {
 	return l, nil
 }
 
-// readings returns a batch with JSON records of about 200 bytes, and the size of their values.
-func readings(rng *rand.Rand, c DrainSetting) (b []byte, payload int64, err error) {
+// readings returns a batch with JSON records of about 200 bytes.
+func readings(rng *rand.Rand, c DrainSetting) ([]byte, error) {
 	builder := batch.NewBuilder(c.Codec)
-	producer := batch.NoProducer
-	if c.Clock == clockUnset || c.Clock == clockCorrected {
-		builder.MarkClockUnset()
-		producer = batch.Producer{ID: -4711, Epoch: 1, Sequence: -1} // see batch.ClockID
-	}
 	at := time.Now().Add(-backlogAge).UnixMilli()
 	for i := range c.Records {
 		r := batch.Record{Timestamp: at + rng.Int64N(1000), Key: fmt.Appendf(nil, "plant/line%d/sensor%d", rng.IntN(5), rng.IntN(40)), Value: reading(rng, i)}
-		if c.Clock != "" {
-			r.Headers = []batch.RecordHeader{{Key: batch.HeaderClock, Value: batch.AppendClockMark(nil, benchBoot, r.Timestamp-benchBootAt)}}
-		}
 		if full, err := builder.Append(&r); err != nil || full {
-			return nil, 0, fmt.Errorf("record %d of %d: full %v: %w", i, c.Records, full, err)
+			return nil, fmt.Errorf("record %d of %d: full %v: %w", i, c.Records, full, err)
 		}
-		payload += int64(len(r.Value))
 	}
-	b, err = builder.AppendTo(nil, producer)
-	return b, payload, err
+	return builder.AppendTo(nil, batch.NoProducer)
 }
 
 func reading(rng *rand.Rand, i int) []byte {

@@ -2,19 +2,14 @@ package main
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"io"
 	"log/slog"
-	"net"
 	"os"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
@@ -31,48 +26,27 @@ type DrainSetting struct {
 	Broker   string // its address
 	Records  int    // in each stored batch
 	Codec    metadata.Codec
-	Clock    string        // see drainClock; if empty, clockSet
 	Bytes    int64         // approximate size of the log
-	Duration time.Duration // for methods with fresh records
+	Duration time.Duration // of the method "live first"
 }
 
-// Drained is the result of a measurement.
-type Drained struct {
-	CPU, Took                time.Duration
-	Stored, Records, Batches int64
-	Payload                  int64 // bytes of values
-}
-
-// drainMethods are the functions that send a log, by name. Each has at most five requests in flight.
+// drainMethods are the functions that send a log, by name.
 var drainMethods = map[string]func(DrainSetting, *repeatingLog) error{
-	"read and send":     readAndSend,
-	"verbatim":          drainVerbatim,
-	"decoded, franz-go": decodeAndProduce,
-	"merged":            drainMerged,
-
-	"strict, with fresh records":     drainWithFreshRecords(drain.OrderStrict),
-	"live first, with fresh records": drainWithFreshRecords(drain.OrderLiveFirst),
+	"stored":     drainStored,
+	"merged":     drainMerged,
+	"live first": drainLiveFirst,
+	"franz-go":   decodeAndProduce,
 }
 
-// measureDrain runs in a child process, so that its CPU time does not include the broker's.
-func measureDrain(c DrainSetting) (d Drained, err error) {
+// measureDrain returns the CPU time for sending a log. It runs in a child process, so that the broker's time does not count.
+func measureDrain(c DrainSetting) (time.Duration, error) {
 	l, err := newRepeatingLog(c)
 	if err != nil {
-		return d, err
+		return 0, err
 	}
-	method, ok := drainMethods[c.Method]
-	if !ok {
-		return d, fmt.Errorf("no method %q", c.Method)
-	}
-	for i := range l.repeatEnd / l.batchRecords {
-		d.Stored += int64(len(l.batches[i%int64(len(l.batches))]))
-	}
-	d.Records, d.Batches = l.repeatEnd, l.repeatEnd/l.batchRecords
-	d.Payload = l.payload * d.Batches / int64(len(l.batches))
-	begin, cpu := time.Now(), cpuTime()
-	err = method(c, l)
-	d.CPU, d.Took = cpuTime()-cpu, time.Since(begin)
-	return d, err
+	before := cpuTime()
+	err = drainMethods[c.Method](c, l)
+	return cpuTime() - before, err
 }
 
 func cpuTime() time.Duration {
@@ -83,79 +57,21 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// readAndSend does only the work that every drain of single batches must do. It reads the log, writes
-// a request for each batch, and reads the answers.
-func readAndSend(c DrainSetting, l *repeatingLog) error {
-	nc, err := net.Dial("tcp", c.Broker)
-	if err != nil {
+// drainStored sends the stored batches with the drain, with the defaults of a gateway.
+func drainStored(c DrainSetting, l *repeatingLog) error {
+	return drainWith(c, l, drain.Config{Gate: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{})}, nil)
+}
+
+// drainLiveFirst drains for c.Duration while a new record arrives each second.
+func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
+	cfg := drain.Config{Order: drain.OrderLiveFirst, Gate: pace.New(pace.Config{LiveFirst: true}), Shaper: shape.New(shape.Config{})}
+	return drainWith(c, l, cfg, func() (err error) {
+		for end := time.Now().Add(c.Duration); err == nil && time.Now().Before(end); {
+			time.Sleep(time.Second)
+			err = l.append(time.Now())
+		}
 		return err
-	}
-	defer nc.Close()
-	inFlight, failed := make(chan struct{}, drain.InFlightMax), make(chan error, 1)
-	go func() {
-		answer := make([]byte, 4<<10)
-		for range inFlight {
-			if _, err := io.ReadFull(nc, answer[:4]); err != nil {
-				failed <- err
-				return
-			}
-			if _, err := io.ReadFull(nc, answer[:binary.BigEndian.Uint32(answer)]); err != nil {
-				failed <- err
-				return
-			}
-		}
-		failed <- nil
-	}()
-	var buf, out []byte
-	for next := int64(0); next < l.repeatEnd; {
-		if buf, err = l.Read(next, buf[:0], drain.ChunkBytes); err != nil {
-			return err
-		}
-		for rest := buf; len(rest) > 0; {
-			var b []byte
-			if b, rest, err = batch.Next(rest); err != nil {
-				return err
-			}
-			out = produceRequest(out[:0], b)
-			select {
-			case inFlight <- struct{}{}:
-			case err := <-failed:
-				return err
-			}
-			if _, err := nc.Write(out); err != nil {
-				return err
-			}
-			next += l.batchRecords
-		}
-	}
-	close(inFlight)
-	return <-failed
-}
-
-// produceRequest appends a Produce request of version 8 with one batch.
-func produceRequest(out, b []byte) []byte {
-	const version = 8
-	begin := len(out)
-	out = binary.BigEndian.AppendUint32(out, 0)
-	out = binary.BigEndian.AppendUint16(out, uint16(kmsg.Produce))
-	out = binary.BigEndian.AppendUint16(out, version)
-	out = append(out, 0, 0, 0, 1, 0, 0)       // correlation id 1, empty client id
-	out = append(out, 0xff, 0xff, 0xff, 0xff) // no transactional id, acks all
-	out = append(out, 0, 0, 0x75, 0x30)       // timeout of 30 s
-	out = append(out, 0, 0, 0, 1)             // one topic
-	out = binary.BigEndian.AppendUint16(out, uint16(len(benchStream)))
-	out = append(out, benchStream...)
-	out = append(out, 0, 0, 0, 1, 0, 0, 0, 0) // one partition, 0
-	out = binary.BigEndian.AppendUint32(out, uint32(len(b)))
-	out = append(out, b...)
-	binary.BigEndian.PutUint32(out[begin:], uint32(len(out)-begin-4))
-	return out
-}
-
-// drainVerbatim sends the stored batches with the drain, with the defaults of a gateway.
-func drainVerbatim(c DrainSetting, l *repeatingLog) error {
-	bootAt := func(string) (int64, bool) { return benchBootAt - time.Hour.Milliseconds(), c.Clock == clockCorrected }
-	return drainWith(c, l, drain.Config{Gate: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{BootAt: bootAt})}, nil)
+	})
 }
 
 // drainMerged merges small batches before it sends them.
@@ -174,7 +90,7 @@ func drainWith(c DrainSetting, l *repeatingLog, cfg drain.Config, meanwhile func
 	}
 	done, end := make(chan struct{}), l.HighWatermark()
 	var once sync.Once
-	cfg.Sink, cfg.State, cfg.Quarantine, cfg.Logger = sink, noState{}, noQuarantine{}, logger
+	cfg.Sink, cfg.State, cfg.Logger = sink, noState{}, logger
 	cfg.OnCursor = func(_ metadata.PartitionID, offset int64) {
 		if offset >= end {
 			once.Do(func() { close(done) })
@@ -204,19 +120,10 @@ func (noState) Get(string) []byte            { return nil }
 func (noState) Put(string, []byte)           {}
 func (noState) PutSync(string, []byte) error { return nil }
 
-// noQuarantine returns an error for every quarantined record.
-type noQuarantine struct{}
-
-func (noQuarantine) Add(p drain.Poison) error { return errors.New("quarantined: " + p.Detail) }
-
 // decodeAndProduce decodes all records and produces them with franz-go, which makes and
 // compresses new batches.
 func decodeAndProduce(c DrainSetting, l *repeatingLog) error {
-	codec := kgo.ZstdCompression() // faster than its gzip
-	if c.Codec == metadata.CodecNone {
-		codec = kgo.NoCompression()
-	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(c.Broker), kgo.ProducerBatchCompression(codec),
+	client, err := kgo.NewClient(kgo.SeedBrokers(c.Broker), kgo.ProducerBatchCompression(kgo.ZstdCompression()), // faster than its gzip
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
 	if err != nil {
 		return err

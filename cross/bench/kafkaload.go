@@ -7,14 +7,18 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 )
 
@@ -125,14 +129,15 @@ func kafkaValues() (text []byte) {
 func (l kafkaLoad) read(address, topic string, d time.Duration) (work, error) {
 	end := time.Now().Add(d)
 	return together(l.clients, func(_ int, done *atomic.Int64) error {
-		c, err := dialConsumer(address)
+		nc, err := net.Dial("tcp", address)
 		if err != nil {
 			return err
 		}
-		defer c.nc.Close()
+		defer nc.Close()
+		c := consumer{nc: nc}
 		offsets := make([]int64, l.partitions)
 		for time.Now().Before(end) {
-			size, isAtEnd, err := c.fetchAll(topic, offsets, 1<<20)
+			size, isAtEnd, err := c.fetchAll(topic, offsets)
 			if err != nil {
 				return err
 			}
@@ -164,4 +169,52 @@ func syncLoop(name string, size int, d time.Duration) (work, error) {
 		return nil
 	})
 	return w, errors.Join(err, f.Close(), os.Remove(name))
+}
+
+// consumer reads a topic. It decodes the headers of the batches only, so that the server is measured.
+type consumer struct {
+	nc  net.Conn
+	buf []byte
+}
+
+// fetchAll fetches up to 1 MiB from each partition of a topic, and moves offsets behind the records. It returns the size of
+// all whole batches, and whether all partitions are at their ends.
+func (c *consumer) fetchAll(topic string, offsets []int64) (size int, isAtEnd bool, err error) {
+	req := kmsg.NewPtrFetchRequest()
+	req.Version, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 11, 500, 1, 50<<20
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic}}
+	for i, offset := range offsets {
+		p := kmsg.NewFetchRequestTopicPartition()
+		p.Partition, p.FetchOffset, p.PartitionMaxBytes = int32(i), offset, 1<<20
+		req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
+	}
+	if _, err := c.nc.Write(kmsg.NewRequestFormatter().AppendRequest(nil, req, 1)); err != nil {
+		return 0, false, err
+	}
+	if c.buf, err = readFrame(c.nc, c.buf); err != nil {
+		return 0, false, err
+	}
+	resp := kmsg.NewPtrFetchResponse()
+	resp.Version = req.Version
+	if err := resp.ReadFrom(c.buf[4:]); err != nil {
+		return 0, false, err
+	}
+	if len(resp.Topics) != 1 {
+		return 0, false, fmt.Errorf("fetch of %s: got %d topics, error code %d", topic, len(resp.Topics), resp.ErrorCode)
+	}
+	isAtEnd = true
+	for _, p := range resp.Topics[0].Partitions {
+		if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
+			return 0, false, fmt.Errorf("fetch of %s/%d at offset %d: %w", topic, p.Partition, offsets[p.Partition], err)
+		}
+		for records := p.RecordBatches; ; {
+			h, err := batch.ParseHeader(records)
+			if err != nil || h.Size() > len(records) { // Apache Kafka cuts the last batch
+				break
+			}
+			offsets[p.Partition], size, records = h.NextOffset(), size+h.Size(), records[h.Size():]
+		}
+		isAtEnd = isAtEnd && offsets[p.Partition] >= p.HighWatermark
+	}
+	return size, isAtEnd, nil
 }

@@ -5,8 +5,8 @@
 // simplest durable journal: a preallocated file, with one write and one fdatasync
 // for each group of appends. It has no index, no partitions and no recovery.
 //
-// Compare only figures of the same run. The journal and the baseline take turns, each in its
-// own process, and the tables show the median of several rounds. The last line names the
+// Compare only figures of the same run. The journal and the baseline take turns, and the
+// tables show the median of several rounds. The last line names the
 // measurements in which the baseline was faster.
 //
 // Begin with the sections in this file.
@@ -14,19 +14,17 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
+	"cistern/cross/build"
 	"cistern/cross/rig"
 )
 
@@ -38,6 +36,7 @@ type plan struct {
 	rounds   int
 	duration time.Duration // of a measurement
 	quick    bool
+	program  string // the gateway's binary; "" before it is compiled
 
 	// For the end of the output
 	figures    []string
@@ -53,40 +52,30 @@ type section struct {
 var sections = []section{
 	{"throughput", throughput},
 	{"window", window},
-	{"wear", wear},
-	{"planning", planning},
+	{"wear", onLoopDevice(wear)},
+	{"planning", onLoopDevice(planning)},
 	{"opening", opening},
 	{"memory", memory},
-	{"backlog", backlog},
 	{"devices", connectingDevices},
-	{"consumers", consumers},
 }
 
 // drainSections are the measurements of the drain.
 var drainSections = []section{
 	{"cpu", drainCPU},
-	{"clock", drainClock},
 	{"link", drainLink},
 	{"fresh", drainFresh},
-	{"wire", drainWire},
 	{"memory", drainMemory},
 }
 
 // kafkaSections need Java and Maven.
 var kafkaSections = []section{{"apache", apacheKafka}}
 
-func main() {
-	err := asChild(os.Args[1:], os.Stdout)
-	if errors.Is(err, errNotChild) {
-		err = run()
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "bench:", err)
-		os.Exit(1)
-	}
-}
+func main() { build.Command("bench", run) }
 
-func run() error {
+func run(ctx context.Context, args []string) error {
+	if len(args) == 3 && args[0] == childArgument {
+		return asChild(args[1], args[2])
+	}
 	p := plan{out: os.Stdout, rounds: 3, duration: 1200 * time.Millisecond}
 	drain := flag.Bool("drain", false, "measure the drain instead of the journal")
 	kafka := flag.Bool("kafka", false, "measure what Kafka clients get from a gateway, beside Apache Kafka")
@@ -107,15 +96,12 @@ func run() error {
 		return err
 	}
 	defer os.RemoveAll(p.dir)
-	if p.card, err = cardDir(); err != nil {
+	if p.card, err = os.MkdirTemp("/dev/shm", "cistern-bench-"); err != nil {
 		return err
 	}
 	defer os.RemoveAll(p.card)
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
 
-	fmt.Fprintf(p.out, "%s, %s/%s, %s, %d processors, %s\n",
-		time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU(), kernel())
+	fmt.Fprintf(p.out, "%s, %s/%s, %s, %d processors\n", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU())
 	chosen := sections
 	if *drain {
 		chosen = drainSections
@@ -138,10 +124,28 @@ func run() error {
 	return nil
 }
 
-func kernel() string {
-	release, err := os.ReadFile("/proc/sys/kernel/osrelease")
-	if err != nil {
-		return "kernel unknown"
+// startGateway starts a gateway whose data folder is dir/data. uplink and more are as for rig.NewGateway.
+func (p *plan) startGateway(ctx context.Context, dir, uplink, more string) (*rig.Gateway, error) {
+	if p.program == "" {
+		if err := rig.Build(ctx, ".", p.dir, "cistern/agent/cistern"); err != nil {
+			return nil, err
+		}
+		p.program = filepath.Join(p.dir, "cistern")
 	}
-	return "kernel " + strings.TrimSpace(string(release))
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
+	}
+	g, err := rig.NewGateway(p.program, dir, filepath.Join(dir, "data"), uplink, more)
+	if err != nil {
+		return nil, err
+	}
+	return g, g.Start(ctx)
+}
+
+// either returns full, or quick in a quick run.
+func either[T any](p *plan, full, quick T) T {
+	if p.quick {
+		return quick
+	}
+	return full
 }

@@ -3,163 +3,120 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
-	"runtime"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"cistern/cross/load"
 	"cistern/cross/rig"
+	"cistern/segstore/vfs"
+	"cistern/segstore/vfs/vfstest"
 )
+
+// Journal is a durable journal with many producers.
+type Journal interface {
+	// Append appends records of one producer and returns when they are durable. A producer
+	// makes one call at a time.
+	Append(ctx context.Context, producer int, records [][]byte) error
+	// Commits returns the number of commits so far. Each has one sync.
+	Commits() int64
+	Close() error
+}
+
+// Setting are the parameters of a measurement.
+type Setting struct {
+	Dir        string    // on the device; the measurement makes and removes it
+	Card       bool      // simulate a card, with vfstest.SlowCard
+	Disk       *rig.Disk // whose counters are read, or nil
+	Producers  int
+	Batch      int           // records per Append
+	Size       int           // bytes per record
+	Partitions int           // producers are spread evenly over them
+	Window     time.Duration // group-commit delay; the baseline has none
+	Pace       time.Duration // interval between two appends of a producer; if 0, no pause
+	Duration   time.Duration // without the warm-up, which takes at most 1 s
+}
+
+func (s Setting) String() string { return fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size) }
 
 // Result is the result of measuring a journal.
 type Result struct {
-	Records  int64
-	Payload  int64 // bytes
-	Elapsed  time.Duration
-	P50, P99 time.Duration // of Append
-	Commits  int64
-	Syncs    int64
-	CPU      time.Duration // user and system, of the whole process
-	Mallocs  uint64
-	Device   rig.Counters // if the setting has a device
+	Records, Payload, Commits float64 // Payload is in bytes
+	Seconds                   float64
+	P50, P99                  time.Duration // of Append
+	Device                    rig.Counters  // if the setting has a disk
 }
 
-func (r Result) perSecond() float64 { return float64(r.Records) / r.Elapsed.Seconds() }
+func (r Result) perSecond() float64     { return r.Records / r.Seconds }
+func (r Result) amplification() float64 { return float64(r.Device.BytesWritten) / r.Payload }
 
-// measure measures a setting in a child process, with an empty folder.
-func measure(ctx context.Context, s Setting) (Result, error) {
-	if err := errors.Join(os.RemoveAll(s.Dir), os.MkdirAll(s.Dir, 0o755)); err != nil {
-		return Result{}, err
+// measure measures the journal that open returns.
+func measure(ctx context.Context, open func(Setting, vfs.FS) (Journal, error), s Setting) (r Result, err error) {
+	if err := os.MkdirAll(s.Dir, 0o755); err != nil {
+		return r, err
 	}
 	defer os.RemoveAll(s.Dir)
-	return inChild[Setting, Result](ctx, "journal", s)
-}
-
-// measureJournal runs in the child process.
-func measureJournal(s Setting) (r Result, err error) {
-	j, fs, err := open(s)
+	fs := vfs.OS
+	if s.Card {
+		fs = vfstest.NewSlowCard(fs)
+	}
+	j, err := open(s, fs)
 	if err != nil {
 		return r, err
 	}
-	defer func() { err = errors.Join(err, j.Close()) }()
+	defer func() { err = errors.Join(err, j.Close(), ctx.Err()) }()
 	pool := make([][][]byte, s.Producers)
 	for p := range pool {
 		pool[p] = load.Records(p, max(256, 4*s.Batch), s.Size)
 	}
-	if s.Consumers > 0 {
-		stop, err := startConsumers(j.(*journal).store, s.Consumers, s.CatchUp)
-		if err != nil {
-			return r, err
-		}
-		defer stop()
-	}
-	ctx := context.Background()
 	if _, err := appendFor(ctx, j, s, pool, min(s.Duration, time.Second)); err != nil {
 		return r, err
 	}
-	before, err := readCounters(s, j, fs)
-	if err != nil {
-		return r, err
-	}
+	before, beforeErr := s.counters()
+	commits, began := j.Commits(), time.Now()
 	latencies, err := appendFor(ctx, j, s, pool, s.Duration)
-	if err != nil {
-		return r, err
+	r.Commits, r.Seconds = float64(j.Commits()-commits), time.Since(began).Seconds()
+	after, afterErr := s.counters()
+	r.Records, r.Device = float64(len(latencies)*s.Batch), after.Minus(before)
+	r.Payload = r.Records * float64(s.Size)
+	if n := len(latencies); n > 0 {
+		slices.Sort(latencies)
+		r.P50, r.P99 = latencies[n/2], latencies[(n-1)*99/100]
 	}
-	after, err := readCounters(s, j, fs)
-	if err != nil {
-		return r, err
+	return r, errors.Join(err, beforeErr, afterErr)
+}
+
+func (s Setting) counters() (rig.Counters, error) {
+	if s.Disk == nil {
+		return rig.Counters{}, nil
 	}
-	return after.since(before, latencies, s), nil
+	syscall.Sync() // write dirty pages now, not during the next measurement
+	return s.Disk.Counters()
 }
 
 // appendFor runs all producers for the duration d and returns the latency of each append. A
 // producer makes the next append after the last one has returned, or once per s.Pace.
 func appendFor(ctx context.Context, j Journal, s Setting, pool [][][]byte, d time.Duration) ([]time.Duration, error) {
-	var (
-		running sync.WaitGroup
-		stop    atomic.Bool
-		each    = make([][]time.Duration, s.Producers)
-		failed  = make([]error, s.Producers)
-	)
-	for p := range s.Producers {
+	var running sync.WaitGroup
+	each, failed := make([][]time.Duration, s.Producers), make([]error, s.Producers)
+	limited, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	for p, records := range pool {
 		running.Go(func() {
-			records := pool[p]
 			next := time.Now().Add(s.Pace * time.Duration(p) / time.Duration(s.Producers)) // spreads the producers evenly
-			for i := 0; !stop.Load(); i = (i + s.Batch) % (len(records) - s.Batch + 1) {
-				if s.Pace > 0 {
-					time.Sleep(time.Until(next))
-					next = next.Add(s.Pace)
-				}
+			for i := 0; limited.Err() == nil && failed[p] == nil; i = (i + s.Batch) % (len(records) - s.Batch + 1) {
+				time.Sleep(time.Until(next))
+				next = next.Add(s.Pace)
 				start := time.Now()
-				if failed[p] = j.Append(ctx, p, records[i:i+s.Batch]); failed[p] != nil {
-					return
-				}
+				failed[p] = j.Append(ctx, p, records[i:i+s.Batch])
 				each[p] = append(each[p], time.Since(start))
 			}
 		})
 	}
-	time.Sleep(d)
-	stop.Store(true)
+	<-limited.Done()
 	running.Wait()
 	return slices.Concat(each...), errors.Join(failed...)
-}
-
-// counters are all counters at one time.
-type counters struct {
-	at      time.Time
-	commits int64
-	syncs   int64
-	cpu     time.Duration
-	mallocs uint64
-	device  rig.Counters
-}
-
-func readCounters(s Setting, j Journal, fs *countingFS) (counters, error) {
-	var m counters
-	if s.Device != "" {
-		syscall.Sync() // write dirty pages now, not during the next measurement
-		var err error
-		if m.device, err = rig.DeviceCounters(s.Device); err != nil {
-			return m, err
-		}
-	}
-	var mem runtime.MemStats
-	runtime.ReadMemStats(&mem)
-	var usage syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
-		return m, err
-	}
-	m.commits, m.syncs, m.mallocs = j.Commits(), fs.syncs.Load(), mem.Mallocs
-	m.cpu = time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
-	m.at = time.Now()
-	return m, nil
-}
-
-// since returns the result of a measurement that began with the counters in before.
-func (m counters) since(before counters, latencies []time.Duration, s Setting) Result {
-	slices.Sort(latencies)
-	records := int64(len(latencies) * s.Batch)
-	return Result{
-		Records: records,
-		Payload: records * int64(s.Size),
-		Elapsed: m.at.Sub(before.at),
-		P50:     percentile(latencies, 50),
-		P99:     percentile(latencies, 99),
-		Commits: m.commits - before.commits,
-		Syncs:   m.syncs - before.syncs,
-		CPU:     m.cpu - before.cpu,
-		Mallocs: m.mallocs - before.mallocs,
-		Device:  m.device.Minus(before.device),
-	}
-}
-
-func percentile(sorted []time.Duration, p int) time.Duration {
-	if len(sorted) == 0 {
-		return 0
-	}
-	return sorted[(len(sorted)-1)*p/100]
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"hash/crc32"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 
 	"cistern/segstore/vfs"
@@ -28,8 +27,6 @@ type ring struct {
 	queue   chan ringAppend
 	done    chan struct{}
 	commits atomic.Int64
-
-	closing sync.Once
 }
 
 type ringAppend struct {
@@ -75,7 +72,7 @@ func (r *ring) Append(_ context.Context, _ int, records [][]byte) error {
 func (r *ring) Commits() int64 { return r.commits.Load() }
 
 func (r *ring) Close() error {
-	r.closing.Do(func() { close(r.queue) })
+	close(r.queue)
 	<-r.done
 	return r.file.Close()
 }

@@ -48,7 +48,7 @@ func openSegstore(s Setting, fs vfs.FS) (Journal, error) {
 }
 
 func newJournal(s Setting, fs vfs.FS, bytesMax int64) (*journal, error) {
-	store, err := segstore.Open(segstore.Config{Dir: filepath.Join(s.Dir, "store"), MaxBytes: bytesMax, FS: fs})
+	store, err := segstore.Open(segstore.Config{Dir: filepath.Join(s.Dir, "data"), MaxBytes: bytesMax, FS: fs})
 	if err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -26,15 +27,13 @@ type stubBroker struct {
 
 // received counts the data that have arrived.
 type received struct {
-	In, Out  int64 // bytes on all connections
-	Requests int64 // Produce requests
 	Batches  int64
 	Stored   int64 // bytes of all batches
 	Records  int64
-	First    time.Time       // arrival of the first batch
-	Last     time.Time       // arrival of the last batch
-	FirstLen int64           // bytes of the first batch
-	Fresh    []time.Duration // age of each batch that is not from the backlog, when it arrived
+	First    time.Time // arrival of the first batch
+	Last     time.Time // arrival of the last batch
+	FirstLen int64     // bytes of the first batch
+	Fresh    []float64 // age in seconds of each batch that is not from the backlog, when it arrived
 }
 
 // newStubBroker starts a broker on a loopback port.
@@ -82,28 +81,27 @@ func (s *stubBroker) serve(nc net.Conn) {
 	var buf []byte
 	offsets := int64(0)
 	for {
-		var size [4]byte
-		if _, err := io.ReadFull(nc, size[:]); err != nil {
+		var err error
+		if buf, err = readFrame(nc, buf); err != nil {
 			return
 		}
-		n := int(binary.BigEndian.Uint32(size[:]))
-		if cap(buf) < n {
-			buf = make([]byte, n)
-		}
-		if _, err := io.ReadFull(nc, buf[:n]); err != nil {
-			return
-		}
-		out := s.reply(buf[:n], &offsets)
-		if out == nil {
-			return
-		}
-		s.mu.Lock()
-		s.received.In, s.received.Out = s.received.In+int64(n)+4, s.received.Out+int64(len(out))
-		s.mu.Unlock()
-		if _, err := nc.Write(out); err != nil {
+		out := s.reply(buf, &offsets)
+		if _, err := nc.Write(out); err != nil || out == nil {
 			return
 		}
 	}
+}
+
+// readFrame reads a request or response without its size. It uses the memory of buf.
+func readFrame(r io.Reader, buf []byte) ([]byte, error) {
+	var size [4]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return nil, err
+	}
+	n := int(binary.BigEndian.Uint32(size[:]))
+	buf = slices.Grow(buf[:0], n)[:n]
+	_, err := io.ReadFull(r, buf)
+	return buf, err
 }
 
 // reply decodes a request and returns the encoded answer, or nil if the request is invalid.
@@ -164,7 +162,6 @@ func (s *stubBroker) answer(req kmsg.Request, offsets *int64) kmsg.Response {
 func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, offsets *int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.received.Requests++
 	now := time.Now()
 	for _, t := range req.Topics {
 		out := kmsg.ProduceResponseTopic{Topic: t.Topic}
@@ -176,7 +173,7 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 				s.received.First, s.received.FirstLen = now, int64(len(p.Records))
 			}
 			if age := now.Sub(time.UnixMilli(h.BaseTimestamp)); age < backlogAge/2 {
-				s.received.Fresh = append(s.received.Fresh, age)
+				s.received.Fresh = append(s.received.Fresh, age.Seconds())
 			}
 			s.received.Batches++
 			s.received.Last = now
@@ -185,4 +182,9 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
+}
+
+// bytesPerSecond returns the rate between the first batch and the last.
+func (r received) bytesPerSecond() float64 {
+	return float64(r.Stored-r.FirstLen) / r.Last.Sub(r.First).Seconds()
 }

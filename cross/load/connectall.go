@@ -3,24 +3,21 @@ package load
 import (
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 	"time"
 )
 
 // ConnectAll connects all clients at the same time, as after a power cut, and publishes a message from
-// each. It returns the sorted times until their PUBACKs, and the number of connections that were
-// refused or lost.
-func ConnectAll(address string, logins []Login) (took []time.Duration, refused int) {
-	clients, took, failed := connectAll(address, logins, len(logins))
+// each. It returns the number of connections that were refused or lost.
+func ConnectAll(address string, logins []Login) (refused int) {
+	clients, failed := connectAll(address, logins, len(logins))
 	closeAll(clients)
-	return took, len(failed)
+	return len(failed)
 }
 
 // connectAll is ConnectAll with a limit for the clients that connect at a time. It leaves the connections open.
-func connectAll(address string, logins []Login, atOnce int) (clients []*client, took []time.Duration, failed []error) {
+func connectAll(address string, logins []Login, atOnce int) (clients []*client, failed []error) {
 	pool := Records(0, 1, 128)
-	began := time.Now()
 	var running sync.WaitGroup
 	var mu sync.Mutex
 	slots := make(chan struct{}, atOnce)
@@ -36,12 +33,10 @@ func connectAll(address string, logins []Login, atOnce int) (clients []*client, 
 				return
 			}
 			clients = append(clients, c)
-			took = append(took, time.Since(began))
 		})
 	}
 	running.Wait()
-	slices.Sort(took)
-	return clients, took, failed
+	return clients, failed
 }
 
 func closeAll(clients []*client) {

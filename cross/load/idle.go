@@ -15,7 +15,7 @@ const idleAtOnce = 100
 // Idle connects clients, publishes a message from each, and waits for the time settle. After that they send only a
 // PINGREQ per keep alive interval. It calls atStartAndEnd at the beginning and at the end of duration.
 func Idle(ctx context.Context, address string, clients int, settle, duration time.Duration, atStartAndEnd func()) error {
-	connected, _, failed := connectAll(address, make([]Login, clients), idleAtOnce)
+	connected, failed := connectAll(address, make([]Login, clients), idleAtOnce)
 	defer closeAll(connected)
 	if len(failed) > 0 {
 		return fmt.Errorf("%d of %d clients could not connect: %w", len(failed), clients, failed[0])

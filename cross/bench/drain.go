@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+// drainCPU compares the CPU time of the drain with that of a program that decodes and encodes each record.
+func drainCPU(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "CPU of the drain", "Records per CPU second, as a multiple of a program that decodes each record and sends it with franz-go.",
+		"records in a stored batch", "stored batches", "merged batches, gzip 6")
+	for _, records := range []int{10, 50, 250, 1000} {
+		rates := map[string][]float64{}
+		// The methods that decode records are slower, so they get fewer bytes.
+		for method, bytesMax := range map[string]int64{"stored": 512 << 20, "merged": 32 << 20, "franz-go": 32 << 20} {
+			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(bytesMax, int64(records)*1e6) / either[int64](p, 1, 16)}
+			for range p.rounds {
+				got, cpu, err := drainToStub(ctx, c, 0, 0)
+				if err != nil {
+					return err
+				}
+				rates[method] = append(rates[method], float64(got.Records)/cpu.Seconds())
+			}
+		}
+		stored, merged, franzGo := median(rates["stored"]), median(rates["merged"]), median(rates["franz-go"])
+		name := fmt.Sprintf(" batches of %d records", records)
+		p.figure("drain of"+name+", records per CPU second relative to franz-go", stored/franzGo, atLeast(5))
+		p.comparison.Speed("stored"+name, stored, "franz-go", franzGo)
+		p.comparison.Speed("merged"+name, merged, "franz-go", franzGo)
+		t.row(records, stored/franzGo, merged/franzGo)
+	}
+	return nil
+}
+
+// drainLink measures how much of a link's bandwidth the drain uses if the round trip is long.
+func drainLink(ctx context.Context, p *plan) error {
+	const bytesPerSecond = 20_000_000 / 8
+	t := newTable(p.out, "A long link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link filled, %")
+	for _, c := range []DrainSetting{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
+		c.Method, c.Bytes = "stored", either[int64](p, 40<<20, 8<<20)
+		got, _, err := drainToStub(ctx, c, bytesPerSecond, 300*time.Millisecond)
+		if err != nil {
+			return err
+		}
+		filled := 100 * got.bytesPerSecond() / bytesPerSecond
+		if c.Codec == metadata.CodecNone {
+			p.figure("share of a link of 20 Mbit/s and 300 ms that large batches fill, %", filled, atLeast(90))
+		}
+		t.row(got.Stored/got.Batches>>10, count(filled))
+	}
+	return nil
+}
+
+// drainFresh measures how long new records take to the centre while a backlog is drained over a slow link.
+func drainFresh(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "New records behind a backlog", "256 kbit/s, 100 ms round trip, live_first, one record a second.", "records", "median, s", "longest, s")
+	c := DrainSetting{Method: "live first", Records: 250, Codec: metadata.CodecGzip, Bytes: 16 << 20, Duration: either(p, 40*time.Second, 8*time.Second)}
+	got, _, err := drainToStub(ctx, c, 256_000/8, 100*time.Millisecond)
+	if err != nil {
+		return err
+	}
+	if len(got.Fresh) == 0 {
+		return errors.New("no new record arrived")
+	}
+	p.figure("fresh record behind a backlog on 256 kbit/s, seconds at worst", slices.Max(got.Fresh), atMost(1))
+	t.row(len(got.Fresh), median(got.Fresh), slices.Max(got.Fresh))
+	return nil
+}
+
+// drainToStub drains over a link with this bandwidth and round-trip time. With a bandwidth of 0 it connects directly.
+func drainToStub(ctx context.Context, c DrainSetting, bytesPerSecond int, rtt time.Duration) (got received, cpu time.Duration, err error) {
+	s, err := newStubBroker()
+	if err != nil {
+		return got, 0, err
+	}
+	defer s.close()
+	c.Broker = s.address()
+	if bytesPerSecond > 0 {
+		link, err := newSlowLink(s.address(), bytesPerSecond, rtt)
+		if err != nil {
+			return got, 0, err
+		}
+		defer link.close()
+		c.Broker = link.address()
+		s.advertise(c.Broker)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	defer cancel()
+	cpu, err = inChild[DrainSetting, time.Duration](ctx, "drain", c)
+	return s.take(), cpu, err
+}

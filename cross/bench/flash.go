@@ -1,0 +1,127 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"cistern/cross/rig"
+)
+
+const cardRemark = "0.2 ms per write, 0.1 ms per 4 KiB, 4 ms per flush."
+
+// throughput compares the journal with the ring, on a simulated card and on the machine's disk.
+func throughput(ctx context.Context, p *plan) error {
+	for _, device := range []struct{ name, remark, dir string }{
+		{"the simulated card", cardRemark, p.card},
+		{"the disk", "Compression is the limit on a fast disk.", p.dir},
+	} {
+		t := newTable(p.out, "Journal on "+device.name, device.remark, "producers × records × bytes", "records/s: ring", "journal", "ratio")
+		for _, shape := range []struct{ batch, size int }{{1, 128}, {16, 128}, {1, 1024}, {16, 1024}} {
+			for _, producers := range []int{1, 8, 64} {
+				s := Setting{Dir: filepath.Join(device.dir, "cell"), Card: device.dir == p.card,
+					Producers: producers, Batch: shape.batch, Size: shape.size, Partitions: 1, Duration: p.duration}
+				var rings, journals []float64
+				for range p.rounds {
+					ring, ringErr := measure(ctx, openRing, s)
+					journal, err := measure(ctx, openSegstore, s)
+					if err := errors.Join(ringErr, err); err != nil {
+						return err
+					}
+					rings, journals = append(rings, ring.perSecond()), append(journals, journal.perSecond())
+				}
+				name, ring, ours := fmt.Sprint(s, " on ", device.name), median(rings), median(journals)
+				if s.Card {
+					p.figure("journal, "+name+", records/s relative to the ring", ours/ring, atLeast(0.9))
+				}
+				p.comparison.Speed(name, ours, "ring", ring)
+				t.row(s, count(ring), count(ours), ours/ring)
+			}
+		}
+	}
+	return nil
+}
+
+// window measures how a commit window reduces syncs and increases latency.
+func window(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "Commit window on the simulated card", cardRemark+" 64 producers of single records.", "window", "records/s", "p50 ms", "p99 ms", "syncs/s")
+	for _, w := range []time.Duration{0, 10 * time.Millisecond, 20 * time.Millisecond, 40 * time.Millisecond} {
+		r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(p.card, "cell"), Card: true,
+			Producers: 64, Batch: 1, Size: 128, Partitions: 1, Window: w, Duration: p.duration})
+		if err != nil {
+			return err
+		}
+		t.row(w, count(r.perSecond()), millis(r.P50), millis(r.P99), count(r.Commits/r.Seconds))
+	}
+	return nil
+}
+
+// onLoopDevice returns a section that needs a disk with counters. Without root it is left out.
+func onLoopDevice(run func(context.Context, *plan, *rig.Disk) error) func(context.Context, *plan) error {
+	return func(ctx context.Context, p *plan) error {
+		disk, err := rig.NewDisk(512 << 20)
+		if err != nil {
+			fmt.Fprintf(p.out, "\nWrites to the device: not measured, %v\n", err)
+			return nil
+		}
+		defer disk.Close()
+		return run(ctx, p, disk)
+	}
+}
+
+// wear measures the bytes that the device gets, including those of the file system's journal.
+func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
+	t := newTable(p.out, "Writes", "Counted by a loop device with ext4. All segments were allocated before, as in a store that recycles them.",
+		"producers × records × bytes", "partitions", "window", "bytes written per payload byte", "records per commit")
+	for _, row := range []struct {
+		Setting
+		goal float64 // bytes written per byte of payload, or 0
+	}{
+		{Setting{Producers: 1, Batch: 1, Size: 128, Partitions: 1}, 4300.0 / 128},
+		{Setting{Producers: 64, Batch: 1, Size: 128, Partitions: 1, Window: 20 * time.Millisecond}, 0.8},
+		{Setting{Producers: 64, Batch: 1, Size: 128, Partitions: 16, Window: 20 * time.Millisecond}, 1.1},
+		{Setting{Producers: 8, Batch: 16, Size: 1024, Partitions: 1, Card: true}, 0.35},
+		{Setting{Producers: 256, Batch: 1, Size: 128, Partitions: 256, Card: true}, 0},
+	} {
+		s := row.Setting
+		s.Dir, s.Disk, s.Duration = filepath.Join(disk.Dir, "cell"), disk, 4*p.duration // long, since the last sync counts too
+		r, err := measure(ctx, openSegstore, s)
+		if err != nil {
+			return err
+		}
+		if row.goal > 0 {
+			name := fmt.Sprintf("%s B in %d partitions, ", s, s.Partitions)
+			p.figure(name+"device bytes per payload byte", r.amplification(), atMost(row.goal))
+			p.figure(name+"flushes per commit", float64(r.Device.Flushes)/r.Commits, atMost(1.02))
+		}
+		t.row(s, s.Partitions, s.Window, r.amplification(), count(r.Records/r.Commits))
+	}
+	r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Partitions: 16, Duration: 3 * p.duration})
+	if err == nil {
+		fmt.Fprintf(p.out, "\nIdle for %.1f s with 16 partitions: %.0f commits, %d bytes written.\n", r.Seconds, r.Commits, r.Device.BytesWritten)
+	}
+	return err
+}
+
+// planning measures how many bytes a gateway writes in a day, for docs/site-planning.md.
+func planning(ctx context.Context, p *plan, disk *rig.Disk) error {
+	const size, pace = 256, 2 // bytes of a message; seconds between two of a device, more than all windows
+	t := newTable(p.out, "GB that a gateway writes in a day", "Counted by a loop device with ext4. One partition, JSON of 256 bytes.",
+		"messages/s", "no window", "50 ms", "250 ms", "1 s")
+	for _, rate := range []int{1, 10, 100, 1000} {
+		cells := []any{rate}
+		for _, window := range []time.Duration{0, 50 * time.Millisecond, 250 * time.Millisecond, time.Second} {
+			// The kernel writes the times of a file about every 30 s.
+			r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Duration: either(p, 30*time.Second, p.duration),
+				Producers: rate * pace, Batch: 1, Size: size, Partitions: 1, Window: window, Pace: pace * time.Second})
+			if err != nil {
+				return err
+			}
+			cells = append(cells, r.amplification()*float64(rate*size)*24*60*60/1e9)
+		}
+		t.row(cells...)
+	}
+	return nil
+}
