@@ -187,7 +187,7 @@ release: ## build/release: static binaries, compiled twice to the same bytes; su
 bench: ## the journal's cost beside that of the simplest durable journal
 	@$(GO) build -o build/ ./cross/bench && build/bench $(ARGS)
 
-bench-drain: ## the drain: CPU per KiB, memory, a shaped link, bytes on the wire
+bench-drain: ## the drain: CPU, memory, slow links
 	@$(GO) build -o build/ ./cross/bench && build/bench -drain $(ARGS)
 
 bench-kafka: ## a gateway beside Apache Kafka, for clients that read and write (Java, Maven)

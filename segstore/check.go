@@ -40,7 +40,7 @@ const problemsMax = 100
 
 // Check opens the store as a start does, and reads every record as a drain does. It writes nothing.
 // progress is called after each segment. Check returns ErrInUse if an agent has the store open: its
-// newest segment is never complete.
+// newest segment is never complete. It returns ErrFormat for the store of another version, which is not damaged.
 func (n *Inspector) Check(progress func(done, of int)) (CheckReport, error) {
 	if n.InUse {
 		return CheckReport{}, ErrInUse
@@ -49,6 +49,9 @@ func (n *Inspector) Check(progress func(done, of int)) (CheckReport, error) {
 	cfg := n.store.cfg
 	cfg.Logger = slog.New(&c.problems)
 	s, _, err := openDryRun(cfg.FS, cfg)
+	if errors.Is(err, ErrFormat) {
+		return CheckReport{}, err
+	}
 	if err != nil {
 		c.problems.add("the store can't be opened: %v", err)
 		return c.finish(nil), nil
@@ -74,7 +77,7 @@ func (n *Inspector) Check(progress func(done, of int)) (CheckReport, error) {
 		c.read(c.logs[ref], math.MaxInt64)
 		c.addLostEnd(c.logs[ref])
 	}
-	c.report.Lost = slices.DeleteFunc(s.Losses(), func(l Loss) bool { return l.GivenUp != "" })
+	c.report.Lost = s.Losses()
 	return c.finish(s.lostLogs), nil
 }
 

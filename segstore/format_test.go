@@ -54,6 +54,7 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 		"meta.db":                    func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "meta.db"), []byte("x"), 0o600) },
 		"counts of dropped records":  func(s *Store) error { return s.state.PutSync("dropped/a/0", make([]byte, 8)) },
 		"loss with fewer fields":     func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, true})) },
+		"loss with a reason":         func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, "given up", 0, 0})) },
 		"snapshot with fewer fields": snapshot(nil, nil, nil),
 		"snapshot with more fields":  snapshot(nil, nil, nil, 1, 1, "", "", 1, "new"),
 	} {
@@ -69,6 +70,13 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 			before := readFolder(t, cfg.Dir)
 			if _, err := Open(cfg); !errors.Is(err, ErrFormat) {
 				t.Errorf("got %v, want ErrFormat", err)
+			}
+			n, err := Inspect(cfg.Dir)
+			if err == nil {
+				_, err = n.Check(func(int, int) {})
+			}
+			if !errors.Is(err, ErrFormat) {
+				t.Errorf("check: got %v, want ErrFormat", err)
 			}
 			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
 				t.Error("Open has changed the folder")

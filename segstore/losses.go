@@ -24,7 +24,6 @@ type Loss struct {
 	Last      int64   `json:"last"`                    // First-1 if only Unknown is lost
 	Records   int64   `json:"records"`                 // number of lost records; the range may have others between them
 	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's end is lost as well: at most as many records as fit these bytes
-	GivenUp   string  `json:"given_up,omitempty"`      // the reason, if flash still had them
 	Seconds   float64 `json:"seconds"`                 // since the loss was found, without the time during which the store was closed
 }
 
@@ -39,14 +38,9 @@ type loss struct {
 	Ref         uint32
 	First, Last int64
 	Age         int64 // of the store, in ms
-	GivenUp     any   // false, or the reason
+	Unused      bool  // always false
 	Kept        int64 // records from First to Last that are not lost
 	Unknown     int64
-}
-
-func (l *loss) givenUp() string {
-	why, _ := l.GivenUp.(string)
-	return why
 }
 
 // Losses returns the ranges that were found lost for good, the newest last.
@@ -54,7 +48,7 @@ func (s *Store) Losses() (out []Loss) {
 	for _, l := range s.losses() {
 		if g := s.logByRef(l.Ref); g != nil {
 			p := g.Partition()
-			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Kept, l.Unknown, l.givenUp(), s.since(l.Age).Seconds()})
+			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Kept, l.Unknown, s.since(l.Age).Seconds()})
 		}
 	}
 	return out
@@ -64,7 +58,7 @@ func (s *Store) Losses() (out []Loss) {
 // were drained or dropped, or are not confirmed.
 func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 	if g := s.Log(p); g != nil {
-		g.reportLoss(loss{Ref: g.ref, First: first, Last: min(last, g.HighWatermark()-1), GivenUp: false})
+		g.reportLoss(loss{Ref: g.ref, First: first, Last: min(last, g.HighWatermark()-1)})
 	}
 }
 
@@ -90,18 +84,13 @@ func (g *Log) reportLoss(x loss) {
 // lostBetween returns how many of the records from one offset up to another are counted as lost.
 func (s *Store) lostBetween(ref uint32, from, to int64) (n int64) {
 	for _, l := range s.losses() {
-		if l.Ref == ref && l.givenUp() == "" {
+		if l.Ref == ref {
 			// If some records of the range are not lost, it is unknown which. The first ones are counted as lost.
 			below := func(offset int64) int64 { return min(max(0, offset-l.First), l.Last+1-l.First-l.Kept) }
 			n += below(to) - below(from)
 		}
 	}
 	return n
-}
-
-// GiveUp notes that these records will not be drained, although flash has them.
-func (s *Store) GiveUp(g *Log, first, last int64, why string) {
-	s.storeLoss(loss{Ref: g.ref, First: first, Last: last, GivenUp: why})
 }
 
 // storeLoss adds a loss to State. It returns false if the loss is empty, or known already.
@@ -136,7 +125,7 @@ func addLoss(all []loss, x loss) ([]loss, bool) {
 	var rest []loss
 	for _, k := range all {
 		switch {
-		case k.Ref != x.Ref || k.GivenUp != x.GivenUp || k.Last+1 < x.First || x.Last+1 < k.First:
+		case k.Ref != x.Ref || k.Last+1 < x.First || x.Last+1 < k.First:
 			rest = append(rest, k)
 		case k.First <= x.First && x.Last <= k.Last && x.Unknown <= k.Unknown:
 			return all, false
@@ -163,7 +152,7 @@ func joinLosses(all []loss) []loss {
 	from, to, least := 0, 0, int64(math.MaxInt64)
 	for i, a := range all {
 		for k, b := range all[:i] {
-			if gap := max(a.First-b.Last, b.First-a.Last); a.Ref == b.Ref && a.GivenUp == b.GivenUp && gap < least {
+			if gap := max(a.First-b.Last, b.First-a.Last); a.Ref == b.Ref && gap < least {
 				from, to, least = k, i, gap
 			}
 		}
@@ -307,7 +296,7 @@ func (g *Log) hasLostEnd() bool { return g.get(&g.tailNext)+g.get(&g.tailUnknown
 
 func (s *Store) findLossesOf(g *Log) error {
 	g.mu.Lock()
-	end := loss{Ref: g.ref, First: g.tailFirst, Last: g.tailNext - 1, GivenUp: false, Unknown: g.tailUnknown}
+	end := loss{Ref: g.ref, First: g.tailFirst, Last: g.tailNext - 1, Unknown: g.tailUnknown}
 	g.tailNext, g.tailUnknown = 0, 0
 	g.mu.Unlock()
 	g.reportLoss(end)

@@ -16,7 +16,6 @@ type replay struct {
 	lane    *lane
 	at      int // index of the segment among its lane's, oldest first
 	slot    slotInfo
-	commits int
 	lastSeq uint64
 	age     int64
 	end     int64 // position
@@ -27,7 +26,6 @@ type replay struct {
 }
 
 func (r *replay) commit(c segment.Commit) error {
-	r.commits++
 	r.lastSeq, r.age = c.Seq, c.AgeMillis
 	for _, f := range c.Frames {
 		if err := r.frame(f); err != nil {

@@ -38,15 +38,15 @@ func (c *Checker) Check(h *Health, d *Document) {
 	h.Update(AssertionFailed, len(violations) > 0, "%s", joinNames(violations))
 	slow := d.slowCards()
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
-	givenUp := d.givenUp()
+	givenUp := ""
 	if d.Site != nil {
 		checkSite(h, d)
 		unclean := checkPartitions(h, d)
 		if d.Site.Formed && c.isUncleanRecent(unclean, h.now()) { // before, the elections are unknown
-			givenUp = append(givenUp, human.Plural(unclean, "unclean election")+" so far")
+			givenUp = human.Plural(unclean, "unclean election")
 		}
 	}
-	h.Update(RecordsGivenUp, len(givenUp) > 0, "%s", joinNames(givenUp))
+	h.Update(RecordsGivenUp, givenUp != "", "%s so far", givenUp)
 }
 
 // isUncleanRecent stores the number of unclean elections, and reports whether it rose within

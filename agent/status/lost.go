@@ -25,7 +25,7 @@ func (d *Document) CountLost() {
 		if i < 0 {
 			i = slices.IndexFunc(d.Streams, func(s Stream) bool { return s.Name == metadata.Origin(l.Stream) })
 		}
-		if i < 0 || l.GivenUp != "" || int(l.Partition) >= len(d.Streams[i].Partitions) {
+		if i < 0 || int(l.Partition) >= len(d.Streams[i].Partitions) {
 			continue
 		}
 		s := &d.Streams[i]
@@ -36,22 +36,12 @@ func (d *Document) CountLost() {
 	}
 }
 
-// givenUp lists records that were readable but were given up recently, with the reason.
-func (d *Document) givenUp() (all []string) {
-	for _, l := range d.Storage.Lost {
-		if l.GivenUp != "" && isRecent(l.Seconds) {
-			all = append(all, fmt.Sprintf("%s of %s/%d %s", human.Plural(l.Records, "record"), l.Stream, l.Partition, l.GivenUp))
-		}
-	}
-	return all
-}
-
 // lost describes the recent losses of each partition.
 func (d *Document) lost() (all []string) {
 	sums := map[string]*segstore.Loss{}
 	var names []string
 	for _, l := range d.Storage.Lost {
-		if !isRecent(l.Seconds) || l.GivenUp != "" {
+		if !isRecent(l.Seconds) {
 			continue
 		}
 		name := fmt.Sprintf("of %s/%d", metadata.Origin(l.Stream), l.Partition)

@@ -139,11 +139,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"lost parked records", func(d *Document) {
 			d.Storage.Lost = []segstore.Loss{{Stream: forward.ParkedPrefix + "mqtt", First: 7, Last: 7, Records: 1}}
 		}, []Code{RecordsLost}, "1 record parked for mqtt/0 (offset 7; found 0s ago)"},
-		{"given up", func(d *Document) {
-			d.Storage.Lost = []segstore.Loss{{Stream: "mqtt", First: 7, Last: 7, Records: 1, GivenUp: "from another site"}}
-		}, []Code{RecordsGivenUp},
-			"1 record of mqtt/0 from another site"},
-		{"given up eight days ago", func(d *Document) { d.Storage.Lost[0].Seconds = lossWarningTime.Seconds() }, nil, ""},
+		{"lost eight days ago", func(d *Document) { d.Storage.Lost[0].Seconds = lossWarningTime.Seconds() }, nil, ""},
 		{"dropped records", func(d *Document) {
 			d.Streams[0].Dropped, d.Streams[0].Partitions[0].Dropped = 8, 8
 		}, []Code{RecordsDropped}, "8 records of mqtt so far"},

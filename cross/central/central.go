@@ -23,7 +23,6 @@ type Options struct {
 	Listen     string // host:port; port 0 means a free one
 	Advertise  string // host:port in the metadata; if empty, the listener's address
 	Dir        string // data folder; if empty, the data are in memory
-	Sync       bool   // sync every write
 	Partitions int    // of topics that are created automatically
 	Cluster    string // cluster ID; if empty, clusterDefault
 }
@@ -58,9 +57,6 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 	}
 	if o.Dir != "" {
 		opts = append(opts, kfake.DataDir(o.Dir))
-	}
-	if o.Sync {
-		opts = append(opts, kfake.SyncWrites())
 	}
 	cluster, err := kfake.NewCluster(opts...)
 	if err != nil {

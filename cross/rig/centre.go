@@ -10,7 +10,6 @@ import (
 // Centre is a simple Kafka broker in place of the central cluster. It is a process that
 // can be killed and started again with its data.
 type Centre struct {
-	Sync       bool   // sync every write to disk
 	Cluster    string // cluster ID; if empty, the default of central
 	Partitions int    // of topics that are created without a number; if 0, 1
 
@@ -29,7 +28,7 @@ func NewCentre(binary, dir, advertise string) *Centre {
 // Start runs the centre and returns when it listens. Each start takes another port.
 func (c *Centre) Start() error {
 	first := make(chan string, 1)
-	p, err := Start(first, c.binary, "-data", c.dir, "-advertise", c.advertise, fmt.Sprintf("-sync=%t", c.Sync), "-cluster", c.Cluster, fmt.Sprintf("-partitions=%d", c.Partitions))
+	p, err := Start(first, c.binary, "-data", c.dir, "-advertise", c.advertise, "-cluster", c.Cluster, fmt.Sprintf("-partitions=%d", c.Partitions))
 	if err != nil {
 		return err
 	}

@@ -79,12 +79,6 @@ func (d *Disk) Remount(option string) error {
 	return err
 }
 
-// DropCaches makes the next reads come from the device.
-func (d *Disk) DropCaches() error {
-	syscall.Sync()
-	return os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0)
-}
-
 // Close unmounts the disk and removes its loop device and its files.
 func (d *Disk) Close() {
 	if d.Dir != "" {

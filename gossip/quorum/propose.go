@@ -111,20 +111,3 @@ func resultOf(f raft.ApplyFuture, err error) (metadata.Result, error) {
 	}
 	return r, nil
 }
-
-// WaitIndex waits until this gateway's image includes the change with that
-// Result.Index.
-func (q *Quorum) WaitIndex(ctx context.Context, index uint64) error {
-	changed, end := q.Watch()
-	defer end()
-	for q.Image().Index < index {
-		select {
-		case <-changed:
-		case <-q.stopped:
-			return ErrStopped
-		case <-ctx.Done():
-			return fmt.Errorf("change %d has not arrived yet, the last one is %d: %w", index, q.Image().Index, ctx.Err())
-		}
-	}
-	return nil
-}

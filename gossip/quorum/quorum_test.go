@@ -108,9 +108,11 @@ func TestFollowersApplyAtOnce(t *testing.T) {
 			name := fmt.Sprint("s", i)
 			r, agreed := s.propose("b", putStream(name)), time.Now()
 			for on, n := range s.nodes {
-				err := n.q.WaitIndex(await.Context(t), r.Index)
-				if took := time.Since(agreed); err != nil || !s.hasStream(on, name) || took >= Wired().Commit/2 {
-					t.Fatalf("%s got the change after %s, %v, want less than %s", on, took, err, Wired().Commit/2)
+				for n.q.Image().Index < r.Index && time.Since(agreed) < Wired().Commit {
+					time.Sleep(time.Millisecond)
+				}
+				if took := time.Since(agreed); !s.hasStream(on, name) || took >= Wired().Commit/2 {
+					t.Fatalf("%s got the change after %s, want less than %s", on, took, Wired().Commit/2)
 				}
 			}
 		}

@@ -178,9 +178,6 @@ func (g *guard) accept(first byte, body []byte) (err error) {
 		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", ErrProtocol, first>>4, first&0x0f, g.length)
 	}
 	g.unread = g.packet
-	if g.client.config.Answered != nil {
-		g.client.config.Answered()
-	}
 	return nil
 }
 

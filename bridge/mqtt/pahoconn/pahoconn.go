@@ -43,8 +43,6 @@ type Config struct {
 	// Lost is called with the reason when the connection has ended.
 	// It may be called again; only the first reason is correct.
 	Lost func(error)
-	// Answered, if not nil, is called for each packet of the broker.
-	Answered func()
 }
 
 // SetURL sets Address from a URL: mqtt://host[:1883], or with TLS mqtts://host[:8883]. If TLS has no

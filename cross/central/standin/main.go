@@ -18,7 +18,6 @@ func main() {
 	flag.StringVar(&o.Listen, "listen", "127.0.0.1:0", "host:port to listen on, on loopback")
 	flag.StringVar(&o.Advertise, "advertise", "", "host:port in the metadata for clients (default: that of -listen)")
 	flag.StringVar(&o.Dir, "data", "", "data folder (default: in memory)")
-	flag.BoolVar(&o.Sync, "sync", false, "sync every write")
 	flag.IntVar(&o.Partitions, "partitions", 1, "partitions of topics that are created automatically")
 	flag.StringVar(&o.Cluster, "cluster", "", "cluster ID (default: a fixed one)")
 	flag.Parse()
