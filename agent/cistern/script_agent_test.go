@@ -96,12 +96,12 @@ func (f *fakeAgent) order(format string, args ...any) {
 func (f *fakeAgent) Status() *status.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	d := *f.doc
-	if d.Site != nil { // copy it: orders may change members while the answer is written
-		site := *d.Site
-		site.Members = append([]status.Member(nil), site.Members...)
-		d.Site = &site
+	var d status.Document // a deep copy: orders may change members while the answer is written
+	b, err := json.Marshal(f.doc)
+	if err := errors.Join(err, json.Unmarshal(b, &d)); err != nil {
+		panic(err)
 	}
+	d.Complete()
 	return &d
 }
 

@@ -37,7 +37,6 @@ type Conn struct {
 	pending []pending // oldest first
 	err     error     // the reason for the end of the connection, nil while it works
 
-	answered  atomic.Int64 // time of the last response, in Unix ns
 	throttled atomic.Int64 // end of the throttle time, in Unix ns
 }
 
@@ -67,12 +66,6 @@ func newConn(nc net.Conn, node int32, addr string, cfg *Config) *Conn {
 	return c
 }
 
-// Node returns the broker's node id, or -1 if the connection was opened to a bootstrap address.
-func (c *Conn) Node() int32 { return c.node }
-
-// Addr returns the address that was dialed.
-func (c *Conn) Addr() string { return c.addr }
-
 // Version returns the version of a request on this connection,
 // or -1 if the broker does not support the request.
 func (c *Conn) Version(key kmsg.Key) int16 {
@@ -81,9 +74,6 @@ func (c *Conn) Version(key kmsg.Key) int16 {
 	}
 	return -1
 }
-
-// Answered returns the time of the broker's last response.
-func (c *Conn) Answered() time.Time { return time.Unix(0, c.answered.Load()) }
 
 // Throttled returns the rest of the broker's throttle time. Until it has passed, the broker reads no further
 // request from this connection.

@@ -111,12 +111,10 @@ func (c *Conn) oldest() (pending, error) {
 
 // pop removes the oldest request after its response.
 func (c *Conn) pop(resp kmsg.Response) {
-	now := time.Now()
-	c.answered.Store(now.UnixNano())
 	if t, ok := resp.(kmsg.ThrottleResponse); ok {
 		if ms, after := t.Throttle(); ms > 0 && after {
 			wait := min(time.Duration(ms)*time.Millisecond, ThrottleMax)
-			c.throttled.Store(now.Add(wait).UnixNano())
+			c.throttled.Store(time.Now().Add(wait).UnixNano())
 		}
 	}
 	c.mu.Lock()
