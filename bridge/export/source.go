@@ -121,7 +121,7 @@ func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper) error {
 			return fmt.Errorf("splitting a batch at offset %d: %w", from, err)
 		}
 		one, h = part.Bytes, part.Header
-		as := batch.Rewrite{BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer, Transactional: h.Transactional()}
+		as := batch.Rewrite{BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer}
 		if p.Batches, err = as.Apply(p.Batches, one); err != nil {
 			return err
 		}

@@ -60,9 +60,9 @@ func FuzzNext(f *testing.F) {
 }
 
 func FuzzRewrite(f *testing.F) {
-	seeds(f, func(b []byte) { f.Add(b, int64(7), int16(1), int32(1000), true, int64(1), false) })
-	f.Fuzz(func(t *testing.T, b []byte, id int64, epoch int16, sequence int32, txn bool, latest int64, setLatest bool) {
-		r := Rewrite{Producer: Producer{ID: id, Epoch: epoch, Sequence: sequence}, LeaderEpoch: -1, Transactional: txn}
+	seeds(f, func(b []byte) { f.Add(b, int64(7), int16(1), int32(1000), int64(1), false) })
+	f.Fuzz(func(t *testing.T, b []byte, id int64, epoch int16, sequence int32, latest int64, setLatest bool) {
+		r := Rewrite{Producer: Producer{ID: id, Epoch: epoch, Sequence: sequence}, LeaderEpoch: -1}
 		if setLatest {
 			r.MaxTimestamp = &latest
 		}
@@ -78,8 +78,8 @@ func FuzzRewrite(f *testing.F) {
 		if (before == nil) != (after == nil) {
 			t.Errorf("Verify before: %v, after: %v", before, after)
 		}
-		if h.Producer != r.Producer || h.Transactional() != txn || h.LogAppendTime() || h.ClockUnset() {
-			t.Errorf("got header %+v, want producer %+v, transactional %t", h, r.Producer, txn)
+		if h.Producer != r.Producer || h.Transactional() || h.LogAppendTime() || h.ClockUnset() {
+			t.Errorf("got header %+v, want producer %+v", h, r.Producer)
 		}
 		if !bytes.Equal(out[HeaderLen:], b[HeaderLen:]) {
 			t.Error("the records changed")

@@ -8,10 +8,9 @@ import (
 // Rewrite has new values for the header of a batch. The records section is neither
 // read nor changed.
 type Rewrite struct {
-	BaseOffset    int64
-	LeaderEpoch   int32
-	Producer      Producer
-	Transactional bool
+	BaseOffset  int64
+	LeaderEpoch int32
+	Producer    Producer
 
 	// Corrected timestamps for a batch that was made before the clock was set. If both
 	// are nil, the batch keeps its own. Records have their times relative to
@@ -67,9 +66,6 @@ func (r Rewrite) attributes(a int16) int16 {
 	a &^= attrLogAppendTime | attrTransactional
 	if !r.KeepClockUnset {
 		a &^= attrClockUnset
-	}
-	if r.Transactional {
-		a |= attrTransactional
 	}
 	return a
 }

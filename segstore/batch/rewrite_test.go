@@ -12,10 +12,9 @@ import (
 
 func randomRewrite(rng *rand.Rand) Rewrite {
 	r := Rewrite{
-		BaseOffset:    rng.Int64(),
-		LeaderEpoch:   int32(rng.Uint32()),
-		Producer:      Producer{ID: int64(rng.Uint64()), Epoch: int16(rng.Uint32()), Sequence: int32(rng.Uint32())},
-		Transactional: rng.IntN(2) == 0,
+		BaseOffset:  rng.Int64(),
+		LeaderEpoch: int32(rng.Uint32()),
+		Producer:    Producer{ID: int64(rng.Uint64()), Epoch: int16(rng.Uint32()), Sequence: int32(rng.Uint32())},
 
 		KeepClockUnset: rng.IntN(2) == 0,
 	}
@@ -32,9 +31,6 @@ func rewriteInFull(r Rewrite, b []byte) []byte {
 	out := bytes.Clone(b)
 	Stamp(out, r.BaseOffset, r.LeaderEpoch)
 	attributes := be.Uint16(out[posAttributes:]) &^ (attrTransactional | attrLogAppendTime)
-	if r.Transactional {
-		attributes |= attrTransactional
-	}
 	if !r.KeepClockUnset {
 		attributes &^= 1 << 15
 	}
@@ -102,7 +98,7 @@ func TestRewriteOfDamagedBatch(t *testing.T) {
 func TestRewriteIsReversible(t *testing.T) {
 	encoded := build(t, metadata.CodecLZ4, Producer{ID: 3, Epoch: 4, Sequence: 5}, readings(300))
 	Stamp(encoded, 1000, 12)
-	sent, err := Rewrite{Producer: NoProducer, LeaderEpoch: -1, Transactional: true}.Apply(nil, encoded)
+	sent, err := Rewrite{Producer: NoProducer, LeaderEpoch: -1}.Apply(nil, encoded)
 	if err != nil {
 		t.Fatal(err)
 	}

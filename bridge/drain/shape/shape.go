@@ -208,7 +208,7 @@ func moved(scratch, b []byte, h *batch.Header, shift int64, used int) (Piece, er
 func moveTimes(h *batch.Header, shift int64) batch.Rewrite {
 	base, latest := h.BaseTimestamp+shift, h.MaxTimestamp+shift
 	return batch.Rewrite{
-		BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer, Transactional: h.Transactional(),
+		BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer,
 		BaseTimestamp: &base, MaxTimestamp: &latest,
 	}
 }
