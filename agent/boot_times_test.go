@@ -61,7 +61,7 @@ func (b *testBoard) advance(d time.Duration) { b.up, b.wall = b.up+d, b.wall.Add
 
 func (b *testBoard) setClock(t time.Time) { b.wall, b.synced = t, true }
 
-func update(t *testing.T, c *bootTimes) {
+func updateTimes(t *testing.T, c *bootTimes) {
 	t.Helper()
 	c.clock.check()
 	if err := c.update(t.Context()); err != nil {
@@ -84,7 +84,7 @@ func TestBootTimeIsStored(t *testing.T) {
 	b := newTestBoard()
 	b.reboot()
 	c := b.start(1, nil)
-	update(t, c)
+	updateTimes(t, c)
 	if b.state.writes != 0 {
 		t.Error("a boot without marked records was stored")
 	}
@@ -93,16 +93,16 @@ func TestBootTimeIsStored(t *testing.T) {
 	if want := "unset " + bootName(1) + " 15000"; mark != want {
 		t.Errorf("got mark %q, want %q", mark, want)
 	}
-	update(t, c)
-	update(t, c)
+	updateTimes(t, c)
+	updateTimes(t, c)
 	wantBoot(t, c, 1, time.Time{})
 	if b.state.writes != 1 {
 		t.Errorf("got %d writes, want 1", b.state.writes)
 	}
 	b.advance(5 * time.Second)
 	b.setClock(noon)
-	update(t, c)
-	update(t, c)
+	updateTimes(t, c)
+	updateTimes(t, c)
 	wantBoot(t, c, 1, noon.Add(-20*time.Second))
 	if mark := c.clock.mark(nil, b.wall); len(mark) > 0 || b.state.writes != 2 {
 		t.Errorf("with a set clock: got mark %q and %d writes, want none and 2", mark, b.state.writes)
@@ -112,7 +112,7 @@ func TestBootTimeIsStored(t *testing.T) {
 	b.reboot()
 	b.setClock(noon.Add(time.Hour))
 	c = b.start(2, nil)
-	update(t, c)
+	updateTimes(t, c)
 	wantBoot(t, c, 1, noon.Add(-20*time.Second))
 	wantBoot(t, c, 2, noon.Add(time.Hour-10*time.Second)) // from its own clock
 	b.reboot()
@@ -132,11 +132,11 @@ func TestNextProcessStoresBootTime(t *testing.T) {
 	b.reboot()
 	c := b.start(1, nil)
 	c.clock.mark(nil, b.wall)
-	update(t, c)
+	updateTimes(t, c)
 	b.advance(time.Minute)
 	b.setClock(noon)
 	c = b.start(1, nil)
-	update(t, c)
+	updateTimes(t, c)
 	want := noon.Add(-70 * time.Second)
 	wantBoot(t, c, 1, want)
 	b.reboot()
@@ -149,11 +149,11 @@ func TestBootTimeStaysUnknown(t *testing.T) {
 	b.reboot()
 	c := b.start(1, nil)
 	c.clock.mark(nil, b.wall)
-	update(t, c)
+	updateTimes(t, c)
 	b.reboot()
 	b.setClock(noon)
 	c = b.start(2, nil)
-	update(t, c)
+	updateTimes(t, c)
 	wantBoot(t, c, 1, time.Time{})
 }
 
@@ -165,7 +165,7 @@ func TestBootsAreBounded(t *testing.T) {
 		c := b.start(n, nil)
 		c.clock.mark(nil, b.wall)
 		b.setClock(noon.Add(time.Duration(n) * time.Hour))
-		update(t, c)
+		updateTimes(t, c)
 	}
 	if n := len(b.state.values[bootsKey]); n > segstore.StateValueMax {
 		t.Errorf("the stored boots take %d bytes, want %d at most", n, segstore.StateValueMax)
@@ -225,14 +225,14 @@ func TestBootIsReportedToSite(t *testing.T) {
 	b.reboot()
 	site := &fakeSite{boots: map[string]int64{}}
 	c = b.start(2, site)
-	update(t, c)
+	updateTimes(t, c)
 	if site.boots[bootName(1)] != noon.Add(-10*time.Second).UnixMilli() || site.puts != 1 {
 		t.Fatalf("after %d reports the site has %+v, want the time of boot 1 after 1 report", site.puts, site.boots)
 	}
 	// The site deletes old boots. They are not reported again.
 	clear(site.boots)
-	update(t, c)
-	update(t, b.start(3, site))
+	updateTimes(t, c)
+	updateTimes(t, b.start(3, site))
 	if site.puts != 1 {
 		t.Errorf("the boot was reported %d times, want once", site.puts)
 	}
@@ -250,7 +250,7 @@ func TestBootIsStoredAfterError(t *testing.T) {
 	}
 	b.state.err = nil
 	b.setClock(noon)
-	update(t, c)
+	updateTimes(t, c)
 	b.reboot()
 	wantBoot(t, b.start(2, nil), 1, noon.Add(-10*time.Second))
 }

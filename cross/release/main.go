@@ -39,7 +39,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return fmt.Errorf("-prove: %w", err)
 	}
-	source, err := tools.FindSource(ctx, *version)
+	source, err := build.FindSource(ctx, *version)
 	if err != nil {
 		return err
 	}

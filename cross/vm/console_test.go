@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"strings"
@@ -43,16 +42,15 @@ func TestAwaitEndsWithItsContext(t *testing.T) {
 }
 
 func TestConsoleKeepsNewestOutput(t *testing.T) {
-	var all bytes.Buffer
-	c := newConsole(&all)
+	c := newConsole()
 	line := strings.Repeat("x", 99) + "\n"
 	const n = 2 * consoleBytesMax / 100
 	for range n {
 		_, _ = c.Write([]byte(line))
 	}
 	c.addLine("the last")
-	if want := n*100 + len("the last\n"); len(c.buf) > consoleBytesMax || all.Len() != want {
-		t.Errorf("got %d bytes kept and %d bytes in the other writer, want at most %d and %d", len(c.buf), all.Len(), consoleBytesMax, want)
+	if len(c.buf) > consoleBytesMax {
+		t.Errorf("got %d bytes kept, want at most %d", len(c.buf), consoleBytesMax)
 	}
 	if tail, want := c.tail(150), strings.Repeat("x", 99)+"\nthe last"; tail != want {
 		t.Errorf("got tail %q, want %q", tail, want)
