@@ -84,10 +84,13 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 	writeLine(&b, "%s has version %s for %s, and: %s", drive, version,
 		strings.Join(slices.Sorted(maps.Keys(content.Packages)), " and "), strings.Join(slices.Sorted(maps.Keys(files)), ", "))
 	if content.UserData != "" {
-		writeLine(&b, "%s has replaced the settings of Raspberry Pi Imager.", content.UserData)
+		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
 	}
 	if files[update.PublicFile] == "" {
 		writeLine(&b, "Warning: without %s the gateway accepts no `cistern site update`; `cistern update keygen %s` makes it.", update.PublicFile, folder)
+	}
+	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
+		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
 	}
 	if hasBooted {
 		writeLine(&b, "Warning: this card seems to have booted without Cistern, and may ignore the files. Then run on it:")

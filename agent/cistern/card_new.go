@@ -96,10 +96,12 @@ const cardNewNext = `%[1]s is ready. Next:
   1. Edit %[1]s/cistern.toml: the uplink, the number of gateways.
   2. Add a user for the devices: cistern user add NAME --file %[1]s/users
   3. Copy the package cistern_VERSION_arm64.deb into %[1]s.
-  4. For each gateway, flash a card with Raspberry Pi OS Lite, and run:
-     cistern card %[1]s --gateway %[1]s/gateway-1.toml DRIVE
+  4. Copy %[1]s/gateway-1.toml for each gateway, and change its hostname.
+  5. For each gateway, flash a card with Raspberry Pi OS Lite, and run:
+     cistern card %[1]s --gateway %[1]s/gateway-N.toml DRIVE
 
-Keep a copy of the folder and of %[2]s in a safe place.
+Keep a copy of the folder in a safe place, and of your operator's key:
+%[2]s
 `
 
 func newCardNew() *cobra.Command {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -42,6 +43,9 @@ func (r *rollout) run(ctx context.Context) error {
 			return r.failure(i, err)
 		}
 		updated++
+	}
+	if updated == 0 && !slices.ContainsFunc(r.targets, func(t *target) bool { return t.version == r.file.Version }) {
+		return errors.New("no gateway of the site can install this package")
 	}
 	if updated == 0 {
 		r.progress.printLine("nothing to do")

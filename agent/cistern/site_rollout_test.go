@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -393,4 +394,14 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRolloutOfAnotherArchitectureFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, r := newRollout(t, 2, io.Discard)
+		r.file.Architecture = "armhf"
+		if err := errors.Join(plan(t, site, r, 0), r.run(t.Context())); err == nil || !strings.Contains(err.Error(), "no gateway") {
+			t.Errorf("got %v, want that no gateway can install it", err)
+		}
+	})
 }

@@ -150,7 +150,7 @@ func (s System) Install(ctx context.Context, version string) error {
 	for s.Last().ID == before.ID {
 		if retry.Sleep(ctx, orderInterval) != nil {
 			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just taken it
-			return errors.New("the installer has not begun: see `systemctl status cistern-update.path cistern-update.service` on the gateway")
+			return errors.New("the installer has not begun: the card may be full; see `systemctl status cistern-update.path cistern-update.service` on the gateway")
 		}
 	}
 	return nil

@@ -34,16 +34,18 @@ func TestCard(t *testing.T) {
 	c.publish(0)
 	c.checkOutput("cistern status; getent hosts gateway-1; ls /var/lib/cistern", "gateway-1", "cistern.sock")
 
-	t.Log("a file with an error, edited on the card")
+	t.Log("a newer version, and a file with an error that was edited on the card")
+	d.run("rm plant-7/*.deb; cp " + variant(t, deb, "1.1.0", unchanged) + " plant-7/")
 	c.card()
 	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
 	c.boot(true)
 	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
-	c.run(awaitReady)
+	c.checkOutput(awaitReady+"; cistern update status; dpkg --audit", "version 1.0.0")
 	c.publish(1)
 
-	t.Log("another address and a newer version")
-	d.run("sed s/0.11/0.21/ plant-7/10.7.0.11.toml >plant-7/10.7.0.21.toml; rm plant-7/*.deb; cp " + variant(t, deb, "1.1.0", unchanged) + " plant-7/")
+	t.Log("another address, without cloud-init")
+	c.run("touch /etc/cloud/cloud-init.disabled")
+	d.run("sed s/0.11/0.21/ plant-7/10.7.0.11.toml >plant-7/10.7.0.21.toml")
 	c.ip = "10.7.0.21"
 	c.card()
 	c.boot(true)

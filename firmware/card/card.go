@@ -26,10 +26,11 @@ import (
 //go:embed setup
 var setup []byte
 
-// trigger only queues a unit. A boothook runs before the system is up, and must not wait for it.
+// trigger only queues a unit. A boothook runs before the system is up, and must not wait for it. The unit exists after the
+// first installation.
 const trigger = `#cloud-boothook
 #!/bin/sh
-[ ! -e /boot/firmware/cistern/setup ] || exec systemd-run --no-block -u cistern-card sh /boot/firmware/cistern/setup
+[ ! -e /boot/firmware/cistern/setup ] || systemctl --no-block start cistern-card 2>/dev/null || systemd-run --no-block -u cistern-card sh /boot/firmware/cistern/setup
 `
 
 // Names on the FAT partition.
@@ -99,6 +100,9 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		if files[name], err = os.ReadFile(file); err != nil {
 			return nil, err
 		}
+	}
+	if bytes.Contains(files[UserDataFile], []byte("ssh_authorized_keys")) {
+		files["ssh"] = nil // Raspberry Pi OS starts its SSH server only with this file
 	}
 	return files, nil
 }

@@ -14,12 +14,13 @@ const dhcp = "dhcp"
 
 // Machine has the settings that the setup script gives to the operating system: [machine] in the configuration.
 type Machine struct {
-	Hostname  string   `toml:"hostname"`
-	Address   string   `toml:"address"` // "dhcp", or IPv4 with the prefix length
-	Router    string   `toml:"router"`
-	DNS       []string `toml:"dns"`
-	NTP       []string `toml:"ntp"`
-	Interface string   `toml:"interface"`
+	Hostname    string   `toml:"hostname"`
+	Address     string   `toml:"address"` // "dhcp", or IPv4 with the prefix length
+	Router      string   `toml:"router"`
+	DNS         []string `toml:"dns"`
+	NTP         []string `toml:"ntp"`
+	Interface   string   `toml:"interface"`
+	WiFiCountry string   `toml:"wifi_country"`
 }
 
 const label = `[0-9A-Za-z]([0-9A-Za-z-]{0,61}[0-9A-Za-z])?`
@@ -27,6 +28,7 @@ const label = `[0-9A-Za-z]([0-9A-Za-z-]{0,61}[0-9A-Za-z])?`
 var (
 	validHostname  = regexp.MustCompile(`^(` + label + `)?$`)
 	validServer    = regexp.MustCompile(`^` + label + `(\.` + label + `)*\.?$`)
+	validCountry   = regexp.MustCompile(`^([A-Z]{2})?$`)
 	validInterface = regexp.MustCompile(`^([0-9A-Za-z][0-9A-Za-z_.-]{0,14})?$`)
 )
 
@@ -39,6 +41,7 @@ func (m *Machine) Check(fail func(key, problem string)) {
 	}
 	require(validHostname.MatchString(m.Hostname), "hostname", m.Hostname, "must be at most 63 letters, digits and hyphens, no hyphen first or last")
 	require(validInterface.MatchString(m.Interface), "interface", m.Interface, `must be a name like "eth0"`)
+	require(validCountry.MatchString(m.WiFiCountry), "wifi_country", m.WiFiCountry, `must be a code like "DE"`)
 	network, err := netip.ParsePrefix(m.Address)
 	isFixed := err == nil && isHostAddress(network)
 	require(isFixed || m.Address == dhcp, "address", m.Address, `must be "dhcp", or the IPv4 address of a computer with its prefix length: "10.0.0.5/24"`)
@@ -71,10 +74,10 @@ func isHostAddress(p netip.Prefix) bool {
 // Variables returns checked settings as assignments for the setup script. With usesGPIO the service gets access to the board's
 // lines and LEDs.
 func (m *Machine) Variables(usesGPIO bool) string {
-	text := fmt.Sprintf("hostname='%s' address='%s' router='%s' dns='%s' ntp='%s' interface='%s'",
-		m.Hostname, strings.TrimPrefix(m.Address, dhcp), m.Router, strings.Join(m.DNS, " "), strings.Join(m.NTP, " "), m.Interface)
+	text := fmt.Sprintf("hostname='%s'\naddress='%s'\nrouter='%s'\ndns='%s'\nntp='%s'\ninterface='%s'\nwifi_country='%s'",
+		m.Hostname, strings.TrimPrefix(m.Address, dhcp), m.Router, strings.Join(m.DNS, " "), strings.Join(m.NTP, " "), m.Interface, m.WiFiCountry)
 	if usesGPIO {
-		text += " gpio=yes"
+		text += "\ngpio=yes"
 	}
 	return text
 }

@@ -16,11 +16,12 @@ func TestCheckMachine(t *testing.T) {
 			fixed("", ""), fixed("10.0.0.5", ""), fixed("10.0.0.0/24", ""), fixed("10.0.0.255/24", ""), fixed("127.0.0.2/8", ""),
 			fixed("224.0.0.5/24", ""), fixed("10.0.0.5/7", ""), fixed("fd00::5/64", ""),
 		},
-		"router":    {fixed(dhcp, "10.0.0.1"), fixed("10.0.0.5/24", "10.0.1.1"), fixed("10.0.0.5/24", "10.0.0.5"), fixed("10.0.0.5/24", "';reboot'")},
-		"hostname":  {{Address: dhcp, Hostname: "-a"}, {Address: dhcp, Hostname: "a.b"}, {Address: dhcp, Hostname: "a\n"}, {Address: dhcp, Hostname: strings.Repeat("a", 64)}},
-		"interface": {{Address: dhcp, Interface: "a'b"}, {Address: dhcp, Interface: strings.Repeat("a", 16)}},
-		"dns":       {{Address: dhcp, DNS: []string{"dns.example"}}, {Address: dhcp, DNS: []string{"0.0.0.0"}}},
-		"ntp":       {{Address: dhcp, NTP: []string{"a b"}}, {Address: dhcp, NTP: []string{"fe80::1%'"}}, {Address: dhcp, NTP: []string{""}}},
+		"router":       {fixed(dhcp, "10.0.0.1"), fixed("10.0.0.5/24", "10.0.1.1"), fixed("10.0.0.5/24", "10.0.0.5"), fixed("10.0.0.5/24", "';reboot'")},
+		"hostname":     {{Address: dhcp, Hostname: "-a"}, {Address: dhcp, Hostname: "a.b"}, {Address: dhcp, Hostname: "a\n"}, {Address: dhcp, Hostname: strings.Repeat("a", 64)}},
+		"interface":    {{Address: dhcp, Interface: "a'b"}, {Address: dhcp, Interface: strings.Repeat("a", 16)}},
+		"wifi_country": {{Address: dhcp, WiFiCountry: "de"}},
+		"dns":          {{Address: dhcp, DNS: []string{"dns.example"}}, {Address: dhcp, DNS: []string{"0.0.0.0"}}},
+		"ntp":          {{Address: dhcp, NTP: []string{"a b"}}, {Address: dhcp, NTP: []string{"fe80::1%'"}}, {Address: dhcp, NTP: []string{""}}},
 	} {
 		for _, m := range machines {
 			got := ""
