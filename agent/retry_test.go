@@ -265,15 +265,21 @@ func (p *retrySetup) arrived() (all []string) {
 }
 
 // TestRetry: the centre refuses some records for their size. When the limit was raised, and an operator has them sent
-// again, they arrive once, in order and unchanged. That also holds if power fails at any step.
+// again, they arrive once, in order and unchanged. That also holds if power fails at any step: `make test-timed` tries each.
 func TestRetry(t *testing.T) {
-	steps, stride := testRetry(t, 0, false), 1
-	if testing.Short() {
+	if dir, err := os.MkdirTemp("/dev/shm", ""); err == nil { // a power failure is a copy of the folder, so syncs only cost time
+		t.Cleanup(func() { os.RemoveAll(dir) })
+		t.Setenv("TMPDIR", dir)
+	}
+	steps, stride := testRetry(t, 0, false), 3
+	if os.Getenv("CISTERN_THOROUGH") != "" {
+		stride = 1
+	} else if testing.Short() {
 		stride = 9
 	}
 	for at := 1; at <= steps && !t.Failed(); at += stride {
 		testRetry(t, at, false)
-		testRetry(t, at, true)
+		testRetry(t, at+stride/2, true)
 	}
 	if steps < 50 {
 		t.Errorf("got only %d steps for a power failure, want 50 or more", steps)
