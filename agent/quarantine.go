@@ -33,6 +33,7 @@ const (
 type quarantine struct {
 	cfg    segstore.Config
 	wakeUp chan struct{} // gets a value when retryQuarantined has to go on
+	turn   chan struct{} // has a value while retries are advanced or deleted; a mutex would stop the virtual time of tests
 
 	mu       sync.Mutex
 	store    *segstore.Store // nil until the first record
@@ -44,7 +45,7 @@ type quarantine struct {
 // openQuarantine opens the quarantine beside the journal with this configuration. A quarantine that can't be opened does
 // not stop the gateway: the status names the error.
 func openQuarantine(journal segstore.Config) *quarantine {
-	q := &quarantine{cfg: journal, wakeUp: make(chan struct{}, 1)}
+	q := &quarantine{cfg: journal, wakeUp: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, metadata.QuarantineStream), quarantineFlashMax
 	q.cfg.Logger = journal.Logger.With("stream", metadata.QuarantineStream)
 	if _, err := journal.FS.List(q.cfg.Dir); !errors.Is(err, fs.ErrNotExist) {
@@ -182,12 +183,12 @@ func (q *quarantine) remove(s *refusedSet) error {
 	return q.store.Remove(s.name)
 }
 
-// discard deletes all records that are not being sent again, and returns their number. It deletes none if there are more
-// than limit. With try it only counts.
+// discard deletes all records, and returns their number. It deletes none if there are more than limit. With try it only
+// counts. Otherwise the drain must not have any set.
 func (q *quarantine) discard(limit int64, try bool) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	sets := slices.DeleteFunc(q.sets(), func(s *refusedSet) bool { return s.isSent })
+	sets := q.sets()
 	for _, s := range sets {
 		records += s.count()
 	}

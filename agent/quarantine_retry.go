@@ -81,12 +81,16 @@ func (a *Agent) retryQuarantined(ctx context.Context) error {
 	}
 }
 
+// sentSets returns the sets that are sent again.
+func (q *quarantine) sentSets() []*refusedSet {
+	return slices.DeleteFunc(q.currentSets(), func(s *refusedSet) bool { return !s.isSent })
+}
+
 // advanceRetries calls advanceRetry for each set that is sent again.
 func (a *Agent) advanceRetries() {
-	for _, s := range a.quarantine.currentSets() {
-		if !s.isSent {
-			continue
-		}
+	a.quarantine.turn <- struct{}{}
+	defer func() { <-a.quarantine.turn }()
+	for _, s := range a.quarantine.sentSets() {
 		if err := a.advanceRetry(s); err != nil {
 			a.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
 		}
@@ -99,10 +103,7 @@ func (a *Agent) advanceRetry(s *refusedSet) error {
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
 	if drain.IsPaused(a.drainState().Get(drain.StateKey(s.origin))) { // perhaps at another gateway
-		<-a.drain.Remove(log.id)
-		if at, err := drain.DrainedOffset(state.Get(key), log); err == nil { // else it has not begun
-			log.SetCursor(at)
-		}
+		a.haltRetry(log)
 		return nil
 	}
 	if state.Get(key) == nil {
@@ -127,7 +128,23 @@ func (a *Agent) advanceRetry(s *refusedSet) error {
 		return err
 	}
 	a.log.Info("quarantined records were sent again", "partition", s.origin, "records", log.EndOffset())
-	_, err := state.Drop(key, func(other string) bool { return other == key })
+	return a.dropRetryCursor(log)
+}
+
+// haltRetry takes the log of a set out of the drain, until advanceRetry adds it again.
+func (a *Agent) haltRetry(log retryLog) {
+	if a.drain != nil {
+		<-a.drain.Remove(log.id)
+	}
+	if at, err := drain.DrainedOffset(a.store.State().Get(drain.StateKey(log.id)), log); err == nil { // else it has not begun
+		log.SetCursor(at)
+	}
+}
+
+// dropRetryCursor deletes the cursor of a set that was deleted.
+func (a *Agent) dropRetryCursor(log retryLog) error {
+	key := drain.StateKey(log.id)
+	_, err := a.store.State().Drop(key, func(other string) bool { return other == key })
 	return err
 }
 
@@ -201,16 +218,34 @@ func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err e
 }
 
 // skipQuarantined is SkipDrain for metadata.QuarantineStream. It deletes all records, so their number stands for the offset.
+// That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
 func (a *Agent) skipQuarantined(o *status.SkipOrder) (status.SkipAnswer, error) {
+	q := a.quarantine
+	if o.Try {
+		records, err := q.discard(0, true)
+		return status.SkipAnswer{Next: records, Records: records}, err
+	}
 	if o.To == status.SkipToEnd {
 		o.To = math.MaxInt64
 	}
-	records, err := a.quarantine.discard(o.To, o.Try)
-	if err == nil && !o.Try && a.drain != nil {
-		a.drain.RetryNow() // partitions may wait for room
+	q.turn <- struct{}{}
+	defer func() { <-q.turn }()
+	sent := q.sentSets()
+	for _, s := range sent {
+		a.haltRetry(q.retryLog(s))
 	}
-	if records > 0 && !o.Try {
+	records, err := q.discard(o.To, false)
+	if records > 0 {
 		a.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", o.Why)
 	}
-	return status.SkipAnswer{Next: records, Records: records}, err
+	if err != nil {
+		return status.SkipAnswer{}, err
+	}
+	for _, s := range sent {
+		_ = a.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
+	}
+	if a.drain != nil {
+		a.drain.RetryNow() // partitions may wait for room
+	}
+	return status.SkipAnswer{Next: records, Records: records}, nil
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"cistern/agent/status"
+	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -42,6 +44,7 @@ type retrySetup struct {
 	stop   func()
 
 	nextLimit int // size limit from the next start on; 0 if it does not change
+	isOffline atomic.Bool
 }
 
 const plantTOML = `
@@ -166,14 +169,20 @@ func (p *retrySetup) waitUntil(condition string, isTrue func() bool) {
 
 // dial connects the gateway with the centre.
 func (p *retrySetup) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	if err := p.step("dialing"); err != nil {
+	step := func(where string) error {
+		if p.isOffline.Load() {
+			return net.ErrClosed
+		}
+		return p.step(where)
+	}
+	if err := step("dialing"); err != nil {
 		return nil, err
 	}
 	c, err := p.network.DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return steppedConn{sinktest.Buffered(c, 0), p.step}, nil
+	return steppedConn{sinktest.Buffered(c, 0), step}, nil
 }
 
 type steppedConn struct {
@@ -342,4 +351,49 @@ func (p *retrySetup) retry(refused int64) {
 		s := p.agent.quarantine.status(nil)
 		return s == nil && refused == 0 || s != nil && s.Records == refused && len(s.Retries) == 0
 	})
+}
+
+// A skip also deletes the records of a retry that makes no progress. They never arrive, and the next retry works.
+func TestSkipEndsRetry(t *testing.T) {
+	for _, isPaused := range []bool{false, true} { // else the centre can't be reached
+		synctest.Test(t, func(t *testing.T) {
+			p := newRetrySetup(t, 0)
+			a, id := p.agent, metadata.PartitionID{Stream: "mqtt", Partition: 1}
+			halt := func(on bool) {
+				if !isPaused {
+					p.isOffline.Store(on)
+				} else if _, err := a.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: on}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			refuse := func(size int) {
+				a.append(t, id, batch.Record{Key: []byte("device"), Value: noise(size), Timestamp: time.Now().UnixMilli(), Headers: []batch.RecordHeader{{Key: "n"}}})
+				p.waitUntil("a record is quarantined", func() bool { return a.quarantine.partitions()[id] == 1 })
+			}
+			p.limit(500)
+			p.start()
+			refuse(1000)
+			halt(true)
+			if _, err := a.RetryDrain(t.Context(), status.RetryOrder{Partition: status.AllPartitions}); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			key := drain.StateKey(a.quarantine.retryLog(a.quarantine.sentSets()[0]).id)
+			for _, try := range []bool{true, false} {
+				if got, err := a.SkipDrain(t.Context(), status.SkipOrder{Stream: metadata.QuarantineStream, To: 1, Try: try}); got.Records != 1 || err != nil {
+					t.Fatalf("paused %v, try %v: got %d deleted records, %v; want 1", isPaused, try, got.Records, err)
+				}
+			}
+			if s := a.quarantine.status(nil); s != nil || a.store.State().Get(key) != nil {
+				t.Errorf("paused %v: got the status %+v, or a cursor; want neither", isPaused, s)
+			}
+			halt(false)
+			refuse(2000)
+			p.limit(10_000)
+			p.retry(0)
+			if got := p.arrived(); len(got) != 1 || !strings.HasPrefix(got[0], "device 2000 ") {
+				t.Errorf("paused %v: got %q at the centre, want only the second record", isPaused, got)
+			}
+		})
+	}
 }
