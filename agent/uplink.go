@@ -15,7 +15,9 @@ import (
 
 // openDrain creates the drain if an uplink is configured, and opens the quarantine.
 func (a *Agent) openDrain() error {
-	a.quarantine = openQuarantine(a.storeConfig())
+	journal := a.storeConfig()
+	journal.SegmentBytes = segstore.SegmentBytesDefault // it holds any batch; three of the largest would take 192 MiB for one record
+	a.quarantine = openQuarantine(journal)
 	if a.config.Uplink.Centre() == config.CentreNone {
 		return a.beginTerms()
 	}
