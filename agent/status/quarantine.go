@@ -127,7 +127,7 @@ func checkQuarantine(h *Health, d *Document) {
 	}
 	if q.FormerFolder != "" {
 		all = append(all, "a former version has left refused records in "+q.FormerFolder+
-			": only that version can send them again; `cistern dump FILE.batch` shows them; then delete the folder")
+			": `cistern drain retry` of that version sends them, not that of this one; `cistern dump FILE.batch` shows them; deleting the folder ends this warning")
 	}
 	for _, name := range d.Site.GatewaysWithQuarantine() {
 		all = append(all, fmt.Sprintf("records at %s: `cistern status` there shows more", name))

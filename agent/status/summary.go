@@ -173,6 +173,8 @@ func exceptions(d *Document) string {
 	var counts []string
 	if quarantined > 0 {
 		counts = append(counts, human.Plural(quarantined, "quarantined record"))
+	} else if firstTitle(d, []Code{Quarantined}) != "" { // at another gateway, of a removed stream, or not readable
+		counts = append(counts, "quarantined records")
 	}
 	if dropped > 0 {
 		counts = append(counts, human.Plural(dropped, "dropped record"))

@@ -29,6 +29,7 @@ func TestSummary(t *testing.T) {
 			Document{Uplink: drain.Uplink{State: "none"}, Streams: []Stream{{Backlog: backlog}}}, true},
 		"All messages are safe and at the centre, except for 3,600 quarantined records, 1 dropped record and 2 lost records; other gateways show the state of 1 more partition.": {
 			Document{Uplink: up, Site: &Site{}, Streams: []Stream{{InQuarantine: 3600, Dropped: 1, Lost: 2, Partitions: []Partition{{Replication: Replication{Leader: "b"}}}}}}, true},
+		"All messages are safe and at the centre, except for quarantined records.": {Document{Uplink: up, Health: warn(Quarantined)}, true},
 		"All messages are safe and at the centre; there is no leader for 2 partitions now.": {
 			Document{Uplink: up, Site: &Site{}, Streams: []Stream{{Partitions: make([]Partition, 2)}}}, true},
 		"This gateway waits for its site, and devices can't connect yet. All its records are at the centre.": {Document{Uplink: up, Site: &Site{}}, true},
