@@ -76,6 +76,19 @@ func (q *quarantine) open() error {
 	return nil
 }
 
+// checkOpen returns an error if the quarantine could not be opened, and still can't. It may have records then.
+func (q *quarantine) checkOpen() error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.failure == nil {
+		return nil
+	}
+	if q.failure = q.open(); q.failure != nil {
+		return fmt.Errorf("the quarantine can't be opened: %w; to give up its records, delete %s", q.failure, q.cfg.Dir)
+	}
+	return nil
+}
+
 func (q *quarantine) close() error {
 	if q == nil {
 		return nil

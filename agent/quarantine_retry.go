@@ -193,6 +193,9 @@ func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err e
 	if o.Stream == metadata.QuarantineStream {
 		o.Stream = ""
 	}
+	if err := a.quarantine.checkOpen(); err != nil {
+		return answer, err
+	}
 	here := a.quarantine.partitions()
 	for p := range here {
 		if o.Stream != "" && o.Stream != p.Stream || o.Partition != status.AllPartitions && o.Partition != p.Partition {
@@ -221,6 +224,9 @@ func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err e
 // That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
 func (a *Agent) skipQuarantined(o *status.SkipOrder) (status.SkipAnswer, error) {
 	q := a.quarantine
+	if err := q.checkOpen(); err != nil {
+		return status.SkipAnswer{}, err
+	}
 	if o.Try {
 		records, err := q.discard(0, true)
 		return status.SkipAnswer{Next: records, Records: records}, err

@@ -125,6 +125,9 @@ const quarantinePoll = 500 * time.Millisecond
 
 // tailQuarantine is Tail for metadata.QuarantineStream.
 func (t *tail) tailQuarantine(ctx context.Context, from *quarantine, q *status.TailQuery) error {
+	if err := from.checkOpen(); err != nil {
+		return err
+	}
 	next := map[*segstore.Log]int64{} // the offset of the next record of each set; a log stays the same when it is set aside
 	for isFirst := true; ; isFirst = false {
 		for _, s := range from.currentSets() {

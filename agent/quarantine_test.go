@@ -231,3 +231,24 @@ func TestQuarantineSegments(t *testing.T) {
 		}
 	}
 }
+
+// Commands don't take a quarantine that can't be opened for an empty one. They work as soon as the fault is corrected.
+func TestCommandsWithClosedQuarantine(t *testing.T) {
+	a := newAgent(t, "[uplink.kafka]\nbrokers = ['localhost:1']")
+	obstacle := filepath.Join(a.config.Gateway.Data, metadata.QuarantineStream, "segments")
+	if err := errors.Join(os.Mkdir(filepath.Dir(obstacle), 0o700), os.WriteFile(obstacle, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	a.openFor(t)
+	for _, isClosed := range []bool{true, false} {
+		_, retryErr := a.RetryDrain(t.Context(), status.RetryOrder{Partition: status.AllPartitions})
+		_, skipErr := a.SkipDrain(t.Context(), status.SkipOrder{Stream: metadata.QuarantineStream, Try: true})
+		tailErr := a.Tail(t.Context(), status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#"}, nil)
+		if (retryErr != nil) != isClosed || (skipErr != nil) != isClosed || (tailErr != nil) != isClosed || (a.Status().Quarantine != nil) != isClosed {
+			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", isClosed, retryErr, skipErr, tailErr, a.Status().Quarantine)
+		}
+		if isClosed {
+			os.RemoveAll(filepath.Dir(obstacle))
+		}
+	}
+}
