@@ -95,7 +95,12 @@ func showUpdateState(w io.Writer, s *status.UpdateState) error {
 	default:
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}
-	_, err := fmt.Fprintf(w, "%s has version %s for %s\nlast update: %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture), printable(last))
+	var b strings.Builder
+	var t pairs
+	fmt.Fprintf(&b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
+	t.add("update", printable(last))
+	t.write(&b, newColors(w))
+	_, err := io.WriteString(w, b.String())
 	return err
 }
 

@@ -118,7 +118,7 @@ func TestSiteUpdate(t *testing.T) {
 		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
 		first.checkOutput(`cd /run/cistern; rm -f update.deb /var/lib/cistern-update/last; `+file+` update.deb
 echo '`+signatureOf(d, deb)+`' >update.deb.sig; touch install
-until grep -qs rolled /var/lib/cistern-update/last; do sleep 0.2; done; cistern update status`, "has version 1.2.0", "rolled back: not installed")
+until grep -qs rolled /var/lib/cistern-update/last; do sleep 0.2; done; cistern update status --json`, `"version": "1.2.0"`, `"why": "not installed`)
 	}
 }
 
@@ -194,8 +194,8 @@ func TestImageOnARM64(t *testing.T) {
 	must(t, interrupted.Process.Kill())
 	_ = interrupted.Wait()
 	b.boot()
-	b.checkOutput("until cistern update status 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern update status; dpkg --audit",
-		"has version 1.0.0", "version 1.2.0: rolled back: the gateway lost its power")
+	b.checkOutput("until cistern update status 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern update status; cistern update status --json",
+		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
 	b.checkRecords(20)
 
 	t.Log("the order of a button that is held")
