@@ -130,7 +130,7 @@ deb: ## Debian packages for armhf, arm64 and amd64, in build/deb
 	@$(GO) run ./cross/deb -version '$(VERSION)' $(ARGS)
 
 test-deb: ## packages, cards, updates, power cuts and the board, in emulators and containers (root)
-	$(GO) test -tags deb -count=1 -timeout 120m -v ./cross/deb ./cross/board
+	$(GO) test -tags deb -count=1 -timeout 180m -v ./cross/deb ./cross/board
 	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cistern
 
 PLATFORM ?= linux/$(shell $(GO) env GOARCH)

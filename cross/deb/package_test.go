@@ -21,7 +21,7 @@ import (
 )
 
 // toolMax is the timeout of a tool. The slowest one downloads and unpacks Debian, which takes long for another architecture.
-const toolMax = 40 * time.Minute
+const toolMax = 60 * time.Minute
 
 // tool runs a program that must succeed, and returns its output.
 func tool(t *testing.T, name string, args ...string) string {
