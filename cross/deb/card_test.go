@@ -62,18 +62,18 @@ func TestCard(t *testing.T) {
 	c.checkRecords(3)
 }
 
-// The first boot is killed after each step of the setup script. The card has no host name and no settings from Imager.
+// The first boot is killed at four steps of the setup script. The card has no host name and no settings from Imager.
 func TestInterruptedSetup(t *testing.T) {
 	d := newDesk(t, 1, debFile(t, older, "amd64"))
 	c := newContainer(d, 1)
 	putFiles(t, c.drive(), map[string]string{"user-data": "#cloud-config\n"})
-	d.run("cistern card plant-7 " + c.drive())
+	d.run("sed -i /^hostname/d plant-7/10.7.0.11.toml")
+	c.card()
 	for _, file := range []string{"usr/bin/cistern.dpkg-new", "usr/bin/cistern", "etc/cistern/site.key", "boot/firmware/cistern/installed"} {
 		c.boot(true)
 		c.run(fmt.Sprintf("until [ -e /%s ] || [ ! -e /boot/firmware/cistern ]; do :; done; systemctl kill -s STOP cistern-card || true", file))
 	}
 	c.boot(true)
-	c.run("ip address add 10.7.0.11/24 dev host0")
 	c.awaitReady()
 	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "cistern-")
 }
