@@ -141,14 +141,19 @@ func TestLongString(t *testing.T) {
 	}
 }
 
-// Tagged fields within a tagged field are not counted, so their bytes are limited.
+// Tagged fields within a tagged field count by their bytes. So a long one passes, if there is room.
 func TestTagsInTag(t *testing.T) {
 	req := &kmsg.FetchRequest{Version: 12}
 	for key := range uint32(100) {
 		req.ReplicaState.UnknownTags.Set(key, nil)
 	}
-	if err := check(req, req.AppendTo(nil), 1000); err == nil || !strings.Contains(err.Error(), "tagged field 1 has") {
-		t.Errorf("got %v, want an error for tagged field 1", err)
+	if err := check(req, req.AppendTo(nil), 100); err == nil || !strings.Contains(err.Error(), "too many elements") {
+		t.Errorf("got %v, want too many elements", err)
+	}
+	// Some brokers name the new leaders of partitions like this.
+	resp := &kmsg.FetchResponse{Version: 12, Brokers: slices.Repeat([]kmsg.FetchResponseBroker{{Host: "kafka-1.centre.example.com"}}, 50)}
+	if err := checkResponse(resp, resp.AppendTo(nil)); err != nil {
+		t.Errorf("a response with 50 brokers: %v", err)
 	}
 }
 

@@ -12,10 +12,10 @@ import (
 const (
 	// responseElementsMax bounds the array elements and tagged fields of a response that has a layout.
 	responseElementsMax = 1 << 16
-	// kmsg decodes the content of the tagged fields with keys up to knownTagMax, and the tagged fields within them. The
-	// longest one that Kafka sends has a cluster id.
-	knownTagMax      = 2
-	knownTagBytesMax = 64
+	// kmsg decodes the content of the tagged fields with keys up to knownTagMax, and the tagged fields within them. In one
+	// that is longer than smallTagBytes, like a list of brokers, each byte counts as an element.
+	knownTagMax   = 2
+	smallTagBytes = 64
 )
 
 var errTruncated = errors.New("truncated")
@@ -110,8 +110,8 @@ func (s *scanner) skipTags() {
 	}
 	for n := s.count(s.uvarint()); n > 0 && s.err == nil; n-- {
 		key := s.uvarint()
-		if size := len(s.skip(s.uvarint())); key <= knownTagMax && size > knownTagBytesMax {
-			s.fail(fmt.Errorf("tagged field %d has %d bytes, at most %d are accepted", key, size, knownTagBytesMax))
+		if size := len(s.skip(s.uvarint())); key <= knownTagMax && size > smallTagBytes {
+			s.count(int64(size))
 		}
 	}
 }
