@@ -160,11 +160,14 @@ func (g *Log) locate(offset, limit int64) (run, error) {
 	return run{end: max(end, offset+1)}, nil
 }
 
+// errUnclean is EUCLEAN of Linux: the file system is corrupt. macOS lacks that name.
+const errUnclean = syscall.Errno(117)
+
 // isFlashDamage reports whether an error means that flash is damaged. Errors of
 // this process, such as too many open files, and freed segments don't count.
 func isFlashDamage(err error) bool {
 	for _, damage := range []error{segment.ErrChecksum, segment.ErrNotWritten, io.EOF,
-		syscall.EIO, syscall.ENODATA, syscall.EBADMSG, syscall.EUCLEAN, syscall.EILSEQ} {
+		syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ} {
 		if errors.Is(err, damage) {
 			return true
 		}

@@ -148,7 +148,8 @@ func (s System) Install(ctx context.Context, version string) error {
 		return err
 	}
 	for s.Last().ID == before.ID {
-		if retry.Sleep(ctx, orderInterval) != nil {
+		// ctx also ends when the installer restarts the gateway.
+		if retry.Sleep(ctx, orderInterval) != nil && s.Last().ID == before.ID {
 			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just taken it
 			return errors.New("the installer has not begun: the card may be full; see `systemctl status cistern-update.path cistern-update.service` on the gateway")
 		}
