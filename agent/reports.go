@@ -138,6 +138,7 @@ func (r *reports) check(d *status.Document) {
 }
 
 // signsOf returns the codes of the active warnings, whether records wait for the reason of one, and whether the uplink is up.
+// Then it also has the gateway's ID, which changes when its site forms. Without a new report the centre would not know it as a member.
 func signsOf(d *status.Document) string {
 	var signs strings.Builder
 	waits := d.BacklogTotal().Records > 0
@@ -148,7 +149,7 @@ func signsOf(d *status.Document) string {
 		}
 	}
 	if d.Uplink.State == drain.UplinkUp {
-		signs.WriteString(drain.UplinkUp)
+		signs.WriteString(drain.UplinkUp + d.Gateway.ID)
 	}
 	return signs.String()
 }

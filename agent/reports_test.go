@@ -211,6 +211,16 @@ func TestReportIsDue(t *testing.T) {
 	})
 }
 
+// The centre shows a gateway as dead only if its report has the same ID as those of the gateways that miss it.
+func TestNewIDIsReported(t *testing.T) {
+	d := &status.Document{}
+	d.Uplink.State, d.Gateway.ID = drain.UplinkUp, "its own"
+	before := signsOf(d)
+	if d.Gateway.ID = "the site's"; signsOf(d) == before {
+		t.Error("a site that forms after the uplink is up makes no report due")
+	}
+}
+
 // The first record that waits in a paused drain is reported at once: until then all records are at the centre.
 func TestWaitingRecordIsReported(t *testing.T) {
 	idle, waiting := &status.Document{Streams: []status.Stream{{}}}, &status.Document{Streams: []status.Stream{{Backlog: status.Backlog{Records: 1}}}}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -85,16 +86,20 @@ func servePage(t *testing.T, centre string) *fleetPage {
 	return &fleetPage{t, p, url}
 }
 
-// states returns the state of each gateway, by site and name.
-func (p *fleetPage) states() map[string]string {
+func (p *fleetPage) view() (v fleet.View) {
 	p.Helper()
 	resp, err := http.Get(p.url + "/fleet")
 	must(p.T, err)
 	defer resp.Body.Close()
-	var v fleet.View
 	must(p.T, json.NewDecoder(resp.Body).Decode(&v))
+	return v
+}
+
+// states returns the state of each gateway, by site and name.
+func (p *fleetPage) states() map[string]string {
+	p.Helper()
 	states := map[string]string{}
-	for _, g := range v.Gateways {
+	for _, g := range p.view().Gateways {
 		states[g.Site+"/"+g.Name] = g.State
 	}
 	return states
@@ -132,6 +137,14 @@ func TestFleetAtTheCentre(t *testing.T) {
 		t.Errorf("got %v, want %q in\n%.3000s", err, want, out)
 	}
 
+	// The first report of a gateway may be from before its site has formed. The centre can't tell then that the others miss it.
+	d, err := s.Gateways[2].Status(t.Context())
+	must(t, err)
+	await.True(t, func() bool {
+		return slices.ContainsFunc(p.view().Gateways, func(g fleet.Gateway) bool {
+			return g.Name == "gateway-3" && g.Report != nil && g.Report.ID == d.Gateway.ID
+		})
+	}, "a report of gateway-3 as a member")
 	s.Gateways[2].Kill()
 	dead := p.awaitState("default/gateway-3", fleet.Dead)
 	pumphouse.Kill()
