@@ -176,7 +176,7 @@ func (q *quarantine) currentSets() []*refusedSet {
 	return q.sets()
 }
 
-// setFor returns the set for the next batch of a partition. It makes one if there is none.
+// setFor returns the refusedSet of a partition, and creates it if necessary. Damaged batches have a set of their own.
 func (q *quarantine) setFor(p metadata.PartitionID, isDamaged bool) (*refusedSet, error) {
 	c := metadata.DefaultStreamConfig(setName(p, isDamaged))
 	c.Partitions, c.RetentionTime = 2, 0

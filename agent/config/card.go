@@ -17,7 +17,7 @@ const (
 	OverlayFile = "gateway.toml"
 )
 
-// DefaultOverlay returns the OverlayFile beside a MainFile, or "" if there is none.
+// DefaultOverlay returns the path of gateway.toml beside file. It returns "" if that does not exist, or file is not a cistern.toml.
 func DefaultOverlay(file string) string {
 	overlay := filepath.Join(filepath.Dir(file), OverlayFile)
 	if _, err := os.Lstat(overlay); err != nil || filepath.Base(file) != MainFile {

@@ -84,7 +84,7 @@ func (s System) Last() (a Attempt) {
 	return a
 }
 
-// Receive stores a package for Install. It refuses one that is not signed, is for another architecture, or is older than the
+// Receive stores a package for Install. It refuses unsigned packages, other architectures, and versions older than the
 // installed one. downgrade names an older version that is allowed. Calls must not overlap.
 func (s System) Receive(ctx context.Context, file io.Reader, signature, downgrade string) error {
 	keys, err := ReadPublicKeys(s.path(publicPath))

@@ -28,21 +28,27 @@ func inMode(m kafkasink.Mode) func(*kafkasink.Config) {
 	return func(c *kafkasink.Config) { c.Mode = m }
 }
 
-// The drain crashes again and again. Each record arrives once.
-func TestCrashesDuplicateNothing(t *testing.T) {
-	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
+// drainWithCrashes fills a log and drains it. The drain crashes four times.
+func drainWithCrashes(t *testing.T, log *backlog, mode kafkasink.Mode) {
+	t.Helper()
 	st := newState()
 	for range 4 {
 		log.fill(t, 40, 10)
-		g := drainTo(t, sharedBroker(t), log, st, inMode(kafkasink.ModeSequence))
+		g := drainTo(t, sharedBroker(t), log, st, inMode(mode))
 		before := log.HighWatermark() - 400
 		g.awaitCursor(func(cursor int64) bool { return cursor >= before+50 })
 		st = st.afterCrash()
 		g.stop()
 	}
-	g := drainTo(t, sharedBroker(t), log, st, inMode(kafkasink.ModeSequence))
+	g := drainTo(t, sharedBroker(t), log, st, inMode(mode))
 	g.awaitDrained()
 	g.stop()
+}
+
+// The drain crashes again and again. Each record arrives once.
+func TestCrashesDuplicateNothing(t *testing.T) {
+	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
+	drainWithCrashes(t, log, kafkasink.ModeSequence)
 	if got, want := values(readRecords(t, sharedBroker(t), log.id.Stream)), offsetsOf(log); !slices.Equal(got, want) {
 		t.Errorf("got %d records, want %d in order", len(got), len(want))
 	}
@@ -52,18 +58,7 @@ func TestCrashesDuplicateNothing(t *testing.T) {
 // and in order.
 func TestAtLeastOnceRecordsHaveIDs(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "ids"), 0)
-	st := newState()
-	for range 4 {
-		log.fill(t, 40, 10)
-		g := drainTo(t, sharedBroker(t), log, st, inMode(kafkasink.ModeAtLeastOnce))
-		before := log.HighWatermark() - 400
-		g.awaitCursor(func(cursor int64) bool { return cursor >= before+50 })
-		st = st.afterCrash()
-		g.stop()
-	}
-	g := drainTo(t, sharedBroker(t), log, st, inMode(kafkasink.ModeAtLeastOnce))
-	g.awaitDrained()
-	g.stop()
+	drainWithCrashes(t, log, kafkasink.ModeAtLeastOnce)
 	all := readRecords(t, sharedBroker(t), log.id.Stream)
 	seen := map[string]bool{}
 	var different []*kgo.Record

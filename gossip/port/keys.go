@@ -18,8 +18,8 @@ type credentials struct {
 	keyProtocol string // with the fingerprint of the key
 }
 
-// credentialsFor returns the credentials of the key whose protocol is among those that a client offers. If there is none,
-// the handshake fails with the oldest key.
+// credentialsFor returns the credentials of the site key that a client names in its protocols. For an unknown key it returns
+// those of the oldest key, and the handshake fails.
 func (d *Dialer) credentialsFor(protocols []string) *credentials {
 	i := slices.IndexFunc(d.keys, func(c credentials) bool { return slices.Contains(protocols, c.keyProtocol) })
 	if i < 0 {
