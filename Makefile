@@ -4,8 +4,8 @@
 
 GO          ?= go
 STATICCHECK  = honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TAGS         = e2e,targets,kafka,deb,docs,timed,verify
-VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+TAGS         = e2e,kafka,deb,docs,timed,verify
+VERSION      = $(shell cross/release/version)
 COMMIT       = $(shell git rev-parse HEAD 2>/dev/null)
 LINKER       = -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
@@ -24,7 +24,7 @@ help: ## what there is
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## build/cistern, static and stripped
-	@echo 'compiling build/cistern: minutes the first time'
+	@echo 'compiling build/cistern: about 2 minutes on two cores the first time, seconds after that'
 	@$(GO) build -ldflags='$(LINKER)' -o build/ ./agent/cistern
 
 PREFIX ?= /usr/local
@@ -34,7 +34,9 @@ install: build ## cistern on the PATH, in PREFIX=/usr/local; asks for root by su
 	$$root install -D -m 755 build/cistern "$$bin/cistern"
 
 demo: ## three gateways, a cut uplink, a kill -9, and a table with the results
-	@echo 'compiling: minutes the first time'
+	@echo 'compiling the gateway, a stand-in for Kafka and the demo. On two cores this takes about'
+	@echo '2 minutes the first time, and seconds after that.'
+	@$(GO) build -v ./agent/cistern ./cross/central/standin ./cross/demo 2>&1 | awk '/^[a-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
 	@$(GO) build -o build/ ./cross/demo && build/demo
 
 test: ## all tests that need nothing but Go
@@ -126,21 +128,24 @@ downloads: ## what lint and the tests against Kafka fetch, and nothing else
 test-monitoring: ## alert rules and dashboard, with Prometheus' own parser and query engine
 	cd cross/monitoring && GOWORK=off $(GO) test -count=1 .
 
-deb: ## Debian packages for armhf, arm64 and amd64, in build/deb
-	@$(GO) run ./cross/deb -version '$(VERSION)' $(ARGS)
-
 test-deb: ## packages, cards, updates, power cuts and the board, in emulators and containers (root)
 	$(GO) test -tags deb -count=1 -timeout 180m -v ./cross/deb ./cross/board
 	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cistern
 
-PLATFORM ?= linux/$(shell $(GO) env GOARCH)
+PLATFORM        ?= linux/$(shell $(GO) env GOARCH)
+CONTAINER_FILES  = build/container
 container: container-files ## the image "cistern" for PLATFORM=linux/amd64, linux/arm64 or linux/arm/v7 (buildah)
-	buildah build --format docker --platform $(PLATFORM) --build-context compile=build/container -f cross/container/Dockerfile -t cistern cross/container
+	buildah build --format docker --platform $(PLATFORM) --build-context compile=$(CONTAINER_FILES) -f cross/container/Dockerfile -t cistern cross/container
 
-container-files: ## build/container: the files of that image; the Dockerfile makes them in the same way
-	@mkdir -p build/container/data && install -m 644 /etc/ssl/certs/ca-certificates.crt build/container/
+container-files: ## the files of that image, with a new program or with PROGRAM=FILE; the Dockerfile makes them in the same way
+	@mkdir -p $(CONTAINER_FILES)/data && install -m 644 /etc/ssl/certs/ca-certificates.crt $(CONTAINER_FILES)/
+ifdef PROGRAM
+	@cp $(PROGRAM) $(CONTAINER_FILES)/cistern
+else
 	@GOOS=linux GOARCH=$(word 2,$(subst /, ,$(PLATFORM))) GOARM=$(if $(filter %/v6,$(PLATFORM)),6,7) \
-		$(GO) build -ldflags='$(LINKER)' -o build/container/ ./agent/cistern && chmod 755 build/container/cistern
+		$(GO) build -ldflags='$(LINKER)' -o $(CONTAINER_FILES)/ ./agent/cistern
+endif
+	@chmod 755 $(CONTAINER_FILES)/cistern
 
 test-container: ## the image for each platform: read-only, as an ordinary user, with a volume (root, buildah, qemu-user-static)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
@@ -175,15 +180,40 @@ sim-seams: ## the same with the real journal, drain, table and clients together:
 operations: ## operators copy cards, move gateways and rebuild the centre: 300 new seeds with power cuts (root)
 	CISTERN_OPERATIONS_DISKS=1 CISTERN_OPERATIONS_BASE=fresh CISTERN_OPERATIONS_SEEDS=300 $(GO) test -count=1 -timeout 60m ./cross/operations
 
-targets: ## builds for every gateway we support, with their sizes
-	$(GO) test -tags targets -count=1 -timeout 30m -run TestRelease -v ./cross/release
-	GOARCH=386 $(GO) build -o /dev/null ./agent/cistern
-	GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null ./agent/cistern
-	GOOS=windows $(GO) build -o /dev/null ./agent/cistern
+# GoReleaser and its SBOM generator are compiled once.
+GORELEASER = 2.15.4
+CYCLONEDX  = 1.10.0
+TOOLS      = $(CURDIR)/build/tools-$(GORELEASER)-$(CYCLONEDX)
+RELEASE    = VERSION='$(VERSION)' PATH="$(TOOLS):$$PATH" goreleaser release --clean
+$(TOOLS)/goreleaser:
+	@echo 'compiling GoReleaser, only this time: about 5 minutes on two cores'
+	@GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/goreleaser/v2@v$(GORELEASER)
+$(TOOLS)/cyclonedx-gomod:
+	@echo 'compiling the SBOM generator, only this time: about a minute on two cores'
+	@GOBIN=$(TOOLS) $(GO) install github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v$(CYCLONEDX)
 
-release: ## build/release: static binaries, compiled twice to the same bytes; sums, licences, SBOMs
-	$(GO) test ./cross/build
-	$(GO) run ./cross/release $(if $(filter command line environment,$(origin VERSION)),-version '$(VERSION)') $(ARGS)
+ARCH = $(subst arm ,armhf,$(shell $(GO) env GOHOSTARCH) )
+OUT  = build/$@
+deb: $(TOOLS)/goreleaser ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
+	@test -z '$(filter-out armhf arm64 amd64,$(ARCH))' || { echo 'unknown ARCH=$(ARCH): use armhf, arm64 or amd64' >&2; exit 2; }
+	@echo 'making the package of $(VERSION) for $(strip $(ARCH)): about 20 s on two cores, and 3 minutes the first time'
+	@TARGETS='$(ARCH)' $(RELEASE) --snapshot --skip=archive,sbom,sign
+	@mkdir -p $(OUT) && for deb in build/goreleaser/*.deb; do cp $$deb $(OUT)/ && echo $(OUT)/$${deb##*/}; done
+
+RELEASE_KEY ?= build/trial-key
+release: $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/release
+	@echo 'making the release $(VERSION): about 2 minutes on two cores, and 12 minutes the first time'
+	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
+	@test -e build/trial-key || ssh-keygen -q -t ed25519 -N '' -C 'for trials only' -f build/trial-key
+	@key=$$(ssh-keygen -y -f $(RELEASE_KEY)) && echo "cistern $$key" >build/allowed_signers
+	@TARGETS='armhf armv7 arm64 amd64 desk images' RELEASE_KEY=$(RELEASE_KEY) $(RELEASE) $(if $(PUBLISH),,--snapshot)
+	@rm -rf build/release && mkdir build/release && cp build/allowed_signers build/release/
+	@cd build/goreleaser && cp SHA256SUMS SHA256SUMS.sig $$(cut -c67- SHA256SUMS) ../release/
+	@ls -sh1 build/release && echo 'signed with $(RELEASE_KEY)'
+
+test-release: ## make release, and check its files (buildah, qemu-user-static)
+	$(GO) test -tags verify -count=1 -timeout 60m -v ./cross/release
+	GOARCH=386 $(GO) build -o /dev/null ./agent/cistern
 
 bench: ## the journal's cost beside that of the simplest durable journal
 	@$(GO) build -o build/ ./cross/bench && build/bench $(ARGS)

@@ -148,7 +148,7 @@ func addFolder(content *card.Content, folder string) (version string, err error)
 		}
 	}
 	if version == "" {
-		return "", usageError("copy cistern_VERSION_arm64.deb there, or the one for armhf if the system has 32 bits; `make deb` builds them", "%s has no package", folder)
+		return "", usageError("download cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", folder)
 	}
 	return version, nil
 }

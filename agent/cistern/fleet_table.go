@@ -185,10 +185,10 @@ func numberText(n *float64, unit string) string {
 	return fmt.Sprintf("%.0f%s", *n, unit)
 }
 
-// shortVersion returns a version without the commit that follows it.
+// shortVersion returns a version without its commit: 0.9.0+12 for "0.9.0+12.g2ad84d3 (2ad84d37d1c0)".
 func shortVersion(version string) string {
 	version, _, _ = strings.Cut(version, " ")
-	version, _, _ = strings.Cut(version, "-")
+	version, _, _ = strings.Cut(version, ".g")
 	return printable(version)
 }
 

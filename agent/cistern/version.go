@@ -8,10 +8,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// version and commit are set by make and the release build (-ldflags "-X main.version=... -X
-// main.commit=..."). Go could record the commit of a git clone, but then a build without a clone would
-// differ.
-var version, commit = "dev", ""
+// version and commit are set by make and the release build (-ldflags "-X main.version=... -X main.commit=..."): see
+// cross/release/version. The default is for a plain go build. Go could record the commit of a git clone, but then a build
+// without a clone would differ.
+var version, commit = "0.9.0+dev", ""
 
 const versionHelp = `Version prints the version of this program, its commit if that is known, and the
 platform.

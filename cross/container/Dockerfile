@@ -5,10 +5,9 @@
 # `make container` compiles on this machine instead, and replaces the stage "compile" by the result.
 FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.26 AS source
 ARG TARGETPLATFORM
-ARG VERSION=dev
 WORKDIR /src
 COPY . .
-RUN make container-files PLATFORM=$TARGETPLATFORM VERSION=$VERSION
+RUN make container-files PLATFORM=$TARGETPLATFORM
 
 FROM scratch AS compile
 COPY --from=source /src/build/container/ /

@@ -1,6 +1,6 @@
 //go:build deb
 
-package main
+package deb
 
 import (
 	"bytes"

@@ -1,6 +1,6 @@
 //go:build deb
 
-package main
+package deb
 
 import (
 	"strings"
@@ -114,7 +114,7 @@ until journalctl -u cistern | grep -q "SIGHUP: log level, users"; do sleep 1; do
 func upgrade(g *guest) {
 	before := g.run(mainPID + "; sha256sum " + etc + "/*")
 	g.run(dpkgInstall + "newer.deb")
-	g.checkOutput("dpkg-query -W cistern; cistern version; systemctl is-active cistern", newerDebian, newer, "\nactive")
+	g.checkOutput("dpkg-query -W cistern; cistern version; systemctl is-active cistern", "cistern\t"+newer, "cistern "+newer, "\nactive")
 	if after := g.run("sha256sum " + etc + "/*"); !strings.HasSuffix(before, after) {
 		g.t.Errorf("the configuration has changed from\n%sto\n%s", before, after)
 	}

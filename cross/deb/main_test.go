@@ -1,6 +1,6 @@
 //go:build deb
 
-package main
+package deb
 
 import (
 	"context"
@@ -17,10 +17,8 @@ import (
 
 // The versions that are installed and upgraded to.
 const (
-	older = "v1.0.0"
-	newer = "v1.1.0-2-g0123abc"
-	// newerDebian is the newer version in Debian's format.
-	newerDebian = "1.1.0+2+g0123abc"
+	older = "1.0.0"
+	newer = "1.1.0+2.g0123abc"
 )
 
 var (
@@ -42,13 +40,17 @@ func TestMain(m *testing.M) {
 // debFile returns the path of a package. It makes each package once.
 func debFile(t *testing.T, version, arch string) string {
 	t.Helper()
+	return makeDeb(t, debsFolder, version, arch)
+}
+
+// makeDeb returns the path of a package in a folder, and makes it if it is not there.
+func makeDeb(t *testing.T, folder, version, arch string) string {
+	t.Helper()
 	debsMu.Lock()
 	defer debsMu.Unlock()
-	debian, err := debianVersion(version, 0)
-	must(t, err)
-	path := filepath.Join(debsFolder, fmt.Sprintf("cistern_%s_%s.deb", debian, arch))
+	path := filepath.Join(folder, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
 	if _, err := os.Stat(path); err != nil {
-		must(t, run(within(t, toolMax), []string{"-out", debsFolder, "-version", version, "-arch", arch}))
+		tool(t, "make", "-C", "../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+folder)
 	}
 	return path
 }

@@ -1,6 +1,6 @@
 //go:build deb
 
-package main
+package deb
 
 import (
 	"bufio"
@@ -36,11 +36,9 @@ func tool(t *testing.T, name string, args ...string) string {
 
 func TestPackagesAreReproducible(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	must(t, run(within(t, 5*time.Minute), []string{"-out", dir, "-version", older, "-arch", "arm64"}))
 	first, err := os.ReadFile(debFile(t, older, "arm64"))
 	must(t, err)
-	second, err := os.ReadFile(filepath.Join(dir, filepath.Base(debFile(t, older, "arm64"))))
+	second, err := os.ReadFile(makeDeb(t, t.TempDir(), older, "arm64"))
 	must(t, err)
 	if !bytes.Equal(first, second) {
 		t.Errorf("two builds differ, want the same bytes: %d and %d bytes", len(first), len(second))
@@ -60,7 +58,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 		"-rwxr-xr-x root/root ", "/usr/bin/cistern\n", "/lib/systemd/system/cistern.service\n", "/usr/lib/sysusers.d/cistern.conf\n",
 		"./etc/cistern/cistern.toml\n", "/man1/cistern.1.gz\n", "/man1/cistern-site-init.1.gz\n", "/man5/cistern.toml.5.gz\n",
 		"/completions/cistern\n", "/_cistern\n", "/cistern.fish\n", "/examples/gpio.conf\n", "/doc/cistern/copyright\n",
-		"/doc/cistern/licences.txt\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
+		"/doc/cistern/licences.txt\n", "/doc/cistern/docs/sites.md\n", "/system/cistern-update.path\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
 	} {
 		if !strings.Contains(list, want) {
 			t.Errorf("%q is not in the package:\n%s", want, list)
@@ -70,7 +68,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 	tool(t, "dpkg-deb", "-x", deb, root)
 	licences, err := os.ReadFile(filepath.Join(root, "usr/share/doc/cistern/licences.txt"))
 	must(t, err)
-	for _, want := range []string{"cistern " + older + " is under Apache-2.0:", "\nstd 1.", "(EPL-2.0", "Permission is hereby granted, free of charge"} {
+	for _, want := range []string{"= cistern " + older, "= go1.", "= uPlot", "Eclipse Public License", "Permission is hereby granted, free of charge"} {
 		if !strings.Contains(string(licences), want) {
 			t.Errorf("no %q in the licences", want)
 		}
@@ -141,22 +139,3 @@ func readAddress(t *testing.T, log io.Reader) string {
 }
 
 var readyLine = regexp.MustCompile(`msg=ready .* mqtt=(\S+)`)
-
-func TestDebianSortsVersions(t *testing.T) {
-	inOrder := []string{"4e06b50", "v1.0.0-rc1", "v1.0.0", "v1.0.0-3-gabc", "v1.0.0-12-gabc-dirty", "1.0.1"}
-	var before string
-	for _, v := range inOrder {
-		d, err := debianVersion(v, 1_700_000_000)
-		must(t, err)
-		if before != "" {
-			tool(t, "dpkg", "--compare-versions", before, "lt", d)
-		}
-		before = d
-	}
-	early, _ := debianVersion("fffffff", 1_700_000_000)
-	late, _ := debianVersion("0000000", 1_700_000_001)
-	tool(t, "dpkg", "--compare-versions", early, "lt", late)
-	if v, err := debianVersion("a b", 0); err == nil {
-		t.Errorf("a version with a space: got %q, want an error", v)
-	}
-}

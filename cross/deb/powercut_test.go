@@ -1,6 +1,6 @@
 //go:build deb
 
-package main
+package deb
 
 import (
 	"fmt"
@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	tools "cistern/cross/build"
 	"cistern/cross/rig"
 	"cistern/cross/vm"
 )
@@ -98,9 +97,9 @@ func TestCardThatIgnoresFlushesLosesMessages(t *testing.T) {
 // Another control for TestPowerCuts. The agent does not call fdatasync, so messages must be lost.
 func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 	t.Parallel()
-	source, err := tools.FindSource(t.Context(), older)
+	dir := t.TempDir()
+	file, err := filepath.Abs("../../segstore/vfs/os_linux.go")
 	must(t, err)
-	dir, file := t.TempDir(), filepath.Join(source.Root, "segstore/vfs/os_linux.go")
 	text, err := os.ReadFile(file)
 	must(t, err)
 	const syncs = "unix.Fdatasync(f.fd)"
@@ -110,7 +109,7 @@ func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 	putFiles(t, dir, map[string]string{
 		"other.go": strings.Replace(string(text), syncs, "error(nil)", 1), "overlay.json": fmt.Sprintf(`{"Replace": {%q: %q}}`, file, dir+"/other.go"),
 	})
-	must(t, source.Build(t.Context(), []string{"GOOS=linux", "GOARCH=arm64"}, dir+"/cistern", tools.Agent, "-overlay="+dir+"/overlay.json"))
+	tool(t, "env", "GOARCH=arm64", "go", "build", "-trimpath", "-overlay="+dir+"/overlay.json", "-o", dir, "cistern/agent/cistern")
 	c := startCentre(t)
 	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), confirmedFirst)
 }

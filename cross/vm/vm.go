@@ -14,7 +14,6 @@ import (
 	"os/exec"
 	"sync"
 
-	"cistern/cross/build"
 	"cistern/cross/rig"
 )
 
@@ -23,16 +22,13 @@ const emulator = "qemu-system-aarch64"
 
 // KernelFolder returns the folder with vmlinuz and the device trees. The go command downloads it if necessary.
 func KernelFolder(ctx context.Context) (string, error) {
-	source, err := build.FindSource(ctx, "")
+	download := `cd "$(go list -f {{.Dir}} cistern/cross/vm)/kernel" && GOWORK=off go mod download -json github.com/gokrazy/kernel.rpi`
+	out, err := exec.CommandContext(ctx, "sh", "-c", download).Output()
 	if err != nil {
-		return "", err
-	}
-	out, err := source.Go(ctx, "-C", "cross/vm/kernel", "mod", "download", "-json", "github.com/gokrazy/kernel.rpi")
-	if err != nil {
-		return "", err
+		return "", fmt.Errorf("%s: %w\n%s", download, err, out)
 	}
 	var module struct{ Dir string }
-	err = json.Unmarshal([]byte(out), &module)
+	err = json.Unmarshal(out, &module)
 	return module.Dir, err
 }
 

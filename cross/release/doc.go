@@ -1,0 +1,2 @@
+// Package release tests the version of the source tree, and the files that `make release` makes. See README.md.
+package release
