@@ -1,5 +1,6 @@
 # The files of a release. `make release` and `make deb` run GoReleaser with it: see cross/release/README.md.
-# They set VERSION, and TARGETS to the ids of the builds, with "images" for the container images.
+# They set TARGETS to the ids of the builds, with "images" for the container images. They also set the version, the commit
+# and its time, since GoReleaser ignores a repository without a remote.
 version: 2
 project_name: cistern
 dist: build/goreleaser
@@ -12,7 +13,7 @@ snapshot:
 
 before:
   hooks:
-    - cross/release/documents {{ .Version }} {{ .CommitTimestamp }} build/documents
+    - cross/release/documents {{ .Version }} build/documents
 
 builds:
   # armhf means ARMv7 in Debian, and ARMv6 on Raspberry Pi OS. Programs for ARMv6 run on both.
@@ -22,8 +23,8 @@ builds:
     skip: '{{ not (contains .Env.TARGETS "armhf") }}'
     main: ./agent/cistern
     flags: [-trimpath]
-    ldflags: ["-s -w -X main.version={{ .Version }} -X main.commit={{ .FullCommit }}"]
-    mod_timestamp: "{{ .CommitTimestamp }}"
+    ldflags: ["-s -w -X main.version={{ .Version }} -X main.commit={{ .Env.COMMIT }}"]
+    mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"
   - <<: *build
     id: armv7
     targets: [linux_arm_7]
@@ -34,14 +35,15 @@ builds:
         "{{ .Path }}" linux/{{ .Arch }}{{ with .Arm }}/v{{ . }}{{ end }} {{ .Version }}
         build/goreleaser/cistern_{{ .Version }}_image_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}.tar.gz
   - {<<: *build, id: arm64, targets: [linux_arm64_v8.0], skip: '{{ not (contains .Env.TARGETS "arm64") }}', hooks: *image}
-  - {<<: *build, id: amd64, targets: [linux_amd64_v1], skip: '{{ not (contains .Env.TARGETS "amd64") }}', hooks: *image}
+  # With linux_amd64_v1 the package gets a wrong Architecture-Variant (GoReleaser's issue 6764). Go's default is v1.
+  - {<<: *build, id: amd64, targets: [linux_amd64_], skip: '{{ not (contains .Env.TARGETS "amd64") }}', hooks: *image}
   # The commands for operators. A gateway needs Linux.
   - {<<: *build, id: desk, targets: [darwin_arm64_v8.0, windows_amd64_v1], skip: '{{ not (contains .Env.TARGETS "desk") }}'}
 
 archives:
   - name_template: "cistern_{{ .Version }}_{{ .Os }}_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}"
     format_overrides: [{goos: windows, formats: [zip]}]
-    builds_info: &root {owner: root, group: root, mtime: "{{ .CommitDate }}"}
+    builds_info: &root {owner: root, group: root, mtime: &date "{{ .Env.COMMIT_DATE }}"}
     files:
       - {src: README.md, info: *root}
       - {src: CHANGELOG.md, info: *root}
@@ -61,21 +63,20 @@ nfpms:
       everything reaches a central Kafka or MQTT cluster, however long the uplink
       was down.
     dependencies: [systemd]
-    mtime: "{{ .CommitDate }}"
-    umask: 0o022
+    mtime: *date
     deb: {compression: xz} # the dpkg of Debian 11 does not support zstd
     scripts:
       postinstall: cross/deb/package/postinst
       preremove: cross/deb/package/prerm
       postremove: cross/deb/package/postrm
     contents:
-      - {dst: /etc/cistern, type: dir, file_info: {mode: 0o750}}
-      - {src: cross/deb/package/cistern.toml, dst: /etc/cistern/cistern.toml, type: config|noreplace, file_info: &text {mode: 0o644}}
+      - {dst: /etc/cistern, type: dir, file_info: {mode: 0o750, mtime: *date}}
+      - {src: cross/deb/package/cistern.toml, dst: /etc/cistern/cistern.toml, type: config|noreplace, file_info: &text {mode: 0o644, mtime: *date}}
       - {src: cross/deb/package/slot-shared.conf, dst: /etc/rpi-image-gen/slot-shared.d/cistern.conf, file_info: *text}
       # The systemd tools of Debian 11 do not search /usr/lib.
       - {src: cross/deb/package/*.service, dst: /lib/systemd/system/, file_info: *text}
       - {src: cross/deb/package/*.path, dst: /lib/systemd/system/, file_info: *text}
-      - {src: cross/deb/package/update, dst: /usr/lib/cistern/update, file_info: {mode: 0o755}}
+      - {src: cross/deb/package/update, dst: /usr/lib/cistern/update, file_info: {mode: 0o755, mtime: *date}}
       - {src: cross/deb/package/sysusers.conf, dst: /usr/lib/sysusers.d/cistern.conf, file_info: *text}
       - {src: cross/deb/package/sysctl.conf, dst: /usr/lib/sysctl.d/60-cistern.conf, file_info: *text}
       - {src: build/documents/bash/cistern, dst: /usr/share/bash-completion/completions/cistern, file_info: *text}

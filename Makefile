@@ -184,7 +184,9 @@ operations: ## operators copy cards, move gateways and rebuild the centre: 300 n
 GORELEASER = 2.15.4
 CYCLONEDX  = 1.10.0
 TOOLS      = $(CURDIR)/build/tools-$(GORELEASER)-$(CYCLONEDX)
-RELEASE    = VERSION='$(VERSION)' PATH="$(TOOLS):$$PATH" goreleaser release --clean
+SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
+RELEASE = VERSION='$(VERSION)' COMMIT=$(COMMIT) SOURCE_DATE_EPOCH=$(SOURCE_DATE_EPOCH) COMMIT_DATE=$$(date -u -d @$(SOURCE_DATE_EPOCH) +%FT%TZ) \
+	PATH="$(TOOLS):$$PATH" goreleaser release --clean
 $(TOOLS)/goreleaser:
 	@echo 'compiling GoReleaser, only this time: about 5 minutes on two cores'
 	@GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/goreleaser/v2@v$(GORELEASER)
@@ -196,7 +198,7 @@ ARCH = $(subst arm ,armhf,$(shell $(GO) env GOHOSTARCH) )
 OUT  = build/$@
 deb: $(TOOLS)/goreleaser ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
 	@test -z '$(filter-out armhf arm64 amd64,$(ARCH))' || { echo 'unknown ARCH=$(ARCH): use armhf, arm64 or amd64' >&2; exit 2; }
-	@echo 'making the package of $(VERSION) for $(strip $(ARCH)): about 20 s on two cores, and 3 minutes the first time'
+	@echo 'making the package of $(VERSION) for $(strip $(ARCH)): about 30 s on two cores, and 3 minutes the first time'
 	@TARGETS='$(ARCH)' $(RELEASE) --snapshot --skip=archive,sbom,sign
 	@mkdir -p $(OUT) && for deb in build/goreleaser/*.deb; do cp $$deb $(OUT)/ && echo $(OUT)/$${deb##*/}; done
 
