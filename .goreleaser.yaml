@@ -94,7 +94,8 @@ nfpms:
 sboms:
   - artifacts: binary
     cmd: cyclonedx-gomod
-    args: [bin, -json, -std, -licenses, -noserial, -notimestamp, -version, "v{{ .Version }}", -output, $document, $artifact]
+    args: [bin, -json, -std, -noserial, -notimestamp, -version, "v{{ .Version }}", -output, $document, $artifact]
+    env: ["GOOS={{ .Os }}", "GOARCH={{ .Arch }}"]
     documents: ["cistern_{{ .Version }}_{{ .Os }}_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}.cdx.json"]
 
 checksum:

@@ -202,13 +202,14 @@ deb: $(TOOLS)/goreleaser ## build/deb: the Debian package for this machine, or f
 	@TARGETS='$(ARCH)' $(RELEASE) --snapshot --skip=archive,sbom,sign
 	@mkdir -p $(OUT) && for deb in build/goreleaser/*.deb; do cp $$deb $(OUT)/ && echo $(OUT)/$${deb##*/}; done
 
+# The workflow sets RELEASE_KEY, and PUBLISH to the flags for an upload.
 RELEASE_KEY ?= build/trial-key
 release: $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/release
 	@echo 'making the release $(VERSION): about 2 minutes on two cores, and 12 minutes the first time'
 	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
 	@test -e build/trial-key || ssh-keygen -q -t ed25519 -N '' -C 'for trials only' -f build/trial-key
 	@key=$$(ssh-keygen -y -f $(RELEASE_KEY)) && echo "cistern $$key" >build/allowed_signers
-	@TARGETS='armhf armv7 arm64 amd64 desk images' RELEASE_KEY=$(RELEASE_KEY) $(RELEASE) $(if $(PUBLISH),,--snapshot)
+	@TARGETS='armhf armv7 arm64 amd64 desk images' RELEASE_KEY=$(RELEASE_KEY) $(RELEASE) $(or $(PUBLISH),--snapshot)
 	@rm -rf build/release && mkdir build/release && cp build/allowed_signers build/release/
 	@cd build/goreleaser && cp SHA256SUMS SHA256SUMS.sig $$(cut -c67- SHA256SUMS) ../release/
 	@ls -sh1 build/release && echo 'signed with $(RELEASE_KEY)'

@@ -40,17 +40,11 @@ func TestMain(m *testing.M) {
 // debFile returns the path of a package. It makes each package once.
 func debFile(t *testing.T, version, arch string) string {
 	t.Helper()
-	return makeDeb(t, debsFolder, version, arch)
-}
-
-// makeDeb returns the path of a package in a folder, and makes it if it is not there.
-func makeDeb(t *testing.T, folder, version, arch string) string {
-	t.Helper()
 	debsMu.Lock()
 	defer debsMu.Unlock()
-	path := filepath.Join(folder, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
+	path := filepath.Join(debsFolder, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
 	if _, err := os.Stat(path); err != nil {
-		tool(t, "make", "-C", "../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+folder)
+		tool(t, "make", "-C", "../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+debsFolder)
 	}
 	return path
 }

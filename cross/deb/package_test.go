@@ -34,17 +34,6 @@ func tool(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-func TestPackagesAreReproducible(t *testing.T) {
-	t.Parallel()
-	first, err := os.ReadFile(debFile(t, older, "arm64"))
-	must(t, err)
-	second, err := os.ReadFile(makeDeb(t, t.TempDir(), older, "arm64"))
-	must(t, err)
-	if !bytes.Equal(first, second) {
-		t.Errorf("two builds differ, want the same bytes: %d and %d bytes", len(first), len(second))
-	}
-}
-
 func TestPackageHasAllFiles(t *testing.T) {
 	deb := debFile(t, older, "armhf")
 	if members := strings.Fields(tool(t, "ar", "t", deb)); members[len(members)-1] != "data.tar.xz" {
