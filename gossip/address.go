@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -54,33 +53,8 @@ func advertised(s string) (netip.Addr, error) {
 	if err != nil || !bind.Addr().IsUnspecified() {
 		return bind.Addr(), err
 	}
-	if ip, ok := routedAddr(); ok {
-		return ip, nil
-	}
-	addrs, err := net.InterfaceAddrs()
-	if err != nil {
-		return netip.Addr{}, err
-	}
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok {
-			if ip, ok := netip.AddrFromSlice(n.IP); ok && ip.Unmap().Is4() && ip.Unmap().IsPrivate() {
-				return ip.Unmap(), nil
-			}
-		}
-	}
-	return netip.Addr{}, errors.New("no network address found that others could use: set the address to advertise")
-}
-
-// routedAddr returns the source address of packets that leave this machine. It
-// sends nothing: connecting a UDP socket only consults the routing table.
-func routedAddr() (netip.Addr, bool) {
-	c, err := net.Dial("udp4", "192.0.2.1:9") // reserved for documentation (RFC 5737)
-	if err != nil {
-		return netip.Addr{}, false
-	}
-	defer c.Close()
-	ip := c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
-	return ip, !ip.IsUnspecified()
+	c, err := Choose(nil)
+	return c.Addr, err
 }
 
 // localAddrs returns every address of this machine.

@@ -124,7 +124,7 @@ func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error,
 	return message
 }
 
-// missing returns the addresses of gateways that are not present: configured,
+// missing returns the addresses of gateways that are not present: configured, remembered,
 // found by mDNS, or known from before they died.
 func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	var targets []netip.AddrPort
@@ -145,7 +145,11 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 		}
 	}
 	targets = append(targets, j.m.neighbors.list()...)
-	for _, s := range j.m.config.Join {
+	addresses := j.m.config.Join
+	if j.m.config.Remembered != nil {
+		addresses = slices.Concat(addresses, j.m.config.Remembered())
+	}
+	for _, s := range addresses {
 		targets = append(targets, j.resolve(ctx, s, present)...)
 	}
 	seen := map[netip.AddrPort]bool{}

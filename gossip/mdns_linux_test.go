@@ -18,7 +18,7 @@ import (
 func init() { childMain = mdnsChild }
 
 // Gateways of one site find each other by mDNS. A gateway of another site does not join them. The test runs in a network
-// namespace of its own.
+// namespace of its own, without a default route. A gateway that can't search reports why.
 func TestMDNS(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Getuid() != 0 {
@@ -46,7 +46,7 @@ func TestMDNS(t *testing.T) {
 func mdnsChild() int {
 	for _, args := range []string{"link set lo up", "link add lan0 type veth peer name lan1", "addr add 10.99.0.1/24 dev lan0",
 		"addr add 10.99.0.2/24 dev lan0", "addr add 10.99.0.3/24 dev lan0", "link set lan0 up", "link set lan1 up",
-		"route add 224.0.0.0/4 dev lan0"} {
+		"link add mute0 type veth peer name mute1", "addr add 10.98.0.1/24 dev mute0", "link set mute0 up multicast off"} {
 		if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 			fmt.Printf("ip %s: %v: %s\n", args, err, out)
 			return 1
@@ -70,6 +70,12 @@ func mdnsChild() int {
 		fmt.Printf("z found %v\n", found)
 		return 1
 	}
+	mute := start(&t, Config{Name: "m", Bind: "10.98.0.1:7946", Key: sitekey.Key{3}, MDNS: true})
+	if !await.Until(func() bool { return mute.Search().Err != nil }) || !strings.Contains(mute.Search().Err.Error(), "mute0 has no multicast") {
+		fmt.Printf("without multicast: %+v\n", mute.Search())
+		return 1
+	}
+	mute.stop()
 	a.stop()
 	b.stop()
 	z.stop()

@@ -32,6 +32,8 @@ type Config struct {
 	// Busy reports whether this gateway has handled records since the last call. Members are then probed more
 	// often, so that a failure is noticed earlier. nil: never busy.
 	Busy func() bool
+	// Remembered returns further addresses to join: host:port of gateways that were members before this start. It may be nil.
+	Remembered func() []string
 
 	network network // nil: kernelNetwork
 }
@@ -50,6 +52,7 @@ type Membership struct {
 
 	ran       atomic.Bool
 	list      atomic.Pointer[memberlist.Memberlist] // nil unless Run is running
+	searchErr atomic.Pointer[error]                 // see Search
 	otherKeys atomic.Pointer[[]string]              // addresses of gateways with another site key
 
 	mu        sync.Mutex

@@ -76,7 +76,7 @@ func Wifi() Profile {
 // "wired". An unspecified address stands for the one that New would advertise.
 func ProfileOf(bindAddr string) (name string, p Profile) {
 	addr, err := advertised(bindAddr)
-	if err == nil && isWireless("/sys/class/net", interfaceOf(addr)) {
+	if err == nil && isWireless(sysfsNet, interfaceOf(addr)) {
 		return "wifi", Wifi()
 	}
 	return "wired", Wired()

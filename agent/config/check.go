@@ -116,6 +116,7 @@ func (d *document) checkSite(s *Site) {
 			"make a key with `cistern site init`, and name it on every gateway with key_file", "a site needs a key")
 		return
 	}
+	d.completeSite(s)
 	_, err := operator.ParseAll(s.Operators)
 	d.require(err == nil, "site.operators", "`cistern operator show` prints the line for this list", "%s", err)
 	const example = "10.0.0.5:7610"

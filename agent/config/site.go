@@ -1,11 +1,9 @@
 package config
 
 import (
-	"fmt"
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"cistern/agent/operator"
@@ -90,48 +88,35 @@ func needsUser(anonymous, loopback bool, s *certs.Server) bool {
 	return !anonymous && !loopback && !s.NeedsCertificate()
 }
 
-// AdvertiseHost returns the host by which other gateways reach this one: Advertise, or the host in
-// Gossip. If that is a wildcard, it returns the machine's address, which must be the only one.
-func (s *Site) AdvertiseHost() (string, error) {
-	if s.Advertise != "" {
-		return s.Advertise, nil
-	}
-	host, _, err := net.SplitHostPort(s.Gossip)
-	if err != nil {
-		return "", err
-	}
-	if !isWildcard(host) {
-		return host, nil
-	}
-	own, err := net.InterfaceAddrs()
-	if err != nil {
-		return "", fmt.Errorf("can't list the addresses of this machine: %w", err)
-	}
-	return onlyAddress(own)
-}
-
-// onlyAddress returns the only address of a machine that others can reach: its IPv4 address, or its
-// IPv6 address if it has no IPv4 address. More than one is an error.
-func onlyAddress(own []net.Addr) (string, error) {
-	byKind := map[bool][]string{} // true: IPv4
-	for _, a := range own {
-		p, err := netip.ParsePrefix(a.String())
-		if ip := p.Addr().Unmap(); err == nil && ip.IsGlobalUnicast() {
-			byKind[ip.Is4()] = append(byKind[ip.Is4()], ip.String())
+// AdvertiseHost returns the host by which other gateways reach this one: Advertise, or the host in Gossip or Listen.
+// It returns "" if these are wildcards: the gateway then chooses one of the machine's addresses.
+func (s *Site) AdvertiseHost() string {
+	gossip, _, _ := net.SplitHostPort(s.Gossip) // Load has checked them
+	listen, _, _ := net.SplitHostPort(s.Listen)
+	for _, host := range []string{s.Advertise, gossip, listen} {
+		if !isWildcard(host) {
+			return host
 		}
 	}
-	candidates := byKind[true]
-	if len(candidates) == 0 {
-		candidates = byKind[false]
+	return ""
+}
+
+// completeSite sets the defaults of a site that depend on other keys.
+func (d *document) completeSite(s *Site) {
+	withHostOf := func(address, other string) string {
+		host, _, _ := net.SplitHostPort(other) // checkSite reports an error
+		_, port, _ := net.SplitHostPort(address)
+		return net.JoinHostPort(host, port)
 	}
-	if len(candidates) == 1 {
-		return candidates[0], nil
+	if !d.isSet("site.listen") {
+		s.Listen = withHostOf(s.Listen, s.Gossip)
 	}
-	found := "no address that others can reach"
-	if len(candidates) > 0 {
-		found = "several addresses: " + strings.Join(candidates, ", ")
+	if !d.isSet("site.gossip") {
+		s.Gossip = withHostOf(s.Gossip, s.Listen)
 	}
-	return "", fmt.Errorf("this machine has %s; set advertise in [site] to the right one", found)
+	if !d.isSet("site.mdns") {
+		s.MDNS = len(s.Join) == 0
+	}
 }
 
 func isWildcard(host string) bool {

@@ -1,9 +1,8 @@
 package config
 
 import (
-	"net"
+	"fmt"
 	"reflect"
-	"strings"
 	"testing"
 	"time"
 )
@@ -103,33 +102,27 @@ func TestSiteErrors(t *testing.T) {
 
 func TestAdvertiseHost(t *testing.T) {
 	for _, test := range []struct{ gossip, advertise, want string }{
-		{"10.0.0.5:7610", "", "10.0.0.5"}, {"0.0.0.0:7610", "gw", "gw"}, {"[fd00::1]:7610", "", "fd00::1"}, {"127.0.0.2:0", "", "127.0.0.2"},
+		{"10.0.0.5:7610", "", "10.0.0.5"}, {"0.0.0.0:7610", "gw", "gw"}, {"[fd00::1]:7610", "", "fd00::1"}, {"127.0.0.2:0", "", "127.0.0.2"}, {":7610", "", ""},
 	} {
 		s := Site{Gossip: test.gossip, Advertise: test.advertise}
-		if got, err := s.AdvertiseHost(); err != nil || got != test.want {
-			t.Errorf("gossip %q, advertise %q: got %q, %v; want %q", test.gossip, test.advertise, got, err, test.want)
+		if got := s.AdvertiseHost(); got != test.want {
+			t.Errorf("gossip %q, advertise %q: got %q, want %q", test.gossip, test.advertise, got, test.want)
 		}
 	}
 }
 
-func TestOnlyAddress(t *testing.T) {
-	for _, test := range []struct{ own, want, problem string }{
-		{"127.0.0.1/8 10.0.0.5/24 ::1/128 fe80::1/64 fd00::5/64", "10.0.0.5", ""},
-		{"127.0.0.1/8 169.254.1.1/16 fd00::5/64", "fd00::5", ""},
-		{"10.0.0.5/24 172.17.0.1/16", "", "this machine has several addresses: 10.0.0.5, 172.17.0.1; set advertise in [site]"},
-		{"127.0.0.1/8", "", "no address that others can reach"},
+func TestSiteDefaults(t *testing.T) {
+	for text, want := range map[string]string{
+		"":                                      ":7610 :7611 true",
+		"gossip = '127.0.0.2:1'":                "127.0.0.2:1 127.0.0.2:7611 true",
+		"listen = '[::1]:1'":                    "[::1]:7610 [::1]:1 true",
+		"mdns = false":                          ":7610 :7611 false",
+		"join = ['10.0.0.5:7610']":              ":7610 :7611 false",
+		"join = ['10.0.0.5:7610']\nmdns = true": ":7610 :7611 true",
 	} {
-		var own []net.Addr
-		for _, s := range strings.Fields(test.own) {
-			ip, n, err := net.ParseCIDR(s)
-			if err != nil {
-				t.Fatal(err)
-			}
-			own = append(own, &net.IPNet{IP: ip, Mask: n.Mask})
-		}
-		got, err := onlyAddress(own)
-		if got != test.want || (err != nil) != (test.problem != "") || err != nil && !strings.Contains(err.Error(), test.problem) {
-			t.Errorf("%s: got %q, %v; want %q, error %q", test.own, got, err, test.want, test.problem)
+		c, err := Parse("f", []byte(withKey+text))
+		if got := fmt.Sprint(c.Site.Gossip, " ", c.Site.Listen, " ", c.Site.MDNS); err != nil || got != want {
+			t.Errorf("%s: got %s, %v; want %s", text, got, err, want)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"cistern/gossip/sitekey"
@@ -52,9 +53,7 @@ func (p *Port) handshake(ctx context.Context, c *conn) {
 
 func (p *Port) authenticate(ctx context.Context, c *conn) (*tls.Conn, error) {
 	t := tls.Server(c, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		config := p.dialer.credentialsFor(hello.SupportedProtos).tls.Clone()
-		config.NextProtos = p.protocols()
-		return config, nil
+		return p.configFor(hello.SupportedProtos), nil
 	}})
 	if err := c.SetDeadline(time.Now().Add(p.dialer.limit)); err != nil {
 		return nil, err
@@ -65,14 +64,21 @@ func (p *Port) authenticate(ctx context.Context, c *conn) (*tls.Conn, error) {
 	return t, c.SetDeadline(time.Time{})
 }
 
-func (p *Port) protocols() []string {
+// configFor returns the TLS configuration for a client that offers these protocols. The key of a guest listener opens only
+// that listener, and the site's key opens all but those.
+func (p *Port) configFor(offered []string) *tls.Config {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	names := make([]string, 0, len(p.listeners))
-	for name := range p.listeners {
-		names = append(names, name)
+	config := p.dialer.credentialsFor(offered).tls.Clone()
+	for name, l := range p.listeners {
+		switch {
+		case l.guests == nil:
+			config.NextProtos = append(config.NextProtos, name)
+		case slices.Contains(offered, name):
+			return l.guests
+		}
 	}
-	return names
+	return config
 }
 
 // deliver queues t for Accept. It returns ErrUnknownProtocol if the peer has named no protocol, or if the listener was

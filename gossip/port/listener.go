@@ -15,6 +15,7 @@ var errFull = errors.New("too many connections")
 type listener struct {
 	port     *Port
 	protocol string
+	guests   *tls.Config    // nil if the peers have the site's key; see GuestListener
 	queue    chan *tls.Conn // at most PendingMax; only offer sends, and holds mu
 	done     chan struct{}  // closed by end
 
@@ -25,13 +26,15 @@ type listener struct {
 
 // Listener returns the listener of a protocol: always the same one until it is closed. Connections for protocols
 // without a listener are refused.
-func (p *Port) Listener(protocol string) net.Listener {
+func (p *Port) Listener(protocol string) net.Listener { return p.listener(protocol, nil) }
+
+func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l := p.listeners[protocol]; l != nil {
 		return l
 	}
-	l := &listener{port: p, protocol: protocol, queue: make(chan *tls.Conn, PendingMax), done: make(chan struct{})}
+	l := &listener{port: p, protocol: protocol, guests: guests, queue: make(chan *tls.Conn, PendingMax), done: make(chan struct{})}
 	if p.closed {
 		l.end()
 		return l

@@ -14,7 +14,8 @@
 //
 // Begin with [Port.Listener], which accepts the connections of a protocol, and
 // [Port.Dial], which connects to another gateway. PeerName returns the name of the
-// other gateway. Commands on an operator's machine use a Dialer.
+// other gateway. Commands on an operator's machine use a Dialer. [Port.GuestListener] is for
+// machines that are invited to the site, and don't have its key yet.
 //
 // Anybody can connect, so everything before authentication is limited: at most
 // HandshakesMax handshakes run at a time, each for HandshakeTime. If there are more,
