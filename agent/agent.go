@@ -195,6 +195,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 			return err
 		}
 	}
+	a.carryRetained(ctx, parts)
 	if _, err := a.newRouter(); err != nil {
 		return err
 	}

@@ -127,7 +127,7 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 	running, err := a.checkStore()
 	errs = []error{err, a.checkSocket()}
 	if c.IsSite() {
-		_, err := c.Site.AdvertiseHost()
+		_, _, err := SiteHost(&c)
 		errs = append(errs, err)
 	}
 	errs = append(errs, a.checkAddresses(running)...)

@@ -286,7 +286,7 @@ func (a *Agent) openStatus() error {
 	a.status = &status.Server{Socket: socket, HTTP: a.config.Status.HTTP, Gatherer: a, Gateway: a.otherGateway, Sets: a.sets, Log: a.log,
 		Hosts: a.config.Status.Hosts, ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts(), ForgetDevice: a.ForgetDevice}
 	if a.site != nil {
-		a.status.Site, a.status.Users = a.site, a.site.users
+		a.status.Site, a.status.Users, a.status.Invite = a.site, a.site.users, a.site.invite
 	}
 	if a.settings != nil {
 		a.status.Settings = a.settings

@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/centre"
 	"cistern/agent/config"
+	"cistern/agent/invite"
 	"cistern/bridge/peer"
 	"cistern/gossip"
 	"cistern/gossip/controller"
@@ -44,6 +45,12 @@ type site struct {
 	cursors  *centre.Cursors
 	lastStop *metadata.Image // the metadata at the last stop
 	removal  *removal
+
+	choice      *gossip.Choice // of the address; nil if the configuration names it
+	fingerprint string         // of the site's newest key
+	memory      atomic.Pointer[SiteMemory]
+	expect      int // bootstrap_expect, or SiteMemory.Expect
+	invitations *invite.Host
 
 	parkedSessions *table.Table // see session.Config.Parked
 	contact        contact
@@ -96,23 +103,19 @@ func (a *Agent) openSite() error {
 		return explainListen(keySitePort, err)
 	}
 	s.port.Logger = a.log
-	host, err := c.AdvertiseHost()
+	host, err := s.findAddresses(keys)
 	if err != nil {
 		return err
 	}
-	_, number, err := net.SplitHostPort(s.port.Addr().String())
-	if err != nil {
-		return err
-	}
-	s.address = net.JoinHostPort(host, number)
-	gossipProfile, raftProfile := profiles(c)
+	s.invitations = &invite.Host{Port: s.port, Address: s.address, Offer: s.offer, Logger: a.log}
+	gossipProfile, raftProfile := profiles(c, host)
 	if err := s.openQuorum(raftProfile); err != nil {
 		return err
 	}
 	if s.gossip, err = gossip.New(gossip.Config{
 		Name: a.config.Gateway.Name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: a.config.Gateway.Site,
-		Profile: gossipProfile, Logger: a.log, Busy: a.newActivity(),
-		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: c.BootstrapExpect, Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats(),
+		Profile: gossipProfile, Logger: a.log, Busy: a.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
+		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: s.expect, Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats(),
 			SegmentBytes: a.config.Storage.SegmentBytes},
 	}); err != nil {
 		return explainListen(keyGossip, err)
@@ -124,6 +127,23 @@ func (a *Agent) openSite() error {
 	s.keeper = &quorum.Keeper{Quorum: s.quorum, Members: s.gossip.Members, Changed: s.gossip.Watch, Policy: policy, Logger: a.log}
 	s.openReplicas()
 	return nil
+}
+
+// findAddresses reads the addresses of the other gateways, and sets that of this one. It returns its host.
+func (s *site) findAddresses(keys []sitekey.Key) (host string, err error) {
+	c := &s.a.config
+	memory := loadSiteMemory(c.Gateway.Data, keys)
+	s.memory.Store(&memory)
+	s.fingerprint, s.expect = keys[0].Fingerprint(), *cmp.Or(memory.Expect, &c.Site.BootstrapExpect)
+	if host, s.choice, err = SiteHost(c); err != nil {
+		return "", err
+	}
+	if s.choice != nil {
+		s.a.log.Info("chose the address for other gateways; advertise in [site] names another", "address", s.choice.String(), "not", s.choice.Others)
+	}
+	_, number, err := net.SplitHostPort(s.port.Addr().String())
+	s.address = net.JoinHostPort(host, number)
+	return host, err
 }
 
 // openQuorum opens the quorum's file, and sets logs of another site aside.
@@ -192,10 +212,10 @@ func (s *site) minInsync(id metadata.PartitionID) int {
 	return controller.MinInsync(image.Streams[id.Stream].Config, p.Settled())
 }
 
-// profiles returns the timings of gossip and raft for the configured kind of network, or that of this computer. Timings
+// profiles returns the timings of gossip and raft for the configured kind of network, or that of the host's interface. Timings
 // in the configuration override them.
-func profiles(c *config.Site) (gossip.Profile, quorum.Profile) {
-	name, g := gossip.ProfileOf(c.Gossip)
+func profiles(c *config.Site, host string) (gossip.Profile, quorum.Profile) {
+	name, g := gossip.ProfileOf(host)
 	switch c.Profile {
 	case config.ProfileWired:
 		name, g = c.Profile, gossip.Wired()
@@ -239,6 +259,7 @@ func (s *site) start(parts *supervisor) {
 	})
 	parts.start("forwarder", s.forward.Run)
 	parts.start("site", s.run)
+	parts.start("addresses", s.remember)
 	parts.start("card", s.reportStalls)
 	parts.start("links", s.reportLinks)
 }
@@ -311,7 +332,7 @@ func (s *site) await(ctx context.Context) error {
 			return nil
 		}
 		if !isLogged && !isRemoved {
-			s.a.log.Info("waiting for the site before devices can connect", "stream", missing, "bootstrap_expect", s.a.config.Site.BootstrapExpect)
+			s.a.log.Info("waiting for the site before devices can connect", "stream", missing, "bootstrap_expect", s.expect)
 			isLogged = true
 		}
 		select {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -21,6 +22,11 @@ type joinState struct {
 	seesLeader  bool     // by gossip
 	siteAddress string   // of this gateway
 	gossip      string   // address on which this gateway listens for gossip
+
+	inTouch, expect int // gateways that gossip reaches, and that form a site; expect is 0 if this one was invited to a site
+	search          gossip.Search
+	advertised      string   // gossip address of this gateway, for the others
+	remembered      []string // gossip addresses of other gateways
 }
 
 // joinState returns nil if the gateway is registered, or was removed.
@@ -32,6 +38,7 @@ func (s *site) joinState(q quorum.Status) *joinState {
 		return nil
 	}
 	j := &joinState{refused: refused, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.address, gossip: s.a.config.Site.Gossip}
+	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect, s.gossip.Search(), s.gossip.Addr(), s.memory.Load().addresses()
 	j.noMajority = true
 	for _, m := range s.gossip.Members() {
 		if m.State == gossip.Alive && m.Meta.Formed != "" && m.Name != s.a.config.Gateway.Name {
@@ -64,7 +71,7 @@ func (j *joinState) reason() string {
 	case j.site == "" && len(j.members) > 0:
 		return fmt.Sprintf("it sees %s, but has not joined their site yet. If this lasts: they need TCP to this gateway at %s; check the firewall, and listen and advertise in [site]", j.names(), j.siteAddress)
 	case j.site == "":
-		return j.forming
+		return cmp.Or(j.forming, j.whyTooFew())
 	case j.leader == "":
 		return ""
 	case !j.seesLeader:
@@ -73,6 +80,27 @@ func (j *joinState) reason() string {
 		return fmt.Sprintf("%s, which leads the quorum, gets no majority for it now: check that most gateways are in touch, and that no card is slow or full (%v)", j.leader, j.refused)
 	}
 	return fmt.Sprintf("%s, which leads the quorum, has not answered yet", j.leader)
+}
+
+// whyTooFew returns the reason why too few gateways are in touch, with a cure. It returns "" if only their number is known.
+func (j *joinState) whyTooFew() string {
+	count := fmt.Sprintf("%d of %d gateways in touch", j.inTouch, j.expect)
+	switch {
+	case j.expect == 0 && len(j.remembered) > 0:
+		return fmt.Sprintf("it was invited to a site, and can't reach %s: allow UDP and TCP to that port, and to %s", strings.Join(j.remembered, ", "), j.advertised)
+	case !j.search.IsOn || j.inTouch >= j.expect:
+		return ""
+	case len(j.search.Absent) > 0:
+		return fmt.Sprintf("%s. mDNS has found %s, which is no member: it needs a name of its own, and UDP and TCP to that port", count, strings.Join(j.search.Absent, ", "))
+	case j.search.Err != nil:
+		return fmt.Sprintf("%s, and mDNS can't search. %s", count, joinCure(j.advertised))
+	}
+	return fmt.Sprintf("%s. mDNS has found no more: they don't run yet, or are in another network, or multicast is blocked. %s", count, joinCure(j.advertised))
+}
+
+// joinCure returns the line that replaces mDNS. address is this gateway's.
+func joinCure(address string) string {
+	return fmt.Sprintf("Instead of mDNS, write `join = [%q]` in [site] of the other gateways, and restart them", address)
 }
 
 // names returns the names of the first members.

@@ -177,6 +177,11 @@ func (s *site) claimLogs() (err error) {
 		return err
 	}
 	o := &s.owner
+	if !o.IsSite {
+		if err := s.a.saveRetained(); err != nil {
+			return err
+		}
+	}
 	left := id == "" && len(state.Get(removedKey)) > 0 // the site has gone on without records that only this gateway has
 	switch {
 	case o.IsSite && o.Site == "" && id != "": // the site was recovered

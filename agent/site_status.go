@@ -37,6 +37,9 @@ func (s *site) describe(d *status.Document, f forward.Status) {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
 	d.Site.Parking, d.Site.Mending = f.Counts, s.mending(image)
+	if err := s.gossip.Search().Err; err != nil {
+		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.gossip.Addr()))
+	}
 	d.Site.NoOperators = len(s.users.operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.users.unsigned()
 	if d.Site.Quorum.Removed {

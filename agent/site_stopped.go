@@ -29,7 +29,7 @@ func ForgetSite(c config.Config) error {
 		if o.IsSite {
 			a.saveLastCursors(&o)
 		}
-		return quorum.Forget(a.quorumDir())
+		return errors.Join(forgetSiteMemory(c.Gateway.Data), quorum.Forget(a.quorumDir()))
 	})
 }
 

@@ -28,10 +28,12 @@ func (a *Agent) openTables() (err error) {
 	return nil
 }
 
+const retainedTable = "retained"
+
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
 	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log,
-		Table: a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax})}
+		Table: a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})}
 	c.IsSplit = func(topic string) bool { return mqtt.IsSplit(a.config.MQTT.Routes, topic) }
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {

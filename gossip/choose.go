@@ -13,9 +13,10 @@ import (
 
 // Choice is the address of this machine at which other gateways reach it.
 type Choice struct {
-	Addr      netip.Addr
-	Interface string
-	Others    []string // the addresses that were not chosen, such as "172.17.0.1 (docker0)"
+	Addr        netip.Addr
+	Interface   string
+	LeadsToPeer bool     // a peer is in its network, or behind one of its routes
+	Others      []string // the addresses that were not chosen, such as "172.17.0.1 (docker0)"
 }
 
 func (c Choice) String() string { return fmt.Sprintf("%s (%s)", c.Addr, c.Interface) }
@@ -96,7 +97,7 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 			strings.Join(describe(best), ", "))
 	}
 	others := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c == first || c.prefix.Addr().Is4() != first.prefix.Addr().Is4() })
-	return Choice{first.prefix.Addr(), first.name, describe(others)}, nil
+	return Choice{first.prefix.Addr(), first.name, leadsToPeer(first), describe(others)}, nil
 }
 
 func describe(all []candidate) (texts []string) {

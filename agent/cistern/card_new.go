@@ -31,36 +31,11 @@ The configuration names your operator's key: see "cistern operator".
     $ cistern card new plant-7
 `
 
-// siteConfig is the configuration of a new site with three gateways.
-const siteConfig = `# The configuration of all gateways of this site. To list every key: cistern config
-# Keys of a single gateway are in a file like gateway-1.toml.
-
-[gateway]
-site = "%s"
-
-[site]
-key_file = "site.key"
-# Who may update gateways and add users: cistern operator show
-operators = [%q]
-gossip = "0.0.0.0:7610"
-listen = "0.0.0.0:7611"
-# Gateways in one network find each other by mDNS. Across routers, name the gossip
-# addresses of some gateways: join = ["10.0.0.11:7610", "10.0.0.12:7610"]
-mdns = true
-# The site starts when this many gateways have found each other. For a site of one
-# or two gateways, write 1 or 2.
-bootstrap_expect = 3
-
+// cardUsers follows siteConfig in the configuration for cards.
+const cardUsers = `
 [mqtt]
 # Who may publish: cistern user add NAME --file users
 password_file = "users"
-
-[[mqtt.listener]]
-address = "0.0.0.0:1883"
-
-# The centre. Without one, gateways only store records.
-# [uplink.kafka]
-# brokers = ["kafka.example.com:9092"]
 `
 
 const gatewayConfig = `# The keys of one gateway, for cistern card --gateway. Any key of cistern.toml may
@@ -134,8 +109,9 @@ func makeSiteFolder(dir string, by operator.PublicKey) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+	site := siteSpec{siteName(dir), siteKeyFile, by.String(), config.Default().Site.BootstrapExpect}
 	for name, text := range map[string]string{
-		config.MainFile:  fmt.Sprintf(siteConfig, siteName(dir), by.String()),
+		config.MainFile:  site.text(true) + cardUsers,
 		"gateway-1.toml": gatewayConfig,
 		"users":          "",
 		".gitignore":     gitignore,
@@ -148,7 +124,7 @@ func makeSiteFolder(dir string, by operator.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	if err := key.Save(filepath.Join(dir, "site.key")); err != nil {
+	if err := key.Save(filepath.Join(dir, siteKeyFile)); err != nil {
 		return err
 	}
 	return update.WriteKeys(dir)

@@ -107,6 +107,9 @@ func newConfigCheck() *cobra.Command {
 			if err := writeLine(c.OutOrStdout(), "%s is fine", name); err != nil {
 				return err
 			}
+			if conf.IsSite() && !elsewhere {
+				printSiteAddress(c.OutOrStdout(), &conf)
+			}
 			return printNotes(c.OutOrStdout(), &conf, warnings, running)
 		},
 	}

@@ -17,9 +17,9 @@ state, the partitions that each leads and replicates, and the quorum.
     $ cistern site
     $ cistern site --json | jq '.members[] | select(.state != "alive") | .name'
 
-"site init" makes the key of a new site. The other commands are for maintenance:
+"site init" makes a new site, and "site invite" with "site join" adds a gateway.
+The other commands are for maintenance:
 
-    $ cistern site init --key /etc/cistern/site.key
     $ cistern site key add --key /etc/cistern/site.key
     $ cistern site evacuate gateway-2
     $ cistern site evacuate gateway-2 --undo
@@ -54,7 +54,7 @@ func newSite() *cobra.Command {
 		}
 		return d.Site, nil
 	}, showSite)
-	c.AddCommand(newSiteInit(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply(), newSiteUpdate(), newSiteRecover(), newSiteForget())
+	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply(), newSiteUpdate(), newSiteRecover(), newSiteForget())
 	return c
 }
 

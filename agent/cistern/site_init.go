@@ -1,84 +1,286 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/operator"
+	"cistern/agent/service"
+	"cistern/agent/update"
+	"cistern/gossip/atomicfile"
 	"cistern/gossip/sitekey"
 )
 
-const siteInitHelp = `Init makes the key of a new site, in a file that only its owner can read, and
-prints the next steps. All gateways with the same key form a site, so run this
-command once, on your own machine.
+const siteInitHelp = `Init makes the key of a new site. Run it once for a site, in one of two ways.
 
-    $ cistern site init --key site.key
+On your own machine it writes site.key, and prints the configuration for all
+gateways. The next steps go to stderr. It changes no existing file.
 
-If you have no operator's key, init makes that too: see "cistern operator". Init
-never overwrites an existing key.
+    $ cistern site init --site plant-7 --gateways 3 > cistern.toml
+
+On a gateway, --install adds the site to the existing configuration, restarts
+the gateway, and prints the command for the other gateways. Devices can connect
+again at once, without these. Retained messages stay; sessions of devices end.
+
+    $ sudo cistern site init --install --site plant-7
+
+Init makes your operator's key if you have none, and --install also the key that
+signs updates. They should not stay on a card. To make them on your own machine
+instead, give --install their public keys: --operator with the line of "cistern
+operator show", --update-pub with the file of "cistern update keygen".
 `
 
-const siteInitNext = `%[1]s is the key of a new site (fingerprint %[2]s).
-It lets a gateway take part in the site and read its records, so keep it secret.
-The file has to belong to the user that the gateway runs as. Copy it to every
-gateway, for example:
+// siteConfig is the configuration of all gateways of a new site.
+const siteConfig = `# The same file on all gateways of this site. To list every key: cistern config
+# Keys of a single gateway go into gateway.toml beside it.
 
-    scp %[1]s root@gateway-2:%[3]s
+[gateway]
+site = %q
 
-Your operator's key is %[4]s
-It updates gateways and adds users. Keep it on your own machine. On a gateway, a
-thief of the card would have it, so move the file if this machine is a gateway.
+[site]
+key_file = %q
+# Who may update gateways and add users: cistern operator show
+operators = [%q]
+# The site starts when this many gateways have found each other.
+bootstrap_expect = %d
+# Gateways in one network find each other by mDNS. Across routers, name some:
+# join = ["10.0.0.11:7610", "10.0.0.12:7610"]
 
-Add this to the configuration of each gateway, with its own name and address:
+# Devices on other machines need a listener, and a user: cistern user add NAME
+%[5]s[[mqtt.listener]]
+%[5]saddress = "0.0.0.0:1883"
 
-    [gateway]
-    name = "gateway-1"
-    site = "plant-7"
-
-    [site]
-    key_file = "%[3]s"
-    operators = ["%[5]s"]
-    gossip = "10.0.0.11:7610"
-    listen = "10.0.0.11:7611"
-    join = ["10.0.0.11:7610", "10.0.0.12:7610", "10.0.0.13:7610"]
-
-Start the gateways in any order. The site forms when three of them can reach
-each other (bootstrap_expect = 3). "cistern site" shows it on any of them. For a
-site of one or two gateways set bootstrap_expect to 1 or 2 on all of them.
+# The centre. Without one, gateways only store records.
+# [uplink.kafka]
+# brokers = ["kafka.example.com:9092"]
 `
+
+// siteKeyFile is the usual name of the file with the site's key.
+const siteKeyFile = "site.key"
+
+// siteSpec describes a new site.
+type siteSpec struct {
+	name     string // "" for the default
+	keyFile  string
+	operator string // the public key
+	gateways int
+}
+
+// text returns siteConfig. Without isListening the listener for the network is a comment.
+func (s *siteSpec) text(isListening bool) string {
+	comment := "# "
+	if isListening {
+		comment = ""
+	}
+	return fmt.Sprintf(siteConfig, cmp.Or(s.name, config.Default().Gateway.Site), filepath.Base(s.keyFile), s.operator, s.gateways, comment)
+}
+
+const siteInitNext = `
+%[1]s is the key of a new site (fingerprint %[2]s).
+It lets a gateway read the site's records, so keep it secret. Save the
+configuration as cistern.toml. Copy both files to each gateway, and run there:
+
+    sudo install -o cistern -m 600 %[3]s cistern.toml /etc/cistern/
+    sudo systemctl restart --no-block cistern
+
+Each gateway needs a host name of its own. The site forms when %[4]d of them run:
+"sudo cistern site" shows it. For later ones see "cistern site invite".
+`
+
+const operatorKeyNote = `
+Your operator's key is %s
+It updates gateways and adds users. Keep it on your own machine, not on a card.
+`
+
+// siteInit holds the flags of site init.
+type siteInit struct {
+	siteSpec
+	key       operatorFlag
+	install   bool
+	config    string
+	updatePub string
+}
 
 func newSiteInit() *cobra.Command {
-	key := "site.key"
-	var flag operatorFlag
+	var f siteInit
 	c := &cobra.Command{
 		Use:   "init",
-		Short: "make the key of a new site",
+		Short: "make the key and the configuration of a new site",
 		Long:  siteInitHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			own, ownPath, err := flag.loadOrMake()
-			if err != nil {
+			if err := f.check(c); err != nil {
 				return err
 			}
-			k, err := sitekey.Generate()
-			if err != nil {
-				return err
+			if f.install {
+				return f.installHere(c)
 			}
-			if err := k.Save(key); err != nil {
-				if errors.Is(err, fs.ErrExist) {
-					return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key")
-				}
-				return err
-			}
-			onGateway := "/etc/cistern/" + filepath.Base(key)
-			_, err = fmt.Fprintf(c.OutOrStdout(), siteInitNext, key, k.Fingerprint(), onGateway, ownPath, own.Public())
-			return err
+			return f.print(c)
 		},
 	}
-	c.Flags().StringVar(&key, "key", key, "the `FILE` to make")
-	flag.add(c)
+	c.Flags().StringVar(&f.name, "site", "", "the site's `NAME`, which the centre sees")
+	c.Flags().IntVar(&f.gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
+	c.Flags().StringVar(&f.keyFile, "key", siteKeyFile, "the `FILE` to make")
+	f.key.add(c)
+	c.Flags().StringVar(&f.operator, "operator", "", "the operator's public `KEY`")
+	c.Flags().BoolVar(&f.install, "install", false, "make this gateway the first of the site")
+	c.Flags().StringVar(&f.config, "config", "", "for --install without the package: its `FILE`")
+	c.Flags().StringVar(&f.updatePub, "update-pub", "", "for --install: the `FILE` update.pub")
 	return c
+}
+
+// check checks the flags, before a key is made.
+func (f *siteInit) check(c *cobra.Command) error {
+	switch {
+	case f.install && c.Flags().Changed("key"):
+		return usageError("remove --key", "--install puts the key beside the configuration")
+	case !f.install && f.config+f.updatePub != "":
+		return usageError("add --install", "--config and --update-pub change a gateway")
+	}
+	if _, err := operator.ParsePublic(f.operator); err != nil && f.operator != "" {
+		return usageError("`cistern operator show` prints it; put it in quotes", "--operator: %w", err)
+	}
+	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(f.name, "default"), f.gateways))
+	if wrong, ok := errors.AsType[config.Errors](err); ok {
+		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[wrong[0].Key]
+		return usageError(wrong[0].Hint, "%s: %s", cmp.Or(flag, "--site"), wrong[0].Problem)
+	}
+	return nil
+}
+
+// findOperator sets the operator's public key. It returns the path of the private key, or "" with --operator.
+func (f *siteInit) findOperator() (path string, err error) {
+	if f.operator != "" {
+		return "", nil
+	}
+	own, path, err := f.key.loadOrMake()
+	if err == nil {
+		f.operator = own.Public().String()
+	}
+	return path, err
+}
+
+// print makes the key, and prints the configuration and the next steps.
+func (f *siteInit) print(c *cobra.Command) error {
+	operatorPath, err := f.findOperator()
+	if err != nil {
+		return err
+	}
+	k, err := sitekey.Generate()
+	if err != nil {
+		return err
+	}
+	if err := k.Save(f.keyFile); err != nil {
+		if errors.Is(err, fs.ErrExist) {
+			return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key")
+		}
+		return err
+	}
+	if _, err := fmt.Fprint(c.OutOrStdout(), f.text(false)); err != nil {
+		return err
+	}
+	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, f.keyFile, k.Fingerprint(), filepath.Base(f.keyFile), f.gateways)
+	if operatorPath != "" {
+		fmt.Fprintf(c.ErrOrStderr(), operatorKeyNote, operatorPath)
+	}
+	return nil
+}
+
+// installHere makes the gateway on this machine the first one of a new site.
+func (f *siteInit) installHere(c *cobra.Command) error {
+	g, err := findLocalGateway(c.Context(), f.config)
+	if err != nil {
+		return err
+	}
+	switch {
+	case g.before.IsSite():
+		return withHint(fmt.Errorf("%s has a [site] already", g.file), "`cistern site invite` adds gateways to that site")
+	case g.read(siteKeyFile) != nil:
+		return withHint(fmt.Errorf("%s exists and was not changed", g.path(siteKeyFile)), "move it away if no site needs it")
+	case g.siteID() != "":
+		return g.errOtherSite("this gateway was a member of a site")
+	}
+	files, secrets, err := f.makeFiles(g)
+	if err != nil {
+		return err
+	}
+	// The first gateway forms the site alone, so that its devices don't wait for the others.
+	conf, err := g.install("site-init", files, agent.SiteMemory{Expect: new(1)})
+	if err != nil {
+		return err
+	}
+	out := c.OutOrStdout()
+	writeLine(out, "Added [site] to %s; the site's key is %s.", g.file, g.path(siteKeyFile))
+	g.printConsequences(out, &conf)
+	if len(secrets) > 0 {
+		fmt.Fprintf(out, "\nThe thief of this card could operate the site with these keys. Move them to\nyour own machine, with a copy of %s:\n\n    %s\n\n",
+			siteKeyFile, strings.Join(secrets, "\n    "))
+	}
+	client, err := g.restart(c, &conf, "site-init", "`cistern site invite` prints the command for the other gateways")
+	if client == nil {
+		return err
+	}
+	return printInvitation(c, client, inviteValid)
+}
+
+// makeFiles returns the files for the gateway's folder, and the paths of the operator's keys that are on this machine.
+func (f *siteInit) makeFiles(g *localGateway) (files map[string][]byte, secrets []string, err error) {
+	k, err := sitekey.Generate()
+	if err != nil {
+		return nil, nil, err
+	}
+	operatorPath, err := f.findOperator()
+	if err != nil {
+		return nil, nil, err
+	}
+	public, updatePath, err := f.findUpdateKeys(g)
+	if err != nil {
+		return nil, nil, err
+	}
+	text := g.read(config.MainFile)
+	for _, s := range []setting{{"gateway.site", f.name}, {"site.key_file", siteKeyFile}, {"site.operators", []string{f.operator}}, {"site.bootstrap_expect", f.gateways}} {
+		if s.value != "" && err == nil {
+			text, err = service.Set(text, s.key, s.value)
+		}
+	}
+	secrets = slices.DeleteFunc([]string{operatorPath, updatePath}, func(path string) bool { return path == "" })
+	return map[string][]byte{config.MainFile: text, siteKeyFile: k.Line(), update.PublicFile: public}, secrets, err
+}
+
+// setting is a key of the configuration with its value.
+type setting struct {
+	key   string
+	value any
+}
+
+// findUpdateKeys returns the content of update.pub: that of --update-pub, or the gateway's, or that beside the operator's key.
+// It makes the last one if it is missing; private is the path of its update.key.
+func (f *siteInit) findUpdateKeys(g *localGateway) (public []byte, private string, err error) {
+	path := f.updatePub
+	if path == "" {
+		if public = g.read(update.PublicFile); public != nil {
+			return public, "", nil
+		}
+		operatorPath, _ := f.key.find()
+		dir := filepath.Dir(operatorPath)
+		path, private = filepath.Join(dir, update.PublicFile), filepath.Join(dir, update.PrivateFile)
+		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), update.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {
+			return nil, "", err
+		}
+	}
+	if _, err := update.ReadPublicKeys(path); err != nil {
+		return nil, "", usageError("`cistern update keygen` makes update.pub", "%w", err)
+	}
+	public, err = os.ReadFile(path)
+	return public, private, err
 }

@@ -56,6 +56,12 @@ type memberOrder struct {
 	On   bool   `json:"on,omitempty"` // evacuate; false ends an evacuation
 }
 
+// invitation is the body of /site/invite, and the response.
+type invitation struct {
+	Valid time.Duration `json:"valid,omitempty"`
+	Code  string        `json:"code,omitempty"` // in the response
+}
+
 // applyAnswer is the response to /site/apply.
 type applyAnswer struct {
 	Streams []string `json:"streams"`
@@ -87,6 +93,10 @@ func (s *Server) handleSiteOrders(mux *http.ServeMux) {
 	})
 	handleOrder(mux, "POST /site/elect", ready, func(ctx context.Context, o *ElectOrder) (any, error) {
 		return s.Site.Elect(ctx, *o)
+	})
+	handleOrder(mux, "POST /site/invite", ready, func(_ context.Context, o *invitation) (any, error) {
+		code, err := s.Invite(o.Valid)
+		return invitation{Code: code}, err
 	})
 	handleOrder(mux, "POST /site/apply", ready, func(ctx context.Context, _ *struct{}) (any, error) {
 		streams, err := s.Site.ApplyStreams(ctx)
@@ -149,6 +159,12 @@ func (c *Client) Evacuate(ctx context.Context, name string, on bool) error {
 func (c *Client) RemoveMember(ctx context.Context, name string) error {
 	_, err := call[struct{}](ctx, c, http.MethodPost, "/site/remove", memberOrder{Name: name})
 	return err
+}
+
+// Invite opens an invitation to the site, and returns its code: see package invite.
+func (c *Client) Invite(ctx context.Context, valid time.Duration) (code string, err error) {
+	a, err := call[invitation](ctx, c, http.MethodPost, "/site/invite", invitation{Valid: valid})
+	return a.Code, err
 }
 
 // Elect makes another gateway the leader of a partition. With o.Try it only returns the

@@ -26,6 +26,7 @@ func checkSite(h *Health, d *Document) {
 	h.Update(GatewayDead, len(dead) > 0, "%s", joinNames(dead))
 	h.Update(GatewayRemoved, s.Quorum.Removed, "")
 	h.Update(SiteKeyDiffers, len(s.OtherKey) > 0, "at %s", joinNames(s.OtherKey))
+	h.Update(MDNSFails, s.NoMDNS != "", "%s", s.NoMDNS)
 	h.Update(SiteConflict, s.Conflict != "", "%s", s.Conflict)
 	stranded := d.stranded()
 	h.Update(RecordsStranded, len(stranded) > 0, "%s", joinNames(stranded))

@@ -61,6 +61,9 @@ type Server struct {
 	Gate     Gate         // admits operators among these clients; nil if Remote is
 	Site     SiteAdmin    // nil if the gateway has no site
 
+	// Invite opens an invitation to the site, and returns its code. It is nil if Site is.
+	Invite func(valid time.Duration) (code string, err error)
+
 	// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
 	ForgetDevice func(ctx context.Context, client string) error
 

@@ -33,6 +33,7 @@ type Site struct {
 	Conflict     string   `json:"conflict"`               // a gateway of another site with the same key, or ""
 	NameConflict string   `json:"name_conflict"`          // address of another gateway with the same name, or ""
 	OtherKey     []string `json:"other_key,omitempty"`    // addresses of gateways that have another site key
+	NoMDNS       string   `json:"no_mdns,omitempty"`      // why mDNS can't search, with the cure; "" if it can, or is off
 	ConfigDiffs  []string `json:"config_diffs"`           // streams with other settings on this gateway than on the site
 	NoOperators  bool     `json:"no_operators,omitempty"` // this gateway's configuration has none
 	// With operators, these users have no valid signature. Those in UsersUnsigned are older than the operators, and can

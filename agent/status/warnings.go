@@ -57,9 +57,9 @@ var (
 	MendingWaits = define("MENDING_WAITS", Failing, "flash lost records, and they are not restored yet",
 		"The drain of these partitions waits for the records. To drain without them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last lost record.")
 	SiteForming = define("SITE_FORMING", Failing, "this gateway waits for its site: devices can't connect",
-		"Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same key_file, and check that join in [site] names one that they can reach.")
+		"Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same cistern.toml and key, or add them with `cistern site invite` here.")
 	NameConflict = define("NAME_CONFLICT", Failing, "another gateway of the site has this gateway's name",
-		"Give one of them another name, with name in [gateway], and restart it. Until then the site accepts only one of the two.")
+		"Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2 && sudo systemctl restart --no-block cistern`, or name in [gateway] of its gateway.toml. Until then the site accepts only one of the two.")
 	GatewayRemoved = define("GATEWAY_REMOVED", Failing, "this gateway was removed from the site",
 		"Switch it off, or let it join again with its records: stop it, run `cistern site forget` and start it. Until then devices can't connect to it, and have to use another gateway.")
 	CertificateUnusable = define(mqtt.CertificateUnusable, Failing, "devices can't connect with TLS: a listener's certificate can't be used",
@@ -196,6 +196,8 @@ var (
 		"The gateways run with their former settings. Correct the reason that is named; this note ends with the next change.")
 	GatewayEvacuated = define("GATEWAY_EVACUATED", Info, "this gateway is evacuated: it leads no partition",
 		"`cistern site evacuate NAME --undo` lets it lead again. It still keeps its replicas, and takes records for the other gateways.")
+	MDNSFails = define("MDNS_FAILS", Info, "mDNS can't search for gateways",
+		"Gateways that have been in touch remember each other, and `cistern site join` needs no mDNS. This note ends with join, or with mdns = false in [site].")
 	NoOperators = define("NO_OPERATORS", Info, "this site has no operators, so the thief of a card could operate it",
 		"`cistern operator init` makes your key, and prints the line for the configuration of each gateway.")
 	UnderVoltageOnce = define("UNDER_VOLTAGE_ONCE", Info, "the board's supply voltage was too low at times",

@@ -30,7 +30,7 @@ import (
 	"cistern/gossip/keyfile"
 )
 
-// Key is the secret of a site. fmt and JSON print a placeholder instead of it; only Save writes it.
+// Key is the secret of a site. fmt and JSON print a placeholder instead of it; only Save and Line reveal it.
 type Key [32]byte
 
 // ErrKeysDiffer means that the other gateway has another site key.
@@ -78,6 +78,9 @@ func (Key) MarshalText() ([]byte, error) { return []byte("[site key]"), nil }
 
 // encode returns the line for the key file.
 func (k Key) encode() string { return format.Encode(k[:]) + "\n" }
+
+// Line returns the content of a key file with this key.
+func (k Key) Line() []byte { return []byte(k.encode()) }
 
 // Parse reads a key from a line of the key file.
 func Parse(line string) (Key, error) {

@@ -35,5 +35,6 @@
 // # Changing the site
 //
 // A table belongs to its site, as all logs do. A gateway that joins another site, or leaves one, sets
-// the old table aside, and retention frees it. It is never drained, nor merged into another table.
+// the old table aside, and retention frees it. It is never drained, nor merged into another table. Package retained
+// carries its messages to a site by itself.
 package table

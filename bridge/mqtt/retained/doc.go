@@ -30,6 +30,9 @@
 // the position from which the leader has read, and ends with the new one. So a late update also
 // sets the position back, and the new leader reads all later records again.
 //
+// A gateway on its own that joins a site carries its messages there: [Index.Export] and [Index.Import]. They count as
+// older than all records of the site, whatever the clocks say.
+//
 // # Limits
 //
 // When the table ([TableBytesMax]) or recent is full, the holder with the most gives way: see package share. For that, the

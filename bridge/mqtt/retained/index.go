@@ -238,8 +238,10 @@ func (x *Index) latest(topic string) value {
 
 // Get implements fanout.Retained. If the message is in a log that can't be read now, it returns
 // nil, and counts the message as missed. So the subscriber's other messages do not wait for it.
-func (x *Index) Get(topic string) (m *message.Message) {
-	v := x.latest(topic)
+func (x *Index) Get(topic string) *message.Message { return x.load(topic, x.latest(topic)) }
+
+// load returns the message of a value, as Get does.
+func (x *Index) load(topic string, v value) (m *message.Message) {
 	switch p, _ := v.header(); p.kind {
 	case whole:
 		m = v.message(topic)

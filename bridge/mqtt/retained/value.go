@@ -130,7 +130,7 @@ func (r *reader) text() (s []byte) {
 
 // isNewer reports whether v replaces old.
 func (v value) isNewer(old value) bool {
-	if len(old) == 0 {
+	if len(old) == 0 || old.isCarried() {
 		return true
 	}
 	a, _ := v.header()

@@ -1,0 +1,293 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/invite"
+	"cistern/agent/service"
+	"cistern/agent/status"
+	"cistern/gossip/retry"
+	"cistern/gossip/sitekey"
+)
+
+const siteInviteHelp = `Invite prints the command with which new gateways join the site. Run it at any
+gateway of the site, or on your own machine with your operator's key:
+
+    $ sudo cistern site invite
+    $ cistern site invite --gateway 10.0.0.11 --key-file site.key
+
+The code in that command fetches the site's key, this gateway's cistern.toml and
+the files that it names, also those with passwords. So keep it secret. It works
+for any number of gateways, until it expires or this gateway restarts. After
+that it is worthless.
+`
+
+const siteJoinHelp = `Join makes this machine a gateway of a site. "cistern site invite" at a gateway
+of that site prints the code.
+
+    $ sudo cistern site join 10.0.0.11/4kq0z8m1w7c2x9d5t3hrb6vnfy0ae8gs
+
+Join fetches that gateway's cistern.toml, the files that it names, and
+update.pub. It checks them, installs them in /etc/cistern, restarts the gateway,
+and waits until it is in sync. Keys of a single gateway, such as its name, are
+not copied; those of this one are kept, in gateway.toml. On a member of the same
+site, join refreshes the files.
+
+A gateway that has the name of a dead one takes its place. The name is the host
+name, or that of --name.
+
+Without the package, join writes the files into the current folder, or beside
+--config, and you start the gateway.
+`
+
+// inviteValid is the default of --valid.
+const inviteValid = time.Hour
+
+func newSiteInvite() *cobra.Command {
+	var valid time.Duration
+	c := gatewayCommand(&cobra.Command{
+		Use:   "invite",
+		Short: "print the command with which a new gateway joins",
+		Long:  siteInviteHelp,
+		Args:  arguments(0, 0, "no arguments"),
+	}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		return printInvitation(c, client, valid)
+	})
+	c.Flags().DurationVar(&valid, "valid", inviteValid, "the `TIME` until the code expires")
+	return c
+}
+
+func printInvitation(c *cobra.Command, client *status.Client, valid time.Duration) error {
+	code, err := client.Invite(c.Context(), valid)
+	if err != nil {
+		return err
+	}
+	duration := strings.Replace(strings.Replace(valid.String(), "m0s", "m", 1), "h0m", "h", 1)
+	_, err = fmt.Fprintf(c.OutOrStdout(), "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
+		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code, duration)
+	return err
+}
+
+func newSiteJoin() *cobra.Command {
+	var file, name string
+	c := &cobra.Command{
+		Use:   "join CODE",
+		Short: "make this machine a gateway of a site",
+		Long:  siteJoinHelp,
+		Args:  arguments(1, 1, "one CODE, from `cistern site invite` at a gateway of the site"),
+		RunE: func(c *cobra.Command, args []string) error {
+			code, err := invite.Parse(args[0])
+			if err != nil {
+				return usageError("copy the whole line that `cistern site invite` has printed", "%w", err)
+			}
+			if err := sitekey.CheckName(name); err != nil && name != "" {
+				return usageError("", "--name: %w", err)
+			}
+			g, err := findLocalGateway(c.Context(), file)
+			if err != nil {
+				return err
+			}
+			j := &joining{localGateway: g, out: c.OutOrStdout()}
+			if err := j.fetch(c.Context(), code); err != nil {
+				return err
+			}
+			return j.join(c, name)
+		},
+	}
+	c.Flags().StringVar(&file, "config", "", "without the package: the gateway's configuration `FILE`")
+	c.Flags().StringVar(&name, "name", "", "this gateway's `NAME` (default: the host name)")
+	return c
+}
+
+// joining is a run of site join.
+type joining struct {
+	*localGateway
+	out   io.Writer
+	offer *invite.Offer
+	host  status.Member // the inviting gateway
+	own   string        // the address from which this machine reaches it
+}
+
+// fetch gets the offer, and checks that this gateway may join its site.
+func (j *joining) fetch(ctx context.Context, code invite.Code) (err error) {
+	j.offer, j.own, err = invite.Fetch(ctx, code)
+	switch {
+	case errors.Is(err, invite.ErrEnded):
+		return withHint(err, "`cistern site invite` at a gateway of the site prints a new code")
+	case errors.Is(err, invite.ErrUnreachable):
+		return &exitError{err, "check that it runs, and that a firewall lets this machine reach the port; or get a code from another gateway", exitNotRunning}
+	case err != nil:
+		return err
+	}
+	for i := range j.offer.Members {
+		m := &j.offer.Members[i]
+		if m.Name = printable(m.Name); m.Self {
+			j.host = *m
+		}
+	}
+	switch id := j.siteID(); {
+	case j.running != nil && j.running.Site != nil && j.running.Site.Quorum.Removed:
+		return j.errOtherSite("this gateway was removed from its site")
+	case id != "" && id != j.offer.SiteID:
+		return j.errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
+	}
+	return nil
+}
+
+// join installs the offer, restarts the gateway, and prints the result.
+func (j *joining) join(c *cobra.Command, name string) error {
+	files, err := j.makeFiles()
+	if err != nil {
+		return err
+	}
+	if name, err = j.chooseName(name, files); err != nil {
+		return err
+	}
+	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool {
+		old := j.read(name)
+		return old != nil && bytes.Equal(old, files[name])
+	})
+	if len(changed) == 0 && j.running != nil && j.running.Site != nil && j.running.Site.Formed {
+		return writeLine(j.out, "%s is a member of this site, and has the same files as %s.", name, j.host.Name)
+	}
+	memory := agent.SiteMemory{Gateways: j.offer.Gateways}
+	if j.offer.SiteID != "" {
+		memory.Expect = new(0)
+	}
+	hadFile := j.read(config.MainFile) != nil
+	conf, err := j.install("site-join", files, memory)
+	if err != nil {
+		return err
+	}
+	writeLine(j.out, "Files from %s in %s: %s.", j.host.Name, j.path(""), cmp.Or(strings.Join(changed, ", "), "no change"))
+	if j.service != nil {
+		writeLine(j.out, "The former ones are kept in %s.", service.BackupFolder)
+	} else if hadFile {
+		writeLine(j.out, "Replaced files are kept as *%s.", formerSuffix)
+	}
+	printSiteAddress(j.out, &conf)
+	j.printConsequences(j.out, &conf)
+	client, err := j.restart(c, &conf, "site-join", "`cistern site` shows it in the site")
+	if client == nil {
+		return err
+	}
+	return j.awaitSync(c.Context(), client)
+}
+
+// chooseName returns the gateway's name, and writes it into the overlay if it is a new one. flag is the value of --name. If a
+// gateway that runs has the host name already, as with several "raspberrypi", the end of this one's address is added.
+func (j *joining) chooseName(flag string, files map[string][]byte) (name string, err error) {
+	present := agent.Name(&j.before.Gateway)
+	isTaken := func(name string) bool {
+		return slices.ContainsFunc(j.offer.Members, func(m status.Member) bool {
+			isThis := j.running != nil && j.running.Site != nil && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
+			return m.Name == name && m.State == status.MemberAlive && !isThis
+		})
+	}
+	name = cmp.Or(flag, present)
+	if isTaken(name) && flag == "" && j.before.Gateway.Name == "" {
+		name += "-" + j.own[strings.LastIndexAny(j.own, ".:")+1:]
+		writeLine(j.out, "Another gateway has the name %s, so this one is %s.", present, name)
+	}
+	if isTaken(name) {
+		return "", withHint(fmt.Errorf("the site has a gateway %s, and it is running; nothing was changed", name), "give this one another name with --name NAME")
+	}
+	if name != present {
+		files[config.OverlayFile], err = service.Set(j.overlay(files), "gateway.name", name)
+	}
+	return name, err
+}
+
+const (
+	syncWait = 30 * time.Second
+	// placeWait is how long a new member waits for its first replica. A site may have enough gateways without it.
+	placeWait = 3 * time.Second
+)
+
+// awaitSync waits until the gateway is in sync, for syncWait at most, and prints its state.
+func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
+	for began := time.Now(); ; {
+		d, err := client.Status(ctx)
+		isLate := time.Since(began) > syncWait
+		switch {
+		case err != nil || d.Site == nil:
+			if isLate {
+				return withHint(cmp.Or(err, status.ErrNoSite), "`journalctl -u cistern` shows why")
+			}
+		case !d.Site.Formed && j.offer.SiteID == "" && len(d.Site.Members) > 1:
+			return writeLine(j.out, "%s waits for more gateways: %s. Run the same command on the next one.", d.Gateway.Name, quorumLine(d.Site))
+		case !d.Site.Formed || d.Site.WaitsFor != "":
+			if isLate {
+				return withHint(fmt.Errorf("%s has the site's files, but has not joined it: %s", d.Gateway.Name, cmp.Or(d.Site.WaitsFor, quorumLine(d.Site))),
+					"it keeps trying: see `cistern status`")
+			}
+		default:
+			if has, lacks := countInSync(d); isLate || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
+				return j.printMember(d, has, lacks)
+			}
+		}
+		if err := retry.Sleep(ctx, evacuatePoll); err != nil {
+			return err
+		}
+	}
+}
+
+// countInSync returns the numbers of a gateway's replicas that are in sync, and that are not.
+func countInSync(d *status.Document) (has, lacks int) {
+	for _, s := range d.Streams {
+		for _, p := range s.Partitions {
+			switch {
+			case s.Origin != "":
+			case slices.Contains(p.ISR, d.Gateway.Name):
+				has++
+			case slices.Contains(p.Replicas, d.Gateway.Name):
+				lacks++
+			}
+		}
+	}
+	return has, lacks
+}
+
+func (j *joining) printMember(d *status.Document, has, lacks int) error {
+	state := "and in sync"
+	switch {
+	case lacks > 0:
+		state = "and still fetches records: see `cistern partitions`"
+	case has == 0:
+		state = "and has no replica of a stream yet"
+	}
+	err := writeLine(j.out, "%s is a gateway of %s, %s.", d.Gateway.Name, d.Site.Name, state)
+	writeLine(j.out, "%s.", quorumLine(d.Site))
+	for _, m := range j.offer.Members {
+		if m.Name != d.Gateway.Name && m.State != status.MemberAlive && m.State != status.MemberSuspect {
+			writeLine(j.out, "%s is away. If it is gone for good, others get its replicas at once after `sudo cistern site remove %[1]s`.", m.Name)
+		}
+	}
+	return err
+}
+
+// printSiteAddress prints the address that the gateway chooses for its site, unless the configuration names it.
+func printSiteAddress(out io.Writer, c *config.Config) {
+	_, choice, _ := agent.SiteHost(c) // agent.CheckStart reports an error
+	switch {
+	case choice == nil:
+	case len(choice.Others) == 0:
+		writeLine(out, "Other gateways reach %s at %s.", agent.Name(&c.Gateway), choice)
+	default:
+		writeLine(out, "Other gateways reach %s at %s, not at %s. To change that, set advertise in [site] of %s.",
+			agent.Name(&c.Gateway), choice, strings.Join(choice.Others, ", "), config.OverlayFile)
+	}
+}

@@ -1,0 +1,219 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/service"
+	"cistern/agent/status"
+	"cistern/gossip/atomicfile"
+	"cistern/gossip/quorum"
+	"cistern/gossip/sys"
+)
+
+// localGateway is the gateway on this machine, whose files site init --install and site join change.
+type localGateway struct {
+	service *service.Service // nil if the gateway is not the package's
+	file    string           // its cistern.toml, which need not exist
+	before  config.Config    // may be incomplete
+	running *status.Document // nil if it does not run
+}
+
+// findLocalGateway returns the gateway of the flag --config. Without the flag it returns the package's, or else that in
+// the current folder.
+func findLocalGateway(ctx context.Context, file string) (*localGateway, error) {
+	if info, err := os.Stat(file); err == nil && info.IsDir() {
+		file = filepath.Join(file, config.MainFile)
+	}
+	if file != "" && filepath.Base(file) != config.MainFile {
+		return nil, usageError("name a "+config.MainFile+"; it need not exist", "--config is %s, but gateways share a file with another name", file)
+	}
+	g := &localGateway{file: filepath.Join(filepath.Dir(file), config.MainFile)}
+	s, err := service.Find()
+	if absolute, _ := filepath.Abs(file); err == nil && (file == "" || absolute == s.ConfigFile()) {
+		g.service, g.file = s, s.ConfigFile()
+	} else if err != nil && !errors.Is(err, service.ErrNoPackage) {
+		return nil, err
+	}
+	if g.service != nil && os.Geteuid() != 0 {
+		return nil, withHint(fmt.Errorf("only root can change %s", s.Folder), "run the command with sudo")
+	}
+	if _, err := os.Stat(g.file); err == nil {
+		g.before, _ = config.Load(g.file, config.DefaultOverlay(g.file)) // install checks the new files
+	} else {
+		g.before, _ = config.Load("", config.DefaultOverlay(g.file))
+		if g.before.Gateway.Data == config.Default().Gateway.Data {
+			g.before.Gateway.Data = g.path(g.before.Gateway.Data)
+		}
+	}
+	if socket, err := g.before.SocketPath(); err == nil && g.before.Gateway.Data != "" {
+		g.running, _ = status.NewClient(socket).Status(ctx)
+	}
+	return g, nil
+}
+
+func (g *localGateway) path(name string) string { return filepath.Join(filepath.Dir(g.file), name) }
+
+// read returns a file of the gateway's folder, or nil if it can't be read. It follows no link that leads out of the folder.
+func (g *localGateway) read(name string) []byte {
+	folder, err := os.OpenRoot(filepath.Dir(g.file))
+	if err != nil {
+		return nil
+	}
+	defer folder.Close()
+	content, _ := folder.ReadFile(name)
+	return content
+}
+
+// siteID returns the id of the site whose metadata the gateway has, or "".
+func (g *localGateway) siteID() string {
+	if g.running != nil && g.running.Site != nil {
+		return g.running.Site.ID
+	}
+	r, _ := quorum.Inspect(filepath.Join(g.before.Gateway.Data, quorumFolder))
+	return r.Site
+}
+
+// errOtherSite returns the error for a gateway that has to forget its site first.
+func (g *localGateway) errOtherSite(problem string) error {
+	forget := "stop it, run `cistern site forget --config " + g.file + "`"
+	if g.service != nil {
+		forget = "run `sudo systemctl stop cistern && sudo cistern site forget`"
+	}
+	return withHint(errors.New(problem+"; nothing was changed"), forget+", and then this command again. Its records are kept")
+}
+
+// install checks the files as a whole, and writes them and the memory. It returns the new configuration.
+func (g *localGateway) install(name string, files map[string][]byte, memory agent.SiteMemory) (c config.Config, err error) {
+	if g.service != nil {
+		err = g.service.Install(service.Change{Name: name, Files: files})
+	} else {
+		err = g.installInFolder(files)
+	}
+	if err != nil {
+		return c, withHint(err, "nothing was changed. Keys of this gateway alone, such as other ports, go into "+g.path(config.OverlayFile))
+	}
+	if c, err = config.Load(g.file, config.DefaultOverlay(g.file)); err != nil {
+		return c, err
+	}
+	if err := makeDataFolder(c.Gateway.Data, filepath.Dir(g.file)); err != nil {
+		return c, err
+	}
+	return c, memory.Save(&c)
+}
+
+// formerSuffix ends the name of a file that installInFolder has replaced.
+const formerSuffix = ".former"
+
+// installInFolder is service.Service.Install for a gateway without the package. The names have no folders.
+func (g *localGateway) installInFolder(files map[string][]byte) error {
+	staged, err := os.MkdirTemp("", "cistern-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(staged)
+	for name, content := range files {
+		err = errors.Join(err, os.WriteFile(filepath.Join(staged, name), content, 0o600))
+	}
+	if err != nil {
+		return err
+	}
+	folder, _ := filepath.Abs(filepath.Dir(g.file))
+	c, err := config.LoadStaged(folder, staged)
+	if err == nil {
+		_, err = agent.Check(c)
+	}
+	if err != nil {
+		return err
+	}
+	if _, errs := agent.CheckStart(c); len(errs) > 0 {
+		return startError(g.file, errs)
+	}
+	err = atomicfile.MkdirAll(folder, 0o700)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool { return name == config.MainFile })
+	for _, name := range append(names, config.MainFile) { // the configuration after the files that it names
+		if old := g.read(name); err == nil && old != nil && !bytes.Equal(old, files[name]) {
+			err = atomicfile.WriteBytes(g.path(name)+formerSuffix, old)
+		}
+		if err == nil {
+			err = atomicfile.WriteBytes(g.path(name), files[name])
+		}
+	}
+	return err
+}
+
+// makeDataFolder makes a missing data folder. If root runs this, it gets the owner of the folder like.
+func makeDataFolder(data, like string) error {
+	if _, err := os.Lstat(data); err == nil {
+		return nil
+	}
+	info, err := os.Stat(like)
+	if err == nil {
+		err = atomicfile.MkdirAll(data, 0o750)
+	}
+	if err != nil || os.Geteuid() != 0 {
+		return err
+	}
+	owner, _ := sys.StatOf(info)
+	return os.Lchown(data, owner.UID, owner.GID)
+}
+
+// printConsequences prints the fate of the records and sessions of a gateway that was on its own.
+func (g *localGateway) printConsequences(out io.Writer, c *config.Config) {
+	_, neverRan := os.Stat(filepath.Join(c.Gateway.Data, "lock"))
+	if g.before.IsSite() || g.running == nil && neverRan != nil || g.running != nil && !hasRecords(g.running) {
+		return
+	}
+	writeLine(out, "Retained messages go to the site. Sessions of devices end: they subscribe again.")
+	if g.running == nil || g.running.BacklogTotal().Records > 0 {
+		writeLine(out, "Not all records may be at the centre yet: %s", recordsNotice(c))
+	}
+}
+
+func hasRecords(d *status.Document) bool {
+	return slices.ContainsFunc(d.Streams, func(s status.Stream) bool {
+		return slices.ContainsFunc(s.Partitions, func(p status.Partition) bool { return p.HighWatermark > 0 })
+	})
+}
+
+// sitePatience is how long restart waits for a gateway that waits for its site.
+const sitePatience = 5 * time.Second
+
+// restart restarts the service, and returns a client for it. If the gateway does not start, restart undoes the change with
+// this name. Without systemd it prints the command that starts the gateway and the text then, and returns nil, nil.
+func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, then string) (*status.Client, error) {
+	out, began := c.OutOrStdout(), time.Now()
+	start, err := "cistern run --config "+g.file, service.ErrNoSystemd
+	if g.service != nil {
+		start, err = g.service.StartByHand(), g.service.Restart(c.Context(), sitePatience)
+	}
+	switch {
+	case errors.Is(err, service.ErrNoSystemd) && g.running != nil:
+		return nil, writeLine(out, "Stop the gateway, and start it again: `%s`. Then %s.", start, then)
+	case errors.Is(err, service.ErrNoSystemd):
+		return nil, writeLine(out, "Start the gateway: `%s`. Then %s.", start, then)
+	case err == nil:
+		writeLine(out, "The gateway has restarted: its devices had to wait for %s.", time.Since(began).Round(100*time.Millisecond))
+	case c.Context().Err() != nil:
+		return nil, err
+	case !errors.Is(err, service.ErrWaiting):
+		if undoErr := errors.Join(g.service.Undo(change), g.service.Restart(c.Context(), sitePatience)); undoErr != nil {
+			return nil, withHint(errors.Join(err, undoErr), "it does not start with its former files either: see `journalctl -u cistern`")
+		}
+		return nil, withHint(err, "the gateway runs with its former files again")
+	}
+	socket, err := conf.SocketPath()
+	return status.NewClient(socket), err
+}

@@ -1,0 +1,40 @@
+package agent
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"cistern/agent/invite"
+	"cistern/agent/update"
+)
+
+// invite implements status.Server.Invite.
+func (s *site) invite(valid time.Duration) (string, error) {
+	if s.removal.isRemoved() {
+		return "", errors.New("this gateway was removed from the site: ask another one")
+	}
+	code, err := s.invitations.Open(valid)
+	return code.Text(), err
+}
+
+// offer implements invite.Host.Offer.
+func (s *site) offer() (o *invite.Offer, err error) {
+	c := &s.a.config
+	o = &invite.Offer{Site: c.Gateway.Site, SiteID: s.quorum.Site(), Members: s.members(s.image(), s.quorum.Status()), Gateways: map[string]string{}}
+	for _, m := range s.gossip.Members() {
+		if m.State.Present() {
+			o.Gateways[m.Name] = m.Addr
+		}
+	}
+	if o.Config, o.Files, err = c.Shared(); err != nil {
+		return nil, err
+	}
+	o.UpdateKeys, err = os.ReadFile(filepath.Join(c.Folder(), update.PublicFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return o, nil
+}
