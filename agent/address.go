@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+
+	"cistern/agent/config"
 )
 
 // StartError is an error that keeps a gateway from starting.
@@ -21,11 +23,11 @@ type StartError struct {
 func (o *StartError) Error() string { return o.Key + ": " + o.Err.Error() }
 func (o *StartError) Unwrap() error { return o.Err }
 
-// address is an address that the gateway listens on.
-type address struct {
-	key      string // of the setting
-	network  string // "tcp" or "udp"
-	hostPort string
+// Address is an address that the gateway listens on.
+type Address struct {
+	Key      string // of the setting
+	Network  string // "tcp" or "udp"
+	HostPort string
 }
 
 const (
@@ -45,19 +47,19 @@ var addressCures = map[string]string{
 	keyGossip:   "write another port there, and in join of the gateways that name this one",
 }
 
-// addresses returns the addresses that the gateway listens on.
-func (a *Agent) addresses() (all []address) {
-	for _, l := range a.config.MQTT.Listeners {
-		all = append(all, address{keyListener, "tcp", l.Address})
+// Addresses returns the addresses that a gateway listens on.
+func Addresses(c *config.Config) (all []Address) {
+	for _, l := range c.MQTT.Listeners {
+		all = append(all, Address{keyListener, "tcp", l.Address})
 	}
-	if a.config.Status.HTTP != "" {
-		all = append(all, address{keyHTTP, "tcp", a.config.Status.HTTP})
+	if c.Status.HTTP != "" {
+		all = append(all, Address{keyHTTP, "tcp", c.Status.HTTP})
 	}
-	if a.config.Kafka.Address != "" {
-		all = append(all, address{keyKafka, "tcp", a.config.Kafka.Address})
+	if c.Kafka.Address != "" {
+		all = append(all, Address{keyKafka, "tcp", c.Kafka.Address})
 	}
-	if c := &a.config.Site; a.config.IsSite() {
-		all = append(all, address{keySitePort, "tcp", c.Listen}, address{keyGossip, "tcp", c.Gossip}, address{keyGossip, "udp", c.Gossip})
+	if c.IsSite() {
+		all = append(all, Address{keySitePort, "tcp", c.Site.Listen}, Address{keyGossip, "tcp", c.Site.Gossip}, Address{keyGossip, "udp", c.Site.Gossip})
 	}
 	return all
 }
@@ -65,24 +67,24 @@ func (a *Agent) addresses() (all []address) {
 // checkAddresses returns an error for each address that the gateway could not listen on. running reports whether the
 // gateway runs already, and uses them itself.
 func (a *Agent) checkAddresses(running bool) (errs []error) {
-	for _, address := range a.addresses() {
+	for _, address := range Addresses(&a.config) {
 		l, err := address.listen()
 		if err == nil {
 			defer l.Close() // at the end, to find an address that is there twice
 			continue
 		}
 		if !running || !a.isOwnAddress(err) {
-			errs = append(errs, explainListen(address.key, err))
+			errs = append(errs, explainListen(address.Key, err))
 		}
 	}
 	return errs
 }
 
-func (t *address) listen() (io.Closer, error) {
-	if t.network == "udp" {
-		return net.ListenPacket(t.network, t.hostPort)
+func (t *Address) listen() (io.Closer, error) {
+	if t.Network == "udp" {
+		return net.ListenPacket(t.Network, t.HostPort)
 	}
-	return net.Listen(t.network, t.hostPort)
+	return net.Listen(t.Network, t.HostPort)
 }
 
 // isOwnAddress reports whether the gateway that uses this data folder listens on the address in err.

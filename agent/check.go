@@ -130,7 +130,7 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 		_, err := c.Site.AdvertiseHost()
 		errs = append(errs, err)
 	}
-	errs = append(append(errs, a.checkOwner()...), a.checkAddresses(running)...)
+	errs = append(errs, a.checkAddresses(running)...)
 	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
@@ -154,14 +154,14 @@ func (a *Agent) checkStore() (running bool, err error) {
 		"make room there, or name a folder on another disk"}
 }
 
-// checkOwner returns an error for each secret file that the owner of the data folder can't read. The gateway runs as
+// CheckOwner returns an error for each secret file that the owner of the data folder can't read. The gateway runs as
 // this user. A check by root needs this, since root can read all files.
-func (a *Agent) checkOwner() []error {
-	uid, ok := owner.Of(a.config.Gateway.Data)
+func CheckOwner(c *config.Config) []error {
+	uid, ok := owner.Of(c.Gateway.Data)
 	if os.Geteuid() != 0 || !ok || uid == 0 {
 		return nil
 	}
-	return checkReadable(uid, a.config.Secrets())
+	return checkReadable(uid, c.Secrets())
 }
 
 // checkReadable returns an error for each file that belongs to another user than uid.

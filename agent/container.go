@@ -37,10 +37,10 @@ func (a *Agent) prepareContainer() error {
 	if mounts, err := os.ReadFile("/proc/self/mounts"); err == nil && !isOnVolume(c.Gateway.Data, string(mounts)) {
 		a.health.Set(status.DataInContainer, "%s is on no volume", c.Gateway.Data)
 	}
-	for _, address := range a.addresses() {
-		if address.network == "tcp" && admission.IsLoopback(address.hostPort) {
+	for _, address := range Addresses(&a.config) {
+		if address.Network == "tcp" && admission.IsLoopback(address.HostPort) {
 			a.log.Warn("in a container, a published port does not reach a loopback address: leave out the host, as in \":1883\"",
-				"key", address.key, "address", address.hostPort)
+				"key", address.Key, "address", address.HostPort)
 		}
 	}
 	if a.site != nil && c.Site.Advertise == "" {

@@ -95,7 +95,8 @@ func newConfigCheck() *cobra.Command {
 			running := false
 			if !elsewhere {
 				var errs []error
-				if running, errs = agent.CheckStart(conf); len(errs) > 0 {
+				running, errs = agent.CheckStart(conf)
+				if errs = append(errs, agent.CheckOwner(&conf)...); len(errs) > 0 {
 					return startError(name, errs)
 				}
 				if kind := agent.InMemory(conf.Gateway.Data); kind != "" {

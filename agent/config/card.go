@@ -11,7 +11,7 @@ import (
 // Files and folders of the Debian package.
 const (
 	PackageFolder = "/etc/cistern"
-	packageData   = "/var/lib/cistern"
+	PackageData   = "/var/lib/cistern"
 	// MainFile is the usual name of a configuration, and OverlayFile that of its overlay.
 	MainFile    = "cistern.toml"
 	OverlayFile = "gateway.toml"
@@ -38,8 +38,8 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 	if len(d.errors) > 0 {
 		return c, nil, d.err()
 	}
-	d.require(!d.isSet("gateway.data") || strings.HasPrefix(path.Clean(c.Gateway.Data)+"/", packageData+"/"), "gateway.data",
-		"remove this key; to use a USB disk, mount it there", "is %q, but the service can only write to %s", c.Gateway.Data, packageData)
+	d.require(!d.isSet("gateway.data") || strings.HasPrefix(path.Clean(c.Gateway.Data)+"/", PackageData+"/"), "gateway.data",
+		"remove this key; to use a USB disk, mount it there", "is %q, but the service can only write to %s", c.Gateway.Data, PackageData)
 	files := map[string]string{MainFile: file}
 	if overlay != "" {
 		files[OverlayFile] = overlay
@@ -62,4 +62,37 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 		c.checkFiles(d)
 	}
 	return c, files, d.err()
+}
+
+// LoadStaged is Load for the MainFile of a folder and its overlay, as if the files in staged were copied into that folder. Keys that
+// name such a file get its path in staged.
+func LoadStaged(folder, staged string) (Config, error) {
+	current := func(path string) string {
+		name, err := filepath.Rel(folder, path)
+		if _, missing := os.Stat(filepath.Join(staged, name)); err != nil || missing != nil || !filepath.IsLocal(name) {
+			return path
+		}
+		return filepath.Join(staged, name)
+	}
+	names := []string{current(filepath.Join(folder, MainFile)), current(filepath.Join(folder, OverlayFile))}
+	if _, err := os.Lstat(names[1]); err != nil {
+		names[1] = ""
+	}
+	inputs, err := readInputs(names...)
+	if err != nil {
+		return Config{}, err
+	}
+	for i := range inputs {
+		inputs[i].file = filepath.Join(folder, filepath.Base(inputs[i].file))
+	}
+	c, d := read(inputs...)
+	if len(d.errors) > 0 {
+		return c, d.err()
+	}
+	c.resolve(d)
+	for _, f := range c.files() {
+		*f.path = current(*f.path)
+	}
+	c.checkFiles(d)
+	return c, d.err()
 }

@@ -77,9 +77,23 @@ func (c *Config) resolve(d *document) {
 	// The package's service can't write beside its configuration.
 	if folder, _ := filepath.Abs(filepath.Dir(d.file)); folder == PackageFolder && !d.isSet("gateway.data") {
 		if _, err := os.Stat(c.Gateway.Data); err != nil {
-			c.Gateway.Data = packageData
+			c.Gateway.Data = PackageData
 		}
 	}
+}
+
+// File is a file that the configuration names.
+type File struct {
+	Key, Path string
+	IsSecret  bool // other users must not be able to read it
+}
+
+// Files returns the files that c names, sorted by their keys.
+func (c *Config) Files() (all []File) {
+	for _, f := range c.files() {
+		all = append(all, File{f.key, *f.path, f.isSecret()})
+	}
+	return all
 }
 
 // Secrets returns the files that only the gateway's user may read.

@@ -1,0 +1,216 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/gossip/atomicfile"
+)
+
+// Check is agent.CheckStart for the service: with the rights of its user, and in the sandbox of its unit. It needs root, or
+// the service's user.
+func (s *Service) Check(c config.Config) (running bool, errs []error) { return s.check(c, "") }
+
+// check is Check without the files in the folder staged, which Install gives to the service's user.
+func (s *Service) check(c config.Config, staged string) (running bool, errs []error) {
+	for _, f := range c.Files() {
+		if staged == "" || !isBelow(f.Path, staged) {
+			errs = append(errs, s.checkFile(f))
+		}
+	}
+	errs = append(errs, s.checkFolder("data in [gateway]", c.Gateway.Data))
+	if c.Status.Socket != "" {
+		errs = append(errs, s.checkFolder("socket in [status]", filepath.Dir(c.Status.Socket)))
+	}
+	running, others := agent.CheckStart(c)
+	errs = slices.Concat(errs, s.checkLowPorts(&c), others)
+	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+}
+
+// checkFile returns an error if the service can't read a file.
+func (s *Service) checkFile(f config.File) error {
+	path, _ := filepath.Abs(f.Path)
+	mode := map[bool]string{true: "600", false: "644"}[f.IsSecret]
+	cure := fmt.Sprintf("sudo install -o %s -m %s %s %s/, and name this copy", s.User, mode, path, s.Folder)
+	problem := s.findBarrier(path)
+	if problem == "" && !s.may("-r", path) {
+		problem = "the user " + s.User + " may not read it"
+	}
+	if problem == "" {
+		return nil
+	}
+	if filepath.Dir(resolve(path)) == s.Folder {
+		cure = fmt.Sprintf("sudo chown %s %s && sudo chmod %s %[2]s", s.User, path, mode)
+	}
+	return &agent.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
+}
+
+// findBarrier returns the reason why the service can't reach a path, or "".
+func (s *Service) findBarrier(path string) string {
+	for _, p := range []string{path, resolve(path)} {
+		if folder, setting := s.findHidden(p); folder != "" {
+			return fmt.Sprintf("its sandbox hides %s (%s)", folder, setting)
+		}
+		closed := ""
+		for dir := filepath.Dir(p); dir != filepath.Dir(dir) && !s.may("-x", dir); dir = filepath.Dir(dir) {
+			if _, err := os.Stat(dir); err == nil {
+				closed = dir
+			}
+		}
+		if closed != "" {
+			return fmt.Sprintf("the user %s may not enter %s", s.User, closed)
+		}
+	}
+	return ""
+}
+
+// findHidden returns the folder above path that the sandbox hides, and the setting that does so. Both are "" if there is none.
+func (s *Service) findHidden(path string) (folder, setting string) {
+	if s.isListed(path, "BindPaths", "BindReadOnlyPaths") {
+		return "", ""
+	}
+	for setting, folders := range map[string][]string{"ProtectHome": {"/home", "/root", "/run/user"}, "PrivateTmp": {"/tmp", "/var/tmp"}} {
+		for _, folder := range folders {
+			if (s.unit.isOn(setting) || s.unit.last(setting) == "tmpfs") && isBelow(path, s.Path(folder)) {
+				return folder, setting
+			}
+		}
+	}
+	return "", ""
+}
+
+// isListed reports whether one of these settings of the unit has path, or a folder above it.
+func (s *Service) isListed(path string, settings ...string) bool {
+	bases := map[string]string{"StateDirectory": "/var/lib/", "RuntimeDirectory": "/run/"}
+	for _, setting := range settings {
+		for _, word := range s.unit[setting] {
+			parts := strings.Split(strings.TrimLeft(word, "-+"), ":") // a bind mount may be SOURCE:TARGET
+			folder := s.Path(bases[setting] + parts[min(1, len(parts)-1)])
+			if isBelow(path, folder) || isBelow(path, resolve(folder)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// checkFolder returns an error if the service can't write to a folder.
+func (s *Service) checkFolder(key, dir string) error {
+	dir, _ = filepath.Abs(dir)
+	if s.isListed(resolve(dir), "StateDirectory", "RuntimeDirectory") { // systemd makes these, and sets their owner
+		if s.HasSystemd() || !exists(dir) {
+			return nil
+		}
+	}
+	fail := func(problem, cure string) error {
+		return &agent.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Cure: cure}
+	}
+	if problem := s.findBarrier(dir); problem != "" {
+		return fail(problem, "name a folder in another place, such as "+config.PackageData)
+	}
+	var problems, cures []string
+	existing := dir
+	for !exists(existing) {
+		existing = filepath.Dir(existing)
+	}
+	isReadOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
+	if !s.may("-w", existing) || !s.may("-x", existing) || isReadOnly && existing != dir {
+		problems = append(problems, "it has to exist, and to belong to the user "+s.User)
+		cures = append(cures, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", dir, s.User))
+	} else if lock := filepath.Join(dir, "lock"); exists(lock) && !s.may("-w", lock) {
+		problems = append(problems, "its files belong to another user than "+s.User)
+		cures = append(cures, fmt.Sprintf("sudo chown -R %s: %s", s.User, dir))
+	}
+	if isReadOnly {
+		problems = append(problems, "it is read-only in the sandbox (ProtectSystem)")
+		cures = append(cures, dropInCommand(filepath.Base(dir)+"-folder.conf", "[Service]\nReadWritePaths="+dir+"\n"))
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return fail(strings.Join(problems, "; "), strings.Join(cures, " && "))
+}
+
+const dropInFolder = "/etc/systemd/system/" + Unit + ".d"
+
+// dropInCommand returns a command that adds a drop-in to the unit.
+func dropInCommand(name, text string) string {
+	return fmt.Sprintf("sudo mkdir -p %s && printf '%s' | sudo tee -a %[1]s/%[3]s && sudo systemctl daemon-reload",
+		dropInFolder, strings.ReplaceAll(text, "\n", `\n`), name)
+}
+
+// The drop-in for ports below 1024. In a user namespace the capability would have no effect.
+const (
+	lowPortsFile = "low-ports.conf"
+	lowPorts     = "[Service]\nPrivateUsers=no\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n"
+)
+
+var errLowPort = errors.New("the service may not open such a low port")
+
+// checkLowPorts returns an error for each port that only root may open, unless the unit allows that.
+func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
+	if s.uid == 0 || slices.Contains(s.unit["AmbientCapabilities"], "CAP_NET_BIND_SERVICE") && !s.unit.isOn("PrivateUsers") {
+		return nil
+	}
+	first := 1024
+	if text, err := os.ReadFile(s.Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")); err == nil {
+		first, _ = strconv.Atoi(strings.TrimSpace(string(text)))
+	}
+	for _, a := range agent.Addresses(c) {
+		_, port, _ := net.SplitHostPort(a.HostPort)
+		if n, _ := strconv.Atoi(port); n > 0 && n < first {
+			errs = append(errs, &agent.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
+				Cure: fmt.Sprintf("write a port from %d on, or allow it: %s", first, dropInCommand(lowPortsFile, lowPorts))})
+		}
+	}
+	return errs
+}
+
+// allowLowPorts adds or removes the drop-in for ports below 1024.
+func (s *Service) allowLowPorts(allow bool) error {
+	path := s.Path(dropInFolder + "/" + lowPortsFile)
+	err := os.RemoveAll(path)
+	if allow {
+		err = errors.Join(atomicfile.MkdirAll(filepath.Dir(path), 0o755), atomicfile.WriteBytes(path, []byte(lowPorts)), os.Chmod(path, 0o644))
+	}
+	if err == nil && s.HasSystemd() {
+		_, err = s.Systemctl("daemon-reload")
+	}
+	return err
+}
+
+// resolve returns a path without links. Its end need not exist.
+func resolve(path string) string {
+	if real, err := filepath.EvalSymlinks(path); err == nil {
+		return real
+	}
+	if path == filepath.Dir(path) {
+		return path
+	}
+	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// isBelow reports whether path is a folder, or in it.
+func isBelow(path, folder string) bool {
+	relative, err := filepath.Rel(folder, path)
+	return err == nil && filepath.IsLocal(relative)
+}
+
+// may reports whether the service's user passes a test of test(1), such as -r, for a path. The kernel decides, so groups and
+// access control lists count.
+func (s *Service) may(test, path string) bool {
+	return s.command("test", test, path).Run() == nil
+}

@@ -1,0 +1,11 @@
+// Package service is the gateway as the service of the Debian package, seen from a command that root runs.
+//
+// Begin reading with [Find] and [Service.Install]. A command that changes the configuration goes through these steps:
+//
+//	text := Read(cistern.toml); Set(text, key, value)   the rest of the text stays
+//	Install(change)                                     checks all files first, and keeps those that it replaces
+//	Restart                                             waits until the gateway answers
+//	Undo(change.Name)                                   if that has failed, or later
+//
+// The service's user owns /etc/cistern, so root follows no link that leads out of it.
+package service

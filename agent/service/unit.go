@@ -1,0 +1,76 @@
+package service
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// unitFolders are the folders of systemd's units. A file overrides those of its name in the folders before it.
+var unitFolders = []string{"lib/systemd/system", "usr/lib/systemd/system", "run/systemd/system", "etc/systemd/system"}
+
+// unit has the words of each setting of a systemd unit.
+type unit map[string][]string
+
+// readUnit reads a unit with its drop-ins. It reads the files, so it works without a running systemd. A missing unit is empty.
+func readUnit(root, name string) (unit, error) {
+	main, dropIns := "", map[string]string{}
+	for _, folder := range unitFolders {
+		path := filepath.Join(root, folder, name)
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+			main = path
+		}
+		all, _ := filepath.Glob(path + ".d/*.conf")
+		for _, file := range all {
+			dropIns[filepath.Base(file)] = file
+		}
+	}
+	u := unit{}
+	if main == "" {
+		return u, nil
+	}
+	files := []string{main}
+	for _, name := range slices.Sorted(maps.Keys(dropIns)) {
+		files = append(files, dropIns[name])
+	}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		u.add(string(text))
+	}
+	return u, nil
+}
+
+// add adds the settings of a file. An empty value clears a setting.
+func (u unit) add(text string) {
+	for line := range strings.Lines(strings.ReplaceAll(text, "\\\n", " ")) {
+		key, value, isSetting := strings.Cut(line, "=")
+		key = strings.TrimSpace(key)
+		switch words := strings.Fields(strings.ReplaceAll(value, `"`, "")); {
+		case !isSetting || strings.IndexAny(key, "#;") == 0:
+		case len(words) == 0:
+			delete(u, key)
+		default:
+			u[key] = append(u[key], words...)
+		}
+	}
+}
+
+// last returns the value of a setting that has one word, or "".
+func (u unit) last(key string) string {
+	if words := u[key]; len(words) > 0 {
+		return words[len(words)-1]
+	}
+	return ""
+}
+
+// isOn reports whether a setting is true.
+func (u unit) isOn(key string) bool {
+	return slices.Contains([]string{"yes", "true", "on", "1"}, u.last(key))
+}

@@ -1,0 +1,6 @@
+package service
+
+import "os/exec"
+
+// command lets the program compile on Windows, which has no such service.
+func (s *Service) command(name string, args ...string) *exec.Cmd { return exec.Command(name, args...) }
