@@ -107,7 +107,7 @@ func explainListen(key string, err error) error {
 		o.Key, o.Cure = "socket in [status]", "its folder has to be there; or leave socket out"
 	case errors.Is(err, syscall.EADDRINUSE):
 		var user portUser
-		user.find(op.Addr)
+		isListening := user.find(op.Addr) // otherwise an outgoing connection has the port for a while
 		if user.pid == os.Getpid() {
 			o.Err, o.Cure = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
 			break
@@ -117,11 +117,17 @@ func explainListen(key string, err error) error {
 			o.Cure = fmt.Sprintf("that is another gateway (`cistern status%s` shows it); each needs addresses of its own", user.dataFlag())
 		}
 		o.Err = fmt.Errorf("%s is taken: %s listens there (%w)", op.Addr, &user, syscall.EADDRINUSE)
+		if isListening {
+			o.Err = &takenError{o.Err, op.Addr.String()}
+		}
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		o.Err = fmt.Errorf("%s: this computer has no such address now (%w)", op.Addr, syscall.EADDRNOTAVAIL)
 	case errors.Is(err, syscall.EACCES):
 		o.Err = fmt.Errorf("%s: ports below 1024 are for root (%w)", op.Addr, syscall.EACCES)
 		o.Cure = "write a port from 1024 on"
+		if isService() {
+			o.Cure += "; `sudo cistern config check` shows how to allow this one"
+		}
 	}
 	return o
 }

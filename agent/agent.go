@@ -66,6 +66,7 @@ type Agent struct {
 	tables       []*table.Table // run as one part
 	flash        *share.Flash
 	retained     *retained.Index
+	lastValues   *table.Table // of retained
 	sessions     *table.Table // of MQTT clients
 	publishers   *table.Table // of client ids, see session.Registry
 	shares       *shares
@@ -198,6 +199,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if _, err := a.newRouter(); err != nil {
 		return err
 	}
+	a.startSeed(ctx, parts)
 	server, sessions, err := a.newMQTT()
 	if err != nil {
 		return err

@@ -36,7 +36,7 @@ func Run(ctx context.Context, c config.Config, folder *settings.Folder, version 
 	a.folder = folder
 	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
 	stopHeartbeat := a.startHeartbeat()
-	err := a.runWithBoard(ctx)
+	err := a.guardPorts(func() error { return a.runWithBoard(ctx) })
 	stopHeartbeat()
 	a.board.Close()
 	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, errRestart) && ctx.Err() == nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"cistern/gossip/sys"
 
@@ -83,8 +84,12 @@ func Check(c config.Config) (warnings []string, err error) {
 // exposedFiles returns warnings for secret files in [mqtt] and [kafka] that other users of this computer can read. These are
 // not errors, since Mosquitto's files often have such permissions.
 func exposedFiles(c *config.Config) (warnings []string) {
+	uid := os.Getuid()
+	if dataOwner, ok := owner.Of(c.Gateway.Data); ok && uid == 0 { // root checks for the service
+		uid = dataOwner
+	}
 	note := func(file, danger string) {
-		if warning := exposed(file, danger, os.Getuid()); warning != "" {
+		if warning := exposed(file, danger, uid); warning != "" {
 			warnings = append(warnings, warning)
 		}
 	}
@@ -104,11 +109,13 @@ func exposed(file, danger string, uid int) string {
 	if err != nil || !sys.IsExposed(info) {
 		return ""
 	}
-	cure := "chmod 600 " + file
-	if owner, ok := sys.StatOf(info); ok && uid != 0 && owner.UID != uid {
+	cure := sys.ProtectCommand(file)
+	fileOwner, _ := owner.Of(file)
+	if folderOwner, _ := owner.Of(filepath.Dir(file)); uid != 0 && fileOwner != uid && folderOwner != uid {
 		cure = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, file)
 	}
-	return fmt.Sprintf("%s: other users of this computer can read it, and %s: %s", file, danger, cure)
+	who := strings.Replace(sys.ExposedTo(info), "others", "other users of this computer", 1)
+	return fmt.Sprintf("%s: %s can read it, and %s: %s", file, who, danger, cure)
 }
 
 // inputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.
@@ -164,10 +171,11 @@ func CheckOwner(c *config.Config) []error {
 	return checkReadable(uid, c.Secrets())
 }
 
-// checkReadable returns an error for each file that belongs to another user than uid.
+// checkReadable returns an error for each file that only another user than uid can read.
 func checkReadable(uid int, secrets []string) (errs []error) {
 	for _, file := range secrets {
-		if has, ok := owner.Of(file); ok && has != uid {
+		info, err := os.Stat(file)
+		if has, ok := owner.Of(file); err == nil && ok && has != uid && info.Mode()&0o044 == 0 {
 			name := owner.Name(uid)
 			errs = append(errs, fmt.Errorf("%s belongs to %s, and the gateway, which runs as %s, can't read it: chown %s %s", file, owner.Name(has), name, name, file))
 		}

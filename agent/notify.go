@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -31,4 +32,17 @@ func notify(state string) error {
 		return fmt.Errorf("NOTIFY_SOCKET: %w", err)
 	}
 	return nil
+}
+
+// StatusLineBreak stands for a line break in the status text of a unit, which has one line.
+const StatusLineBreak = " ¶ "
+
+// ReportFailure makes the reason of a failed start the status text of the service, where `cistern status` finds it. It reports
+// whether this process is a service.
+func ReportFailure(reason string) bool {
+	if !isService() {
+		return false
+	}
+	_ = notify("STATUS=" + strings.ToValidUTF8(fmt.Sprintf("%.1500s", strings.ReplaceAll(reason, "\n", StatusLineBreak)), "?")) // the log has it too
+	return true
 }

@@ -30,8 +30,8 @@ func (a *Agent) openTables() (err error) {
 
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
-	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log,
-		Table: a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax})}
+	a.lastValues = a.openTable(table.Config{Name: "retained", BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax})
+	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log, Table: a.lastValues}
 	c.IsSplit = func(topic string) bool { return mqtt.IsSplit(a.config.MQTT.Routes, topic) }
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {

@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/service"
 	"cistern/agent/status"
 )
 
@@ -36,7 +37,7 @@ another machine with --gateway:
 `
 
 const configCheckHelp = `Check lists all errors of a configuration: each with its line, column, key, and
-the allowed values. Files with secrets must exist, and only their owner may be
+the allowed values. Files with secrets must exist, and other users must not be
 able to read them.
 
 It also checks whether a gateway could start with this file on this machine:
@@ -44,7 +45,11 @@ whether its data folder can be used, and whether its addresses are free. It
 changes nothing, and the gateway may be running. Run it as the gateway's user,
 or as root.
 
-    $ cistern config check /etc/cistern/cistern.toml
+Without FILE it checks cistern.toml in this folder, or else the one of the
+Debian package. A file in /etc/cistern is checked with the rights of the
+service's user, and for the sandbox of the service:
+
+    $ sudo cistern config check
 
 If the file is for another machine, skip the checks of this one:
 
@@ -74,11 +79,14 @@ func newConfig() *cobra.Command {
 func newConfigCheck() *cobra.Command {
 	overlay, elsewhere := "", false
 	c := &cobra.Command{
-		Use:   "check FILE",
+		Use:   "check [FILE]",
 		Short: "list all errors of a configuration",
 		Long:  configCheckHelp,
-		Args:  arguments(1, 1, "one FILE"),
+		Args:  arguments(0, 1, "one FILE at most"),
 		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				args = []string{defaultConfig()}
+			}
 			overlay = cmp.Or(overlay, config.DefaultOverlay(args[0]))
 			conf, err := config.Load(args[0], overlay)
 			if err != nil {
@@ -95,8 +103,7 @@ func newConfigCheck() *cobra.Command {
 			running := false
 			if !elsewhere {
 				var errs []error
-				running, errs = agent.CheckStart(conf)
-				if errs = append(errs, agent.CheckOwner(&conf)...); len(errs) > 0 {
+				if running, errs = checkStart(args[0], conf); len(errs) > 0 {
 					return startError(name, errs)
 				}
 				if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
@@ -113,6 +120,25 @@ func newConfigCheck() *cobra.Command {
 	overlayFlag(c, &overlay)
 	c.Flags().BoolVar(&elsewhere, "elsewhere", false, "the file is for another machine: check only the file")
 	return c
+}
+
+// defaultConfig returns the configuration in this folder, or else that of the package if it is installed.
+func defaultConfig() string {
+	if s, err := service.Find(); err == nil {
+		if _, err := os.Stat(config.MainFile); err != nil {
+			return s.ConfigFile()
+		}
+	}
+	return config.MainFile
+}
+
+// checkStart is agent.CheckStart for the user that will run the gateway with this file.
+func checkStart(file string, c config.Config) (running bool, errs []error) {
+	if s := serviceOf(file); s != nil {
+		return s.Check(c)
+	}
+	running, errs = agent.CheckStart(c)
+	return running, append(errs, agent.CheckOwner(&c)...)
 }
 
 // startError returns one error that lists errs, each with its hint.

@@ -22,6 +22,8 @@ const (
 	exitUsage      = 2 // wrong flags, arguments or configuration
 	exitNotRunning = 3
 	exitDamaged    = 4 // check found damage
+
+	exitNoRestart = 78 // only of the service: RestartPreventExitStatus in its unit
 )
 
 // exitError is an error with an exit code, and a hint for the operator.

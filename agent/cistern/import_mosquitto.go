@@ -1,42 +1,173 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config"
 	"cistern/agent/mosquitto"
+	"cistern/agent/service"
 	"cistern/gossip/human"
+	"cistern/gossip/sys"
 )
 
-const importMosquittoHelp = `Import-mosquitto prints the configuration of a gateway that replaces a Mosquitto
-broker. The gateway uses Mosquitto's files of users, access rules and
-certificates as they are. Lines of mosquitto.conf without a counterpart are
-listed at the top, with the reason and what to do. Nothing is changed.
+const importMosquittoHelp = `Import-mosquitto puts a gateway in the place of a Mosquitto broker. FILE is its
+configuration, by default /etc/mosquitto/mosquitto.conf. With the Debian
+package, on the machine of the broker:
+
+    $ sudo cistern import-mosquitto --install
+
+This adds the listeners and bridges to /etc/cistern/cistern.toml, copies users,
+access rules and certificates for the service, and checks all. Then it stops and
+disables the Mosquitto, gives its retained messages to the gateway, and starts
+that. Devices reconnect to the same ports. If a step fails, the Mosquitto runs
+again. To bring it back later:
+
+    $ sudo cistern import-mosquitto --undo
+
+Without these flags the command changes nothing, and prints a configuration that
+uses Mosquitto's files where they are. The steps that are left to you are at its
+top. Stop Mosquitto before you start a gateway with it.
 
     $ cistern import-mosquitto /etc/mosquitto/mosquitto.conf > cistern.toml
     $ cistern config check cistern.toml
-
-Run the command on the machine of the broker: it checks that the files exist.
-Stop Mosquitto before you start the gateway, since both use the same ports.
 `
 
 func newImportMosquitto() *cobra.Command {
-	return &cobra.Command{
-		Use:   "import-mosquitto FILE",
-		Short: "print the configuration that replaces a mosquitto.conf",
+	var install, undo bool
+	var o service.Takeover
+	c := &cobra.Command{
+		Use:   "import-mosquitto [FILE]",
+		Short: "put a gateway in the place of a Mosquitto",
 		Long:  importMosquittoHelp,
-		Args:  arguments(1, 1, "one FILE"),
+		Args:  arguments(0, 1, "one FILE at most"),
 		RunE: func(c *cobra.Command, args []string) error {
-			text, notes, err := mosquitto.Import(args[0])
-			if err != nil {
-				return err
+			o.File = append(args, mosquitto.ConfigFile)[0]
+			o.Progress = func(text string) { _ = writeLine(c.ErrOrStderr(), "%s", text) }
+			switch {
+			case install && undo, o.LoseRetained && !install:
+				return usageError("see `cistern import-mosquitto --help`", "these flags don't go together")
+			case !install && !undo:
+				return printImport(c, o.File)
 			}
-			if len(notes) > 0 {
-				fmt.Fprintf(c.ErrOrStderr(), "%s of mosquitto.conf without an exact counterpart: see the top of the configuration\n", human.Plural(len(notes), "line"))
-			}
-			_, err = fmt.Fprint(c.OutOrStdout(), text)
-			return err
+			return withService(func(s *service.Service) error {
+				var r *service.Report
+				var err error
+				if install {
+					r, err = s.ReplaceMosquitto(c.Context(), o)
+				} else {
+					r, err = s.RestoreMosquitto(c.Context())
+				}
+				if err != nil {
+					return explainTakeover(err)
+				}
+				return showTakeover(c.OutOrStdout(), r, install)
+			})
 		},
 	}
+	c.Flags().BoolVar(&install, "install", false, "replace the Mosquitto by the package's service")
+	c.Flags().BoolVar(&undo, "undo", false, "bring the Mosquitto back")
+	c.Flags().BoolVar(&o.LoseRetained, "lose-retained", false, "go on if retained messages can't come along")
+	return c
+}
+
+// printImport prints the configuration that replaces a mosquitto.conf.
+func printImport(c *cobra.Command, file string) error {
+	var o mosquitto.Options
+	if _, err := service.Find(); err == nil {
+		o.Data = config.PackageData
+	}
+	r, err := mosquitto.Import(file, o)
+	if err != nil {
+		return err
+	}
+	if len(r.Notes) > 0 {
+		fmt.Fprintf(c.ErrOrStderr(), "%s of mosquitto.conf without an exact counterpart: see the top of the configuration\n", human.Plural(len(r.Notes), "line"))
+	}
+	if o.Data != "" {
+		_ = writeLine(c.ErrOrStderr(), "The service may not be able to read Mosquitto's files. `sudo cistern import-mosquitto --install` copies them, and the retained messages.")
+	}
+	_, err = fmt.Fprint(c.OutOrStdout(), r.Text)
+	return err
+}
+
+// withService calls change with the package's service, as root and one command at a time. A terminal that is closed does not
+// interrupt it.
+func withService(change func(*service.Service) error) error {
+	s, err := service.Find()
+	if err != nil {
+		return withHint(err, "install it first; without --install the command prints a configuration for any gateway")
+	}
+	if os.Geteuid() != 0 {
+		return withHint(errors.New("only root can change the service"), "run the same command with sudo")
+	}
+	folder, err := os.Open(s.Folder)
+	if err != nil {
+		return err
+	}
+	defer folder.Close()
+	if err := sys.Lock(folder); err != nil {
+		return err
+	}
+	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
+	return change(s)
+}
+
+// explainTakeover adds the next step to an error of --install or --undo.
+func explainTakeover(err error) error {
+	hint := ""
+	switch {
+	case errors.Is(err, service.ErrRetained):
+		hint = "correct that; or add --lose-retained to go on without them"
+	case errors.Is(err, service.ErrNotConverted):
+		hint = "change that in Mosquitto's configuration; or leave --install out, and complete the printed configuration by hand"
+	case errors.Is(err, service.ErrWaiting):
+		hint = "devices can't connect before the site has formed: start its other gateways, and run this command again"
+	}
+	return withHint(wrapLines(err), hint)
+}
+
+// showTakeover prints the steps that are left to a person first, and the lines that are not needed last.
+func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
+	steps, unneeded := r.Steps, []string{}
+	for _, n := range r.Notes {
+		if n.IsStep() {
+			steps = append(steps, fmt.Sprintf("%s (%s:%d): %s.", n.Option, n.File, n.Line, n.Reason))
+		} else {
+			unneeded = append(unneeded, n.Option+strings.TrimPrefix(n.Reason, "not needed"))
+		}
+	}
+	done := r.Done
+	if isInstalled {
+		done = append(done, "`sudo cistern import-mosquitto --undo` brings the Mosquitto back.")
+	}
+	var sections []string
+	add := func(heading string, items []string, isNumbered bool) {
+		text := heading + "\n"
+		for i, item := range items {
+			mark := "-"
+			if isNumbered {
+				mark = fmt.Sprint(i+1, ".")
+			}
+			text += fmt.Sprintf("%3s %s\n", mark, strings.Join(wrap(item, screenWidth-4), "\n    "))
+		}
+		if len(items) > 0 {
+			sections = append(sections, text)
+		}
+	}
+	if len(steps) == 0 {
+		sections = []string{"Nothing is left for you to do.\n"}
+	}
+	add("Left for you to do or to check:", steps, true)
+	add("Done:", done, false)
+	add("Lines of the Mosquitto that are not needed:", unneeded, false)
+	_, err := io.WriteString(w, strings.Join(sections, "\n"))
+	return err
 }

@@ -44,7 +44,9 @@ Signals:
                       that need a restart. The gateway does not end, even if the
                       signal comes from a terminal that was closed.
 
-The log goes to stderr. In a systemd service use Type=notify.
+The log goes to stderr. In a systemd service use Type=notify. There the exit
+status is 78 if another start makes no sense: the configuration has errors, or
+another program has a port.
 `
 
 func newRun() *cobra.Command {
@@ -55,7 +57,8 @@ func newRun() *cobra.Command {
 		SuggestFor: []string{"start"},
 		Long:       runHelp,
 		Args:       arguments(0, 0, "no arguments"),
-		RunE: func(c *cobra.Command, _ []string) error {
+		RunE: func(c *cobra.Command, _ []string) (err error) {
+			defer func() { err = endService(err) }()
 			if runtime.GOOS != "linux" {
 				return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
 			}

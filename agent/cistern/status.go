@@ -59,10 +59,10 @@ func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *status.
 	gateway.addClientFlags(c)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		client, err := gateway.client()
-		if err != nil {
-			return err
+		if err == nil {
+			err = run(c, client, args)
 		}
-		return run(c, client, args)
+		return gateway.explainService(err)
 	}
 	return c
 }

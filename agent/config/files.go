@@ -117,14 +117,14 @@ func (c *Config) checkFiles(d *document) {
 		case !info.Mode().IsRegular():
 			d.fail(f.key, "", "%s is not a file", *f.path)
 		case f.isSecret() && !f.mayComeFromMosquitto() && sys.IsExposed(info):
-			d.fail(f.key, "chmod 600 "+*f.path, "%s holds secrets, and others may read it (mode %04o; allowed are 0600 and 0400)",
-				*f.path, info.Mode().Perm())
+			d.fail(f.key, sys.ProtectCommand(*f.path), "%s holds secrets, and %s may read it (mode %04o)",
+				*f.path, sys.ExposedTo(info), info.Mode().Perm())
 		default:
 			if f.isStamped() {
 				c.stamps[f.key] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 			}
 			if err := sys.CheckRead(*f.path); err != nil {
-				d.fail(f.key, "it has to belong to the user that the gateway runs as", "%s can't be read: %s", *f.path, err)
+				d.fail(f.key, "it has to belong to the user that the gateway runs as; `sudo cistern config check` prints the command", "%s can't be read: %s", *f.path, err)
 			}
 		}
 	}

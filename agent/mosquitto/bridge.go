@@ -62,7 +62,7 @@ func (w *writer) writeBridge(b options) {
 		case len(in) > 0:
 			w.addNote(t.option, "not converted, because [uplink.mqtt] would send the messages of this broker back to it: configure another broker there, or let this broker read from the gateway")
 		case w.uplink:
-			w.addNote(t.option, "a gateway can have only one [uplink.mqtt], which sends all records")
+			w.addNote(t.option, "not converted, because a gateway has only one uplink, which sends all records")
 		case t.pattern != "#" || t.local != "":
 			w.addNote(t.option, "not converted, because [uplink.mqtt] sends all records: add this section, and route all other topics to a stream with drain = false (see [[mqtt.route]])")
 		default:
@@ -144,7 +144,9 @@ func (w *writer) writeBroker(b options, broker string) {
 	if user := w.first(b, "remote_username", "username"); user.value != "" {
 		w.printf("user = %s\n", quote(user.value))
 	}
-	if password := w.first(b, "remote_password", "password"); password.value != "" {
+	if password := w.first(b, "remote_password", "password"); password.value != "" && w.Copy != nil {
+		w.printf("password_file = %s\n", quote(w.Copy("bridge-password", []byte(password.value+"\n"))))
+	} else if password.value != "" {
 		w.addNote(password, "passwords are not allowed in the configuration: write it into a file with mode 0600, and name that file with password_file, below client_id = %s", quote(id))
 		w.printf("# password_file = \"broker-password\"\n")
 	}

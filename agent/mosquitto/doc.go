@@ -2,5 +2,5 @@
 //
 // Begin reading with [Import]. It reads a mosquitto.conf with the files of its include_dir, and
 // returns the configuration of a gateway. Each line without an exact counterpart has a [Note] with
-// the reason, and what the operator can do.
+// the reason, and what the operator can do. [Broker] gets the retained messages of a Mosquitto on this computer.
 package mosquitto

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"cistern/bridge/mqtt"
+	"cistern/gossip/textfile"
 )
 
 // Note is about a line of a mosquitto.conf without an exact counterpart.
@@ -19,7 +20,12 @@ type Note struct {
 	Line   int
 	Option string // key and value, but no password
 	Reason string // and what the operator can do
+	// Blocks is true if devices could not connect as before, or would have more rights.
+	Blocks bool
 }
+
+// IsStep reports whether the note asks a person to do or check something. The other notes are about lines that are not needed.
+func (n Note) IsStep() bool { return !strings.HasPrefix(n.Reason, "not needed") }
 
 // comment returns the note as comment lines of a configuration. They are wrapped at 90 characters.
 func (n Note) comment() string {
@@ -36,41 +42,65 @@ func (n Note) comment() string {
 	return b.String() + "\n"
 }
 
-// Import returns the configuration of a gateway that replaces a Mosquitto broker with the
-// configuration in path. The text also has the notes, sorted by their lines.
-func Import(path string) (text string, notes []Note, err error) {
+// Options say where the configuration will be used.
+type Options struct {
+	Data      string // the data folder; "" for the default
+	HasUplink bool   // the gateway has one already, so no bridge can become it
+	// Copy returns the name under which the gateway finds a file with this content. name is a suggestion. If Copy is nil, the
+	// configuration names Mosquitto's files, and passwords of bridges are left out.
+	Copy func(name string, content []byte) string
+}
+
+// Result is the configuration of a gateway that replaces a Mosquitto.
+type Result struct {
+	Text   string // with the notes at its top
+	Tables string // the part of Text with the listeners, sources and uplink
+	Notes  []Note // first the steps, then the others; each sorted by their lines
+}
+
+// Import converts the mosquitto.conf in path.
+func Import(path string, o Options) (*Result, error) {
 	folder, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
-	w := &writer{folder: folder, used: map[option]bool{}}
+	w := &writer{Options: o, folder: folder, used: map[option]bool{}, uplink: o.HasUplink}
 	if err := w.read(path, false); err != nil {
-		return "", nil, err
+		return nil, err
+	}
+	if o.Data != "" {
+		w.printf("\n[gateway]\ndata = %s\n", quote(o.Data))
 	}
 	w.writeGeneral()
+	begin := w.text.Len()
 	for _, l := range w.allListeners() {
 		w.writeListener(l)
 	}
 	for _, b := range w.bridges {
 		w.writeBridge(b)
 	}
+	tables := w.text.String()[begin:]
 	w.writeLog()
 	w.noteRest()
 	slices.SortStableFunc(w.notes, func(a, b Note) int { return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line)) })
-	var out strings.Builder
-	fmt.Fprintf(&out, "## Made by `cistern import-mosquitto %s`.\n", path)
-	if len(w.notes) > 0 {
-		out.WriteString("## These lines have no exact counterpart:\n##\n")
+	r := &Result{Text: fmt.Sprintf("## Made by `cistern import-mosquitto %s`.\n", path), Tables: tables}
+	for _, isStep := range []bool{true, false} {
+		heading := map[bool]string{true: "##\n## Left for you to do or to check:\n", false: "##\n## Lines that are not needed:\n"}[isStep]
 		for _, n := range w.notes {
-			out.WriteString(n.comment())
+			if n.IsStep() == isStep {
+				r.Text, r.Notes, heading = r.Text+heading+n.comment(), append(r.Notes, n), ""
+			}
 		}
 	}
-	return out.String() + w.text.String(), w.notes, nil
+	r.Text += w.text.String()
+	return r, w.err
 }
 
 // writer writes the configuration of a gateway.
 type writer struct {
 	conf
+	Options
+	err      error  // of the first file that could not be copied
 	folder   string // of the mosquitto.conf
 	text     strings.Builder
 	notes    []Note
@@ -88,8 +118,12 @@ func (w *writer) addNote(o option, reason string, args ...any) {
 	if o.value != "" && !strings.Contains(o.key, "password") && !strings.Contains(o.key, "psk") {
 		shown += " " + o.value
 	}
-	w.notes = append(w.notes, Note{o.file, o.line, fmt.Sprintf("%.200s", strings.Map(printable, shown)), strings.Map(printable, fmt.Sprintf(reason, args...))})
+	w.notes = append(w.notes, Note{o.file, o.line, fmt.Sprintf("%.200s", strings.Map(printable, shown)), strings.Map(printable, fmt.Sprintf(reason, args...)), slices.Contains(blocking, o.key)})
 }
+
+// blocking has the options without which devices can't log in, use other topics, or have more rights. They only have notes if
+// they were not converted.
+var blocking = []string{"acl_file", "auth_plugin", "clientid_prefixes", "global_plugin", "mount_point", "plugin", "psk_file"}
 
 // printable replaces control characters by a question mark.
 func printable(r rune) rune {
@@ -145,9 +179,17 @@ func (w *writer) writeFile(from options, key, gatewayKey string) (written bool) 
 		}
 		path = beside
 	}
+	if w.Copy != nil {
+		content, err := textfile.Read(path, copyBytesMax)
+		w.err = cmp.Or(w.err, err)
+		path = w.Copy(cmp.Or(map[string]string{"password_file": "users", "acl_file": "acl"}[key], filepath.Base(path)), content)
+	}
 	w.printf("%s = %s\n", gatewayKey, quote(path))
 	return true
 }
+
+// copyBytesMax is the largest size of a file with users, rules or certificates.
+const copyBytesMax = 16 << 20
 
 func isFile(path string) bool {
 	info, err := os.Stat(path)
@@ -284,11 +326,8 @@ func (w *writer) allListeners() []options {
 // gets the loopback address, and a note.
 func (w *writer) writeListener(l options) {
 	w.used[l[0]] = true
-	port, host, _ := strings.Cut(l[0].value, " ")
-	if host, _, _ = strings.Cut(strings.TrimSpace(host), " "); strings.HasPrefix(host, "#") {
-		host = ""
-	}
-	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+	host, port := listenerAddress(l)
+	if port == "" {
 		w.addNote(l[0], "a gateway has no unix sockets for devices: use 127.0.0.1 and a port")
 		for _, o := range l {
 			w.used[o] = true
@@ -323,6 +362,7 @@ func (w *writer) writeListener(l options) {
 func (w *writer) writeLoopback(o option, address, problem string) {
 	_, port, _ := net.SplitHostPort(address)
 	w.addNote(o, "%s. This listener uses 127.0.0.1 for now; change its address to %s after that", problem, quote(address))
+	w.notes[len(w.notes)-1].Blocks = true
 	w.printf("address = %s\n", quote("127.0.0.1:"+port))
 }
 

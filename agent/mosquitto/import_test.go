@@ -27,10 +27,11 @@ func importFiles(t *testing.T, files ...string) (config.Config, []Note) {
 			t.Fatal(err)
 		}
 	}
-	text, notes, err := Import(filepath.Join(dir, files[0]))
+	r, err := Import(filepath.Join(dir, files[0]), Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
+	text, notes := r.Text, r.Notes
 	path := filepath.Join(dir, "cistern.toml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -31,15 +32,30 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 		errs = append(errs, s.checkFolder("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
 	running, others := agent.CheckStart(c)
-	errs = slices.Concat(errs, s.checkLowPorts(&c), others)
+	errs = slices.Concat(errs, s.checkLowPorts(&c), s.explainMosquitto(&c, others))
 	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+}
+
+// explainMosquitto returns errs with one error for all ports of a Mosquitto, also of one that only starts at the next boot.
+func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error) {
+	enabled := agent.CheckMosquitto(s.root, c)
+	var running error
+	for _, err := range errs {
+		start, isStart := errors.AsType[*agent.StartError](err)
+		if !isStart || !errors.Is(err, agent.ErrPortTaken) || !strings.Contains(err.Error(), "mosquitto") {
+			all = append(all, err)
+			continue
+		}
+		start.Cure, running = agent.MosquittoCure, cmp.Or(running, err)
+	}
+	return append(all, cmp.Or(running, enabled))
 }
 
 // checkFile returns an error if the service can't read a file.
 func (s *Service) checkFile(f config.File) error {
 	path, _ := filepath.Abs(f.Path)
 	mode := map[bool]string{true: "600", false: "644"}[f.IsSecret]
-	cure := fmt.Sprintf("sudo install -o %s -m %s %s %s/, and name this copy", s.User, mode, path, s.Folder)
+	cure := fmt.Sprintf("`sudo install -o %s -m %s %s %s/`, and name this copy", s.User, mode, path, s.Folder)
 	problem := s.findBarrier(path)
 	if problem == "" && !s.may("-r", path) {
 		problem = "the user " + s.User + " may not read it"
@@ -48,7 +64,7 @@ func (s *Service) checkFile(f config.File) error {
 		return nil
 	}
 	if filepath.Dir(resolve(path)) == s.Folder {
-		cure = fmt.Sprintf("sudo chown %s %s && sudo chmod %s %[2]s", s.User, path, mode)
+		cure = fmt.Sprintf("`sudo chown %s %s && sudo chmod %s %[2]s`", s.User, path, mode)
 	}
 	return &agent.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
 }
@@ -136,7 +152,7 @@ func (s *Service) checkFolder(key, dir string) error {
 	if len(problems) == 0 {
 		return nil
 	}
-	return fail(strings.Join(problems, "; "), strings.Join(cures, " && "))
+	return fail(strings.Join(problems, "; "), "`"+strings.Join(cures, " && ")+"`")
 }
 
 const dropInFolder = "/etc/systemd/system/" + Unit + ".d"
@@ -168,7 +184,7 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 		_, port, _ := net.SplitHostPort(a.HostPort)
 		if n, _ := strconv.Atoi(port); n > 0 && n < first {
 			errs = append(errs, &agent.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
-				Cure: fmt.Sprintf("write a port from %d on, or allow it: %s", first, dropInCommand(lowPortsFile, lowPorts))})
+				Cure: fmt.Sprintf("write a port from %d on, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
 		}
 	}
 	return errs

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/agent/update"
@@ -128,14 +129,11 @@ func (s *Service) State(unit string) (state State) {
 		key, value, _ := strings.Cut(line, "=")
 		values[key] = value
 	}
-	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], lineBreak, "\n")
+	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], agent.StatusLineBreak, "\n")
 	state.HasEnded = state.Active == "failed" || values["SubState"] == "auto-restart"
 	state.PID, _ = strconv.Atoi(values["MainPID"])
 	return state
 }
-
-// lineBreak stands for a line break in the status text of a unit, which has one line.
-const lineBreak = " ¶ "
 
 const (
 	pollInterval = 100 * time.Millisecond
@@ -156,6 +154,9 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 	}
 	if err := s.Stop(); err != nil {
 		return err
+	}
+	if c, _ := s.Load(); c.Gateway.Data != "" {
+		_ = os.Remove(filepath.Join(c.Gateway.Data, agent.TakenFile)) // this start is an operator's, also if it is the first of this boot
 	}
 	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
 		return err

@@ -86,20 +86,28 @@ func Set(text []byte, key string, value any) ([]byte, error) {
 
 // Remove removes keys, or tables with all that is in them, from the text of a configuration. Comment lines stay.
 func Remove(text []byte, keys ...string) ([]byte, error) {
-	text = plain(text)
+	return removeIf(plain(text), func(s statement) bool {
+		return slices.ContainsFunc(keys, func(key string) bool { return isIn(s.path, key) })
+	})
+}
+
+// removeIf removes statements from a text. It calls isRemoved for each, in their order.
+func removeIf(text []byte, isRemoved func(statement) bool) (rest []byte, err error) {
 	all, err := statements(text)
 	if err != nil {
-		return nil, fmt.Errorf("can't remove %s: %w", strings.Join(keys, ", "), err)
+		return nil, err
 	}
-	for _, s := range slices.Backward(all) {
-		if slices.ContainsFunc(keys, func(key string) bool { return isIn(s.path, key) }) {
-			if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) {
-				s.begin--
-			}
-			text = slices.Delete(text, s.begin, s.end)
+	from := 0
+	for _, s := range all {
+		if !isRemoved(s) {
+			continue
 		}
+		if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) { // the empty line above a header
+			s.begin--
+		}
+		rest, from = append(rest, text[from:s.begin]...), s.end
 	}
-	return text, nil
+	return append(rest, text[from:]...), nil
 }
 
 // isIn reports whether path is a table, or in it.

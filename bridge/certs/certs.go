@@ -75,7 +75,7 @@ func (l *Login) Problem() error {
 	}
 	for _, path := range l.secrets {
 		if info, err := os.Stat(path); err == nil && sys.IsExposed(info) {
-			return fmt.Errorf("others may read %s, so the gateway will not start again: `chmod 600 %s`", path, path)
+			return fmt.Errorf("%s may read %s, so the gateway will not start again: `%s`", sys.ExposedTo(info), path, sys.ProtectCommand(path))
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (r fakeRoot) run(script string, args ...string) string {
 	r.t.Helper()
 	text, err := os.ReadFile(filepath.Join("package", script))
 	r.must(err)
-	paths := strings.NewReplacer("/var/lib/", r.path("var/lib")+"/", "/etc/cistern", r.path("etc/cistern"),
+	paths := strings.NewReplacer("/var/", r.path("var")+"/", "/etc/cistern", r.path("etc/cistern"),
 		"/run/systemd", r.path("run/systemd"), "/lib/systemd/", r.path("bin")+"/", "/usr/bin/deb-systemd", r.path("bin/deb-systemd"))
 	c := exec.CommandContext(r.t.Context(), "sh", append([]string{"-c", paths.Replace(string(text)), script}, args...)...)
 	c.Env = append(os.Environ(), "PATH="+r.path("bin")+":"+os.Getenv("PATH"))

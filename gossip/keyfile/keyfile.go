@@ -3,6 +3,7 @@
 package keyfile
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"errors"
@@ -69,8 +70,8 @@ func (f *Format) Read(path string) (string, error) {
 	case !mode.IsRegular():
 		return "", fmt.Errorf("%s: %s is not a file", f.Name, path)
 	case sys.IsExposed(st) || mode.Perm()&0o100 != 0:
-		return "", fmt.Errorf("%s: %s has mode %04o, others could have read it; run: chmod 600 %s"+
-			" (and make a new key if others had access)", f.Name, path, mode.Perm(), path)
+		return "", fmt.Errorf("%s: %s has mode %04o, %s could have read it; run: %s"+
+			" (and make a new key if others had access)", f.Name, path, mode.Perm(), cmp.Or(sys.ExposedTo(st), "others"), sys.ProtectCommand(path))
 	}
 	b, err := io.ReadAll(io.LimitReader(file, fileBytesMax))
 	if err != nil {

@@ -1,0 +1,158 @@
+package mosquitto
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"time"
+
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/packet"
+)
+
+// Database has the parts of a mosquitto.db that matter to a gateway.
+type Database struct {
+	Retained []packet.Publish // an expiry interval is the time that is left
+	Unfit    []string         // topics of retained messages that are too large for a gateway, or invalid there
+	Queued   int              // messages that wait for a client or a bridge
+}
+
+// The file of Mosquitto 1.6 to 2.x (persist.h) is a header and chunks. A chunk has its type and length as two 32-bit numbers.
+// Numbers are big-endian, except ids and times, which are as in the processor.
+const (
+	databaseMagic = "\x00\xb5\x00mosquitto db" // followed by an unused CRC and the version, 32 bits each
+	versionMin    = 5
+	versionMax    = 6
+
+	chunkMessage = 2 // messageHeader, client id, user, topic, payload, properties
+	chunkQueued  = 3
+	chunkRetain  = 4 // the id of a message
+
+	// messageBytesMax has room for the other fields of the largest message.
+	messageBytesMax = mqtt.PacketBytesMax + 1<<20
+)
+
+// messageHeader is the beginning of a chunkMessage.
+type messageHeader struct {
+	ID, Expires                         [8]byte // Expires is in seconds since 1970, or 0
+	Payload                             uint32  // lengths in bytes, as are Client, User and Topic
+	PacketID, Client, User, Topic, Port uint16
+	QoS, Retain                         byte
+}
+
+// stored is a message of the database.
+type stored struct {
+	packet.Publish
+	isUnfit, isExpired bool
+}
+
+// ReadDatabase reads a mosquitto.db.
+func ReadDatabase(path string) (*Database, error) {
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s is not a file", path)
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	d, err := readDatabase(bufio.NewReader(f), time.Now())
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return d, nil
+}
+
+var errDamaged = errors.New("the database is damaged")
+
+func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
+	var header struct {
+		Magic        [len(databaseMagic)]byte
+		CRC, Version uint32
+	}
+	if err := binary.Read(r, binary.BigEndian, &header); err != nil || string(header.Magic[:]) != databaseMagic {
+		return nil, errors.New("this is not a database of Mosquitto")
+	}
+	if header.Version < versionMin || header.Version > versionMax {
+		return nil, fmt.Errorf("the database has format %d; known are those of Mosquitto 1.6 to 2.0", header.Version)
+	}
+	d, messages := new(Database), map[[8]byte]*stored{}
+	for {
+		var chunk struct{ Type, Length uint32 }
+		if err := binary.Read(r, binary.BigEndian, &chunk); err == io.EOF {
+			return d, nil
+		} else if err != nil {
+			return nil, errDamaged
+		}
+		body := make([]byte, min(chunk.Length, messageBytesMax))
+		_, err := io.ReadFull(r, body)
+		if _, restErr := io.CopyN(io.Discard, r, int64(chunk.Length)-int64(len(body))); err != nil || restErr != nil {
+			return nil, errDamaged
+		}
+		switch chunk.Type {
+		case chunkMessage:
+			err = addMessage(messages, body, now)
+		case chunkQueued:
+			d.Queued++
+		case chunkRetain:
+			err = d.retain(messages, body)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+}
+
+// retain adds the message of a chunkRetain.
+func (d *Database) retain(messages map[[8]byte]*stored, id []byte) error {
+	if len(id) != 8 {
+		return errDamaged
+	}
+	switch m := messages[[8]byte(id)]; {
+	case m == nil || m.isExpired || bytes.HasPrefix(m.Topic, []byte("$")): // Mosquitto leaves out its own $SYS
+	case m.isUnfit:
+		d.Unfit = append(d.Unfit, string(m.Topic))
+	default:
+		d.Retained = append(d.Retained, m.Publish)
+	}
+	return nil
+}
+
+// addMessage adds the message of a chunkMessage, if it has the retain flag. body may lack the end of a large one.
+func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error {
+	var h messageHeader
+	n, err := binary.Decode(body, binary.BigEndian, &h)
+	if n += int(h.Client) + int(h.User); err != nil || len(body) < n+int(h.Topic) {
+		return errDamaged
+	}
+	if h.Retain == 0 {
+		return nil
+	}
+	topic, rest := body[n:n+int(h.Topic)], body[n+int(h.Topic):]
+	if h.Payload > mqtt.PacketBytesMax {
+		messages[h.ID] = &stored{Publish: packet.Publish{Topic: bytes.Clone(topic)}, isUnfit: true}
+		return nil
+	}
+	if len(rest) < int(h.Payload) {
+		return errDamaged
+	}
+	properties := rest[h.Payload:]
+	if len(properties) == 0 {
+		properties = []byte{0}
+	}
+	m := new(stored) // decoded as a PUBLISH without a payload, which has the properties in the same form
+	publish := append(append(binary.BigEndian.AppendUint16(nil, h.Topic), topic...), properties...)
+	m.isUnfit = m.Decode(packet.V5, 0, publish) != nil
+	m.Topic, m.Payload, m.QoS, m.Retain = topic, rest[:h.Payload], min(h.QoS, 2), true
+	if expires := int64(binary.NativeEndian.Uint64(h.Expires[:])); expires != 0 {
+		m.isExpired = expires <= now.Unix()
+		m.Properties.SetNumber(packet.MessageExpiryInterval, uint32(min(expires-now.Unix(), math.MaxUint32)))
+	}
+	messages[h.ID] = m
+	return nil
+}

@@ -1,0 +1,69 @@
+package mosquitto
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// The Mosquitto of Debian's package.
+const (
+	Unit       = "mosquitto.service"
+	ConfigFile = "/etc/mosquitto/mosquitto.conf"
+)
+
+// IsEnabled reports whether systemd starts Unit at boot. It reads files below root, so it works in a sandbox, and without systemd.
+func IsEnabled(root string) bool {
+	units := filepath.Join(root, "etc/systemd/system")
+	if to, _ := os.Readlink(filepath.Join(units, Unit)); to == os.DevNull { // masked
+		return false
+	}
+	links, _ := filepath.Glob(filepath.Join(units, "*.wants", Unit))
+	return slices.ContainsFunc(links, isFile) // the link of a removed package leads nowhere
+}
+
+// Addresses returns the HOST:PORT of each listener of a mosquitto.conf. If a file can't be read, the usual port is among them.
+func Addresses(path string) (all []string) {
+	w := &writer{used: map[option]bool{}}
+	if err := w.read(path, false); err != nil {
+		all = []string{":1883"}
+	}
+	for _, l := range w.allListeners() {
+		if host, port := listenerAddress(l); port != "" {
+			all = append(all, net.JoinHostPort(host, port))
+		}
+	}
+	return all
+}
+
+// listenerAddress returns the address of a listener. Both results are "" for a unix socket.
+func listenerAddress(l options) (host, port string) {
+	words := append(strings.Fields(l[0].value), "", "")
+	if n, err := strconv.ParseUint(words[0], 10, 16); err != nil || n == 0 {
+		return "", ""
+	}
+	if strings.HasPrefix(words[1], "#") {
+		return "", words[0]
+	}
+	return words[1], words[0]
+}
+
+// Overlaps reports whether a program can't listen on hostPort while another one listens on addresses. A host name counts as all
+// addresses.
+func Overlaps(addresses []string, hostPort string) bool {
+	split := func(address string) (ip net.IP, port string) {
+		host, port, _ := net.SplitHostPort(address)
+		if ip = net.ParseIP(strings.Replace(host, "localhost", "127.0.0.1", 1)); ip.IsUnspecified() {
+			return nil, port
+		}
+		return ip, port
+	}
+	ip, port := split(hostPort)
+	return slices.ContainsFunc(addresses, func(other string) bool {
+		otherIP, otherPort := split(other)
+		return port == otherPort && (ip == nil || otherIP == nil || ip.Equal(otherIP))
+	})
+}

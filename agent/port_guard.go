@@ -1,0 +1,94 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"cistern/agent/config"
+	"cistern/agent/mosquitto"
+	"cistern/agent/update"
+	"cistern/gossip/atomicfile"
+)
+
+// The package's service never takes a port from another program. It is not started again after ErrPortTaken, since it would get
+// the port while the other program restarts. At boot it could be the first of the two, so it does not even try the port of an
+// enabled Mosquitto, or one that was taken at its last start. A start by an operator tries the latter again.
+
+// ErrPortTaken is the error if another program has a port of the gateway, or is expected to open it.
+var ErrPortTaken = errors.New("the port belongs to another program")
+
+// ErrMosquittoEnabled is the cause of an ErrPortTaken from CheckMosquitto.
+var ErrMosquittoEnabled = errors.New("it belongs to the Mosquitto of this computer, which starts at boot")
+
+// takenError is ErrPortTaken for one address.
+type takenError struct {
+	error
+	hostPort string
+}
+
+func (e *takenError) Unwrap() []error { return []error{e.error, ErrPortTaken} }
+
+// TakenAddress returns the HOST:PORT of an ErrPortTaken, or "" for other errors.
+func TakenAddress(err error) string {
+	if taken, ok := errors.AsType[*takenError](err); ok {
+		return taken.hostPort
+	}
+	return ""
+}
+
+// MosquittoCure is the cure for a port that the service shares with a Mosquitto.
+const MosquittoCure = "to replace the Mosquitto, with its users and retained messages: `sudo cistern import-mosquitto --install`. " +
+	"If you don't need it: `sudo systemctl disable --now mosquitto`, and `sudo systemctl restart cistern`. " +
+	"To keep it, give the gateway another port, or read it with [[mqtt.source]]: see " + config.PackageFolder + "/" + config.MainFile
+
+// CheckMosquitto returns ErrPortTaken if the Mosquitto of this computer starts at boot, and has a port of the configuration. root
+// is "/", except in tests.
+func CheckMosquitto(root string, c *config.Config) error {
+	if !mosquitto.IsEnabled(root) {
+		return nil
+	}
+	theirs := mosquitto.Addresses(filepath.Join(root, mosquitto.ConfigFile))
+	for _, a := range Addresses(c) {
+		if a.Network == "tcp" && mosquitto.Overlaps(theirs, a.HostPort) {
+			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
+			return &StartError{a.Key, &takenError{err, a.HostPort}, MosquittoCure}
+		}
+	}
+	return nil
+}
+
+// TakenFile is in the data folder after a start that found a port taken. It has the ID of that boot, and the address.
+const TakenFile = "port-taken"
+
+// guardPorts calls run, unless the package's service would take a port from another program.
+func (a *Agent) guardPorts(run func() error) error {
+	root := os.Getenv(update.RootEnv)
+	if root == "" || !isService() {
+		return run()
+	}
+	path := filepath.Join(a.config.Gateway.Data, TakenFile)
+	last, _ := os.ReadFile(path)
+	_ = os.Remove(path)
+	if err := CheckMosquitto(root, &a.config); err != nil {
+		return err
+	}
+	id, _ := os.ReadFile(filepath.Join(root, "proc/sys/kernel/random/boot_id"))
+	boot := strings.TrimSpace(string(id))
+	lastBoot, taken, _ := strings.Cut(string(last), " ")
+	all := Addresses(&a.config)
+	var err error
+	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
+		err = &StartError{all[i].Key, &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken},
+			"if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
+	} else {
+		err = run()
+	}
+	if taken := TakenAddress(err); taken != "" {
+		return errors.Join(err, atomicfile.WriteBytes(path, []byte(boot+" "+taken)))
+	}
+	return err
+}

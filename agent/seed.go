@@ -1,0 +1,119 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/retained"
+	"cistern/gossip/atomicfile"
+	"cistern/gossip/retry"
+	"cistern/segstore/batch"
+)
+
+// SeedFile is in the data folder until the gateway has stored the retained messages in it.
+const SeedFile = "retained-seed.json"
+
+// Seed has the retained messages of a former broker.
+type Seed struct {
+	At       time.Time // expiry intervals begin here
+	Replaces bool      // the broker has served the devices after this gateway, so its messages are newer
+	Packets  [][]byte  // each a byte with the QoS, and the body of an MQTT 5 PUBLISH with QoS 0
+}
+
+// NewSeed returns the seed with these messages. It returns an error if a gateway has no room for them.
+func NewSeed(messages []packet.Publish) (*Seed, error) {
+	s := &Seed{At: time.Now()}
+	for _, p := range messages {
+		qos := p.QoS
+		p.QoS = 0
+		whole := p.AppendTo(nil, packet.V5)
+		last := 1 // of the remaining length
+		for whole[last] >= 0x80 {
+			last++
+		}
+		whole[last] = qos
+		s.Packets = append(s.Packets, whole[last:])
+	}
+	if err := retained.CheckSeed(s.messages()); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Write writes the seed to a data folder. The gateway stores it at its next start, before devices can connect.
+func (s *Seed) Write(data string) error {
+	return atomicfile.Write(filepath.Join(data, SeedFile), func(f *os.File) error { return json.NewEncoder(f).Encode(s) })
+}
+
+func (s *Seed) messages() (all []*message.Message) {
+	for _, b := range s.Packets {
+		var p packet.Publish
+		if len(b) == 0 || p.Decode(packet.V5, 0, b[1:]) != nil {
+			continue
+		}
+		m := &message.Message{Topic: string(p.Topic), Payload: p.Payload, QoS: b[0], Retain: true, Time: s.At, Properties: p.Properties}
+		m.SetExpires()
+		all = append(all, m)
+	}
+	return all
+}
+
+// seedWait is how long devices wait for the seed. A site without a majority, or full flash, may delay it for longer.
+const seedWait = 20 * time.Second
+
+// startSeed stores the messages of SeedFile, if there is one, and deletes the file.
+func (a *Agent) startSeed(ctx context.Context, parts *supervisor) {
+	path := filepath.Join(a.config.Gateway.Data, SeedFile)
+	var seed Seed
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(text, &seed)
+	}
+	if err != nil {
+		if !errors.Is(err, fs.ErrNotExist) {
+			a.log.Error("the retained messages of the former broker can't be read", "file", path, "error", err)
+		}
+		return
+	}
+	stored := make(chan struct{})
+	parts.start("retained messages", func(ctx context.Context) error {
+		for err := a.storeSeed(ctx, &seed, path); err != nil && ctx.Err() == nil; err = a.storeSeed(ctx, &seed, path) {
+			a.log.Warn("the retained messages of the former broker are not stored yet", "error", err)
+			seed.Replaces = false // devices may connect before the next attempt
+			_ = retry.Sleep(ctx, seedWait/4)
+		}
+		close(stored)
+		<-ctx.Done()
+		return nil
+	})
+	select {
+	case <-stored:
+	case <-ctx.Done():
+	case <-time.After(seedWait):
+	}
+}
+
+func (a *Agent) storeSeed(ctx context.Context, seed *Seed, path string) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*seedWait)
+	defer cancel()
+	if err := a.lastValues.AwaitEnd(ctx); err != nil {
+		return err
+	}
+	messages, router := seed.messages(), a.router()
+	for _, m := range messages {
+		m.Partition, _ = router.Map(m.Topic, m.Payload, m.QoS, true, false, new(batch.Record)) // without a route it has none
+	}
+	// On a site, other gateways have served devices all the time.
+	if err := a.retained.Seed(ctx, messages, seed.Replaces && a.site == nil); err != nil {
+		return err
+	}
+	a.log.Info("the retained messages of the former broker are stored", "messages", len(messages))
+	return errors.Join(os.Remove(path), atomicfile.SyncDir(filepath.Dir(path)))
+}

@@ -1,0 +1,200 @@
+package service
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pelletier/go-toml/v2"
+
+	"cistern/agent/config"
+	"cistern/agent/mosquitto"
+)
+
+// imported names the parts of a configuration that come from a Mosquitto.
+type imported struct {
+	Listeners []string // addresses
+	Sources   []string // client ids of bridges
+	HasUplink bool     // a bridge is [uplink.mqtt]
+}
+
+// merger makes the files of the service's folder from its configuration and a mosquitto.conf.
+type merger struct {
+	imported
+	s     *Service
+	old   config.Config
+	files map[string][]byte
+	notes []mosquitto.Note
+	steps []string // for a person, besides the notes
+}
+
+// merge returns the merger with all files, or the first error.
+func (s *Service) merge(file string) (*merger, error) {
+	old, err := s.Load()
+	if old.Gateway.Data == "" { // other errors may be in keys that are replaced
+		return nil, err
+	}
+	m := &merger{s: s, old: old, files: map[string][]byte{}}
+	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Centre() != config.CentreNone, Copy: m.addFile})
+	if err != nil {
+		return nil, err
+	}
+	m.notes = r.Notes
+	if i := slices.IndexFunc(r.Notes, func(n mosquitto.Note) bool { return n.Blocks }); i >= 0 {
+		n := r.Notes[i]
+		return nil, fmt.Errorf("%w: %s:%d: %s: %s", ErrNotConverted, n.File, n.Line, n.Option, n.Reason)
+	}
+	text, err := s.Read(config.MainFile)
+	if err != nil {
+		return nil, err
+	}
+	m.files[config.MainFile], err = m.mergeText(text, r)
+	return m, err
+}
+
+// ErrNotConverted is the error for a Mosquitto that a gateway can only replace after a person has decided something.
+var ErrNotConverted = errors.New("devices could not go on as before")
+
+// addFile implements mosquitto.Options.Copy. It never replaces a file with another content.
+func (m *merger) addFile(name string, content []byte) string {
+	if name == "users" {
+		content = m.addOwnUsers(content)
+	}
+	for n, free := 1, name; ; n++ {
+		has, isNew := m.files[free]
+		var err error
+		if !isNew {
+			has, err = m.s.Read(free)
+		}
+		if !strings.HasSuffix(free, ".toml") && (errors.Is(err, fs.ErrNotExist) || err == nil && bytes.Equal(has, content)) {
+			m.files[free] = content
+			return free
+		}
+		free = strings.Replace(fmt.Sprintf("mosquitto-%d-%s", n, strings.TrimSuffix(name, ".toml")), "-1-", "-", 1)
+	}
+}
+
+// addOwnUsers adds the users that only the gateway has to a password file.
+func (m *merger) addOwnUsers(users []byte) []byte {
+	path := m.old.MQTT.PasswordFile
+	if path == "" {
+		return users
+	}
+	name, _ := filepath.Rel(m.s.Folder, path)
+	own, err := m.s.Read(name)
+	if err != nil && exists(path) {
+		m.steps = append(m.steps, fmt.Sprintf("The gateway does not read %s any more: add its users again with `sudo cistern user add NAME`.", path))
+	}
+	users = plain(users)
+	for line := range bytes.Lines(plain(own)) {
+		user, _, isUser := bytes.Cut(line, []byte(":"))
+		if isUser && !bytes.Contains(slices.Concat([]byte("\n"), users), slices.Concat([]byte("\n"), user, []byte(":"))) {
+			users = append(users, line...)
+		}
+	}
+	return users
+}
+
+// mergeText adds the keys and tables of r to the text of a configuration.
+func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
+	c, err := config.Parse("the imported configuration", []byte(r.Text))
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range c.MQTT.Listeners {
+		m.Listeners = append(m.Listeners, l.Address)
+	}
+	for _, source := range c.MQTT.Sources {
+		m.Sources = append(m.Sources, source.ClientID)
+	}
+	m.HasUplink = c.Uplink.Centre() != config.CentreNone
+	if text, err = m.removeFrom(text); err != nil {
+		return nil, err
+	}
+	var values struct{ MQTT, Log map[string]any }
+	if err := toml.Unmarshal([]byte(r.Text), &values); err != nil {
+		return nil, err
+	}
+	keys := map[string]any{}
+	if data, _ := Remove(text, "gateway.data"); bytes.Equal(data, plain(text)) {
+		keys["gateway.data"] = m.old.Gateway.Data
+	}
+	for table, values := range map[string]map[string]any{"mqtt.": values.MQTT, "log.": values.Log} {
+		for key, value := range values {
+			if _, isTable := value.([]any); !isTable {
+				keys[table+key] = value
+			}
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if text, err = Set(text, key, keys[key]); err != nil {
+			return nil, err
+		}
+	}
+	return append(text, r.Tables...), nil
+}
+
+// removeFrom removes the parts from a configuration's text that can't run beside the Mosquitto, or beside the imported ones: listeners
+// with its ports, its bridges, and sources that read it.
+func (i *imported) removeFrom(text []byte) ([]byte, error) {
+	text, err := removeEntries(text, "listener", func(e entry) bool { return mosquitto.Overlaps(i.Listeners, e.Address) })
+	if err != nil {
+		return nil, err
+	}
+	text, err = removeEntries(text, "source", func(e entry) bool { return slices.Contains(i.Sources, e.ClientID) || i.isLocal(e.URL) })
+	if err != nil || !i.HasUplink {
+		return text, err
+	}
+	return Remove(text, "uplink.mqtt")
+}
+
+// isLocal reports whether a broker's URL leads to one of the listeners.
+func (i *imported) isLocal(broker string) bool {
+	u, err := url.Parse(broker)
+	if err != nil {
+		return false
+	}
+	host, port := u.Hostname(), u.Port()
+	if port == "" {
+		port = map[string]string{"mqtt": "1883", "mqtts": "8883"}[u.Scheme]
+	}
+	name, _ := os.Hostname()
+	own, _ := net.InterfaceAddrs()
+	isOwn := slices.Contains([]string{"localhost", name, name + ".local"}, host) || net.ParseIP(host).IsLoopback() ||
+		slices.ContainsFunc(own, func(a net.Addr) bool { return strings.HasPrefix(a.String(), host+"/") })
+	return isOwn && mosquitto.Overlaps(i.Listeners, net.JoinHostPort(host, port))
+}
+
+// entry is an [[mqtt.listener]] or an [[mqtt.source]].
+type entry struct {
+	Address, URL string
+	ClientID     string `toml:"client_id"`
+}
+
+// removeEntries removes those entries of [[mqtt.NAME]] for which isRemoved is true. A list in one line, such as listener = [],
+// is removed whole, since no entry can be added to it.
+func removeEntries(text []byte, name string, isRemoved func(entry) bool) ([]byte, error) {
+	var values struct {
+		MQTT struct{ Listener, Source []entry }
+	}
+	text = plain(text)
+	if err := toml.Unmarshal(text, &values); err != nil {
+		return nil, err
+	}
+	entries := map[string][]entry{"listener": values.MQTT.Listener, "source": values.MQTT.Source}[name]
+	key, n := "mqtt."+name, -1
+	return removeIf(text, func(s statement) bool {
+		if s.path == key && s.table == key {
+			n++
+		}
+		return isIn(s.path, key) && (n < 0 || isRemoved(entries[n]))
+	})
+}
