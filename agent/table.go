@@ -32,8 +32,8 @@ const retainedTable = "retained"
 
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
-	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log,
-		Table: a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})}
+	a.lastValues = a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})
+	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.reportShortage, Metrics: a.sets[0], Logger: a.log, Table: a.lastValues}
 	c.IsSplit = func(topic string) bool { return mqtt.IsSplit(a.config.MQTT.Routes, topic) }
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {
