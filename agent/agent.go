@@ -196,7 +196,6 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 			return err
 		}
 	}
-	a.carryRetained(ctx, parts)
 	if _, err := a.newRouter(); err != nil {
 		return err
 	}

@@ -25,6 +25,8 @@ type Seed struct {
 	At       time.Time // expiry intervals begin here
 	Replaces bool      // the broker has served the devices after this gateway, so its messages are newer
 	Packets  [][]byte  // each a byte with the QoS, and the body of an MQTT 5 PUBLISH with QoS 0
+
+	Own map[string][]byte `json:",omitempty"` // the messages that this gateway had on its own: see saveRetained
 }
 
 // NewSeed returns the seed with these messages. It returns an error if a gateway has no room for them.
@@ -52,6 +54,14 @@ func (s *Seed) Write(data string) error {
 	return atomicfile.Write(filepath.Join(data, SeedFile), func(f *os.File) error { return json.NewEncoder(f).Encode(s) })
 }
 
+func readSeed(path string) (s Seed, err error) {
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(text, &s)
+	}
+	return s, err
+}
+
 func (s *Seed) messages() (all []*message.Message) {
 	for _, b := range s.Packets {
 		var p packet.Publish
@@ -71,11 +81,7 @@ const seedWait = 20 * time.Second
 // startSeed stores the messages of SeedFile, if there is one, and deletes the file.
 func (a *Agent) startSeed(ctx context.Context, parts *supervisor) {
 	path := filepath.Join(a.config.Gateway.Data, SeedFile)
-	var seed Seed
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, &seed)
-	}
+	seed, err := readSeed(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
 			a.log.Error("the retained messages of the former broker can't be read", "file", path, "error", err)
@@ -114,6 +120,9 @@ func (a *Agent) storeSeed(ctx context.Context, seed *Seed, path string) error {
 	if err := a.retained.Seed(ctx, messages, seed.Replaces && a.site == nil); err != nil {
 		return err
 	}
-	a.log.Info("the retained messages of the former broker are stored", "messages", len(messages))
+	if err := a.retained.Import(ctx, seed.Own); err != nil {
+		return err
+	}
+	a.log.Info("the retained messages of the former broker are stored", "messages", len(messages)+len(seed.Own))
 	return errors.Join(os.Remove(path), atomicfile.SyncDir(filepath.Dir(path)))
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // carriedMax is the highest offset of a carried message. Its record is in no log of the site, so all records are newer.
-const carriedMax = -2 // restart uses -1
+const carriedMax = -2 // restart and Seed use -1
 
 func (v value) isCarried() bool {
 	p, _ := v.header()
