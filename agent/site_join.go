@@ -100,7 +100,7 @@ func (j *joinState) whyTooFew() string {
 
 // joinCure returns the line that replaces mDNS. address is this gateway's.
 func joinCure(address string) string {
-	return fmt.Sprintf("Instead of mDNS, write `join = [%q]` in [site] of the other gateways, and restart them", address)
+	return fmt.Sprintf("Instead of mDNS, write `join = [%q]` in [site] of all gateways, and restart them", address)
 }
 
 // names returns the names of the first members.

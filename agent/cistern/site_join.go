@@ -19,6 +19,7 @@ import (
 	"cistern/agent/invite"
 	"cistern/agent/service"
 	"cistern/agent/status"
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/gossip/sitekey"
 )
@@ -172,7 +173,7 @@ func (j *joining) join(c *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
-	writeLine(j.out, "Files from %s in %s: %s.", j.host.Name, j.path(""), cmp.Or(strings.Join(changed, ", "), "no change"))
+	writeLine(j.out, "Got the site's files from %s. Changed in %s: %s.", j.host.Name, j.path(""), cmp.Or(strings.Join(changed, ", "), "none"))
 	if j.service != nil {
 		writeLine(j.out, "The former ones are kept in %s.", service.BackupFolder)
 	} else if hadFile {
@@ -245,16 +246,18 @@ func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
 	}
 }
 
-// countInSync returns the numbers of a gateway's replicas that are in sync, and that are not.
+// countInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,
+// which every gateway has.
 func countInSync(d *status.Document) (has, lacks int) {
 	for _, s := range d.Streams {
 		for _, p := range s.Partitions {
 			switch {
 			case s.Origin != "":
-			case slices.Contains(p.ISR, d.Gateway.Name):
-				has++
-			case slices.Contains(p.Replicas, d.Gateway.Name):
+			case !slices.Contains(p.Replicas, d.Gateway.Name):
+			case !slices.Contains(p.ISR, d.Gateway.Name):
 				lacks++
+			case !metadata.IsReserved(s.Name):
+				has++
 			}
 		}
 	}
@@ -267,7 +270,7 @@ func (j *joining) printMember(d *status.Document, has, lacks int) error {
 	case lacks > 0:
 		state = "and still fetches records: see `cistern partitions`"
 	case has == 0:
-		state = "and has no replica of a stream yet"
+		state = "and serves devices; other gateways hold the replicas of all streams"
 	}
 	err := writeLine(j.out, "%s is a gateway of %s, %s.", d.Gateway.Name, d.Site.Name, state)
 	writeLine(j.out, "%s.", quorumLine(d.Site))

@@ -178,7 +178,7 @@ func (g *localGateway) printConsequences(out io.Writer, c *config.Config) {
 	}
 	writeLine(out, "Retained messages go to the site. Sessions of devices end: they subscribe again.")
 	if g.running == nil || g.running.BacklogTotal().Records > 0 {
-		writeLine(out, "Not all records may be at the centre yet: %s", recordsNotice(c))
+		writeLine(out, "The gateway begins new logs: %s", recordsNotice(c))
 	}
 }
 
