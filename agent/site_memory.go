@@ -130,10 +130,10 @@ func (s *site) updateMemory() {
 	}
 }
 
-// mustMove reports whether this gateway is in touch with no other, and would now choose a better address. At boot a tunnel or
-// a modem may be up before the cable, and DHCP may change an address.
+// mustMove reports whether this gateway has lost its address or is in touch with no other, and would now choose a better one.
+// At boot a tunnel or a modem may be up before the cable, and DHCP may change an address.
 func (s *site) mustMove() bool {
-	if s.choice == nil || s.inTouch() > 1 {
+	if s.choice == nil || s.inTouch() > 1 && gossip.IsLocal(s.choice.Addr) {
 		return false
 	}
 	_, now, err := SiteHost(&s.a.config)

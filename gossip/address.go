@@ -57,6 +57,9 @@ func advertised(s string) (netip.Addr, error) {
 	return c.Addr, err
 }
 
+// IsLocal reports whether this machine has an address.
+func IsLocal(addr netip.Addr) bool { return localAddrs()[addr] }
+
 // localAddrs returns every address of this machine.
 func localAddrs() map[netip.Addr]bool {
 	found := map[netip.Addr]bool{}

@@ -3,6 +3,7 @@ package gossip
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -64,6 +65,7 @@ func (r *roster) alive(name, addr string, meta Meta) {
 		r.members[name] = m
 	}
 	m.Addr, m.Meta = addr, meta
+	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return c.Name != name && (c.Other == addr || c.Addr == addr) }) // it was renamed
 	r.move(m, Alive)
 	r.changed()
 }

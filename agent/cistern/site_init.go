@@ -91,6 +91,7 @@ It lets a gateway read the site's records, so keep it secret. Save the
 configuration as cistern.toml. Copy both files to each gateway, and run there:
 
     sudo install -o cistern -m 600 %[3]s cistern.toml /etc/cistern/
+    rm %[3]s cistern.toml
     sudo systemctl restart --no-block cistern
 
 Each gateway needs a host name of its own. The site forms when %[4]d of them run:

@@ -106,14 +106,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: this gateway waits for its site: devices can't connect"
-          description: "Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same key_file, and check that join in [site] names one that they can reach. `cistern status` has the details."
+          description: "Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same cistern.toml and key, or add them with `cistern site invite` here. `cistern status` has the details."
       - alert: CisternNameConflict
         expr: cistern_warning{code="NAME_CONFLICT"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: another gateway of the site has this gateway's name"
-          description: "Give one of them another name, with name in [gateway], and restart it. Until then the site accepts only one of the two. `cistern status` has the details."
+          description: "Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2 && sudo systemctl restart --no-block cistern`, or name in [gateway] of its gateway.toml. Until then the site accepts only one of the two. `cistern status` has the details."
       - alert: CisternGatewayRemoved
         expr: cistern_warning{code="GATEWAY_REMOVED"} == 1
         for: 5m

@@ -1,0 +1,57 @@
+package retained
+
+import (
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/segstore/table"
+)
+
+// A gateway's messages go to its site: those in its table, and those that are only in its logs. They replace none of the site,
+// and all of the site replace them, also with an earlier time and in another partition.
+func TestCarry(t *testing.T) {
+	var carried map[string][]byte
+	large := strings.Repeat("x", 2*smallBytesMax)
+	inSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
+		defer g.stop()
+		for _, topic := range []string{"table", "deleted", "in table", "in log", "later", "deleted later"} {
+			s.publish(0, topic, "own")
+		}
+		time.Sleep(2 * updateInterval)
+		s.publish(0, "deleted", "")
+		s.publish(1, "log", large)
+		var err error
+		if carried, err = g.Export(); err != nil {
+			t.Fatal(err)
+		}
+	})
+	inSite(t, func(t *testing.T, s *site) {
+		s.isUnset = true
+		g := s.start("a")
+		defer g.stop()
+		s.publish(1, "in table", "site")
+		time.Sleep(2 * updateInterval)
+		s.publish(1, "in log", "site")
+		if err := g.Import(t.Context(), carried); err != nil {
+			t.Fatal(err)
+		}
+		s.publish(2, "later", "site")
+		s.publish(0, "deleted later", "")
+		want := map[string]string{"table": "own", "log": large, "in table": "site", "in log": "site", "later": "site"}
+		for range 2 { // before and after an update of the table
+			if got := g.retained("#"); !maps.Equal(got, want) {
+				t.Errorf("got %.10v, want %.10v", got, want)
+			}
+			time.Sleep(2 * updateInterval)
+		}
+		// The table of a gateway that has just joined is behind, so Import may write a topic that the site has.
+		newer, _ := g.table.Get("later")
+		own := carried["later"]
+		if Choose("later", newer, own) != table.Keep || Choose("later", own, newer) != table.Replace || Choose("later", own, own) != table.Replace {
+			t.Error("Choose lets a carried message replace a newer one, or keeps it for ever")
+		}
+	})
+}
