@@ -59,7 +59,7 @@ var (
 	SiteForming = define("SITE_FORMING", Failing, "this gateway waits for its site: devices can't connect",
 		"Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same cistern.toml and key, or add them with `cistern site invite` here.")
 	NameConflict = define("NAME_CONFLICT", Failing, "another gateway of the site has this gateway's name",
-		"Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2 && sudo systemctl restart --no-block cistern`, or name in [gateway] of its gateway.toml. Until then the site accepts only one of the two.")
+		"Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2`, then `sudo systemctl restart --no-block cistern`. Or set name in [gateway] of its gateway.toml.")
 	GatewayRemoved = define("GATEWAY_REMOVED", Failing, "this gateway was removed from the site",
 		"Switch it off, or let it join again with its records: stop it, run `cistern site forget` and start it. Until then devices can't connect to it, and have to use another gateway.")
 	CertificateUnusable = define(mqtt.CertificateUnusable, Failing, "devices can't connect with TLS: a listener's certificate can't be used",
