@@ -37,8 +37,11 @@ func (l *portUser) String() string {
 	return "another program, which `sudo ss -lntup` names,"
 }
 
-// hasOpen reports whether the program has a file open.
+// hasOpen reports whether the program has a file open. If its process is not known, it reports whether its user owns the file.
 func (l *portUser) hasOpen(file string) bool {
+	if uid, ok := owner.Of(file); l.pid == 0 {
+		return ok && uid == l.uid
+	}
 	info, err := os.Stat(file)
 	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", l.pid))
 	return err == nil && slices.ContainsFunc(all, func(open string) bool {
@@ -61,7 +64,11 @@ func (l *portUser) dataFlag() string {
 // find finds the program that listens on an address. It reports whether the kernel has such a socket.
 func (l *portUser) find(at net.Addr) bool {
 	l.uid = -1
-	port, err := netip.ParseAddrPort(at.String())
+	text := at.String()
+	if strings.HasPrefix(text, ":") {
+		text = "0.0.0.0" + text
+	}
+	port, err := netip.ParseAddrPort(text)
 	if err != nil {
 		return false
 	}

@@ -147,7 +147,7 @@ func startError(name string, errs []error) error {
 	for _, one := range errs {
 		list += "\n  " + one.Error()
 		if hint := classify(one).hint; hint != "" {
-			list += "\n    " + hint
+			list += "\n    " + strings.Join(wrap(hint, screenWidth-4), "\n    ")
 		}
 	}
 	return withHint(errors.New(list), "if the file is for another machine, add --elsewhere")

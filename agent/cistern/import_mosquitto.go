@@ -141,7 +141,7 @@ func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
 		if n.IsStep() {
 			steps = append(steps, fmt.Sprintf("%s (%s:%d): %s.", n.Option, n.File, n.Line, n.Reason))
 		} else {
-			unneeded = append(unneeded, n.Option+strings.TrimPrefix(n.Reason, "not needed"))
+			unneeded = append(unneeded, n.Option+": "+n.Reason)
 		}
 	}
 	done := r.Done
@@ -167,7 +167,7 @@ func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
 	}
 	add("Left for you to do or to check:", steps, true)
 	add("Done:", done, false)
-	add("Lines of the Mosquitto that are not needed:", unneeded, false)
+	add("Lines of mosquitto.conf without a counterpart:", unneeded, false)
 	_, err := io.WriteString(w, strings.Join(sections, "\n"))
 	return err
 }

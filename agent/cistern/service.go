@@ -41,14 +41,14 @@ func (f *gatewayFlags) explainService(err error) error {
 	}
 	hint, reason := s.Failure()
 	if isDenied {
-		again := "run the same command with sudo: `sudo cistern " + strings.Join(os.Args[1:], " ") + "`"
 		if reason != nil {
-			return &exitError{fmt.Errorf("the service does not run: %w", reason), again + ", which shows the next step", exitNotRunning}
+			reason = fmt.Errorf("the service does not run: %w\n  %s", reason, hint)
+			return &exitError{wrapLines(reason), "`sudo cistern status` shows more", exitNotRunning}
 		}
 		if s.State(service.Unit).Active == "active" {
 			err = errors.New("the service runs, and answers only to root")
 		}
-		return withHint(err, again)
+		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`")
 	}
 	if obstacle := s.FindObstacle(); obstacle != nil {
 		return &exitError{wrapLines(fmt.Errorf("the service does not run, and %w", asObstacles(obstacle))), "", exitNotRunning}
@@ -75,7 +75,7 @@ func asObstacles(err error) error {
 // wrapLines returns an error whose long lines are wrapped, and keep their indentation.
 func wrapLines(err error) error {
 	var all []string
-	for line := range strings.SplitSeq(err.Error(), "\n") {
+	for line := range strings.SplitSeq(strings.TrimSpace(err.Error()), "\n") {
 		indent := line[:len(line)-len(strings.TrimLeft(line, " "))]
 		for _, part := range wrap(line, screenWidth-len("cistern: ")) {
 			all = append(all, indent+part)

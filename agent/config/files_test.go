@@ -38,7 +38,7 @@ func TestSecretsMustBePrivate(t *testing.T) {
 	file, key := filepath.Join(dir, "c.toml"), filepath.Join(dir, "site.key")
 	write(t, file, "[site]\nkey_file = 'site.key'\n", 0o644)
 	for mode, want := range map[os.FileMode]string{
-		0o644: "chmod 600 " + key, 0o640: "others may read it (mode 0640", 0o600: "", 0o400: "",
+		0o644: "chmod 600 " + key, 0o604: "others may read it (mode 0604", 0o600: "", 0o400: "",
 	} {
 		write(t, key, "", 0o600)
 		if err := os.Chmod(key, mode); err != nil {

@@ -100,7 +100,7 @@ func TestImportHomeAssistantConfiguration(t *testing.T) {
 	tls := "cafile " + cert + "\ncertfile " + cert + "\nkeyfile " + key + "\nrequire_certificate false\n"
 	c, notes := importFiles(t, "mosquitto.conf", "user root\nlog_type error\nlog_type warning\nmax_queued_messages 8192\nauth_plugin /usr/share/go-auth.so\nauth_opt_backends files\n"+
 		"listener 1883\nprotocol mqtt\nlistener 1884\nprotocol websockets\nlistener 8883\nprotocol mqtt\n"+tls+"listener 8884\nprotocol websockets\n"+tls)
-	checkNotes(t, notes, "user", "max_queued_messages", "auth_plugin", "auth_opt_backends", "listener", "listener", "listener", "listener")
+	checkNotes(t, notes, "auth_plugin", "auth_opt_backends", "listener", "listener", "listener", "listener", "user", "max_queued_messages")
 	for i, l := range c.MQTT.Listeners {
 		if !l.Loopback() || l.Anonymous || l.WebSocket != (i%2 == 1) || (l.CertFile != "") != (i > 1) {
 			t.Errorf("listener %d: got %+v, want a loopback address", i, l)

@@ -7,5 +7,5 @@
 //	Restart                                             waits until the gateway answers
 //	Undo(change.Name)                                   if that has failed, or later
 //
-// The service's user owns /etc/cistern, so root follows no link that leads out of it.
+// [Service.ReplaceMosquitto] is such a command. The service's user owns /etc/cistern, so root follows no link that leads out of it.
 package service

@@ -27,7 +27,7 @@ const Unit = "cistern.service"
 var (
 	ErrNoPackage = errors.New("the package cistern is not installed on this computer")
 	ErrNoSystemd = errors.New("systemd is not running")
-	ErrWaiting   = errors.New("the gateway runs, and waits for its site")
+	ErrWaiting   = errors.New("the gateway waits for its site")
 )
 
 // Service is the installed service.

@@ -27,8 +27,8 @@ const (
 	siteTrial     = "mosquitto-trial" // a change without listeners
 )
 
-// sitePatience is how long a gateway may wait for its site. Tests shorten it.
-var sitePatience = time.Minute
+// sitePatience is how long a gateway may wait for its site.
+const sitePatience = time.Minute
 
 // record is the state of a takeover.
 type record struct {
@@ -131,11 +131,21 @@ func (t *takeover) run(ctx context.Context) error {
 	} else if err := t.startGateway(ctx); err != nil {
 		return err
 	}
+	t.addLastSteps()
+	return nil
+}
+
+// addLastSteps reports the steps that follow each takeover.
+func (t *takeover) addLastSteps() {
+	t.step("See that your devices come back: `sudo cistern devices`. They have new sessions, and have to subscribe again.")
+	if t.config.Uplink.Centre() == config.CentreNone {
+		t.step("Name the centre: add [uplink.kafka] to %s, then `sudo cistern config check` and `sudo systemctl restart cistern`. "+
+			"Until then the gateway stores the records.", t.s.ConfigFile())
+	}
 	if t.config.IsSite() {
 		t.step("The other gateways of the site need the same listeners, users, rules and certificates. A gateway gets them when it joins: " +
 			"`sudo cistern site invite` here, and `sudo cistern site join CODE` there.")
 	}
-	return nil
 }
 
 // plan makes and checks the new files, unless an earlier run has installed them.
@@ -335,11 +345,13 @@ func (t *takeover) writeSeed() error {
 	}
 	data := t.config.Gateway.Data
 	if !exists(data) {
-		if err := errors.Join(os.MkdirAll(data, 0o750), os.Lchown(data, t.s.uid, t.s.gid)); err != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(data), 0o755), os.Mkdir(data, 0o750), os.Lchown(data, t.s.uid, t.s.gid)); err != nil {
 			return err
 		}
 	}
-	t.undo = append(t.undo, func() error { return os.RemoveAll(t.seedPath()) })
+	if t.change != nil {
+		t.undo = append(t.undo, func() error { return os.RemoveAll(t.seedPath()) })
+	}
 	t.seed.Replaces, t.record.IsSeeded = t.record.Replaces, true
 	if err := t.seed.Write(data); err != nil {
 		return err

@@ -52,7 +52,7 @@ func TestSaveAndLoad(t *testing.T) {
 }
 
 func TestLoadChecksMode(t *testing.T) {
-	for _, mode := range []os.FileMode{0o644, 0o640, 0o602, 0o700} {
+	for _, mode := range []os.FileMode{0o644, 0o604, 0o602, 0o700} {
 		path := filepath.Join(t.TempDir(), "site.key")
 		if err := generate(t).Save(path); err != nil {
 			t.Fatal(err)

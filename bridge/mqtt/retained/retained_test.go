@@ -450,3 +450,33 @@ func TestValue(t *testing.T) {
 		broken.withoutMessage()
 	}
 }
+
+// Messages of a former broker give way to all records, whether these are in the table or only in the log. If they replace, they
+// only give way to later records.
+func TestSeed(t *testing.T) {
+	for replaces, before := range map[bool]string{false: "device", true: "seed"} {
+		inSite(t, func(t *testing.T, s *site) {
+			g := s.start("a")
+			defer g.stop()
+			s.publish(0, "in-table", "device")
+			time.Sleep(2 * updateInterval)
+			s.publish(0, "in-log", "device")
+			var seed []*message.Message
+			for _, topic := range []string{"in-table", "in-log", "later", "deleted", "alone"} {
+				seed = append(seed, &message.Message{Topic: topic, Payload: []byte("seed"), Time: time.Now(), Partition: metadata.PartitionID{Stream: "mqtt"}})
+			}
+			if err := g.Seed(t.Context(), seed, replaces); err != nil {
+				t.Fatal(err)
+			}
+			s.publish(0, "later", "device")
+			s.publish(0, "deleted", "")
+			want := map[string]string{"in-table": before, "in-log": before, "later": "device", "alone": "seed"}
+			for range 2 { // before and after an update of the table
+				if got := g.retained("#"); !maps.Equal(got, want) {
+					t.Errorf("replaces is %t: got %v, want %v", replaces, got, want)
+				}
+				time.Sleep(2 * updateInterval)
+			}
+		})
+	}
+}

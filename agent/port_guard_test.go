@@ -1,0 +1,56 @@
+package agent
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"cistern/agent/config"
+	"cistern/agent/update"
+	"cistern/bridge/mqtt/mosquittotest"
+)
+
+func TestServiceLeavesPortsToOthers(t *testing.T) {
+	root := t.TempDir()
+	t.Setenv(update.RootEnv, root)
+	t.Setenv("INVOCATION_ID", "1")
+	t.Setenv("NOTIFY_SOCKET", "/nowhere")
+	put := func(name, text string) {
+		path := filepath.Join(root, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := config.Default()
+	other := mosquittotest.Start(t, "") // any process but this one
+	_, port, _ := net.SplitHostPort(other.Address)
+	c.Gateway.Data, c.MQTT.Listeners[0].Address = root, ":"+port
+	a := New(c, "", slog.New(slog.DiscardHandler))
+	start := func(when, boot string, wantsTry, wantsTaken bool) {
+		t.Helper()
+		put("proc/sys/kernel/random/boot_id", boot+"\n")
+		hasTried := false
+		err := a.guardPorts(func() error { hasTried = true; return errors.Join(a.checkAddresses(false)...) })
+		if hasTried != wantsTry || errors.Is(err, ErrPortTaken) != wantsTaken {
+			t.Errorf("%s: has tried the port: %t; error %v", when, hasTried, err)
+		}
+	}
+	start("beside another program", "1", true, true)
+	other.Stop(syscall.SIGKILL)
+	start("at the next boot", "2", false, true)
+	start("at the boot after that", "3", false, true)
+	start("by an operator", "3", true, false)
+	start("at a boot after a good start", "4", true, false)
+
+	put("etc/systemd/system/multi-user.target.wants/mosquitto.service", "")
+	put("etc/mosquitto/mosquitto.conf", "listener 1\n")
+	start("beside a Mosquitto with another port", "4", true, false)
+	put("etc/mosquitto/mosquitto.conf", "listener "+port+"\n")
+	start("beside an enabled Mosquitto", "4", false, true)
+	t.Setenv("NOTIFY_SOCKET", "")
+	start("by hand", "4", true, false)
+}

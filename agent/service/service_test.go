@@ -1,0 +1,222 @@
+//go:build linux
+
+package service
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/mosquitto"
+	"cistern/agent/update"
+	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/gossip/porttest"
+)
+
+// computer is a root folder with the package, and without a running systemd. The service's user is nobody.
+type computer struct {
+	*testing.T
+	*Service
+}
+
+const noListener = "[gateway]\ndata = 'ROOT/var/lib/cistern'\n[mqtt]\nlistener = []\n"
+
+func newComputer(t *testing.T) *computer {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to act as another user")
+	}
+	root, err := os.MkdirTemp("", "s") // the parent of t.TempDir is closed to others
+	c := &computer{t, &Service{root: root}}
+	c.must(err, os.Chmod(root, 0o755))
+	t.Cleanup(func() { os.RemoveAll(root) })
+	t.Setenv(update.RootEnv, root)
+	t.Setenv("PATH", c.Path("bin")+":"+os.Getenv("PATH"))
+	c.put("bin/systemctl", "#!/bin/sh\n", 0o755)
+	c.put("lib/systemd/system/"+Unit, "[Service]\nUser=nobody\nStateDirectory=cistern\nProtectSystem=strict\nProtectHome=yes\nPrivateUsers=yes\n", 0o644)
+	c.put("etc/cistern/cistern.toml", noListener, 0o644)
+	c.find()
+	c.must(os.Chown(c.Folder, c.uid, c.gid))
+	return c
+}
+
+func (c *computer) must(errs ...error) {
+	c.Helper()
+	if err := errors.Join(errs...); err != nil {
+		c.Fatal(err)
+	}
+}
+
+// find reads the unit again.
+func (c *computer) find() {
+	var err error
+	c.Service, err = Find()
+	c.must(err)
+}
+
+// text replaces ROOT by the root folder.
+func (c *computer) text(s string) []byte { return []byte(strings.ReplaceAll(s, "ROOT", c.root)) }
+
+func (c *computer) put(name, text string, mode fs.FileMode) {
+	c.Helper()
+	c.must(os.MkdirAll(filepath.Dir(c.Path(name)), 0o755), os.WriteFile(c.Path(name), c.text(text), mode), os.Chmod(c.Path(name), mode))
+}
+
+// files returns owner, mode and content of the files below /etc.
+func (c *computer) files() map[string]string {
+	all := map[string]string{}
+	c.must(filepath.Walk(c.Path("etc"), func(path string, info fs.FileInfo, err error) error {
+		if content, readErr := os.ReadFile(path); readErr == nil {
+			all[strings.TrimPrefix(path, c.Folder+"/")] = fmt.Sprintf("%d %o %s", info.Sys().(*syscall.Stat_t).Uid, info.Mode().Perm(), content)
+		}
+		return err
+	}))
+	return all
+}
+
+func TestCheckHasTheEyesOfTheService(t *testing.T) {
+	rules := func(path string) string { return noListener + "acl_file = 'ROOT/" + path + "'\n" }
+	data := func(path string) string { return strings.Replace(noListener, "var/lib/cistern", path, 1) }
+	const low = "[gateway]\ndata = 'ROOT/var/lib/cistern'\n[[mqtt.listener]]\naddress = '127.0.0.1:1023'\n"
+	for _, test := range []struct{ text, dropIn, want string }{
+		{rules("srv/open"), "", ""},
+		{rules("srv/of-root"), "", "the user nobody may not read it"},
+		{rules("closed/deep/acl"), "", "may not enter ROOT/closed\n"},
+		{rules("srv/link"), "", "may not enter ROOT/closed\n"},
+		{rules("home/pi/acl"), "", "hides /home (ProtectHome)"},
+		{rules("home/pi/acl"), "ProtectHome=read-only", ""},
+		{data("srv/data"), "", "ReadWritePaths=ROOT/srv/data"},
+		{data("srv/data"), "ReadWritePaths=-/srv", ""},
+		{data("srv/data"), "ReadWritePaths=/srv\nReadWritePaths=", "read-only in the sandbox"},
+		{data("srv/new"), "ReadWritePaths=/srv", "chown -R nobody: ROOT/srv/new"},
+		{low, "", "such a low port"},
+		{low, "AmbientCapabilities=CAP_NET_BIND_SERVICE", "such a low port"},
+		{low, lowPorts, ""},
+	} {
+		c := newComputer(t)
+		for name, mode := range map[string]fs.FileMode{"srv/open": 0o644, "srv/of-root": 0o640, "closed/deep/acl": 0o644, "home/pi/acl": 0o644} {
+			c.put(name, "", mode)
+		}
+		c.must(os.Chmod(c.Path("closed"), 0o700), os.Symlink(c.Path("closed/deep/acl"), c.Path("srv/link")),
+			os.Mkdir(c.Path("srv/data"), 0o700), os.Chown(c.Path("srv/data"), c.uid, c.gid))
+		c.put("etc/cistern/cistern.toml", test.text, 0o644)
+		c.put(dropInFolder+"/x.conf", test.dropIn, 0o644)
+		c.find()
+		if err := c.FindObstacle(); (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), string(c.text(test.want))) {
+			t.Errorf("%s%s\ngot %v, want %q", test.text, test.dropIn, err, test.want)
+		}
+	}
+}
+
+func TestInstallAndUndo(t *testing.T) {
+	c := newComputer(t)
+	c.put("etc/secret", "of root", 0o600)
+	c.must(os.Symlink("../secret", c.Path("etc/cistern/link")), os.Symlink("..", c.Path("etc/cistern/up")))
+	before := c.files()
+	good := "[gateway]\ndata = 'ROOT/var/lib/cistern'\n[mqtt]\nacl_file = 'rules/acl'\n[[mqtt.listener]]\naddress = '127.0.0.1:1023'\n"
+	for _, name := range []string{"other", "link", "up/new", "../new"} {
+		files := map[string][]byte{config.MainFile: c.text(good), "rules/acl": nil, name: nil}
+		if name == "other" {
+			delete(files, "rules/acl")
+		}
+		if err := c.Install(Change{Name: "x", Files: files}); err == nil || !maps.Equal(c.files(), before) {
+			t.Errorf("%s: got %v, and the files %q", name, err, c.files())
+		}
+	}
+	c.must(c.Install(Change{Name: "x", Files: map[string][]byte{config.MainFile: c.text(good), "rules/acl": []byte("#")}}))
+	c.find()
+	if err := c.FindObstacle(); err != nil || c.files()["rules/acl"] != fmt.Sprint(c.uid, " 600 #") {
+		t.Errorf("got %v, and the files %q", err, c.files())
+	}
+	if c.must(c.Undo("x")); !maps.Equal(c.files(), before) {
+		t.Errorf("after Undo: got %q, want %q", c.files(), before)
+	}
+}
+
+// The rest of a configuration stays, and so do its files and users. A source that reads the Mosquitto goes.
+func TestMerge(t *testing.T) {
+	c := newComputer(t)
+	c.put("etc/cistern/users", "both:gateway\nown:gateway\n", 0o600)
+	c.put("etc/cistern/cistern.toml", noListener+`password_file = "users" # ours
+[[mqtt.source]]
+url = "mqtt://localhost"
+client_id = "local"
+topics = ["#"]
+[[mqtt.source]]
+url = "mqtt://elsewhere"
+client_id = "far"
+topics = ["#"]
+# The centre.
+[uplink.kafka]
+brokers = ["k:9092"]
+`, 0o644)
+	c.put("m/passwd", "both:mosquitto", 0o600)
+	c.put("m/m.conf", "listener 1883\npassword_file passwd\nconnection up\naddress h\ntopic # out\nconnection in\naddress h\nclientid in\ntopic a in\nusername u\npassword p\n", 0o600)
+	m, err := c.merge(c.Path("m/m.conf"))
+	c.must(err)
+	text := m.files[config.MainFile]
+	got, err := config.Parse("merged", text)
+	c.must(err)
+	if s := got.MQTT.Sources; len(s) != 2 || s[0].ClientID != "far" || string(m.files[s[1].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
+		!strings.Contains(string(text), "# The centre.\n[uplink.kafka]") || len(m.notes) != 1 || !m.notes[0].IsStep() {
+		t.Errorf("got the notes %v, and\n%s", m.notes, text)
+	}
+	if name := got.MQTT.PasswordFile; name == "users" || string(m.files[name]) != "both:mosquitto\nown:gateway\n" {
+		t.Errorf("got the users %q in %s", m.files[name], name)
+	}
+	for _, lines := range []string{"listener 1883", "plugin dynsec.so", "acl_file nowhere"} {
+		c.put("m/m.conf", lines, 0o600)
+		if _, err := c.merge(c.Path("m/m.conf")); !errors.Is(err, ErrNotConverted) {
+			t.Errorf("%s: got %v", lines, err)
+		}
+	}
+}
+
+func TestTakeoverWithoutSystemd(t *testing.T) {
+	c := newComputer(t)
+	running := mosquittotest.Start(t, "persistence true\npersistence_location "+t.TempDir())
+	_, port, _ := net.SplitHostPort(running.Address)
+	c.put("m.conf", "listener "+port+" 127.0.0.1\n", 0o600)
+	o, before := Takeover{File: mosquitto.Find(c.Path("m.conf")).File}, c.files()
+	steps := func(r *Report, err error) string {
+		t.Helper()
+		c.must(err)
+		return strings.Join(r.Steps, "\n")
+	}
+	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Stop the Mosquitto") || !strings.Contains(got, c.StartByHand()) {
+		t.Errorf("got the steps\n%s", got)
+	}
+	installed := c.files()
+	running.Stop(syscall.SIGTERM)
+	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Start the gateway") || !maps.Equal(c.files(), installed) {
+		t.Errorf("the second time: got the steps\n%s", got)
+	}
+	if err := c.FindObstacle(); err != nil || !c.may("-r", c.Path("var/lib/cistern/"+agent.SeedFile)) {
+		t.Errorf("got %v, or no retained messages for the service", err)
+	}
+	if got := steps(c.RestoreMosquitto(t.Context())); !strings.HasPrefix(got, "Start the Mosquitto") || !maps.Equal(c.files(), before) {
+		t.Errorf("after undoing: got the files %q, and the steps\n%s", c.files(), got)
+	}
+}
+
+func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
+	c := newComputer(t)
+	c.put("m/mosquitto.db", "damaged", 0o600)
+	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\npersistence true\npersistence_location ROOT/m\n", porttest.Number(t)), 0o600)
+	o, before := Takeover{File: c.Path("m.conf")}, c.files()
+	if _, err := c.ReplaceMosquitto(t.Context(), o); !errors.Is(err, ErrRetained) || !maps.Equal(c.files(), before) {
+		t.Errorf("got %v, and the files %q", err, c.files())
+	}
+	o.LoseRetained = true
+	if r, err := c.ReplaceMosquitto(t.Context(), o); err != nil || !strings.Contains(strings.Join(r.Steps, ""), "not a database") {
+		t.Errorf("got %v, %v", r, err)
+	}
+}
