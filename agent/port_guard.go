@@ -76,8 +76,7 @@ func (a *Agent) guardPorts(run func() error) error {
 	if err := CheckMosquitto(root, &a.config); err != nil {
 		return err
 	}
-	id, _ := os.ReadFile(filepath.Join(root, "proc/sys/kernel/random/boot_id"))
-	boot := strings.TrimSpace(string(id))
+	boot := managerBoot(root)
 	lastBoot, taken, _ := strings.Cut(string(last), " ")
 	all := Addresses(&a.config)
 	var err error
@@ -91,4 +90,15 @@ func (a *Agent) guardPorts(run func() error) error {
 		return errors.Join(err, atomicfile.WriteBytes(path, []byte(boot+" "+taken)))
 	}
 	return err
+}
+
+// managerBoot returns a word that differs at each boot. A container may see the boot ID of its host, so the word also has the time at
+// which systemd made its socket.
+func managerBoot(root string) string {
+	id, _ := os.ReadFile(filepath.Join(root, "proc/sys/kernel/random/boot_id"))
+	made := int64(0)
+	if info, err := os.Stat(os.Getenv("NOTIFY_SOCKET")); err == nil {
+		made = info.ModTime().UnixNano()
+	}
+	return fmt.Sprint(strings.TrimSpace(string(id)), "/", made)
 }

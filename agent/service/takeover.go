@@ -143,8 +143,8 @@ func (t *takeover) addLastSteps() {
 			"Until then the gateway stores the records.", t.s.ConfigFile())
 	}
 	if t.config.IsSite() {
-		t.step("The other gateways of the site need the same listeners, users, rules and certificates. A gateway gets them when it joins: " +
-			"`sudo cistern site invite` here, and `sudo cistern site join CODE` there.")
+		t.step("The other gateways of the site need the same listeners, users, rules and certificates. To copy them, run " +
+			"`sudo cistern site invite` here, and `sudo cistern site join CODE` at each of them.")
 	}
 }
 

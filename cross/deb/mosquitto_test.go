@@ -27,6 +27,7 @@ topic weather/# in 0
 remote_username plant7
 remote_password s3cret
 `,
+	"etc/hosts":         "127.0.0.1 localhost\n",
 	"etc/mosquitto/acl": "user panel\ntopic read plant/#\nuser press\ntopic write plant/#\n",
 	// Debian's Mosquitto opens its ports as the user mosquitto.
 	units + "/mosquitto.service.d/port.conf": "[Service]\nUser=mosquitto\nAmbientCapabilities=CAP_NET_BIND_SERVICE\nRuntimeDirectory=mosquitto\nExecStartPre=\n",
