@@ -229,7 +229,7 @@ func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
 				return withHint(cmp.Or(err, status.ErrNoSite), "`journalctl -u cistern` shows why")
 			}
 		case !d.Site.Formed && j.offer.SiteID == "" && len(d.Site.Members) > 1:
-			return writeLine(j.out, "%s waits for more gateways: %s. Run the same command on the next one.", d.Gateway.Name, quorumLine(d.Site))
+			return writeLine(j.out, "%s has found the others. The site forms when bootstrap_expect gateways run: use the same command on the next one.", d.Gateway.Name)
 		case !d.Site.Formed || d.Site.WaitsFor != "":
 			if isLate {
 				return withHint(fmt.Errorf("%s has the site's files, but has not joined it: %s", d.Gateway.Name, cmp.Or(d.Site.WaitsFor, quorumLine(d.Site))),
