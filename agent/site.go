@@ -49,7 +49,7 @@ type site struct {
 	choice      *gossip.Choice // of the address; nil if the configuration names it
 	fingerprint string         // of the site's newest key
 	memory      atomic.Pointer[SiteMemory]
-	expect      int // bootstrap_expect, or SiteMemory.Expect
+	firstExpect *int // SiteMemory.Expect at the start
 	invitations *invite.Host
 
 	parkedSessions *table.Table // see session.Config.Parked
@@ -115,7 +115,7 @@ func (a *Agent) openSite() error {
 	if s.gossip, err = gossip.New(gossip.Config{
 		Name: a.config.Gateway.Name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: a.config.Gateway.Site,
 		Profile: gossipProfile, Logger: a.log, Busy: a.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
-		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: s.expect, Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats(),
+		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: s.expect(), Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats(),
 			SegmentBytes: a.config.Storage.SegmentBytes},
 	}); err != nil {
 		return explainListen(keyGossip, err)
@@ -134,7 +134,7 @@ func (s *site) findAddresses(keys []sitekey.Key) (host string, err error) {
 	c := &s.a.config
 	memory := loadSiteMemory(c.Gateway.Data, keys)
 	s.memory.Store(&memory)
-	s.fingerprint, s.expect = keys[0].Fingerprint(), *cmp.Or(memory.Expect, &c.Site.BootstrapExpect)
+	s.fingerprint, s.firstExpect = keys[0].Fingerprint(), memory.Expect
 	if host, s.choice, err = SiteHost(c); err != nil {
 		return "", err
 	}
@@ -145,6 +145,9 @@ func (s *site) findAddresses(keys []sitekey.Key) (host string, err error) {
 	s.address = net.JoinHostPort(host, number)
 	return host, err
 }
+
+// expect returns the number of gateways that form a site with this one, or 0 if it must not form one.
+func (s *site) expect() int { return *cmp.Or(s.firstExpect, &s.a.config.Site.BootstrapExpect) }
 
 // openQuorum opens the quorum's file, and sets logs of another site aside.
 func (s *site) openQuorum(profile quorum.Profile) (err error) {
@@ -332,7 +335,7 @@ func (s *site) await(ctx context.Context) error {
 			return nil
 		}
 		if !isLogged && !isRemoved {
-			s.a.log.Info("waiting for the site before devices can connect", "stream", missing, "bootstrap_expect", s.expect)
+			s.a.log.Info("waiting for the site before devices can connect", "stream", missing, "bootstrap_expect", s.expect())
 			isLogged = true
 		}
 		select {

@@ -273,7 +273,7 @@ func (s *site) newStreams(image *metadata.Image) (missing []metadata.StreamConfi
 	s.mu.Lock()
 	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsWait
 	s.mu.Unlock()
-	if len(image.Streams) == 0 && len(image.Members) < s.expect && !hasWaited {
+	if len(image.Streams) == 0 && len(image.Members) < s.expect() && !hasWaited {
 		return nil
 	}
 	for _, c := range s.a.config.Streams {

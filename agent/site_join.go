@@ -38,7 +38,7 @@ func (s *site) joinState(q quorum.Status) *joinState {
 		return nil
 	}
 	j := &joinState{refused: refused, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.address, gossip: s.a.config.Site.Gossip}
-	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect, s.gossip.Search(), s.gossip.Addr(), s.memory.Load().addresses()
+	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect(), s.gossip.Search(), s.gossip.Addr(), s.memory.Load().addresses()
 	j.noMajority = true
 	for _, m := range s.gossip.Members() {
 		if m.State == gossip.Alive && m.Meta.Formed != "" && m.Name != s.a.config.Gateway.Name {

@@ -113,7 +113,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: another gateway of the site has this gateway's name"
-          description: "Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2 && sudo systemctl restart --no-block cistern`, or name in [gateway] of its gateway.toml. Until then the site accepts only one of the two. `cistern status` has the details."
+          description: "Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2`, then `sudo systemctl restart --no-block cistern`. Or set name in [gateway] of its gateway.toml. `cistern status` has the details."
       - alert: CisternGatewayRemoved
         expr: cistern_warning{code="GATEWAY_REMOVED"} == 1
         for: 5m
