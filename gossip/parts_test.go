@@ -329,3 +329,18 @@ func TestNeighbor(t *testing.T) {
 		t.Errorf("%d neighbors after one has expired, want %d", n, neighborsMax-1)
 	}
 }
+
+// A conflict ends when one of the two gateways returns with another name.
+func TestConflictEndsWithNewName(t *testing.T) {
+	r := newRoster(Member{Name: "pi", Addr: "10.0.0.1:7610"})
+	r.addConflict("pi", "10.0.0.1:7610", "10.0.0.2:7610")
+	r.alive("pi", "10.0.0.1:7610", Meta{})
+	r.alive("third", "10.0.0.3:7610", Meta{})
+	if len(r.listConflicts()) != 1 {
+		t.Error("the conflict has ended while both have the name")
+	}
+	r.alive("second", "10.0.0.2:7610", Meta{})
+	if got := r.listConflicts(); len(got) > 0 {
+		t.Errorf("got %v, want no conflict", got)
+	}
+}

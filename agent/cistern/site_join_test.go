@@ -74,7 +74,7 @@ func (s *script) awaitRetained(want map[string]string) {
 		mu.Lock()
 		defer mu.Unlock()
 		return maps.Equal(got, want)
-	}, fmt.Sprint("the retained messages ", want))
+	}, "the retained messages %v", want)
 }
 
 func (s *script) awaitInSync(gateways int) {
