@@ -87,6 +87,9 @@ func newConfigCheck() *cobra.Command {
 			if len(args) == 0 {
 				args = []string{defaultConfig()}
 			}
+			if args[0] == "" {
+				return usageError("see `cistern config check --help`", "cistern config check takes one FILE, since this folder has no %s", config.MainFile)
+			}
 			overlay = cmp.Or(overlay, config.DefaultOverlay(args[0]))
 			conf, err := config.Load(args[0], overlay)
 			if err != nil {
@@ -122,14 +125,15 @@ func newConfigCheck() *cobra.Command {
 	return c
 }
 
-// defaultConfig returns the configuration in this folder, or else that of the package if it is installed.
+// defaultConfig returns the configuration in this folder, or else that of the package. It returns "" if there is neither.
 func defaultConfig() string {
-	if s, err := service.Find(); err == nil {
-		if _, err := os.Stat(config.MainFile); err != nil {
-			return s.ConfigFile()
-		}
+	if _, err := os.Stat(config.MainFile); err == nil {
+		return config.MainFile
 	}
-	return config.MainFile
+	if s, err := service.Find(); err == nil {
+		return s.ConfigFile()
+	}
+	return ""
 }
 
 // checkStart is agent.CheckStart for the user that will run the gateway with this file.

@@ -62,7 +62,7 @@ func (s *Service) Try(change Change) (config.Config, error) {
 			return config.Config{}, fmt.Errorf("%q is not a file in %s", name, s.Folder)
 		}
 		path := filepath.Join(staged, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)); err != nil {
+		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)); err != nil {
 			return config.Config{}, err
 		}
 	}
@@ -148,7 +148,7 @@ func (s *Service) Keep(name string, value any) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(os.MkdirAll(filepath.Dir(s.Path(BackupFolder)), 0o755), atomicfile.MkdirAll(s.Path(BackupFolder), 0o700)); err != nil {
+	if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(s.Path(BackupFolder)), 0o755), atomicfile.MkdirAll(s.Path(BackupFolder), 0o700)); err != nil {
 		return err
 	}
 	return atomicfile.WriteBytes(s.keptPath(name), text)

@@ -17,6 +17,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
+	"cistern/gossip/atomicfile"
 	"cistern/gossip/human"
 )
 
@@ -105,7 +106,7 @@ func (t *takeover) run(ctx context.Context) error {
 	}
 	canSwitch := t.s.HasSystemd() && (t.broker.PID == 0 || t.broker.PID == t.s.State(mosquitto.Unit).PID)
 	isActive := t.s.State(Unit).Active == "active"
-	if t.change == nil && t.seed == nil && t.broker.PID == 0 && isActive && !t.hasUnit() {
+	if t.isComplete(ctx) {
 		t.done("The gateway is in the place of the Mosquitto already. Nothing was changed.")
 		return nil
 	}
@@ -133,6 +134,15 @@ func (t *takeover) run(ctx context.Context) error {
 	}
 	t.addLastSteps()
 	return nil
+}
+
+// isComplete reports whether an earlier run has left nothing to do.
+func (t *takeover) isComplete(ctx context.Context) bool {
+	if t.change != nil || t.seed != nil || t.broker.PID != 0 || t.hasUnit() || exists(t.seedPath()) {
+		return false
+	}
+	_, isRunning := t.s.backlog(ctx)
+	return isRunning
 }
 
 // addLastSteps reports the steps that follow each takeover.
@@ -345,7 +355,7 @@ func (t *takeover) writeSeed() error {
 	}
 	data := t.config.Gateway.Data
 	if !exists(data) {
-		if err := errors.Join(os.MkdirAll(filepath.Dir(data), 0o755), os.Mkdir(data, 0o750), os.Lchown(data, t.s.uid, t.s.gid)); err != nil {
+		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(data), 0o755), atomicfile.MkdirAll(data, 0o750), os.Lchown(data, t.s.uid, t.s.gid)); err != nil {
 			return err
 		}
 	}
