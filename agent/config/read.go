@@ -33,7 +33,7 @@ type document struct {
 
 // Load reads and checks a configuration file and an overlay, whose keys override those of the file.
 // Either may be "". Relative paths start at the folder of the file that has the key. The named files
-// must exist, and only their owner may be able to read those with secrets.
+// must exist, and other users must not be able to read those with secrets.
 func Load(file, overlay string) (Config, error) { return load(file, overlay, "") }
 
 // load is Load with the site's settings, whose keys override those of both files; see Config.WithSettings.
