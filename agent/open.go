@@ -42,7 +42,7 @@ func (a *Agent) open() error {
 
 func (a *Agent) storeConfig() segstore.Config {
 	c := &a.config.Storage
-	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: c.SegmentBytes, Logger: a.log, FS: vfs.OS, Clock: a.clocks}
+	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: c.SegmentBytes, Logger: a.log, Version: a.version, FS: vfs.OS, Clock: a.clocks}
 }
 
 func (a *Agent) openStore() error {
@@ -285,6 +285,7 @@ func (a *Agent) openStatus() error {
 	}
 	a.status = &status.Server{Socket: socket, HTTP: a.config.Status.HTTP, Gatherer: a, Gateway: a.otherGateway, Sets: a.sets, Log: a.log,
 		Hosts: a.config.Status.Hosts, ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts(), ForgetDevice: a.ForgetDevice}
+	a.status.Logins = func(user string) *status.Logins { return ReadLogins(&a.config, user) }
 	if a.site != nil {
 		a.status.Site, a.status.Users = a.site, a.site.users
 	}

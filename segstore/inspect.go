@@ -39,12 +39,15 @@ type SegmentSummary struct {
 	Problem   string `json:"problem,omitempty"`
 }
 
-// Inspect returns an Inspector for the store in dir.
+// Inspect returns an Inspector for the store in dir, or a *FormatError if this version can't read it.
 func Inspect(dir string) (*Inspector, error) { return inspect(vfs.OS, dir) }
 
 func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	cfg := Config{Dir: dir, FS: fsys}
 	if err := cfg.setDefaults(); err != nil {
+		return nil, err
+	}
+	if err := checkFormat(fsys, dir); err != nil {
 		return nil, err
 	}
 	flash := &readOnly{FS: fsys}

@@ -97,7 +97,12 @@ func (s *Store) open() error {
 		}
 	}
 	s.witness, s.id, s.incarnation, s.witnessNumber = w, w.Store, w.Starts, w.Number
-	if err := s.recover(); err != nil {
+	s.writer = cmp.Or(s.cfg.Version, w.Writer)
+	err = s.recover()
+	if errors.Is(err, ErrFormat) && w.Writer != "" {
+		return fmt.Errorf("%w; that version is Cistern %.80s", err, w.Writer)
+	}
+	if err != nil {
 		return err
 	}
 	return s.saveStart()

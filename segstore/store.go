@@ -34,6 +34,7 @@ type Config struct {
 	MaxBytes     int64 // of all segments; 0: 80 % of the free room in the file system
 	SegmentBytes int64 // of one segment; 0: SegmentBytesDefault
 	Logger       *slog.Logger
+	Version      string // of this program, for the FormatError of other versions; "" keeps the stored one
 
 	// For tests: a file system and clocks that misbehave.
 	FS    vfs.FS
@@ -80,6 +81,7 @@ type Store struct {
 	changing   sync.Mutex  // one change of streams at a time
 	witnessDue atomic.Bool // a stream, a leader epoch or a segment is newer than the witness
 
+	writer         string     // see witness.Writer
 	witnessMu      sync.Mutex // guards the following, and is held while the witness is written
 	witnessHalf    int64      // size of each half of its file, 0 if there is no file yet
 	witnessNumber  uint64     // of the last one written

@@ -23,7 +23,8 @@ import (
 // The file has two halves, each with a witness. They are overwritten in turn. If a power cut tears
 // one, Open uses the other.
 type witness struct {
-	Version int
+	Version int    // the Format of the data folder. Every format keeps this field and the next one
+	Writer  string // Config.Version of the last program that had one; "" before 0.9.0
 	Number  uint64 // rises with each witness; odd ones are in the second half
 	Store   segment.StoreID
 	Starts  uint64   // how often the store was opened
@@ -47,7 +48,6 @@ func (w *logEnd) id() metadata.PartitionID {
 
 const (
 	witnessFile      = "witness"
-	witnessVersion   = 1
 	witnessHeaderLen = 8 // length and CRC
 
 	// The witness is written again when the journal has grown by witnessShare times the size of the
@@ -75,8 +75,13 @@ func parseWitness(b []byte) (*witness, error) {
 	if n == 0 || n > int64(len(b)-witnessHeaderLen) || crc32.Checksum(b[witnessHeaderLen:][:n], castagnoli) != binary.BigEndian.Uint32(b[4:]) {
 		return nil, fmt.Errorf("%w: the file is damaged", errNoWitness)
 	}
-	if err := msgpack.Unmarshal(b[witnessHeaderLen:][:n], w); err != nil || w.Version != witnessVersion {
-		return nil, fmt.Errorf("the witness was written by a newer version: %w", errors.Join(err, errors.ErrUnsupported))
+	text := b[witnessHeaderLen:][:n]
+	var mark struct { // the other fields may have other types in another format
+		Version int
+		Writer  string
+	}
+	if msgpack.Unmarshal(text, &mark) != nil || mark.Version < formatMin || mark.Version > Format || msgpack.Unmarshal(text, w) != nil {
+		return nil, &FormatError{Format: mark.Version, Writer: mark.Writer}
 	}
 	return w, nil
 }
@@ -133,7 +138,7 @@ func (s *Store) writeWitness(clean bool) error {
 	}
 	s.witnessNumber++
 	s.witnessedBytes = s.stats.bytesWritten.Load()
-	w := witness{Version: witnessVersion, Number: s.witnessNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
+	w := witness{Version: Format, Writer: s.writer, Number: s.witnessNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
 	s.mu.RLock()
 	w.Logs = slices.Clone(s.lostLogs)
 	s.mu.RUnlock()

@@ -13,6 +13,7 @@ import (
 	"cistern/agent/status"
 	"cistern/gossip/port"
 	"cistern/gossip/sitekey"
+	"cistern/segstore"
 )
 
 // Exit codes. `cistern help` documents them.
@@ -50,7 +51,7 @@ func printError(w io.Writer, err error) int {
 		return exitOK
 	}
 	f := &exitError{err: err, code: exitFailed}
-	if !errors.As(err, &f) {
+	if !errors.As(err, &f) || errors.As(err, new(*segstore.FormatError)) { // other hints are for a wrong folder
 		f = classify(err)
 	}
 	fmt.Fprintf(w, "cistern: %s\n", err)
@@ -64,7 +65,12 @@ func printError(w io.Writer, err error) int {
 func classify(err error) *exitError {
 	var wrong config.Errors
 	var obstacle *agent.StartError
+	var format *segstore.FormatError
 	switch {
+	case errors.As(err, &format) && format.Format < segstore.Format:
+		return &exitError{err, "nothing was changed. Update in steps: each version opens the data of the two before it", exitFailed}
+	case errors.As(err, &format):
+		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
 	case errors.As(err, &wrong):
 		return &exitError{err, "`cistern config` prints every key with its meaning, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/hangup"
 	"cistern/agent/settings"
+	"cistern/segstore"
 )
 
 const runHelp = `Run starts the gateway in this terminal. Ctrl-C stops it.
@@ -62,6 +63,9 @@ func newRun() *cobra.Command {
 			hangups := hangup.Catch()
 			conf, err := gateway.load()
 			if err != nil {
+				return err
+			}
+			if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
 				return err
 			}
 			folder, err := settings.Open(conf.Gateway.Data, agent.CheckSettings)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/status"
 	"cistern/agent/users"
@@ -23,17 +25,18 @@ import (
 
 const userHelp = `User adds and removes the users that devices log in with.
 
-On a site all gateways share the same users. A gateway that is off gets the
-changes when it starts. These commands need a running gateway:
-
     $ cistern user add press-7
     $ cistern user list
     $ cistern user remove press-7
 
-With --file they change a password file instead. A gateway uses the file that
-password_file in [mqtt] names, and notices changes. Its users can only log in at
-this gateway. If a user is in the file and in the site, this gateway uses the
-password in the file.
+On a site all gateways share the same users, and these commands need a running
+gateway. A gateway that is off gets the changes when it starts. On a gateway
+without a site they change the file that password_file in [mqtt] names. The
+gateway notices changes of that file.
+
+With --file they change this password file only. Its users can only log in at
+gateways that have it. If a user is in a gateway's file and in the site, that
+gateway uses the password in the file.
 
     $ cistern user add press-7 --file users
 
@@ -46,18 +49,21 @@ unchanged.
 
 const userAddHelp = `Add creates a user, or changes the password of an existing one. It asks for the
 password twice, or reads it from the first line of stdin if that is not a
-terminal. Connections with the former password end within seconds.
+terminal. Connections with the former password end within seconds. Then it
+prints the topics that the user may use under the gateway's access rules.
 
---generate makes a random password and prints it once. Devices log in faster
-with it: a random password can't be guessed, so its hash need not be slow.
+--generate makes a random password and prints it once, alone on stdout. Devices
+log in faster with it: it can't be guessed, so its hash need not be slow.
 
     $ cistern user add press-7
     $ cistern user add press-7 --file users --generate
     $ cistern user add press-7 --file users < secret
 `
 
-const userListHelp = `List prints the names of all users of the site, or of a password file: sorted,
-one per line.
+const userListHelp = `List prints all users who can log in at a gateway: those of the site, and those
+in its password file. It also names the listeners that take certificates, or
+clients without a user. Only the names go to stdout, one per line. With --file
+it prints the users in that file.
 
     $ cistern user list
     $ cistern user list --file users
@@ -88,10 +94,15 @@ func newUser() *cobra.Command {
 type userList struct {
 	file string // "" for the users of the site
 	site gatewayFlags
+
+	// Results of find.
+	isFileChosen bool           // file is that of a gateway on its own, and not from --file
+	local        *config.Config // nil unless the gateway's configuration is on this machine
+	logins       *status.Logins // nil if the gateway is not known
 }
 
 func (l *userList) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&l.file, "file", "", "a password `FILE`, instead of the site's users")
+	c.Flags().StringVar(&l.file, "file", "", "a password `FILE`, instead of the gateway's users")
 	l.site.addClientFlags(c)
 }
 
@@ -108,7 +119,7 @@ func (l *userList) client() (*status.Client, error) {
 func withUserHint(err error) error {
 	switch {
 	case errors.Is(err, status.ErrNoSite):
-		return withHint(err, "the users of a single gateway are in its password file: add --file users")
+		return withHint(err, "the users of a single gateway are in its password file: run this command on that gateway, or add --file users")
 	case errors.Is(err, status.ErrNotRunning):
 		return withHint(err, "for the users of a site, name a running gateway with --gateway HOST --key-file site.key; for those of a single gateway, add --file users")
 	}
@@ -121,32 +132,41 @@ func (l *userList) check(ctx context.Context, name string) error {
 		return err
 	}
 	if l.file != "" {
-		return checkUsersFile(l.file)
+		return cmp.Or(l.checkEditable(), checkUsersFile(l.file))
 	}
 	_, err := l.names(ctx)
 	return err
 }
 
-// put sets the password of a user.
-func (l *userList) put(ctx context.Context, name, password string, isRandom bool) error {
+// put sets the password of a user. It prints notes about a password file that overrides the site.
+func (l *userList) put(ctx context.Context, notes io.Writer, name, password string, isRandom bool) error {
 	hash, err := users.Hash(password, isRandom)
 	if err != nil {
 		return err
 	}
+	set := func(f *users.File) error { return f.SetHash(name, hash) }
 	if l.file != "" {
-		return users.Edit(l.file, func(f *users.File) error { return f.SetHash(name, hash) })
+		return users.Edit(l.file, set)
 	}
-	return l.putRow(ctx, name, hash)
+	if err := l.putRow(ctx, name, hash); err != nil {
+		return err
+	}
+	return l.editOverride(notes, name, set)
 }
 
-func (l *userList) remove(ctx context.Context, name string) error {
+func (l *userList) remove(ctx context.Context, notes io.Writer, name string) error {
+	remove := func(f *users.File) error { return f.Remove(name) }
 	if l.file != "" {
-		if err := checkUsersFileExists(l.file); err != nil {
+		if err := cmp.Or(l.checkEditable(), checkUsersFileExists(l.file)); err != nil {
 			return err // users.Edit would create an empty file
 		}
-		return users.Edit(l.file, func(f *users.File) error { return f.Remove(name) })
+		return users.Edit(l.file, remove)
 	}
-	return l.putRow(ctx, name, "")
+	err := l.putRow(ctx, name, "")
+	if err != nil && !(errors.Is(err, users.ErrNoUser) && l.isOverridden(name)) {
+		return err
+	}
+	return l.editOverride(notes, name, remove)
 }
 
 // putRow stores the hash of a user in the site's table. It signs the hash if the site needs that. An empty hash removes the
@@ -246,6 +266,7 @@ func newUserAdd() *cobra.Command {
 		Long:  userAddHelp,
 		Args:  arguments(1, 1, "one NAME"),
 		RunE: func(c *cobra.Command, args []string) error {
+			list.find(c.Context(), args[0])
 			if err := list.check(c.Context(), args[0]); err != nil { // before it asks for a password
 				return err
 			}
@@ -253,14 +274,25 @@ func newUserAdd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := list.put(c.Context(), args[0], password, generate); err != nil {
-				return err
-			}
+			notes := c.OutOrStdout()
 			if generate {
-				_, err = fmt.Fprintln(c.OutOrStdout(), password)
+				notes = c.ErrOrStderr()
+			}
+			var override strings.Builder
+			err = list.put(c.Context(), &override, args[0], password, generate)
+			if generate && (err == nil || errors.Is(err, errOverridden)) { // the site has the password
+				if _, err := fmt.Fprintln(c.OutOrStdout(), password); err != nil {
+					return err
+				}
+			}
+			if err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(c.OutOrStdout(), "%s can connect with this password\n", args[0])
+			if list.logins == nil && list.file != "" {
+				list.find(c.Context(), args[0]) // the configuration had an error while the file was missing
+			}
+			list.showAdded(notes, args[0])
+			_, err = io.WriteString(notes, override.String())
 			return err
 		},
 	}
@@ -299,20 +331,24 @@ func newUserList() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "list",
-		Short: "print the names of all users",
+		Short: "print all users who can log in",
 		Long:  userListHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			names, err := list.names(c.Context())
-			if names == nil {
+			list.find(c.Context(), "")
+			groups, err := list.groups(c.Context())
+			if groups == nil {
 				return err
 			}
 			if asJSON {
+				names := []string{}
+				for _, g := range groups {
+					names = append(names, g.names...)
+				}
+				slices.Sort(names)
 				return errors.Join(writeJSON(c.OutOrStdout(), names), err)
 			}
-			for _, n := range names {
-				fmt.Fprintln(c.OutOrStdout(), n)
-			}
+			list.showUsers(c.OutOrStdout(), c.ErrOrStderr(), groups)
 			return err
 		},
 	}
@@ -329,7 +365,8 @@ func newUserRemove() *cobra.Command {
 		Long:  userRemoveHelp,
 		Args:  arguments(1, 1, "one NAME"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if err := list.remove(c.Context(), args[0]); err != nil {
+			list.find(c.Context(), args[0])
+			if err := list.remove(c.Context(), c.OutOrStdout(), args[0]); err != nil {
 				return err
 			}
 			_, err := fmt.Fprintf(c.OutOrStdout(), "%s is removed\n", args[0])

@@ -80,6 +80,22 @@ func Open(data string, check func(config.Config) error) (*Folder, error) {
 	return f, nil
 }
 
+// Read returns c with the site's settings that its gateway has used last. It changes nothing, and the gateway may be running.
+func Read(c config.Config) (config.Config, error) {
+	file := filepath.Join(c.Gateway.Data, filesDir, textFile)
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		return c, nil
+	}
+	return c.WithSettings(file)
+}
+
+// HasFile reports whether path is a file of the site's settings in the data folder.
+func HasFile(data, path string) bool {
+	dir, err := os.Stat(filepath.Join(data, filesDir))
+	parent, parentErr := os.Stat(filepath.Dir(path))
+	return path != "" && err == nil && parentErr == nil && os.SameFile(dir, parent)
+}
+
 // Path returns the file that has the settings.
 func (f *Folder) Path() string { return f.path(stateFile) }
 

@@ -61,6 +61,9 @@ type Server struct {
 	Gate     Gate         // admits operators among these clients; nil if Remote is
 	Site     SiteAdmin    // nil if the gateway has no site
 
+	// Logins returns who can log in at this gateway, and the access rules of a user. It may be nil.
+	Logins func(user string) *Logins
+
 	// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
 	ForgetDevice func(ctx context.Context, client string) error
 

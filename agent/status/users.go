@@ -48,6 +48,11 @@ func (s *Server) handleUserOrders(mux *http.ServeMux) {
 	handleOrder(mux, "GET /site/users", ready, func(ctx context.Context, _ *struct{}) (any, error) {
 		return s.Users.Users(ctx)
 	})
+	if s.Logins != nil {
+		handleOrder(mux, "GET /logins", func() error { return nil }, func(_ context.Context, q *loginsQuery) (any, error) {
+			return s.Logins(q.User), nil
+		})
+	}
 }
 
 // PutUser adds, changes or removes a user of the site: see UserAdmin.
@@ -59,4 +64,41 @@ func (c *Client) PutUser(ctx context.Context, name, value string) error {
 // Users returns the users of the site.
 func (c *Client) Users(ctx context.Context) (*SiteUsers, error) {
 	return call[*SiteUsers](ctx, c, http.MethodGet, "/site/users", nil)
+}
+
+// Logins describes who can log in at a gateway besides the users of its site, and the access rules of one user.
+type Logins struct {
+	IsSite       bool      `json:"is_site"`
+	PasswordFile LoginFile `json:"password_file"`
+	FileUsers    []string  `json:"file_users"`  // sorted
+	Anonymous    []string  `json:"anonymous"`   // addresses of listeners that need no user
+	Certificate  []string  `json:"certificate"` // addresses of listeners that take client certificates
+	OnNetwork    bool      `json:"on_network"`  // a listener takes passwords from other machines
+	ACLFile      LoginFile `json:"acl_file"`
+	Rules        []string  `json:"rules"`         // see access.File.RulesOf
+	HasOwnRules  bool      `json:"has_own_rules"` // not only patterns
+}
+
+// LoginFile is a password file or a file of access rules.
+type LoginFile struct {
+	Path       string `json:"path"`        // "" if the gateway has none
+	InSettings bool   `json:"in_settings"` // it is a copy that the gateway has made from the site's settings
+	Problem    string `json:"problem"`     // "" if all of it can be read
+}
+
+// SetProblem sets Problem to the text of err, if that is not nil.
+func (f *LoginFile) SetProblem(err error) {
+	if err != nil {
+		f.Problem = err.Error()
+	}
+}
+
+// loginsQuery is the body of /logins.
+type loginsQuery struct {
+	User string `json:"user"`
+}
+
+// Logins returns who can log in at the gateway, and the access rules of user.
+func (c *Client) Logins(ctx context.Context, user string) (*Logins, error) {
+	return call[*Logins](ctx, c, http.MethodGet, "/logins", loginsQuery{user})
 }

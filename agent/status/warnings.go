@@ -141,7 +141,7 @@ var (
 	DrainPaused = define("DRAIN_PAUSED", Warn, "the drain of a partition is paused",
 		"`cistern drain resume` starts it again.")
 	DevicesRefused = define(mqtt.DevicesRefused, Warn, "devices are refused",
-		"`cistern user add NAME` adds a user or changes its password; with password_file in [mqtt], add `--file FILE`. The warning ends when the device connects, or ten minutes after its last attempt.")
+		"`cistern user add NAME` adds a user or changes its password; `cistern user list` shows who can log in. The warning ends when the device connects, or ten minutes after its last attempt.")
 	AccessEnded = define(mqtt.AccessEnded, Warn, "clients were disconnected: their login is no longer valid",
 		"Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users of the site can't log in: no operator has signed them",
@@ -175,7 +175,7 @@ var (
 	BridgeLoop = define(mqtt.BridgeLoop, Warn, "a bridge is refused: messages would circle between it and the gateway",
 		"Remove the [[mqtt.source]] or the bridge, or give them topics that do not overlap. The warning ends ten minutes after the last attempt.")
 	AnonymousListener = define("ANONYMOUS_LISTENER", Warn, "anybody on the network may publish",
-		"Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, add `--file FILE`, and name that file in password_file of [mqtt].")
+		"Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, also set password_file in [mqtt], as that command shows.")
 	ClockUnset = define("CLOCK_UNSET", Warn, "the clock was never set",
 		"Check with `timedatectl` that a time service runs; a clock with a battery helps, too. When the clock is set, records that are still here get their right times.")
 	ClockWrong = define("CLOCK_WRONG", Warn, "the clock differs from that of the centre",
@@ -203,7 +203,7 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
 		"Check with `timedatectl` that a time service runs. If the time is wrong, records that are still here get their right times when the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no uplink: buffering",
-		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]; docs/uplink.md helps to choose. Until then records stay here until retention deletes them.")
+		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]; docs/uplink.md helps to choose. Records are kept until they are drained. When flash is full, new messages are refused (unless a stream has when_full or drop_undrained set).")
 	ReportsRefused = define("REPORTS_REFUSED", Info, "the centre does not take the reports of this gateway's state",
 		"Allow them as shown, so that `cistern fleet` has this gateway; or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimesNotKept = define("TIMES_NOT_KEPT", Info, "a topic at the centre does not keep the timestamps of all records",

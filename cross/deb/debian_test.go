@@ -91,7 +91,7 @@ func checkUnit(g *guest) {
 
 // configure adds a listener and a user. Root makes the files, the service must be able to read them.
 func configure(g *guest) {
-	password = strings.TrimSpace(g.run("cistern user add press-7 --generate --file " + etc + "/users"))
+	password = strings.TrimSpace(g.run("cistern user add press-7 --generate --file " + etc + "/users 2>/dev/null"))
 	g.run("cistern site init --key " + etc + "/site.key")
 	g.checkOutput("stat -c '%U %a' "+etc+"/users "+etc+"/site.key", "cistern 600\ncistern 600\n")
 	g.run("cat >>" + etc + `/cistern.toml <<'END'

@@ -3,7 +3,9 @@
 package site
 
 import (
+	"encoding/json"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -46,8 +48,9 @@ func awaitUsers(t *testing.T, s *Site, want string) {
 	t.Helper()
 	for _, g := range s.Gateways {
 		await.True(t, func() bool {
-			out, err := g.Run("user", "list")
-			return err == nil && out == want
+			var names []string
+			out, err := g.Run("user", "list", "--json")
+			return err == nil && json.Unmarshal([]byte(out), &names) == nil && slices.Equal(names, strings.Fields(want))
 		}, "%s to list the users %s", g.Gateway.Name, strings.Fields(want))
 	}
 }

@@ -32,7 +32,7 @@ func loadCheckpoint(s *segstore.State, id metadata.PartitionID) (checkpoint, err
 		return checkpoint{}, nil
 	}
 	if len(b) < checkpointHeader || b[0] != checkpointVersion {
-		return checkpoint{}, fmt.Errorf("state %s: it was written by a newer version", checkpointKey(id))
+		return checkpoint{}, fmt.Errorf("state %s: %w", checkpointKey(id), segstore.ErrFormat)
 	}
 	return checkpoint{HighWatermark: int64(binary.BigEndian.Uint64(b[1:])), producers: b[checkpointHeader:]}, nil
 }

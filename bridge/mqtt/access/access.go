@@ -90,6 +90,24 @@ func (f *File) Rights(user, client string) mqtt.Rights {
 	return &rights{file: f, user: user, client: client}
 }
 
+// RulesOf returns the rules and patterns that apply to a user, as lines such as "write status/%c". %c is the client id. It
+// returns none if they allow no topic. hasOwn reports whether a rule below the user's name allows one.
+func (f *File) RulesOf(user string) (lines []string, hasOwn bool) {
+	c := f.rules.Load().forClient(user, "%c")
+	hasOwn = grantsSome(c.own, c.own)
+	if !hasOwn && !grantsSome(c.patterns, c.own, c.patterns) {
+		return nil, false
+	}
+	for _, r := range slices.Concat(c.own, c.patterns) {
+		for word, a := range words {
+			if a == r.access {
+				lines = append(lines, word+" "+r.filter)
+			}
+		}
+	}
+	return lines, hasOwn
+}
+
 // rights has the rights of one client. It implements mqtt.Rights.
 type rights struct {
 	file         *File

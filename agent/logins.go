@@ -1,0 +1,50 @@
+package agent
+
+import (
+	"cistern/agent/config"
+	"cistern/agent/settings"
+	"cistern/agent/status"
+	"cistern/agent/users"
+	"cistern/bridge/certs"
+	"cistern/bridge/mqtt/access"
+)
+
+// ReadLogins reads the password file and the access rules of a configuration. The result has the rules for user.
+func ReadLogins(c *config.Config, user string) *status.Logins {
+	m := &c.MQTT
+	l := &status.Logins{IsSite: c.IsSite(), PasswordFile: loginFile(c, m.PasswordFile), ACLFile: loginFile(c, m.ACLFile)}
+	if m.PasswordFile != "" {
+		f, err := users.Open(m.PasswordFile)
+		if err == nil {
+			l.FileUsers, err = f.Names(), f.Problem()
+		}
+		l.PasswordFile.SetProblem(err)
+	}
+	if m.ACLFile != "" {
+		f := access.Open(m.ACLFile)
+		l.Rules, l.HasOwnRules = f.RulesOf(user)
+		l.ACLFile.SetProblem(f.Problem())
+	}
+	add := func(address string, anonymous bool, s *certs.Server) {
+		if s.CAFile != "" {
+			l.Certificate = append(l.Certificate, address)
+		}
+		if anonymous && !s.NeedsCertificate() {
+			l.Anonymous = append(l.Anonymous, address)
+		}
+	}
+	hasUsers := m.PasswordFile != "" || c.NeedsSiteUsers()
+	for _, x := range m.Listeners {
+		add(x.Address, x.Anonymous || x.Loopback() && !hasUsers, &x.Server)
+		l.OnNetwork = l.OnNetwork || !x.Loopback() && !x.NeedsCertificate()
+	}
+	if k := &c.Kafka; k.Address != "" {
+		add(k.Address+" (Kafka)", k.Anonymous || k.Loopback() && !c.KafkaHasUsers(), &k.Server)
+		l.OnNetwork = l.OnNetwork || !k.Loopback() && !k.NeedsCertificate()
+	}
+	return l
+}
+
+func loginFile(c *config.Config, path string) status.LoginFile {
+	return status.LoginFile{Path: path, InSettings: settings.HasFile(c.Gateway.Data, path)}
+}
