@@ -149,7 +149,10 @@ e2e: ## gateways are killed and networks cut, and no confirmed record may be los
 	$(GO) test -tags e2e -count=1 -timeout 20m -v ./cross/e2e ./cross/site ./cross/clients/kafkatools
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
-	$(GO) test -tags e2e,verify -count=1 -timeout 60m -p 1 -v ./cross/e2e ./cross/site
+	$(GO) test -tags e2e,verify -count=1 -timeout 60m -p 1 -skip TestUpgrade -v ./cross/e2e ./cross/site
+
+test-upgrade: ## the last release, this version, and back, with backlog and devices (root, a git clone with its tags)
+	$(GO) test -tags e2e,verify -count=1 -timeout 30m -run TestUpgrade -v ./cross/site
 
 kafka: ## run an Apache Kafka broker on 127.0.0.1:9092 until Ctrl-C (Java, Maven)
 	@$(GO) build -o build/kafka-broker ./cross/kafka/broker && build/kafka-broker $(ARGS)

@@ -84,3 +84,41 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 		})
 	}
 }
+
+// The witness names the last version that has opened the store. A command without a version keeps the name.
+func TestWitnessNamesTheWriter(t *testing.T) {
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	for _, step := range []struct{ version, want string }{{"", ""}, {"0.9.0", "0.9.0"}, {"0.10.0", "0.10.0"}, {"", "0.10.0"}, {"0.9.0", "0.9.0"}} {
+		cfg.Version = step.version
+		s := openStore(t, cfg)
+		w, err := s.readWitness()
+		if err = errors.Join(err, s.Close(), CheckFormat(cfg.Dir)); err != nil || w.Writer != step.want {
+			t.Fatalf("version %q: got %+v, %v; want the writer %q", step.version, w, err, step.want)
+		}
+	}
+}
+
+// One half of the witness with another format is enough: a power cut may follow the first write of a new version.
+func TestOtherFormatInWitness(t *testing.T) {
+	for _, format := range []int{formatMin - 1, Format + 1} {
+		for half := range int64(2) {
+			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+			s := openStore(t, cfg)
+			b, err := (&witness{Version: format, Writer: "7.1.0"}).encode()
+			if err := errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, witnessFile), b, half*s.witnessHalf)); err != nil {
+				t.Fatal(err)
+			}
+			before := readFolder(t, cfg.Dir)
+			_, openErr := Open(cfg)
+			_, inspectErr := Inspect(cfg.Dir)
+			for _, err := range []error{openErr, inspectErr, CheckFormat(cfg.Dir)} {
+				if e, ok := errors.AsType[*FormatError](err); !ok || *e != (FormatError{format, "7.1.0"}) {
+					t.Errorf("format %d in half %d: got %v, want a FormatError with its writer", format, half, err)
+				}
+			}
+			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
+				t.Errorf("format %d in half %d: the folder has changed", format, half)
+			}
+		}
+	}
+}

@@ -109,7 +109,7 @@ func (l *userList) addFlags(c *cobra.Command) {
 // client returns a client for a gateway of the site.
 func (l *userList) client() (*status.Client, error) {
 	client, err := l.site.client()
-	if err != nil && l.site.remote.gateway == "" {
+	if err != nil && l.site.remote.gateway == "" && !errors.Is(err, fs.ErrPermission) {
 		return nil, withHint(err, "to change a password file, add --file users")
 	}
 	return client, err

@@ -33,9 +33,10 @@ func (l *userList) find(ctx context.Context, user string) {
 	if beside := filepath.Join(filepath.Dir(l.file), config.MainFile); l.file != "" && !isNamed && isReadable(beside) {
 		f.config = beside
 	}
-	c, err := f.loadExisting()
+	own, err := f.loadExisting()
+	c := own
 	if err == nil {
-		c, err = settings.Read(c)
+		c, err = settings.Read(own)
 	}
 	if err != nil || f.config == "" {
 		if l.file == "" {
@@ -44,6 +45,9 @@ func (l *userList) find(ctx context.Context, user string) {
 		return
 	}
 	l.local, l.logins = &c, agent.ReadLogins(&c, user)
+	if c.MQTT.PasswordFile != own.MQTT.PasswordFile { // root must not write to a path from the service's data folder
+		l.logins.PasswordFile.InSettings = true
+	}
 	if l.file == "" && !c.IsSite() {
 		l.file, l.isFileChosen = cmp.Or(c.MQTT.PasswordFile, filepath.Join(filepath.Dir(f.config), defaultPasswordFile)), true
 	}

@@ -97,7 +97,7 @@ var (
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "this gateway's data about the site is out of date",
 		"Correct the reason that is named. Until then this gateway does not count towards the site's majority.")
 	SiteKeyDiffers = define("SITE_KEY_DIFFERS", Warn, "a gateway has another site key",
-		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/access.md.")
+		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/security.md.")
 	SiteConflict = define("SITE_CONFLICT", Warn, "two sites have the same key",
 		"Move the gateways of one site to the other: stop them, run `cistern site forget` on each, and start them. Or give one site a key of its own.")
 	RecordsStranded = define("RECORDS_STRANDED", Warn, "records of an earlier site have no uplink to the centre",
@@ -203,7 +203,7 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
 		"Check with `timedatectl` that a time service runs. If the time is wrong, records that are still here get their right times when the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no uplink: buffering",
-		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]; docs/uplink.md helps to choose. Records are kept until they are drained. When flash is full, new messages are refused (unless a stream has when_full or drop_undrained set).")
+		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]; docs/uplink.md helps to choose. By default records are kept until they are drained, however old they are. When flash is full, new messages are refused.")
 	ReportsRefused = define("REPORTS_REFUSED", Info, "the centre does not take the reports of this gateway's state",
 		"Allow them as shown, so that `cistern fleet` has this gateway; or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimesNotKept = define("TIMES_NOT_KEPT", Info, "a topic at the centre does not keep the timestamps of all records",

@@ -94,6 +94,9 @@ func (g *Gateway) Set(table, key string, value any) error {
 	return os.WriteFile(g.config(), []byte(changed), 0o644)
 }
 
+// SetProgram replaces the program of Start and Run, as an update does.
+func (g *Gateway) SetProgram(binary string) { g.binary = binary }
+
 func (g *Gateway) socket() string { return filepath.Join(g.dir, "s") }
 func (g *Gateway) config() string { return filepath.Join(g.dir, "cistern.toml") }
 

@@ -48,6 +48,7 @@ type Site struct {
 	toml           string // for every gateway, before its section [site]
 	siteTOML       string // for the end of every section [site]
 	uplinkTOML     string // for the uplink
+	alone          bool   // the gateway has no section [site]
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
 	joinEarlier    bool   // site.join has only gateways with a lower number
@@ -160,6 +161,9 @@ replace_after = "1m"
 rebalance_after = %q
 %s
 `, s.toml, filepath.Join(g.dir, "site.key"), h.IP, gossipPort, h.IP, sitePort, strings.Join(join, ", "), expect, cmp.Or(s.rebalanceAfter, "10s"), siteTOML)
+	if s.alone {
+		toml = s.toml
+	}
 	uplink := ""
 	if name != s.noUplink {
 		uplink, toml = s.Uplink.Address(), s.uplinkTOML+toml

@@ -86,7 +86,9 @@ func TestSubscribersMoveWithTheirSessions(t *testing.T) {
 // messages.
 func checkReceived(t *testing.T, s *Site, f *Fleet, subscribers ...*Subscriber) {
 	t.Helper()
-	must(t, s.AwaitInSync(t.Context()))
+	if !s.alone {
+		must(t, s.AwaitInSync(t.Context()))
+	}
 	must(t, f.Stop())
 	for _, x := range subscribers {
 		if !await.Until(func() bool { missing, _, _ := x.Missing(s.Ledger); return missing == 0 }) {

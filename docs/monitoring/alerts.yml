@@ -246,7 +246,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway has another site key"
-          description: "Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/access.md. `cistern status` has the details."
+          description: "Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/security.md. `cistern status` has the details."
       - alert: CisternSiteConflict
         expr: cistern_warning{code="SITE_CONFLICT"} == 1
         for: 15m
@@ -400,7 +400,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
-          description: "`cistern user add NAME` adds a user or changes its password; with password_file in [mqtt], add `--file FILE`. The warning ends when the device connects, or ten minutes after its last attempt. `cistern status` has the details."
+          description: "`cistern user add NAME` adds a user or changes its password; `cistern user list` shows who can log in. The warning ends when the device connects, or ten minutes after its last attempt. `cistern status` has the details."
       - alert: CisternAccessEnded
         expr: cistern_warning{code="ACCESS_ENDED"} == 1
         for: 15m
@@ -519,7 +519,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: anybody on the network may publish"
-          description: "Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, add `--file FILE`, and name that file in password_file of [mqtt]. `cistern status` has the details."
+          description: "Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, also set password_file in [mqtt], as that command shows. `cistern status` has the details."
       - alert: CisternClockUnset
         expr: cistern_warning{code="CLOCK_UNSET"} == 1
         for: 15m
