@@ -203,7 +203,7 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
 		"Check with `timedatectl` that a time service runs. If the time is wrong, records that are still here get their right times when the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no uplink: buffering",
-		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]; docs/uplink.md helps to choose. By default records are kept until they are drained, however old they are. When flash is full, new messages are refused.")
+		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/uplink.md. By default records are kept until they are drained, and new messages are refused when flash is full.")
 	ReportsRefused = define("REPORTS_REFUSED", Info, "the centre does not take the reports of this gateway's state",
 		"Allow them as shown, so that `cistern fleet` has this gateway; or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimesNotKept = define("TIMES_NOT_KEPT", Info, "a topic at the centre does not keep the timestamps of all records",

@@ -35,7 +35,13 @@ type secureBroker struct {
 
 func startSecureBroker(t *testing.T) *secureBroker {
 	t.Helper()
-	b, err := NewBroker(t.Context(), libs, Options{Dir: t.TempDir()})
+	jars := libs
+	if strings.HasPrefix(libs.version, "2.") { // with the jars of pom.xml, that broker fails to store ACLs
+		var err error
+		jars, err = FetchLibs(t.Context(), libsDir, t.Logf)
+		must(t, err)
+	}
+	b, err := NewBroker(t.Context(), jars, Options{Dir: t.TempDir()})
 	must(t, err)
 	s := &secureBroker{b, certstest.New(t, "data centre"), freeAddress(t), freeAddress(t)}
 	certFile, keyFile := s.authority.Issue("kafka")
@@ -60,9 +66,6 @@ func startSecureBroker(t *testing.T) *secureBroker {
 		"listener.name.secure.scram-sha-512.sasl.jaas.config": scram,
 		"listener.name.hidden.scram-sha-512.sasl.jaas.config": scram,
 	}
-	if b.quorum.zookeeper != nil {
-		b.properties["authorizer.class.name"] = "kafka.security.authorizer.AclAuthorizer"
-	}
 	maps.Copy(b.properties, LongSessions)
 	must(t, os.WriteFile(b.config(), b.render(), 0o644))
 	t.Cleanup(b.Kill)
@@ -81,7 +84,7 @@ func freeAddress(t *testing.T) string {
 func (s *secureBroker) runScripts(t *testing.T, text, script string) {
 	t.Helper()
 	class := map[string]string{"kafka-configs.sh": "kafka.admin.ConfigCommand", "kafka-acls.sh": "kafka.admin.AclCommand"}[script]
-	if script == "kafka-acls.sh" && libs.version >= "4" {
+	if script == "kafka-acls.sh" && s.libs.version >= "4" {
 		class = "org.apache.kafka.tools.AclCommand"
 	}
 	lines := regexp.MustCompile(`(?m)^\$ `+script+` (.*)$`).FindAllStringSubmatch(strings.ReplaceAll(text, "\\\n", ""), -1)
@@ -90,7 +93,7 @@ func (s *secureBroker) runScripts(t *testing.T, text, script string) {
 	}
 	for _, line := range lines {
 		args := strings.Fields(strings.NewReplacer("$ADMIN", "--bootstrap-server "+s.Addr(), "'", "").Replace(line[1]))
-		if out, err := libs.Tool(t.Context(), class, args...).CombinedOutput(); err != nil {
+		if out, err := s.libs.Tool(t.Context(), class, args...).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%s", line[0], err, out)
 		}
 	}
