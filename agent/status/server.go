@@ -64,6 +64,9 @@ type Server struct {
 	// Invite opens an invitation to the site, and returns its code. It is nil if Site is.
 	Invite func(valid time.Duration) (code string, err error)
 
+	// Logins returns who can log in at this gateway, and the access rules of a user. It may be nil.
+	Logins func(user string) *Logins
+
 	// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
 	ForgetDevice func(ctx context.Context, client string) error
 
