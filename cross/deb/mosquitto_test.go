@@ -11,6 +11,13 @@ import (
 
 const mosquittoPackages = "systemd-sysv,dbus,sudo,iproute2,procps,openssl,mosquitto,mosquitto-clients"
 
+// mosquittoRoot returns a folder with a Debian 12 that has a Mosquitto, and the test's shell.
+func mosquittoRoot(t *testing.T) string {
+	return unpackRoot(t, cached(t, "bookworm-amd64", mosquittoPackages, func(archive string) {
+		tool(t, "mmdebstrap", "--arch=amd64", "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+mosquittoPackages, "bookworm", archive)
+	}))
+}
+
 // plantFiles are those of a plant's Mosquitto. No user may read all topics.
 var plantFiles = map[string]string{
 	"etc/mosquitto/conf.d/plant.conf": `allow_anonymous false
@@ -63,9 +70,7 @@ func (p plant) checkFailure(script string, want ...string) string {
 // The package is installed beside a plant's Mosquitto, takes its place, and gives it back.
 func TestInThePlaceOfMosquitto(t *testing.T) {
 	t.Parallel()
-	root := unpackRoot(t, cached(t, "bookworm-amd64", mosquittoPackages, func(archive string) {
-		tool(t, "mmdebstrap", "--arch=amd64", "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+mosquittoPackages, "bookworm", archive)
-	}))
+	root := mosquittoRoot(t)
 	putFiles(t, root, plantFiles)
 	deb := debFile(t, newer, "amd64")
 	tool(t, "cp", deb, filepath.Join(root, "root/cistern.deb"))
