@@ -70,7 +70,7 @@ func startFirstSite(t *testing.T) *firstSite {
 	dir := filepath.Dir(s.desk.site)
 	startSecuredKafka(s.desk, dir)
 	putFiles(t, dir, map[string]string{"kcat.conf": "bootstrap.servers=" + deskAddress + ":9093\nsecurity.protocol=SASL_SSL\nssl.ca.location=kafka.pem\n" +
-		"sasl.mechanisms=SCRAM-SHA-512\nsasl.username=plant-7\nsasl.password=secret\n"})
+		"sasl.mechanisms=PLAIN\nsasl.username=reader\nsasl.password=secret\n"})
 	first := s.pi("pi-1")
 	tool(t, "cp", dir+"/kafka.pem", first.root+"/root/kafka-ca.pem")
 	first.run(`echo secret >/root/kafka-password; cd /etc/mosquitto
@@ -99,7 +99,8 @@ func startSecuredKafka(d *desk, dir string) {
 		result <- err
 	}()
 	must(d.t, <-result)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.DefaultNumPartitions(1), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "plant-7", "secret"),
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.DefaultNumPartitions(1), kfake.EnableSASL(),
+		kfake.Superuser("SCRAM-SHA-512", "plant-7", "secret"), kfake.Superuser("PLAIN", "reader", "secret"),
 		kfake.ListenFn(func(string, string) (net.Listener, error) { return listener, nil }))
 	must(d.t, err)
 	d.t.Cleanup(cluster.Close)
@@ -162,5 +163,5 @@ func (s *firstSite) run(machine, command string) (string, error) {
 	} else if strings.HasPrefix(command, "export ") {
 		s.session += command + "\n"
 	}
-	return s.desk.try(strings.Replace(script, "kcat ", "kcat 2>/dev/null ", 1))
+	return s.desk.try(script)
 }
