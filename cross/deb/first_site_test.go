@@ -4,6 +4,7 @@ package deb
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
@@ -15,6 +16,8 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 	"golang.org/x/sys/unix"
 
 	"cistern/gossip/await"
@@ -25,6 +28,8 @@ type firstSite struct {
 	t       *testing.T
 	desk    *desk
 	deb     string
+	kafka   *kgo.Client // reads the topic mqtt
+	records string      // that it has read
 	pis     map[string]*container
 	session string // a script that restores the desk's folder and variables
 	code    string // of the last invitation
@@ -58,6 +63,9 @@ func TestFirstSitePage(t *testing.T) {
 			s.runBlock(block)
 		}
 	}
+	if strings.Count(s.records, "\n") != 2 {
+		t.Errorf("got at the centre:\n%swant only the two readings", s.records)
+	}
 	s.pi("pi-1").checkOutput("mosquitto_sub -u press-7 -P PASSWORD -t 'plant/+/cmd' -C 2 -W 60", "stop", "start")
 }
 
@@ -68,9 +76,7 @@ func startFirstSite(t *testing.T) *firstSite {
 	const certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
 	s.desk.run(`rm -r plant-7; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + deskAddress)
 	dir := filepath.Dir(s.desk.site)
-	startSecuredKafka(s.desk, dir)
-	putFiles(t, dir, map[string]string{"kcat.conf": "bootstrap.servers=" + deskAddress + ":9093\nsecurity.protocol=SASL_SSL\nssl.ca.location=kafka.pem\n" +
-		"sasl.mechanisms=PLAIN\nsasl.username=reader\nsasl.password=secret\n"})
+	s.startKafka(dir)
 	first := s.pi("pi-1")
 	tool(t, "cp", dir+"/kafka.pem", first.root+"/root/kafka-ca.pem")
 	first.run(`echo secret >/root/kafka-password; cd /etc/mosquitto
@@ -81,30 +87,53 @@ mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/1/cmd -m stop; mosquitto_p
 	return s
 }
 
-// startSecuredKafka runs a fake broker with TLS and a login in the desk's network. cross/kafka tests the login with a real one.
-func startSecuredKafka(d *desk, dir string) {
-	pair, err := tls.LoadX509KeyPair(dir+"/kafka.pem", dir+"/kafka.key")
-	must(d.t, err)
+// inNetwork calls f in the desk's network.
+func (d *desk) inNetwork(f func() error) error {
 	network, err := os.Open("/run/netns/" + d.network)
-	must(d.t, err)
+	if err != nil {
+		return err
+	}
 	defer network.Close()
-	var listener net.Listener
 	result := make(chan error)
 	go func() {
 		runtime.LockOSThread() // the thread ends with this goroutine, since it stays in that network
 		err := unix.Setns(int(network.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
-			listener, err = tls.Listen("tcp", deskAddress+":9093", &tls.Config{Certificates: []tls.Certificate{pair}})
+			err = f()
 		}
 		result <- err
 	}()
-	must(d.t, <-result)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.DefaultNumPartitions(1), kfake.EnableSASL(),
-		kfake.Superuser("SCRAM-SHA-512", "plant-7", "secret"), kfake.Superuser("PLAIN", "reader", "secret"),
-		kfake.ListenFn(func(string, string) (net.Listener, error) { return listener, nil }))
-	must(d.t, err)
-	d.t.Cleanup(cluster.Close)
-	d.run("ip link set lo up")
+	return <-result
+}
+
+// startKafka runs a fake broker with TLS and a login at the desk, and a reader. cross/kafka tests the login with a real one.
+func (s *firstSite) startKafka(dir string) {
+	const address = deskAddress + ":9093"
+	s.desk.run("ip link set lo up")
+	pair, err := tls.LoadX509KeyPair(dir+"/kafka.pem", dir+"/kafka.key")
+	must(s.t, err)
+	listen := func(string, string) (l net.Listener, err error) {
+		err = s.desk.inNetwork(func() error {
+			l, err = tls.Listen("tcp", address, &tls.Config{Certificates: []tls.Certificate{pair}})
+			return err
+		})
+		return l, err
+	}
+	dial := func(context.Context, string, string) (c net.Conn, err error) {
+		err = s.desk.inNetwork(func() error {
+			c, err = tls.Dial("tcp", address, &tls.Config{InsecureSkipVerify: true})
+			return err
+		})
+		return c, err
+	}
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "mqtt"), kfake.ListenFn(listen),
+		kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "plant-7", "secret"))
+	must(s.t, err)
+	s.t.Cleanup(cluster.Close)
+	s.kafka, err = kgo.NewClient(kgo.SeedBrokers(address), kgo.Dialer(dial), kgo.ConsumeTopics("mqtt"),
+		kgo.SASL(scram.Auth{User: "plant-7", Pass: "secret"}.AsSha512Mechanism()))
+	must(s.t, err)
+	s.t.Cleanup(s.kafka.Close)
 }
 
 // pi returns a machine. It boots a new one if there is none of that name.
@@ -155,6 +184,12 @@ func (s *firstSite) run(machine, command string) (string, error) {
 	command = joinCode.ReplaceAllString(command, s.code)
 	if machine != "desk" {
 		return s.pi(machine).try("cd; " + regexp.MustCompile(`cistern_\S+\.deb`).ReplaceAllString(command, "cistern.deb"))
+	}
+	if strings.Contains(command, "kcat ") { // kcat can't log in at the fake broker
+		for r := range s.kafka.PollFetches(nil).RecordsAll() { //lint:ignore SA1012 without a context it does not wait
+			s.records += fmt.Sprintf("%s  %s\n", r.Key, r.Value)
+		}
+		return s.records, nil
 	}
 	script := s.session + command
 	if strings.Contains(command, "scp ") {
