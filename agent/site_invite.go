@@ -29,6 +29,11 @@ func (s *site) offer() (o *invite.Offer, err error) {
 			o.Gateways[m.Name] = m.Addr
 		}
 	}
+	if s.a.folder != nil {
+		if current := s.a.folder.State().Current; current != nil {
+			o.Revision = current.Revision
+		}
+	}
 	if o.Config, o.Files, err = c.Shared(); err != nil {
 		return nil, err
 	}

@@ -235,6 +235,7 @@ func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
 				return withHint(fmt.Errorf("%s has the site's files, but has not joined it: %s", d.Gateway.Name, cmp.Or(d.Site.WaitsFor, quorumLine(d.Site))),
 					"it keeps trying: see `cistern status`")
 			}
+		case !isLate && !hasSettings(d, j.offer.Revision): // it restarts once more for them
 		default:
 			if has, lacks := countInSync(d); isLate || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
 				return j.printMember(d, has, lacks)
@@ -244,6 +245,12 @@ func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
 			return err
 		}
 	}
+}
+
+// hasSettings reports whether a gateway runs with a revision of the site's settings or a later one, or has refused it.
+func hasSettings(d *status.Document, revision int64) bool {
+	s := cmp.Or(d.Settings, new(status.SettingsState))
+	return s.Revision >= revision && !s.Trial || s.Refused != nil
 }
 
 // countInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,
@@ -274,6 +281,9 @@ func (j *joining) printMember(d *status.Document, has, lacks int) error {
 	}
 	err := writeLine(j.out, "%s is a gateway of %s, %s.", d.Gateway.Name, d.Site.Name, state)
 	writeLine(j.out, "%s.", quorumLine(d.Site))
+	if s := d.Settings; j.offer.Revision > 0 && (s == nil || s.Revision < j.offer.Revision) {
+		writeLine(j.out, "It does not run with the site's settings yet: see `cistern status`.")
+	}
 	for _, m := range j.offer.Members {
 		if m.Name != d.Gateway.Name && m.State != status.MemberAlive && m.State != status.MemberSuspect {
 			writeLine(j.out, "%s is away. If it is gone for good, others get its replicas at once after `sudo cistern site remove %[1]s`.", m.Name)

@@ -205,7 +205,7 @@ func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, th
 	case errors.Is(err, service.ErrNoSystemd):
 		return nil, writeLine(out, "Start the gateway: `%s`. Then %s.", start, then)
 	case err == nil:
-		writeLine(out, "The gateway has restarted: its devices had to wait for %s.", time.Since(began).Round(100*time.Millisecond))
+		writeLine(out, "The gateway has restarted in %s.", time.Since(began).Round(100*time.Millisecond))
 	case c.Context().Err() != nil:
 		return nil, err
 	case !errors.Is(err, service.ErrWaiting):

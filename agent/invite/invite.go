@@ -35,6 +35,7 @@ type Offer struct {
 	SiteID   string            `json:"site_id"`  // "" if the site is not formed yet
 	Members  []status.Member   `json:"members"`  // Self is the host
 	Gateways map[string]string `json:"gateways"` // gossip addresses of the members that are in touch, by name
+	Revision int64             `json:"revision"` // of the site's settings; 0 for none
 
 	Error string `json:"error,omitempty"` // why the host can't make the offer; the other fields are empty then
 }

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -89,21 +90,20 @@ mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/1/cmd -m stop; mosquitto_p
 
 // inNetwork calls f in the desk's network.
 func (d *desk) inNetwork(f func() error) error {
-	network, err := os.Open("/run/netns/" + d.network)
-	if err != nil {
+	// The thread must not end: the containers that it has started would lose their systemd-nspawn.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	own, ownErr := os.Open("/proc/thread-self/ns/net")
+	defer own.Close()
+	other, otherErr := os.Open("/run/netns/" + d.network)
+	defer other.Close()
+	if err := cmp.Or(ownErr, otherErr); err != nil {
 		return err
 	}
-	defer network.Close()
-	result := make(chan error)
-	go func() {
-		runtime.LockOSThread() // the thread ends with this goroutine, since it stays in that network
-		err := unix.Setns(int(network.Fd()), unix.CLONE_NEWNET)
-		if err == nil {
-			err = f()
-		}
-		result <- err
-	}()
-	return <-result
+	if err := unix.Setns(int(other.Fd()), unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	return errors.Join(f(), unix.Setns(int(own.Fd()), unix.CLONE_NEWNET))
 }
 
 // startKafka runs a fake broker with TLS and a login at the desk, and a reader. cross/kafka tests the login with a real one.
