@@ -118,7 +118,7 @@ func explainListen(key string, err error) error {
 		}
 		o.Err = fmt.Errorf("%s is taken: %s listens there (%w)", op.Addr, &user, syscall.EADDRINUSE)
 		if isListening {
-			o.Err = &takenError{o.Err, op.Addr.String()}
+			o.Err = &takenError{error: o.Err, hostPort: op.Addr.String()}
 		}
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		o.Err = fmt.Errorf("%s: this computer has no such address now (%w)", op.Addr, syscall.EADDRNOTAVAIL)

@@ -287,7 +287,7 @@ func (a *Agent) openStatus() error {
 		Hosts: a.config.Status.Hosts, ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts(), ForgetDevice: a.ForgetDevice}
 	a.status.Logins = func(user string) *status.Logins { return ReadLogins(&a.config, user) }
 	if a.site != nil {
-		a.status.Site, a.status.Users, a.status.Invite = a.site, a.site.users, a.site.invite
+		a.status.Site, a.status.Users, a.status.Invite, a.status.Overrides = a.site, a.site.users, a.site.invite, a.site.overrides
 	}
 	if a.settings != nil {
 		a.status.Settings = a.settings

@@ -11,12 +11,16 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
 	"cistern/agent/update"
+	"cistern/bridge/mqtt"
 	"cistern/gossip/atomicfile"
+	"cistern/segstore"
 )
 
-// The package's service never takes a port from another program. It is not started again after ErrPortTaken, since it would get
-// the port while the other program restarts. At boot it could be the first of the two, so it does not even try the port of an
-// enabled Mosquitto, or one that was taken at its last start. A start by an operator tries the latter again.
+// A gateway that is not in use yet never takes a port from another program. Its service is not started again after ErrPortTaken,
+// since it would get the port while the other program restarts. At boot it could be the first of the two, so it does not even try
+// the port of an enabled Mosquitto, or one that was taken at its last start. A start by an operator tries the latter again.
+//
+// A gateway in use keeps trying: its devices need it, and nobody may be there to start it.
 
 // ErrPortTaken is the error if another program has a port of the gateway, or is expected to open it.
 var ErrPortTaken = errors.New("the port belongs to another program")
@@ -28,6 +32,7 @@ var ErrMosquittoEnabled = errors.New("it belongs to the Mosquitto of this comput
 type takenError struct {
 	error
 	hostPort string
+	isLeft   bool // see LeavesPort
 }
 
 func (e *takenError) Unwrap() []error { return []error{e.error, ErrPortTaken} }
@@ -38,6 +43,12 @@ func TakenAddress(err error) string {
 		return taken.hostPort
 	}
 	return ""
+}
+
+// LeavesPort reports whether err is an ErrPortTaken after which the service must not be started again.
+func LeavesPort(err error) bool {
+	taken, ok := errors.AsType[*takenError](err)
+	return ok && taken.isLeft
 }
 
 // MosquittoCure is the cure for a port that the service shares with a Mosquitto.
@@ -55,13 +66,14 @@ func CheckMosquitto(root string, c *config.Config) error {
 	for _, a := range Addresses(c) {
 		if a.Network == "tcp" && mosquitto.Overlaps(theirs, a.HostPort) {
 			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
-			return &StartError{a.Key, &takenError{err, a.HostPort}, MosquittoCure}
+			return &StartError{a.Key, &takenError{err, a.HostPort, true}, MosquittoCure}
 		}
 	}
 	return nil
 }
 
-// TakenFile is in the data folder after a start that found a port taken. It has the ID of that boot, and the address.
+// TakenFile is in the data folder while the gateway leaves its ports to others. After a start that found a port taken, it has the ID
+// of that boot, and the address.
 const TakenFile = "port-taken"
 
 // guardPorts calls run, unless the package's service would take a port from another program.
@@ -71,25 +83,36 @@ func (a *Agent) guardPorts(run func() error) error {
 		return run()
 	}
 	path := filepath.Join(a.config.Gateway.Data, TakenFile)
-	last, _ := os.ReadFile(path)
-	_ = os.Remove(path)
+	last, notTaken := os.ReadFile(path)
+	if notTaken != nil && a.isInUse() {
+		return run()
+	}
 	if err := CheckMosquitto(root, &a.config); err != nil {
 		return err
 	}
+	_ = os.Remove(path)
 	boot := managerBoot(root)
 	lastBoot, taken, _ := strings.Cut(string(last), " ")
 	all := Addresses(&a.config)
 	var err error
 	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
-		err = &StartError{all[i].Key, &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken},
+		err = &StartError{all[i].Key, &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken, true},
 			"if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
 	} else {
 		err = run()
 	}
-	if taken := TakenAddress(err); taken != "" {
-		return errors.Join(err, atomicfile.WriteBytes(path, []byte(boot+" "+taken)))
+	if taken, ok := errors.AsType[*takenError](err); ok {
+		taken.isLeft = true
+		return errors.Join(err, atomicfile.WriteBytes(path, []byte(boot+" "+taken.hostPort)))
 	}
 	return err
+}
+
+// isInUse reports whether the gateway has run before, and has a site, an uplink or listeners of its operator's choice.
+func (a *Agent) isInUse() bool {
+	c := &a.config
+	isChosen := func(l mqtt.Listener) bool { return l.Address != config.Default().MQTT.Listeners[0].Address }
+	return segstore.Exists(c.Gateway.Data) && (c.IsSite() || c.Uplink.Centre() != config.CentreNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen))
 }
 
 // managerBoot returns a word that differs at each boot. A container may see the boot ID of its host, so the word also has the time at

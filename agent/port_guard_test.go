@@ -30,12 +30,12 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 	_, port, _ := net.SplitHostPort(other.Address)
 	c.Gateway.Data, c.MQTT.Listeners[0].Address = root, ":"+port
 	a := New(c, "", slog.New(slog.DiscardHandler))
-	start := func(when, boot string, wantsTry, wantsTaken bool) {
+	start := func(when, boot string, wantsTry, wantsLeft bool) {
 		t.Helper()
 		put("proc/sys/kernel/random/boot_id", boot+"\n")
 		hasTried := false
 		err := a.guardPorts(func() error { hasTried = true; return errors.Join(a.checkAddresses(false)...) })
-		if hasTried != wantsTry || errors.Is(err, ErrPortTaken) != wantsTaken {
+		if hasTried != wantsTry || LeavesPort(err) != wantsLeft {
 			t.Errorf("%s: has tried the port: %t; error %v", when, hasTried, err)
 		}
 	}
@@ -53,4 +53,14 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 	start("beside an enabled Mosquitto", "4", false, true)
 	t.Setenv("NOTIFY_SOCKET", "")
 	start("by hand", "4", true, false)
+
+	t.Setenv("NOTIFY_SOCKET", "/nowhere")
+	put("witness", "")
+	start("in use, beside an enabled Mosquitto", "4", true, false)
+	a.config.MQTT.Listeners[0].Address = mosquittotest.Start(t, "").Address
+	start("in use, beside another program", "4", true, false)
+	start("in use, at the next boot", "5", true, false)
+	put(TakenFile, "")
+	start("after import-mosquitto --undo", "5", true, true)
+	start("at the boot after that", "6", false, true)
 }

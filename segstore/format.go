@@ -3,6 +3,8 @@ package segstore
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 
 	"cistern/segstore/vfs"
 )
@@ -34,6 +36,12 @@ func (e *FormatError) Is(target error) bool { return target == ErrFormat }
 // CheckFormat returns a *FormatError if this version can't read the data folder dir. It changes nothing. A folder that is new or
 // can't be read is no error: Open reports it.
 func CheckFormat(dir string) error { return checkFormat(vfs.OS, dir) }
+
+// Exists reports whether a store was opened in a folder before.
+func Exists(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, witnessFile))
+	return err == nil
+}
 
 func checkFormat(fsys vfs.FS, dir string) error {
 	s := &Store{cfg: Config{Dir: dir}, fs: fsys}

@@ -45,9 +45,8 @@ Signals:
                       that need a restart. The gateway does not end, even if the
                       signal comes from a terminal that was closed.
 
-The log goes to stderr. In a systemd service use Type=notify. There the exit
-status is 78 if another start makes no sense: the configuration has errors, or
-another program has a port.
+The log goes to stderr. In a systemd service use Type=notify. The package's
+service ends with status 78 if it leaves a port to another program.
 `
 
 func newRun() *cobra.Command {

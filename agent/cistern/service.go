@@ -85,18 +85,12 @@ func wrapLines(err error) error {
 }
 
 // endService reports the error of a gateway to systemd, if that runs it. It returns the error with exitNoRestart if only an
-// operator should start the service again. A file or an address that is missing may appear later in the boot.
+// operator should start the service again. All other errors may end by themselves, also those of the configuration: its file or
+// the host name may come later in the boot.
 func endService(err error) error {
 	var text strings.Builder
 	printError(&text, err)
-	if err == nil || !agent.ReportFailure(strings.TrimSpace(text.String())) {
-		return err
-	}
-	wrong, isWrong := errors.AsType[config.Errors](err)
-	for _, e := range wrong {
-		isWrong = isWrong && !strings.HasSuffix(e.Key, "_file")
-	}
-	if !isWrong && !errors.Is(err, agent.ErrPortTaken) {
+	if err == nil || !agent.ReportFailure(strings.TrimSpace(text.String())) || !agent.LeavesPort(err) {
 		return err
 	}
 	return &exitError{err, classify(err).hint, exitNoRestart}

@@ -32,6 +32,10 @@ func (j *joining) makeFiles() (files map[string][]byte, err error) {
 		return nil, fmt.Errorf("the %s of %s: %w", config.MainFile, j.host.Name, err)
 	}
 	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, update.PublicFile: j.offer.UpdateKeys} // reserves the names
+	if own := j.read(update.PublicFile); own != nil && j.offer.UpdateKeys != nil && !bytes.Equal(own, j.offer.UpdateKeys) {
+		files[update.PublicFile] = nil // its key installs packages as root, which a gateway of the site must not be able to
+		writeLine(j.out, "%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.host.Name, update.PublicFile, j.path(update.PublicFile))
+	}
 	for _, written := range slices.Sorted(maps.Keys(j.offer.Files)) {
 		name, isSame := j.nameFor(written, files)
 		if files[name] = append([]byte{}, j.offer.Files[written]...); !isSame {

@@ -122,6 +122,11 @@ func TestInitAndJoin(t *testing.T) {
 	b.run("b", join+"\nstdout 'has the same files as a'")
 	a.unpack("-- rules/acl --\ntopic read #\n")
 	b.run("b", join+"\nstdout ': acl.$'")
+	own := b.content("update.pub")
+	a.unpack("-- update.pub --\nof a thief\n")
+	if b.run("b", join+"\nstdout '^a has another update.pub'"); b.content("update.pub") != own {
+		t.Error("the inviting gateway has replaced update.pub")
+	}
 
 	for range 2 {
 		c := newMember(t, "c")
@@ -140,6 +145,29 @@ func TestInitAndJoin(t *testing.T) {
 	a.run("a", "stop\nstart")
 	b.run("b", "! "+join+"\nstderr 'the invitation has expired, or its gateway was restarted'\nstart")
 	b.awaitInSync(2)
+}
+
+// A user in a copied password file is only removed when no gateway has it any more.
+func TestRemoveUserOfCopiedFile(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMember(t, "b")
+	a.addPorts()
+	b.addPorts()
+	a.run("a", `cistern user add press --file users --generate
+		cistern site init --install --config cistern.toml
+		start
+-- cistern.toml --
+[mqtt]
+password_file = "users"
+listener = []
+`)
+	b.run("b", a.invitation()+" --config cistern.toml\nstart")
+	b.awaitInSync(2)
+	for range 2 { // the second time a's own file lacks it
+		a.run("a", "! cistern user remove press\nstderr 'still works at b: '")
+	}
+	b.run("b", "cistern user remove press\nstdout 'press is removed'")
+	a.run("a", "! cistern user remove press\nstderr 'no such user'")
 }
 
 // The printed configuration works as it is. A gateway leaves its site for another only after site forget.

@@ -82,7 +82,12 @@ func (g *localGateway) siteID() string {
 	if g.running != nil && g.running.Site != nil {
 		return g.running.Site.ID
 	}
-	r, _ := quorum.Inspect(filepath.Join(g.before.Gateway.Data, quorumFolder))
+	return storedSiteID(&g.before)
+}
+
+// storedSiteID returns the id of the site in the data folder of a stopped gateway, or "".
+func storedSiteID(c *config.Config) string {
+	r, _ := quorum.Inspect(filepath.Join(c.Gateway.Data, quorumFolder))
 	return r.Site
 }
 
@@ -209,11 +214,22 @@ func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, th
 	case c.Context().Err() != nil:
 		return nil, err
 	case !errors.Is(err, service.ErrWaiting):
-		if undoErr := errors.Join(g.service.Undo(change), g.service.Restart(c.Context(), sitePatience)); undoErr != nil {
-			return nil, withHint(errors.Join(err, undoErr), "it does not start with its former files either: see `journalctl -u cistern`")
-		}
-		return nil, withHint(err, "the gateway runs with its former files again")
+		return nil, g.undo(c.Context(), conf, change, err)
 	}
 	socket, err := conf.SocketPath()
 	return status.NewClient(socket), err
+}
+
+// undo undoes a change after a failed start, and returns cause with the result. A gateway that has become a member by the change
+// keeps it: on its own again it would lack its retained messages, and a new site's key would be gone.
+func (g *localGateway) undo(ctx context.Context, conf *config.Config, change string, cause error) error {
+	err := g.service.Stop() // it locks the quorum's file
+	if !g.before.IsSite() && storedSiteID(conf) != "" {
+		_ = g.service.Restart(ctx, sitePatience) // most likely fails with cause again
+		return withHint(cause, "it is a member of the site already, so it keeps the new files: see `sudo cistern status`")
+	}
+	if err = errors.Join(err, g.service.Undo(change), g.service.Restart(ctx, sitePatience)); err != nil {
+		return withHint(errors.Join(cause, err), "it does not start with its former files either: see `journalctl -u cistern`")
+	}
+	return withHint(cause, "the gateway runs with its former files again")
 }

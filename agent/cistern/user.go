@@ -151,7 +151,7 @@ func (l *userList) put(ctx context.Context, notes io.Writer, name, password stri
 	if err := l.putRow(ctx, name, hash); err != nil {
 		return err
 	}
-	return l.editOverride(notes, name, set)
+	return cmp.Or(l.editOverride(notes, name, set), l.checkOthers(ctx, notes, name))
 }
 
 func (l *userList) remove(ctx context.Context, notes io.Writer, name string) error {
@@ -163,10 +163,13 @@ func (l *userList) remove(ctx context.Context, notes io.Writer, name string) err
 		return users.Edit(l.file, remove)
 	}
 	err := l.putRow(ctx, name, "")
-	if err != nil && !(errors.Is(err, users.ErrNoUser) && l.isOverridden(name)) {
+	if err != nil && !errors.Is(err, users.ErrNoUser) {
 		return err
 	}
-	return l.editOverride(notes, name, remove)
+	if l.isOverridden(name) {
+		err = nil
+	}
+	return cmp.Or(l.editOverride(notes, name, remove), l.checkOthers(ctx, notes, name), err)
 }
 
 // putRow stores the hash of a user in the site's table. It signs the hash if the site needs that. An empty hash removes the
@@ -286,6 +289,7 @@ func newUserAdd() *cobra.Command {
 				}
 			}
 			if err != nil {
+				fmt.Fprint(notes, override.String())
 				return err
 			}
 			if list.logins == nil && list.file != "" {

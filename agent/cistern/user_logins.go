@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -66,11 +67,23 @@ func (l *userList) askLogins(ctx context.Context, user string) {
 }
 
 // checkEditable returns an error if the chosen file is a copy of the site's settings. The gateway would overwrite it.
+// See also leavesFolder.
 func (l *userList) checkEditable() error {
-	if !l.isFileChosen || !l.logins.PasswordFile.InSettings {
+	switch {
+	case !l.isFileChosen:
 		return nil
+	case l.logins.PasswordFile.InSettings:
+		return withHint(errors.New("the password file of this gateway comes from its settings"), changeFileHint(l.logins.PasswordFile))
+	case l.leavesFolder(l.file):
+		return withHint(fmt.Errorf("the password file %s leads out of the service's folder", l.file), "if that is right, repeat the command with --file "+l.file)
 	}
-	return withHint(errors.New("the password file of this gateway comes from its settings"), changeFileHint(l.logins.PasswordFile))
+	return nil
+}
+
+// leavesFolder reports whether root would write outside the service's folder, to a path that the service's user can choose.
+func (l *userList) leavesFolder(path string) bool {
+	s := serviceOf(l.site.config)
+	return s != nil && os.Geteuid() == 0 && !s.Has(path)
 }
 
 func changeFileHint(f status.LoginFile) string {
@@ -85,8 +98,8 @@ func (l *userList) isOverridden(name string) bool {
 	return l.logins != nil && slices.Contains(l.logins.FileUsers, name)
 }
 
-// errOverridden means that the change of a site's user has no effect at the gateway.
-var errOverridden = errors.New("the former password still works at this gateway")
+// errOverridden means that the change of a site's user has no effect at a gateway.
+var errOverridden = errors.New("the former password still works")
 
 // editOverride repeats the change of a site's user in the gateway's password file, if that has the user. It returns
 // errOverridden if the file can't be changed from here.
@@ -95,13 +108,34 @@ func (l *userList) editOverride(notes io.Writer, name string, change func(*users
 		return nil
 	}
 	file := l.logins.PasswordFile
-	if l.local == nil || file.InSettings {
-		return withHint(fmt.Errorf("the users of the site are changed, but %w: %s is in its password file", errOverridden, name), changeFileHint(file))
+	if l.local == nil || file.InSettings || l.leavesFolder(file.Path) {
+		return withHint(fmt.Errorf("the users of the site are changed, but %w at this gateway: %s is in its password file", errOverridden, name), changeFileHint(file))
 	}
 	if err := users.Edit(file.Path, change); err != nil {
-		return fmt.Errorf("%w: %w", errOverridden, err)
+		return fmt.Errorf("%w at this gateway: %w", errOverridden, err)
 	}
-	return writeLine(notes, "%s was in %s, which is changed too. At other gateways with such a file, repeat this command with --file.", name, file.Path)
+	return writeLine(notes, "%s was in %s, which is changed too.", name, file.Path)
+}
+
+// checkOthers returns errOverridden if other gateways of the site have a user in their password files, as after site join.
+func (l *userList) checkOthers(ctx context.Context, notes io.Writer, name string) error {
+	client, err := l.client()
+	if err != nil {
+		return err
+	}
+	o, err := client.Overrides(ctx, name)
+	if err != nil { // such as from a version before 0.9.0
+		o = &status.Overrides{Unknown: []string{"other gateways"}}
+	}
+	if len(o.Unknown) > 0 && l.logins != nil && l.logins.PasswordFile.Path != "" {
+		writeLine(notes, "Could not ask %s. If the password file there has %s, repeat this command there, with --file.", printable(strings.Join(o.Unknown, ", ")), name)
+	}
+	gateways := slices.Sorted(maps.Keys(o.Files))
+	if len(gateways) == 0 {
+		return nil
+	}
+	err = fmt.Errorf("%w at %s: %s is in the password file there", errOverridden, printable(strings.Join(gateways, ", ")), name)
+	return withHint(err, printable(changeFileHint(o.Files[gateways[0]])))
 }
 
 func isSameFile(a, b string) bool {

@@ -124,6 +124,9 @@ func (b *Broker) Save(ctx context.Context) (*Database, error) {
 	return b.Read()
 }
 
+// HasPersistence reports whether the database that Save has found is the Mosquitto's own, which survives its restarts.
+func (b *Broker) HasPersistence() bool { return !b.isAdded }
+
 // Read reads the database that Save has found. Mosquitto writes it once more when it stops.
 func (b *Broker) Read() (*Database, error) { return ReadDatabase(b.database) }
 

@@ -48,6 +48,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	}
 	c, _ := s.Load()
 	_ = os.Remove(filepath.Join(c.Gateway.Data, agent.SeedFile))
+	leavePorts(&c)
 	fate := "They are sent when it runs with an uplink; `cistern export` writes them to files."
 	if s.HasSystemd() && (kept.WasRunning || !restoresAll) {
 		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
@@ -88,7 +89,7 @@ func (s *Service) startMosquitto(ctx context.Context, r *Report, isRunning bool)
 		if mosquitto.Find(s.Path(mosquitto.ConfigFile)).PID == 0 {
 			r.step("Start the Mosquitto as before, for example: `sudo mosquitto -d -c %s`.", mosquitto.ConfigFile)
 		}
-		_, _ = s.Systemctl("enable", mosquitto.Unit) // for a later boot with systemd
+		_ = s.setEnabled(mosquitto.Unit, true) // for a later boot with systemd
 		return nil
 	}
 	_, _ = s.Systemctl("reset-failed", mosquitto.Unit)

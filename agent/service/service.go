@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"os/user"
@@ -18,6 +17,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/agent/update"
+	"cistern/gossip/atomicfile"
 )
 
 // Unit is the name of the service.
@@ -39,6 +39,8 @@ type Service struct {
 	unit     unit
 	uid, gid int
 	groups   []uint32
+
+	hasSystemd bool // it has answered
 }
 
 // Find returns the installed service, or ErrNoPackage. Any user may call it. Tests name another root folder with the
@@ -94,10 +96,13 @@ func (s *Service) Client() (*status.Client, error) {
 	return status.NewClient(socket), err
 }
 
-// HasSystemd reports whether systemd runs on this computer.
+// HasSystemd reports whether systemd runs on this computer, and systemctl reaches it. In a chroot it does not.
 func (s *Service) HasSystemd() bool {
-	_, err := os.Stat(s.Path("/run/systemd/system"))
-	return !errors.Is(err, fs.ErrNotExist)
+	if !s.hasSystemd && exists(s.Path("/run/systemd/system")) {
+		out, _ := s.Systemctl("show", "--property=ActiveState", Unit)
+		s.hasSystemd = strings.Contains(out, "ActiveState=")
+	}
+	return s.hasSystemd
 }
 
 // Systemctl runs systemctl, and returns its output. Without a running systemd only enable, disable and is-enabled work.
@@ -108,6 +113,30 @@ func (s *Service) Systemctl(args ...string) (string, error) {
 		return text, fmt.Errorf("systemctl %s: %s", strings.Join(args, " "), cmp.Or(text, err.Error()))
 	}
 	return text, nil
+}
+
+// setEnabled enables or disables a unit. Without a running systemd, systemctl may be missing or a stand-in. So it also changes
+// the unit's link itself then.
+func (s *Service) setEnabled(unit string, isEnabled bool) error {
+	_, err := s.Systemctl(map[bool]string{true: "enable", false: "disable"}[isEnabled], unit)
+	if s.HasSystemd() {
+		return err
+	}
+	link := s.Path("/etc/systemd/system/multi-user.target.wants/" + unit)
+	if !isEnabled {
+		return os.RemoveAll(link)
+	}
+	if file := s.Path("/lib/systemd/system/" + unit); exists(file) && !exists(link) {
+		return errors.Join(atomicfile.MkdirAll(filepath.Dir(link), 0o755), os.Symlink(file, link))
+	}
+	return nil
+}
+
+// Has reports whether a path leads into the service's folder. The service's user can change the configuration and plant links, so
+// root writes to a path from there only if it does.
+func (s *Service) Has(path string) bool {
+	path, _ = filepath.Abs(path)
+	return isBelow(resolve(path), resolve(s.Folder))
 }
 
 // State is the state of a unit.
@@ -145,7 +174,7 @@ const (
 // If the gateway ends, the error has its reason. Without systemd Restart only enables the service, and returns ErrNoSystemd:
 // StartByHand is the next step then.
 func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
-	_, err := s.Systemctl("enable", Unit)
+	err := s.setEnabled(Unit, true)
 	if !s.HasSystemd() {
 		return ErrNoSystemd
 	}
@@ -155,13 +184,18 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 	if err := s.Stop(); err != nil {
 		return err
 	}
-	if c, _ := s.Load(); c.Gateway.Data != "" {
-		_ = os.Remove(filepath.Join(c.Gateway.Data, agent.TakenFile)) // this start is an operator's, also if it is the first of this boot
+	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, agent.TakenFile)) {
+		leavePorts(&c) // forgets the address: this start is an operator's, also if it is the first of this boot
 	}
 	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
 		return err
 	}
 	return s.await(ctx, patience)
+}
+
+// leavePorts makes the gateway leave its ports to other programs, until it has started once.
+func leavePorts(c *config.Config) {
+	_ = atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, agent.TakenFile), nil) // without a data folder it does so anyway
 }
 
 // Stop stops the service, and clears a failure of it. It needs systemd.

@@ -44,7 +44,7 @@ func newComputer(t *testing.T) *computer {
 	c.put("lib/systemd/system/"+Unit, "[Service]\nUser=nobody\nStateDirectory=cistern\nProtectSystem=strict\nProtectHome=yes\nPrivateUsers=yes\n", 0o644)
 	c.put("etc/cistern/cistern.toml", noListener, 0o644)
 	c.find()
-	c.must(os.Chown(c.Folder, c.uid, c.gid))
+	c.must(os.Chown(c.Folder, c.uid, c.gid), c.setEnabled(Unit, true))
 	return c
 }
 
@@ -218,5 +218,22 @@ func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
 	o.LoseRetained = true
 	if r, err := c.ReplaceMosquitto(t.Context(), o); err != nil || !strings.Contains(strings.Join(r.Steps, ""), "not a database") {
 		t.Errorf("got %v, %v", r, err)
+	}
+}
+
+// A chroot has the folder of a running systemd, and its systemctl does nothing. The Mosquitto is disabled all the same.
+func TestTakeoverWithIdleSystemctl(t *testing.T) {
+	c := newComputer(t)
+	c.put("run/systemd/system/x", "", 0o644)
+	c.put("lib/systemd/system/"+mosquitto.Unit, "[Service]\nType=notify\n", 0o644)
+	c.put(mosquitto.ConfigFile, fmt.Sprintf("listener %d 127.0.0.1\n", porttest.Number(t)), 0o644)
+	c.must(c.setEnabled(mosquitto.Unit, true))
+	_, err := c.ReplaceMosquitto(t.Context(), Takeover{File: c.Path(mosquitto.ConfigFile)})
+	if c.must(err, c.FindObstacle()); mosquitto.IsEnabled(c.root) {
+		t.Error("the Mosquitto is still enabled")
+	}
+	_, err = c.RestoreMosquitto(t.Context())
+	if c.must(err); !mosquitto.IsEnabled(c.root) {
+		t.Error("the Mosquitto is not enabled again")
 	}
 }

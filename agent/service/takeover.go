@@ -17,6 +17,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/human"
 )
@@ -39,7 +40,8 @@ type record struct {
 	RestoresAll bool   // the former configuration can be put back: the gateway ran with it, or had neither site nor uplink
 	IsSeeded    bool   // the retained messages were handed to the gateway
 	IsUndone    bool
-	Replaces    bool // see agent.Seed
+	Replaces    bool     // see agent.Seed
+	Topics      []string // of the retained messages that the gateway has got, also in earlier takeovers
 }
 
 // Report is the result of ReplaceMosquitto and RestoreMosquitto, in sentences.
@@ -171,7 +173,7 @@ func (t *takeover) plan() error {
 			return err
 		}
 		isActive := t.s.State(Unit).Active == "active"
-		t.record = record{imported: m.imported, Text: m.files[config.MainFile], WasRunning: isActive, Replaces: t.record.IsUndone,
+		t.record = record{imported: m.imported, Text: m.files[config.MainFile], WasRunning: isActive, Replaces: t.record.IsUndone, Topics: t.record.Topics,
 			RestoresAll: isActive || !m.old.IsSite() && m.old.Uplink.Centre() == config.CentreNone}
 		change.Files, t.change, t.Notes, t.Steps = m.files, &change, m.notes, m.steps
 	}
@@ -220,7 +222,7 @@ func (t *takeover) fetch(ctx context.Context) (err error) {
 		t.record.Replaces = true // somebody has started the Mosquitto again
 	}
 	if t.database, err = t.broker.Save(ctx); err == nil && t.database != nil {
-		t.seed, err = agent.NewSeed(t.database.Retained)
+		err = t.makeSeed()
 	}
 	if err == nil && t.database != nil && len(t.database.Unfit) > 0 {
 		err = fmt.Errorf("too large for a gateway, or not valid: %.300q", strings.Join(t.database.Unfit, ", "))
@@ -306,7 +308,8 @@ func (t *takeover) stopMosquitto(stops bool) error {
 		return nil
 	}
 	if mosquitto.IsEnabled(t.s.root) {
-		if err := t.systemctl("disable", "enable"); err != nil {
+		t.undo = append(t.undo, func() error { return t.s.setEnabled(mosquitto.Unit, true) })
+		if err := t.s.setEnabled(mosquitto.Unit, false); err != nil {
 			return err
 		}
 	}
@@ -315,7 +318,13 @@ func (t *takeover) stopMosquitto(stops bool) error {
 		return nil
 	}
 	savedAt := t.broker.SavedAt()
-	if err := t.systemctl("stop", map[bool]string{true: "start", false: "stop"}[t.broker.PID != 0]); err != nil {
+	if t.broker.PID != 0 {
+		t.undo = append(t.undo, func() error {
+			_, err := t.s.Systemctl("start", mosquitto.Unit)
+			return err
+		})
+	}
+	if _, err := t.s.Systemctl("stop", mosquitto.Unit); err != nil {
 		return err
 	}
 	t.done("The Mosquitto is stopped and disabled. Its files are unchanged.")
@@ -330,17 +339,22 @@ func (t *takeover) stopMosquitto(stops bool) error {
 		t.step("Check the retained messages of the last seconds: the Mosquitto has not saved them when it stopped.")
 	}
 	t.database = last
-	t.seed, err = agent.NewSeed(last.Retained)
-	return err
+	return t.makeSeed()
 }
 
-// systemctl changes the Mosquitto's unit. A failure of the takeover undoes that with the verb opposite.
-func (t *takeover) systemctl(verb, opposite string) error {
-	t.undo = append(t.undo, func() error {
-		_, err := t.s.Systemctl(opposite, mosquitto.Unit)
-		return err
-	})
-	_, err := t.s.Systemctl(verb, mosquitto.Unit)
+// makeSeed makes the seed from the database. It deletes the messages of an earlier takeover that the Mosquitto has deleted since.
+// A Mosquitto without persistence may only have forgotten them.
+func (t *takeover) makeSeed() (err error) {
+	messages, has := slices.Clone(t.database.Retained), map[string]bool{}
+	for _, m := range messages {
+		has[string(m.Topic)] = true
+	}
+	for _, topic := range t.record.Topics {
+		if !has[topic] && t.broker.HasPersistence() {
+			messages = append(messages, packet.Publish{Topic: []byte(topic), Retain: true})
+		}
+	}
+	t.seed, err = agent.NewSeed(messages)
 	return err
 }
 
@@ -363,10 +377,15 @@ func (t *takeover) writeSeed() error {
 		t.undo = append(t.undo, func() error { return os.RemoveAll(t.seedPath()) })
 	}
 	t.seed.Replaces, t.record.IsSeeded = t.record.Replaces, true
+	for _, m := range t.database.Retained {
+		t.record.Topics = append(t.record.Topics, string(m.Topic))
+	}
+	slices.Sort(t.record.Topics)
+	t.record.Topics = slices.Compact(t.record.Topics)
 	if err := t.seed.Write(data); err != nil {
 		return err
 	}
-	t.done("The gateway has got %s for subscribers. These are not sent to the centre.", human.Plural(len(t.seed.Packets), "retained message"))
+	t.done("The gateway has got %s for subscribers. These are not sent to the centre.", human.Plural(len(t.database.Retained), "retained message"))
 	if n := t.database.Queued; n > 0 {
 		t.done("Sessions do not come along: %s for absent clients or bridges stayed in the Mosquitto's database.", human.Plural(n, "message"))
 	}
@@ -410,7 +429,7 @@ func (t *takeover) leaveSwitch() {
 		t.step("Run this command again. It gets the retained messages of the time in between, if the Mosquitto has persistence.")
 	}
 	if !t.s.HasSystemd() {
-		_, _ = t.s.Systemctl("enable", Unit) // for a later boot with systemd
+		_ = t.s.setEnabled(Unit, true) // for a later boot with systemd
 		t.step("Start the gateway, since systemd is not running: `%s`. If it runs already, end it first.", t.s.StartByHand())
 	}
 	t.Steps = append(t.Steps, others...)

@@ -67,6 +67,9 @@ type Server struct {
 	// Logins returns who can log in at this gateway, and the access rules of a user. It may be nil.
 	Logins func(user string) *Logins
 
+	// Overrides asks the other gateways whether their password files have a user. It is nil if Site is.
+	Overrides func(ctx context.Context, user string) *Overrides
+
 	// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
 	ForgetDevice func(ctx context.Context, client string) error
 

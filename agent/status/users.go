@@ -14,6 +14,12 @@ type UserAdmin interface {
 	Users(ctx context.Context) (*SiteUsers, error)
 }
 
+// Overrides names the other gateways of a site at which a password file overrides a user.
+type Overrides struct {
+	Files   map[string]LoginFile `json:"files"`   // by gateway
+	Unknown []string             `json:"unknown"` // gateways that have not answered, sorted
+}
+
 // SiteUsers are the users of a site.
 type SiteUsers struct {
 	Site   string     `json:"site"`   // name, for signatures
@@ -48,6 +54,11 @@ func (s *Server) handleUserOrders(mux *http.ServeMux) {
 	handleOrder(mux, "GET /site/users", ready, func(ctx context.Context, _ *struct{}) (any, error) {
 		return s.Users.Users(ctx)
 	})
+	if s.Overrides != nil {
+		handleOrder(mux, "GET /site/overrides", ready, func(ctx context.Context, q *loginsQuery) (any, error) {
+			return s.Overrides(ctx, q.User), nil
+		})
+	}
 	if s.Logins != nil {
 		handleOrder(mux, "GET /logins", func() error { return nil }, func(_ context.Context, q *loginsQuery) (any, error) {
 			return s.Logins(q.User), nil
@@ -93,7 +104,7 @@ func (f *LoginFile) SetProblem(err error) {
 	}
 }
 
-// loginsQuery is the body of /logins.
+// loginsQuery is the body of /logins and /site/overrides.
 type loginsQuery struct {
 	User string `json:"user"`
 }
@@ -101,4 +112,9 @@ type loginsQuery struct {
 // Logins returns who can log in at the gateway, and the access rules of user.
 func (c *Client) Logins(ctx context.Context, user string) (*Logins, error) {
 	return call[*Logins](ctx, c, http.MethodGet, "/logins", loginsQuery{user})
+}
+
+// Overrides returns the other gateways of the site that have user in their password file.
+func (c *Client) Overrides(ctx context.Context, user string) (*Overrides, error) {
+	return call[*Overrides](ctx, c, http.MethodGet, "/site/overrides", loginsQuery{user})
 }

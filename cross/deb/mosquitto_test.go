@@ -77,7 +77,7 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cer
 chown root:mosquitto passwd certs/gw.key; chmod 640 passwd certs/gw.key
 systemctl reset-failed; systemctl restart mosquitto
 for n in $(seq 1100); do ` + pressPublishes + `-t plant/$n -m old; done`)
-	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, undoTakeover, leavePortAtBoot} {
+	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, undoTakeover, leavePortAtBoot, refusePlantedLink, failSiteInit} {
 		if step(p); t.Failed() {
 			t.Fatal(p.run("journalctl -n 40 -u cistern -u mosquitto"))
 		}
@@ -139,7 +139,7 @@ func checkWithServiceEyes(p plant) {
 	p.checkOutput(`cp -p /root/cistern.toml /etc/cistern/; cd /etc/cistern; chown root:cistern users gw.key bridge-password; chmod 640 users gw.key bridge-password
 cd /; systemctl restart cistern; cistern config check | grep -c 'read it' || true; chmod 600 /etc/cistern/users; chown cistern /etc/cistern/users`, "0\n")
 	p.runFailing("echo wrong >>/etc/cistern/cistern.toml; systemctl restart cistern")
-	p.checkOutput("systemctl is-failed cistern", "failed")
+	p.checkOutput("systemctl show -p ActiveState cistern", "activating") // it keeps trying
 	p.checkFailure("cistern status", "cistern.toml:")
 	p.run("cp -p /root/cistern.toml /etc/cistern/; systemctl restart cistern")
 }
@@ -148,8 +148,8 @@ cd /; systemctl restart cistern; cistern config check | grep -c 'read it' || tru
 func undoTakeover(p plant) {
 	p.checkOutput("cistern import-mosquitto --undo | tr -s ' \n' ' '; ls /etc/cistern | tr '\n' /", "Not at the centre yet: 1 record.", " cistern.toml/")
 	p.checkOutput(portUser+";"+unitStates, `"mosquitto"`, "mosquitto active enabled")
-	p.run(pressPublishes + "-q 1 -t plant/1 -m newest;" + takeOver)
-	p.checkOutput(panelReads+"-t plant/1 -C 1", "plant/1 newest")
+	p.run(pressPublishes + "-q 1 -t plant/1 -m newest;" + pressPublishes + "-q 1 -t plant/2 -n;" + takeOver)
+	p.checkOutput(panelReads+"-t plant/2 -t plant/1 -C 1", "plant/1 newest") // the deleted one would come first
 	p.run(`printf '[uplink.kafka]\nbrokers = ["127.0.0.1:9"]\n' >>/etc/cistern/cistern.toml`)
 	p.checkOutput("cistern import-mosquitto --undo;"+unitStates+"; cistern status", "cistern active", "mosquitto active", "127.0.0.1:9", "no open listener")
 }
@@ -164,4 +164,23 @@ systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
 	p.run("systemctl restart cistern")
 	p.reboot()
 	p.checkOutput(portUser, `"cistern"`)
+}
+
+// refusePlantedLink lets the service's user point the password file to a file of root's.
+func refusePlantedLink(p plant) {
+	p.run("setpriv --reuid=cistern ln -s /etc/mosquitto/passwd /etc/cistern/users")
+	p.checkFailure("cd /; cistern user add thief --generate", "leads out of the service's folder")
+	p.run("rm /etc/cistern/users")
+}
+
+// failSiteInit lets the start fail before the site is formed, and after that. The retained messages stay.
+func failSiteInit(p plant) {
+	const dropIn = "/run/systemd/system/cistern.service.d"
+	p.run("mosquitto_pub -q 1 -r -t own -m kept; mkdir -p " + dropIn)
+	for _, c := range []struct{ key, result string }{{"ExecStartPre", "its former files again"}, {"ExecStartPost", "keeps the new files"}} {
+		p.run(fmt.Sprintf(`printf '[Service]\n%s=/usr/bin/test ! -e /etc/cistern/site.key\n' >%s/fail.conf; systemctl daemon-reload`, c.key, dropIn))
+		p.checkFailure("cistern site init --install", c.result)
+	}
+	p.run("rm -r " + dropIn + "; systemctl daemon-reload; systemctl restart cistern")
+	p.checkOutput("mosquitto_sub -v -W 60 -t own -C 1", "own kept")
 }

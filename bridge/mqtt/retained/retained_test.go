@@ -468,6 +468,13 @@ func TestSeed(t *testing.T) {
 			if err := g.Seed(t.Context(), seed, replaces); err != nil {
 				t.Fatal(err)
 			}
+			gone := &message.Message{Topic: "gone", Payload: []byte("seed"), Partition: seed[0].Partition}
+			for range 2 { // the second seed deletes it
+				if err := g.Seed(t.Context(), []*message.Message{gone}, replaces); err != nil {
+					t.Fatal(err)
+				}
+				gone.Payload = nil
+			}
 			s.publish(0, "later", "device")
 			s.publish(0, "deleted", "")
 			want := map[string]string{"in-table": before, "in-log": before, "later": "device", "alone": "seed"}

@@ -13,7 +13,8 @@ import (
 
 // Seed writes the retained messages of a former broker to the table. They have no records, so they are not drained. Each needs
 // its Partition. Every record of its topic is newer than such a message, and replaces it. If replaces is set, only records are
-// newer that the logs on this gateway don't have yet. Seed may be called again after an error.
+// newer that the logs on this gateway don't have yet. A message without a payload deletes its topic.
+// Seed may be called again after an error.
 func (x *Index) Seed(ctx context.Context, messages []*message.Message, replaces bool) error {
 	positions, found := map[metadata.PartitionID]table.Change{}, map[metadata.PartitionID]map[string]value{}
 	for _, m := range messages {
@@ -30,9 +31,13 @@ func (x *Index) Seed(ctx context.Context, messages []*message.Message, replaces 
 		if m.Expires.IsZero() && !replaces {
 			m.Time = time.UnixMilli(0) // older than the records of other partitions, whatever their clock was
 		}
+		kind := byte(whole)
+		if len(m.Payload) == 0 {
+			kind = deleted
+		}
 		old, isStored := x.c.Table.Get(m.Topic)
 		if h, _ := value(old).header(); !isStored || replaces || h.offset < 0 { // or of an earlier seed
-			found[p][m.Topic] = encode(m, whole)
+			found[p][m.Topic] = encode(m, kind)
 		}
 	}
 	for p := range found {
