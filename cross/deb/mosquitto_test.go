@@ -168,7 +168,7 @@ systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
 
 // refusePlantedLink lets the service's user point the password file to a file of root's.
 func refusePlantedLink(p plant) {
-	p.run("setpriv --reuid=cistern ln -s /etc/mosquitto/passwd /etc/cistern/users")
+	p.run("setpriv --reuid=cistern ln -sf /etc/mosquitto/passwd /etc/cistern/users")
 	p.checkFailure("cd /; cistern user add thief --generate", "leads out of the service's folder")
 	p.run("rm /etc/cistern/users")
 }
@@ -176,7 +176,7 @@ func refusePlantedLink(p plant) {
 // failSiteInit lets the start fail before the site is formed, and after that. The retained messages stay.
 func failSiteInit(p plant) {
 	const dropIn = "/run/systemd/system/cistern.service.d"
-	p.run("mosquitto_pub -q 1 -r -t own -m kept; mkdir -p " + dropIn)
+	p.run("ip address replace 10.8.0.1/32 dev lo; mosquitto_pub -q 1 -r -t own -m kept; mkdir -p " + dropIn)
 	for _, c := range []struct{ key, result string }{{"ExecStartPre", "its former files again"}, {"ExecStartPost", "keeps the new files"}} {
 		p.run(fmt.Sprintf(`printf '[Service]\n%s=/usr/bin/test ! -e /etc/cistern/site.key\n' >%s/fail.conf; systemctl daemon-reload`, c.key, dropIn))
 		p.checkFailure("cistern site init --install", c.result)
