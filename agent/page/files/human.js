@@ -36,7 +36,7 @@ export function seconds(s) {
 
 // version returns a version without its commit: 0.9.0+12 for "0.9.0+12.g2ad84d3 (2ad84d37d1c0)".
 export function version(text) {
-  return text.split(/ |\.g/)[0]
+  return text.split(/[ -]|\.g/)[0]
 }
 
 // since returns the time that has passed since an RFC 3339 time, or "" without one.
