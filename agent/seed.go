@@ -20,7 +20,7 @@ import (
 // SeedFile is in the data folder until the gateway has stored the retained messages in it.
 const SeedFile = "retained-seed.json"
 
-// Seed has the retained messages of a former broker.
+// Seed has retained messages that are in no log: those of a former broker, and those of this gateway before it joined its site.
 type Seed struct {
 	At       time.Time // expiry intervals begin here
 	Replaces bool      // the broker has served the devices after this gateway, so its messages are newer
@@ -50,8 +50,13 @@ func NewSeed(messages []packet.Publish) (*Seed, error) {
 }
 
 // Write writes the seed to a data folder. The gateway stores it at its next start, before devices can connect.
+// The gateway's own messages, which may still wait there for its site, stay.
 func (s *Seed) Write(data string) error {
-	return atomicfile.Write(filepath.Join(data, SeedFile), func(f *os.File) error { return json.NewEncoder(f).Encode(s) })
+	path := filepath.Join(data, SeedFile)
+	if former, _ := readSeed(path); s.Own == nil {
+		s.Own = former.Own
+	}
+	return atomicfile.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(s) })
 }
 
 func readSeed(path string) (s Seed, err error) {
