@@ -243,6 +243,8 @@ func (s *Store) recover() error {
 			s.log.Error("a segment file can't be used; it is not changed", "file", slotName(f.slot), "error", f.damaged)
 			if errors.Is(f.damaged, ErrForeign) {
 				foreign = slotName(f.slot)
+			} else {
+				s.newestID = max(s.newestID, f.id) // a later start may find the file's lane, and must not find the ID twice
 			}
 		case int(f.lane) >= len(s.lanes):
 			return fmt.Errorf("%s is of lane %d, this version knows %d lanes: it was written by a newer one", slotName(f.slot), f.lane, len(s.lanes))

@@ -77,20 +77,34 @@ func (l *lane) peek(f slotInfo) (p *part, used bool, err error) {
 	return p, used, err
 }
 
+// seqEnd returns the sequence number behind the commits of a segment, or 0 if that is not known. Without a footer it is
+// the first number of the next segment that has a commit. A segment without one proves nothing: a power cut tore its first
+// commit, and the lane may have continued in the segment before it.
+func (l *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
+	if f.sealed {
+		return f.last + 1, nil
+	}
+	for _, next := range later {
+		if next.sealed {
+			return next.first, nil
+		}
+		if _, used, err := l.peek(next); used || err != nil {
+			return next.first, err
+		}
+	}
+	return 0, nil
+}
+
 // replay applies the frames of one segment. If it is sealed, the ends of logs come from its footer:
 // flash may have lost the last commits.
 func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
 	l.store.opened.Scanned++
 	f := segs[i]
 	r := &replay{lane: l, at: i, slot: f, index: segment.Index{}}
-	seqEnd := uint64(0)
-	switch {
-	case f.sealed:
-		seqEnd = f.last + 1
-	case i+1 < len(segs):
-		seqEnd = segs[i+1].first
+	seqEnd, err := l.seqEnd(f, segs[i+1:])
+	if err != nil {
+		return nil, err
 	}
-	var err error
 	l.header, r.end, err = l.store.scan(f.slot, seqEnd, r.commit, func(d *segment.Damage) { l.store.reportDamage(l, d) })
 	l.header.Lane = f.lane
 	if f.sealed && isFlashDamage(err) {
@@ -149,7 +163,7 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 			l.store.recycle(f)
 			continue
 		}
-		if err := l.adoptOlder(f, segs[i+1].first); err != nil {
+		if err := l.adoptOlder(f, segs[i+1:]); err != nil {
 			return err
 		}
 	}
@@ -176,9 +190,13 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 
 // adoptOlder adds a sealed segment to the store. If a power cut lost its footer, a scan
 // up to the first commit of the next segment replaces it.
-func (l *lane) adoptOlder(f slotInfo, nextFirst uint64) error {
+func (l *lane) adoptOlder(f slotInfo, later []slotInfo) error {
 	seg := l.info(f)
 	if !f.sealed {
+		nextFirst, err := l.seqEnd(f, later)
+		if err != nil {
+			return err
+		}
 		x, err := l.rebuildFooter(f, seg, nextFirst)
 		if err != nil {
 			return err

@@ -1,0 +1,132 @@
+package segstore
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/segstore/segment"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// tornRoll is a store whose power is cut during a roll. The test selects the unsynced bytes that are lost.
+type tornRoll struct {
+	t         *testing.T
+	card      *vfstest.PowerCut
+	s         *Store
+	confirmed []string
+}
+
+const (
+	footerPos = SegmentBytesMin - segment.PageSize
+	// largeValue is a size of records that leaves room for small commits at the end of a segment.
+	largeValue = 20000
+)
+
+func newTornRoll(t *testing.T) *tornRoll {
+	r := &tornRoll{t: t, card: vfstest.NewPowerCut()}
+	r.open()
+	t.Cleanup(func() { r.s.Close() })
+	if err := r.s.PutStream(testStream("a", 1)); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func (r *tornRoll) open() {
+	r.s = openStore(r.t, Config{Dir: "store", FS: r.card, SegmentBytes: SegmentBytesMin, MaxBytes: 64 * SegmentBytesMin, Clock: Clock{Sleep: func(time.Duration) {}}})
+	r.s.pool.refill(r.t.Context())
+}
+
+func (r *tornRoll) append(size int) {
+	r.t.Helper()
+	v := padded(len(r.confirmed), size)
+	if err := appendValue(r.s, r.s.Log(pid(0)), r.t, v); err != nil {
+		r.t.Fatal(err)
+	}
+	r.confirmed = append(r.confirmed, v)
+}
+
+// roll appends records until one is in a new segment. It returns the files of both segments.
+func (r *tornRoll) roll(size int) (sealed, begun string) {
+	l := r.s.Log(pid(0)).lane
+	slot := l.slot
+	for l.slot == slot {
+		r.append(size)
+	}
+	return r.s.pool.path(slot), r.s.pool.path(l.slot)
+}
+
+// cutPower ends the store. The card keeps all writes until the test calls lose.
+func (r *tornRoll) cutPower() {
+	r.card = r.card.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
+	r.s.Close()
+}
+
+// cutRoll cuts the power before the first commit of a new segment is confirmed.
+func (r *tornRoll) cutRoll(size int) (sealed, begun string) {
+	sealed, begun = r.roll(size)
+	r.confirmed = r.confirmed[:len(r.confirmed)-1]
+	r.cutPower()
+	return sealed, begun
+}
+
+// lose undoes the writes to a range of a new slot.
+func (r *tornRoll) lose(path string, from, to int64) {
+	r.t.Helper()
+	f, err := r.card.Open(path)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.WriteAt(make([]byte, to-from), from); err != nil {
+		r.t.Fatal(err)
+	}
+	if err := f.Sync(); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *tornRoll) check() {
+	r.t.Helper()
+	if unclean := r.s.Unclean(); len(unclean) > 0 {
+		r.t.Errorf("unclean partitions %v, damage: %s", unclean, strings.Join(r.s.Damage(), "; "))
+	}
+	if got := readValues(r.t, r.s.Log(pid(0)), 0); !slices.Equal(got, r.confirmed) {
+		r.t.Errorf("the log has %d records, want the %d confirmed ones", len(got), len(r.confirmed))
+	}
+}
+
+// A power cut leaves only the first commit header of a new segment, so the next start can't find its lane. A later start
+// finds the lane, and must not take the file for another segment with the same ID.
+func TestIDOfTornSegmentIsNotUsedAgain(t *testing.T) {
+	r := newTornRoll(t)
+	sealed, begun := r.cutRoll(100)
+	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.lose(begun, 0, segment.PageSize)
+	r.lose(begun, segment.PageSize+segment.CommitHeaderLen, footerPos)
+	r.open()
+	r.append(100)
+	r.cutPower()
+	r.open()
+	r.check()
+}
+
+// A power cut leaves only the header of a new segment, and the lane continues in the segment before it. That segment loses
+// its footer in a second power cut. Its commits don't end at the first number of the torn segment.
+func TestTornSegmentHidesNoCommits(t *testing.T) {
+	r := newTornRoll(t)
+	sealed, begun := r.cutRoll(largeValue)
+	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.lose(begun, segment.PageSize, footerPos)
+	r.open()
+	r.append(100)
+	if again, next := r.roll(largeValue); again != sealed || next == begun {
+		t.Fatalf("the lane went from %s to %s, want from %s to another file than %s", again, next, sealed, begun)
+	}
+	r.cutPower()
+	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.open()
+	r.check()
+}
