@@ -14,10 +14,13 @@ var ErrNotEmpty = errors.New("the stream has records")
 
 // partitionFacts are the kinds of facts that are kept about partitions, here and by
 // other packages. The key of one is its kind and the partition.
-var partitionFacts = []string{"start/", "replica/", "drain/", siteFact}
+var partitionFacts = []string{startFact, checkpointFact, "drain/", siteFact}
 
-// siteFact is dropped when a stream is set aside.
-const siteFact = "stream/"
+const (
+	startFact      = "start/"
+	checkpointFact = "replica/" // see Log.BeforeFree
+	siteFact       = "stream/"  // it is dropped when a stream is set aside
+)
 
 // SetAside renames a stream, with its records and the facts about its partitions. It returns the
 // new name: metadata.ForeignPrefix, the number of the first partition in eight hex digits, a dot,

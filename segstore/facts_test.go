@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"syscall"
 	"testing"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
@@ -267,5 +268,42 @@ func TestPowerCutBetweenParts(t *testing.T) {
 	}
 	if scanned < 3 {
 		t.Errorf("%d segments were scanned, want 3 or more: the snapshots were complete", scanned)
+	}
+}
+
+// A log's start is not durable before the checkpoint of its replica, also if only the start fits the padding of a commit.
+func TestLogStartWaitsForCheckpoint(t *testing.T) {
+	card := vfstest.NewPowerCut()
+	s := openStore(t, crashConfig(card))
+	defer s.Close()
+	c := testStream("a", 1)
+	c.RetentionBytes = 1
+	if err := s.PutStream(c); err != nil {
+		t.Fatal(err)
+	}
+	g, key := s.Log(pid(0)), checkpointFact+pid(0).String()
+	for range 20 {
+		if err := appendValue(s, g, t, "x"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.pool.sleep = func(time.Duration) {}
+	s.pool.refill(t.Context()) // without a spare slot a commit gets more pages for facts
+	g.BeforeFree(func(int64) { s.State().Put(key, make([]byte, 2000)) })
+	g.SetDrained(g.EndOffset())
+	s.retain()
+	for _, step := range []struct {
+		size      int
+		isDurable bool
+	}{{3000, false}, {1, true}} {
+		if err := appendValue(s, g, t, padded(0, step.size)); err != nil {
+			t.Fatal(err)
+		}
+		after := openStore(t, crashConfig(card.Crash(0, vfstest.Tear{})))
+		start, hasCheckpoint := after.Log(pid(0)).StartOffset(), after.State().Get(key) != nil
+		after.Close()
+		if hasMoved := start > 0; hasMoved != step.isDurable || hasCheckpoint != step.isDurable {
+			t.Errorf("after a record of %d bytes: log start %d, checkpoint %t; want both durable: %t", step.size, start, hasCheckpoint, step.isDurable)
+		}
 	}
 }

@@ -56,6 +56,7 @@ type Log struct {
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
 	onPlaced   atomic.Pointer[func()]
+	beforeFree atomic.Pointer[func(start int64)]
 
 	// The log's state after the open commit. Only the lane's goroutine uses it.
 	next         int64

@@ -438,4 +438,4 @@ func (s *Store) Damage() (out []string) {
 	return out
 }
 
-func startKey(p metadata.PartitionID) string { return "start/" + p.String() }
+func startKey(p metadata.PartitionID) string { return startFact + p.String() }

@@ -32,6 +32,10 @@ func (g *Log) Replicate(placed func()) {
 	}
 }
 
+// BeforeFree makes retention call fn before it moves the log's start to start. If fn puts the checkpoint of the log's
+// replica, that is durable no later than the new start. fn must not block.
+func (g *Log) BeforeFree(fn func(start int64)) { g.beforeFree.Store(&fn) }
+
 // SetHighWatermark is called when every in-sync replica has the records below offset. It
 // never goes back, nor beyond the log's end.
 func (g *Log) SetHighWatermark(offset int64) {

@@ -232,6 +232,9 @@ func (s *Store) advancePast(g *Log, id uint64, e *segment.PartitionIndex) {
 	if start == e.Base {
 		start = 0 // all were truncated: the log's start stays
 	}
+	if fn := g.beforeFree.Load(); fn != nil {
+		(*fn)(start)
+	}
 	if dropped := g.advanceStart(start, e.Bytes); dropped > 0 {
 		s.log.Warn("records dropped before they were drained, as configured for their stream",
 			"partition", g.Partition(), "records", dropped, "logStart", g.StartOffset(), "droppedEver", g.Dropped())

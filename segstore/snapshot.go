@@ -106,20 +106,20 @@ func (l *lane) snapshot() snapshot {
 		}
 		return true
 	}
-	entries, version := s.state.all()
-	snap.Version = version
+	snap.Live, snap.Last = s.live()
 	for _, g := range s.logsOf(l) { // their keys come before all others
 		p := g.position()
 		if take(logKey(p.Ref), 50+len(p.Stream)+len(p.Epochs)) {
 			snap.Partitions = append(snap.Partitions, p)
 		}
 	}
+	entries, version := s.state.all() // last, so that the checkpoints have all batches that were freed
+	snap.Version = version
 	for _, e := range entries {
 		if take(e.Key, e.size()) {
 			snap.State = append(snap.State, e)
 		}
 	}
-	snap.Live, snap.Last = s.live()
 	return snap
 }
 

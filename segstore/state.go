@@ -199,20 +199,39 @@ func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all
 	defer s.mu.Unlock()
 	const missesMax = 16 // facts that don't fit. Thousands may be dirty, and a commit must not pay for all of them.
 	misses := 0
-	for key := range s.dirty {
+	add := func(key string) bool {
 		e := s.entries[key]
-		if need := e.size(); need <= slack {
-			slack -= need
-			e.appendFrame(enc)
-			keys = append(keys, key)
-		} else if misses++; misses == missesMax {
+		if e.size() > slack {
+			return false
+		}
+		slack -= e.size()
+		e.appendFrame(enc)
+		keys = append(keys, key)
+		delete(s.dirty, key)
+		return true
+	}
+	for key := range s.dirty {
+		checkpoint, isDirty := s.dirtyCheckpoint(key)
+		if isDirty && !add(checkpoint) || !add(key) {
+			misses++
+		}
+		if misses == missesMax {
 			break
 		}
 	}
-	for _, key := range keys {
-		delete(s.dirty, key)
-	}
 	return keys, len(s.dirty) == 0
+}
+
+// dirtyCheckpoint reports whether key is of a log's start that has to wait for a changed checkpoint, and returns the
+// checkpoint's key. The mutex is held.
+func (s *State) dirtyCheckpoint(key string) (checkpoint string, isDirty bool) {
+	partition, isStart := strings.CutPrefix(key, startFact)
+	if !isStart {
+		return "", false
+	}
+	checkpoint = checkpointFact + partition
+	_, isDirty = s.dirty[checkpoint]
+	return checkpoint, isDirty
 }
 
 func (s *State) setDirty(keys []string) {
