@@ -29,6 +29,7 @@ type local struct {
 	drainedSent        map[metadata.NodeID]int64 // the drained offset that each follower was sent last
 	drainer            metadata.NodeID           // from the site's metadata: see drainedSource
 	saved              time.Duration             // when the checkpoint was last stored
+	savedHW            int64                     // high watermark of the last checkpoint that this process stored
 	unsaved            bool
 	broken             bool          // the partition has stopped, and an error was logged
 	closed             bool          // the log was set aside: its checkpoint is not stored any more
@@ -66,6 +67,7 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
 	}
+	log.BeforeFree(l.saveBelow)
 	log.SetHighWatermark(l.p.HighWatermark())
 	l.mustMendAll = mayLackRecords(m.cfg.Store.State(), id)
 	return l, nil
@@ -279,8 +281,18 @@ func (l *local) save() {
 	if l.closed {
 		return
 	}
-	l.saved, l.unsaved = l.m.now(), false
-	checkpoint{HighWatermark: l.p.HighWatermark(), producers: l.p.Producers().Encode()}.put(l.m.cfg.Store.State(), l.id)
+	l.saved, l.savedHW, l.unsaved = l.m.now(), l.p.HighWatermark(), false
+	checkpoint{HighWatermark: l.savedHW, producers: l.p.Producers().Encode()}.put(l.m.cfg.Store.State(), l.id)
+}
+
+// saveBelow stores the checkpoint if the last one lacks batches below start. Retention is about to free these batches, so
+// the next process can't read their producers from the log.
+func (l *local) saveBelow(start int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.unsaved && l.savedHW < start {
+		l.save()
+	}
 }
 
 // close fails the appends that still wait: it is unknown whether they will be confirmed.

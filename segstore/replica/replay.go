@@ -25,8 +25,8 @@ func (l *local) replay(stored []byte) error {
 		l.p.ResetHighWatermark()
 	}
 	known.Align(l.log)
-	if known.IsIncomplete() {
-		known = NewProducers()
+	if err := l.replayIncomplete(known); err != nil {
+		return err
 	}
 	if err := l.replayPatches(known); err != nil {
 		return err
@@ -37,6 +37,22 @@ func (l *local) replay(stored []byte) error {
 	if err == nil {
 		l.p.SetProducers(known)
 	}
+	return err
+}
+
+// replayIncomplete reads the log up to the end of a stored table, if the table has a producer without known batches. The
+// other producers stay, since retention may have freed their batches.
+func (l *local) replayIncomplete(known *Producers) error {
+	if !known.IsIncomplete() {
+		return nil
+	}
+	whole := NewProducers()
+	err := l.eachBatch(l.log.StartOffset(), known.End, func(h *batch.Header) {
+		if h.NextOffset() <= known.End() {
+			whole.Observe(h, h.BaseOffset)
+		}
+	})
+	known.Restore(whole)
 	return err
 }
 

@@ -1,0 +1,89 @@
+package replica
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// retainedSite is a site of one gateway. Retention has freed a batch that its producer sends again.
+type retainedSite struct {
+	*fakeSite
+	g       *fakeGateway
+	p       metadata.PartitionID
+	retried []byte
+	busy    fakeProducer // of the later batches
+}
+
+// newRetainedSite returns before the first checkpointInterval is over.
+func newRetainedSite(t *testing.T) *retainedSite {
+	site := &retainedSite{fakeSite: newFakeSiteWithSegments(t, segstore.SegmentBytesMin, 1, 1, 1), p: metadata.PartitionID{Stream: "r"}, busy: fakeProducer{id: 2}}
+	c := metadata.DefaultStreamConfig(site.p.Stream)
+	c.RetentionBytes = 1
+	site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
+	site.g, site.retried = site.gateways[0], (&fakeProducer{id: 1}).batch(t, 1)
+	site.produce(site.retried, site.p)
+	for range 40 {
+		site.produce(site.busy.batch(t, 1), site.p)
+	}
+	log := site.g.store.Log(site.p)
+	log.SetDrained(log.EndOffset())
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := site.g.store.Run(ended); err != nil || log.StartOffset() == 0 { // one round of retention
+		t.Fatalf("retention has freed no record: %v", err)
+	}
+	return site
+}
+
+// wantNoDuplicate restarts the gateway with a checkpoint, and sends the freed batch again.
+func (site *retainedSite) wantNoDuplicate(checkpoint []byte) {
+	site.t.Helper()
+	site.g.stopProcess()
+	if err := site.g.store.State().PutSync(checkpointKey(site.p), checkpoint); err != nil {
+		site.t.Fatal(err)
+	}
+	site.g.store.Close()
+	site.g.start()
+	log := site.g.store.Log(site.p)
+	end := log.EndOffset()
+	site.produce(site.retried, site.p)
+	if log.EndOffset() != end {
+		site.t.Errorf("the log ends at %d after the retry, want %d: the batch was stored twice", log.EndOffset(), end)
+	}
+}
+
+// Retention frees a batch right after its confirmation, and the gateway crashes. The next process recognises a retry.
+func TestCheckpointHasFreedBatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newRetainedSite(t)
+		stored, err := loadCheckpoint(site.g.store.State(), site.p)
+		if err != nil {
+			t.Fatal(err)
+		}
+		site.wantNoDuplicate(stored.encode())
+	})
+}
+
+// All known batches of one producer were unconfirmed when the checkpoint was stored. The next process still knows the
+// other producers, whose batches the log no longer has.
+func TestIncompleteCheckpointKeepsOtherProducers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newRetainedSite(t)
+		l := site.g.m.local(site.p)
+		l.mu.Lock()
+		table := l.p.Producers()
+		l.mu.Unlock()
+		table.Rollback(table.End() - ProducerWindow)
+		if !table.IsIncomplete() {
+			t.Fatal("the table is complete")
+		}
+		site.wantNoDuplicate(checkpoint{HighWatermark: table.End(), producers: table.Encode()}.encode())
+		if err := site.g.deliver(site.busy.batch(t, 1), site.p); err != nil {
+			t.Errorf("next batch of the producer without known batches: %v", err)
+		}
+	})
+}
