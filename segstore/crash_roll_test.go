@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/segstore/segment"
+	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -75,12 +76,31 @@ func (r *tornRoll) cutRoll(size int) (sealed, begun string) {
 // lose undoes the writes to a range of a new slot.
 func (r *tornRoll) lose(path string, from, to int64) {
 	r.t.Helper()
+	r.write(path, from, make([]byte, to-from))
+}
+
+// restore undoes the writes to a range of a slot since the card was in the state before.
+func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64) {
+	r.t.Helper()
+	old := make([]byte, to-from)
+	err := readSlot(before, path, func(f vfs.File, _ int64) error {
+		_, err := f.ReadAt(old, from)
+		return err
+	})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.write(path, from, old)
+}
+
+func (r *tornRoll) write(path string, at int64, data []byte) {
+	r.t.Helper()
 	f, err := r.card.Open(path)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer f.Close()
-	if _, err := f.WriteAt(make([]byte, to-from), from); err != nil {
+	if _, err := f.WriteAt(data, at); err != nil {
 		r.t.Fatal(err)
 	}
 	if err := f.Sync(); err != nil {
@@ -93,8 +113,9 @@ func (r *tornRoll) check() {
 	if unclean := r.s.Unclean(); len(unclean) > 0 {
 		r.t.Errorf("unclean partitions %v, damage: %s", unclean, strings.Join(r.s.Damage(), "; "))
 	}
-	if got := readValues(r.t, r.s.Log(pid(0)), 0); !slices.Equal(got, r.confirmed) {
-		r.t.Errorf("the log has %d records, want the %d confirmed ones", len(got), len(r.confirmed))
+	g := r.s.Log(pid(0))
+	if got, want := readValues(r.t, g, g.StartOffset()), r.confirmed[g.StartOffset():]; !slices.Equal(got, want) {
+		r.t.Errorf("the log has %d records, want the %d confirmed ones", len(got), len(want))
 	}
 }
 
@@ -127,6 +148,37 @@ func TestTornSegmentHidesNoCommits(t *testing.T) {
 	}
 	r.cutPower()
 	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.open()
+	r.check()
+}
+
+// A power cut leaves a new segment in a slot that still has the footer of an expired one. So the next start does not see the
+// ID, and gives it to another segment. A second power cut during a roll into that slot removes only the footer.
+func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
+	r := newTornRoll(t)
+	first, _ := r.roll(100)
+	r.s.Log(pid(0)).SetDrained(int64(len(r.confirmed)))
+	if !r.s.freeDrained() {
+		t.Fatal("the first segment was not freed")
+	}
+	// cutRollIntoFirst returns the card as it was before the first commit in that slot.
+	cutRollIntoFirst := func() (before *vfstest.PowerCut) {
+		r.card.BeforeEach(func(op string, crash vfstest.Crash) {
+			if l := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && l.pos == 0 && r.s.pool.path(l.slot) == first {
+				before = crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
+			}
+		})
+		for before == nil {
+			r.append(100)
+		}
+		r.confirmed = r.confirmed[:len(r.confirmed)-1]
+		r.cutPower()
+		return before
+	}
+	r.s.pool.refill(t.Context())
+	r.restore(cutRollIntoFirst(), first, footerPos, SegmentBytesMin)
+	r.open()
+	r.restore(cutRollIntoFirst(), first, 0, footerPos)
 	r.open()
 	r.check()
 }

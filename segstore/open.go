@@ -268,11 +268,14 @@ func (s *Store) recover() error {
 
 // recycle returns the slot of an empty segment to the pool.
 func (s *Store) recycle(f slotInfo) {
-	if f.size == s.cfg.SegmentBytes {
-		s.pool.put(f.slot)
-	} else {
+	if f.size != s.cfg.SegmentBytes {
 		s.pool.discard(f.slot, f.size) // made when segments had another size
+		return
 	}
+	if f.sealed {
+		s.pool.footers[f.slot] = f.id
+	}
+	s.pool.put(f.slot)
 }
 
 // recoverLanes replays the last segment of every lane. Then it adds the older segments
@@ -340,7 +343,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep}
+	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep, footers: map[uint32]uint64{}}
 	var out []slotInfo
 	for _, name := range names {
 		if slot, ok := parseName(name, slotSuffix); ok {

@@ -35,6 +35,7 @@ type pool struct {
 
 	mu       sync.Mutex
 	spare    []uint32
+	footers  map[uint32]uint64 // spare slots that Open knows only by a footer, with its segment ID: see eraseTornSegment
 	pending  []pendingFree
 	freed    uint64 // number of calls of free
 	total    int64  // bytes of all files
@@ -168,6 +169,20 @@ func (p *pool) put(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spare = append(p.spare, slot)
+}
+
+// footerID returns the segment ID in the footer of a slot whose header was not checked since Open. For other slots it returns 0.
+func (p *pool) footerID(slot uint32) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.footers[slot]
+}
+
+// forgetFooter is called when the header of a slot was checked.
+func (p *pool) forgetFooter(slot uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.footers, slot)
 }
 
 // discard removes a slot's file for good.

@@ -51,10 +51,35 @@ func (l *lane) openSlot(slot uint32) (vfs.File, int64, error) {
 		return nil, 0, fmt.Errorf("open segment %s: %w", slotName(slot), err)
 	}
 	size, err := file.Size()
+	if err == nil {
+		err = l.store.eraseTornSegment(slot, file, size)
+	}
 	if err != nil {
 		return nil, 0, errors.Join(err, file.Close())
 	}
 	return file, size, nil
+}
+
+// eraseTornSegment erases the header and the first commit header of a spare slot, if they are of another segment than its
+// footer. A power cut during a roll leaves such a slot. Open reads only the footer, so another segment may have that ID now.
+// A second power cut could remove only the footer, and then two files would have the same segment.
+func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
+	footerID := s.pool.footerID(slot)
+	if footerID == 0 {
+		return nil
+	}
+	if h, _, err := s.header(file, size); err == nil && h.ID != footerID { // an unreadable header does not stop the lane
+		_, err := file.WriteAt(make([]byte, 2*segment.PageSize), 0)
+		if err == nil {
+			err = file.Sync()
+		}
+		if err != nil {
+			return fmt.Errorf("erase the torn segment in %s: %w", slotName(slot), err)
+		}
+		s.stats.bytesWritten.Add(2 * segment.PageSize)
+	}
+	s.pool.forgetFooter(slot)
+	return nil
 }
 
 // seal writes the footer of the active segment and closes its file.
