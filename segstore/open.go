@@ -243,6 +243,8 @@ func (s *Store) recover() error {
 			s.log.Error("a segment file can't be used; it is not changed", "file", slotName(f.slot), "error", f.damaged)
 			if errors.Is(f.damaged, ErrForeign) {
 				foreign = slotName(f.slot)
+			} else {
+				s.newestID = max(s.newestID, f.id) // a later start may find the file's lane, and must not find the ID twice
 			}
 		case int(f.lane) >= len(s.lanes):
 			return fmt.Errorf("%s is of lane %d, this version knows %d lanes: it was written by a newer one", slotName(f.slot), f.lane, len(s.lanes))
@@ -266,11 +268,14 @@ func (s *Store) recover() error {
 
 // recycle returns the slot of an empty segment to the pool.
 func (s *Store) recycle(f slotInfo) {
-	if f.size == s.cfg.SegmentBytes {
-		s.pool.put(f.slot)
-	} else {
+	if f.size != s.cfg.SegmentBytes {
 		s.pool.discard(f.slot, f.size) // made when segments had another size
+		return
 	}
+	if f.sealed {
+		s.pool.footers[f.slot] = f.id
+	}
+	s.pool.put(f.slot)
 }
 
 // recoverLanes replays the last segment of every lane. Then it adds the older segments
@@ -338,7 +343,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep}
+	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep, footers: map[uint32]uint64{}}
 	var out []slotInfo
 	for _, name := range names {
 		if slot, ok := parseName(name, slotSuffix); ok {
