@@ -180,6 +180,7 @@ func (j *joining) join(c *cobra.Command, name string) error {
 		writeLine(j.out, "Replaced files are kept as *%s.", formerSuffix)
 	}
 	printSiteAddress(j.out, &conf)
+	printUnnamed(j.out, &conf, name, j.own)
 	j.printConsequences(j.out, &conf)
 	client, err := j.restart(c, &conf, "site-join", "`cistern site` shows it in the site")
 	if client == nil {
@@ -277,7 +278,7 @@ func (j *joining) printMember(d *status.Document, has, lacks int) error {
 	case lacks > 0:
 		state = "and still fetches records: see `cistern partitions`"
 	case has == 0:
-		state = "and serves devices; other gateways hold the replicas of all streams"
+		state = "and serves devices; other gateways store their records"
 	}
 	err := writeLine(j.out, "%s is a gateway of %s, %s.", d.Gateway.Name, d.Site.Name, state)
 	writeLine(j.out, "%s.", quorumLine(d.Site))
@@ -290,6 +291,24 @@ func (j *joining) printMember(d *status.Document, has, lacks int) error {
 		}
 	}
 	return err
+}
+
+// printUnnamed prints a warning for each listener whose certificate has neither the gateway's name, in any domain, nor its address.
+func printUnnamed(out io.Writer, c *config.Config, name, address string) {
+	for _, l := range c.MQTT.Listeners {
+		if l.CertFile == "" {
+			continue
+		}
+		cert, err := l.Server.Open().Certificate()
+		if err != nil || cert.VerifyHostname(address) == nil || slices.ContainsFunc(cert.DNSNames, func(host string) bool {
+			first, _, _ := strings.Cut(host, ".")
+			return first == "*" || strings.EqualFold(first, name)
+		}) {
+			continue
+		}
+		writeLine(out, "Warning: %s names neither %s nor %s. Devices that connect to %s by one of these will refuse it: see docs/sites.md.",
+			l.CertFile, name, address, l.Address)
+	}
 }
 
 // printSiteAddress prints the address that the gateway chooses for its site, unless the configuration names it.

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"crypto/x509"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,6 +19,8 @@ import (
 	"cistern/agent/invite"
 	"cistern/agent/service"
 	"cistern/agent/status"
+	"cistern/bridge/certs/certstest"
+	mqttserver "cistern/bridge/mqtt"
 	"cistern/gossip/await"
 	"cistern/gossip/porttest"
 )
@@ -236,5 +240,24 @@ key_file = "2-site.key"
 	}
 	if overlay := files["gateway.toml"]; stringAt(overlay, "gateway.name") != "mine" || stringAt(overlay, "gateway.data") != "/mnt/usb" || stringAt(overlay, "status.cert_file") != "own.pem" {
 		t.Errorf("the overlay lacks keys of this gateway:\n%s", overlay)
+	}
+}
+
+func TestJoinWarnsOfACertificateForOtherGateways(t *testing.T) {
+	authority := certstest.New(t, "plant")
+	for host, wantsWarning := range map[string]bool{"pi-1": true, "10.0.0.11": true, "pi-2.plant.lan": false, "*.plant.lan": false, "10.0.0.12": false} {
+		var c config.Config
+		c.MQTT.Listeners = make([]mqttserver.Listener, 2) // one without TLS
+		c.MQTT.Listeners[1].CertFile, c.MQTT.Listeners[1].KeyFile = authority.Issue("gw", func(c *x509.Certificate) {
+			c.DNSNames, c.IPAddresses = []string{host}, nil
+			if ip := net.ParseIP(host); ip != nil {
+				c.DNSNames, c.IPAddresses = nil, []net.IP{ip}
+			}
+		})
+		var out strings.Builder
+		printUnnamed(&out, &c, "pi-2", "10.0.0.12")
+		if got := out.Len() > 0; got != wantsWarning {
+			t.Errorf("a certificate for %s: got %q, want a warning: %t", host, &out, wantsWarning)
+		}
 	}
 }

@@ -149,7 +149,7 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.refused --from beginning`", human.Plural(n, "message")))
 	}
 	for _, s := range d.Sources {
-		t.add("source", sourceLine(&s))
+		t.add("source", sourceLine(&s, d.Gateway.Name))
 	}
 	if s := d.Settings; s != nil && s.Revision > 0 {
 		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
@@ -280,7 +280,10 @@ func mqttLine(m *status.MQTT) string {
 		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Refused))
 }
 
-func sourceLine(s *status.Source) string {
+func sourceLine(s *status.Source, gateway string) string {
+	if !s.Connected && s.Reader != "" && s.Reader != gateway {
+		return s.URL + " is read by " + s.Reader
+	}
 	state := "connected"
 	if !s.Connected {
 		state = "not connected"

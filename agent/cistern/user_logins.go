@@ -108,7 +108,10 @@ func (l *userList) editOverride(notes io.Writer, name string, change func(*users
 		return nil
 	}
 	file := l.logins.PasswordFile
-	if l.local == nil || file.InSettings || l.leavesFolder(file.Path) {
+	if file.InSettings {
+		return withHint(fmt.Errorf("%w at all gateways: %s is in the password file of the site's settings", errOverridden, name), changeFileHint(file))
+	}
+	if l.local == nil || l.leavesFolder(file.Path) {
 		return withHint(fmt.Errorf("the users of the site are changed, but %w at this gateway: %s is in its password file", errOverridden, name), changeFileHint(file))
 	}
 	if err := users.Edit(file.Path, change); err != nil {
