@@ -15,6 +15,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -93,13 +94,16 @@ func (d *desk) inNetwork(f func() error) error {
 	// The thread must not end: the containers that it has started would lose their systemd-nspawn.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	own, ownErr := os.Open("/proc/thread-self/ns/net")
-	defer own.Close()
-	other, otherErr := os.Open("/run/netns/" + d.network)
-	defer other.Close()
-	if err := cmp.Or(ownErr, otherErr); err != nil {
+	own, err := os.Open("/proc/thread-self/ns/net")
+	if err != nil {
 		return err
 	}
+	defer own.Close()
+	other, err := os.Open("/run/netns/" + d.network)
+	if err != nil {
+		return err
+	}
+	defer other.Close()
 	if err := unix.Setns(int(other.Fd()), unix.CLONE_NEWNET); err != nil {
 		return err
 	}
@@ -186,7 +190,9 @@ func (s *firstSite) run(machine, command string) (string, error) {
 		return s.pi(machine).try("cd; " + regexp.MustCompile(`cistern_\S+\.deb`).ReplaceAllString(command, "cistern.deb"))
 	}
 	if strings.Contains(command, "kcat ") { // kcat can't log in at the fake broker
-		for r := range s.kafka.PollFetches(nil).RecordsAll() { //lint:ignore SA1012 without a context it does not wait
+		ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+		defer cancel()
+		for r := range s.kafka.PollFetches(ctx).RecordsAll() {
 			s.records += fmt.Sprintf("%s  %s\n", r.Key, r.Value)
 		}
 		return s.records, nil
