@@ -208,7 +208,7 @@ deb: $(TOOLS)/goreleaser ## build/deb: the Debian package for this machine, or f
 # The workflow sets RELEASE_KEY, and PUBLISH to the flags for an upload.
 RELEASE_KEY ?= build/trial-key
 release: $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/release
-	@echo 'making the release $(VERSION): about 2 minutes on two cores, and 12 minutes the first time'
+	@echo 'making the release $(VERSION): about 3 minutes on two cores, and 10 minutes the first time'
 	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
 	@test -e build/trial-key || ssh-keygen -q -t ed25519 -N '' -C 'for trials only' -f build/trial-key
 	@key=$$(ssh-keygen -y -f $(RELEASE_KEY)) && echo "cistern $$key" >build/allowed_signers
