@@ -150,7 +150,9 @@ func (c *container) boot(hasCable bool) {
 	}
 	c.process = c.desk.command("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--kill-signal=SIGKILL", network,
 		fmt.Sprintf("--machine=%s-%d", strings.ReplaceAll(c.ip, ".", ""), boots.Add(1)), "--setenv=SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1", "--boot", "--directory", c.root)
-	must(c.t, c.process.Start())
+	process := c.process
+	process.Cancel = func() error { return process.Process.Signal(os.Interrupt) } // after SIGKILL the container would keep running
+	must(c.t, process.Start())
 	c.awaitShell()
 }
 
