@@ -36,7 +36,7 @@ install: build ## cistern on the PATH, in PREFIX=/usr/local; asks for root by su
 demo: ## three gateways, a cut uplink, a kill -9, and a table with the results
 	@echo 'compiling the gateway, a stand-in for Kafka and the demo. On two cores this takes about'
 	@echo '2 minutes the first time, and seconds after that.'
-	@$(GO) build -v ./agent/cistern ./cross/central/standin ./cross/demo 2>&1 | awk '/^[a-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
+	@$(GO) build -v ./agent/cistern ./cross/central/standin ./cross/demo 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
 	@$(GO) build -o build/ ./cross/demo && build/demo
 
 test: ## all tests that need nothing but Go

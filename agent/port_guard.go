@@ -20,7 +20,7 @@ import (
 // since it would get the port while the other program restarts. At boot it could be the first of the two, so it does not even try
 // the port of an enabled Mosquitto, or one that was taken at its last start. A start by an operator tries the latter again.
 //
-// A gateway in use keeps trying: its devices need it, and nobody may be there to start it.
+// A gateway in use retries a taken port, since an unattended gateway has no operator to start it again.
 
 // ErrPortTaken is the error if another program has a port of the gateway, or is expected to open it.
 var ErrPortTaken = errors.New("the port belongs to another program")

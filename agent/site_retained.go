@@ -14,7 +14,7 @@ import (
 // saveRetained adds the retained messages of a gateway on its own to SeedFile, before its logs are set aside. startSeed gives
 // them to the site.
 func (a *Agent) saveRetained() (err error) {
-	seed, _ := readSeed(filepath.Join(a.config.Gateway.Data, SeedFile)) // usually there is none
+	seed, _ := readSeed(filepath.Join(a.config.Gateway.Data, SeedFile)) // the file exists only while an earlier seed waits
 	if seed.Own != nil {
 		return nil // an earlier start has saved them, and may have set some logs aside
 	}

@@ -13,16 +13,13 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/service"
 	"cistern/agent/status"
+	"cistern/gossip/sys"
 )
 
 // serviceOf returns the package's service if a configuration is in its folder, or nil.
 func serviceOf(file string) *service.Service {
 	s, err := service.Find()
-	if err != nil || file == "" {
-		return nil
-	}
-	folder, _ := os.Stat(s.Folder)
-	if parent, err := os.Stat(filepath.Dir(file)); err != nil || !os.SameFile(folder, parent) {
+	if err != nil || file == "" || !sys.SameFile(s.Folder, filepath.Dir(file)) {
 		return nil
 	}
 	return s

@@ -89,8 +89,8 @@ func (j *joining) isDefault(key, value string) bool {
 	return key == "gateway.data" && value == config.PackageData && j.service != nil
 }
 
-// nameFor returns the name in this gateway's folder for a file of the offer, which is none of those in taken. isSame reports
-// whether the configuration's path leads there.
+// nameFor returns the local name for a file of the offer. The name is not a key of taken. isSame reports whether the path in
+// the configuration needs no change.
 func (j *joining) nameFor(written string, taken map[string][]byte) (name string, isSame bool) {
 	name = path.Clean(written)
 	if j.service != nil {

@@ -17,6 +17,7 @@ import (
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/agent/users"
+	"cistern/gossip/sys"
 )
 
 // defaultPasswordFile is the name of a new password file, beside the gateway's configuration.
@@ -141,24 +142,18 @@ func (l *userList) checkOthers(ctx context.Context, notes io.Writer, name string
 	return withHint(err, printable(changeFileHint(o.Files[gateways[0]])))
 }
 
-func isSameFile(a, b string) bool {
-	x, errA := os.Stat(a)
-	y, errB := os.Stat(b)
-	return errA == nil && errB == nil && os.SameFile(x, y)
-}
-
-// showAdded prints whether a user who was just added can connect, and which topics it may use.
+// showAdded prints the rights of a new user: its login, and its topics.
 func (l *userList) showAdded(w io.Writer, name string) {
 	in := l.logins
 	switch {
-	case l.file != "" && l.local != nil && isSameFile(l.file, l.local.Status.PasswordFile) && !isSameFile(l.file, in.PasswordFile.Path):
+	case l.file != "" && l.local != nil && sys.SameFile(l.file, l.local.Status.PasswordFile) && !sys.SameFile(l.file, in.PasswordFile.Path):
 		writeLine(w, "%s can log in at the status address with this password", name)
 		return
 	case l.file != "" && l.local != nil && in.PasswordFile.Path == "":
 		file, _ := filepath.Abs(l.file) // relative paths in a configuration start in its folder
 		writeLine(w, "%s is in %s, but the gateway has no password file yet. Add this to %s, and restart the gateway:", name, l.file, l.site.config)
 		fmt.Fprintf(w, "  [mqtt]\n  password_file = %q\n", file)
-	case l.file != "" && in != nil && (l.local == nil || !isSameFile(l.file, in.PasswordFile.Path)):
+	case l.file != "" && in != nil && (l.local == nil || !sys.SameFile(l.file, in.PasswordFile.Path)):
 		writeLine(w, "%s is in %s, and can connect when password_file in [mqtt] names this file.", name, l.file)
 	default:
 		writeLine(w, "%s can connect with this password", name)

@@ -16,6 +16,7 @@ import (
 
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/retry"
+	"cistern/gossip/sys"
 )
 
 // Broker is a Mosquitto on this computer, running or not. Its retained messages are read from its database, since no
@@ -56,7 +57,7 @@ func Find(file string) *Broker {
 		}
 		mounts, _ := os.Readlink(process + "/ns/mnt") // root in a container may lack the right to read these
 		network, _ := os.Readlink(process + "/ns/net")
-		isHere := mounts == "" || network == ownNetwork && (mounts == ownMounts || isSameFile(process+"/root"+b.File, b.File))
+		isHere := mounts == "" || network == ownNetwork && (mounts == ownMounts || sys.SameFile(process+"/root"+b.File, b.File))
 		if isHere && slices.ContainsFunc(ours, func(a string) bool { return Overlaps(theirs, a) }) {
 			return b
 		}
@@ -71,12 +72,6 @@ func argument(line []byte, names ...string) string {
 		return words[i+1]
 	}
 	return ""
-}
-
-func isSameFile(a, b string) bool {
-	one, err := os.Stat(a)
-	other, otherErr := os.Stat(b)
-	return err == nil && otherErr == nil && os.SameFile(one, other)
 }
 
 const (

@@ -88,7 +88,7 @@ func (s *Service) findBarrier(path string) string {
 	return ""
 }
 
-// findHidden returns the folder above path that the sandbox hides, and the setting that does so. Both are "" if there is none.
+// findHidden returns the folder in which the sandbox hides path, and the unit's setting for that folder. Both are "" for a visible path.
 func (s *Service) findHidden(path string) (folder, setting string) {
 	if s.isListed(path, "BindPaths", "BindReadOnlyPaths") {
 		return "", ""

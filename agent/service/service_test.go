@@ -22,7 +22,7 @@ import (
 	"cistern/gossip/porttest"
 )
 
-// computer is a root folder with the package, and without a running systemd. The service's user is nobody.
+// computer is a root folder with the package, and without a running systemd. The service runs as the user "nobody".
 type computer struct {
 	*testing.T
 	*Service

@@ -79,7 +79,7 @@ type takeover struct {
 	config config.Config // after the change
 	change *Change       // nil if an earlier run has installed it
 
-	database *mosquitto.Database // nil if there is none, or the gateway has its messages already
+	database *mosquitto.Database // nil if the Mosquitto has no database, or an earlier run has imported it
 	seed     *agent.Seed
 	undo     []func() error // of the steps so far
 }

@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/gossip/atomicfile"
+	"cistern/gossip/sys"
 	"cistern/segstore/vfs"
 )
 
@@ -91,9 +92,7 @@ func Read(c config.Config) (config.Config, error) {
 
 // HasFile reports whether path is a file of the site's settings in the data folder.
 func HasFile(data, path string) bool {
-	dir, err := os.Stat(filepath.Join(data, filesDir))
-	parent, parentErr := os.Stat(filepath.Dir(path))
-	return path != "" && err == nil && parentErr == nil && os.SameFile(dir, parent)
+	return path != "" && sys.SameFile(filepath.Join(data, filesDir), filepath.Dir(path))
 }
 
 // Path returns the file that has the settings.

@@ -64,7 +64,7 @@ type Server struct {
 	// Invite opens an invitation to the site, and returns its code. It is nil if Site is.
 	Invite func(valid time.Duration) (code string, err error)
 
-	// Logins returns who can log in at this gateway, and the access rules of a user. It may be nil.
+	// Logins returns this gateway's logins, with the access rules of a user. It may be nil.
 	Logins func(user string) *Logins
 
 	// Overrides asks the other gateways whether their password files have a user. It is nil if Site is.

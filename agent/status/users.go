@@ -77,7 +77,7 @@ func (c *Client) Users(ctx context.Context) (*SiteUsers, error) {
 	return call[*SiteUsers](ctx, c, http.MethodGet, "/site/users", nil)
 }
 
-// Logins describes who can log in at a gateway besides the users of its site, and the access rules of one user.
+// Logins has a gateway's password file, its listeners that need no password, and the access rules of one user.
 type Logins struct {
 	IsSite       bool      `json:"is_site"`
 	PasswordFile LoginFile `json:"password_file"`
@@ -109,7 +109,7 @@ type loginsQuery struct {
 	User string `json:"user"`
 }
 
-// Logins returns who can log in at the gateway, and the access rules of user.
+// Logins returns the gateway's logins, with the access rules of user.
 func (c *Client) Logins(ctx context.Context, user string) (*Logins, error) {
 	return call[*Logins](ctx, c, http.MethodGet, "/logins", loginsQuery{user})
 }

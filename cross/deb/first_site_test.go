@@ -140,7 +140,7 @@ func (s *firstSite) startKafka(dir string) {
 	s.t.Cleanup(s.kafka.Close)
 }
 
-// pi returns a machine. It boots a new one if there is none of that name.
+// pi returns the container with a host name. The first call for that name boots it.
 func (s *firstSite) pi(name string) *container {
 	if s.pis[name] == nil {
 		root := mosquittoRoot(s.t)

@@ -64,3 +64,10 @@ func ProtectCommand(path string) string {
 	}
 	return "chmod 600 " + path
 }
+
+// SameFile reports whether two paths lead to the same existing file or folder.
+func SameFile(a, b string) bool {
+	first, firstErr := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
+}
