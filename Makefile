@@ -45,11 +45,15 @@ test: ## all tests that need nothing but Go
 # The packages that a record passes between its device and the way up.
 CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
 
+# One processor: Go 1.26's race detector crashes when two threads run timers of a synctest bubble
+# at once (golang/go#78156). It finds a race by the missing synchronisation, so one is enough.
+RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
+
 race: ## the core under the race detector (needs a C compiler)
-	CGO_ENABLED=1 $(GO) test -race -short $(CORE)
+	$(RACE) $(CORE)
 
 race-all: ## all of it under the race detector
-	CGO_ENABLED=1 $(GO) test -race -short -timeout 30m ./...
+	$(RACE) -timeout 30m ./...
 
 test-386: ## the core for 32 bits, which this processor runs by itself
 	GOARCH=386 $(GO) test -short $(CORE)

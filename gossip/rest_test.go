@@ -23,8 +23,7 @@ func packets(all []*gateway, span time.Duration) float64 {
 	return float64(sent()-before) / span.Seconds()
 }
 
-// An idle site sends fewer packets than a busy one. The test counts for a minute only: Go 1.26's race detector sometimes
-// crashes when a synctest bubble runs very many timers, since several threads use the bubble's race context.
+// An idle site sends fewer packets than a busy one.
 func TestPacketsOfIdleSite(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		var busy atomic.Bool
