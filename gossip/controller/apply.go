@@ -94,6 +94,7 @@ func (d *draft) form(f *metadata.Form) metadata.Result {
 func (d *draft) beginEra(r *metadata.BeginEra) metadata.Result {
 	if r.Era > d.img.Era {
 		d.img.Era, d.img.Salt = r.Era, r.Salt
+		d.eraStep = metadata.EpochGap + int32(r.Spread%metadata.EpochSpread)
 		each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) { d.put(id, *p, true) })
 	}
 	return metadata.Result{}

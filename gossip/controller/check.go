@@ -133,7 +133,7 @@ func CheckStep(before, after *metadata.Image) error {
 			return fmt.Errorf("stream %q lost partitions", name)
 		}
 		for i := range b.Partitions {
-			if err := checkEpochs(&b.Partitions[i], &a.Partitions[i], epochStep(before, after)); err != nil {
+			if err := checkEpochs(&b.Partitions[i], &a.Partitions[i], after.Era > before.Era); err != nil {
 				return fmt.Errorf("%s/%d: %+v became %+v: %w", name, i, b.Partitions[i], a.Partitions[i], err)
 			}
 			if err := checkDrainer(before, after, metadata.PartitionID{Stream: name, Partition: int32(i)}); err != nil {
@@ -157,8 +157,12 @@ func checkDrainer(before, after *metadata.Image, id metadata.PartitionID) error 
 	return nil
 }
 
-func checkEpochs(b, a *metadata.PartitionState, step int32) error {
+func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
 	term, version := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
+	step := int32(1)
+	if isNewEra {
+		step = min(max(version, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
+	}
 	switch changed := !equalState(b, a) || term != 0; {
 	case term != 0 && term != step || version != 0 && version != step:
 		return fmt.Errorf("an epoch fell, or rose by more than one step")

@@ -14,6 +14,7 @@ import (
 type draft struct {
 	old, img *metadata.Image
 	at       int64
+	eraStep  int32 // by which epochs rise, if the change begins an era
 
 	ownMembers, ownStreams, ownDrains, ownSources, ownClocks bool
 }
@@ -70,7 +71,7 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newTe
 	if !newTerm && equalState(old, &next) {
 		return
 	}
-	step := epochStep(d.old, d.img)
+	step := max(1, d.eraStep)
 	next.LeaderEpoch = old.LeaderEpoch
 	if newTerm || next.Leader != old.Leader {
 		next.LeaderEpoch += step
@@ -78,14 +79,6 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newTe
 	next.PartitionEpoch = old.PartitionEpoch + step
 	d.stream(id.Stream).Partitions[id.Partition] = next
 	d.resetDrainer(id, &next)
-}
-
-// epochStep returns the amount by which an epoch rises from one image to the next.
-func epochStep(before, after *metadata.Image) int32 {
-	if after.Era > before.Era {
-		return metadata.EpochGap
-	}
-	return 1
 }
 
 // stream returns a stream that may be modified. The slices of its partitions are still

@@ -100,7 +100,7 @@ func (w *randomChanges) change() metadata.Change {
 		return metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint("boot-", w.IntN(9)), Node: n, BootAt: int64(w.IntN(3))}}
 	}
 	if w.IntN(8) == 0 {
-		return metadata.Change{BeginEra: &metadata.BeginEra{Era: w.img.Era + uint64(w.IntN(3))}}
+		return metadata.Change{BeginEra: &metadata.BeginEra{Era: w.img.Era + uint64(w.IntN(3)), Spread: uint16(w.IntN(metadata.EpochSpread))}}
 	}
 	return metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: w.version(p), Replicas: w.nodes()}}
 }

@@ -30,16 +30,21 @@ type Change struct {
 // Form gives a new site its random ID. Only the first one has an effect.
 type Form struct{ Site string }
 
-// BeginEra begins an era of the quorum, and raises the epochs of all partitions by EpochGap.
+// BeginEra begins an era of the quorum, and raises the epochs of all partitions by EpochGap and Spread.
 //
 // An era begins when a whole site starts. Its gateways may have been restored from older images of
 // their cards. They no longer know the latest epochs, and must not use them again for other records.
 //
-// Salt is random. If a whole site was copied, it distinguishes the records of the copies.
+// Salt and Spread are random, since copies of a site may begin the same era. Salt distinguishes their records at the
+// centre. Spread distinguishes their epochs, by which replicas compare their logs.
 type BeginEra struct {
-	Era  uint64
-	Salt uint64 `msgpack:",omitempty"`
+	Era    uint64
+	Salt   uint64 `msgpack:",omitempty"`
+	Spread uint16 `msgpack:",omitempty"` // below EpochSpread
 }
+
+// EpochSpread limits BeginEra.Spread.
+const EpochSpread = 1 << 14
 
 // EpochGap is added to epochs if later ones may have been in use that no remaining gateway knows.
 const EpochGap = 1 << 16

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -128,8 +129,9 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	if img.Site == "" {
 		return k.proposeAll(ctx, []metadata.Change{{Form: &metadata.Form{Site: newSiteID()}}})
 	}
-	if changes := k.Quorum.beginEra(img); len(changes) > 0 {
-		return k.proposeAll(ctx, changes)
+	if era := k.Quorum.dueEra(); era > 0 {
+		begin := &metadata.BeginEra{Era: era, Salt: rand.Uint64(), Spread: rand.N[uint16](metadata.EpochSpread)}
+		return k.proposeAll(ctx, []metadata.Change{{BeginEra: begin}})
 	}
 	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(img, members), k.Policy))
 }
@@ -146,11 +148,18 @@ func (k *Keeper) lead(ctx context.Context) bool {
 		q.handOver()
 		return false
 	}
+	if q.leadsTooEarly() {
+		_ = q.leadInNextEra(ctx) // it fails only during a stop
+		return false
+	}
 	if k.leading.IsZero() {
 		if q.await(ctx, func() raft.Future { return q.raft.Barrier(proposeTimeout) }) != nil {
 			return false
 		}
 		k.leading = time.Now()
+		if q.raft.CurrentTerm()/eraTerms > erasMax {
+			k.Logger.Warn("this site has started so often that a card restored from an image can cost records; `cistern site forget` on all gateways ends that", "starts", erasMax)
+		}
 	}
 	return ctx.Err() == nil
 }
@@ -167,7 +176,7 @@ func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idl
 		b, err := encodeChange(c)
 		if err == nil {
 			var r metadata.Result
-			if r, err = k.Quorum.applyHere(ctx, b); err == nil {
+			if r, err = k.Quorum.apply(ctx, b); err == nil {
 				err = r.Err()
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -24,6 +24,10 @@ var ErrDiverged = errors.New("the site has agreed on other changes than this gat
 // eraTerms is the number of raft terms in an era. A site has fewer elections than half of that between the day
 // when the image of a card is taken and the day when it is restored.
 const eraTerms = 1 << 16
+
+// erasMax is the last era that raises the epochs of partitions, which have 31 bits. It leaves at least 99 million
+// for ordinary elections.
+const erasMax = 25_000
 
 const (
 	longestFirst = 10 * time.Second       // after a start, only a candidate with the longest log in reach gets a vote
@@ -75,8 +79,7 @@ func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
 	first := q.fresh.firstTerm.Load()
 	switch {
 	case q.raft.LastIndex() == 0:
-		// After ErrDiverged the term here may be far ahead. Each leader would step down until the site has reached it.
-		return q.promise.includes(b.candidate), q.raft.CurrentTerm()
+		return q.promise.includes(b.candidate), 0
 	case first == 0:
 		return true, 0
 	case !b.pre && b.term < first:
@@ -233,11 +236,31 @@ func (q *Quorum) hasDiverged() bool {
 	}
 }
 
-// beginEra returns the change that begins the era of the current raft term, if the image has an older era.
-func (q *Quorum) beginEra(img *metadata.Image) []metadata.Change {
-	era := q.raft.CurrentTerm() / eraTerms
-	if era <= img.Era {
-		return nil
-	}
-	return []metadata.Change{{BeginEra: &metadata.BeginEra{Era: era, Salt: rand.Uint64()}}}
+// leadsTooEarly reports whether raft leads in a term in which this gateway may have led before. That happens to an only
+// voter: it requests no vote, so mayStand is not asked.
+func (q *Quorum) leadsTooEarly() bool {
+	return q.raft.CurrentTerm() < q.fresh.firstTerm.Load()
 }
+
+// leadInNextEra makes an only voter stand for election again, in a term that it has never known.
+func (q *Quorum) leadInNextEra(ctx context.Context) error {
+	self := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(q.c.Name), Addr: []byte(q.trans.LocalAddr())}
+	// Raft has no call that sets its term, but takes a later one from a request for a vote.
+	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.fresh.firstTerm.Load() + q.fresh.spread,
+		LastLogTerm: math.MaxUint64, LeadershipTransfer: true}
+	if err := q.trans.callOwn(ctx, vote); err != nil {
+		return err
+	}
+	return q.trans.startElection(ctx)
+}
+
+// dueEra returns the era of the current raft term if the image has an older one, and else 0.
+func (q *Quorum) dueEra() uint64 {
+	if era := q.raft.CurrentTerm() / eraTerms; era > q.Image().Era && era <= erasMax {
+		return era
+	}
+	return 0
+}
+
+// awaitsEra reports whether the raft leader has yet to begin an era. A change before that could use an epoch again.
+func (q *Quorum) awaitsEra() bool { return q.leadsTooEarly() || q.dueEra() > 0 }

@@ -28,6 +28,18 @@ func (s *site) copyFolder(name string) string {
 	return dir
 }
 
+// setTerm changes the raft term in the folder of a stopped gateway.
+func setTerm(t *testing.T, dir string, term uint64) {
+	t.Helper()
+	s, err := openStore(dir)
+	if err == nil {
+		err = errors.Join(s.SetUint64(keyTerm, term), s.close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // crashAll ends all gateways without a clean stop.
 func (s *site) crashAll() {
 	for name, n := range s.nodes {
@@ -230,4 +242,93 @@ func TestRestoredSiteRepeatsAnEra(t *testing.T) {
 		s.await("the present streams at c", func() bool { return s.hasStream("c", "last") && !s.hasStream("c", "newer") })
 		s.awaitEqualImages()
 	})
+}
+
+// A site is restored twice from the same copies. Terms, epochs and salts make the producer ids at the centre. So no life may
+// repeat those of another one, not even for the first change that it is asked for.
+func TestEachStartBeginsAnEra(t *testing.T) {
+	for _, names := range [][]string{{"a"}, {"a", "b", "c"}} {
+		t.Run(fmt.Sprint(len(names), " voters"), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				s := newSite(t, len(names))
+				s.start(names...)
+				s.formed(names...)
+				s.propose("a", putStream("old"))
+				lives := []map[string]string{{}, {}}
+				for _, name := range names {
+					lives[0][name], lives[1][name] = s.copyFolder(name), s.copyFolder(name)
+				}
+				salts := map[uint64]bool{s.nodes["a"].q.Image().Salt: true}
+				for _, copies := range lives {
+					s.crashAll()
+					for name, dir := range copies {
+						s.boot(name, name+":9000", dir)
+					}
+					s.propose("a", putStream("new"))
+					s.await("the new stream", func() bool { return s.hasStream("a", "new") })
+					img := s.nodes["a"].q.Image()
+					before, after := img.Streams["old"].Partitions[0].LeaderEpoch, img.Streams["new"].Partitions[0].LeaderEpoch
+					if before < metadata.EpochGap || after >= metadata.EpochGap || salts[img.Salt] {
+						t.Errorf("epoch %d of the old stream, %d of the new one, salt %d after %v: want an era before the first change",
+							before, after, img.Salt, salts)
+					}
+					salts[img.Salt] = true
+				}
+			})
+		})
+	}
+}
+
+// After its last era a site goes on with the epochs that are left.
+func TestLastEra(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.start("a")
+		s.formed("a")
+		for _, term := range []uint64{erasMax*eraTerms - 10, erasMax * eraTerms} {
+			n := s.nodes["a"]
+			n.crash()
+			setTerm(t, n.dir, term)
+			n = s.boot("a", "a:9000", n.dir)
+			s.propose("a", putStream(fmt.Sprint("s", term)))
+			if era := n.q.Image().Era; era != erasMax {
+				t.Errorf("era %d after term %d, want %d", era, term, erasMax)
+			}
+		}
+	})
+}
+
+// A site of one gets a second gateway, and is then restored from a copy that does not know it. Nobody has removed the second
+// one, and it may have the only replica of confirmed records.
+func TestRestoredFromBeforeAJoin(t *testing.T) {
+	for _, restarts := range []bool{false, true} {
+		t.Run(fmt.Sprint("the other one restarts: ", restarts), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				s := newSite(t, 1)
+				s.start("a")
+				s.formed("a")
+				older := s.copyFolder("a")
+				s.nodes["a"].crash()
+				s.boot("a", "a:9000", s.nodes["a"].dir)
+				s.start("b")
+				s.formed("a", "b")
+				s.nodes["a"].crash()
+				b := s.nodes["b"]
+				if restarts {
+					b.crash()
+					b = s.boot("b", "b:9000", b.dir)
+				}
+				s.boot("a", "a:9000", older)
+				s.await("b to end, or to count as removed", func() bool { return b.ended() || b.q.Removed() })
+				if !b.ended() || !errors.Is(b.err, ErrDiverged) {
+					t.Fatalf("b was not told that its log has diverged")
+				}
+				// A later term makes the leader step down. It must not need the vote of an empty log then.
+				b.crash()
+				setTerm(t, b.dir, s.nodes["a"].q.raft.CurrentTerm()+3)
+				s.boot("b", "b:9000", b.dir)
+				s.formed("a", "b")
+			})
+		})
+	}
 }

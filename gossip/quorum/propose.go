@@ -66,8 +66,16 @@ func (q *Quorum) offer(ctx context.Context, change []byte) (metadata.Result, err
 	return q.client.propose(ctx, leader, change)
 }
 
-// applyHere makes a change if this gateway is the raft leader.
+// applyHere makes a proposed change if this gateway is the raft leader, and its era has begun.
 func (q *Quorum) applyHere(ctx context.Context, change []byte) (metadata.Result, error) {
+	if q.awaitsEra() {
+		return metadata.Result{}, errNotLeader
+	}
+	return q.apply(ctx, change)
+}
+
+// apply makes a change if this gateway is the raft leader.
+func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, error) {
 	var none metadata.Result
 	if q.machine.behind.Load() != nil {
 		return none, errNotLeader // this gateway can't apply the change, so it has no result

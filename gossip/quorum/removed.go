@@ -2,7 +2,9 @@ package quorum
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"sort"
 	"sync"
 	"time"
 
@@ -42,14 +44,19 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 	k.removedChecked = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	known := q.lastCommitted()
 	var wg sync.WaitGroup
 	for _, m := range members {
 		if m.Name == q.c.Name || !present(m) || m.Meta.Formed != site {
 			continue
 		}
 		wg.Go(func() {
-			a, err := q.client.call(ctx, m.Name, request{Kind: kindStatus})
-			if err == nil && a.Status == statusOK && a.Site == site && a.Removed {
+			a, err := q.client.call(ctx, m.Name, request{Kind: kindStatus, Index: known.index, Term: known.term})
+			switch {
+			case err != nil || a.Status != statusOK || a.Site != site:
+			case a.Diverged: // the site was restored from a time before this gateway joined
+				q.diverge(fmt.Errorf("%w: its leader knows neither this gateway nor entry %d of term %d", ErrDiverged, known.index, known.term))
+			case a.Removed:
 				q.removal.Store(&a)
 				q.watch.wake()
 			}
@@ -70,4 +77,22 @@ func (q *Quorum) hasRemoved(name string) bool {
 		return false
 	}
 	return !slices.ContainsFunc(q.Servers(), func(s Server) bool { return s.Name == name })
+}
+
+// lastCommitted returns the last entry that counts as committed here. After a start, raft does not know which are. Then it
+// is the first entry of the last term, which each leader commits at once.
+func (q *Quorum) lastCommitted() entryID {
+	applied, last := q.raft.AppliedIndex(), q.raft.LastIndex()
+	termOf := func(index uint64) uint64 {
+		term, _ := q.store.termOf(index) // 0 if it can't be read
+		return term
+	}
+	index := applied + uint64(sort.Search(int(last-applied), func(i int) bool { return termOf(applied+uint64(i)) == termOf(last) }))
+	return entryID{index, termOf(index)}
+}
+
+// lacks reports whether this raft leader's log certainly lacks an entry. Entries in a snapshot can't be compared.
+func (q *Quorum) lacks(e entryID) bool {
+	term, _ := q.store.termOf(e.index) // 0 if it can't be read
+	return e.term > 0 && (e.index > q.raft.LastIndex() || term > 0 && term != e.term)
 }

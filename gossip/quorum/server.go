@@ -88,6 +88,7 @@ func (q *Quorum) answer(ctx context.Context, peer string, r *request) answer {
 		term, _ := q.store.termOf(last) // 0 if it can't be read
 		a := answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
 		a.Complete = a.Removed && q.Image().IsComplete()
+		a.Diverged = a.Removed && q.lacks(entryID{r.Index, r.Term})
 		return a
 	}
 	return answer{Status: statusUnknownKind, Detail: "unknown kind of request"}

@@ -27,7 +27,7 @@ func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 	}
 	img := q.Image()
 	k.checkRemoved(ctx, members, leader)
-	if !self || img.Site == "" {
+	if !self || img.Site == "" || q.awaitsEra() {
 		k.serving = time.Time{}
 		return true
 	}
@@ -41,7 +41,7 @@ func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 		return true
 	}
 	for _, s := range v.steps() {
-		if (s.do == add || s.do == promote) && !k.isReady(ctx, s, img.Site) {
+		if (s.do == add || s.do == promote) && !k.isReady(ctx, s, img) {
 			continue
 		}
 		if err := q.change(ctx, s); err != nil {
@@ -54,10 +54,11 @@ func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 	return true
 }
 
-// isReady reports whether a gateway can be added, or become a voter. A gateway to be
-// added must not have the log of another site; gossip may show that too late. A new
-// voter must have nearly the whole log, because a majority may depend on it at once.
-func (k *Keeper) isReady(ctx context.Context, s step, site string) bool {
+// isReady reports whether a gateway can be added, or become a voter. A gateway to be added must not have the
+// log of another site; gossip may show that too late. If it is no member, it must have no log at all: a removed
+// gateway is added only after Forget. A new voter must have nearly the whole log, and an entry of this leader,
+// because a majority may depend on it at once. With an empty log it would not vote.
+func (k *Keeper) isReady(ctx context.Context, s step, img *metadata.Image) bool {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	a, err := k.Quorum.client.call(ctx, s.server.Name, request{Kind: kindStatus})
@@ -65,9 +66,11 @@ func (k *Keeper) isReady(ctx context.Context, s step, site string) bool {
 		return false
 	}
 	if s.do == add {
-		return a.Site == site || a.Site == "" && a.Last == 0
+		_, isMember := img.Member(s.server.Name)
+		return a.Site == img.Site && isMember || (a.Site == img.Site || a.Site == "") && a.Last == 0
 	}
-	return a.Site == site && a.Applied+caughtUp >= k.Quorum.raft.LastIndex()
+	r := k.Quorum.raft
+	return a.Site == img.Site && a.LastTerm == r.CurrentTerm() && a.Applied+caughtUp >= r.LastIndex()
 }
 
 // change makes one step and waits until it is committed.
@@ -174,9 +177,7 @@ func (v *view) moves() (list []step) {
 	return list
 }
 
-// additions returns the gateways to add to raft's servers: those that have no site,
-// and members that are no servers. A gateway that was removed from this site still
-// announces it. It is added only after Forget.
+// additions returns the gateways that may be added to raft's servers: those that have no other site.
 func (v *view) additions() (list []step) {
 	if v.conflict || len(v.servers) >= metadata.MembersMax {
 		return nil
@@ -185,8 +186,7 @@ func (v *view) additions() (list []step) {
 		if v.isServer(m.Name) || !present(m) || m.Meta.Address == "" {
 			continue
 		}
-		_, known := v.img.Member(m.Name)
-		if m.Meta.Formed == "" || m.Meta.Formed == v.img.Site && known {
+		if m.Meta.Formed == "" || m.Meta.Formed == v.img.Site {
 			list = append(list, step{add, Server{Name: m.Name, Address: m.Meta.Address}})
 		}
 	}

@@ -139,8 +139,8 @@ func (s *store) termOf(index uint64) (uint64, error) {
 	return 0, err
 }
 
-// forget deletes the log, the snapshots and the promise. Term, vote and the site's ID stay. A promise is
-// only for a gateway that never had a log.
+// forget deletes the log, the snapshots, the promise and the term. The last vote and the site's ID stay. A promise is
+// only for a gateway that never had a log. The term may be far ahead of the site's, and each leader would step down for it.
 func (s *store) forget() error {
 	return s.update(func(tx *bolt.Tx) error {
 		for _, name := range [][]byte{bucketLog, bucketSnapshots} {
@@ -151,7 +151,8 @@ func (s *store) forget() error {
 				return err
 			}
 		}
-		return tx.Bucket(bucketStable).Delete(keyPromise)
+		stable := tx.Bucket(bucketStable)
+		return errors.Join(stable.Delete(keyPromise), stable.Delete(keyTerm))
 	})
 }
 

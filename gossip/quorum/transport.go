@@ -123,10 +123,14 @@ func (t *transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *
 // startElection makes this gateway's raft stand for election at once, like the target of a
 // leadership transfer. The other voters then vote although they know a leader.
 func (t *transport) startElection(ctx context.Context) error {
+	return t.callOwn(ctx, &raft.TimeoutNowRequest{RPCHeader: gateHeader})
+}
+
+// callOwn gives a request to this gateway's raft, and waits for the answer.
+func (t *transport) callOwn(ctx context.Context, request any) error {
 	answered := make(chan raft.RPCResponse, 1)
-	order := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
 	select {
-	case t.in <- raft.RPC{Command: order, RespChan: answered}:
+	case t.in <- raft.RPC{Command: request, RespChan: answered}:
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-t.done:

@@ -40,6 +40,9 @@ type request struct {
 	WaitMS int64       `msgpack:"w,omitempty"` // how long the client waits
 	Change []byte      `msgpack:"c,omitempty"`
 	Invite *promise    `msgpack:"v,omitempty"`
+	// Index and Term identify an entry of the client's log; see Quorum.lastCommitted.
+	Index uint64 `msgpack:"x,omitempty"`
+	Term  uint64 `msgpack:"t,omitempty"`
 }
 
 type answer struct {
@@ -52,8 +55,9 @@ type answer struct {
 	// LastTerm is the term of Last.
 	LastTerm uint64 `msgpack:"lt,omitempty"`
 	Site     string `msgpack:"site,omitempty"`
-	Removed  bool   `msgpack:"gone,omitempty"` // the client was removed from Site; only set by the raft leader
-	Complete bool   `msgpack:"all,omitempty"`  // with Removed: no partition has had an unclean election
+	Removed  bool   `msgpack:"gone,omitempty"`  // the client was removed from Site; only set by the raft leader
+	Complete bool   `msgpack:"all,omitempty"`   // with Removed: no partition has had an unclean election
+	Diverged bool   `msgpack:"other,omitempty"` // with Removed: the site never had the entry in the request
 }
 
 // wait returns the time limit for answering r, at most forwardTimeoutMax.

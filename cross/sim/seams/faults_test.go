@@ -98,7 +98,8 @@ func (s *site) blackout() func() {
 	for _, g := range s.gateways {
 		g.crash(true)
 	}
-	s.commit(metadata.Change{BeginEra: &metadata.BeginEra{Era: s.image().Era + 1, Salt: uint64(s.pick(1 << 30))}})
+	salt := uint64(s.pick(1 << 30))
+	s.commit(metadata.Change{BeginEra: &metadata.BeginEra{Era: s.image().Era + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 	return func() {
 		for first, i := s.pick(len(s.gateways)), 0; i < len(s.gateways); i++ {
 			s.gateways[(first+i)%len(s.gateways)].boot()
