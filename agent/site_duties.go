@@ -152,7 +152,11 @@ func (s *site) mustRegister() bool {
 
 // noteRemoved notes that the site has removed this gateway.
 func (s *site) noteRemoved() {
-	if s.removal.remove(s.quorum.Site(), s.quorum.RemovedCleanly()) {
+	isNew, err := s.removal.remove(s.quorum.Site(), s.quorum.RemovedCleanly())
+	if err != nil {
+		s.a.log.Warn("the removal from the site can't be stored", "error", err)
+	}
+	if isNew {
 		s.a.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site forget` and start it")
 	}
 }

@@ -48,12 +48,13 @@ func (r *removal) isRemoved() bool {
 	return r.removed
 }
 
-// remove notes that site has removed this gateway, and reports whether that is new.
-func (r *removal) remove(site string, isClean bool) (isNew bool) {
+// remove notes that site has removed this gateway, and reports whether that is new. The note is durable at once:
+// without it, `cistern site forget` would keep logs that the site has gone on without.
+func (r *removal) remove(site string, isClean bool) (isNew bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.removed {
-		return false
+		return false, nil
 	}
 	r.removed = true
 	var clean []byte
@@ -61,9 +62,8 @@ func (r *removal) remove(site string, isClean bool) (isNew bool) {
 		clean = []byte{1}
 	}
 	r.state.Put(cleanRemovalKey, clean)
-	r.state.Put(removedKey, []byte(site))
 	close(r.gone)
-	return true
+	return true, r.state.PutSync(removedKey, []byte(site))
 }
 
 // clear notes that this gateway is a member. If it was removed while this process ran, it counts as removed until the next

@@ -71,7 +71,7 @@ func TestRemovalSurvivesRestart(t *testing.T) {
 		if err != nil || r.isRemoved() != start.want {
 			t.Errorf("start %d with site %q: got removed %v (%v), want %v", i, start.site, r.isRemoved(), err, start.want)
 		}
-		if i == 0 && !r.remove("x", false) {
+		if i == 0 && !isNewRemoval(t, r, false) {
 			t.Error("the first removal from site x: got false, want true")
 		}
 	}
@@ -91,7 +91,7 @@ func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.remove("x", isClean)
+		isNewRemoval(t, r, isClean)
 		owner := logOwner{IsSite: true, Site: "x"}
 		if err := errors.Join(owner.save(state), a.claimLogsWithoutSite()); err != nil {
 			t.Fatal(err)
@@ -121,4 +121,14 @@ func dial(address string) error {
 		return err
 	}
 	return c.Close()
+}
+
+// isNewRemoval lets site x remove the gateway.
+func isNewRemoval(t *testing.T, r *removal, isClean bool) bool {
+	t.Helper()
+	isNew, err := r.remove("x", isClean)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return isNew
 }
