@@ -184,8 +184,10 @@ sim: ## simulate the replication protocol with random faults: 20,000 new seeds
 sim-seams: ## the same with the real journal, drain, table and clients together: 3,000 new seeds
 	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 $(GO) test -count=1 -timeout 60m ./cross/sim/seams
 
+# A mount namespace of its own: containers of other tests would inherit its mounts, and keep the cards busy.
 operations: ## operators copy cards, move gateways and rebuild the centre: 300 new seeds with power cuts (root)
-	CISTERN_OPERATIONS_DISKS=1 CISTERN_OPERATIONS_BASE=fresh CISTERN_OPERATIONS_SEEDS=300 $(GO) test -count=1 -timeout 60m ./cross/operations
+	CISTERN_OPERATIONS_DISKS=1 CISTERN_OPERATIONS_BASE=fresh CISTERN_OPERATIONS_SEEDS=300 \
+		unshare --mount $(GO) test -count=1 -timeout 60m ./cross/operations
 
 # GoReleaser and its SBOM generator are compiled once.
 GORELEASER = 2.15.4

@@ -10,8 +10,6 @@
 //	go test ./cross/operations    20 fixed seeds
 //	make operations               300 new seeds, with power cuts that lose unsynced data
 //
-// Don't run make operations beside "ip netns exec": its copy of the mounts keeps the cards busy.
-//
 // To repeat a failed seed, use the command that it prints. For other steps:
 //
 //	CISTERN_OPERATIONS_STEPS='copy-card a b; records 20' go test -run TestSteps -v ./cross/operations

@@ -76,10 +76,14 @@ func TestRandomOperations(t *testing.T) {
 	}
 }
 
-// TestSteps performs the steps in CISTERN_OPERATIONS_STEPS, like "copy-card a b; records 20". A |
+// rareSteps are sequences that the fixed seeds don't have: a site of one is restored from before its second gateway joined.
+const rareSteps = "join-site a x; records 1; save-image a; copy-card a b; uplink-down; records 60; restore-image a 1; records 60" +
+	"| join-site a x; records 1; save-image a; copy-card a b; records 60; power-off b; restore-image a 1; records 300"
+
+// TestSteps performs the steps in CISTERN_OPERATIONS_STEPS, like "copy-card a b; records 20", or else rareSteps. A |
 // separates sequences that run in parallel.
 func TestSteps(t *testing.T) {
-	for script := range strings.SplitSeq(os.Getenv("CISTERN_OPERATIONS_STEPS"), "|") {
+	for script := range strings.SplitSeq(cmp.Or(os.Getenv("CISTERN_OPERATIONS_STEPS"), rareSteps), "|") {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
 			var steps []step
