@@ -2,6 +2,7 @@ package operations
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -64,7 +65,7 @@ func wipe(ctx context.Context, g *gateway) error {
 func (g *gateway) replaceCard(ctx context.Context, fill func(data string) error) error {
 	return g.whileOff(ctx, func() error {
 		err := g.w.trackDestroyed(ctx, func() error {
-			if err := os.RemoveAll(g.data()); err != nil {
+			if err := errors.Join(g.w.onOldCards.find(g.data()), os.RemoveAll(g.data())); err != nil {
 				return err
 			}
 			if err := os.Mkdir(g.data(), 0o755); err != nil {

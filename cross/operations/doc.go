@@ -5,7 +5,7 @@
 // Each seed gives a random sequence of such operations on real gateway processes, while
 // devices publish to every gateway. At the end all gateways are started and connected, and
 // must drain all records. A record may be missing only if an operation has destroyed the last
-// card with it. To find these, the test searches for the bytes of all records on the cards.
+// card with it, or the last in-sync replica. To find these, the test searches for the bytes of all records on the cards.
 //
 //	go test ./cross/operations    20 fixed seeds
 //	make operations               300 new seeds, with power cuts that lose unsynced data

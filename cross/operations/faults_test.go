@@ -98,7 +98,8 @@ func (w *walk) findFaults(ctx context.Context) ([]rig.Fault, error) {
 	for _, f := range v.Faults {
 		_, isDestroyed := w.destroyed[record{f.Topic, f.Seq}]
 		_, isAtOldCentre := w.atOldCentres[record{f.Topic, f.Seq}]
-		if f.Kind == rig.Lost && (isDestroyed || isAtOldCentre) || f.Kind == rig.Disordered && (isAtOldCentre || w.spansSiteChange(f)) {
+		_, isOnOldCard := w.onOldCards[record{f.Topic, f.Seq}]
+		if f.Kind == rig.Lost && (isDestroyed || isAtOldCentre || isOnOldCard && w.isUnclean) || f.Kind == rig.Disordered && (isAtOldCentre || w.spansSiteChange(f)) {
 			continue
 		}
 		faults = append(faults, f)

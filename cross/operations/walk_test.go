@@ -33,6 +33,11 @@ type walk struct {
 	atOldCentres records // at a replaced centre
 	seenAtCentre records // at the current centre, now or earlier
 
+	// An unclean election gives up the records of the replaced cards. A gateway that was not in sync may still have had their
+	// bytes: in a parked log that it has handed over, or unsynced.
+	onOldCards records
+	isUnclean  bool
+
 	siteChanges map[string][]int64 // by topic: next sequence number at each change of the logs' site
 	notes       []string           // commands that were run because of warnings
 	status      string             // status of all gateways when records did not arrive
@@ -40,7 +45,7 @@ type walk struct {
 }
 
 func newWalk(p rig.Programs, dir string) *walk {
-	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), destroyed: records{}, atOldCentres: records{}, seenAtCentre: records{}, keys: map[string]int{}, siteChanges: map[string][]int64{}}
+	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), destroyed: records{}, atOldCentres: records{}, seenAtCentre: records{}, onOldCards: records{}, keys: map[string]int{}, siteChanges: map[string][]int64{}}
 }
 
 // begin starts the centre and gateway a.

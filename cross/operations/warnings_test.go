@@ -81,6 +81,7 @@ func (g *gateway) electLeaders(d *status.Document) error {
 			}
 			id := fmt.Sprintf("%s/%d", s.Name, p.Partition)
 			if _, err := g.Run("partitions", "elect", id, "--unclean", "--yes"); err == nil { // after an error, the next call tries again
+				g.w.isUnclean = true
 				g.w.note("%s has no leader: cistern partitions elect --unclean", id)
 			}
 		}
