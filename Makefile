@@ -72,10 +72,14 @@ test-timed: ## tests that measure time, and a crash of the drain at every step, 
 	CISTERN_THOROUGH=1 $(GO) test -count=1 -run '^TestRetry$$' -v ./agent
 
 FUZZTIME ?= 5s
+# Go sometimes reports the end of -fuzztime as a failure, "context deadline exceeded": its two contexts end one after the other.
+# Without a limit, it would spend these few seconds on minimising the first new input.
 fuzz: ## every Fuzz function, for FUZZTIME=5s each
 	@failed=; for found in $$(grep -rEo --include='*_test.go' '^func Fuzz\w+' agent bridge cross firmware gossip segstore | sed 's|/[^/]*:func |:|'); do \
 		echo "$$found"; \
-		$(GO) test -run '^$$' -fuzz "^$${found#*:}$$" -fuzztime $(FUZZTIME) "./$${found%:*}" || failed="$$failed $$found"; \
+		log=$$($(GO) test -run '^$$' -fuzz "^$${found#*:}$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 20x "./$${found%:*}" 2>&1) || \
+			echo "$$log" | grep -qx '    context deadline exceeded' || failed="$$failed $$found"; \
+		echo "$$log"; \
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
 conformance: ## public test suites for MQTT brokers (python3, make suites)

@@ -28,7 +28,11 @@ var programs rig.Programs
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if err := flag.Set("test.parallel", strconv.Itoa(parallelMax)); err != nil {
+	parallel := parallelMax
+	if testing.Short() { // with the race detector, this process is too slow for that many centres
+		parallel = 2
+	}
+	if err := flag.Set("test.parallel", strconv.Itoa(parallel)); err != nil {
 		panic(err)
 	}
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
