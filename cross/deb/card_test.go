@@ -156,7 +156,9 @@ func TestImageOnARM64(t *testing.T) {
 	deb, image := debFile(t, older, "arm64"), raspiosImage(t)
 	d := newDesk(t, 1, deb)
 	putFiles(t, d.site, map[string]string{"gateway-1.toml": "board.button = { chip = 'none', line = 1 }\n[machine]\nhostname = 'gateway-1'\naddress = '10.0.2.15/24'\n"})
-	d.run("sed -i 's/0.0.0.0:761/127.0.0.1:761/; /^listen/s/127.0.0.1/0.0.0.0/; /^mdns/d' plant-7/cistern.toml; cistern card plant-7 --gateway plant-7/gateway-1.toml " + image)
+	// Without a cable, a gateway starts only if its address for other gateways is on loopback.
+	d.run(`sed -i '/^bootstrap_expect/a gossip = "127.0.0.1:7610"\nlisten = "0.0.0.0:7611"' plant-7/cistern.toml`)
+	d.run("cistern card plant-7 --gateway plant-7/gateway-1.toml " + image)
 	key, err := os.ReadFile(filepath.Join(d.site, "site.key"))
 	must(t, err)
 	hasKey := func() bool {
