@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 
 	"cistern/agent/status"
 	"cistern/cross/rig"
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -74,26 +76,40 @@ func awaitSync(ctx context.Context, socket string, partitions int) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	client := status.NewClient(socket)
+	var cause error
 	for {
 		d, err := client.Status(ctx)
-		if err == nil && partitionsInSync(d) == partitions {
-			return nil
+		if err == nil {
+			if err = checkSync(d, partitions); err == nil {
+				return nil
+			}
+		}
+		if ctx.Err() == nil {
+			cause = err
 		}
 		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
-			return fmt.Errorf("replicas are not in sync, or partitions do not have their preferred leader: %w", err)
+			return errors.Join(err, cause)
 		}
 	}
 }
 
-func partitionsInSync(d *status.Document) (n int) {
+// checkSync returns an error that names the first partition for which awaitSync waits.
+func checkSync(d *status.Document, partitions int) error {
 	for _, s := range d.Streams {
-		for i := range s.Partitions {
-			if p := &s.Partitions[i]; len(p.ISR) == members && !p.UnderReplicated && p.Leader == p.Replicas[0] {
-				n++
+		if metadata.IsTable(s.Name) {
+			continue // not declared: the site creates these later
+		}
+		for _, p := range s.Partitions {
+			if len(p.ISR) != members || p.UnderReplicated || p.Leader != p.Replicas[0] {
+				return fmt.Errorf("%s/%d has the replicas %v, the ISR %v and the leader %q", s.Name, p.Partition, p.Replicas, p.ISR, p.Leader)
 			}
+			partitions--
 		}
 	}
-	return n
+	if partitions != 0 {
+		return fmt.Errorf("%d partitions are missing", partitions)
+	}
+	return nil
 }
 
 // natsCluster is a JetStream cluster of three servers. With sync_interval "always", a PUBACK means that
