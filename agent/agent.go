@@ -176,7 +176,7 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start("reports", a.reports.run)
 	parts.start("watch", a.watch)
 	parts.start("board", a.inspectBoard)
-	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.checkJournal(ctx, a.store.CheckCommitters) })
+	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.checkJournal(ctx, a.store.AwaitCommitters) })
 }
 
 // serve starts the status server, waits for the site, and starts the MQTT server and the readers of external

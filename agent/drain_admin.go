@@ -275,7 +275,7 @@ func (a *Agent) restoreDrained() error {
 			return err
 		}
 		next, _ := d.Cursor(log.Partition())
-		log.SetDrained(next)
+		log.Release(next)
 	}
 	if a.site != nil {
 		return nil

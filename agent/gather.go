@@ -195,7 +195,7 @@ func (a *Agent) streamStatus(c metadata.StreamConfig, drains map[metadata.Partit
 
 // backlog returns the records of a partition that are not at the centre yet.
 func (a *Agent) backlog(log *segstore.Log, p *status.Partition, now time.Time) status.Backlog {
-	first := max(p.StartOffset, p.Cursor, log.Drained())
+	first := max(p.StartOffset, p.Cursor, log.Released())
 	b := status.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
 	if !a.isForCentre(log) {
 		b.Records = 0

@@ -120,7 +120,7 @@ func (s *refusedSet) hasRepeat(n *refusalNote) bool {
 
 // count returns the number of records that are neither sent again nor deleted.
 func (s *refusedSet) count() (records int64) {
-	records = s.records.EndOffset() - max(s.records.StartOffset(), s.records.Drained())
+	records = s.records.EndOffset() - max(s.records.StartOffset(), s.records.Released())
 	if !s.isDamaged || records == 0 {
 		return records
 	}

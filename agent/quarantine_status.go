@@ -135,7 +135,7 @@ func (t *tail) tailQuarantine(ctx context.Context, from *quarantine, q *status.T
 			if isFirst && !q.Beginning {
 				next[s.records] = end
 			}
-			if err := t.emitSet(ctx, s, max(next[s.records], s.records.Drained()), end); err != nil {
+			if err := t.emitSet(ctx, s, max(next[s.records], s.records.Released()), end); err != nil {
 				return err
 			}
 			next[s.records] = end

@@ -124,7 +124,7 @@ func (a *Agent) addParkedCursors() error {
 	}
 	for _, log := range a.store.Logs() {
 		if p := log.Partition(); strings.HasPrefix(p.Stream, metadata.ParkedPrefix) {
-			if err := a.store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Drained()))); err != nil {
+			if err := a.store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
 				return err
 			}
 		}

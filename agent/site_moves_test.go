@@ -297,8 +297,8 @@ func TestDrainedWithoutMajority(t *testing.T) {
 	if err := errors.Join(a.open(), a.restoreDrained()); err != nil {
 		t.Fatal(err)
 	}
-	if log := a.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.Drained() != log.EndOffset() || log.EndOffset() == 0 {
-		t.Errorf("got drained offset %d, want the end offset %d", log.Drained(), log.EndOffset())
+	if log := a.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.Released() != log.EndOffset() || log.EndOffset() == 0 {
+		t.Errorf("got drained offset %d, want the end offset %d", log.Released(), log.EndOffset())
 	}
 	if err := a.close(); err != nil {
 		t.Error(err)

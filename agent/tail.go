@@ -85,7 +85,7 @@ func (a *Agent) tailStreams(ctx context.Context, t *tail, q *status.TailQuery) e
 			l.next = log.StartOffset()
 		}
 		if own, ok := log.(*segstore.Log); ok && metadata.IsForeign(id.Stream) && q.Beginning && a.isForCentre(own) { // earlier records are at the centre, and may be in the site's log
-			l.next = own.Drained()
+			l.next = own.Released()
 		}
 		t.logs = append(t.logs, l)
 		signal, unwatch := log.Watch()

@@ -190,7 +190,7 @@ func TestSetAsideDuringWrites(t *testing.T) {
 				if i == records/3 {
 					close(begun)
 				}
-				g.SetDrained(g.EndOffset())
+				g.Release(g.EndOffset())
 				s.retain()
 			}
 		})

@@ -109,7 +109,7 @@ func (m *followerModel) run(s *Store) error {
 		g := s.Log(pid(p))
 		g.Replicate(nil)
 		g.SetHighWatermark(g.EndOffset())
-		g.SetDrained(m.drained[p])
+		g.Release(m.drained[p])
 	}
 	for range followerSteps {
 		p := m.rng.IntN(crashPartitions)
@@ -124,7 +124,7 @@ func (m *followerModel) run(s *Store) error {
 				g := s.Log(pid(p))
 				m.drained[p] = max(m.drained[p], g.EndOffset()-int64(m.rng.IntN(3)))
 				g.SetHighWatermark(g.EndOffset())
-				g.SetDrained(m.drained[p])
+				g.Release(m.drained[p])
 			}
 			s.retain()
 		default:
@@ -145,7 +145,7 @@ func (m *followerModel) commit(s *Store, p int, states []logState, entries ...En
 		return err
 	}
 	m.confirmed[p], m.possible[p] = states[len(states)-1], nil
-	m.drained[p] = s.Log(pid(p)).Drained()
+	m.drained[p] = s.Log(pid(p)).Released()
 	return nil
 }
 
@@ -232,7 +232,7 @@ func (m *followerModel) check(t *testing.T, s *Store) {
 			t.Fatalf("%s has epochs %v, want %v", g.Partition(), g.epochs, want)
 		}
 		if found.start > may[i].start && found.start > m.drained[p] {
-			t.Fatalf("%s starts at %d, want at most %d: the drained offset", g.Partition(), found.start, m.drained[p])
+			t.Fatalf("%s starts at %d, want at most %d: the released offset", g.Partition(), found.start, m.drained[p])
 		}
 		m.confirmed[p], m.possible[p] = may[i], nil
 		m.drained[p] = max(found.start, min(m.drained[p], found.end()))

@@ -157,8 +157,8 @@ func TestTornSegmentHidesNoCommits(t *testing.T) {
 func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r := newTornRoll(t)
 	first, _ := r.roll(100)
-	r.s.Log(pid(0)).SetDrained(int64(len(r.confirmed)))
-	if !r.s.freeDrained() {
+	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
+	if !r.s.freeReleased() {
 		t.Fatal("the first segment was not freed")
 	}
 	// cutRollIntoFirst returns the card as it was before the first commit in that slot.

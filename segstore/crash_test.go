@@ -65,7 +65,7 @@ func (m *model) run(s *Store, start int) error {
 		return err
 	}
 	for p := range crashPartitions {
-		s.Log(pid(p)).SetDrained(m.drained[p])
+		s.Log(pid(p)).Release(m.drained[p])
 	}
 	for step := range 34 {
 		m.state = start*1000 + step
@@ -78,7 +78,7 @@ func (m *model) run(s *Store, start int) error {
 		case step%5 == 4: // drain everything, so that retention frees segments
 			for p := range crashPartitions {
 				m.drained[p] = int64(len(m.confirmed[p]))
-				s.Log(pid(p)).SetDrained(m.drained[p])
+				s.Log(pid(p)).Release(m.drained[p])
 			}
 			s.retain()
 		default:
@@ -165,7 +165,7 @@ func (m *model) check(t *testing.T, fsys vfs.FS) {
 			t.Fatalf("partition %d ends at %d, want %d, or up to %d more", p, end, len(want)-len(m.trying[p]), len(m.trying[p]))
 		}
 		if g.StartOffset() > m.drained[p] {
-			t.Fatalf("partition %d starts at %d, want at most %d: the drained offset", p, g.StartOffset(), m.drained[p])
+			t.Fatalf("partition %d starts at %d, want at most %d: the released offset", p, g.StartOffset(), m.drained[p])
 		}
 		for i, v := range readValues(t, g, g.StartOffset()) {
 			if at := int(g.StartOffset()) + i; v != want[at] {

@@ -296,7 +296,7 @@ func (c *card) check() (problems []string, missing, before int) {
 func (c *card) drain(s *Store) (arrived int) {
 	for p := range cardPartitions {
 		g := s.Log(pid(p))
-		for at := max(g.StartOffset(), g.Drained()); at < g.HighWatermark(); {
+		for at := max(g.StartOffset(), g.Released()); at < g.HighWatermark(); {
 			buf, err := g.Read(at, nil, 3000)
 			if lost, ok := errors.AsType[*CorruptError](err); ok {
 				at = lost.LastOffset + 1
@@ -482,7 +482,7 @@ func TestCheckAfterSetAside(t *testing.T) {
 			}
 		}
 		if round == 0 { // all of it is drained
-			s.Log(pid(0)).SetDrained(40)
+			s.Log(pid(0)).Release(40)
 			if _, err := s.Commit(Entry{Log: s.Log(pid(0)), Restart: true, Offset: 40}); err != nil {
 				t.Fatal(err)
 			}
@@ -532,7 +532,7 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 			h.damage(c)
 			s, lost := c.open()
 			for p := range cardPartitions {
-				s.Log(pid(p)).SetDrained(int64(c.records)) // more than any log has
+				s.Log(pid(p)).Release(int64(c.records)) // more than any log has
 			}
 			if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
 				t.Fatal(err)

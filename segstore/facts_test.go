@@ -86,13 +86,13 @@ func TestFactsWhenFull(t *testing.T) {
 	if got := readValues(t, g, 0); len(got) != n {
 		t.Errorf("%d records read, want %d", len(got), n)
 	}
-	g.SetDrained(int64(n))
+	g.Release(int64(n))
 	s.reopenLanes()
 	for i := range 100 {
 		if err := appendValue(s, g, t, padded(i, 20000)); err != nil {
 			t.Fatalf("record %d after the drain: %v", i, err)
 		}
-		g.SetDrained(g.EndOffset())
+		g.Release(g.EndOffset())
 	}
 }
 
@@ -290,7 +290,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	s.pool.sleep = func(time.Duration) {}
 	s.pool.refill(t.Context()) // without a spare slot a commit gets more pages for facts
 	g.BeforeFree(func(int64) { s.State().Put(key, make([]byte, 2000)) })
-	g.SetDrained(g.EndOffset())
+	g.Release(g.EndOffset())
 	s.retain()
 	for _, step := range []struct {
 		size      int

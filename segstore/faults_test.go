@@ -149,7 +149,7 @@ func TestFullDisk(t *testing.T) {
 				t.Fatalf("read %d records, want %d", len(got), len(confirmed))
 			}
 			before := len(confirmed)
-			g.SetDrained(int64(before) - 3) // the uplink is back
+			g.Release(int64(before) - 3) // the uplink is back
 			s.retain()
 			s.reopenLanes()
 			if g.Condition() != Ready {
@@ -354,18 +354,18 @@ func TestUnknownPartitionIsKept(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	g.SetDrained(20)
+	g.Release(20)
 	seg := s.segmentFrom(1, 0)
 	s.mu.Lock()
 	delete(s.refs, g.ref)
 	s.mu.Unlock()
-	if s.free(seg, drainedBelow) {
+	if s.free(seg, releasedBelow) {
 		t.Error("a segment with batches of an unknown partition was freed")
 	}
 	s.mu.Lock()
 	s.refs[g.ref] = g
 	s.mu.Unlock()
-	if !s.free(seg, drainedBelow) {
+	if !s.free(seg, releasedBelow) {
 		t.Error("a segment with drained batches of a known partition was not freed")
 	}
 }

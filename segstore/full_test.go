@@ -131,7 +131,7 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 		}
 		if !drops {
 			for _, g := range f.Logs() {
-				g.SetDrained(g.EndOffset())
+				g.Release(g.EndOffset())
 			}
 			f.retain()
 			f.reopenLanes()

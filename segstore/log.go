@@ -31,7 +31,7 @@ type Log struct {
 	hw       int64
 	epoch    int32 // stamped on batches that are appended here
 	epochs   epochCache
-	drained  int64 // the centre has the records below this offset
+	released int64 // nobody needs the records below this offset: see Release
 	cursor   int64 // see SetCursor; -1: not set
 	bytes    int64 // size of the log's batches in all segments
 	extents  []extent
@@ -52,7 +52,7 @@ type Log struct {
 	tailFirst, tailNext, tailUnknown int64
 
 	removed    atomic.Bool // its stream was removed; old segments may have batches of it
-	siteOnly   atomic.Bool // see Drained
+	siteOnly   atomic.Bool // see Released
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
 	onPlaced   atomic.Pointer[func()]
@@ -105,20 +105,20 @@ func (g *Log) Dropped() int64 { return g.get(&g.dropped) }
 // closed does not count.
 func (g *Log) SinceDrop() time.Duration { return g.store.since(g.get(&g.droppedAt)) }
 
-// Drained returns the offset up to which the log was drained: see SetDrained. If its records never go to
-// the centre, Drained returns the high watermark.
-func (g *Log) Drained() int64 {
+// Released returns the offset below which nobody needs the records, so that retention may free them. If the
+// log's records never go to the centre, that is the high watermark.
+func (g *Log) Released() int64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.drainedEnd()
+	return g.releasedEnd()
 }
 
-// drainedEnd is like Drained. The mutex is held.
-func (g *Log) drainedEnd() int64 {
+// releasedEnd is like Released. The mutex is held.
+func (g *Log) releasedEnd() int64 {
 	if g.siteOnly.Load() {
-		return max(g.drained, g.hw)
+		return max(g.released, g.hw)
 	}
-	return g.drained
+	return g.released
 }
 
 func (g *Log) get(v *int64) int64 {
@@ -158,39 +158,38 @@ func (g *Log) Truncations() uint64 {
 	return g.truncations
 }
 
-// SetDrained is called when the centre has the records below offset, or a table no longer needs them.
-func (g *Log) SetDrained(offset int64) {
+// Release is called when the centre has the records below offset, or a table no longer needs them.
+func (g *Log) Release(offset int64) {
 	g.mu.Lock()
-	moved := offset > g.drained
+	moved := offset > g.released
 	g.tailFirst = max(g.tailFirst, min(offset, g.tailNext))
 	if offset > g.end {
 		g.knownEnd = max(g.knownEnd, offset)
 	}
-	g.drained = max(g.drained, min(offset, g.end))
+	g.released = max(g.released, min(offset, g.end))
 	g.mu.Unlock()
 	if moved && g.lane.full.Load() {
 		g.store.wake()
 	}
 }
 
-// ResetDrained is called when the centre has lost the records from offset on: they count as not
-// drained.
-func (g *Log) ResetDrained(offset int64) {
+// Retain undoes Release for the records from offset on. It is called when the centre has lost them.
+func (g *Log) Retain(offset int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.drained = max(g.start, min(g.drained, offset))
+	g.released = max(g.start, min(g.released, offset))
 }
 
-// SetCursor sets the drained offset to the cursor of this gateway's drain, which may be lower. Until ForgetCursor no other
-// caller may raise the drained offset: retention asserts that.
+// SetCursor sets the released offset to the cursor of this gateway's drain, which may be lower. Until ForgetCursor no other
+// caller may raise the released offset: retention asserts that.
 func (g *Log) SetCursor(offset int64) {
 	g.mu.Lock()
-	g.cursor, g.drained = offset, max(g.start, min(g.drained, offset))
+	g.cursor, g.released = offset, max(g.start, min(g.released, offset))
 	g.mu.Unlock()
-	g.SetDrained(offset)
+	g.Release(offset)
 }
 
-// ForgetCursor is called when this gateway's drain does not own the drained offset any more.
+// ForgetCursor is called when this gateway's drain does not own the released offset any more.
 func (g *Log) ForgetCursor() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -301,7 +300,7 @@ func (g *Log) truncateTo(id uint64, offset int64) {
 	g.truncateExtents(id, offset)
 	g.truncated += g.end - offset
 	g.truncations++
-	g.end, g.hw, g.drained, g.rewriteBelow = offset, min(g.hw, offset), min(g.drained, offset), min(g.rewriteBelow, offset)
+	g.end, g.hw, g.released, g.rewriteBelow = offset, min(g.hw, offset), min(g.released, offset), min(g.rewriteBelow, offset)
 	g.epochs.truncate(offset)
 	g.lastEpoch = g.epochs.last()
 	g.storeStart()
@@ -344,16 +343,16 @@ func (g *Log) advanceStart(offset, bytes int64) (dropped int64) {
 	if offset <= g.start {
 		return 0
 	}
-	if asDrained := min(offset, g.drained); g.cursor >= 0 && asDrained > max(g.start, g.cursor) {
-		invariant.Freed.Violated("%s: records below offset %d are freed as drained, the centre has confirmed those below %d", g.Partition(), asDrained, g.cursor)
+	if asReleased := min(offset, g.released); g.cursor >= 0 && asReleased > max(g.start, g.cursor) {
+		invariant.Freed.Violated("%s: records below offset %d are freed as drained, the centre has confirmed those below %d", g.Partition(), asReleased, g.cursor)
 	}
-	if from := max(g.start, g.drainedEnd()); from < offset {
+	if from := max(g.start, g.releasedEnd()); from < offset {
 		dropped = offset - from - g.store.lostBetween(g.ref, from, offset)
 	}
 	if dropped > 0 {
 		g.dropped, g.droppedAt = g.dropped+dropped, g.store.age()
 	}
-	g.start, g.drained = offset, max(g.drained, offset)
+	g.start, g.released = offset, max(g.released, offset)
 	for len(g.extents) > 1 && g.extents[1].base <= offset {
 		g.extents = g.extents[1:]
 	}

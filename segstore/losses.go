@@ -66,7 +66,7 @@ func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 func (g *Log) reportLoss(x loss) {
 	s := g.store
 	g.mu.Lock() // otherwise retention could drop the same records meanwhile, and count them twice
-	x.First = max(x.First, g.drained)
+	x.First = max(x.First, g.released)
 	isNew := s.storeLoss(x)
 	g.mu.Unlock()
 	if !isNew {
@@ -170,7 +170,7 @@ func (s *Store) losses() (all []loss) {
 	return all
 }
 
-// SetWithoutSite is called on a gateway without a site, after SetDrained on all logs. No other gateway has
+// SetWithoutSite is called on a gateway without a site, after Release on all logs. No other gateway has
 // replicas of them, so records that flash has lost, or will lose, are gone for good.
 //
 // If flash lost records at the end of a log that were drained or dropped already, the log continues behind
@@ -300,7 +300,7 @@ func (s *Store) findLossesOf(g *Log) error {
 	g.tailNext, g.tailUnknown = 0, 0
 	g.mu.Unlock()
 	g.reportLoss(end)
-	for at := g.get(&g.drained); ; {
+	for at := g.get(&g.released); ; {
 		first, last, ok, err := g.Hole(at)
 		if err != nil || !ok {
 			return err

@@ -48,7 +48,7 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	if got := ranges(pair.store); len(got) > 0 {
 		t.Fatalf("losses before SetWithoutSite: %v, want none", got)
 	}
-	pair.store.Log(pid(0)).SetDrained(upTo)
+	pair.store.Log(pid(0)).Release(upTo)
 	if err := pair.store.SetWithoutSite(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestLostEndAndRot(t *testing.T) {
 	s.Close()
 	s = openStore(t, crashConfig(p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})))
 	defer s.Close()
-	s.Log(pid(0)).SetDrained(2) // the centre has one of the three
+	s.Log(pid(0)).Release(2) // the centre has one of the three
 	if err := s.SetWithoutSite(); err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func TestLostEndProvenByFacts(t *testing.T) {
 		proven        bool
 	}{
 		{"none", nothing, nothing, false},
-		{"drain cursor", nothing, func(g *Log) { g.SetDrained(8) }, true},
+		{"drain cursor", nothing, func(g *Log) { g.Release(8) }, true},
 		{"log start", func(g *Log) { g.advanceStart(8, 0) }, nothing, true},
 	} {
 		t.Run(c.proof, func(t *testing.T) {

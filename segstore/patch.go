@@ -29,7 +29,7 @@ func (g *Log) Patch(raw []byte) (kept int64, err error) {
 	}
 	last := lost[len(lost)-1].next
 	err = g.store.writePatches(lost)
-	if (errors.Is(err, ErrPatchesFull) || noSpace(err)) && last > g.Drained() && g.store.makeRoom(lost) { // drained records are not worth removing other patches
+	if (errors.Is(err, ErrPatchesFull) || noSpace(err)) && last > g.Released() && g.store.makeRoom(lost) { // drained records are not worth removing other patches
 		err = g.store.writePatches(lost)
 	}
 	if err != nil {

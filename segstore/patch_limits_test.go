@@ -46,7 +46,7 @@ func TestPatchReplacesDrainedOnes(t *testing.T) {
 			if n, err := patch(40); n != 0 || !errors.Is(err, c.err) {
 				t.Fatalf("before the drain: stored %d records, error %v; want %v", n, err, c.err)
 			}
-			g.SetDrained(20)
+			g.Release(20)
 			if c.err == ErrPatchesFull {
 				if n, err := patch(16); n != 0 || !errors.Is(err, c.err) {
 					t.Fatalf("patch of a drained record: stored %d, error %v; want %v", n, err, c.err)

@@ -133,7 +133,7 @@ func (s *Store) dropPatches(gone func(*patch) bool) (dropped bool) {
 func (s *Store) makeRoom(lost []*patch) bool {
 	files, bytes := len(lost), sizeOf(lost)
 	return s.dropPatches(func(p *patch) bool {
-		if files <= 0 && bytes <= 0 || p.next > p.log.Drained() {
+		if files <= 0 && bytes <= 0 || p.next > p.log.Released() {
 			return false
 		}
 		files, bytes = files-1, bytes-p.bytes

@@ -225,8 +225,8 @@ func TestPatchesAreRemoved(t *testing.T) {
 	}
 	t.Run("expired", func(t *testing.T) {
 		pair, g := build(t)
-		g.SetDrained(300)
-		if !pair.store.freeFirst(1, drainedBelow) || g.StartOffset() == 0 {
+		g.Release(300)
+		if !pair.store.freeFirst(1, releasedBelow) || g.StartOffset() == 0 {
 			t.Fatal("no segment was freed")
 		}
 		want := 29 - int(g.StartOffset()-1)/10
@@ -401,8 +401,8 @@ func TestPowerCutWhilePatching(t *testing.T) {
 			confirmed = 80
 			if _, err = g.Patch(fetchTo(t, peer, 76, 90)); err == nil {
 				confirmed = 90
-				g.SetDrained(g.EndOffset())
-				pair.store.free(seg, drainedBelow)
+				g.Release(g.EndOffset())
+				pair.store.free(seg, releasedBelow)
 				pair.store.sweepPatches()
 				_, err = pair.store.Commit(Entry{Log: g, Truncate: true, Offset: 90})
 				pair.store.sweepPatches()
@@ -488,8 +488,8 @@ func TestPatchDuringOtherWork(t *testing.T) {
 			t.Fatal(err)
 		}
 		if end%50 == 0 {
-			g.SetDrained(end)
-			pair.store.freeFirst(1, drainedBelow)
+			g.Release(end)
+			pair.store.freeFirst(1, releasedBelow)
 		}
 	}
 	close(stop)

@@ -335,7 +335,7 @@ func (s *Store) setLogBounds() {
 			g.start = max(g.start, first)
 		}
 		g.start = min(g.start, g.end)
-		g.hw, g.next, g.drained = g.end, g.end, g.start
+		g.hw, g.next, g.released = g.end, g.end, g.start
 		g.epochs.truncate(g.end)
 		g.epochs.advance(g.start)
 		g.lastEpoch = g.epochs.last()

@@ -142,6 +142,6 @@ func (g *Log) restart(id uint64, offset int64) {
 	g.truncations++
 	g.lastEpoch = -1
 	g.extents = append(g.extents[:0], extent{segment: id, base: offset, isTruncation: true})
-	g.start, g.end, g.hw, g.drained, g.rewriteBelow = offset, offset, offset, offset, 0
+	g.start, g.end, g.hw, g.released, g.rewriteBelow = offset, offset, offset, offset, 0
 	g.storeStart()
 }

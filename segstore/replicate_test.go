@@ -291,7 +291,7 @@ func TestRestart(t *testing.T) {
 	check()
 	reopen()
 	check()
-	s.Log(pid(0)).SetDrained(101)
+	s.Log(pid(0)).Release(101)
 	add(8, 6, "d")
 	restart(101) // older segments have this offset
 	add(3, 6, "e")
@@ -308,8 +308,8 @@ func TestRestart(t *testing.T) {
 	if g.Truncated() != 12+9+10 || g.Dropped() != 0 {
 		t.Errorf("%d records truncated, %d dropped; want 31 and 0", g.Truncated(), g.Dropped())
 	}
-	// Segments with truncated records are freed without SetDrained.
-	for s.freeFirst(1, drainedBelow) {
+	// Segments with truncated records are freed without Release.
+	for s.freeFirst(1, releasedBelow) {
 	}
 	check()
 	add(6, 7, "f")
@@ -341,8 +341,8 @@ func TestFreeTruncatedSegment(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	g.SetDrained(2)
-	for s.freeFirst(1, drainedBelow) {
+	g.Release(2)
+	for s.freeFirst(1, releasedBelow) {
 	}
 	if g.StartOffset() != 2 || g.Dropped() != 0 {
 		t.Fatalf("the log starts at %d, %d dropped; want 2 and 0", g.StartOffset(), g.Dropped())
@@ -480,8 +480,8 @@ func TestTruncationOutlivesItsSegment(t *testing.T) {
 	cut := s.lanes[1].header.ID
 	add(2, 9, "filler")
 	add(0, 9, "new")
-	log(2).SetDrained(14)
-	for s.freeFirst(1, drainedBelow) {
+	log(2).Release(14)
+	for s.freeFirst(1, releasedBelow) {
 	}
 	if s.segment(cut) != nil || s.segment(pinned) == nil || cut == pinned {
 		t.Fatal("want the segment with the truncation freed, and the older one not")
@@ -514,9 +514,9 @@ func TestEpochBeforeTheStart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	g.SetDrained(g.EndOffset())
+	g.Release(g.EndOffset())
 	start := int64(0)
-	if s.freeFirst(1, drainedBelow) {
+	if s.freeFirst(1, releasedBelow) {
 		start = g.StartOffset()
 	}
 	if start == 0 {

@@ -21,7 +21,7 @@ const fullRetry = 200 * time.Millisecond
 // last slots, and make a new one beyond the limit.
 func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 	if facts {
-		for s.pool.room() <= 0 && s.freeDrained() {
+		for s.pool.room() <= 0 && s.freeReleased() {
 		}
 		if err := l.listLive(); err != nil {
 			return 0, err
@@ -79,10 +79,10 @@ func (s *Store) findRoom(l *lane, slots int) error {
 }
 
 // freeOldest frees the oldest segment that may be dropped if lane needs a slot. First it searches all lanes
-// for a drained segment. Then it searches lanes without a higher priority for a segment whose streams allow
+// for a released segment. Then it searches lanes without a higher priority for a segment whose streams allow
 // undrained records to be dropped.
 func (s *Store) freeOldest(lane uint8) bool {
-	if s.freeDrained() {
+	if s.freeReleased() {
 		return true
 	}
 	for i := len(s.lanes) - 1; i >= int(lane); i-- {
@@ -93,21 +93,21 @@ func (s *Store) freeOldest(lane uint8) bool {
 	return false
 }
 
-func (s *Store) freeDrained() bool {
+func (s *Store) freeReleased() bool {
 	for i := len(s.lanes) - 1; i >= 0; i-- {
-		if s.freeFirst(uint8(i), drainedBelow) {
+		if s.freeFirst(uint8(i), releasedBelow) {
 			return true
 		}
 	}
 	return false
 }
 
-// drainedBelow reports whether the records below next were drained. mayDrop also allows records that the
+// releasedBelow reports whether the records below next were released. mayDrop also allows records that the
 // stream's policy drops when flash is full.
-func drainedBelow(g *Log, _ metadata.StreamConfig, next int64) bool { return g.Drained() >= next }
+func releasedBelow(g *Log, _ metadata.StreamConfig, next int64) bool { return g.Released() >= next }
 
 func mayDrop(g *Log, c metadata.StreamConfig, next int64) bool {
-	return c.WhenFull == metadata.DropOldest || drainedBelow(g, c, next)
+	return c.WhenFull == metadata.DropOldest || releasedBelow(g, c, next)
 }
 
 // freeFirst frees the lane's oldest segment for which may returns true for all logs.
@@ -159,7 +159,7 @@ func (s *Store) expired(age int64) func(*Log, metadata.StreamConfig, int64) bool
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
 		old := c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds()
 		large := c.RetentionBytes > 0 && s.streamBytes(c) > c.RetentionBytes
-		return (old || large) && (c.DropUndrained || g.Drained() >= next)
+		return (old || large) && (c.DropUndrained || g.Released() >= next)
 	}
 }
 

@@ -14,11 +14,11 @@ import (
 func TestRoom(t *testing.T) {
 	for name, prepare := range map[string]func(s *Store, old, rare *Log){
 		"none is drained":               func(*Store, *Log, *Log) {},
-		"half is drained":               func(_ *Store, old, _ *Log) { old.SetDrained(old.EndOffset() / 2) },
-		"a rare stream holds a segment": func(_ *Store, old, _ *Log) { old.SetDrained(old.EndOffset()) },
+		"half is drained":               func(_ *Store, old, _ *Log) { old.Release(old.EndOffset() / 2) },
+		"a rare stream holds a segment": func(_ *Store, old, _ *Log) { old.Release(old.EndOffset()) },
 		"all is drained": func(_ *Store, old, rare *Log) {
-			old.SetDrained(old.EndOffset())
-			rare.SetDrained(rare.EndOffset())
+			old.Release(old.EndOffset())
+			rare.Release(rare.EndOffset())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

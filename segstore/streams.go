@@ -139,7 +139,7 @@ func (s *Store) bindStream(rec *streamRecord) {
 }
 
 // isSiteOnly reports whether only retention keeps a stream's records. Parked records are kept until their leader has
-// them, and those of tables until SetDrained, unless the stream was set aside.
+// them, and those of tables until Release, unless the stream was set aside.
 func isSiteOnly(c *metadata.StreamConfig) bool {
 	return !c.Drains() && (!metadata.IsReserved(c.Name) || metadata.IsOfGateway(c.Name))
 }

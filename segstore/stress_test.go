@@ -36,7 +36,7 @@ func TestReadDuringRecycling(t *testing.T) {
 					t.Errorf("%s, append %d: %v", g.Partition(), n, err)
 					return
 				}
-				g.SetDrained(n) // so that all but the last may be freed at any time
+				g.Release(n) // so that all but the last may be freed at any time
 			}
 		})
 		reading.Go(func() { readAll(t, g, finished, commits) })

@@ -243,7 +243,7 @@ func (c *Cursors) countDrained() {
 		if log == nil || d.latest == nil {
 			continue
 		}
-		at := log.Drained()
+		at := log.Released()
 		if d.counted > 0 {
 			c.drained += max(0, at-d.counted)
 		}

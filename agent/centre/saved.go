@@ -81,7 +81,7 @@ func RestoreDrained(store *segstore.Store, log *segstore.Log) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", log.Partition(), err)
 	}
-	log.SetDrained(next)
+	log.Release(next)
 	return nil
 }
 

@@ -76,7 +76,7 @@ func BenchmarkFetch(b *testing.B) {
 	records := make([]byte, benchBatch)
 	local, remote := startWithPorts(b, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
 		return &replica.FetchAnswer{Partitions: []replica.FetchedPartition{
-			{Partition: r.Partitions[0].Partition, HighWatermark: 5, Drained: 3, Records: records},
+			{Partition: r.Partitions[0].Partition, HighWatermark: 5, Released: 3, Records: records},
 		}}
 	}})
 	p := startPeers(b, Config{Dial: local.Dial})

@@ -60,5 +60,5 @@
 // level read_committed. The request has the high watermark that the reader knows, and
 // the answer waits for a higher one.
 //
-// Followers and subscribers use fetch sessions: see [replica.Session].
+// Followers and subscribers use fetch sessions: see [replica.FetchSession].
 package peer

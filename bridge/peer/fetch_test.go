@@ -25,15 +25,15 @@ import (
 func TestFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s0, s1, r0 := metadata.PartitionID{Stream: "s"}, metadata.PartitionID{Stream: "s", Partition: 1}, metadata.PartitionID{Stream: "r"}
-		request := &replica.FetchRequest{Node: 3, Incarnation: 1<<63 + 5, MaxWait: 250 * time.Millisecond, MaxBytes: 12345, Session: replica.Session{ID: 8, Epoch: 9},
+		request := &replica.FetchRequest{Node: 3, Incarnation: 1<<63 + 5, MaxWait: 250 * time.Millisecond, MaxBytes: 12345, Session: replica.FetchSession{ID: 8, Epoch: 9},
 			Partitions: []replica.FetchPartition{
-				{Partition: s0, LeaderEpoch: 7, Offset: 1 << 40, LastEpoch: 6, HighWatermark: 1<<40 - 3, Drained: 1 << 38},
+				{Partition: s0, LeaderEpoch: 7, Offset: 1 << 40, LastEpoch: 6, HighWatermark: 1<<40 - 3, Released: 1 << 38},
 				{Partition: r0, LastEpoch: -1, HasSubscribers: true},
 				{Partition: s1, LeaderEpoch: 1, Offset: 2, LastEpoch: 3}}}
 		want := &replica.FetchAnswer{SessionID: 8, Partitions: []replica.FetchedPartition{
-			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Drained: 1 << 39, Producers: make([]byte, replica.ProducersBytesMax), Records: []byte("records")},
+			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Released: 1 << 39, Producers: make([]byte, replica.ProducersBytesMax), Records: []byte("records")},
 			{Partition: r0, LeaderEpoch: 0, HighWatermark: 5, Diverging: &replica.Divergence{Epoch: -1, EndOffset: 0}},
-			{Partition: s1, LeaderEpoch: -1, Drained: -1, Diverging: &replica.Divergence{Epoch: 4, EndOffset: 1 << 41}},
+			{Partition: s1, LeaderEpoch: -1, Released: -1, Diverging: &replica.Divergence{Epoch: 4, EndOffset: 1 << 41}},
 		}}
 		local, remote := startTLS(t, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
 			if !reflect.DeepEqual(r, request) {
@@ -131,7 +131,7 @@ func TestFetchPartitionLimit(t *testing.T) {
 
 // FuzzFetchAnswer: no answer of a leader causes a panic.
 func FuzzFetchAnswer(f *testing.F) {
-	resp := encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Drained: 5, Records: []byte("r"), Diverging: &replica.Divergence{}}}})
+	resp := encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Released: 5, Records: []byte("r"), Diverging: &replica.Divergence{}}}})
 	resp.Version = 12
 	f.Add(resp.AppendTo(nil))
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -165,7 +165,7 @@ func TestLargestFetchRequest(t *testing.T) {
 	r := &replica.FetchRequest{}
 	for i := range PartitionsMax {
 		id := metadata.PartitionID{Stream: fmt.Sprint("s", i)}
-		r.Partitions = append(r.Partitions, replica.FetchPartition{Partition: id, HighWatermark: 1, Drained: 1, HasSubscribers: true})
+		r.Partitions = append(r.Partitions, replica.FetchPartition{Partition: id, HighWatermark: 1, Released: 1, HasSubscribers: true})
 	}
 	req := encodeFetchRequest(r)
 	req.Version = 12

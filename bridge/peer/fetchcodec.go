@@ -64,7 +64,7 @@ func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
 		p.Partition, p.CurrentLeaderEpoch = f.Partition.Partition, f.LeaderEpoch
 		p.FetchOffset, p.LastFetchedEpoch, p.HighWatermark = f.Offset, f.LastEpoch, f.HighWatermark
 		p.PartitionMaxBytes = req.MaxBytes
-		setOffset(&p.UnknownTags, drainedTag, f.Drained)
+		setOffset(&p.UnknownTags, drainedTag, f.Released)
 		if f.HasSubscribers {
 			setOffset(&p.UnknownTags, subscribersTag, 1)
 		}
@@ -110,7 +110,7 @@ func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
 		Incarnation: uint64(req.ReplicaState.Epoch),
 		MaxWait:     max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)),
 		MaxBytes:    int(max(0, min(req.MaxBytes, FetchBytesMax))),
-		Session:     replica.Session{ID: req.SessionID, Epoch: req.SessionEpoch},
+		Session:     replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
 	}
 	for id, p := range requestPartitions(req) {
 		r.Partitions = append(r.Partitions, replica.FetchPartition{
@@ -120,7 +120,7 @@ func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
 			LastEpoch:   p.LastFetchedEpoch,
 
 			HighWatermark: p.HighWatermark,
-			Drained:       offsetOf(&p.UnknownTags, drainedTag),
+			Released:      offsetOf(&p.UnknownTags, drainedTag),
 
 			HasSubscribers: offsetOf(&p.UnknownTags, subscribersTag) > 0,
 		})
@@ -157,7 +157,7 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 	if d := f.Diverging; d != nil {
 		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = d.Epoch, d.EndOffset
 	}
-	setOffset(&p.UnknownTags, drainedTag, f.Drained)
+	setOffset(&p.UnknownTags, drainedTag, f.Released)
 	if len(f.Producers) > 0 {
 		p.UnknownTags.Set(producersTag, f.Producers)
 	}
@@ -175,7 +175,7 @@ func decodeFetchAnswer(resp *kmsg.FetchResponse, gateway string) *replica.FetchA
 			LeaderEpoch:   p.CurrentLeader.LeaderEpoch,
 			HighWatermark: p.HighWatermark,
 			LogStart:      p.LogStartOffset,
-			Drained:       offsetOf(&p.UnknownTags, drainedTag),
+			Released:      offsetOf(&p.UnknownTags, drainedTag),
 			Records:       p.RecordBatches,
 			Producers:     bytesOf(&p.UnknownTags, producersTag),
 		}

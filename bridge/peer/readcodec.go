@@ -44,7 +44,7 @@ func encodeReadRequest(r *replica.ReadRequest) *kmsg.FetchRequest {
 func decodeReadRequest(req *kmsg.FetchRequest) *replica.ReadRequest {
 	r := &replica.ReadRequest{
 		Node:     metadata.NodeID(req.ReplicaState.ID),
-		Session:  replica.Session{ID: req.SessionID, Epoch: req.SessionEpoch},
+		Session:  replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
 		MaxWait:  max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)),
 		MaxBytes: int(max(0, min(req.MaxBytes, FetchBytesMax))),
 	}

@@ -68,7 +68,7 @@ func (s *Simulation) commit(c metadata.Change) metadata.Result {
 	}
 	after, r := controller.Apply(before, before.Index+1, c)
 	s.quorum.images = append(s.quorum.images, after)
-	if err := errors.Join(controller.Check(after), controller.CheckStep(before, after)); err != nil {
+	if err := errors.Join(controller.ValidateImage(after), controller.ValidateStep(before, after)); err != nil {
 		s.violate("controller", "%+v: %v", c, err)
 	}
 	s.recordElections(before, after)

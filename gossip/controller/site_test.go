@@ -37,7 +37,7 @@ func (s *site) apply(c metadata.Change) metadata.Result {
 	if !reflect.DeepEqual(before, frozen) {
 		s.t.Fatalf("%+v changed the former image", c)
 	}
-	if err := errors.Join(Check(after), CheckStep(before, after)); err != nil {
+	if err := errors.Join(ValidateImage(after), ValidateStep(before, after)); err != nil {
 		s.t.Fatalf("after %s: %v", describe(c), err)
 	}
 	if after.Index != before.Index+1 || r.Index != after.Index {
@@ -127,8 +127,8 @@ func (s *site) setReplicas(id metadata.PartitionID, replicas ...metadata.NodeID)
 	s.t.Helper()
 	d := newDraft(s.img, s.img.Index+1, 0)
 	d.stream(id.Stream).Partitions[id.Partition] = metadata.PartitionState{Replicas: replicas, ISR: replicas, Leader: replicas[0]}
-	if s.img = d.img; Check(s.img) != nil {
-		s.t.Fatal(Check(s.img))
+	if s.img = d.img; ValidateImage(s.img) != nil {
+		s.t.Fatal(ValidateImage(s.img))
 	}
 }
 

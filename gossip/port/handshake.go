@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/sitekey"
 )
 
-// admit adds a new connection to the gate. It returns nil if the port is closed.
+// admit adds a new connection to the pending ones. It returns nil if the port is closed.
 func (p *Port) admit(raw *net.TCPConn) *conn {
 	c := newConn(raw)
 	p.mu.Lock()
@@ -30,7 +30,7 @@ func (p *Port) admit(raw *net.TCPConn) *conn {
 	}
 	p.mu.Unlock()
 
-	if evicted := p.gate.enter(c); evicted != nil {
+	if evicted := p.pending.add(c); evicted != nil {
 		p.stats.evicted.Add(1) // before Close: tests read the count when the connection ends
 		evicted.Close()
 		p.logLimited(slog.LevelWarn, "too many unauthenticated connections to the site port", "address", evicted.host)
@@ -41,7 +41,7 @@ func (p *Port) admit(raw *net.TCPConn) *conn {
 // handshake authenticates c, and gives it to the listener of its protocol.
 func (p *Port) handshake(ctx context.Context, c *conn) {
 	t, err := p.authenticate(ctx, c)
-	p.gate.leave(c)
+	p.pending.remove(c)
 	if err == nil {
 		err = p.deliver(t, c)
 	}

@@ -89,21 +89,21 @@ func TestEvictionByAddress(t *testing.T) {
 		t.Cleanup(func() { raw.Close() })
 		return newConn(raw.(*net.TCPConn))
 	}
-	var g gate
+	var g pendingConns
 	good := from("127.0.0.2")
-	g.enter(good) // the oldest of all
+	g.add(good) // the oldest of all
 	first := from("127.0.0.3")
-	g.enter(first)
+	g.add(first)
 	for range HandshakesMax - 2 {
-		if g.enter(from("127.0.0.3")) != nil {
+		if g.add(from("127.0.0.3")) != nil {
 			t.Fatal("evicted although there was room")
 		}
 	}
-	if got := g.enter(from("127.0.0.4")); got != first {
+	if got := g.add(from("127.0.0.4")); got != first {
 		t.Errorf("evicted %v, want the oldest of 127.0.0.3", got.host)
 	}
-	g.leave(good)
-	g.leave(good) // no effect
+	g.remove(good)
+	g.remove(good) // no effect
 	if g.len() != HandshakesMax-1 {
 		t.Errorf("%d connections, want %d", g.len(), HandshakesMax-1)
 	}

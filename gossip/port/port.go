@@ -6,7 +6,7 @@
 // protocol is authenticated.
 //
 //	           ┌───────────────┐ cistern-raft    ┌──────────┐
-//	peer ─TCP─▶│ gate ─ TLS 1.3│────────────────▶│ Listener │──▶ Accept
+//	peer ─TCP─▶│ limit ─TLS 1.3│────────────────▶│ Listener │──▶ Accept
 //	           │               │ cistern-kafka   ├──────────┤
 //	           │               │────────────────▶│ Listener │──▶ Accept
 //	           └───────────────┘ anything else   └──────────┘
@@ -61,12 +61,12 @@ var ErrUnknownProtocol = errors.New("the other gateway does not serve this proto
 type Port struct {
 	Logger *slog.Logger // set before Run; slog.Default if nil
 
-	dialer Dialer
-	ln     *net.TCPListener
-	gate   gate
-	recent logLimiter
-	stats  stats
-	links  links
+	dialer  Dialer
+	ln      *net.TCPListener
+	pending pendingConns
+	recent  logLimiter
+	stats   stats
+	links   links
 
 	mu        sync.Mutex
 	closed    bool

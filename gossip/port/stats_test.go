@@ -16,12 +16,12 @@ func (p *Port) Stats() Stats {
 	p.mu.Lock()
 	open := len(p.conns)
 	p.mu.Unlock()
-	return Stats{Connections: open, Handshakes: p.gate.len(), Evicted: p.stats.evicted.Load(),
+	return Stats{Connections: open, Handshakes: p.pending.len(), Evicted: p.stats.evicted.Load(),
 		OtherKey: p.stats.otherKey.Load(), Full: p.stats.full.Load(), Invalid: p.stats.invalid.Load()}
 }
 
 // len returns the number of running handshakes.
-func (g *gate) len() int {
+func (g *pendingConns) len() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return len(g.waiting)

@@ -86,21 +86,21 @@ func (h *blockingLog) Handle(_ context.Context, r slog.Record) error {
 
 func (h *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
 
-// openGate accepts all messages.
-type openGate struct{}
+// noFilter accepts all messages.
+type noFilter struct{}
 
-func (openGate) mayVote(ballot) (bool, uint64)  { return true, 0 }
-func (openGate) hasPassed(uint64) bool          { return false }
-func (openGate) mayStand(uint64) (bool, uint64) { return true, 0 }
-func (openGate) compareEntries(r *raft.AppendEntriesRequest) error {
+func (noFilter) mayVote(ballot) (bool, uint64)  { return true, 0 }
+func (noFilter) hasPassed(uint64) bool          { return false }
+func (noFilter) mayStand(uint64) (bool, uint64) { return true, 0 }
+func (noFilter) compareEntries(r *raft.AppendEntriesRequest) error {
 	for _, l := range r.Entries {
 		_ = l.Index // Quorum reads it too: the race detector then checks it
 	}
 	return nil
 }
-func (openGate) compareSnapshot(*raft.InstallSnapshotRequest) error { return nil }
-func (openGate) diverge(error)                                      {}
-func (openGate) follows(uint64) bool                                { return true }
+func (noFilter) compareSnapshot(*raft.InstallSnapshotRequest) error { return nil }
+func (noFilter) diverge(error)                                      {}
+func (noFilter) follows(uint64) bool                                { return true }
 
 // emptyMachine is a state machine without state.
 type emptyMachine struct{}
@@ -150,7 +150,7 @@ func TestReplacedLeaderStops(t *testing.T) {
 		open := func(name string, log *slog.Logger) (*Config, *transport) {
 			c := &Config{Name: name, Address: name + ":9000", Port: net.listen(t, name, name+":9000"), PeerName: fakePeerName, Profile: Wired(), Logger: log}
 			book := &addressBook{self: name, at: map[string]string{"a": "a:9000", "b": "b:9000"}}
-			tr := newTransport(c, newStreamLayer(c), book, openGate{})
+			tr := newTransport(c, newStreamLayer(c), book, noFilter{})
 			t.Cleanup(func() { tr.Close() })
 			return c, tr
 		}

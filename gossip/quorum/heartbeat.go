@@ -126,7 +126,7 @@ func (h *heartbeats) lastOfLeader() (raft.AppendEntriesRequest, bool) {
 
 // AppendEntries implements raft.Transport. A heartbeat that need not be sent counts as answered.
 func (t *transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
-	if t.gate.hasPassed(r.Term) {
+	if t.filter.hasPassed(r.Term) {
 		return errFormerTerm
 	}
 	if isHeartbeat(r) && t.heartbeats.mayRest(id, r.Term) {
@@ -134,7 +134,7 @@ func (t *transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *ra
 		case <-time.After(retry.UntilNext(t.heartbeats.step)):
 		case <-t.done:
 		}
-		*a = raft.AppendEntriesResponse{RPCHeader: gateHeader, Term: r.Term, Success: true}
+		*a = raft.AppendEntriesResponse{RPCHeader: rpcHeader, Term: r.Term, Success: true}
 		return nil
 	}
 	err := t.NetworkTransport.AppendEntries(id, to, r, a)
@@ -170,7 +170,7 @@ func (t *transport) repeatHeartbeats() {
 			if !alive {
 				continue
 			}
-			if t.gate.follows(last.Term) {
+			if t.filter.follows(last.Term) {
 				h.handler(raft.RPC{Command: &last, RespChan: make(chan raft.RPCResponse, 1)})
 			}
 			next.Reset(retry.UntilNext(h.step))

@@ -18,13 +18,13 @@ import (
 // Quorum is one gateway's member of the site's raft cluster. All methods may be
 // called from any goroutine.
 type Quorum struct {
-	c       Config
-	store   *store
-	machine *machine
-	watch   watchers
-	book    *addressBook
-	promise promiseKeeper
-	fresh   freshness
+	c        Config
+	store    *store
+	machine  *machine
+	watch    watchers
+	book     *addressBook
+	promise  promiseKeeper
+	restored restoreGuard
 
 	started  chan struct{} // closed when raft is set and running
 	stopped  chan struct{} // closed when Run begins to stop
@@ -53,8 +53,8 @@ func Open(c Config) (*Quorum, error) {
 		return nil, err
 	}
 	q := &Quorum{c: c, store: s, book: &addressBook{self: c.Name, at: map[string]string{}},
-		fresh:   freshness{diverged: make(chan struct{})},
-		started: make(chan struct{}), stopped: make(chan struct{}), ended: make(chan struct{}), proposals: make(chan struct{}, proposalsMax)}
+		restored: restoreGuard{diverged: make(chan struct{})},
+		started:  make(chan struct{}), stopped: make(chan struct{}), ended: make(chan struct{}), proposals: make(chan struct{}, proposalsMax)}
 	q.book.servers = q.Servers
 	q.machine = newMachine(s, &q.watch, c.Logger)
 	if err := errors.Join(q.machine.load(snapshots{s}), q.promise.load(s)); err != nil {
@@ -107,7 +107,7 @@ func (q *Quorum) Run(ctx context.Context) error {
 
 	select {
 	case <-ctx.Done():
-	case <-q.fresh.diverged:
+	case <-q.restored.diverged:
 	}
 	close(q.stopped)
 	began := time.Now()
@@ -163,7 +163,7 @@ func (q *Quorum) start() error {
 	q.trans = newTransport(&q.c, newStreamLayer(&q.c), q.book, q)
 	cache, err := raft.NewLogCache(logCache, q.store)
 	if err == nil {
-		err = q.fresh.begin(q.store)
+		err = q.restored.begin(q.store)
 	}
 	if err != nil {
 		return err

@@ -13,16 +13,16 @@ import (
 // raft's main loop, and can make this gateway's raft stand for election.
 type transport struct {
 	*raft.NetworkTransport
-	in   chan raft.RPC
-	done chan struct{}
-	wg   sync.WaitGroup
-	gate gatekeeper
+	in     chan raft.RPC
+	done   chan struct{}
+	wg     sync.WaitGroup
+	filter rpcFilter
 
 	heartbeats heartbeats
 }
 
-// gatekeeper decides which requests reach raft. Quorum implements it.
-type gatekeeper interface {
+// rpcFilter decides which requests reach raft. Quorum implements it.
+type rpcFilter interface {
 	// mayVote reports whether raft may decide about a vote. If not, term is the first term in which the
 	// candidate may request it again, or 0.
 	mayVote(ballot) (yes bool, term uint64)
@@ -44,8 +44,8 @@ type gatekeeper interface {
 // and can't be shut down.
 const rpcsInFlight = 1
 
-func newTransport(c *Config, s *streamLayer, book *addressBook, gate gatekeeper) *transport {
-	t := &transport{gate: gate, in: make(chan raft.RPC), done: make(chan struct{}), heartbeats: newHeartbeats(c)}
+func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter) *transport {
+	t := &transport{filter: filter, in: make(chan raft.RPC), done: make(chan struct{}), heartbeats: newHeartbeats(c)}
 	s.closed = t.heartbeats.noteClosed
 	t.NetworkTransport = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: book, Logger: newRaftLog(c.Logger), Stream: s, MaxPool: 3, MaxRPCsInFlight: rpcsInFlight, Timeout: c.Profile.RPC})
@@ -67,7 +67,7 @@ func (t *transport) start() {
 	})
 }
 
-// pass gives a request to raft, unless the gatekeeper refuses it.
+// pass gives a request to raft, unless the rpcFilter refuses it.
 func (t *transport) pass(rpc raft.RPC) {
 	if b, ok := ballotOf(&rpc); ok { // in a goroutine: mayVote may send requests to other gateways
 		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate misses its leader, which may be this gateway
@@ -97,8 +97,8 @@ func (t *transport) hand(rpc raft.RPC) {
 // RequestVote implements raft.Transport. It prevents this gateway from standing in a term in which it may
 // have voted. In this case it answers with the first term that is safe, and raft continues from there.
 func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
-	if yes, term := t.gate.mayStand(r.Term); !yes {
-		*a = raft.RequestVoteResponse{RPCHeader: gateHeader, Term: term}
+	if yes, term := t.filter.mayStand(r.Term); !yes {
+		*a = raft.RequestVoteResponse{RPCHeader: rpcHeader, Term: term}
 		return nil
 	}
 	err := t.NetworkTransport.RequestVote(id, to, r, a)
@@ -114,7 +114,7 @@ var errFormerTerm = errors.New("this gateway is in a later term")
 
 // InstallSnapshot implements raft.Transport.
 func (t *transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
-	if t.gate.hasPassed(r.Term) {
+	if t.filter.hasPassed(r.Term) {
 		return errFormerTerm
 	}
 	return t.NetworkTransport.InstallSnapshot(id, to, r, a, data)
@@ -123,7 +123,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *
 // startElection makes this gateway's raft stand for election at once, like the target of a
 // leadership transfer. The other voters then vote although they know a leader.
 func (t *transport) startElection(ctx context.Context) error {
-	return t.callOwn(ctx, &raft.TimeoutNowRequest{RPCHeader: gateHeader})
+	return t.callOwn(ctx, &raft.TimeoutNowRequest{RPCHeader: rpcHeader})
 }
 
 // callOwn gives a request to this gateway's raft, and waits for the answer.

@@ -48,7 +48,7 @@ func passReplicated(state *segstore.State, id metadata.PartitionID, log *segstor
 		}
 		pos, batches = h.NextOffset(), batches[h.Size():]
 	}
-	log.SetDrained(pos)
+	log.Release(pos)
 	if pos == from {
 		return nil
 	}

@@ -112,7 +112,7 @@ func (r *route) readBack(buf []byte) []byte {
 // once: later the leader may have forgotten the producer id.
 func (r *route) storePosition() {
 	pos, end := r.q.Position()
-	r.log.SetDrained(pos)
+	r.log.Release(pos)
 	r.f.cfg.Store.State().Put(positionKey(r.id), encodePosition(pos, r.q.Remap()))
 	if pos == end {
 		r.f.jobs.add(func() {

@@ -46,7 +46,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	if r.log = f.cfg.Store.Log(parkedID(id)); r.log != nil {
 		pos, remap = loadPosition(f.cfg.Store.State(), r.log)
 		end = r.log.EndOffset()
-		r.log.SetDrained(pos)
+		r.log.Release(pos)
 	}
 	if r.hadParked = pos < end; r.hadParked {
 		f.log.Warn("forward: found parked batches of an earlier process", "partition", id, "records", end-pos)

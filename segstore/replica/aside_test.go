@@ -56,7 +56,7 @@ func TestRetentionAfterReplicaMoved(t *testing.T) {
 			expired := true
 			for _, g := range site.gateways {
 				for _, l := range g.store.Logs() {
-					l.SetDrained(l.EndOffset())
+					l.Release(l.EndOffset())
 				}
 				expired = expired && g.store.Log(stays).StartOffset() > 0
 			}

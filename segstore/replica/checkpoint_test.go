@@ -30,7 +30,7 @@ func newRetainedSite(t *testing.T) *retainedSite {
 		site.produce(site.busy.batch(t, 1), site.p)
 	}
 	log := site.g.store.Log(site.p)
-	log.SetDrained(log.EndOffset())
+	log.Release(log.EndOffset())
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := site.g.store.Run(ended); err != nil || log.StartOffset() == 0 { // one round of retention

@@ -46,7 +46,7 @@
 //     leader, since followers learn it from the batches that they fetch.
 //   - [Manager] connects partitions with the journal, the other gateways and the
 //     quorum. It has one fetcher for each leader that it follows. The records of
-//     one answer are written in one commit. session.go keeps the requests short, and
+//     one answer are written in one commit. fetchsession.go keeps the requests short, and
 //     rounds.go is the leader's group commit.
 //   - succession.go requests another leader if a follower has more records, or if
 //     this gateway can't lead.

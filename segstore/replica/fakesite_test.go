@@ -244,7 +244,7 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 }
 
 // noteRequest counts a request, and returns its session as the other gateway sees it.
-func (site *fakeSite) noteRequest(s Session, partitions int) Session {
+func (site *fakeSite) noteRequest(s FetchSession, partitions int) FetchSession {
 	site.listed.Add(int64(partitions))
 	return s
 }

@@ -146,7 +146,7 @@ func (f *fetcher) request() *FetchRequest {
 			delete(f.positions, l.id)
 			continue
 		}
-		p.Drained, p.HasSubscribers = l.log.Drained(), f.m.remote.hasWatchers(l.id) || metadata.IsTable(l.id.Stream)
+		p.Released, p.HasSubscribers = l.log.Released(), f.m.remote.hasWatchers(l.id) || metadata.IsTable(l.id.Stream)
 		f.positions[l.id] = p
 		if refused := f.refused[l.id]; refused != nil && refused.until > f.m.now() {
 			r.MaxWait = min(r.MaxWait, refused.until-f.m.now())
@@ -159,7 +159,7 @@ func (f *fetcher) request() *FetchRequest {
 }
 
 // due returns the replicas that may have to be in the next request.
-func (f *fetcher) due(s Session) (due []*local) {
+func (f *fetcher) due(s FetchSession) (due []*local) {
 	outside := f.outside
 	f.outside = nil
 	if s.ID == 0 {
@@ -395,7 +395,7 @@ func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure 
 	}
 	l.unsaved = l.unsaved || len(entries) > 0
 	if c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() { // also after a failure: a full flash needs it to make room
-		l.learnDrained(l.p.Leader(), c.step.Drained)
+		l.learnReleased(l.p.Leader(), c.step.Released)
 	}
 	l.finish(e)
 	return failure

@@ -26,7 +26,7 @@ type FollowerStep struct {
 	Offset      int64  // of Truncate or Restart
 	Records     []byte // whole batches to append verbatim; then call Synced or Failed
 	Agrees      bool   // the log is the beginning of the leader's
-	Drained     int64  // if Agrees: all records below are drained
+	Released    int64  // if Agrees: the leader's released offset
 	Lost        int64  // confirmed records that the step removes, after an unclean election
 	Err         error  // the leader refused, or its answer is invalid: fetch again later; or ErrDiverged
 	Effects
@@ -87,7 +87,7 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *Fetche
 			p.hw = max(p.hw, min(a.HighWatermark, p.syncedEnd()))
 		}
 	default:
-		s.Agrees, s.Drained = true, a.Drained
+		s.Agrees, s.Released = true, a.Released
 		p.bound, p.caughtUp = max(p.bound, a.HighWatermark), p.caughtUp || len(a.Records) == 0
 		p.append(&s, a)
 	}

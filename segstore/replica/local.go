@@ -26,8 +26,8 @@ type local struct {
 	p                  *Partition
 	waiting            []waiting                 // appends, ordered by end
 	polls              map[*poll]struct{}        // of the sessions that include this partition
-	drainedSent        map[metadata.NodeID]int64 // the drained offset that each follower was sent last
-	drainer            metadata.NodeID           // from the site's metadata: see drainedSource
+	releasedSent       map[metadata.NodeID]int64 // the released offset that each follower was sent last
+	drainer            metadata.NodeID           // from the site's metadata: see releasedSource
 	saved              time.Duration             // when the checkpoint was last stored
 	savedHW            int64                     // high watermark of the last checkpoint that this process stored
 	unsaved            bool
@@ -55,7 +55,7 @@ type waiting struct {
 // after them from the log.
 func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, error) {
 	c, _ := m.cfg.Store.Stream(id.Stream)
-	l := &local{m: m, id: id, log: log, lane: c.Lane, polls: map[*poll]struct{}{}, drainedSent: map[metadata.NodeID]int64{}}
+	l := &local{m: m, id: id, log: log, lane: c.Lane, polls: map[*poll]struct{}{}, releasedSent: map[metadata.NodeID]int64{}}
 	stored, err := loadCheckpoint(m.cfg.Store.State(), id)
 	if err != nil {
 		return nil, err

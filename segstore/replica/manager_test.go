@@ -286,7 +286,7 @@ func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
 		var retention sync.WaitGroup
 		retention.Go(func() { leader.store.Run(ctx) })
 		log := leader.store.Log(p)
-		log.SetDrained(41)
+		log.Release(41)
 		await.True(t, func() bool { return log.StartOffset() > 0 }, "retention")
 		stop()
 		retention.Wait()

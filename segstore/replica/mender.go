@@ -256,7 +256,7 @@ func (d *mender) next() (first *loss, wait time.Duration) {
 func (d *mender) isOver(e *loss, now time.Duration) bool {
 	log := d.m.cfg.Store.Log(e.id)
 	return log == nil || e.last < log.StartOffset() || e.first >= log.EndOffset() ||
-		now-e.needed > mendKept && (e.due == never || e.last < log.Drained())
+		now-e.needed > mendKept && (e.due == never || e.last < log.Released())
 }
 
 // fetch tries once to fetch a range, piece by piece. It continues behind records that no other

@@ -117,16 +117,16 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchAnswer {
 }
 
 // fetch returns the leader's answer to one follower. changed reports whether the high watermark or the
-// drained offset has changed since the last answer to the follower.
+// released offset has changed since the last answer to the follower.
 func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer FetchedPartition, changed bool) {
 	l.mu.Lock()
 	l.endQuiet()
 	answer, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
-	if answer.Err == nil && answer.Diverging == nil { // both logs agree, so its drained offset counts
-		l.learnDrained(r.Node, fp.Drained)
+	if answer.Err == nil && answer.Diverging == nil { // both logs agree, so its released offset counts
+		l.learnReleased(r.Node, fp.Released)
 	}
-	answer.Drained = l.log.Drained()
-	changed = answer.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.drainedSent[r.Node] != answer.Drained)
+	answer.Released = l.log.Released()
+	changed = answer.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.releasedSent[r.Node] != answer.Released)
 	if read && sizeMax <= 0 { // an answer without records would mean that the follower has them all
 		read, changed = false, false
 	}
@@ -151,7 +151,7 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer 
 		l.p.Serve(r.Node, serving)
 	}
 	if answer.Err == nil {
-		l.drainedSent[r.Node] = answer.Drained
+		l.releasedSent[r.Node] = answer.Released
 		l.p.SentHighWatermark(r.Node, answer.HighWatermark)
 	}
 	return answer, changed

@@ -37,7 +37,7 @@ type FetchRequest struct {
 	Incarnation uint64          // of the follower's process
 	MaxWait     time.Duration   // how long the leader may wait for changes before it answers
 	MaxBytes    int             // of all records together; the first batch is sent whatever its size
-	Session     Session
+	Session     FetchSession
 	Partitions  []FetchPartition
 }
 
@@ -50,8 +50,8 @@ type FetchPartition struct {
 	// HighWatermark is the follower's. The leader answers if its own is higher, even without
 	// records (KIP-1166). With -1 it always does.
 	HighWatermark int64
-	// Drained is the follower's drained offset. It counts only if the follower is the partition's drainer.
-	Drained int64
+	// Released is the follower's released offset. It counts only if the follower is the partition's drainer.
+	Released int64
 	// HasSubscribers means that subscribers or a table read the follower's log. They get a record when the
 	// follower knows that it is confirmed, so the leader sends a new high watermark at once.
 	HasSubscribers bool
@@ -72,7 +72,7 @@ type FetchedPartition struct {
 	LeaderEpoch   int32 // the leader's
 	HighWatermark int64
 	LogStart      int64
-	Drained       int64       // all records below are drained
+	Released      int64       // the leader's released offset
 	Diverging     *Divergence // the logs differ: truncate and fetch again; Records is empty then
 	Records       []byte      // whole batches; the first contains the requested offset
 	// Producers comes with ErrOffsetOutOfRange: the encoded table of the batches below LogStart, which the follower can't fetch.

@@ -12,7 +12,7 @@ import (
 // ReadRequest requests committed records for subscribers at another gateway.
 type ReadRequest struct {
 	Node       metadata.NodeID // of that gateway
-	Session    Session
+	Session    FetchSession
 	MaxWait    time.Duration // how long the gateway may wait for changes before it answers
 	MaxBytes   int           // of all records together; the first batch is sent whatever its size
 	Partitions []ReadFrom

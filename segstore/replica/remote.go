@@ -215,7 +215,7 @@ func (r *remote) request(n metadata.NodeID, p *sourcePoll, cancel context.Cancel
 	request := &ReadRequest{Node: self, MaxBytes: r.prefetchRoom()}
 	request.Session, request.MaxWait = p.session.begin(r.m.now())
 	if self == metadata.NoNode { // the other gateway keeps sessions by node
-		request.Session = NoSession
+		request.Session = NoFetchSession
 	}
 	due := p.outside
 	p.outside, p.cancel, p.isOld = nil, cancel, false
@@ -328,7 +328,7 @@ func (l *SiteLog) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, err
 	defer cancel()
 	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, ErrUnreachable)
 	sizeMax = max(1, sizeMax)
-	request := &ReadRequest{Session: NoSession, MaxBytes: sizeMax, Partitions: []ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
+	request := &ReadRequest{Session: NoFetchSession, MaxBytes: sizeMax, Partitions: []ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
 	for _, n := range l.sources() {
 		a, err := l.m.cfg.Peers.Read(ctx, l.m.Image().Members[n], request)
 		if err == nil && len(a.Partitions) != 1 {

@@ -256,7 +256,7 @@ func TestSubscriberContinuesAfterRetention(t *testing.T) {
 		running.Go(func() { lead.store.Run(ctx) })
 		await.True(t, func() bool {
 			kept := lead.store.Log(p)
-			kept.SetDrained(kept.EndOffset())
+			kept.Release(kept.EndOffset())
 			return kept.StartOffset() > 3
 		}, "records to expire")
 		stop()

@@ -28,7 +28,7 @@ func (l *local) refuseRead(fp *FetchPartition, answer *FetchedPartition, err err
 // confirmed, since next becomes the follower's high watermark.
 func (l *local) mayRestart(fp *FetchPartition, answer *FetchedPartition, next int64) bool {
 	empty := fp.LastEpoch < 0
-	return next > fp.Offset && next <= answer.HighWatermark && (empty || next <= l.log.Drained())
+	return next > fp.Offset && next <= answer.HighWatermark && (empty || next <= l.log.Released())
 }
 
 // Starved is a range of records that no replica has. A follower waits in front of it.
@@ -60,6 +60,6 @@ func (l *local) noteStarved(c *segstore.CorruptError) {
 	l.mu.Unlock()
 	if isNew {
 		l.m.log.Error("a follower needs records that flash lost here and no other replica has; it stays out of sync until all earlier records are confirmed and drained, and then continues behind the lost ones: check that an uplink works and enough gateways are in sync",
-			"partition", l.id, "first", c.FirstOffset, "last", c.LastOffset, "drained", l.log.Drained())
+			"partition", l.id, "first", c.FirstOffset, "last", c.LastOffset, "drained", l.log.Released())
 	}
 }

@@ -79,17 +79,17 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		if start, end := fresh.bounds(); start != 0 || end != 70 || site.isInSync(fresh) {
 			t.Fatalf("the follower has offsets %d to %d and is in sync: %v; want 0 to 69 and false", start, end-1, site.isInSync(fresh))
 		}
-		lead.store.Log(testPartition).SetDrained(79)
+		lead.store.Log(testPartition).Release(79)
 		time.Sleep(fetchRetryMax)
 		if start, end := fresh.bounds(); start != 0 || end != 70 {
 			t.Fatalf("before all is drained the follower has offsets %d to %d, want 0 to 69", start, end-1)
 		}
-		lead.store.Log(testPartition).SetDrained(80)
+		lead.store.Log(testPartition).Release(80)
 		await.True(t, func() bool { _, end := fresh.bounds(); return end == 200 }, "the follower to reach the next lost records")
 		if start, _ := fresh.bounds(); start != 80 {
 			t.Errorf("the follower's log begins at %d, want 80", start)
 		}
-		lead.store.Log(testPartition).SetDrained(210)
+		lead.store.Log(testPartition).Release(210)
 		site.awaitInSync(fresh)
 		fresh.awaitEnd(testPartition, 300)
 		if start, end := fresh.bounds(); start != 210 || end != 300 {

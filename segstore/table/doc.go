@@ -27,7 +27,7 @@
 //     if other records were appended since the leader has read the log. So it never replaces a newer value.
 //     Puts wait until all values are rewritten.
 //  3. Each gateway reports to its log that the records below the oldest live value are not needed
-//     (Log.SetDrained). Retention frees them.
+//     (Log.Release). Retention frees them.
 //
 // The request is in the log, so a new leader finds it there and continues. Deletions are not rewritten:
 // the older values of a deleted key are before the deletion in the log, so they are freed earlier or with it.

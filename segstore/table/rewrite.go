@@ -39,7 +39,7 @@ func (t *Table) reportNeeded() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v.findOldest()
-	v.log.SetDrained(v.oldest)
+	v.log.Release(v.oldest)
 	t.notifyChange()
 	return true
 }

@@ -41,9 +41,9 @@ func runSite(t *testing.T, rng *rand.Rand) {
 	}
 	for _, g := range s.Gateways {
 		log := g.Store.Log(s.Partition())
-		for n := 0; !maps.Equal(maps.Collect(content(g.Table)), want) || log.Drained() == 0; n++ {
+		for n := 0; !maps.Equal(maps.Collect(content(g.Table)), want) || log.Released() == 0; n++ {
 			if n == 1000 {
-				t.Fatalf("%s has\n%v\nwant\n%v\nDrained: got %d, want more than 0", g.Name, maps.Collect(content(g.Table)), want, log.Drained())
+				t.Fatalf("%s has\n%v\nwant\n%v\nDrained: got %d, want more than 0", g.Name, maps.Collect(content(g.Table)), want, log.Released())
 			}
 			time.Sleep(100 * time.Millisecond)
 		}

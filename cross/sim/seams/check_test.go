@@ -26,8 +26,8 @@ func (s *site) checkDrained() {
 		for _, id := range s.partitions() {
 			_, isDrainer := p.replicas.Drains(id)
 			cursor, isRunning := p.drain.Cursor(id)
-			if log := p.store.Log(id); isDrainer && isRunning && log.Drained() > max(cursor, log.StartOffset()) && !s.t.Failed() {
-				s.t.Errorf("gateway %s, %s: the drained offset is %d, the drain's cursor %d", g.name, id, log.Drained(), cursor)
+			if log := p.store.Log(id); isDrainer && isRunning && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
+				s.t.Errorf("gateway %s, %s: the drained offset is %d, the drain's cursor %d", g.name, id, log.Released(), cursor)
 			}
 		}
 	}
@@ -76,7 +76,7 @@ func (s *site) whyBusy() error {
 		}
 		m, _ := image.Member(g.name)
 		for _, id := range s.partitions() {
-			if log := p.store.Log(id); image.Partition(id).IsReplica(m.ID) && (log == nil || log.Drained() != log.EndOffset()) {
+			if log := p.store.Log(id); image.Partition(id).IsReplica(m.ID) && (log == nil || log.Released() != log.EndOffset()) {
 				errs = append(errs, fmt.Errorf("gateway %s has records of %s that it does not know as drained", g.name, id))
 			}
 		}

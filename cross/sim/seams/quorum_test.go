@@ -40,7 +40,7 @@ func (s *site) commit(c metadata.Change) metadata.Result {
 	after, r := controller.Apply(before, before.Index+1, c)
 	s.quorum.image = after
 	s.quorum.mu.Unlock()
-	if err := errors.Join(controller.Check(after), controller.CheckStep(before, after)); err != nil {
+	if err := errors.Join(controller.ValidateImage(after), controller.ValidateStep(before, after)); err != nil {
 		s.t.Errorf("%+v: %v", c, err)
 	}
 	for _, g := range s.gateways {

@@ -195,10 +195,10 @@ func TestLateRequestsOfFormerLeader(t *testing.T) {
 		to, former, last := raft.ServerAddress(joinPeer(b.name, b.addr)), a.raft.CurrentTerm()-1, a.raft.LastIndex()
 		for name, send := range map[string]func() error{
 			"entries": func() error {
-				return a.trans.AppendEntries("b", to, &raft.AppendEntriesRequest{RPCHeader: gateHeader, Term: former, LeaderCommitIndex: last}, new(raft.AppendEntriesResponse))
+				return a.trans.AppendEntries("b", to, &raft.AppendEntriesRequest{RPCHeader: rpcHeader, Term: former, LeaderCommitIndex: last}, new(raft.AppendEntriesResponse))
 			},
 			"snapshot": func() error {
-				r := &raft.InstallSnapshotRequest{RPCHeader: gateHeader, Term: former, LastLogIndex: last, Configuration: raft.EncodeConfiguration(configurationOf(a.Servers()))}
+				r := &raft.InstallSnapshotRequest{RPCHeader: rpcHeader, Term: former, LastLogIndex: last, Configuration: raft.EncodeConfiguration(configurationOf(a.Servers()))}
 				return a.trans.InstallSnapshot("b", to, r, new(raft.InstallSnapshotResponse), strings.NewReader(""))
 			},
 		} {

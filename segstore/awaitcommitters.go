@@ -2,10 +2,10 @@ package segstore
 
 import "context"
 
-// CheckCommitters returns when the committer of every lane has ended its current commit. It writes
-// nothing, so that a watchdog can call it often. If a flush hangs, CheckCommitters waits until ctx
+// AwaitCommitters returns when the committer of every lane has ended its current commit. It writes
+// nothing, so that a watchdog can call it often. If a flush hangs, AwaitCommitters waits until ctx
 // ends. If the store is closed it returns ErrClosed.
-func (s *Store) CheckCommitters(ctx context.Context) error {
+func (s *Store) AwaitCommitters(ctx context.Context) error {
 	for _, l := range s.lanes {
 		ended := make(chan struct{})
 		if !l.submit(&Group{Done: func(*Group) { close(ended) }}) {

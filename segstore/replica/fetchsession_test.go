@@ -96,7 +96,7 @@ func TestFullAnswerPostponesPartitions(t *testing.T) {
 			if len(a.Partitions) != 1 || len(a.Partitions[0].Records) == 0 || time.Since(began) > 0 {
 				t.Fatalf("with %d partitions left, got %+v after %s; want the records of one at once", left, a, time.Since(began))
 			}
-			r.Session, r.Partitions = Session{ID: a.SessionID, Epoch: r.Session.Epoch + 1}, nil
+			r.Session, r.Partitions = FetchSession{ID: a.SessionID, Epoch: r.Session.Epoch + 1}, nil
 		}
 		r.Session.Epoch--
 		if a := leader.m.Fetch(t.Context(), r); a.SessionID != 0 || len(a.Partitions) > 0 {

@@ -5,14 +5,14 @@ import (
 	"cistern/segstore"
 )
 
-// The drained offset has one owner: the gateway that the site's metadata names as the partition's drainer. The offset
+// The released offset has one owner: the gateway that the site's metadata names as the partition's drainer. The offset
 // falls if the centre has lost records. So it travels one way only, and each replica takes it from one source:
 //
 //	drain ──▶ drainer ──Fetch request──▶ leader ──Fetch answer──▶ other followers
 
-// drainedSource returns the gateway whose drained offset this replica takes; NoNode if the partition has no leader, or
+// releasedSource returns the gateway whose released offset this replica takes; NoNode if the partition has no leader, or
 // no replica here. l.mu is held.
-func (l *local) drainedSource() metadata.NodeID {
+func (l *local) releasedSource() metadata.NodeID {
 	switch self := l.p.opt.Self; {
 	case l.p.Leader() == metadata.NoNode:
 		return metadata.NoNode
@@ -25,38 +25,38 @@ func (l *local) drainedSource() metadata.NodeID {
 // setDrainer notes the partition's drainer, from the site's metadata. l.mu is held.
 func (l *local) setDrainer(n metadata.NodeID) {
 	l.drainer = n
-	if l.drainedSource() != l.p.opt.Self {
+	if l.releasedSource() != l.p.opt.Self {
 		l.log.ForgetCursor()
 	}
 }
 
-// learnDrained takes the drained offset that another gateway has sent, if that gateway is the source. l.mu is held.
-func (l *local) learnDrained(from metadata.NodeID, offset int64) {
-	if from == l.drainedSource() {
-		moveDrained(l.log, min(offset, l.log.EndOffset()))
+// learnReleased takes the released offset that another gateway has sent, if that gateway is the source. l.mu is held.
+func (l *local) learnReleased(from metadata.NodeID, offset int64) {
+	if from == l.releasedSource() {
+		moveReleased(l.log, min(offset, l.log.EndOffset()))
 	}
 }
 
-func moveDrained(log *segstore.Log, offset int64) {
-	log.ResetDrained(offset)
-	log.SetDrained(offset)
+func moveReleased(log *segstore.Log, offset int64) {
+	log.Retain(offset)
+	log.Release(offset)
 }
 
-// SetCursor sets the drained offset of a log from a cursor of the drain. It does nothing while another gateway is the
+// SetCursor sets the released offset of a log from a cursor of the drain. It does nothing while another gateway is the
 // source of that offset: this gateway's drain may not have stopped yet.
 func (m *Manager) SetCursor(log *segstore.Log, offset int64) {
 	l := m.local(log.Partition())
 	if l == nil {
-		moveDrained(log, offset)
+		moveReleased(log, offset)
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch l.drainedSource() {
+	switch l.releasedSource() {
 	case l.p.opt.Self:
 		log.SetCursor(offset)
 	case metadata.NoNode:
-		moveDrained(log, offset)
+		moveReleased(log, offset)
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// CheckCommitters writes nothing, and returns an error while a committer hangs.
-func TestCheckCommitters(t *testing.T) {
+// AwaitCommitters writes nothing, and returns an error while a committer hangs.
+func TestAwaitCommitters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _, g := faultyStore(t)
 		if err := appendValue(s, g, t, "x"); err != nil {
@@ -17,7 +17,7 @@ func TestCheckCommitters(t *testing.T) {
 		}
 		written := s.Stats().BytesWritten
 		for range 3 {
-			if err := s.CheckCommitters(t.Context()); err != nil {
+			if err := s.AwaitCommitters(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -31,17 +31,17 @@ func TestCheckCommitters(t *testing.T) {
 		<-reached
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		if err := s.CheckCommitters(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		if err := s.AwaitCommitters(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("while the committer hangs: got %v, want DeadlineExceeded", err)
 		}
 		close(release)
-		if err := s.CheckCommitters(t.Context()); err != nil {
+		if err := s.AwaitCommitters(t.Context()); err != nil {
 			t.Errorf("after the committer continued: got %v, want no error", err)
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.CheckCommitters(t.Context()); !errors.Is(err, ErrClosed) {
+		if err := s.AwaitCommitters(t.Context()); !errors.Is(err, ErrClosed) {
 			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}
 	})

@@ -7,7 +7,7 @@ import (
 )
 
 // TestCheck breaks each invariant of a valid image.
-func TestCheck(t *testing.T) {
+func TestValidateImage(t *testing.T) {
 	type state = metadata.PartitionState
 	member := func(n metadata.NodeID, f func(m *metadata.Member)) func(*metadata.Image, *state) {
 		return func(img *metadata.Image, _ *state) {
@@ -61,11 +61,11 @@ func TestCheck(t *testing.T) {
 			img := deepClone(newSiteOfThree(t).img)
 			p := &img.Streams["s"].Partitions[0]
 			*p = p.Clone()
-			if err := Check(img); err != nil {
+			if err := ValidateImage(img); err != nil {
 				t.Fatal(err)
 			}
 			damage(img, p)
-			if Check(img) == nil {
+			if ValidateImage(img) == nil {
 				t.Fatalf("Check accepted %+v", *p)
 			}
 		})
@@ -81,7 +81,7 @@ func manySources() map[string]metadata.NodeID {
 }
 
 // TestCheckStep breaks each rule for two consecutive images.
-func TestCheckStep(t *testing.T) {
+func TestValidateStep(t *testing.T) {
 	type state = metadata.PartitionState
 	for name, step := range map[string]func(img *metadata.Image, p *state){
 		"NextID decreases":                      func(img *metadata.Image, _ *state) { img.NextID-- },
@@ -110,13 +110,13 @@ func TestCheckStep(t *testing.T) {
 			s.start("a")
 			s.start("d")
 			before, after := deepClone(s.img), deepClone(s.img)
-			if err := CheckStep(before, after); err != nil {
+			if err := ValidateStep(before, after); err != nil {
 				t.Fatal(err)
 			}
 			p := &after.Streams["s"].Partitions[0]
 			*p = p.Clone()
 			step(after, p)
-			if CheckStep(before, after) == nil {
+			if ValidateStep(before, after) == nil {
 				t.Fatalf("CheckStep accepted %+v, then %+v", before.Streams["s"].Partitions[0], *p)
 			}
 		})

@@ -10,36 +10,36 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Session is a request's place in a fetch session (KIP-227). In a session the answering gateway remembers the position in
+// FetchSession is a request's place in a fetch session (KIP-227). In a session the answering gateway remembers the position in
 // each partition, so a record costs the same however many partitions are quiet.
 //
 // The zero value begins a session: the request has all partitions. An answer takes its partitions out of the session. The
 // next request has only the partitions to put back, with their new positions.
-type Session struct {
+type FetchSession struct {
 	ID    int32 // from the last answer
 	Epoch int32 // the number of earlier requests in the session
 }
 
-// NoSession is the Session of a request that has no successor.
-var NoSession = Session{Epoch: -1}
+// NoFetchSession is the FetchSession of a request that has no successor.
+var NoFetchSession = FetchSession{Epoch: -1}
 
 // requester is the requesting side of the sessions with one gateway. A session ends after FetchWaitMax, or when an answer
-// is lost. So a change that no event reports, like that of the drained offset, arrives that much later at most.
+// is lost. So a change that no event reports, like that of the released offset, arrives that much later at most.
 type requester struct {
-	next Session
+	next FetchSession
 	ends time.Duration
 }
 
-// begin returns the Session and the MaxWait of the next request.
-func (r *requester) begin(now time.Duration) (s Session, maxWait time.Duration) {
+// begin returns the FetchSession and the MaxWait of the next request.
+func (r *requester) begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
 	if r.next.ID == 0 || r.ends-now < watermarkDelay {
-		r.next, r.ends = Session{}, now+FetchWaitMax
+		r.next, r.ends = FetchSession{}, now+FetchWaitMax
 	}
 	return r.next, r.ends - now
 }
 
 // answered notes the session id of an answer. With 0 the next request begins a session.
-func (r *requester) answered(id int32) { r.next = Session{ID: id, Epoch: r.next.Epoch + 1} }
+func (r *requester) answered(id int32) { r.next = FetchSession{ID: id, Epoch: r.next.Epoch + 1} }
 
 // reset makes the next request begin a session.
 func (r *requester) reset() { r.answered(0) }
@@ -50,7 +50,7 @@ type position interface{ partition() metadata.PartitionID }
 // session is the answering side of a session.
 type session[P position] struct {
 	*poll
-	next      Session                    // of the next request; NoSession while one is open. sessions.mu guards it.
+	next      FetchSession               // of the next request; NoFetchSession while one is open. sessions.mu guards it.
 	positions map[metadata.PartitionID]P // used by the open request only
 }
 
@@ -62,7 +62,7 @@ type sessions[P position] struct {
 
 // serve answers a request from a gateway, as soon as check has reported a change. It returns the id for the next request. If
 // the session is not known, the id is 0 and there are no answers.
-func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P], from metadata.NodeID, at Session, positions []P,
+func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P], from metadata.NodeID, at FetchSession, positions []P,
 	maxWait time.Duration, check checkFunc[P, A]) (answers []A, id int32) {
 	s, id := all.take(from, at)
 	if s == nil {
@@ -78,18 +78,18 @@ func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P],
 	c := collector[P, A]{session: s, check: check}
 	c.await(ctx, m.stopped, min(maxWait, FetchWaitMax))
 	answers = c.finish()
-	if at == NoSession || ctx.Err() != nil {
+	if at == NoFetchSession || ctx.Err() != nil {
 		s.end()
 		return answers, 0
 	}
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	s.next = Session{ID: id, Epoch: at.Epoch + 1}
+	s.next = FetchSession{ID: id, Epoch: at.Epoch + 1}
 	return answers, id
 }
 
 // take returns the session of a request, or nil if it is not known. A new session ends the gateway's last one.
-func (all *sessions[P]) take(from metadata.NodeID, at Session) (s *session[P], id int32) {
+func (all *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P], id int32) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	last := all.byNode[from]
@@ -97,11 +97,11 @@ func (all *sessions[P]) take(from metadata.NodeID, at Session) (s *session[P], i
 		if last == nil || last.next != at {
 			return nil, 0
 		}
-		last.next = NoSession
+		last.next = NoFetchSession
 		return last, at.ID
 	}
-	s = &session[P]{poll: newPoll(), next: NoSession, positions: map[metadata.PartitionID]P{}}
-	if at == NoSession {
+	s = &session[P]{poll: newPoll(), next: NoFetchSession, positions: map[metadata.PartitionID]P{}}
+	if at == NoFetchSession {
 		return s, 0
 	}
 	if last != nil {

@@ -7,9 +7,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Check returns an error if an image violates an invariant. Tests and the simulator
+// ValidateImage returns an error if an image violates an invariant. Tests and the simulator
 // call it after each change.
-func Check(img *metadata.Image) error {
+func ValidateImage(img *metadata.Image) error {
 	names := map[string]metadata.NodeID{}
 	for n, m := range img.Members {
 		switch {
@@ -113,9 +113,9 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 	return nil
 }
 
-// CheckStep returns an error if no single change can lead from one image to the other.
+// ValidateStep returns an error if no single change can lead from one image to the other.
 // For example, epochs, incarnations and IDs never fall.
-func CheckStep(before, after *metadata.Image) error {
+func ValidateStep(before, after *metadata.Image) error {
 	if after.NextID < before.NextID || before.Site != "" && after.Site != before.Site {
 		return fmt.Errorf("the next node ID fell from %d to %d, or the site %q became %q", before.NextID, after.NextID, before.Site, after.Site)
 	}

@@ -34,10 +34,10 @@ const (
 	queryTimeout = 300 * time.Millisecond // for the answers of other gateways
 )
 
-// freshness tracks whether the log, term and vote of this gateway are known to be its latest ones.
+// restoreGuard tracks whether the log, term and vote of this gateway are known to be its latest ones.
 // After a start they may be older, because a card may have been restored from an image without a trace.
 // Such a gateway may have voted in terms that it does not know, and confirmed entries that it does not have.
-type freshness struct {
+type restoreGuard struct {
 	began time.Time
 	// firstTerm is the first term in which this gateway has certainly not voted. 0: any term is safe, because
 	// the log was found equal to a raft leader's, or is empty.
@@ -54,7 +54,7 @@ type freshness struct {
 }
 
 // begin reads the state from the store. It is called before raft runs.
-func (f *freshness) begin(s *store) error {
+func (f *restoreGuard) begin(s *store) error {
 	f.began, f.spread = time.Now(), rand.Uint64N(eraTerms/2)
 	last, err := s.LastIndex()
 	kept, listErr := snapshots{s}.List()
@@ -73,33 +73,33 @@ type ballot struct {
 	pre       bool    // a pre-vote
 }
 
-// mayVote implements gatekeeper. With an empty log, this gateway votes only for gateways with which it has
+// mayVote implements rpcFilter. With an empty log, this gateway votes only for gateways with which it has
 // promised to form a site.
 func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
-	first := q.fresh.firstTerm.Load()
+	first := q.restored.firstTerm.Load()
 	switch {
 	case q.raft.LastIndex() == 0:
 		return q.promise.includes(b.candidate), 0
 	case first == 0:
 		return true, 0
 	case !b.pre && b.term < first:
-		return false, first + q.fresh.spread
+		return false, first + q.restored.spread
 	}
-	return time.Since(q.fresh.began) > longestFirst || q.hasLongest(b), 0
+	return time.Since(q.restored.began) > longestFirst || q.hasLongest(b), 0
 }
 
 // hasLongest reports whether no voter in reach has a longer log than the candidate. So if all gateways of a
 // site were restored, the one with the newest image leads. A voter that does not answer delays the vote by
 // queryTimeout, once for each candidate.
 func (q *Quorum) hasLongest(b ballot) bool {
-	if known := q.fresh.longest.Load(); !b.pre && known != nil && known.candidate == b.candidate && known.last == b.last {
+	if known := q.restored.longest.Load(); !b.pre && known != nil && known.candidate == b.candidate && known.last == b.last {
 		return true
 	}
 	others := slices.DeleteFunc(votersOf(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
 	if slices.ContainsFunc(q.queryAll(others), func(a answer) bool { return b.last.isBefore(entryID{a.Last, a.LastTerm}) }) {
 		return false
 	}
-	q.fresh.longest.Store(&b)
+	q.restored.longest.Store(&b)
 	return true
 }
 
@@ -146,7 +146,7 @@ func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 		}
 	}
 	if err == nil && known && len(a.Entries) == 0 && a.PrevLogEntry >= a.LeaderCommitIndex {
-		q.fresh.firstTerm.Store(0)
+		q.restored.firstTerm.Store(0)
 	}
 	return err
 }
@@ -188,13 +188,13 @@ func (q *Quorum) compareSnapshot(r *raft.InstallSnapshotRequest) error {
 	return nil
 }
 
-// mayStand implements gatekeeper. If the term is too low, this gateway stands for election again as soon as
+// mayStand implements rpcFilter. If the term is too low, this gateway stands for election again as soon as
 // raft has reached the first term that is allowed.
 func (q *Quorum) mayStand(term uint64) (yes bool, next uint64) {
-	first := q.fresh.firstTerm.Load()
-	if term < first && q.fresh.standing.CompareAndSwap(false, true) {
+	first := q.restored.firstTerm.Load()
+	if term < first && q.restored.standing.CompareAndSwap(false, true) {
 		q.tasks.spawn(func() {
-			defer q.fresh.standing.Store(false)
+			defer q.restored.standing.Store(false)
 			ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.Heartbeat)
 			defer cancel()
 			for q.raft.CurrentTerm() < first {
@@ -205,23 +205,23 @@ func (q *Quorum) mayStand(term uint64) (yes bool, next uint64) {
 			_ = q.trans.startElection(ctx) // if it fails, raft starts an election itself a little later
 		})
 	}
-	return term >= first, first + q.fresh.spread
+	return term >= first, first + q.restored.spread
 }
 
 // diverge ends Run, which drops the log and returns ErrDiverged.
 func (q *Quorum) diverge(why error) {
-	q.fresh.once.Do(func() {
+	q.restored.once.Do(func() {
 		q.c.Logger.Error("this gateway drops its raft log, which contradicts the site's", "error", why)
-		close(q.fresh.diverged)
+		close(q.restored.diverged)
 	})
 }
 
-// follows implements gatekeeper.
+// follows implements rpcFilter.
 func (q *Quorum) follows(term uint64) bool {
 	return q.raft.State() == raft.Follower && q.raft.CurrentTerm() == term
 }
 
-// hasPassed implements gatekeeper.
+// hasPassed implements rpcFilter.
 func (q *Quorum) hasPassed(term uint64) bool {
 	r, ok := q.running()
 	return ok && r.CurrentTerm() > term
@@ -229,7 +229,7 @@ func (q *Quorum) hasPassed(term uint64) bool {
 
 func (q *Quorum) hasDiverged() bool {
 	select {
-	case <-q.fresh.diverged:
+	case <-q.restored.diverged:
 		return true
 	default:
 		return false
@@ -239,14 +239,14 @@ func (q *Quorum) hasDiverged() bool {
 // leadsTooEarly reports whether raft leads in a term in which this gateway may have led before. That happens to an only
 // voter: it requests no vote, so mayStand is not asked.
 func (q *Quorum) leadsTooEarly() bool {
-	return q.raft.CurrentTerm() < q.fresh.firstTerm.Load()
+	return q.raft.CurrentTerm() < q.restored.firstTerm.Load()
 }
 
 // leadInNextEra makes an only voter stand for election again, in a term that it has never known.
 func (q *Quorum) leadInNextEra(ctx context.Context) error {
 	self := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(q.c.Name), Addr: []byte(q.trans.LocalAddr())}
 	// Raft has no call that sets its term, but takes a later one from a request for a vote.
-	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.fresh.firstTerm.Load() + q.fresh.spread,
+	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.restored.firstTerm.Load() + q.restored.spread,
 		LastLogTerm: math.MaxUint64, LeadershipTransfer: true}
 	if err := q.trans.callOwn(ctx, vote); err != nil {
 		return err

@@ -18,28 +18,28 @@ func (t *transport) refuses(rpc *raft.RPC) bool {
 			err = errors.Join(err, checkEntry(l))
 		}
 		if err == nil {
-			err = t.checkDiverged(t.gate.compareEntries(r))
+			err = t.checkDiverged(t.filter.compareEntries(r))
 		}
 		if err != nil {
-			rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: gateHeader, Term: r.Term}, err)
+			rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: rpcHeader, Term: r.Term}, err)
 			return true
 		}
 	case *raft.InstallSnapshotRequest:
-		if err := errors.Join(checkConfiguration(r.Configuration), t.checkDiverged(t.gate.compareSnapshot(r))); err != nil {
+		if err := errors.Join(checkConfiguration(r.Configuration), t.checkDiverged(t.filter.compareSnapshot(r))); err != nil {
 			io.Copy(io.Discard, rpc.Reader)
-			rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: gateHeader, Term: r.Term}, err)
+			rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: rpcHeader, Term: r.Term}, err)
 			return true
 		}
 	}
 	return false
 }
 
-var gateHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
+var rpcHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
 // checkDiverged ends this gateway's quorum if err is ErrDiverged. It returns err.
 func (t *transport) checkDiverged(err error) error {
 	if errors.Is(err, ErrDiverged) {
-		t.gate.diverge(err)
+		t.filter.diverge(err)
 	}
 	return err
 }
@@ -59,14 +59,14 @@ func ballotOf(rpc *raft.RPC) (ballot, bool) {
 // restored from an older image, it may lack entries that it has confirmed. Its vote could then elect a leader
 // that never had them.
 func (t *transport) refusesVote(rpc *raft.RPC, b ballot) bool {
-	yes, term := t.gate.mayVote(b)
+	yes, term := t.filter.mayVote(b)
 	switch {
 	case yes:
 		return false
 	case b.pre:
-		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: gateHeader, Term: term}, nil)
+		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: rpcHeader, Term: term}, nil)
 	default:
-		rpc.Respond(&raft.RequestVoteResponse{RPCHeader: gateHeader, Term: term}, nil)
+		rpc.Respond(&raft.RequestVoteResponse{RPCHeader: rpcHeader, Term: term}, nil)
 	}
 	return true
 }

@@ -5,15 +5,15 @@ import (
 	"sync"
 )
 
-// gate has the connections that are not authenticated yet, the oldest first: at most HandshakesMax.
-type gate struct {
+// pendingConns has the connections that are not authenticated yet, the oldest first: at most HandshakesMax.
+type pendingConns struct {
 	mu      sync.Mutex
 	waiting []*conn
 }
 
-// enter adds c. If there are too many, it removes and returns the oldest connection of the address that has the most.
+// add adds c. If there are too many, it removes and returns the oldest connection of the address that has the most.
 // The caller closes it.
-func (g *gate) enter(c *conn) (evicted *conn) {
+func (g *pendingConns) add(c *conn) (evicted *conn) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.waiting = append(g.waiting, c)
@@ -35,8 +35,8 @@ func (g *gate) enter(c *conn) (evicted *conn) {
 	return nil // not reached
 }
 
-// leave removes c, unless it was evicted.
-func (g *gate) leave(c *conn) {
+// remove removes c, unless it was evicted.
+func (g *pendingConns) remove(c *conn) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i, w := range g.waiting {

@@ -8,9 +8,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The drained offset of the drainer reaches all replicas, also when it falls because the centre has lost records. The drain of a
+// The released offset of the drainer reaches all replicas, also when it falls because the centre has lost records. The drain of a
 // gateway that is not the drainer changes nothing.
-func TestDrainedOffsetFollowsTheDrainer(t *testing.T) {
+func TestReleasedOffsetFollowsTheDrainer(t *testing.T) {
 	for name, pick := range map[string]func(site *fakeSite) *fakeGateway{
 		"leader":   func(site *fakeSite) *fakeGateway { return site.leader(testPartition) },
 		"follower": func(site *fakeSite) *fakeGateway { return site.others(site.leader(testPartition))[0] },
@@ -29,8 +29,8 @@ func TestDrainedOffsetFollowsTheDrainer(t *testing.T) {
 				time.Sleep(3 * FetchWaitMax)
 				synctest.Wait()
 				for _, g := range site.gateways {
-					if got := g.store.Log(testPartition).Drained(); got != cursor {
-						t.Fatalf("gateway %d has the drained offset %d, want %d", g.node, got, cursor)
+					if got := g.store.Log(testPartition).Released(); got != cursor {
+						t.Fatalf("gateway %d has the released offset %d, want %d", g.node, got, cursor)
 					}
 				}
 			}
