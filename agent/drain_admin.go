@@ -270,7 +270,7 @@ func (a *Agent) restoreDrained() error {
 			}
 			continue
 		}
-		d, err := storedDrainer(log, a.store.State(), drain.Term{Epoch: drain.EpochStored})
+		d, err := storedDrainer(log, a.store.State(), drain.Tenure{Epoch: drain.EpochStored})
 		if err != nil {
 			return err
 		}

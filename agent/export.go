@@ -137,16 +137,16 @@ func (c *recordTransfer) drainerFor(log *segstore.Log, move bool) (*drain.Draine
 	case c.drainsHere(p):
 		return c.drain, nil
 	case c.site == nil, metadata.IsOfGateway(p.Stream):
-		return storedDrainer(log, c.store.State(), drain.Term{Epoch: drain.EpochStored})
+		return storedDrainer(log, c.store.State(), drain.Tenure{Epoch: drain.EpochStored})
 	case move:
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
-	return storedDrainer(log, c.site.cursors, drain.Term{Epoch: drain.EpochStored})
+	return storedDrainer(log, c.site.cursors, drain.Tenure{Epoch: drain.EpochStored})
 }
 
 // storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.
-func storedDrainer(log *segstore.Log, state drain.State, term drain.Term) (*drain.Drainer, error) {
+func storedDrainer(log *segstore.Log, state drain.State, tenure drain.Tenure) (*drain.Drainer, error) {
 	d := drain.New(drain.Config{State: state, Logger: slog.New(slog.DiscardHandler),
 		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetCursor(offset) }})
-	return d, d.Add(log, term)
+	return d, d.Add(log, tenure)
 }

@@ -231,7 +231,7 @@ func (q *quarantine) removeUnpassed(log drain.Log, state drain.State) error {
 		return nil
 	}
 	d := drain.New(drain.Config{State: state, Logger: q.cfg.Logger})
-	if err := d.Add(log, drain.Term{Epoch: drain.EpochStored}); err != nil {
+	if err := d.Add(log, drain.Tenure{Epoch: drain.EpochStored}); err != nil {
 		return err
 	}
 	left, err := d.Undrained(log.Partition(), log.EndOffset())

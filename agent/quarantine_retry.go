@@ -112,7 +112,7 @@ func (a *Agent) advanceRetry(s *refusedSet) error {
 		}
 	}
 	if !a.drainsHere(log.id) {
-		if err := a.addDrain(log, drain.Term{Epoch: drain.EpochForeign}); err != nil {
+		if err := a.addDrain(log, drain.Tenure{Epoch: drain.EpochForeign}); err != nil {
 			return err
 		}
 	}

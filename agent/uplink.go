@@ -64,23 +64,23 @@ func (a *Agent) isForCentre(log *segstore.Log) bool {
 }
 
 // addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
-func (a *Agent) addDrain(log drain.Log, term drain.Term) error {
+func (a *Agent) addDrain(log drain.Log, tenure drain.Tenure) error {
 	if err := a.quarantine.removeUnpassed(log, a.drainState()); err != nil {
 		a.log.Warn("a quarantined record may be sent twice", "partition", log.Partition(), "error", err)
 	}
-	return a.drain.Add(log, term)
+	return a.drain.Add(log, tenure)
 }
 
-// term returns the drain's term of a log without other replicas.
-func (a *Agent) term(log *segstore.Log) drain.Term {
-	t := drain.Term{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", a.store.ID())}
+// term returns the drain's tenure of a log without other replicas.
+func (a *Agent) term(log *segstore.Log) drain.Tenure {
+	t := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", a.store.ID())}
 	if metadata.IsForeign(log.Partition().Stream) {
 		t.Epoch, t.Alone = drain.EpochForeign, false
 	}
 	return t
 }
 
-// beginTerms begins a term for each log of a gateway without a site and an uplink. An uplink may be configured after the
+// beginTerms begins a tenure for each log of a gateway without a site and an uplink. An uplink may be configured after the
 // card was copied. Then all copies send the records that they share with the same producer ids.
 func (a *Agent) beginTerms() error {
 	if a.site != nil {

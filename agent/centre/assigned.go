@@ -89,7 +89,7 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 	}
 	c.mu.Unlock()
 	for _, log := range begun {
-		c.begin(log, drain.Term{Epoch: assigned[log.Partition()].leader, Seed: logSeed(image, log.Partition())})
+		c.begin(log, drain.Tenure{Epoch: assigned[log.Partition()].leader, Seed: logSeed(image, log.Partition())})
 	}
 }
 
@@ -120,12 +120,12 @@ func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 
 // begin begins a drain at the site's cursor. That may be lower than the drained offset here, if the former drainer has found
 // that the centre lost records.
-func (c *Cursors) begin(log *segstore.Log, term drain.Term) {
+func (c *Cursors) begin(log *segstore.Log, tenure drain.Tenure) {
 	p := log.Partition()
 	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
 		c.cfg.Replicas.SetCursor(log, at)
 	}
-	if err := c.cfg.Add(log, term); err != nil {
+	if err := c.cfg.Add(log, tenure); err != nil {
 		c.cfg.Logger.Error("partition is not drained", "partition", p, "error", err)
 	}
 }

@@ -48,7 +48,7 @@ type Config struct {
 	// Settings returns the settings with which this gateway stores a stream of the site.
 	Settings func(metadata.StreamConfig) metadata.StreamConfig
 	// Add and Remove are those of the drain.Drainer. Only Run calls them.
-	Add       func(drain.Log, drain.Term) error
+	Add       func(drain.Log, drain.Tenure) error
 	Remove    func(metadata.PartitionID) (ended <-chan struct{})
 	LiveFirst bool // the drain has drain.OrderLiveFirst
 	Logger    *slog.Logger

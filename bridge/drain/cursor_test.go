@@ -218,13 +218,13 @@ func TestMeter(t *testing.T) {
 }
 
 // TestSkipBeforeElection: an operator skips records while the uplink is down, and an unclean election gives
-// some of them up. The next term can read the stored record, and sends the records in their place.
+// some of them up. The next tenure can read the stored record, and sends the records in their place.
 func TestSkipBeforeElection(t *testing.T) {
 	log := newFakeLog(t, 0, 9)
 	r := newRecord(0)
 	r.Live.LogEpoch, r.Live.Skip = 0, 50
 	log.replaceEnd(t, 30, 3)
-	r.begin(Term{Epoch: 1}, log)
+	r.begin(Tenure{Epoch: 1}, log)
 	got, err := decodeRecord(r.encode())
 	if err != nil || len(got.Older) != 1 || got.Older[0].Skip != 30 || got.Live.Position != 30 || got.Live.Skip != 0 {
 		t.Errorf("got the record %+v, %v; want a range that skips to 30", got, err)

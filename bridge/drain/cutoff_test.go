@@ -22,7 +22,7 @@ func TestCutOff(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				log := newFakeLog(t, 0, 100)
 				var isCutOff atomic.Bool
-				b := startDrainWith(t, log, nil, Term{}, Config{CutOff: isCutOff.Load})
+				b := startDrainWith(t, log, nil, Tenure{}, Config{CutOff: isCutOff.Load})
 				b.answer(b.sink.take())
 				isCutOff.Store(test.isCutOff)
 				b.sink.mu.Lock()

@@ -3,7 +3,7 @@
 //
 // A [Drainer] sends records in flows. Each flow has a producer id, and numbers its records from a base
 // offset. The centre uses both to recognise records that are sent again. They are stored in the flow's
-// [Cursor]. Each [Term] of a log has its own flow.
+// [Cursor]. Each [Tenure] of a log has its own flow.
 //
 // # One partition's session
 //
@@ -54,7 +54,7 @@
 // # Flows
 //
 // A partition has one live flow, which sends new records. Ranges are flows with an end: the rest of a
-// former term, or under [OrderLiveFirst] the backlog of an outage. Each flow has its own [Cursor] and its
+// former tenure, or under [OrderLiveFirst] the backlog of an outage. Each flow has its own [Cursor] and its
 // own sessions. The cursors of a partition are stored as one record.
 //
 // Some records can't be sent: retention has deleted them, flash has lost them, the centre refuses them, or

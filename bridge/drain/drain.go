@@ -135,8 +135,8 @@ func New(cfg Config) *Drainer {
 
 // Add adds a partition, before Run or during it. It returns an error if the stored cursor can't be decoded:
 // without the cursor, records would be sent twice.
-func (d *Drainer) Add(log Log, term Term) error {
-	p, err := newPartition(d, log, term)
+func (d *Drainer) Add(log Log, tenure Tenure) error {
+	p, err := newPartition(d, log, tenure)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ func DrainedOffset(stored []byte, log Log) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	r.undoTerm(log)
+	r.undoTenure(log)
 	lowest := min(r.Live.reached(), r.endOf(log)) // an election may have replaced the records behind
 	for _, f := range r.Older {
 		lowest = min(lowest, f.reached())

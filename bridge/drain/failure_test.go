@@ -166,7 +166,7 @@ func TestRefusedRecords(t *testing.T) {
 						if merged {
 							c.Shaper = newMergingShaper(1<<10, 0)
 						}
-						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Term{}, c)
+						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, c)
 						d := b.deliver(t, refuseAny(t, named, poison))
 						if got := q.offsets(t); !slices.Equal(got, poison) {
 							t.Errorf("quarantined: got records %v, want %v", got, poison)
@@ -191,7 +191,7 @@ func TestRefusedRecords(t *testing.T) {
 func TestRefusedRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeQuarantine{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Term{}, Config{Quarantine: q})
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Quarantine: q})
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); h.BaseOffset < 18 && h.NextOffset() > 13 {
 				e := refusal("INVALID_RECORD")
@@ -230,7 +230,7 @@ func TestTooLarge(t *testing.T) {
 				sizes[500] = 3 * limit / 2
 				log.append(t, sizes...)
 				q := &fakeQuarantine{}
-				b := startDrainWith(t, log, nil, Term{}, Config{Quarantine: q, Sink: &fakeSink{traits: Traits{BytesMax: known}}})
+				b := startDrainWith(t, log, nil, Tenure{}, Config{Quarantine: q, Sink: &fakeSink{traits: Traits{BytesMax: known}}})
 				d := b.deliver(t, func(piece []byte) error {
 					if len(piece) > limit {
 						return refusal(messageTooLarge)
@@ -322,7 +322,7 @@ func TestTimes(t *testing.T) {
 					if merged {
 						config.Shaper = newMergingShaper(4<<10, 0)
 					}
-					b := startDrainWith(t, log, nil, Term{}, config)
+					b := startDrainWith(t, log, nil, Tenure{}, config)
 					d := b.deliver(t, func(piece []byte) error {
 						for _, r := range recordsOf(t, piece) {
 							age := config.Now().Sub(time.UnixMilli(r.Timestamp))
@@ -363,7 +363,7 @@ func TestUnsetClock(t *testing.T) {
 				}
 				c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: 7 * 24 * time.Hour}}}}
 				c.Shaper = shape.New(shape.Config{BootAt: func(string) (int64, bool) { return booted, known }})
-				b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Term{}, c)
+				b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
 				d := b.deliver(t, func([]byte) error { return nil })
 				want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
 				if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
@@ -384,7 +384,7 @@ func TestTimeAtGate(t *testing.T) {
 		c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: time.Minute}}}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) }}
 		c.Gate = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: c.Now, Uplink: func() (time.Time, bool) { return time.Now(), true }})
 		defer c.Gate.Close()
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Term{}, c)
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, c)
 		time.Sleep(2 * time.Hour)
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); c.Now().Sub(time.UnixMilli(h.MaxTimestamp)) > time.Minute {
@@ -403,7 +403,7 @@ func TestTimeAtGate(t *testing.T) {
 func TestRefusedNewTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeQuarantine{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Term{}, Config{Quarantine: q})
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Quarantine: q})
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); h.BaseOffset <= 15 && h.NextOffset() > 15 {
 				return refusal(invalidTimestamp)
@@ -427,7 +427,7 @@ func TestRecode(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				log := &fakeLog{codec: metadata.CodecLZ4}
 				log.grow(t, 30)
-				b := startDrainWith(t, log, nil, Term{}, Config{})
+				b := startDrainWith(t, log, nil, Tenure{}, Config{})
 				d := b.deliver(t, func(piece []byte) error {
 					if h, _ := batch.ParseHeader(piece); h.Codec() != metadata.CodecNone {
 						b.sink.setTraits(Traits{Codecs: codecs})
@@ -452,7 +452,7 @@ func TestRecode(t *testing.T) {
 func TestRefusedRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeQuarantine{}
-		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Term{}, Config{Quarantine: q})
+		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, Config{Quarantine: q})
 		refuse := func() {
 			for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 				for _, s := range sent {
@@ -490,7 +490,7 @@ func TestRefusedForAnHour(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)
-				b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Term{}, Config{Quarantine: q})
+				b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Tenure{}, Config{Quarantine: q})
 				refuse := func(piece []byte) error {
 					h, _ := batch.ParseHeader(piece)
 					if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
@@ -530,7 +530,7 @@ func TestDamagedPiece(t *testing.T) {
 			if merged {
 				c.Shaper = newMergingShaper(1<<10, 0)
 			}
-			b := startDrainWith(t, log, nil, Term{}, c)
+			b := startDrainWith(t, log, nil, Tenure{}, c)
 			d := b.deliver(t, func(piece []byte) error {
 				if _, err := batch.Verify(piece); err != nil {
 					return &Error{Kind: Corrupt, Err: err}
@@ -549,7 +549,7 @@ func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
-		b := startDrainWith(t, log, nil, Term{}, Config{Shaper: newMergingShaper(4<<10, 5*time.Second)})
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Shaper: newMergingShaper(4<<10, 5*time.Second)})
 		wantBases(t, "at once", b.sink.take())
 		time.Sleep(time.Second)
 		log.grow(t, 2)
@@ -580,7 +580,7 @@ func TestLingerWhileReading(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
 		log.onRead = func() { log.add(t, 1); log.notify() }
-		b := startDrainWith(t, log, nil, Term{}, Config{Shaper: newMergingShaper(4<<10, 5*time.Second)})
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Shaper: newMergingShaper(4<<10, 5*time.Second)})
 		wantBases(t, "while it waits", b.sink.take())
 		time.Sleep(5*time.Second + LingerInterval)
 		sent := b.sink.take()
@@ -595,7 +595,7 @@ func TestLingerWhileReading(t *testing.T) {
 // TestShapedMemory: the budget includes the memory of pieces, and gets it back.
 func TestShapedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Term{}, Config{Shaper: newMergingShaper(4<<10, 0)})
+		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Tenure{}, Config{Shaper: newMergingShaper(4<<10, 0)})
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 			if n := b.Status().BufferBytes; n < ChunkBytes/4 || n > BufferBytesDefault {
 				t.Fatalf("%d bytes in use, want %d to %d", n, ChunkBytes/4, BufferBytesDefault)

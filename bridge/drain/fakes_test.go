@@ -296,11 +296,11 @@ type testDrain struct {
 
 func startDrain(t *testing.T, log *fakeLog, state *fakeState) *testDrain {
 	t.Helper()
-	return startDrainWith(t, log, state, Term{}, Config{})
+	return startDrainWith(t, log, state, Tenure{}, Config{})
 }
 
-// startDrainWith is startDrain with a term and more settings.
-func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, term Term, c Config) *testDrain {
+// startDrainWith is startDrain with a tenure and more settings.
+func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, tenure Tenure, c Config) *testDrain {
 	t.Helper()
 	if state == nil {
 		state = &fakeState{values: map[string][]byte{}}
@@ -314,7 +314,7 @@ func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, term Term, c C
 		c.Quarantine = noQuarantine{}
 	}
 	d := New(c)
-	if err := d.Add(log, term); err != nil {
+	if err := d.Add(log, tenure); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())

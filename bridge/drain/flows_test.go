@@ -20,7 +20,7 @@ func TestLiveFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Term{}, liveFirst)
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
 		first := b.sink.take()
 		wantBases(t, "of the backlog", ofFlow(Backfill, first), 0)
 		wantBases(t, "of the live flow", ofFlow(Live, first))
@@ -66,7 +66,7 @@ func TestNoSplit(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				log := &fakeLog{fresh: name == "new records"}
 				log.grow(t, 3)
-				b := startDrainWith(t, log, nil, Term{}, c)
+				b := startDrainWith(t, log, nil, Tenure{}, c)
 				wantBases(t, "at first", ofFlow(Live, b.sink.take()), 0)
 				if n := len(b.Status().Partitions[0].Flows); n != 1 {
 					t.Errorf("%d flows, want 1", n)
@@ -81,7 +81,7 @@ func TestNoSplit(t *testing.T) {
 func TestFlowsMax(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
-		b := startDrainWith(t, log, nil, Term{}, liveFirst)
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
 		for range 3 * FlowsMax {
 			log.grow(t, 1) // old records
 			for _, s := range ofFlow(Live, b.sink.take()) {
@@ -119,7 +119,7 @@ func TestLiveDelay(t *testing.T) {
 		size := len(log.batches[0])
 		c := liveFirst
 		c.Gate = pace.New(pace.Config{BytesPerSecond: int64(20 * size), LiveFirst: true})
-		b := startDrainWith(t, log, nil, Term{}, c)
+		b := startDrainWith(t, log, nil, Tenure{}, c)
 		defer c.Gate.Close()
 		since := map[int64]time.Time{}
 		backlog, worst := 0, time.Duration(0)
@@ -155,7 +155,7 @@ func TestLiveDelay(t *testing.T) {
 // TestWindowOfSender: the sender's traits set the number of batches in flight.
 func TestWindowOfSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Term{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Tenure{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
 		b.answer(b.sink.take())
 		if n := len(b.sink.take()); n != 7 {
 			t.Errorf("%d batches in flight, want 7", n)
@@ -237,13 +237,13 @@ func TestSkip(t *testing.T) {
 // late requests can't arrive any more.
 func TestSkipInDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Term{}, Config{Sink: &fakeSink{fail: errors.New("uplink is gone")}})
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Tenure{}, Config{Sink: &fakeSink{fail: errors.New("uplink is gone")}})
 		b.stop()
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
 		c.Position, c.InDoubt = 20, true
 		b.state.Put(StateKey(testPartition), EncodeCursor(c))
-		again := startDrainWith(t, b.log, b.state, Term{}, Config{Sink: b.sink})
+		again := startDrainWith(t, b.log, b.state, Tenure{}, Config{Sink: b.sink})
 		again.state.setError(errors.New("fenced"))
 		if _, err := again.Skip(t.Context(), testPartition, 100, "a test", false); err == nil {
 			t.Fatal("the cursor can't be stored: got no error")
@@ -277,7 +277,7 @@ func TestSkipRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Term{}, liveFirst)
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
 		backlog := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()
@@ -324,7 +324,7 @@ func TestGateOutage(t *testing.T) {
 		c.Gate = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) },
 			Uplink: func() (time.Time, bool) { return time.Now(), true }})
 		defer c.Gate.Close()
-		b := startDrainWith(t, log, nil, Term{}, c)
+		b := startDrainWith(t, log, nil, Tenure{}, c)
 		time.Sleep(time.Hour)
 		wantBases(t, "outside the schedule", b.sink.take())
 		if s := b.Status(); s.Partitions[0].State != StatePaced || s.Uplink.Pacing.Open {

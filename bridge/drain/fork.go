@@ -2,12 +2,12 @@ package drain
 
 import "slices"
 
-// fork is the offset at which the live flow's term began. A later leader may have records of earlier terms behind it: the
-// term's leader had lost the end of its log, or its card was restored from an older image. These records keep the producer
-// ids of their own terms, since the centre may have them. So the fork has the state that begin needs to undo the term.
+// fork is the offset at which the live flow's tenure began. A later leader may have records of earlier tenures behind it: the
+// tenure's leader had lost the end of its log, or its card was restored from an older image. These records keep the producer
+// ids of their own tenures, since the centre may have them. So the fork has the state that begin needs to undo the tenure.
 //
 //	offsets        0                At
-//	term's leader  ├── id 1 ────────┤ id 2: no record
+//	tenure's leader  ├── id 1 ────────┤ id 2: no record
 //	next leader    ├── id 1 ────────┴───────┤ id 3
 type fork struct {
 	At int64 `msgpack:"at"`
@@ -18,8 +18,8 @@ type fork struct {
 	Abandoned Tally        `msgpack:"aban,omitempty"` // the count without Flows
 }
 
-// forkOf returns the fork of a term that has just begun. former is the record before, and end the offset behind the last
-// record of its live flow's term. forkOf returns nil if the live flow also has records of other terms.
+// forkOf returns the fork of a tenure that has just begun. former is the record before, and end the offset behind the last
+// record of its live flow's tenure. forkOf returns nil if the live flow also has records of other tenures.
 func (r *record) forkOf(former *record, end int64, log Log) *fork {
 	k := &fork{At: r.Live.From, Seeds: former.Seeds, Abandoned: r.Counts.Abandoned}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
@@ -35,7 +35,7 @@ func (r *record) forkOf(former *record, end int64, log Log) *fork {
 	return k
 }
 
-// isUnused reports whether the live flow's term has a fork, and has neither sent nor given up a record.
+// isUnused reports whether the live flow's tenure has a fork, and has neither sent nor given up a record.
 func (r *record) isUnused() bool {
 	return r.Fork != nil && r.Live.From == r.Fork.At && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
 }
@@ -47,9 +47,9 @@ func (r *record) ranges() []flowRecord {
 	return all
 }
 
-// undoTerm makes the flow before the fork the live one again, if log has records of earlier terms behind the fork. It also
-// does so if log ends before the fork of an unused term, since the record has room for only one fork.
-func (r *record) undoTerm(log Log) {
+// undoTenure makes the flow before the fork the live one again, if log has records of earlier tenures behind the fork. It also
+// does so if log ends before the fork of an unused tenure, since the record has room for only one fork.
+func (r *record) undoTenure(log Log) {
 	k := r.Fork
 	if k == nil {
 		return
@@ -63,14 +63,14 @@ func (r *record) undoTerm(log Log) {
 	u.Fork, u.Seeds, u.Counts.Abandoned = nil, k.Seeds, k.Abandoned
 	u.Seeds.learn(r.Live.LogEpoch, r.Seeds.Seed)
 	u.Seeds.learn(r.Seeds.Since, r.Seeds.Next)
-	u.removeMissing(k.At, 0) // the term's own records
+	u.removeMissing(k.At, 0) // the tenure's own records
 	flows := k.join(u.ranges(), r.Live.Target)
 	u.Live, u.Older, u.Drained = flows[len(flows)-1], nil, nil
 	for _, f := range flows[:len(flows)-1] {
 		if f.Position >= f.End {
 			u.remember(f)
 		} else if !u.add(f) {
-			return // too many ranges: the term keeps the records
+			return // too many ranges: the tenure keeps the records
 		}
 	}
 	*r = u

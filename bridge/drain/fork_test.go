@@ -20,9 +20,9 @@ func TestShortLeader(t *testing.T) {
 		short  []int // batches of each gateway that leads for a moment
 		isLazy bool  // the stored cursor is behind the centre
 	}{
-		"within the last term":     {short: []int{8}},
-		"at the start of a term":   {short: []int{6}},
-		"two terms are missing":    {short: []int{2}},
+		"within the last tenure":   {short: []int{8}},
+		"at the start of a tenure": {short: []int{6}},
+		"two tenures are missing":  {short: []int{2}},
 		"empty log":                {short: []int{0}},
 		"the same gateway twice":   {short: []int{4, 4}},
 		"shorter, then longer":     {short: []int{7, 1, 5}},
@@ -33,7 +33,7 @@ func TestShortLeader(t *testing.T) {
 				whole, sink := newFakeLog(t, 0, 0), &fakeSink{ownIDs: true}
 				state := &fakeState{values: map[string][]byte{}}
 				for ; whole.epoch < 3; whole.epoch++ {
-					b := startDrainWith(t, whole, state, Term{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
+					b := startDrainWith(t, whole, state, Tenure{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
 					whole.grow(t, 3)
 					synctest.Wait()
 					before := maps.Clone(state.values)
@@ -43,14 +43,14 @@ func TestShortLeader(t *testing.T) {
 						state.values, sink.at = before, 90
 					}
 				}
-				term := Term{Epoch: metadata.EpochGap, Seed: 9}
+				tenure := Tenure{Epoch: metadata.EpochGap, Seed: 9}
 				for _, batches := range c.short {
-					b := startDrainWith(t, whole.prefix(batches), state, term, Config{Sink: sink})
+					b := startDrainWith(t, whole.prefix(batches), state, tenure, Config{Sink: sink})
 					wantBases(t, "by a gateway with a short log", sink.take())
 					b.stop()
-					term.Epoch++
+					tenure.Epoch++
 				}
-				next := startDrainWith(t, whole, state, term, Config{Sink: sink})
+				next := startDrainWith(t, whole, state, tenure, Config{Sink: sink})
 				wantBases(t, "by the gateway with all records", sink.take())
 				if s := next.Status().Partitions[0]; s.Cursor != 90 || s.Abandoned != 0 {
 					t.Errorf("got cursor %d and %d abandoned records, want 90 and 0", s.Cursor, s.Abandoned)
@@ -60,28 +60,28 @@ func TestShortLeader(t *testing.T) {
 	}
 }
 
-// TestReplacedTerm: a leader with a short log has stored and drained other records. A replica with the former records sends
-// these under the id of their own term, whether it is elected or has set its log aside.
-func TestReplacedTerm(t *testing.T) {
-	for _, term := range []Term{{Epoch: 2, Seed: 7}, {Epoch: EpochForeign}} {
+// TestReplacedTenure: a leader with a short log has stored and drained other records. A replica with the former records sends
+// these under the id of their own tenure, whether it is elected or has set its log aside.
+func TestReplacedTenure(t *testing.T) {
+	for _, tenure := range []Tenure{{Epoch: 2, Seed: 7}, {Epoch: EpochForeign}} {
 		synctest.Test(t, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 4), &fakeSink{ownIDs: true}
-			b := startDrainWith(t, whole, nil, Term{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, whole, nil, Tenure{Seed: 7}, Config{Sink: sink})
 			first := b.drainAll()[0]
 			b.stop()
 			short := whole.prefix(4)
 			whole.grow(t, 2)
 			short.epoch = 1
 			short.grow(t, 1)
-			b = startDrainWith(t, short, b.state, Term{Epoch: 1, Seed: 7}, Config{Sink: sink})
+			b = startDrainWith(t, short, b.state, Tenure{Epoch: 1, Seed: 7}, Config{Sink: sink})
 			b.drainAll()
 			b.stop()
 			if at, err := DrainedOffset(b.state.Get(StateKey(testPartition)), whole); at != 40 || err != nil {
 				t.Errorf("got the drained offset %d, %v; want 40", at, err)
 			}
-			got := startDrainWith(t, whole, b.state, term, Config{Sink: sink}).drainAll()
+			got := startDrainWith(t, whole, b.state, tenure, Config{Sink: sink}).drainAll()
 			if want := map[int64]int64{40: first, 50: first}; !maps.Equal(got, want) {
-				t.Errorf("epoch %d: got producers by offset %v, want %v", term.Epoch, got, want)
+				t.Errorf("epoch %d: got producers by offset %v, want %v", tenure.Epoch, got, want)
 			}
 		})
 	}

@@ -21,7 +21,7 @@ func TestGateOutageWithoutQuorum(t *testing.T) {
 		c.Gate = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) },
 			Uplink: func() (time.Time, bool) { return time.Now(), true }})
 		defer c.Gate.Close()
-		b := startDrainWith(t, log, nil, Term{}, c)
+		b := startDrainWith(t, log, nil, Tenure{}, c)
 		wantBases(t, "while the gate is closed", b.sink.take())
 		log.grow(t, 1)
 		log.mu.Lock()

@@ -59,7 +59,7 @@ func (w *mending) reason() string {
 // mend has the Mender restore a range that flash lost. It returns nil if the range can be read now, errMending
 // if the session has to wait, and lost if no replica has the records.
 func (s *session) mend(lost *segstore.CorruptError) error {
-	if s.d.cfg.Mender == nil || s.term.Epoch == EpochForeign { // a log that was set aside has no replicas
+	if s.d.cfg.Mender == nil || s.tenure.Epoch == EpochForeign { // a log that was set aside has no replicas
 		return lost
 	}
 	w := &s.mending

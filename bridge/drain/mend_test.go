@@ -79,7 +79,7 @@ func startDamagedDrain(t *testing.T, r *damagedLog, m Mender) *testDrain {
 	sink := &fakeSink{}
 	state := &fakeState{values: map[string][]byte{}}
 	d := New(Config{Sink: sink, State: state, Quarantine: noQuarantine{}, Mender: m, Logger: slog.New(slog.DiscardHandler)})
-	if err := d.Add(r, Term{}); err != nil {
+	if err := d.Add(r, Tenure{}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -25,7 +25,7 @@ import (
 type mutants struct {
 	unsyncedPutSync bool // PutSync is not durable
 	noPositionCheck bool // the position is not read after a failure
-	sameProducerID  bool // a new term keeps the producer id
+	sameProducerID  bool // a new tenure keeps the producer id
 	earlySplit      bool // a split does not wait for the log end offset
 	noMending       bool // lost records are not restored from other replicas
 	noLease         bool // old records are sent without a lease
@@ -41,7 +41,7 @@ type simulation struct {
 	siteState *siteState
 	gateways  []*simGateway // running gateways: the last one drains; the others have not noticed yet that it took over
 	image     image         // older image of the card, see stepImage
-	seed      int64         // Term.Seed of the site's log
+	seed      int64         // Tenure.Seed of the site's log
 	number    uint64        // the random seed of the test
 
 	order   Order
@@ -216,16 +216,16 @@ func (w *simulation) start() {
 // startWithLimit starts a gateway with a limit for its high watermark; -1: none.
 func (w *simulation) startWithLimit(limit int64) {
 	w.log.mu.Lock()
-	if w.plan.alone || w.rng.IntN(4) > 0 && !w.mutants.earlySplit { // otherwise the drain moves within a term
+	if w.plan.alone || w.rng.IntN(4) > 0 && !w.mutants.earlySplit { // otherwise the drain moves within a tenure
 		w.log.epoch++
 	}
-	term := Term{Epoch: w.log.epoch, Alone: w.plan.alone}
+	tenure := Tenure{Epoch: w.log.epoch, Alone: w.plan.alone}
 	if !w.plan.alone {
-		term.Seed = w.seed
+		tenure.Seed = w.seed
 	}
 	w.log.mu.Unlock()
 	if w.mutants.sameProducerID {
-		term = Term{Epoch: EpochForeign}
+		tenure = Tenure{Epoch: EpochForeign}
 	}
 	n := &simGateway{w: w, sink: &modelSink{c: w.broker, window: w.plan.window, mutants: w.mutants}, view: w.log.view(limit), done: make(chan struct{})}
 	n.view.hidesEnd = w.mutants.earlySplit
@@ -237,7 +237,7 @@ func (w *simulation) startWithLimit(limit int64) {
 		cfg.Shaper = shape.New(shape.Config{Rebatch: &shape.Rebatch{Bytes: w.plan.rebatch, Level: 1}})
 	}
 	n.drainer = New(cfg)
-	if err := n.drainer.Add(n.view, term); err != nil {
+	if err := n.drainer.Add(n.view, tenure); err != nil {
 		w.t.Fatalf("seed %d: starting a gateway: %v", w.number, err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
@@ -381,7 +381,7 @@ func TestMutants(t *testing.T) {
 	for name, m := range map[string]mutants{
 		"PutSync is not durable":                   {unsyncedPutSync: true},
 		"position not read after a failure":        {noPositionCheck: true},
-		"a new term keeps the producer id":         {sameProducerID: true},
+		"a new tenure keeps the producer id":       {sameProducerID: true},
 		"a split does not wait for the end offset": {earlySplit: true},
 		"lost records are not restored":            {noMending: true},
 		"old records are sent without a lease":     {noLease: true},

@@ -13,7 +13,7 @@ func TestMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Term{}, liveFirst)
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
 		old := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()

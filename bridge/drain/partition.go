@@ -18,7 +18,7 @@ type partition struct {
 	d      *Drainer
 	log    Log
 	id     metadata.PartitionID
-	term   Term
+	tenure Tenure
 	logger *slog.Logger
 	cancel context.CancelFunc // nil: not started; guarded by Drainer.mu
 	ended  chan struct{}      // closed when run has returned
@@ -64,13 +64,13 @@ type turn struct {
 	ended chan struct{}
 }
 
-func newPartition(d *Drainer, log Log, term Term) (*partition, error) {
+func newPartition(d *Drainer, log Log, tenure Tenure) (*partition, error) {
 	id := log.Partition()
 	p := &partition{
 		d:      d,
 		log:    log,
 		id:     id,
-		term:   term,
+		tenure: tenure,
 		logger: d.cfg.Logger.With("partition", id.String()),
 		ended:  make(chan struct{}),
 		more:   make(chan struct{}, 1),
@@ -96,7 +96,7 @@ func (p *partition) load() error {
 			return err
 		}
 	}
-	begun := r.begin(p.term, p.log)
+	begun := r.begin(p.tenure, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
 	p.times, p.fork, p.proof = r.Times, r.Fork, r.Proof
 	p.live = newFlow(p, Live, r.Live)
@@ -108,7 +108,7 @@ func (p *partition) load() error {
 	for _, f := range append(slices.Clone(p.older), p.live) {
 		f.assertCursor()
 	}
-	if begun { // also for an empty log: the next term needs the seed of this one
+	if begun { // also for an empty log: the next tenure needs the seed of this one
 		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
 	}
 	return nil

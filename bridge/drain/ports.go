@@ -173,7 +173,7 @@ type Flow uint8
 
 const (
 	Live     Flow = iota // new records
-	Backfill             // a range: the backlog of an outage, or the rest of a former term
+	Backfill             // a range: the backlog of an outage, or the rest of a former tenure
 )
 
 // String returns "live" or "backfill".

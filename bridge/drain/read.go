@@ -86,14 +86,14 @@ func (s *session) read() (bool, error) {
 }
 
 // ownBatches returns the batches of buf that belong to the flow. They end at offset end, or before the first batch of a
-// later term, which another gateway sends. later reports whether there is such a batch.
+// later tenure, which another gateway sends. later reports whether there is such a batch.
 func (s *session) ownBatches(buf []byte) (own []byte, later bool) {
 	for rest := buf; len(rest) > 0; {
 		h, err := batch.ParseHeader(rest)
 		if err != nil {
 			break // nextStored reports the error
 		}
-		if h.BaseOffset >= s.end || h.LeaderEpoch > s.term.Epoch && !s.term.Alone {
+		if h.BaseOffset >= s.end || h.LeaderEpoch > s.tenure.Epoch && !s.tenure.Alone {
 			return buf[:len(buf)-len(rest)], h.BaseOffset < s.end
 		}
 		if _, rest, err = batch.Next(rest); err != nil {

@@ -41,7 +41,7 @@ type record struct {
 	// has lost them.
 	Drained []flowRecord    `msgpack:"-"`
 	Stored  []drainedRecord `msgpack:"drained,omitempty"` // Drained in its stored form
-	// Fork is the beginning of the live flow's term; nil: it can't be undone.
+	// Fork is the beginning of the live flow's tenure; nil: it can't be undone.
 	Fork  *fork `msgpack:"fork,omitempty"`
 	Proof proof `msgpack:"proof,omitempty"`
 }

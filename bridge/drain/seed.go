@@ -2,8 +2,8 @@ package drain
 
 import "cistern/gossip/metadata"
 
-// seeds has the numbers that all replicas of a log share; see Term.Seed. The seed changes with each era of
-// the quorum (see metadata.BeginEra). Both seeds are stored until the drain begins its next term.
+// seeds has the numbers that all replicas of a log share; see Tenure.Seed. The seed changes with each era of
+// the quorum (see metadata.BeginEra). Both seeds are stored until the drain begins its next tenure.
 type seeds struct {
 	Seed int64 `msgpack:"seed,omitempty"`
 	// Next is the seed from the leader epoch Since on; 0: Seed is valid for all epochs.

@@ -216,7 +216,7 @@ func TestRemove(t *testing.T) {
 		if c := b.state.cursor(t); c.Position != 10 {
 			t.Errorf("saved position: got %d, want 10", c.Position)
 		}
-		if err := b.Add(newFakeLog(t, 0, 3), Term{}); err != nil {
+		if err := b.Add(newFakeLog(t, 0, 3), Tenure{}); err != nil {
 			t.Fatal(err)
 		}
 		wantBases(t, "when it was added again", b.sink.take(), 10)
@@ -227,12 +227,12 @@ func TestRemove(t *testing.T) {
 // image. New records get another producer id.
 func TestLogTruncated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		term := Term{Alone: true}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, term, Config{})
+		tenure := Tenure{Alone: true}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, tenure, Config{})
 		b.drainAll()
 		b.stop()
 		log := newFakeLog(t, 0, 2)
-		again := startDrainWith(t, log, b.state, term, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, tenure, Config{Sink: b.sink})
 		wantBases(t, "with a shorter log", again.sink.take())
 		log.grow(t, 1)
 		if producers := again.drainAll(); producers[20] != 2 {
@@ -326,7 +326,7 @@ func TestAddRefuses(t *testing.T) {
 	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode(), "an older version": older.encode()} {
 		state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 		d := New(Config{Sink: &fakeSink{}, State: state, Quarantine: noQuarantine{}})
-		if err := d.Add(newFakeLog(t, 0, 1), Term{}); err == nil || !strings.Contains(err.Error(), "s/0") {
+		if err := d.Add(newFakeLog(t, 0, 1), Tenure{}); err == nil || !strings.Contains(err.Error(), "s/0") {
 			t.Errorf("%s: got error %v, want one that names the partition", name, err)
 		}
 	}

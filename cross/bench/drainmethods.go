@@ -97,7 +97,7 @@ func drainWith(c DrainSetting, l *repeatingLog, cfg drain.Config, meanwhile func
 		}
 	}
 	d := drain.New(cfg)
-	if err := d.Add(l, drain.Term{}); err != nil {
+	if err := d.Add(l, drain.Tenure{}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(context.Background())

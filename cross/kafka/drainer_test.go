@@ -145,7 +145,7 @@ func drainTo(t *testing.T, b *Broker, log *backlog, st *state, change func(*kafk
 	sink, err := kafkasink.New(c)
 	must(t, err)
 	d := drain.New(drain.Config{Sink: sink, State: st, Quarantine: quarantine{t}, Logger: logger, Now: c.Now})
-	must(t, d.Add(log, drain.Term{Epoch: 3}))
+	must(t, d.Add(log, drain.Tenure{Epoch: 3}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); d.Run(ctx) }()

@@ -61,7 +61,7 @@ func (m *Manager) SetCursor(log *segstore.Log, offset int64) {
 }
 
 // Drains reports whether the replica here is the drainer of p, and returns its leader epoch. It drains only when it has all
-// records of earlier epochs: the term of the drain begins behind them, and other replicas must find the same offset.
+// records of earlier epochs: the drain's tenure begins behind them, and other replicas must find the same offset.
 func (m *Manager) Drains(p metadata.PartitionID) (epoch int32, ok bool) {
 	l := m.local(p)
 	if l == nil {

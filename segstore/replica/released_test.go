@@ -38,7 +38,7 @@ func TestReleasedOffsetFollowsTheDrainer(t *testing.T) {
 	}
 }
 
-// The drain begins its term behind the records of earlier epochs. So a follower drains only when it has them all, also if no
+// The drain begins its tenure behind the records of earlier epochs. So a follower drains only when it has them all, also if no
 // new record comes.
 func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

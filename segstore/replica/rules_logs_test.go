@@ -208,7 +208,7 @@ func TestProducersAfterFailover(t *testing.T) {
 	})
 }
 
-// A new epoch begins between Admit and the placement of a batch. The drain's term has to begin behind that batch, or
+// A new epoch begins between Admit and the placement of a batch. The drain's tenure has to begin behind that batch, or
 // the next drainer would send it again with another producer id.
 func TestDrainWaitsForAdmittedBatch(t *testing.T) {
 	site := newManualSite(t, 0)

@@ -295,7 +295,7 @@ type setup struct {
 	now        func() time.Time
 	buffer     int
 	order      drain.Order
-	term       drain.Term
+	tenure     drain.Tenure
 	wrap       func(net.Conn) net.Conn // wraps the sink's connections if not nil
 }
 
@@ -326,9 +326,9 @@ func (c *testCentre) gateway(s setup, logs ...*fakeLog) *gateway {
 	}
 	g.drainer = drain.New(drain.Config{Sink: g.sink, State: g.state, Quarantine: g.quarantine,
 		BufferBytes: s.buffer, Order: s.order, Logger: s.logger, Now: s.now})
-	s.term.Epoch = logEpoch
+	s.tenure.Epoch = logEpoch
 	for _, l := range logs {
-		if err := g.drainer.Add(l, s.term); err != nil {
+		if err := g.drainer.Add(l, s.tenure); err != nil {
 			c.t.Fatal(err)
 		}
 	}

@@ -224,7 +224,7 @@ func TestCopiedCard(t *testing.T) {
 		c := newCentre(t)
 		stream := uniqueName("copied")
 		c.create(stream, 1)
-		first, s := newLog(stream, 0).fill(t, 3, 10), setup{state: newState(), term: drain.Term{Alone: true}}
+		first, s := newLog(stream, 0).fill(t, 3, 10), setup{state: newState(), tenure: drain.Tenure{Alone: true}}
 		g := c.gateway(s, first)
 		g.awaitDrained(first)
 		g.stop()

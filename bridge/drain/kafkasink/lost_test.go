@@ -200,7 +200,7 @@ func TestTakeoverWithStaleMetadata(t *testing.T) {
 		first := c.gateway(setup{state: next.state}, log)
 		first.awaitDrained(log)
 		first.stop()
-		if err := next.drainer.Add(log.fill(t, 1, 10), drain.Term{Epoch: logEpoch}); err != nil {
+		if err := next.drainer.Add(log.fill(t, 1, 10), drain.Tenure{Epoch: logEpoch}); err != nil {
 			t.Fatal(err)
 		}
 		next.awaitDrained(log)

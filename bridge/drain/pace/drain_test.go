@@ -184,7 +184,7 @@ func start(t *testing.T, w *countingNetwork, c drain.Config, logs ...*fakeLog) {
 	c.Sink, c.State, c.Quarantine, c.Logger = sink, new(fakeState), noQuarantine{t}, quiet
 	d := drain.New(c)
 	for _, l := range logs {
-		if err := d.Add(l, drain.Term{}); err != nil {
+		if err := d.Add(l, drain.Tenure{}); err != nil {
 			t.Fatal(err)
 		}
 	}

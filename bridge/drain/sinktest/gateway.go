@@ -52,7 +52,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	c := drain.Config{Sink: sink, State: g.State, Quarantine: g.Quarantine, Logger: Logger()}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
-		if err := g.Drainer.Add(l, drain.Term{Epoch: epoch}); err != nil {
+		if err := g.Drainer.Add(l, drain.Tenure{Epoch: epoch}); err != nil {
 			t.Fatal(err)
 		}
 	}

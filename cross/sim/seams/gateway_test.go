@@ -168,7 +168,7 @@ func (p *process) openDrain() {
 	p.must(err)
 	p.cursors = centre.NewCursors(centre.Config{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
-		Add:      func(log drain.Log, term drain.Term) error { return p.drain.Add(log, term) },
+		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})
 	p.drain = drain.New(drain.Config{Sink: sink, State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Mender: p.replicas, Logger: p.log,
 		OnCursor: func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
@@ -176,7 +176,7 @@ func (p *process) openDrain() {
 		switch c, _ := p.store.Stream(log.Partition().Stream); {
 		case !c.Drains():
 		case metadata.IsForeign(c.Name):
-			p.must(p.drain.Add(log, drain.Term{Epoch: drain.EpochForeign, Folder: p.storeID}))
+			p.must(p.drain.Add(log, drain.Tenure{Epoch: drain.EpochForeign, Folder: p.storeID}))
 		default:
 			p.must(centre.RestoreDrained(p.store, log))
 		}

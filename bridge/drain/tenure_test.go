@@ -34,21 +34,21 @@ func (b *testDrain) drainAll() map[int64]int64 {
 	return seen
 }
 
-// TestTerms: a term ends with the gateway's process, or with its leadership. Older records keep their producer id, and new
+// TestTenures: a tenure ends with the gateway's process, or with its leadership. Older records keep their producer id, and new
 // ones get another id.
-func TestTerms(t *testing.T) {
-	for name, terms := range map[string][2]Term{
+func TestTenures(t *testing.T) {
+	for name, tenures := range map[string][2]Tenure{
 		"single gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
 		"site":           {{Epoch: 0}, {Epoch: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				log := newFakeLog(t, 0, 6)
-				b := startDrainWith(t, log, nil, terms[0], Config{})
+				b := startDrainWith(t, log, nil, tenures[0], Config{})
 				b.answer(b.sink.take())
 				wantBases(t, "without an answer", b.sink.take(), 10, 20, 30, 40, 50)
 				b.stop()
-				again := startDrainWith(t, log, b.state, terms[1], Config{Sink: b.sink})
+				again := startDrainWith(t, log, b.state, tenures[1], Config{Sink: b.sink})
 				log.epoch = 1
 				log.grow(t, 3)
 				seen := again.drainAll()
@@ -62,8 +62,8 @@ func TestTerms(t *testing.T) {
 	}
 }
 
-// TestSameTerm: a drain that moves to another gateway within a term keeps its producer id.
-func TestSameTerm(t *testing.T) {
+// TestSameTenure: a drain that moves to another gateway within a tenure keeps its producer id.
+func TestSameTenure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
 		b := startDrain(t, log, nil)
@@ -71,22 +71,22 @@ func TestSameTerm(t *testing.T) {
 		b.sink.take()
 		b.stop()
 		log.grow(t, 1)
-		again := startDrainWith(t, log, b.state, Term{}, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, Tenure{}, Config{Sink: b.sink})
 		if seen := again.drainAll(); seen[10] != 1 || seen[60] != 1 {
 			t.Errorf("got producers by offset %v, want 1 for all", seen)
 		}
 	})
 }
 
-// TestLaterTerm: a gateway does not send records of later terms than its own.
-func TestLaterTerm(t *testing.T) {
+// TestLaterTenure: a gateway does not send records of later tenures than its own.
+func TestLaterTenure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 2)
 		log.epoch = 1
 		log.grow(t, 3)
 		b := startDrain(t, log, nil)
 		if seen := b.drainAll(); len(seen) != 2 {
-			t.Errorf("got producers by offset %v, want only the two batches of this term", seen)
+			t.Errorf("got producers by offset %v, want only the two batches of this tenure", seen)
 		}
 		if s := b.Status().Partitions[0]; s.Missed != 0 || s.Cursor != 20 {
 			t.Errorf("unexpected status %+v", s)
@@ -104,7 +104,7 @@ func TestUnclean(t *testing.T) {
 		b.answer(b.sink.take())
 		b.stop()
 		log.replaceEnd(t, 40, 5)
-		again := startDrainWith(t, log, b.state, Term{Epoch: 1}, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1}, Config{Sink: b.sink})
 		sent := again.sink.take()
 		wantBases(t, "after the election", sent, 40)
 		if s := sent[0]; s.id != 2 || s.sequence != 0 {
@@ -122,14 +122,14 @@ func TestUncleanFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Term{}, liveFirst)
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
 		b.answer(b.sink.take())
 		b.sink.take()
 		log.grow(t, 2)
 		b.answer(ofFlow(Live, b.sink.take()))
 		b.stop()
 		log.replaceEnd(t, 150, 10)
-		again := startDrainWith(t, log, b.state, Term{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
+		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
 		seen := again.drainAll()
 		for o := int64(10); o < 250; o += 10 {
 			if id := seen[o]; o < 150 && id != 1 || o >= 150 && id < 3 {
@@ -159,7 +159,7 @@ func TestForeign(t *testing.T) {
 				if !c.drained {
 					sink.fail = errors.New("uplink is gone")
 				}
-				b := startDrainWith(t, log, state, Term{Seed: 7}, Config{Sink: sink})
+				b := startDrainWith(t, log, state, Tenure{Seed: 7}, Config{Sink: sink})
 				log.grow(t, 3)
 				if c.drained {
 					b.answer(sink.take())
@@ -174,20 +174,20 @@ func TestForeign(t *testing.T) {
 					log.grow(t, 3)
 				}
 				leftState := &fakeState{values: maps.Clone(state.values)}
-				term := Term{Epoch: 2, Seed: 7}
+				tenure := Tenure{Epoch: 2, Seed: 7}
 				if c.newEra {
 					log.epoch += metadata.EpochGap
-					term = Term{Epoch: log.epoch, Seed: 9}
+					tenure = Tenure{Epoch: log.epoch, Seed: 9}
 				}
-				if c.later { // records of two leaders, before the drain has begun a term
+				if c.later { // records of two leaders, before the drain has begun a tenure
 					leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
 					log.grow(t, 3)
 					log.epoch++
 					log.grow(t, 3)
-					term.Epoch = log.epoch
+					tenure.Epoch = log.epoch
 				}
-				site := startDrainWith(t, log, state, term, Config{Sink: &fakeSink{ownIDs: true}})
-				left := startDrainWith(t, log, leftState, Term{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
+				site := startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}})
+				left := startDrainWith(t, log, leftState, Tenure{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
 				if a, b := site.drainAll(), left.drainAll(); !maps.Equal(a, b) || len(a) < 8 {
 					t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for at least 8 batches", a, b)
 				}
@@ -196,20 +196,20 @@ func TestForeign(t *testing.T) {
 	}
 }
 
-// TestForeignFirstTerm: a gateway has left its site before the first drain, and the site has begun a new era since. Both
+// TestForeignFirstTenure: a gateway has left its site before the first drain, and the site has begun a new era since. Both
 // send the same records with the same producer ids.
-func TestForeignFirstTerm(t *testing.T) {
+func TestForeignFirstTenure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
 		log.epoch++
 		log.grow(t, 3)
 		saved := LearnSeed(nil, log.epoch, 7)
-		producersOf := func(stored []byte, term Term) map[int64]int64 {
+		producersOf := func(stored []byte, tenure Tenure) map[int64]int64 {
 			state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
-			return startDrainWith(t, log, state, term, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
+			return startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
 		}
-		left := producersOf(saved, Term{Epoch: EpochForeign})
-		site := producersOf(Undrained(saved, 0), Term{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
+		left := producersOf(saved, Tenure{Epoch: EpochForeign})
+		site := producersOf(Undrained(saved, 0), Tenure{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
 		if !maps.Equal(site, left) || len(left) != 6 {
 			t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for 6 batches", site, left)
 		}
@@ -217,7 +217,7 @@ func TestForeignFirstTerm(t *testing.T) {
 }
 
 // TestCopiedBacklog: a log has records, and no stored cursor. Copies of its card send them with the same producer ids,
-// unless records were added before the first term.
+// unless records were added before the first tenure.
 func TestCopiedBacklog(t *testing.T) {
 	for name, differ := range map[string]bool{"no records added": false, "records added": true} {
 		t.Run(name, func(t *testing.T) {
@@ -230,7 +230,7 @@ func TestCopiedBacklog(t *testing.T) {
 						log.grow(t, 1)
 						time.Sleep(time.Second)
 					}
-					b := startDrainWith(t, log, nil, Term{Alone: true, Folder: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
+					b := startDrainWith(t, log, nil, Tenure{Alone: true, Folder: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
 					log.grow(t, 1)
 					sent[i] = b.drainAll()
 				}
@@ -248,19 +248,19 @@ func TestCopiedBacklog(t *testing.T) {
 	}
 }
 
-// TestResendOfManyTerms: the centre has lost the records of many terms. Copies of a card send them again with the same
-// producer ids, even if one of them has begun more terms since.
-func TestResendOfManyTerms(t *testing.T) {
+// TestResendOfManyTenures: the centre has lost the records of many tenures. Copies of a card send them again with the same
+// producer ids, even if one of them has begun more tenures since.
+func TestResendOfManyTenures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const common = FlowsMax + 4
 		log, state := newFakeLog(t, 0, 0), &fakeState{values: map[string][]byte{}}
 		sink := &fakeSink{ownIDs: true}
 		var copied *fakeState
-		for term := range common + 3 {
-			if term == common {
+		for tenure := range common + 3 {
+			if tenure == common {
 				copied = &fakeState{values: maps.Clone(state.values)}
 			}
-			b := startDrainWith(t, log, state, Term{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
 			log.grow(t, 1)
 			b.drainAll()
 			b.stop()
@@ -268,7 +268,7 @@ func TestResendOfManyTerms(t *testing.T) {
 		sink.loseAll()
 		var sent [2]map[int64]int64
 		for i, s := range []*fakeState{state, copied} {
-			b := startDrainWith(t, log, s, Term{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, s, Tenure{Alone: true}, Config{Sink: sink})
 			sent[i] = b.drainAll()
 			for range 10 {
 				time.Sleep(uplinkInterval)
@@ -300,10 +300,10 @@ func TestForeignFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		oldest, old, log := newFakeLog(t, 2000, 3), newFakeLog(t, 1000, 7), newFakeLog(t, 0, 3)
 		sink := &fakeSink{fail: errors.New("uplink is gone")}
-		b := startDrainWith(t, log, nil, Term{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
 		<-b.Remove(testPartition) // as at a start, all logs are added before the first one drains
-		foreign := Term{Epoch: EpochForeign}
-		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Term{})); err != nil {
+		foreign := Tenure{Epoch: EpochForeign}
+		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Tenure{})); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
@@ -335,16 +335,16 @@ func TestForeignFirst(t *testing.T) {
 func TestManyForeignLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, sink := newFakeLog(t, 0, 1), &fakeSink{}
-		b := startDrainWith(t, log, nil, Term{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
 		<-b.Remove(testPartition)
 		add := func() {
 			t.Helper()
 			for n := range 20 {
-				if err := b.Add(foreignLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, Term{Epoch: EpochForeign}); err != nil {
+				if err := b.Add(foreignLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, Tenure{Epoch: EpochForeign}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := b.Add(log, Term{}); err != nil {
+			if err := b.Add(log, Tenure{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -388,7 +388,7 @@ func (l lossyQuarantine) Add(Poison) error { l.loseAll(); return nil }
 func TestLostBeforeGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sink := &fakeSink{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Term{}, Config{Sink: sink, Quarantine: lossyQuarantine{sink}})
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Sink: sink, Quarantine: lossyQuarantine{sink}})
 		var taken []int64
 		for range 60 {
 			time.Sleep(time.Second)
@@ -414,7 +414,7 @@ func TestOfflineStarts(t *testing.T) {
 		state := &fakeState{values: map[string][]byte{}}
 		sink := &fakeSink{fail: errors.New("uplink is gone")}
 		for range 5 * FlowsMax {
-			b := startDrainWith(t, log, state, Term{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
 			log.grow(t, 1)
 			synctest.Wait()
 			b.stop()
@@ -423,7 +423,7 @@ func TestOfflineStarts(t *testing.T) {
 			t.Fatalf("got the record %+v, want at most %d ranges from offset 0 on", r, FlowsMax)
 		}
 		sink.setError(nil)
-		b := startDrainWith(t, log, state, Term{Alone: true}, Config{Sink: sink})
+		b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
 		if seen := b.drainAll(); len(seen) != 5*FlowsMax {
 			t.Errorf("%d batches were sent, want %d", len(seen), 5*FlowsMax)
 		}
@@ -435,11 +435,11 @@ func TestOfflineStarts(t *testing.T) {
 func TestLogBeginsAnew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
-		b := startDrainWith(t, log, nil, Term{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		b := startDrainWith(t, log, nil, Tenure{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
 		before := b.drainAll()
 		b.stop()
 		log.replaceEnd(t, 0, 0)
-		again := startDrainWith(t, log, b.state, Term{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
 		if at, _ := again.Cursor(testPartition); at != 0 {
 			t.Errorf("got cursor %d, want 0", at)
 		}

@@ -8,23 +8,23 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Term is a period in which one gateway leads a partition's log. Each term has its own flow and producer
+// Tenure is a period in which one gateway leads a partition's log. Each tenure has its own flow and producer
 // id. Otherwise new records could get sequence numbers that are in use already, after a card was copied or
 // restored from an older image, or after a site has lost records:
 //
 //	offsets   0          a              b
 //	          ├──────────┼──────────────┼────────▶
 //	          │ id 1     │ id 2         │ id 3
-//	          └ drained ─┴ a range ─────┴ the live flow of this term
+//	          └ drained ─┴ a range ─────┴ the live flow of this tenure
 //
 // If two gateways have the same range, both send it with the same producer id and sequence numbers, and the
 // centre stores it once.
-type Term struct {
+type Tenure struct {
 	// Epoch is the log's leader epoch, or EpochForeign. Records of later epochs belong to later
-	// terms.
+	// tenures.
 	Epoch int32
-	// Alone: the log has no other replicas. Then each start of the process begins a new term, whatever the
-	// epoch is, since the card may be a copy or an older image. The term lasts until the process ends, even if
+	// Alone: the log has no other replicas. Then each start of the process begins a new tenure, whatever the
+	// epoch is, since the card may be a copy or an older image. The tenure lasts until the process ends, even if
 	// the epoch rises.
 	Alone bool
 	// Seed is a number that all replicas of the log share; 0: there are no other replicas. The producer id of
@@ -36,20 +36,20 @@ type Term struct {
 }
 
 const (
-	// EpochForeign is the epoch of a log that was set aside. No term follows its last one.
+	// EpochForeign is the epoch of a log that was set aside. No tenure follows its last one.
 	EpochForeign = math.MaxInt32
-	// EpochStored begins no term. It is for a drainer that only reads or changes the stored record, and does
+	// EpochStored begins no tenure. It is for a drainer that only reads or changes the stored record, and does
 	// not run.
 	EpochStored = -1
 )
 
-// begin starts a new live flow for the term, and reports whether it did. Within a term the flow stays the
+// begin starts a new live flow for the tenure, and reports whether it did. Within a tenure the flow stays the
 // same, even if the drain moves to another gateway.
-func (r *record) begin(t Term, log Log) bool {
+func (r *record) begin(t Tenure, log Log) bool {
 	if t.Epoch == EpochStored || r.Live.LogEpoch == t.Epoch && !t.Alone {
 		return false
 	}
-	r.undoTerm(log)
+	r.undoTenure(log)
 	r.Seeds.learn(t.Epoch, t.Seed)
 	former := *r
 	r.Fork = nil
@@ -85,7 +85,7 @@ func (r *record) begin(t Term, log Log) bool {
 	return true
 }
 
-// lacksProducer reports whether the log's records have no producer id yet: no term has begun since they were stored.
+// lacksProducer reports whether the log's records have no producer id yet: no tenure has begun since they were stored.
 func (r *record) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Live.IsOpened() }
 
 // assignProducer gives records without a producer id one, and returns false if there are none. The id
@@ -110,16 +110,16 @@ func (r *record) assignProducer(folder string, log Log) bool {
 }
 
 // splitByEpoch splits the new live flow by leader epochs. The records of earlier epochs become ranges, and the
-// live flow keeps the term's records.
-func (r *record) splitByEpoch(term int32, log Log) {
+// live flow keeps the tenure's records.
+func (r *record) splitByEpoch(tenure int32, log Log) {
 	from := r.Live.From
 	older := r.Older
-	for end, epoch := log.EndOffset(), term; ; {
+	for end, epoch := log.EndOffset(), tenure; ; {
 		found, behind := log.EndOffsetForEpoch(epoch - 1)
 		begin := max(behind, from)
 		flow := flowRecord{From: begin, End: end, Cursor: r.Live.next(begin)}
 		flow.LogEpoch, flow.Seed = epoch, seedOf(r.Seeds.at(epoch), epoch, begin)
-		if flow.Producer = flow.Seed; epoch == term {
+		if flow.Producer = flow.Seed; epoch == tenure {
 			flow.End = 0
 			r.Live = flow
 		} else if flow.From < flow.End && !r.add(flow) {
@@ -134,7 +134,7 @@ func (r *record) splitByEpoch(term int32, log Log) {
 	}
 }
 
-// endOf returns the offset behind the last record that the log has of the live flow's term.
+// endOf returns the offset behind the last record that the log has of the live flow's tenure.
 func (r *record) endOf(log Log) int64 {
 	switch {
 	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is not known
