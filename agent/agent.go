@@ -76,7 +76,7 @@ type Agent struct {
 	creating     sync.Mutex                     // held while createOwnStream runs
 	quarantine   *quarantine
 	drain        *drain.Drainer // nil without an uplink
-	gate         *pace.Gate     // limits the uplink; nil without one
+	gate         *pace.Limiter  // limits the uplink; nil without one
 	uplinkMeter  connMeter
 	logins       logins
 	readers      atomic.Pointer[[]*reader]       // of external brokers; nil until devices can connect

@@ -100,7 +100,7 @@ func (a *Agent) beginTerms() error {
 // drainConfig returns the settings that do not depend on the kind of centre.
 func (a *Agent) drainConfig() drain.Config {
 	c := drain.Config{
-		Gate: a.gate, Shaper: a.newShaper(), Envelope: a.config.Uplink.Envelope, Site: a.config.Gateway.Site, Logger: a.log,
+		Limiter: a.gate, Shaper: a.newShaper(), Envelope: a.config.Uplink.Envelope, Site: a.config.Gateway.Site, Logger: a.log,
 		LaneOf: func(stream string) string { return a.stream(metadata.Origin(stream)).Lane },
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
@@ -130,7 +130,7 @@ func (a *Agent) setCursor(log *segstore.Log, offset int64) {
 
 // newGate returns the gate that limits the uplink's rate, hours and daily bytes. It reads the sink's state for the
 // ramp-up after an outage.
-func (a *Agent) newGate(sink drain.Sink) *pace.Gate {
+func (a *Agent) newGate(sink drain.Sink) *pace.Limiter {
 	u := &a.config.Uplink
 	memory := paceMemory{a.store.State(), a.log}
 	return pace.New(pace.Config{

@@ -38,7 +38,7 @@ mode = "at_least_once"
 	a.today = oneDay()
 	a.openFor(t)
 	c := a.drainConfig()
-	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Gate == nil || c.LaneOf("alarms") != "alarm" || c.LaneOf("mqtt") != "normal" {
+	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneOf("alarms") != "alarm" || c.LaneOf("mqtt") != "normal" {
 		t.Errorf("drain configuration: got %+v, want the settings of the uplink section", c)
 	}
 	if reach := c.Shaper.Reach(); reach < 100<<10 {

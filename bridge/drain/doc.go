@@ -49,7 +49,7 @@
 // A piece is a batch as it is sent. Most pieces are stored batches without a change. Package shape builds
 // the others, if the centre or the configuration needs it. A piece may have only some records of a stored
 // batch, so a cursor's position may lie inside of a stored batch. The sequence number of a record does not
-// depend on the piece. A piece is sent when the gate is open (see package pace).
+// depend on the piece. A piece is sent when the limiter is open (see package pace).
 //
 // # Flows
 //

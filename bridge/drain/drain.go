@@ -56,11 +56,11 @@ type Config struct {
 	Mender      Mender // nil: there are no other replicas, and records that flash lost are gaps
 	BufferBytes int    // limit of all read buffers together; 0: BufferBytesDefault
 
-	Order  Order                      // the zero value is strict
-	Gate   *pace.Gate                 // limits the rate; nil: no limit
-	Shaper *shape.Shaper              // makes the pieces; nil: stored batches are sent unless the centre needs others
-	Site   string                     // for the ids of records, see Traits.Identified
-	LaneOf func(stream string) string // the stream's lane at the Gate; nil: all streams share one
+	Order   Order                      // the zero value is strict
+	Limiter *pace.Limiter              // limits the rate; nil: no limit
+	Shaper  *shape.Shaper              // makes the pieces; nil: stored batches are sent unless the centre needs others
+	Site    string                     // for the ids of records, see Traits.Identified
+	LaneOf  func(stream string) string // the stream's lane at the Limiter; nil: all streams share one
 
 	// Envelope sends each value in JSON with its topic, time and site: see shape.Options.
 	Envelope bool

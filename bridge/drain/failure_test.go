@@ -374,16 +374,16 @@ func TestUnsetClock(t *testing.T) {
 	}
 }
 
-// TestTimeAtGate: a piece with new timestamps gets newer ones after it has waited at the gate.
-func TestTimeAtGate(t *testing.T) {
+// TestTimeAtLimiter: a piece with new timestamps gets newer ones after it has waited at the limiter.
+func TestTimeAtLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		window, err := pace.ParseWindow("02:00-05:00")
 		if err != nil {
 			t.Fatal(err)
 		}
 		c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: time.Minute}}}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) }}
-		c.Gate = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: c.Now, Uplink: func() (time.Time, bool) { return time.Now(), true }})
-		defer c.Gate.Close()
+		c.Limiter = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: c.Now, Uplink: func() (time.Time, bool) { return time.Now(), true }})
+		defer c.Limiter.Close()
 		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, c)
 		time.Sleep(2 * time.Hour)
 		d := b.deliver(t, func(piece []byte) error {

@@ -118,9 +118,9 @@ func TestLiveDelay(t *testing.T) {
 		log.fresh = true
 		size := len(log.batches[0])
 		c := liveFirst
-		c.Gate = pace.New(pace.Config{BytesPerSecond: int64(20 * size), LiveFirst: true})
+		c.Limiter = pace.New(pace.Config{BytesPerSecond: int64(20 * size), LiveFirst: true})
 		b := startDrainWith(t, log, nil, Tenure{}, c)
-		defer c.Gate.Close()
+		defer c.Limiter.Close()
 		since := map[int64]time.Time{}
 		backlog, worst := 0, time.Duration(0)
 		for tick := range 600 {
@@ -311,8 +311,8 @@ func TestStatusText(t *testing.T) {
 	}
 }
 
-// TestGateOutage: a gate that was closed for hours leaves a backlog, like an outage of the uplink.
-func TestGateOutage(t *testing.T) {
+// TestLimiterOutage: a limiter that was closed for hours leaves a backlog, like an outage of the uplink.
+func TestLimiterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		window, err := pace.ParseWindow("02:00-05:00")
 		if err != nil {
@@ -321,9 +321,9 @@ func TestGateOutage(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 20)
 		c := liveFirst
-		c.Gate = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) },
+		c.Limiter = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) },
 			Uplink: func() (time.Time, bool) { return time.Now(), true }})
-		defer c.Gate.Close()
+		defer c.Limiter.Close()
 		b := startDrainWith(t, log, nil, Tenure{}, c)
 		time.Sleep(time.Hour)
 		wantBases(t, "outside the schedule", b.sink.take())

@@ -24,7 +24,7 @@ type session struct {
 	ticket       *ticket      // memory for the next chunk; nil: not requested
 	lastReadSize int          // estimate for the next read
 	ready        *readyPiece  // the next piece; nil: not made yet
-	gate         gateWait
+	request      passRequest
 	linger       lingering
 	mending      mending
 	split        splitting
@@ -44,7 +44,7 @@ type flight struct {
 	retimed    bool          // as in readyPiece
 	clockAhead time.Duration // as in readyPiece
 	memory     *chunk
-	pass       *pace.Pass // nil: no gate
+	pass       *pace.Pass // nil: no limiter
 }
 
 func (f *flight) first() int64 { return f.header.BaseOffset }
@@ -121,7 +121,7 @@ func (s *session) run(ctx context.Context) error {
 			}
 		case <-moved:
 		case <-s.memory():
-		case <-s.gate.granted():
+		case <-s.request.granted():
 		case <-s.linger.timer.C:
 		case <-s.aging.timer.C:
 		case <-s.mending.ended:
@@ -153,7 +153,7 @@ func (s *session) showState() {
 	switch {
 	case len(s.flights) > 0:
 		s.setState(StateDraining, s.split.note)
-	case s.gate.granted() != nil:
+	case s.request.granted() != nil:
 		s.setState(StatePaced, "")
 	case s.mending.lost != nil:
 		s.setState(StateMending, s.mending.reason())
@@ -240,7 +240,7 @@ func (s *session) send() {
 		retimed:    p.retimed,
 		clockAhead: p.clockAhead,
 		memory:     p.memory,
-		pass:       s.gate.use(),
+		pass:       s.request.use(),
 	}
 	s.assertProducer(f.first(), f.next())
 	s.flights = append(s.flights, f)
@@ -306,7 +306,7 @@ func (s *session) acknowledge(f flight, upstream int64) {
 	}
 }
 
-// pop removes the oldest flight, whose answer is o, and returns its memory and its pass at the gate.
+// pop removes the oldest flight, whose answer is o, and returns its memory and its pass at the limiter.
 func (s *session) pop(o outcome) flight {
 	f := s.flights[0]
 	s.flights = s.flights[1:]
@@ -343,7 +343,7 @@ func (s *session) close() {
 
 // drop discards the records that were read and not sent.
 func (s *session) drop() {
-	s.gate.cancel()
+	s.request.cancel()
 	s.discardPiece()
 	if s.chunk != nil {
 		s.chunk.rest = nil

@@ -12,8 +12,8 @@ import (
 const (
 	// LiveAfter is the age from which on undrained records are a backlog.
 	LiveAfter = 500 * time.Millisecond
-	// GateOutage is how long the gate has to be closed to count as an outage.
-	GateOutage = time.Minute
+	// LimiterOutage is how long the limiter has to be closed to count as an outage.
+	LimiterOutage = time.Minute
 )
 
 // errBehind ends a session of the live flow that begins with a backlog. Then run calls split.
@@ -35,9 +35,9 @@ type splitting struct {
 // with both producer ids.
 func (s *session) checkBacklog() (bool, error) {
 	sp := &s.split
-	if s.gate.pass != nil && len(s.flights) == 0 && time.Since(s.gate.asked) >= GateOutage && s.gate.open() {
+	if s.request.pass != nil && len(s.flights) == 0 && time.Since(s.request.asked) >= LimiterOutage && s.request.open() {
 		*sp = splitting{begun: time.Now(), end: s.log.EndOffset()}
-		s.gate.asked = time.Now()
+		s.request.asked = time.Now()
 	}
 	if sp.checked || s.kind != Live || s.d.cfg.Order != OrderLiveFirst || len(s.flights) > 0 {
 		return true, nil

@@ -54,7 +54,7 @@ const (
 	StateIdle       = "idle"     // everything is at the centre
 	StateRetrying   = "retrying" // after the failure in Reason
 	StateStopped    = "stopped"  // needs an operator, for the cause in Reason
-	StatePaced      = "paced"    // waits at the gate: rate, hours, daily budget
+	StatePaced      = "paced"    // waits at the limiter: rate, hours, daily budget
 	StateWaiting    = "waiting"  // for an older flow, or for the other gateway in Reason
 	StatePaused     = "paused"   // see Drainer.Pause
 	StateMending    = "mending"  // flash lost the next records, and another replica may have them
@@ -122,8 +122,8 @@ func (d *Drainer) Status() Status {
 	now := d.cfg.Now()
 	s := Status{Uplink: d.cfg.Sink.Uplink(), BufferBytes: d.budget.inUse(), BufferBytesMax: d.budget.max}
 	s.Uplink.Throughput = d.meter.read(now)
-	if gate := d.cfg.Gate.Status(); gate.Limits() {
-		s.Uplink.Pacing = &gate
+	if limiter := d.cfg.Limiter.Status(); limiter.Limits() {
+		s.Uplink.Pacing = &limiter
 	}
 	for _, p := range order {
 		s.Partitions = append(s.Partitions, p.status(now))

@@ -59,12 +59,12 @@ func cpuTime() time.Duration {
 
 // drainStored sends the stored batches with the drain, with the defaults of a gateway.
 func drainStored(c DrainSetting, l *repeatingLog) error {
-	return drainWith(c, l, drain.Config{Gate: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{})}, nil)
+	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{})}, nil)
 }
 
 // drainLiveFirst drains for c.Duration while a new record arrives each second.
 func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
-	cfg := drain.Config{Order: drain.OrderLiveFirst, Gate: pace.New(pace.Config{LiveFirst: true}), Shaper: shape.New(shape.Config{})}
+	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), Shaper: shape.New(shape.Config{})}
 	return drainWith(c, l, cfg, func() (err error) {
 		for end := time.Now().Add(c.Duration); err == nil && time.Now().Before(end); {
 			time.Sleep(time.Second)
@@ -77,7 +77,7 @@ func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
 // drainMerged merges small batches before it sends them.
 func drainMerged(c DrainSetting, l *repeatingLog) error {
 	merge := &shape.Rebatch{Linger: time.Millisecond} // no need to wait for more records
-	return drainWith(c, l, drain.Config{Gate: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{Rebatch: merge})}, nil)
+	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{Rebatch: merge})}, nil)
 }
 
 // drainWith drains all records that the log has now. If meanwhile is not nil, it drains until

@@ -23,7 +23,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// These tests run a Gate in a real drain, with the Kafka sink and kfake as the centre. They run in virtual time. Connections
+// These tests run a Limiter in a real drain, with the Kafka sink and kfake as the centre. They run in virtual time. Connections
 // are pipes that count their bytes.
 
 // countingNetwork is a network of pipes. It counts the bytes that the gateway writes and reads.
@@ -213,7 +213,7 @@ func TestDrainHoldsTheCap(t *testing.T) {
 			logs = append(logs, l)
 		}
 		w := newCountingNetwork()
-		start(t, w, drain.Config{Gate: pace.New(pace.Config{BytesPerSecond: rate, Wire: w.counts})}, logs...)
+		start(t, w, drain.Config{Limiter: pace.New(pace.Config{BytesPerSecond: rate, Wire: w.counts})}, logs...)
 		time.Sleep(time.Second) // for the connection and the first burst
 		for range 5 {
 			before := w.sent.Load()
@@ -237,12 +237,12 @@ func TestDrainLiveFirst(t *testing.T) {
 		var mu sync.Mutex
 		cursor := map[string]int64{}
 		w := newCountingNetwork()
-		gate := pace.New(pace.Config{BytesPerSecond: rate, LiveFirst: true, Wire: w.counts})
-		start(t, w, drain.Config{Gate: gate, Order: drain.OrderLiveFirst,
+		limiter := pace.New(pace.Config{BytesPerSecond: rate, LiveFirst: true, Wire: w.counts})
+		start(t, w, drain.Config{Limiter: limiter, Order: drain.OrderLiveFirst,
 			OnCursor: func(p metadata.PartitionID, offset int64) { mu.Lock(); cursor[p.Stream] = offset; mu.Unlock() }}, l)
 		time.Sleep(10 * time.Second)
 		sent := func() (live, backfill int64) {
-			for _, c := range gate.Status().Classes {
+			for _, c := range limiter.Status().Classes {
 				if c.Backfill {
 					backfill = c.Sent
 				} else {

@@ -17,7 +17,7 @@ const (
 	unsetSaveInterval = time.Hour
 )
 
-// Memory is the state of a Gate that has to survive a restart.
+// Memory is the state of a Limiter that has to survive a restart.
 type Memory struct {
 	Day  string    // local, like "2026-11-22"; "": not known
 	Used int64     // bytes counted on Day
@@ -113,7 +113,7 @@ func (h *hours) markUp(wall time.Time) {
 }
 
 // count adds n bytes to the day. n is negative for bytes that were counted and not sent.
-func (g *Gate) count(n int64) {
+func (g *Limiter) count(n int64) {
 	h := &g.hours
 	h.memory.Used = max(0, h.memory.Used+n)
 	if !h.clockSet {
@@ -123,7 +123,7 @@ func (g *Gate) count(n int64) {
 }
 
 // saveLater starts the timer for a save if the Memory has changed enough.
-func (g *Gate) saveLater() {
+func (g *Limiter) saveLater() {
 	h := &g.hours
 	if g.cfg.Save == nil || h.saving != nil || g.closed {
 		return
@@ -140,7 +140,7 @@ func (h *hours) unsetSaveDue(c *Config) bool {
 }
 
 // save calls Config.Save if the Memory has changed.
-func (g *Gate) save(closing bool) {
+func (g *Limiter) save(closing bool) {
 	g.saving.Lock()
 	defer g.saving.Unlock()
 	g.mu.Lock()

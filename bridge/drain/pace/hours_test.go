@@ -133,11 +133,11 @@ func TestHoursWithoutClock(t *testing.T) {
 		start := time.Now()
 		<-p.Granted()
 		if d := time.Since(start); d > recheckInterval {
-			t.Errorf("the gate opened after %s, want at most %s", d, recheckInterval)
+			t.Errorf("the limiter opened after %s, want at most %s", d, recheckInterval)
 		}
 		wall.set(noon)
 		if g.Status().Open {
-			t.Error("the gate is open at noon, want closed")
+			t.Error("the limiter is open at noon, want closed")
 		}
 		wall.set(time.Unix(0, 0)) // the clock is not set any more
 		if s := g.Status(); !s.Open || !s.ClockUnset {
@@ -146,7 +146,7 @@ func TestHoursWithoutClock(t *testing.T) {
 	})
 }
 
-// memory keeps the Memory of a gate over restarts.
+// memory keeps the Memory of a limiter over restarts.
 type memory struct {
 	mu sync.Mutex
 	Memory
@@ -355,7 +355,7 @@ func TestBudgetWithoutClockAndDailyRestart(t *testing.T) {
 	unset := time.Date(1970, 1, 1, 0, 1, 0, 0, time.UTC)
 	memory := Memory{Used: 1000}
 	for day := range 4 {
-		g := &Gate{cfg: c}
+		g := &Limiter{cfg: c}
 		g.cfg.Load = func() Memory { return memory }
 		h := &g.hours
 		h.load(&g.cfg)

@@ -2,7 +2,7 @@ package pace
 
 import "time"
 
-// With Config.LiveFirst the gate limits the bytes of the backlog that are in flight.
+// With Config.LiveFirst the limiter limits the bytes of the backlog that are in flight.
 //
 // On a slow link a few batches of the backlog fill all buffers on the way to the centre. Live records
 // would wait behind them for minutes. So the limit is the bandwidth-delay product, measured as in BBR
@@ -10,7 +10,7 @@ import "time"
 // shortest recent round trip. inflightSlack is added to the round trip. One batch may always leave.
 //
 // The slack fills buffers, which makes the measured round trips longer. The limit would rise with them
-// again and again. So the gate sometimes sends one batch of the backlog alone, like BBR's ProbeRTT, and
+// again and again. So the limiter sometimes sends one batch of the backlog alone, like BBR's ProbeRTT, and
 // measures a round trip with empty buffers.
 
 const (
@@ -77,7 +77,7 @@ func (f *maxFilter) get() float64 {
 }
 
 // addInflight counts a batch that is granted.
-func (g *Gate) addInflight(p *Pass, now time.Time) {
+func (g *Limiter) addInflight(p *Pass, now time.Time) {
 	f := &g.inflight
 	if f.bytes == 0 {
 		f.deliveredAt = now // the idle time before must not lower the rate
@@ -91,7 +91,7 @@ func (g *Gate) addInflight(p *Pass, now time.Time) {
 }
 
 // removeInflight ends the count of a batch. If it was answered, it is a sample of the link's speed.
-func (g *Gate) removeInflight(p *Pass, now time.Time, answered bool) {
+func (g *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
 	f := &g.inflight
 	f.bytes -= int64(p.bytes)
 	p.class.unanswered -= int64(p.bytes)
@@ -123,7 +123,7 @@ func (f *inflight) limit() int64 {
 }
 
 // heldBack reports whether a class has to wait for answers.
-func (g *Gate) heldBack(c *class) bool {
+func (g *Limiter) heldBack(c *class) bool {
 	f := &g.inflight
 	return g.cfg.LiveFirst && c.Backfill && f.backfill > 0 && (f.probeRTT || f.backfill >= f.limit())
 }

@@ -32,7 +32,7 @@ func newLink(rate float64, trip time.Duration) *link {
 
 // drain sends a batch in each interval for the time d. Up to window batches are unanswered. It returns the bytes sent and
 // the longest time from Ask to the answer.
-func (l *link) drain(g *Gate, c Class, size, window int, interval, d time.Duration) (sent int64, longest time.Duration) {
+func (l *link) drain(g *Limiter, c Class, size, window int, interval, d time.Duration) (sent int64, longest time.Duration) {
 	slots := make(chan time.Duration, window)
 	for range window {
 		slots <- 0

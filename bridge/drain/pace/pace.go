@@ -1,10 +1,10 @@
 // Package pace decides when a gateway may send to the centre. It enforces a cap, a schedule and a
 // daily budget, and divides the uplink by weight.
 //
-// All partitions of a gateway share one [Gate]. A partition requests the bytes of a batch, waits
+// All partitions of a gateway share one [Limiter]. A partition requests the bytes of a batch, waits
 // until they are granted, sends the batch, and reports the answer:
 //
-//	pass := gate.Ask(class, len(batch))
+//	pass := limiter.Ask(class, len(batch))
 //	select {
 //	case <-pass.Granted():
 //	case <-ctx.Done():
@@ -43,7 +43,7 @@ const (
 	ClassesMax = 16
 	// pollInterval is the shortest time between two polls of wall clock and uplink by Ask.
 	pollInterval = time.Second
-	// recheckInterval is the longest wait of a closed gate. The wall clock may be set meanwhile.
+	// recheckInterval is the longest wait of a closed limiter. The wall clock may be set meanwhile.
 	recheckInterval = 30 * time.Second
 	// timerMin keeps timers from firing for a few bytes.
 	timerMin = time.Millisecond
@@ -57,7 +57,7 @@ type Class struct {
 	Backfill bool   // the backlog of an outage, see drain.OrderLiveFirst
 }
 
-// Config of a Gate. The zero value sets no limit.
+// Config of a Limiter. The zero value sets no limit.
 type Config struct {
 	BytesPerSecond int64          // 0: no cap
 	Weights        map[string]int // by lane; default 1
@@ -77,16 +77,16 @@ type Config struct {
 
 	// Wire returns how many bytes this gateway has written to the link and read from it. It must
 	// not block. It must include a batch before the answer to the batch arrives.
-	// nil: the gate counts the bytes it granted.
+	// nil: the limiter counts the bytes it granted.
 	Wire func() (written, read int64)
 
 	Now  func() time.Time                      // the wall clock; nil: time.Now
 	Rand func(max time.Duration) time.Duration // nil: math/rand/v2
 }
 
-// Gate grants bytes of the uplink to the partitions of a gateway. It may be used by many goroutines.
-// Its only goroutines are those of timers. A nil Gate is always open.
-type Gate struct {
+// Limiter grants bytes of the uplink to the partitions of a gateway. It may be used by many goroutines.
+// Its only goroutines are those of timers. A nil Limiter is always open.
+type Limiter struct {
 	cfg    Config
 	saving sync.Mutex // held while Config.Save runs
 
@@ -105,9 +105,9 @@ type Gate struct {
 	wire       wire
 }
 
-// New returns a Gate.
-func New(c Config) *Gate {
-	g := &Gate{cfg: c, classes: map[Class]*class{}}
+// New returns a Limiter.
+func New(c Config) *Limiter {
+	g := &Limiter{cfg: c, classes: map[Class]*class{}}
 	if g.cfg.Now == nil {
 		g.cfg.Now = time.Now
 	}
@@ -122,8 +122,8 @@ func New(c Config) *Gate {
 	return g
 }
 
-// Close saves the Memory. After it the gate neither grants nor saves.
-func (g *Gate) Close() {
+// Close saves the Memory. After it the limiter neither grants nor saves.
+func (g *Limiter) Close() {
 	if g == nil {
 		return
 	}
@@ -137,7 +137,7 @@ func (g *Gate) Close() {
 }
 
 // serve grants all batches that may leave now, and sets the timer for the others.
-func (g *Gate) serve(now time.Time) {
+func (g *Limiter) serve(now time.Time) {
 	g.refill(now)
 	for g.isOpen(now) {
 		c := g.next()
@@ -150,13 +150,13 @@ func (g *Gate) serve(now time.Time) {
 }
 
 // isOpen reports whether schedule, daily budget and ramp allow to send.
-func (g *Gate) isOpen(now time.Time) bool {
+func (g *Limiter) isOpen(now time.Time) bool {
 	return !g.closed && g.hours.open(&g.cfg) && !g.ramp.delays(now)
 }
 
 // poll reads the wall clock, the byte counts of the link and the state of the uplink. Unless force is
 // set, it does so at most once in pollInterval.
-func (g *Gate) poll(now time.Time, force bool) {
+func (g *Limiter) poll(now time.Time, force bool) {
 	if !force && now.Sub(g.polledAt) < pollInterval {
 		return
 	}
@@ -175,9 +175,9 @@ func (g *Gate) poll(now time.Time, force bool) {
 	g.saveLater()
 }
 
-// Poll polls the wall clock and the uplink, as Ask does. Call Poll about every 5 s, so that the gate notices changes
+// Poll polls the wall clock and the uplink, as Ask does. Call Poll about every 5 s, so that the limiter notices changes
 // while no partition sends.
-func (g *Gate) Poll() {
+func (g *Limiter) Poll() {
 	if g == nil {
 		return
 	}
@@ -188,8 +188,8 @@ func (g *Gate) Poll() {
 	g.serve(now)
 }
 
-// untilOpen returns how long the gate stays closed; 0: not known.
-func (g *Gate) untilOpen(now time.Time) time.Duration {
+// untilOpen returns how long the limiter stays closed; 0: not known.
+func (g *Limiter) untilOpen(now time.Time) time.Duration {
 	d := max(0, g.ramp.startAt.Sub(now))
 	if at := g.hours.reopensAt(&g.cfg); !at.IsZero() {
 		d = max(d, at.Sub(g.cfg.Now()), timerMin)
@@ -198,7 +198,7 @@ func (g *Gate) untilOpen(now time.Time) time.Duration {
 }
 
 // setTimer sets the timer to the next moment at which a waiting batch may leave.
-func (g *Gate) setTimer(now time.Time) {
+func (g *Limiter) setTimer(now time.Time) {
 	if g.closed || !g.anyWaiting() {
 		return
 	}

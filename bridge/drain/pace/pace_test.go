@@ -15,8 +15,8 @@ type sender struct {
 	wait  time.Duration // longest wait
 }
 
-// sendUntil sends as fast as the gate allows.
-func (s *sender) sendUntil(g *Gate, until time.Time) {
+// sendUntil sends as fast as the limiter allows.
+func (s *sender) sendUntil(g *Limiter, until time.Time) {
 	for time.Now().Before(until) {
 		asked := time.Now()
 		p := g.Ask(s.class, s.size)
@@ -31,7 +31,7 @@ func (s *sender) sendUntil(g *Gate, until time.Time) {
 	}
 }
 
-func run(g *Gate, d time.Duration, senders ...*sender) {
+func run(g *Limiter, d time.Duration, senders ...*sender) {
 	done, until := make(chan struct{}), time.Now().Add(d)
 	for _, s := range senders {
 		go func() { s.sendUntil(g, until); done <- struct{}{} }()
@@ -218,8 +218,8 @@ func TestBurstIsLimited(t *testing.T) {
 	})
 }
 
-func TestNilGate(t *testing.T) {
-	var g *Gate
+func TestNilLimiter(t *testing.T) {
+	var g *Limiter
 	p := g.Ask(Class{}, 1<<30)
 	<-p.Granted()
 	p.Done()
@@ -229,7 +229,7 @@ func TestNilGate(t *testing.T) {
 	g.Up(time.Hour)
 	g.Close()
 	if !g.Status().Open {
-		t.Error("a nil gate is closed, want open")
+		t.Error("a nil limiter is closed, want open")
 	}
 }
 
@@ -245,7 +245,7 @@ func TestClassesMax(t *testing.T) {
 }
 
 func BenchmarkAsk(b *testing.B) {
-	for name, g := range map[string]*Gate{
+	for name, g := range map[string]*Limiter{
 		"nil": nil, "no limit": New(Config{}), "ramp up": New(Config{RampUp: true, Uplink: func() (time.Time, bool) { return time.Time{}, true }}),
 		"live first": New(Config{LiveFirst: true}), "cap": New(Config{BytesPerSecond: 1 << 50}),
 	} {

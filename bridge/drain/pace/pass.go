@@ -5,10 +5,10 @@ import "time"
 // Pass is a request for bytes of the uplink.
 type Pass struct {
 	granted chan struct{}
-	gate    *Gate // nil: of a nil Gate
+	limiter *Limiter // nil: of a nil Limiter
 	class   *class
 	bytes   int
-	state   passState // guarded by gate.mu
+	state   passState // guarded by limiter.mu
 	atSend  sendState // set when the bytes are granted
 }
 
@@ -27,18 +27,18 @@ var closedChan = func() chan struct{} {
 	return c
 }()
 
-// nilGatePass is the Pass of a nil Gate.
-var nilGatePass = &Pass{granted: closedChan}
+// nilLimiterPass is the Pass of a nil Limiter.
+var nilLimiterPass = &Pass{granted: closedChan}
 
 // Ask requests n bytes. Each Pass must be ended with Done, Lost or Cancel.
-func (g *Gate) Ask(c Class, n int) *Pass {
+func (g *Limiter) Ask(c Class, n int) *Pass {
 	if g == nil {
-		return nilGatePass
+		return nilLimiterPass
 	}
 	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	p := &Pass{gate: g, class: g.class(c), bytes: n}
+	p := &Pass{limiter: g, class: g.class(c), bytes: n}
 	g.poll(now, false)
 	p.class.push(p)
 	g.serve(now)
@@ -64,7 +64,7 @@ func (p *Pass) Lost() { p.end(false, false) }
 func (p *Pass) Cancel() { p.end(false, true) }
 
 func (p *Pass) end(answered, unsent bool) {
-	g := p.gate
+	g := p.limiter
 	if g == nil {
 		return
 	}
@@ -86,7 +86,7 @@ func (p *Pass) end(answered, unsent bool) {
 	g.serve(now)
 }
 
-func (g *Gate) grant(p *Pass, now time.Time) {
+func (g *Limiter) grant(p *Pass, now time.Time) {
 	g.charge(p.class, p.bytes)
 	g.addInflight(p, now)
 	g.count(int64(p.bytes))
@@ -100,7 +100,7 @@ func (g *Gate) grant(p *Pass, now time.Time) {
 }
 
 // refund reverses the charge for bytes that were not sent.
-func (g *Gate) refund(p *Pass) {
+func (g *Limiter) refund(p *Pass) {
 	p.class.deficit -= float64(p.bytes)
 	p.class.sent -= int64(p.bytes)
 	g.wire.excess += int64(p.bytes)

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// After a long outage of the uplink the gate starts slowly. A thousand gateways may come back at the
+// After a long outage of the uplink the limiter starts slowly. A thousand gateways may come back at the
 // same moment, each with a backlog.
 const (
 	// RampAfter is the shortest outage that is followed by a ramp-up.
@@ -44,9 +44,9 @@ func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
 	return max(0, since.Sub(upAt))
 }
 
-// Up reports to the gate that the uplink is up again, after an outage of this length. With
+// Up reports to the limiter that the uplink is up again, after an outage of this length. With
 // Config.Uplink this call is not needed.
-func (g *Gate) Up(outage time.Duration) {
+func (g *Limiter) Up(outage time.Duration) {
 	if g == nil {
 		return
 	}
@@ -59,7 +59,7 @@ func (g *Gate) Up(outage time.Duration) {
 }
 
 // rampAfter starts a ramp-up if the outage was long.
-func (g *Gate) rampAfter(outage time.Duration, now time.Time) {
+func (g *Limiter) rampAfter(outage time.Duration, now time.Time) {
 	if !g.cfg.RampUp || outage < RampAfter {
 		return
 	}
@@ -97,7 +97,7 @@ func (r *ramp) untilStep(now time.Time) time.Duration {
 }
 
 // rate returns the current cap, in bytes per second; 0: none.
-func (g *Gate) rate() int64 {
+func (g *Limiter) rate() int64 {
 	limit, ramp := g.cfg.BytesPerSecond, g.ramp.rate
 	if limit == 0 || ramp > 0 && ramp < limit {
 		return ramp

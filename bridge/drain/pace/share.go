@@ -18,7 +18,7 @@ type class struct {
 	unanswered int64   // bytes granted and not answered
 }
 
-func (g *Gate) class(c Class) *class {
+func (g *Limiter) class(c Class) *class {
 	if k := g.classes[c]; k != nil {
 		return k
 	}
@@ -53,14 +53,14 @@ func (c *class) remove(p *Pass) {
 	}
 }
 
-func (g *Gate) anyWaiting() bool {
+func (g *Limiter) anyWaiting() bool {
 	return slices.ContainsFunc(g.order, func(c *class) bool { return len(c.queue) > 0 })
 }
 
 // next returns the class that may send next; nil: none. If several may send, it is the one with the
 // earliest virtual start: start-time fair queueing (Goyal, Vin and Cheng, 1996). Without a cap there
 // are no deficits, and this order alone divides the link.
-func (g *Gate) next() *class {
+func (g *Limiter) next() *class {
 	var best *class
 	for _, c := range g.order {
 		if len(c.queue) > 0 && (c.deficit < deficitMin || g.rate() == 0) && !g.heldBack(c) && (best == nil || c.start < best.start) {
@@ -71,7 +71,7 @@ func (g *Gate) next() *class {
 }
 
 // charge takes n bytes from the unused part of the cap, and the rest from the class's bucket.
-func (g *Gate) charge(c *class, n int) {
+func (g *Limiter) charge(c *class, n int) {
 	g.virtual = max(g.virtual, c.start)
 	c.start = g.virtual + float64(n)/c.weight
 	if g.rate() == 0 {
@@ -83,7 +83,7 @@ func (g *Gate) charge(c *class, n int) {
 }
 
 // refill divides the cap's bytes since the last call among the buckets.
-func (g *Gate) refill(now time.Time) {
+func (g *Limiter) refill(now time.Time) {
 	elapsed := now.Sub(g.refilledAt)
 	g.refilledAt = now
 	rate := float64(g.rate()) // before the ramp's next step
@@ -130,7 +130,7 @@ func (c *class) room(burst float64) float64 {
 
 // demand returns the sum of the weights of all classes with room in their buckets, and the least room
 // per weight among them.
-func (g *Gate) demand(burst float64) (sum, least float64) {
+func (g *Limiter) demand(burst float64) (sum, least float64) {
 	for _, c := range g.order {
 		if room := c.room(burst); room > 0 {
 			if sum == 0 || room/c.weight < least {
@@ -144,7 +144,7 @@ func (g *Gate) demand(burst float64) (sum, least float64) {
 
 // untilRefilled returns how long it takes until the next class is without a deficit, if the shares stay
 // as they are; 0: no class has one.
-func (g *Gate) untilRefilled() time.Duration {
+func (g *Limiter) untilRefilled() time.Duration {
 	rate := float64(g.rate())
 	if rate == 0 {
 		return 0

@@ -9,7 +9,7 @@ const (
 	ClosedRamp   = "the random delay before the ramp-up"
 )
 
-// Status is the state of a Gate.
+// Status is the state of a Limiter.
 type Status struct {
 	Open           bool          `json:"open"`
 	Why            string        `json:"why,omitempty"`              // ClosedHours, ClosedBudget or ClosedRamp
@@ -35,7 +35,7 @@ type ClassStatus struct {
 	Sent       int64   `json:"sent_bytes"` // by this process
 }
 
-// Limits reports whether the gate is closed, or has a cap, a daily budget or a schedule.
+// Limits reports whether the limiter is closed, or has a cap, a daily budget or a schedule.
 func (s *Status) Limits() bool {
 	return !s.Open || s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
 }
@@ -43,8 +43,8 @@ func (s *Status) Limits() bool {
 // IsSpent reports whether the daily budget is used up.
 func (s *Status) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
 
-// Status returns the state of the gate. A nil Gate is open.
-func (g *Gate) Status() Status {
+// Status returns the state of the limiter. A nil Limiter is open.
+func (g *Limiter) Status() Status {
 	if g == nil {
 		return Status{Open: true}
 	}
@@ -76,8 +76,8 @@ func (g *Gate) Status() Status {
 	return s
 }
 
-// why returns the reason why the gate is closed, and when it opens; the zero time: not known.
-func (g *Gate) why(now time.Time) (string, time.Time) {
+// why returns the reason why the limiter is closed, and when it opens; the zero time: not known.
+func (g *Limiter) why(now time.Time) (string, time.Time) {
 	switch h := &g.hours; {
 	case !h.inside:
 		return ClosedHours, h.reopensAt(&g.cfg)

@@ -1,7 +1,7 @@
 package pace
 
-// More bytes go over the link than the gate grants: frames, TLS, headers and other requests. Some sinks
-// also send the records of a compressed batch uncompressed. If Config.Wire is set, the gate charges the
+// More bytes go over the link than the limiter grants: frames, TLS, headers and other requests. Some sinks
+// also send the records of a compressed batch uncompressed. If Config.Wire is set, the limiter charges the
 // excess to the classes that sent recently. The daily budget counts both directions.
 
 // wire compares the bytes on the link with the bytes granted.
@@ -11,7 +11,7 @@ type wire struct {
 }
 
 // chargeWire charges the bytes that went over the link since the last call.
-func (g *Gate) chargeWire() {
+func (g *Limiter) chargeWire() {
 	if g.cfg.Wire == nil {
 		return
 	}
@@ -31,7 +31,7 @@ func (g *Gate) chargeWire() {
 }
 
 // chargeRecent divides a charge of n bytes among the classes, in proportion to their recent bytes.
-func (g *Gate) chargeRecent(n float64) {
+func (g *Limiter) chargeRecent(n float64) {
 	sum := 0.0
 	for _, c := range g.order {
 		sum += c.recent

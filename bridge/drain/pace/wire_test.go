@@ -52,7 +52,7 @@ func TestWireIsCharged(t *testing.T) {
 func TestWireLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var written atomic.Int64
-		written.Store(777) // before the gate was created
+		written.Store(777) // before the limiter was created
 		g := New(Config{DailyBytes: 1 << 40, Now: wallAt(noon), Wire: func() (int64, int64) { return written.Load(), 0 }})
 		one, two := g.Ask(Class{}, 1000), g.Ask(Class{}, 1000)
 		written.Add(500)

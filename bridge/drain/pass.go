@@ -6,22 +6,22 @@ import (
 	"cistern/bridge/drain/pace"
 )
 
-// gateWait is the wait of a flow at the gate.
-type gateWait struct {
+// passRequest is a flow's request to the limiter for its next piece.
+type passRequest struct {
 	pass  *pace.Pass // nil: not requested
 	asked time.Time  // when the pass was requested
 }
 
 // granted returns a channel that is closed when the piece may leave. It returns nil if the piece may leave now, or
 // if no pass was requested.
-func (g *gateWait) granted() <-chan struct{} {
+func (g *passRequest) granted() <-chan struct{} {
 	if g.pass == nil || g.open() {
 		return nil
 	}
 	return g.pass.Granted()
 }
 
-func (g *gateWait) open() bool {
+func (g *passRequest) open() bool {
 	select {
 	case <-g.pass.Granted():
 		return true
@@ -31,13 +31,13 @@ func (g *gateWait) open() bool {
 }
 
 // use returns the pass for the piece that leaves now. The next piece needs another one.
-func (g *gateWait) use() *pace.Pass {
+func (g *passRequest) use() *pace.Pass {
 	p := g.pass
 	g.pass = nil
 	return p
 }
 
-func (g *gateWait) cancel() {
+func (g *passRequest) cancel() {
 	if g.pass != nil {
 		g.pass.Cancel()
 		g.pass = nil
@@ -46,12 +46,12 @@ func (g *gateWait) cancel() {
 
 // mayPass reports whether the next piece may leave. It requests a pass if there is none.
 func (s *session) mayPass() bool {
-	if s.d.cfg.Gate == nil {
+	if s.d.cfg.Limiter == nil {
 		return true
 	}
-	if s.gate.pass == nil {
-		s.gate.pass = s.d.cfg.Gate.Ask(pace.Class{Lane: s.d.cfg.LaneOf(s.id.Stream), Backfill: s.kind == Backfill}, len(s.ready.bytes))
-		s.gate.asked = time.Now()
+	if s.request.pass == nil {
+		s.request.pass = s.d.cfg.Limiter.Ask(pace.Class{Lane: s.d.cfg.LaneOf(s.id.Stream), Backfill: s.kind == Backfill}, len(s.ready.bytes))
+		s.request.asked = time.Now()
 	}
-	return s.gate.open()
+	return s.request.open()
 }
