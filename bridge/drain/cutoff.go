@@ -16,7 +16,7 @@ const (
 	CutOffPause = 10 * time.Second
 )
 
-// errElsewhere ends a session because another gateway drains the partition.
+// errElsewhere ends an attempt because another gateway drains the partition.
 var errElsewhere = errors.New("another gateway drains this partition: this one has lost the connection to its site")
 
 func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff() }

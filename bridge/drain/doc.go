@@ -5,7 +5,7 @@
 // offset. The centre uses both to recognise records that are sent again. They are stored in the flow's
 // [Cursor]. Each [Tenure] of a log has its own flow.
 //
-// # One partition's session
+// # One partition's attempt
 //
 //	              ┌────────────── back-off, jitter ◀───────────────┐
 //	              ▼                                                │
@@ -24,7 +24,7 @@
 //	         │ window 5  │  saved lazily (Put)                     │
 //	         └─────┬─────┘                                         │
 //	               │ first failure: wait for the answers that are  │
-//	               │ still due. The next session begins with the   │
+//	               │ still due. The next attempt begins with the   │
 //	               │ oldest record that was not acknowledged       │
 //	               ▼                                               │
 //	       the kind of the failure                                 │
@@ -55,7 +55,7 @@
 //
 // A partition has one live flow, which sends new records. Ranges are flows with an end: the rest of a
 // former tenure, or under [OrderLiveFirst] the backlog of an outage. Each flow has its own [Cursor] and its
-// own sessions. The cursors of a partition are stored as one record.
+// own attempts. The cursors of a partition are stored as one record.
 //
 // Some records can't be sent: retention has deleted them, flash has lost them, the centre refuses them, or
 // an operator skips them. The flow goes on behind such a gap under another producer id, which is durable
@@ -64,7 +64,7 @@
 // # Goroutines
 //
 // Run starts one goroutine for each partition, and one for the sink. Under OrderLiveFirst each partition
-// has a second one for its ranges. A flow's goroutine owns its cursor and its session. The partition's
+// has a second one for its ranges. A flow's goroutine owns its cursor and its attempt. The partition's
 // lock guards the stored record and the status. The sink reports results through a buffered channel that
 // is never full.
 //

@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/retry"
 )
 
-// Limits of a session.
+// Limits of an attempt.
 const (
 	// InFlightMax is the largest number of batches in flight for each flow. A Kafka broker remembers only
 	// the last five batches of a producer, and would store an older one again.
@@ -113,8 +113,8 @@ type Drainer struct {
 	olderDone  chan struct{}    // closed and replaced when a log that was set aside has no more records to send
 
 	requestedChecks int64         // number of calls of requestCheck
-	reported        int64         // requestedChecks at the last notification of the sessions
-	checkDue        chan struct{} // closed and replaced when sessions are notified
+	reported        int64         // requestedChecks at the last notification of the attempts
+	checkDue        chan struct{} // closed and replaced when attempts are notified
 	reportedAt      time.Time
 }
 
@@ -247,7 +247,7 @@ func (d *Drainer) retrySignal() <-chan struct{} {
 }
 
 // uplinkInterval is how often the uplink is checked, and the shortest time between two notifications of
-// the sessions.
+// the attempts.
 const uplinkInterval = 5 * time.Second
 
 // watchUplink calls requestCheck each time the uplink comes up again: during the outage the centre may have
@@ -255,13 +255,13 @@ const uplinkInterval = 5 * time.Second
 func (d *Drainer) watchUplink(ctx context.Context) {
 	tick := retry.NewTicker(uplinkInterval)
 	defer tick.Stop()
-	ups := int64(1) // the first sessions check the centre anyway
+	ups := int64(1) // the first attempts check the centre anyway
 	for {
 		if n := d.cfg.Sink.Uplink().Ups; n > ups {
 			ups = n
 			d.requestCheck()
 		}
-		d.notifySessions()
+		d.notifyAttempts()
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -270,18 +270,18 @@ func (d *Drainer) watchUplink(ctx context.Context) {
 	}
 }
 
-// requestCheck has all sessions check whether the centre still has their records. If one session finds
+// requestCheck has all attempts check whether the centre still has their records. If one attempt finds
 // lost records, other partitions have probably lost some too. An idle one would not notice.
 func (d *Drainer) requestCheck() {
 	d.mu.Lock()
 	d.requestedChecks++
 	d.mu.Unlock()
-	d.notifySessions()
+	d.notifyAttempts()
 }
 
-// notifySessions ends all sessions if requestCheck was called since the last notification. It does so at most
+// notifyAttempts ends all attempts if requestCheck was called since the last notification. It does so at most
 // once in uplinkInterval. Otherwise a later call by watchUplink notifies them.
-func (d *Drainer) notifySessions() {
+func (d *Drainer) notifyAttempts() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := d.cfg.Now()
@@ -292,7 +292,7 @@ func (d *Drainer) notifySessions() {
 	}
 }
 
-// currentCheck returns requestedChecks, and a channel that is closed when sessions have to check
+// currentCheck returns requestedChecks, and a channel that is closed when attempts have to check
 // the centre again.
 func (d *Drainer) currentCheck() (n int64, next <-chan struct{}) {
 	d.mu.Lock()

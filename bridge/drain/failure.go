@@ -12,9 +12,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// handleFailure ends the session after the first piece that failed. It waits for the answers that are
-// due. The next session sends f and all later pieces again, and the broker recognises those that it has.
-func (s *session) handleFailure(ctx context.Context, f flight, failure error) error {
+// handleFailure ends the attempt after the first piece that failed. It waits for the answers that are
+// due. The next attempt sends f and all later pieces again, and the broker recognises those that it has.
+func (s *attempt) handleFailure(ctx context.Context, f flight, failure error) error {
 	s.resent.Add(int64(len(s.flights)) + 1)
 	if KindOf(failure) == Retry {
 		s.expectLateRequests()
@@ -39,9 +39,9 @@ func (s *session) handleFailure(ctx context.Context, f flight, failure error) er
 	return failure
 }
 
-// handleRefusal searches for the refused record of a piece: the next session sends the records in smaller
+// handleRefusal searches for the refused record of a piece: the next attempt sends the records in smaller
 // pieces. A record that is refused alone is quarantined.
-func (s *session) handleRefusal(f flight, failure error) error {
+func (s *attempt) handleRefusal(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
 	piece := Range{f.first(), f.next()}
 	suspects := Range{max(e.Records.From, piece.From), min(e.Records.To, piece.To)}
@@ -93,7 +93,7 @@ func (r *refusedRun) pause() time.Duration {
 
 // mayQuarantine reports whether refused records may be quarantined without a pause. Records that an operator sends
 // again were there before.
-func (s *session) mayQuarantine(e *Error, r Range) bool {
+func (s *attempt) mayQuarantine(e *Error, r Range) bool {
 	named := s.refusedRun.named
 	return e.Own || metadata.IsRetry(s.id.Stream) || named.From <= r.From && r.To <= named.To ||
 		s.refusedRun.records+r.To-r.From <= RefusedRunMax
@@ -101,7 +101,7 @@ func (s *session) mayQuarantine(e *Error, r Range) bool {
 
 // countRefusal adds quarantined records to the run. In a run the next record is probably refused too, so it is sent
 // alone: that saves the search.
-func (s *session) countRefusal(records int64) {
+func (s *attempt) countRefusal(records int64) {
 	s.refusedRun.records += records
 	s.refusedRun.hasPaused = false
 	if next := s.cursor.Position; s.refusedRun.records > records && next >= s.suspects.To {
@@ -112,7 +112,7 @@ func (s *session) countRefusal(records int64) {
 // learnLimit returns errRefused if a limit of the centre explains why it refused a piece: the next pieces
 // will keep the limit. It returns nil if a record of the piece is the reason. isNamed: the centre has
 // reported which one.
-func (s *session) learnLimit(f *flight, e *Error, isNamed bool) error {
+func (s *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
 	switch {
 	case isTooLarge(e.Reason) && !isNamed && f.records() > 1 && s.limits.refuseSize(f.bytes):
 		s.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
@@ -124,7 +124,7 @@ func (s *session) learnLimit(f *flight, e *Error, isNamed bool) error {
 }
 
 // learnTimes is learnLimit for a piece that was refused for its timestamps.
-func (s *session) learnTimes(f *flight, e *Error) error {
+func (s *attempt) learnTimes(f *flight, e *Error) error {
 	s.traits = s.sender.Traits() // the sink may have learned the centre's time from the refusal
 	now := s.centreTime()
 	hasMoved := (s.traits.ClockAhead - f.clockAhead).Abs() >= ageMin
@@ -153,9 +153,9 @@ const (
 
 func isTooLarge(reason string) bool { return reason == messageTooLarge || reason == recordListTooLarge }
 
-// changeCodec returns errRefused if the centre does not read the piece's codec, but others. The next session uses one
+// changeCodec returns errRefused if the centre does not read the piece's codec, but others. The next attempt uses one
 // of them.
-func (s *session) changeCodec(f flight, failure error) error {
+func (s *attempt) changeCodec(f flight, failure error) error {
 	codec, reads := f.header.Codec(), s.sender.Traits().Codecs
 	if codec != metadata.CodecNone && len(reads) > 0 && !slices.Contains(reads, codec) {
 		s.logger.Info("the centre does not read a codec: batches are sent in another one", "codec", codec, "error", failure)
@@ -166,7 +166,7 @@ func (s *session) changeCodec(f flight, failure error) error {
 
 // verifyStored verifies the stored batch after the centre has reported a damaged piece. If the stored checksum is
 // wrong, the batch is quarantined. Otherwise the network has damaged it, and it is sent again.
-func (s *session) verifyStored(f flight, failure error) error {
+func (s *attempt) verifyStored(f flight, failure error) error {
 	raw, _, err := s.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
@@ -179,7 +179,7 @@ func (s *session) verifyStored(f flight, failure error) error {
 
 // quarantineRecords quarantines the records of a piece, up to the end of the first stored batch. They are as they
 // were stored, without the changes that were made for the centre.
-func (s *session) quarantineRecords(f *flight, cause error) error {
+func (s *attempt) quarantineRecords(f *flight, cause error) error {
 	raw, _, err := s.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
@@ -193,7 +193,7 @@ func (s *session) quarantineRecords(f *flight, cause error) error {
 }
 
 // quarantineBatch quarantines the stored batch at the cursor.
-func (s *session) quarantineBatch(cause error) error {
+func (s *attempt) quarantineBatch(cause error) error {
 	raw, next, err := s.readBatch(s.cursor.Position)
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
@@ -204,7 +204,7 @@ func (s *session) quarantineBatch(cause error) error {
 // quarantine quarantines b, which has the records from the cursor up to next, and moves the cursor behind
 // them. Both are durable before later records are sent. After a crash in between, the same batch is
 // quarantined once more.
-func (s *session) quarantine(b []byte, next int64, reason string, cause error) error {
+func (s *attempt) quarantine(b []byte, next int64, reason string, cause error) error {
 	if err := s.checkLateRequests(); err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (s *session) quarantine(b []byte, next int64, reason string, cause error) e
 }
 
 // checkLateRequests calls the flow's method, unless sequence numbers may be used again at once.
-func (s *session) checkLateRequests() error {
+func (s *attempt) checkLateRequests() error {
 	if s.traits.Unnumbered {
 		return nil
 	}
@@ -241,7 +241,7 @@ func (s *session) checkLateRequests() error {
 }
 
 // omitMissing moves the cursor behind records that the log does not have any more.
-func (s *session) omitMissing(to int64, why string) error {
+func (s *attempt) omitMissing(to int64, why string) error {
 	if err := s.checkLateRequests(); err != nil {
 		return err
 	}

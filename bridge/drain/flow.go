@@ -87,17 +87,17 @@ func (f *flow) highWatermark() int64 { return min(f.log.HighWatermark(), f.end) 
 var (
 	// errDrained ends a range: all of it is at the centre.
 	errDrained = errors.New("drained")
-	// errOlder ends a session because lost records have to be sent again first.
+	// errOlder ends an attempt because lost records have to be sent again first.
 	errOlder = errors.New("records are sent again")
-	// errOmitted ends a session because records were left out. The next session has another producer id.
+	// errOmitted ends an attempt because records were left out. The next attempt has another producer id.
 	errOmitted = errors.New("records were left out")
-	// errRefused ends a session because the centre refused a piece. The next one makes other pieces.
+	// errRefused ends an attempt because the centre refused a piece. The next one makes other pieces.
 	errRefused = errors.New("the centre refused a batch")
-	// errCheckCentre ends a session because the centre may have lost records.
+	// errCheckCentre ends an attempt because the centre may have lost records.
 	errCheckCentre = errors.New("the centre may have lost records")
 )
 
-// run runs sessions until ctx ends, older records have to be sent first, or the flow is drained. It returns
+// run runs attempts until ctx ends, older records have to be sent first, or the flow is drained. It returns
 // true only if the flow is drained.
 func (f *flow) run(ctx context.Context) bool {
 	f.awaitFirst(ctx)
@@ -105,7 +105,7 @@ func (f *flow) run(ctx context.Context) bool {
 		f.awaitOlderLogs(ctx)
 		retryNow := f.d.retrySignal()
 		f.setState(StateConnecting, "")
-		err := f.session(ctx)
+		err := f.attempt(ctx)
 		if errors.Is(err, errDrained) {
 			f.publish()
 			return true
@@ -164,8 +164,8 @@ func (f *flow) awaitFirst(ctx context.Context) {
 	}
 }
 
-// session opens a sender, and sends records until something fails.
-func (f *flow) session(ctx context.Context) error {
+// attempt opens a sender, and sends records until something fails.
+func (f *flow) attempt(ctx context.Context) error {
 	if f.cursor.InDoubt && f.d.cfg.Now().Sub(time.UnixMilli(f.cursor.AckedAt)) > SilenceMax {
 		f.opening.Relocate = true // the broker may have forgotten the producer
 	}
@@ -205,13 +205,13 @@ func (f *flow) session(ctx context.Context) error {
 	f.view.target = sender.Target()
 	f.mu.Unlock()
 	f.publish()
-	s := newSession(f, sender)
+	s := newAttempt(f, sender)
 	s.checkDue = checkDue
 	defer s.close()
 	return s.run(ctx)
 }
 
-// checkPosition checks the position that the sink has found. It returns an error if the session can't begin
+// checkPosition checks the position that the sink has found. It returns an error if the attempt can't begin
 // there.
 func (f *flow) checkPosition(before Cursor) error {
 	if f.cursor.Position != before.Position {
@@ -258,7 +258,7 @@ func (f *flow) checkLateRequests() error {
 	return nil
 }
 
-// planRetry prepares the next session after a failure, and returns the delay before it.
+// planRetry prepares the next attempt after a failure, and returns the delay before it.
 func (f *flow) planRetry(err error) time.Duration {
 	switch kind := KindOf(err); {
 	case kind == Misplaced || kind == Forgotten:

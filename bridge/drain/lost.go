@@ -68,7 +68,7 @@ const (
 	historyComplete                 // the centre has them all
 )
 
-// recheckDrained has the next session check whether the centre still has the drained ranges.
+// recheckDrained has the next attempt check whether the centre still has the drained ranges.
 func (p *partition) recheckDrained() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -23,17 +23,17 @@ type Mender interface {
 	WatchMends() (ended <-chan struct{}, cancel func())
 }
 
-// errMending has the session wait until the next records are restored.
+// errMending has the attempt wait until the next records are restored.
 var errMending = errors.New("records that flash lost are fetched from another replica")
 
-// mending is a session's wait for records that flash lost here. A waiting session holds no memory, and does
+// mending is an attempt's wait for records that flash lost here. A waiting attempt holds no memory, and does
 // not read flash.
 type mending struct {
 	ended  <-chan struct{} // nil: there is no Mender
 	cancel func()
 	until  time.Time // the next attempt to read the log
 	timer  *time.Timer
-	lost   *segstore.CorruptError // the range that the session waits for; nil: none
+	lost   *segstore.CorruptError // the range that the attempt waits for; nil: none
 	first  int64                  // first and last offset of the range that was restored last
 	last   int64
 }
@@ -57,8 +57,8 @@ func (w *mending) reason() string {
 }
 
 // mend has the Mender restore a range that flash lost. It returns nil if the range can be read now, errMending
-// if the session has to wait, and lost if no replica has the records.
-func (s *session) mend(lost *segstore.CorruptError) error {
+// if the attempt has to wait, and lost if no replica has the records.
+func (s *attempt) mend(lost *segstore.CorruptError) error {
 	if s.d.cfg.Mender == nil || s.tenure.Epoch == EpochForeign { // a log that was set aside has no replicas
 		return lost
 	}

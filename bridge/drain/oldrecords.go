@@ -13,7 +13,7 @@ import (
 // OldLinger is how long a flow keeps a sender for old records while it has none to send.
 const OldLinger = time.Second
 
-// errAge ends a session because the next records need a sender with another value of Opening.Old.
+// errAge ends an attempt because the next records need a sender with another value of Opening.Old.
 var errAge = errors.New("the age of the records needs another sender")
 
 // aging decides which records need a sender that was opened with Opening.Old.
@@ -47,7 +47,7 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 
 // checkSenderAge reports whether the sender is right for the age of the next piece. If not, it returns errAge as soon as no
 // piece is in flight.
-func (s *session) checkSenderAge() (bool, error) {
+func (s *attempt) checkSenderAge() (bool, error) {
 	a := &s.aging
 	old := a.isOld(s.ready.header.MaxTimestamp, s.centreTime())
 	if old {
@@ -69,7 +69,7 @@ const mergeLatency = 10 * time.Millisecond
 // shaper returns the Shaper for the next piece. h is the header of its first stored batch. Only one piece of old records
 // may be in flight, so with a high latency only a few pieces are sent each second. Merging makes them larger. Only
 // compressed batches are merged.
-func (s *session) shaper(h *batch.Header) *shape.Shaper {
+func (s *attempt) shaper(h *batch.Header) *shape.Shaper {
 	if s.aging.old && s.aging.latency >= mergeLatency && h.Codec() != metadata.CodecNone {
 		return s.d.merger
 	}
@@ -78,7 +78,7 @@ func (s *session) shaper(h *batch.Header) *shape.Shaper {
 
 // mustLeaveOldSender reports whether the flow has had no old records for OldLinger. Then it gives up the sender, since
 // another gateway may wait for it.
-func (s *session) mustLeaveOldSender() bool {
+func (s *attempt) mustLeaveOldSender() bool {
 	a := &s.aging
 	if !a.old || s.ready != nil || len(s.flights) > 0 {
 		return false

@@ -140,7 +140,7 @@ func (p *partition) previewSkip(to int64) Skipped {
 }
 
 // skip gives up all records below an offset. No flow may run. It removes the ranges below the offset, and sets
-// Cursor.Skip of the flow that contains it. That flow's position moves in the next session, after the sink has
+// Cursor.Skip of the flow that contains it. That flow's position moves in the next attempt, after the sink has
 // looked up which records have arrived.
 func (p *partition) skip(to int64) (s Skipped, err error) {
 	var containing *flow

@@ -251,7 +251,7 @@ func (p *partition) oldest() *flow {
 	return p.older[0]
 }
 
-// moveToDrained moves a range to the drained ones. A crash may undo that. Then the next session finds all of its
+// moveToDrained moves a range to the drained ones. A crash may undo that. Then the next attempt finds all of its
 // records at the centre, and retires it again.
 func (p *partition) moveToDrained(f *flow) {
 	p.saving.Lock()

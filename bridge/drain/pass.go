@@ -45,7 +45,7 @@ func (g *passRequest) cancel() {
 }
 
 // mayPass reports whether the next piece may leave. It requests a pass if there is none.
-func (s *session) mayPass() bool {
+func (s *attempt) mayPass() bool {
 	if s.d.cfg.Limiter == nil {
 		return true
 	}

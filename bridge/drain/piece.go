@@ -51,7 +51,7 @@ func (p *readyPiece) isLate(now time.Time) bool {
 var errReadAgain = errors.New("the log has to be read again")
 
 // prepare makes the next piece. It returns false if there is no record to send yet.
-func (s *session) prepare() (bool, error) {
+func (s *attempt) prepare() (bool, error) {
 	for {
 		ok, err := s.tryPrepare()
 		if err != errReadAgain {
@@ -60,7 +60,7 @@ func (s *session) prepare() (bool, error) {
 	}
 }
 
-func (s *session) tryPrepare() (bool, error) {
+func (s *attempt) tryPrepare() (bool, error) {
 	if time.Now().Before(s.linger.until) || s.mending.isWaiting() {
 		return false, nil
 	}
@@ -81,7 +81,7 @@ func (s *session) tryPrepare() (bool, error) {
 }
 
 // options returns the options for the next piece, which begins in the stored batch with header h.
-func (s *session) options(h *batch.Header, taken *times) shape.Options {
+func (s *attempt) options(h *batch.Header, taken *times) shape.Options {
 	o := shape.Options{
 		Flow:       s.name,
 		Identified: s.traits.Identified,
@@ -100,7 +100,7 @@ func (s *session) options(h *batch.Header, taken *times) shape.Options {
 
 // recordsMax returns how many records the next piece may have; 0: any number. A piece ends with the
 // flow, before the suspects, and behind them.
-func (s *session) recordsMax() int32 {
+func (s *attempt) recordsMax() int32 {
 	end := s.end
 	switch r := s.suspects; {
 	case s.next < r.From:
@@ -115,7 +115,7 @@ func (s *session) recordsMax() int32 {
 }
 
 // shape makes a piece of the batches that were read. h is the header of the first one.
-func (s *session) shape(h *batch.Header) (bool, error) {
+func (s *attempt) shape(h *batch.Header) (bool, error) {
 	if s.next >= s.suspects.To {
 		if s.dropToReadMore() {
 			return false, errReadAgain
@@ -160,11 +160,11 @@ func (s *session) shape(h *batch.Header) (bool, error) {
 }
 
 // centreTime returns the present time of the centre, as far as the last traits have it.
-func (s *session) centreTime() time.Time { return s.d.cfg.Now().Add(-s.traits.ClockAhead) }
+func (s *attempt) centreTime() time.Time { return s.d.cfg.Now().Add(-s.traits.ClockAhead) }
 
 // correctTimes corrects the times in h, the header of the next stored batch, if the real ones are known. They decide whether
 // the centre accepts the batch.
-func (s *session) correctTimes(h *batch.Header) {
+func (s *attempt) correctTimes(h *batch.Header) {
 	if b, _, err := batch.Next(s.chunk.rest); err == nil {
 		if p, err := s.d.cfg.Shaper.Next(b, nil, shape.Options{}); err == nil {
 			*h = p.Header
@@ -196,7 +196,7 @@ func checkPiece(p *shape.Piece, run []byte, from int64) error {
 
 // dropToReadMore drops the rest of a chunk if the log has more records behind it, and reports whether it did. The
 // next read returns both, which make a larger piece.
-func (s *session) dropToReadMore() bool {
+func (s *attempt) dropToReadMore() bool {
 	c := s.chunk
 	if len(c.rest) == len(c.buf) || len(c.rest) >= s.d.cfg.Shaper.Reach() || c.next >= s.highWatermark() {
 		return false
@@ -207,7 +207,7 @@ func (s *session) dropToReadMore() bool {
 
 // startLinger drops the chunk if it reaches the end of the log, and waits for more records to merge. It reports whether
 // it does. Records that arrived since the chunk was read don't end the wait: the next read returns them too.
-func (s *session) startLinger() bool {
+func (s *attempt) startLinger() bool {
 	if s.kind == Backfill || s.chunk.next < s.chunk.end {
 		return false
 	}
@@ -227,12 +227,12 @@ func (s *session) startLinger() bool {
 }
 
 // accountFor counts the memory of a new piece. The budget may be exceeded by one piece for each flow.
-func (s *session) accountFor(b []byte) *chunk {
+func (s *attempt) accountFor(b []byte) *chunk {
 	return &chunk{buf: b, ticket: s.d.budget.take(cap(b)), pool: &s.d.pool}
 }
 
 // discardPiece drops a piece that was made and not sent.
-func (s *session) discardPiece() {
+func (s *attempt) discardPiece() {
 	if p := s.ready; p != nil && p.memory != s.chunk {
 		p.memory.releaseUnused()
 	}
@@ -240,7 +240,7 @@ func (s *session) discardPiece() {
 }
 
 // handleDamage quarantines a stored batch that can't be decoded. It waits until no piece is in flight.
-func (s *session) handleDamage(err error) (bool, error) {
+func (s *attempt) handleDamage(err error) (bool, error) {
 	if len(s.flights) > 0 {
 		return false, nil
 	}

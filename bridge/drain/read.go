@@ -15,7 +15,7 @@ const damagedOnFlash = "DAMAGED_ON_FLASH"
 
 // nextStored returns the header of the stored batch that has the next record, or of the first one behind
 // that record. ok is false if there is none at the moment.
-func (s *session) nextStored() (h batch.Header, ok bool, err error) {
+func (s *attempt) nextStored() (h batch.Header, ok bool, err error) {
 	if s.next >= s.end {
 		return h, false, nil
 	}
@@ -37,7 +37,7 @@ func (s *session) nextStored() (h batch.Header, ok bool, err error) {
 }
 
 // read reads the next chunk. It returns false if there is no record to read yet, or no memory for it.
-func (s *session) read() (bool, error) {
+func (s *attempt) read() (bool, error) {
 	for {
 		start, hw := s.log.StartOffset(), s.highWatermark()
 		if start > s.next && len(s.flights) == 0 {
@@ -87,7 +87,7 @@ func (s *session) read() (bool, error) {
 
 // ownBatches returns the batches of buf that belong to the flow. They end at offset end, or before the first batch of a
 // later tenure, which another gateway sends. later reports whether there is such a batch.
-func (s *session) ownBatches(buf []byte) (own []byte, later bool) {
+func (s *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 	for rest := buf; len(rest) > 0; {
 		h, err := batch.ParseHeader(rest)
 		if err != nil {
@@ -121,7 +121,7 @@ func offsetBehind(buf []byte, next int64) int64 {
 }
 
 // handleReadError returns nil if the log is to be read again.
-func (s *session) handleReadError(err error) error {
+func (s *attempt) handleReadError(err error) error {
 	if errors.Is(err, segstore.ErrOffsetOutOfRange) && s.log.StartOffset() > s.next && len(s.flights) == 0 {
 		return nil // retention was faster: read finds the gap
 	}
@@ -142,7 +142,7 @@ func (s *session) handleReadError(err error) error {
 
 // readBatch reads the batch that has an offset, and returns the offset at which the next one begins. That
 // is taken from the next batch, since the header may be damaged.
-func (s *session) readBatch(offset int64) (raw []byte, next int64, err error) {
+func (s *attempt) readBatch(offset int64) (raw []byte, next int64, err error) {
 	run, err := s.log.Read(offset, nil, 2*metadata.LargeBatchBytesMax)
 	if err != nil {
 		return nil, 0, err
@@ -164,7 +164,7 @@ func (s *session) readBatch(offset int64) (raw []byte, next int64, err error) {
 
 // endOfLast returns the offset behind a batch if the next one can't be read. Either it is the last one, or flash has
 // lost the next.
-func (s *session) endOfLast(raw []byte, offset int64) (int64, error) {
+func (s *attempt) endOfLast(raw []byte, offset int64) (int64, error) {
 	if h, err := batch.Verify(raw); err == nil {
 		return h.NextOffset(), nil
 	}

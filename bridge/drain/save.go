@@ -8,7 +8,7 @@ import (
 )
 
 // save saves the position lazily, and sets the timer that clears InDoubt.
-func (s *session) save() {
+func (s *attempt) save() {
 	s.saveLazily()
 	s.unsaved = 0
 	s.timer.Reset(SettleAfter)
@@ -16,7 +16,7 @@ func (s *session) save() {
 
 // onTimer is called SaveInterval after the first unsaved acknowledgement, and SettleAfter after the last
 // save.
-func (s *session) onTimer() {
+func (s *attempt) onTimer() {
 	switch {
 	case s.unsaved > 0:
 		s.save()
@@ -26,9 +26,9 @@ func (s *session) onTimer() {
 	}
 }
 
-// finish ends a session cleanly: it waits for the answers to pieces in flight, and saves the cursor. When the
+// finish ends an attempt cleanly: it waits for the answers to pieces in flight, and saves the cursor. When the
 // drain stops, it waits for StopGrace at most.
-func (s *session) finish() {
+func (s *attempt) finish() {
 	grace := time.NewTimer(StopGrace)
 	defer grace.Stop()
 	outer := s.outer.Done()
@@ -60,14 +60,14 @@ func (s *session) finish() {
 // isCertain reports whether the centre can't have records from the position on. Two kinds of requests have to be
 // excluded:
 //
-//   - Requests of earlier sessions. They have arrived if this session has an acknowledgement, since the broker
+//   - Requests of earlier attempts. They have arrived if this attempt has an acknowledgement, since the broker
 //     takes batches in order.
 //   - Requests of a gateway that has not noticed yet that this one has taken over. They only have records below
-//     the log end offset of this session's start.
-func (s *session) isCertain() bool { return s.hasAck && s.cursor.Position >= s.split.end }
+//     the log end offset of this attempt's start.
+func (s *attempt) isCertain() bool { return s.hasAck && s.cursor.Position >= s.split.end }
 
 // saveAtStop saves the cursor. clean means that all records that were sent have arrived: it clears InDoubt.
-func (s *session) saveAtStop(clean bool) {
+func (s *attempt) saveAtStop(clean bool) {
 	if clean {
 		s.cursor.InDoubt = false
 	}

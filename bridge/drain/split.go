@@ -16,7 +16,7 @@ const (
 	LimiterOutage = time.Minute
 )
 
-// errBehind ends a session of the live flow that begins with a backlog. Then run calls split.
+// errBehind ends an attempt of the live flow that begins with a backlog. Then run calls split.
 var errBehind = errors.New("new records go beside a backlog")
 
 // splitting is the state of checkBacklog.
@@ -28,12 +28,12 @@ type splitting struct {
 }
 
 // checkBacklog decides whether to split the live flow, so that new records don't wait for a backlog. It is
-// called before the first piece of a session. It returns errBehind to split, and false if it can't decide yet.
+// called before the first piece of an attempt. It returns errBehind to split, and false if it can't decide yet.
 //
-// The new live flow begins at the log end offset of the session's start, once all records below are committed.
+// The new live flow begins at the log end offset of the attempt's start, once all records below are committed.
 // The gateway that drained before may still send records, but only below that offset. So no record is sent
 // with both producer ids.
-func (s *session) checkBacklog() (bool, error) {
+func (s *attempt) checkBacklog() (bool, error) {
 	sp := &s.split
 	if s.request.pass != nil && len(s.flights) == 0 && time.Since(s.request.asked) >= LimiterOutage && s.request.open() {
 		*sp = splitting{begun: time.Now(), end: s.log.EndOffset()}
@@ -65,7 +65,7 @@ func (s *session) checkBacklog() (bool, error) {
 
 // isBacklog reports whether the next stored batch, with header h, is older than LiveAfter. If its timestamps
 // are wrong, isBacklog reports whether the log has more records than one read returns.
-func (s *session) isBacklog(h *batch.Header) bool {
+func (s *attempt) isBacklog(h *batch.Header) bool {
 	age := s.d.cfg.Now().Sub(time.UnixMilli(h.MaxTimestamp))
 	if h.ClockUnset() || age < 0 {
 		return s.chunk.next < s.log.HighWatermark()

@@ -363,7 +363,7 @@ func TestManyForeignLogs(t *testing.T) {
 	})
 }
 
-// TestUplinkAgain: after each outage of the uplink, sessions check whether the centre still has their records.
+// TestUplinkAgain: after each outage of the uplink, attempts check whether the centre still has their records.
 func TestUplinkAgain(t *testing.T) {
 	for _, after := range []time.Duration{time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {

@@ -21,7 +21,7 @@ func TestWindow(t *testing.T) {
 	cfg.Window = 7
 	l := sinktest.NewLog("s", 0).Fill(t, 1, 1)
 	g := sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, l)
-	b.awaitMessages(1) // the first batch of a session is sent alone
+	b.awaitMessages(1) // the first batch of an attempt is sent alone
 	b.ackOldest(1)
 	g.AwaitDrained(nil, l)
 	l.Fill(t, 10, 10)

@@ -10,14 +10,14 @@ import (
 	"cistern/segstore/batch"
 )
 
-// session sends the records of a flow through a sender, until something fails.
-type session struct {
+// attempt sends the records of a flow through a sender, until something fails.
+type attempt struct {
 	*flow
 	sender       Sender
 	traits       Traits       // of the sender, when the last piece was made
 	name         string       // of the flow, in the ids of records
-	next         int64        // first offset that was not sent in this session
-	hasAck       bool         // a batch was acknowledged in this session: the whole window may be used
+	next         int64        // first offset that was not sent in this attempt
+	hasAck       bool         // a batch was acknowledged in this attempt: the whole window may be used
 	flights      []flight     // pieces in flight, oldest first
 	results      chan outcome // has room for every flight
 	chunk        *chunk       // read, not all sent; nil: none
@@ -33,7 +33,7 @@ type session struct {
 	unsaved      int // batches acknowledged since the last save
 
 	checkDue <-chan struct{} // closed when the centre may have lost records
-	mustEnd  bool            // the session has to end, so that the next one checks the centre
+	mustEnd  bool            // the attempt has to end, so that the next one checks the centre
 }
 
 // flight is a piece in flight.
@@ -60,8 +60,8 @@ type outcome struct {
 	err      error
 }
 
-func newSession(f *flow, sender Sender) *session {
-	s := &session{
+func newAttempt(f *flow, sender Sender) *attempt {
+	s := &attempt{
 		flow:   f,
 		sender: sender,
 		traits: sender.Traits(),
@@ -81,14 +81,14 @@ func newSession(f *flow, sender Sender) *session {
 
 // window returns how many pieces may be in flight. It is 1 while the flow searches for a refused record, since the next
 // piece depends on the last answer. It is also 1 before the first acknowledgement, if the centre checks sequence numbers.
-func (s *session) window() int {
+func (s *attempt) window() int {
 	if (s.hasAck || s.traits.Unnumbered) && s.cursor.Position >= s.suspects.To {
 		return cap(s.results)
 	}
 	return 1
 }
 
-func (s *session) run(ctx context.Context) error {
+func (s *attempt) run(ctx context.Context) error {
 	moved, cancel := s.log.Watch()
 	defer cancel()
 	if err := s.awaitPosition(ctx, moved); err != nil {
@@ -137,7 +137,7 @@ func (s *session) run(ctx context.Context) error {
 
 // awaitPosition waits until the high watermark has reached the position. A new leader learns the high watermark a moment
 // after its election.
-func (s *session) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
+func (s *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
 	for s.next > s.log.HighWatermark() {
 		s.setState(StateIdle, "")
 		select {
@@ -149,7 +149,7 @@ func (s *session) awaitPosition(ctx context.Context, moved <-chan struct{}) erro
 	return nil
 }
 
-func (s *session) showState() {
+func (s *attempt) showState() {
 	switch {
 	case len(s.flights) > 0:
 		s.setState(StateDraining, s.split.note)
@@ -165,9 +165,9 @@ func (s *session) showState() {
 	s.publish()
 }
 
-// memory returns a channel that is closed when the memory for the next chunk is granted. It returns nil if the session does
+// memory returns a channel that is closed when the memory for the next chunk is granted. It returns nil if the attempt does
 // not wait for memory.
-func (s *session) memory() <-chan struct{} {
+func (s *attempt) memory() <-chan struct{} {
 	if s.ticket == nil || s.ticket.isGranted() {
 		return nil
 	}
@@ -176,7 +176,7 @@ func (s *session) memory() <-chan struct{} {
 
 // fill sends pieces until the window is full or there is no record to send. It returns an error only if no piece is in
 // flight.
-func (s *session) fill() error {
+func (s *attempt) fill() error {
 	for len(s.flights) < s.window() && !s.mustEnd {
 		if s.ready == nil {
 			if ok, err := s.prepare(); !ok || err != nil {
@@ -206,7 +206,7 @@ func (s *session) fill() error {
 
 // commit makes the flow's identity and InDoubt durable before a piece is sent. It returns false if it has to wait until no
 // piece is in flight.
-func (s *session) commit() (bool, error) {
+func (s *attempt) commit() (bool, error) {
 	if len(s.flights) == 0 && s.isSilent() {
 		s.opening.Relocate = true
 		return false, fmt.Errorf("nothing was sent for %s: reading the position at the centre first", SilenceMax)
@@ -223,14 +223,14 @@ func (s *session) commit() (bool, error) {
 	return err == nil, err
 }
 
-// isSilent reports whether the session has sent nothing for so long that the centre may have forgotten the
+// isSilent reports whether the attempt has sent nothing for so long that the centre may have forgotten the
 // producer.
-func (s *session) isSilent() bool {
+func (s *attempt) isSilent() bool {
 	last := time.UnixMilli(s.cursor.AckedAt)
 	return s.hasAck && s.d.cfg.Now().Sub(last) > SilenceMax
 }
 
-func (s *session) send() {
+func (s *attempt) send() {
 	p := s.ready
 	s.ready = nil
 	f := flight{
@@ -256,7 +256,7 @@ func (s *session) send() {
 }
 
 // useUp removes the stored batches that p has used up from the chunk.
-func (s *session) useUp(p *readyPiece) {
+func (s *attempt) useUp(p *readyPiece) {
 	s.chunk.rest = s.chunk.rest[p.used:]
 	s.linger.sent(s.chunk)
 	if len(s.chunk.rest) == 0 {
@@ -266,7 +266,7 @@ func (s *session) useUp(p *readyPiece) {
 }
 
 // handleAnswer handles the answer to the oldest flight.
-func (s *session) handleAnswer(ctx context.Context, o outcome) error {
+func (s *attempt) handleAnswer(ctx context.Context, o outcome) error {
 	f := s.pop(o)
 	s.aging.latency = time.Since(s.aging.sent)
 	if o.err != nil {
@@ -277,7 +277,7 @@ func (s *session) handleAnswer(ctx context.Context, o outcome) error {
 }
 
 // acknowledge moves the cursor behind a piece that has arrived.
-func (s *session) acknowledge(f flight, upstream int64) {
+func (s *attempt) acknowledge(f flight, upstream int64) {
 	now := s.d.cfg.Now()
 	s.cursor.Position = f.next()
 	s.cursor.AckedAt = now.UnixMilli()
@@ -307,7 +307,7 @@ func (s *session) acknowledge(f flight, upstream int64) {
 }
 
 // pop removes the oldest flight, whose answer is o, and returns its memory and its pass at the limiter.
-func (s *session) pop(o outcome) flight {
+func (s *attempt) pop(o outcome) flight {
 	f := s.flights[0]
 	s.flights = s.flights[1:]
 	f.memory.inFlight--
@@ -323,7 +323,7 @@ func (s *session) pop(o outcome) flight {
 }
 
 // close releases all memory. Buffers of pieces in flight are not used again, since the sender may still read them.
-func (s *session) close() {
+func (s *attempt) close() {
 	s.timer.Stop()
 	s.linger.timer.Stop()
 	s.aging.timer.Stop()
@@ -342,7 +342,7 @@ func (s *session) close() {
 }
 
 // drop discards the records that were read and not sent.
-func (s *session) drop() {
+func (s *attempt) drop() {
 	s.request.cancel()
 	s.discardPiece()
 	if s.chunk != nil {
