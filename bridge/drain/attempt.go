@@ -56,8 +56,8 @@ func (f *flight) records() int64 { return f.next() - f.first() }
 
 // outcome is the answer to the oldest flight.
 type outcome struct {
-	upstream int64
-	err      error
+	centreOffset int64
+	err          error
 }
 
 func newAttempt(f *flow, sender Sender) *attempt {
@@ -250,8 +250,8 @@ func (s *attempt) send() {
 	s.useUp(p)
 	results := s.results
 	s.aging.sent = time.Now()
-	s.sender.Send(p.bytes, &p.header, s.cursor.Sequence(f.first()), func(upstream int64, err error) {
-		results <- outcome{upstream, err}
+	s.sender.Send(p.bytes, &p.header, s.cursor.Sequence(f.first()), func(centreOffset int64, err error) {
+		results <- outcome{centreOffset, err}
 	})
 }
 
@@ -272,17 +272,17 @@ func (s *attempt) handleAnswer(ctx context.Context, o outcome) error {
 	if o.err != nil {
 		return s.handleFailure(ctx, f, o.err)
 	}
-	s.acknowledge(f, o.upstream)
+	s.acknowledge(f, o.centreOffset)
 	return nil
 }
 
 // acknowledge moves the cursor behind a piece that has arrived.
-func (s *attempt) acknowledge(f flight, upstream int64) {
+func (s *attempt) acknowledge(f flight, centreOffset int64) {
 	now := s.d.cfg.Now()
 	s.cursor.Position = f.next()
 	s.cursor.AckedAt = now.UnixMilli()
-	if upstream >= 0 {
-		s.cursor.Upstream, s.cursor.Anchored = upstream, true
+	if centreOffset >= 0 {
+		s.cursor.CentreOffset, s.cursor.Anchored = centreOffset, true
 	}
 	s.d.meter.add(now, f.records(), int64(f.bytes))
 	s.meter.add(now, f.records(), int64(f.bytes))

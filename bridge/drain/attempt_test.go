@@ -90,7 +90,7 @@ func TestSaves(t *testing.T) {
 		b.answer(first)
 		time.Sleep(SaveInterval)
 		synctest.Wait()
-		if c := b.state.cursor(t); b.state.puts != 3 || c.Position != 10 || c.Upstream != 10 || !c.InDoubt {
+		if c := b.state.cursor(t); b.state.puts != 3 || c.Position != 10 || c.CentreOffset != 10 || !c.InDoubt {
 			t.Fatalf("a second later: %d puts, want 3; got %+v, want InDoubt and position 10", b.state.puts, c)
 		}
 		for range 3 { // a few records cost only unsynced writes

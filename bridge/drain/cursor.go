@@ -11,8 +11,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Cursor is the position of a flow, and its identity at the centre: Target, Producer, Epoch, Base and LogEpoch.
-// The identity and InDoubt are durable before the first batch is sent. Position is saved lazily.
+// Cursor is the position of a flow, and its identity at the centre: Target, Producer, ProducerEpoch, Base and
+// LogEpoch. The identity and InDoubt are durable before the first batch is sent. Position is saved lazily.
 type Cursor struct {
 	// Position is the offset behind the last record that the centre has acknowledged. While InDoubt is set,
 	// the centre may have later records too.
@@ -32,14 +32,16 @@ type Cursor struct {
 	// send the same records with the same id.
 	Producer int64 `msgpack:"pid"`
 	Seed     int64 `msgpack:"seed"`
-	Epoch    int16 `msgpack:"epoch"`
+	// ProducerEpoch is the producer epoch in the flow's batches. -1 is Kafka's value for batches without sequence
+	// numbers: the flow is sent at least once.
+	ProducerEpoch int16 `msgpack:"epoch"`
 	// Named is the Seed in the ids of the flow's records, if Seed has changed since; see FlowName.
 	Named int64 `msgpack:"named,omitempty"`
-	// Upstream is the target's offset behind the flow's last acknowledged batch. Before the first one, it is
+	// CentreOffset is the target's offset behind the flow's last acknowledged batch. Before the first one, it is
 	// the target's end offset when the flow was opened. A search for the flow's batches begins there.
-	// Anchored: the batch before Upstream belongs to the flow. If it is gone, the centre has lost records.
-	Upstream int64 `msgpack:"up"`
-	Anchored bool  `msgpack:"anc,omitempty"`
+	// Anchored: the batch before CentreOffset belongs to the flow. If it is gone, the centre has lost records.
+	CentreOffset int64 `msgpack:"up"`
+	Anchored     bool  `msgpack:"anc,omitempty"`
 	// AckedAt is the time of the last acknowledgement, or of opening the flow, in ms since 1970. The centre
 	// knew the producer then.
 	AckedAt int64 `msgpack:"acked"`
@@ -51,7 +53,8 @@ type Cursor struct {
 	Skip int64 `msgpack:"skip,omitempty"`
 }
 
-// Target is a flow's topic and partition at the centre.
+// Target is a flow's topic and partition at the centre. The word has no other meaning in the drain: the far end as a whole
+// is the centre, and the line to it is the uplink.
 type Target struct {
 	Cluster   string   `msgpack:"c"`
 	Topic     string   `msgpack:"t"`
@@ -93,30 +96,30 @@ func (c *Cursor) IsUnacknowledged() bool { return c.Position <= max(c.Base, c.Fi
 // IsOpened reports whether the flow was ever opened at a centre.
 func (c *Cursor) IsOpened() bool { return !c.Fresh }
 
-// Begin sets the flow's target, whose end offset is upstream. Sequence numbers begin at 0.
-func (c *Cursor) Begin(now time.Time, to Target, upstream int64) {
+// Begin sets the flow's target, which ends at centreOffset. Sequence numbers begin at 0.
+func (c *Cursor) Begin(now time.Time, to Target, centreOffset int64) {
 	if c.Position != c.Base {
 		c.Seed, c.Base = c.derive("from", c.Position), c.Position
 	}
-	c.MoveTo(now, to, upstream)
+	c.MoveTo(now, to, centreOffset)
 }
 
 // MoveTo is Begin for a flow that goes on at another centre. Records keep their sequence numbers. Another
 // gateway with the same records may begin at a lower offset there, and must send them with the same numbers.
-func (c *Cursor) MoveTo(now time.Time, to Target, upstream int64) {
+func (c *Cursor) MoveTo(now time.Time, to Target, centreOffset int64) {
 	c.Seed, c.First = cmp.Or(c.Seed, c.Producer), 0
 	if c.Position != c.Base {
 		c.First = c.Position
 	}
 	c.AckedAt = now.UnixMilli()
-	c.Target, c.Fresh, c.Producer, c.Epoch = to, false, c.derive(to.Cluster, to.Topic, to.TopicID, to.Partition), 0
-	c.Upstream, c.Anchored, c.InDoubt = upstream, false, false
+	c.Target, c.Fresh, c.Producer, c.ProducerEpoch = to, false, c.derive(to.Cluster, to.Topic, to.TopicID, to.Partition), 0
+	c.CentreOffset, c.Anchored, c.InDoubt = centreOffset, false, false
 }
 
 // BeginAssigned is Begin with a producer id that the centre has assigned.
-func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch int16, upstream int64) {
-	c.Begin(now, to, upstream)
-	c.Producer, c.Epoch = producer, epoch
+func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch int16, centreOffset int64) {
+	c.Begin(now, to, centreOffset)
+	c.Producer, c.ProducerEpoch = producer, epoch
 }
 
 // FlowName returns the prefix of the flow's record ids; see shape.HeaderID. It does not change when records are
@@ -166,7 +169,7 @@ type identity struct {
 }
 
 func (c *Cursor) identity() identity {
-	return identity{c.Target, c.Producer, c.Epoch, c.Base, c.LogEpoch}
+	return identity{c.Target, c.Producer, c.ProducerEpoch, c.Base, c.LogEpoch}
 }
 
 // reached returns the offset behind the last record that is acknowledged or skipped.

@@ -110,7 +110,7 @@ func TestRecordEncoding(t *testing.T) {
 func TestRecordFits(t *testing.T) {
 	const most = 1 << 62
 	c := Cursor{
-		Position: most, InDoubt: true, Base: most, Producer: most, Epoch: math.MaxInt16, Upstream: most, AckedAt: most,
+		Position: most, InDoubt: true, Base: most, Producer: most, ProducerEpoch: math.MaxInt16, CentreOffset: most, AckedAt: most,
 		LogEpoch: math.MaxInt32, Skip: most, Anchored: true, Fresh: true,
 		Target: Target{Cluster: strings.Repeat("c", 64), Topic: strings.Repeat("t", 249), Partition: math.MaxInt32},
 	}

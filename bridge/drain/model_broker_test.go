@@ -75,13 +75,13 @@ type modelSender struct {
 }
 
 type request struct {
-	b        []byte
-	sequence int32
-	sent     time.Time
-	done     func(int64, error)
-	reached  bool // the broker has handled it
-	upstream int64
-	err      error
+	b            []byte
+	sequence     int32
+	sent         time.Time
+	done         func(int64, error)
+	reached      bool // the broker has handled it
+	centreOffset int64
+	err          error
 }
 
 // modelSink is a gateway's Sink.
@@ -164,7 +164,7 @@ func (c *broker) position(cursor *Cursor, opening Opening) error {
 		return nil
 	case cursor.Target != to:
 		first, behind, _ := c.search(cursor, 0)
-		cursor.Target, cursor.Upstream, cursor.Anchored = to, c.end, false
+		cursor.Target, cursor.CentreOffset, cursor.Anchored = to, c.end, false
 		if behind < 0 {
 			return &LostError{First: cursor.Position}
 		}
@@ -177,12 +177,12 @@ func (c *broker) position(cursor *Cursor, opening Opening) error {
 		return nil
 	}
 	before := cursor.Position
-	if _, behind, end := c.search(cursor, cursor.Upstream); cursor.InDoubt && behind >= 0 {
-		cursor.Position, cursor.Upstream, cursor.Anchored = behind, end, true
-	} else if _, behind, end := c.search(cursor, 0); cursor.Position > cursor.Base && (!cursor.Anchored || end != cursor.Upstream) {
-		cursor.Upstream, cursor.Anchored = end, true
+	if _, behind, end := c.search(cursor, cursor.CentreOffset); cursor.InDoubt && behind >= 0 {
+		cursor.Position, cursor.CentreOffset, cursor.Anchored = behind, end, true
+	} else if _, behind, end := c.search(cursor, 0); cursor.Position > cursor.Base && (!cursor.Anchored || end != cursor.CentreOffset) {
+		cursor.CentreOffset, cursor.Anchored = end, true
 		if behind < 0 {
-			cursor.Upstream, cursor.Anchored = c.end, false
+			cursor.CentreOffset, cursor.Anchored = c.end, false
 			return &LostError{First: before}
 		}
 		cursor.Position = behind
@@ -272,9 +272,9 @@ func (w *modelSender) deliverRequest() bool {
 	for _, r := range w.queue {
 		if !r.reached {
 			r.reached = true
-			r.upstream, r.err = w.c.take(w.id, r)
+			r.centreOffset, r.err = w.c.take(w.id, r)
 			h, _ := batch.ParseHeader(r.b)
-			w.c.logf("%p: id %d, sequence %d, %d records from %d: %d, %v", w.gateway, w.id, r.sequence, h.Count, h.BaseOffset, r.upstream, r.err)
+			w.c.logf("%p: id %d, sequence %d, %d records from %d: %d, %v", w.gateway, w.id, r.sequence, h.Count, h.BaseOffset, r.centreOffset, r.err)
 			return true
 		}
 	}
@@ -288,7 +288,7 @@ func (w *modelSender) deliverAnswer() bool {
 	}
 	r := w.queue[0]
 	w.queue = w.queue[1:]
-	r.done(r.upstream, r.err)
+	r.done(r.centreOffset, r.err)
 	return true
 }
 

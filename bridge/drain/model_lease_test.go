@@ -56,16 +56,16 @@ func (s *modelSink) background(run func(context.Context)) error {
 // withLease returns a done function that also reports the result to the lease.
 func (w *modelSender) withLease(next int64, done func(int64, error)) func(int64, error) {
 	w.lease.Sent()
-	return func(upstream int64, err error) {
+	return func(centreOffset int64, err error) {
 		switch {
 		case err == nil:
-			w.lease.Answered(lease.Mark{Position: next, Upstream: upstream, Anchored: true})
+			w.lease.Answered(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
 		case err == errCut:
 			w.lease.Unanswered()
 		default:
 			w.lease.Refused()
 		}
-		done(upstream, err)
+		done(centreOffset, err)
 	}
 }
 

@@ -96,7 +96,7 @@ func (f *flow) Wait(reason string) { f.setState(StateWaiting, reason) }
 
 // Mark returns the flow's position for its lease at the centre.
 func (c *Cursor) Mark() lease.Mark {
-	return lease.Mark{Position: c.Position, Upstream: c.Upstream, Anchored: c.Anchored}
+	return lease.Mark{Position: c.Position, CentreOffset: c.CentreOffset, Anchored: c.Anchored}
 }
 
 // Adopt takes over the position of the lease's last holder, if it is ahead of the cursor. Afterwards the position
@@ -106,6 +106,6 @@ func (c *Cursor) Adopt(e *lease.Entry) {
 		c.InDoubt = true
 	}
 	if e.Position >= c.Position {
-		c.Position, c.Upstream, c.Anchored = e.Position, e.Upstream, e.Anchored
+		c.Position, c.CentreOffset, c.Anchored = e.Position, e.CentreOffset, e.Anchored
 	}
 }

@@ -91,7 +91,7 @@ type Poster interface {
 type Opening struct {
 	// Flow is the kind of the flow. The live flow and a range have separate senders.
 	Flow Flow
-	// Old: the next records are so old that the target may not recognise them if they are sent again: see
+	// Old: the next records are so old that the centre may not recognise them if they are sent again: see
 	// Traits.Remembers. Only one gateway at a time may send such records. Open waits for its turn.
 	Old bool
 	// Waiter is called when Open waits for another gateway. It is set if Old is.
@@ -119,51 +119,51 @@ type Sender interface {
 	// record. The sender owns b until it calls done.
 	//
 	// done is called once for each batch, in the order of Send, from any goroutine. It must not block. err is
-	// nil or has a kind (see KindOf). upstream is the offset behind the batch at the centre, or -1 if
+	// nil or has a kind (see KindOf). centreOffset is the offset behind the batch at the centre, or -1 if
 	// the centre does not report it.
-	Send(b []byte, h *batch.Header, sequence int32, done func(upstream int64, err error))
+	Send(b []byte, h *batch.Header, sequence int32, done func(centreOffset int64, err error))
 	// Close withdraws the batches that were not sent yet. done is still called for them.
 	Close()
 	// Target returns the name of the sender's topic or broker for the status.
 	Target() string
-	// Traits returns the target's requirements for batches. They change with the centre's settings, and
+	// Traits returns the centre's requirements for batches. They change with the centre's settings, and
 	// the sink learns from refusals: so they are read again after each failure, and from time to time.
 	Traits() Traits
 }
 
-// Traits are a target's requirements for batches.
+// Traits are the centre's requirements for batches.
 type Traits struct {
 	// Window is the largest number of batches in flight; 0: InFlightMax.
 	Window int
-	// Identified: each record needs a header with its id, since the target does not recognise records that
+	// Identified: each record needs a header with its id, since the centre does not recognise records that
 	// are sent again.
 	Identified bool
 	// BytesMax is the size limit of a batch as it is sent; 0: not known.
 	BytesMax int
-	// Codecs are the codecs that the target reads, the best first; nil: all, as far as is known.
+	// Codecs are the codecs that the centre reads, the best first; nil: all, as far as is known.
 	Codecs []metadata.Codec
-	// Times describes how the target treats the timestamps of records.
+	// Times describes how the centre treats the timestamps of records.
 	Times Times
 	// ClockAhead is the gateway's time minus the centre's; 0: not known. Limits of times count from the centre's time.
 	ClockAhead time.Duration
-	// Remembers is how long the target recognises records that a producer sends again, counted from the
+	// Remembers is how long the centre recognises records that a producer sends again, counted from the
 	// timestamp of the producer's last record. Older records need a sender that was opened with Opening.Old.
 	// 0: the age of records does not matter.
 	Remembers time.Duration
-	// Unnumbered: sequence numbers may be used again at once. The target has none.
+	// Unnumbered: sequence numbers may be used again at once. The centre has none.
 	Unnumbered bool
 }
 
-// Times describes how the target treats the timestamps of records. If the target would replace a
+// Times describes how the centre treats the timestamps of records. If the centre would replace a
 // timestamp, or refuse or delete the record because of it, the record has its own time in the header
 // shape.HeaderTime.
 type Times struct {
-	// Replaced: the target sets each timestamp to the time of arrival.
+	// Replaced: the centre sets each timestamp to the time of arrival.
 	Replaced bool `msgpack:"r,omitempty"`
-	// AgeMax is the age from which on the target refuses a record, or deletes it soon after its arrival;
+	// AgeMax is the age from which on the centre refuses a record, or deletes it soon after its arrival;
 	// 0: no limit is known.
 	AgeMax time.Duration `msgpack:"a,omitempty"`
-	// Setting is the name of the target's setting behind Replaced or AgeMax, such as retention.ms. The
+	// Setting is the name of the centre's setting behind Replaced or AgeMax, such as retention.ms. The
 	// status shows how to change it.
 	Setting string `msgpack:"s,omitempty"`
 }

@@ -57,13 +57,13 @@ type flowRecord struct {
 
 // drainedRecord is the compact form of a drained range.
 type drainedRecord struct {
-	_msgpack                                struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	From, End                               int64
-	Beside, Fresh, Anchored                 bool
-	Base, Producer, Seed, Upstream, AckedAt int64
-	Epoch                                   int16
-	LogEpoch                                int32
-	Target                                  *Target // nil: that of the next younger flow
+	_msgpack                                    struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	From, End                                   int64
+	Beside, Fresh, Anchored                     bool
+	Base, Producer, Seed, CentreOffset, AckedAt int64
+	ProducerEpoch                               int16
+	LogEpoch                                    int32
+	Target                                      *Target // nil: that of the next younger flow
 }
 
 // packed returns the stored form of Drained.
@@ -71,7 +71,7 @@ func (r *record) packed() (all []drainedRecord) {
 	to, former := r.Live.Target, 0
 	for _, f := range slices.Backward(r.Drained) {
 		d := drainedRecord{From: f.From, End: f.End, Beside: f.Beside, Fresh: f.Fresh, Anchored: f.Anchored,
-			Base: f.Base, Producer: f.Producer, Seed: f.Seed, Upstream: f.Upstream, AckedAt: f.AckedAt, Epoch: f.Epoch, LogEpoch: f.LogEpoch}
+			Base: f.Base, Producer: f.Producer, Seed: f.Seed, CentreOffset: f.CentreOffset, AckedAt: f.AckedAt, ProducerEpoch: f.ProducerEpoch, LogEpoch: f.LogEpoch}
 		if f.Target != to {
 			if former++; former > formerMax {
 				break
@@ -93,8 +93,8 @@ func (r *record) unpack() {
 			to = *d.Target
 		}
 		r.Drained = append(r.Drained, flowRecord{From: d.From, End: d.End, Beside: d.Beside, Cursor: Cursor{
-			Position: d.End, Base: d.Base, Target: to, Fresh: d.Fresh, Producer: d.Producer, Seed: d.Seed, Epoch: d.Epoch,
-			Upstream: d.Upstream, Anchored: d.Anchored, AckedAt: d.AckedAt, LogEpoch: d.LogEpoch}})
+			Position: d.End, Base: d.Base, Target: to, Fresh: d.Fresh, Producer: d.Producer, Seed: d.Seed, ProducerEpoch: d.ProducerEpoch,
+			CentreOffset: d.CentreOffset, Anchored: d.Anchored, AckedAt: d.AckedAt, LogEpoch: d.LogEpoch}})
 	}
 	slices.Reverse(r.Drained)
 	r.Stored = nil

@@ -47,7 +47,7 @@ func (s *attempt) finish() {
 				s.saveAtStop(false)
 				return
 			}
-			s.acknowledge(f, o.upstream)
+			s.acknowledge(f, o.centreOffset)
 		case <-grace.C:
 			s.expectLateRequests()
 			s.saveAtStop(false)

@@ -90,10 +90,10 @@ func TestFinishBatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		name     string
-		result   kafka.Produced
-		upstream int64
-		ok       bool
+		name         string
+		result       kafka.Produced
+		centreOffset int64
+		ok           bool
 	}{
 		{"stored", kafka.Produced{BaseOffset: 70}, 80, true},
 		{"stored, unknown offset", kafka.Produced{BaseOffset: -1}, -1, true},
@@ -101,10 +101,10 @@ func TestFinishBatch(t *testing.T) {
 		{"refused", kafka.Produced{BaseOffset: -1, Err: kerr.MessageTooLarge}, -1, false},
 	} {
 		called := 0
-		p := &producerBatch{sender: &sender{sink: sink}, count: 10, done: func(upstream int64, err error) {
+		p := &producerBatch{sender: &sender{sink: sink}, count: 10, done: func(centreOffset int64, err error) {
 			called++
-			if upstream != c.upstream || (err == nil) != c.ok {
-				t.Errorf("%s: got offset %d, error %v; want offset %d", c.name, upstream, err, c.upstream)
+			if centreOffset != c.centreOffset || (err == nil) != c.ok {
+				t.Errorf("%s: got offset %d, error %v; want offset %d", c.name, centreOffset, err, c.centreOffset)
 			}
 		}}
 		p.finish(c.result)

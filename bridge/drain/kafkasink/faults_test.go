@@ -312,7 +312,7 @@ func TestLostRecordsAreSentAgain(t *testing.T) {
 		g.stop()
 		log.fill(t, 6, 10)
 		key, cursor := cursorOf(t, state, log)
-		cursor.Position, cursor.Upstream, cursor.InDoubt = 100, 100, true
+		cursor.Position, cursor.CentreOffset, cursor.InDoubt = 100, 100, true
 		if err := state.PutSync(key, drain.EncodeCursor(cursor)); err != nil {
 			t.Fatal(err)
 		}

@@ -92,7 +92,7 @@ func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *dr
 	if err == nil && found != nil {
 		err = taken.Save(ctx, c.Mark())
 	}
-	newSender.id, newSender.epoch = c.Producer, c.Epoch
+	newSender.id, newSender.epoch = c.Producer, c.ProducerEpoch
 	if taken == nil { // canGoWithoutLease
 		return err
 	}
@@ -148,7 +148,7 @@ type groupRegister struct {
 	at    kafka.GroupOffset // from the last Read
 }
 
-// leaseMetadata is the metadata of the committed offset. The offset itself is the entry's Upstream, so
+// leaseMetadata is the metadata of the committed offset. The offset itself is the entry's CentreOffset, so
 // Kafka's tools show the records since then as the group's lag.
 type leaseMetadata struct {
 	Holder   string `json:"holder,omitempty"`
@@ -167,7 +167,7 @@ func (r *groupRegister) Read(ctx context.Context) (lease.Entry, error) {
 	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &n) != nil {
 		return lease.None, nil
 	}
-	return lease.Entry{Holder: n.Holder, Count: n.Count, Mark: lease.Mark{Position: n.Position, Upstream: at.Offset, Anchored: n.Anchored}}, nil
+	return lease.Entry{Holder: n.Holder, Count: n.Count, Mark: lease.Mark{Position: n.Position, CentreOffset: at.Offset, Anchored: n.Anchored}}, nil
 }
 
 func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
@@ -175,7 +175,7 @@ func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
 	if err != nil {
 		return err
 	}
-	r.at.Offset, r.at.Metadata = e.Upstream, string(text)
+	r.at.Offset, r.at.Metadata = e.CentreOffset, string(text)
 	err = r.sink.client.Commit(ctx, r.at)
 	if isBusy(err) {
 		if node, err := r.sink.client.Coordinator(ctx, r.group); err == nil {
@@ -223,17 +223,17 @@ func isBusy(err error) bool {
 // reportToLease makes p.done report the result to the lease first.
 func (s *sender) reportToLease(p *producerBatch, h *batch.Header) {
 	next, done := h.NextOffset(), p.done
-	p.done = func(upstream int64, err error) {
+	p.done = func(centreOffset int64, err error) {
 		switch {
 		case !p.sent: // the lease counts only sent batches
 		case err == nil:
-			s.lease.Answered(lease.Mark{Position: next, Upstream: upstream, Anchored: true})
+			s.lease.Answered(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
 		case kafka.Code(err) == "":
 			s.lease.Unanswered()
 		default:
 			s.lease.Refused()
 		}
-		done(upstream, err)
+		done(centreOffset, err)
 	}
 }
 

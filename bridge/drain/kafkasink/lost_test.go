@@ -38,7 +38,7 @@ func TestLostRecordsBehindOtherProducers(t *testing.T) {
 		g.stop()
 		log.fill(t, 6, 10)
 		// As if the centre had acknowledged records 60 to 99, and lost them.
-		editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.Upstream, c.InDoubt = 100, 100, false })
+		editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.CentreOffset, c.InDoubt = 100, 100, false })
 		g = c.gateway(setup{state: state}, other)
 		g.awaitDrained(other)
 		g.stop()
@@ -65,7 +65,7 @@ func TestRecreatedTopicInDoubt(t *testing.T) {
 		state := g.state
 		g.stop()
 		editCursor(t, state, log, func(c *drain.Cursor) {
-			c.Position, c.Upstream, c.InDoubt = 30, 3000, true
+			c.Position, c.CentreOffset, c.InDoubt = 30, 3000, true
 			c.Target.TopicID = [16]byte{1, 2, 3} // of the deleted topic
 		})
 		log.fill(t, 5, 10)

@@ -85,15 +85,15 @@ func selectMode(configured Mode, versions map[kmsg.Key]int16) choice {
 	return c
 }
 
-// epochAtLeastOnce is Cursor.Epoch in at_least_once mode. In sequence mode, Cursor.Epoch is the producer epoch of the records.
-const epochAtLeastOnce int16 = -1
+// noProducerEpoch is Cursor.ProducerEpoch in at_least_once mode, whose batches have no producer.
+const noProducerEpoch int16 = -1
 
 // modeOf returns the mode that last moved a cursor, ModeAuto for a new one.
 func modeOf(c *drain.Cursor) Mode {
 	switch {
 	case !c.IsOpened():
 		return ModeAuto
-	case c.Epoch < 0:
+	case c.ProducerEpoch < 0:
 		return ModeAtLeastOnce
 	}
 	return ModeSequence
@@ -124,8 +124,8 @@ func (p centrePartition) changeMode(ctx context.Context, c *drain.Cursor, mode M
 
 // beginAtLeastOnce prepares a cursor for at_least_once mode.
 func (p centrePartition) beginAtLeastOnce(c *drain.Cursor) {
-	if c.Epoch != epochAtLeastOnce || !sameTopic(c.Target, p.to) {
+	if c.ProducerEpoch != noProducerEpoch || !sameTopic(c.Target, p.to) {
 		c.Begin(p.sink.cfg.Now(), p.to, 0)
-		c.Epoch = epochAtLeastOnce
+		c.ProducerEpoch = noProducerEpoch
 	}
 }

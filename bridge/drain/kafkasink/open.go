@@ -46,7 +46,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 		mode:   mode,
 		to:     to,
 		id:     c.Producer,
-		epoch:  c.Epoch,
+		epoch:  c.ProducerEpoch,
 	}
 	if mode == ModeAtLeastOnce {
 		newSender.id = -1

@@ -123,7 +123,7 @@ func (p centrePartition) describeProducer(ctx context.Context, c *drain.Cursor) 
 		return false, err
 	}
 	for _, st := range states {
-		if st.ID != c.Producer || st.Epoch != int32(c.Epoch) || st.LastSequence < 0 {
+		if st.ID != c.Producer || st.Epoch != int32(c.ProducerEpoch) || st.LastSequence < 0 {
 			continue
 		}
 		was := c.Position

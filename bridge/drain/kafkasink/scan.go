@@ -20,7 +20,7 @@ const (
 )
 
 // search sets the cursor to the flow's last batch at the centre. Batches in
-// doubt can only be behind the last acknowledged one: from c.Upstream on. If
+// doubt can only be behind the last acknowledged one: from c.CentreOffset on. If
 // there are none, search checks that the acknowledged one is still there.
 func (p centrePartition) search(ctx context.Context, c *drain.Cursor) error {
 	end, err := p.endWhenReadable(ctx)
@@ -32,7 +32,7 @@ func (p centrePartition) search(ctx context.Context, c *drain.Cursor) error {
 		return err
 	}
 	if c.InDoubt {
-		found, err := p.scanForward(ctx, c, max(start, c.Upstream), end)
+		found, err := p.scanForward(ctx, c, max(start, c.CentreOffset), end)
 		if err != nil || found {
 			return err
 		}
@@ -77,7 +77,7 @@ func (p centrePartition) searchBefore(ctx context.Context, c *drain.Cursor) erro
 	if err != nil {
 		return err
 	}
-	ours, err := p.scanBackward(ctx, c, max(start, c.Upstream-scanBackMax), c.Upstream)
+	ours, err := p.scanBackward(ctx, c, max(start, c.CentreOffset-scanBackMax), c.CentreOffset)
 	if err == nil && ours.next > c.Position {
 		ours.moveCursor(c)
 	}
@@ -105,17 +105,17 @@ func (p centrePartition) hasLastAcked(ctx context.Context, c *drain.Cursor, star
 	switch {
 	case c.IsUnacknowledged():
 		return true, nil // nothing was acknowledged
-	case !c.Anchored, end < c.Upstream:
+	case !c.Anchored, end < c.CentreOffset:
 		return false, nil
-	case c.Upstream <= start:
+	case c.CentreOffset <= start:
 		return true, nil
 	}
-	f, err := p.sink.client.Fetch(ctx, p.leader, p.to.Topic, p.to.Partition, c.Upstream-1, scanBytesMin)
+	f, err := p.sink.client.Fetch(ctx, p.leader, p.to.Topic, p.to.Partition, c.CentreOffset-1, scanBytesMin)
 	if err != nil {
 		return false, err
 	}
 	h, err := batch.ParseHeader(f.Batches)
-	if err != nil || h.BaseOffset >= c.Upstream {
+	if err != nil || h.BaseOffset >= c.CentreOffset {
 		return true, nil // it was compacted away
 	}
 	return h.Producer.ID == c.Producer, nil
@@ -125,8 +125,8 @@ func (p centrePartition) hasLastAcked(ctx context.Context, c *drain.Cursor, star
 // ones. If none is found, the result is a LostError.
 func (p centrePartition) searchAfterLoss(ctx context.Context, c *drain.Cursor, start, end int64) error {
 	from, to := start, end
-	if c.Anchored && end >= c.Upstream { // other producers have written since
-		to = c.Upstream
+	if c.Anchored && end >= c.CentreOffset { // other producers have written since
+		to = c.CentreOffset
 		from = max(start, to-scanBackMax)
 	} else if !c.Anchored {
 		from = max(start, to-scanBackMax)
@@ -146,7 +146,7 @@ func (p centrePartition) searchAfterLoss(ctx context.Context, c *drain.Cursor, s
 	if !c.Anchored && from > start {
 		return nil // the flow's last batch may be before from
 	}
-	c.Upstream, c.Anchored = end, false
+	c.CentreOffset, c.Anchored = end, false
 	return &drain.LostError{First: was}
 }
 
@@ -169,7 +169,7 @@ func (p centrePartition) handleRecreated(ctx context.Context, c *drain.Cursor) e
 			return err
 		}
 	}
-	c.Target, c.Upstream, c.Anchored = p.to, end, false
+	c.Target, c.CentreOffset, c.Anchored = p.to, end, false
 	if ours.next < 0 {
 		return &drain.LostError{First: c.Position}
 	}
@@ -179,15 +179,15 @@ func (p centrePartition) handleRecreated(ctx context.Context, c *drain.Cursor) e
 
 // found has the range of the flow's batches in a part of the target's log.
 type found struct {
-	first, next int64 // offsets on flash: of the first record, and behind the last record
-	upstream    int64 // offset at the centre behind the last record
+	first, next  int64 // offsets on flash: of the first record, and behind the last record
+	centreOffset int64 // offset at the centre behind the last record
 }
 
 var none = found{-1, -1, -1}
 
 // moveCursor sets the cursor behind the last record.
 func (f *found) moveCursor(c *drain.Cursor) {
-	c.Position, c.Upstream, c.Anchored = f.next, f.upstream, true
+	c.Position, c.CentreOffset, c.Anchored = f.next, f.centreOffset, true
 }
 
 // scanBackward returns the flow's last batches in [start, end). It
@@ -234,12 +234,12 @@ func (p centrePartition) scanRange(ctx context.Context, c *drain.Cursor, from, e
 				return none, fmt.Errorf("searching %s for our batches at offset %d: %w", p.to, next, err)
 			}
 			next = max(next, h.NextOffset())
-			if h.BaseOffset < end && h.Producer.ID == c.Producer && h.Producer.Epoch == c.Epoch && h.Count > 0 {
+			if h.BaseOffset < end && h.Producer.ID == c.Producer && h.Producer.Epoch == c.ProducerEpoch && h.Count > 0 {
 				offset := c.OffsetOf(h.Producer.Sequence)
 				if ours.first < 0 {
 					ours.first = offset
 				}
-				ours.next, ours.upstream = max(ours.next, offset+int64(h.Count)), h.NextOffset()
+				ours.next, ours.centreOffset = max(ours.next, offset+int64(h.Count)), h.NextOffset()
 			}
 		}
 		if next == from {

@@ -38,7 +38,7 @@ type producerBatch struct {
 	first  int64 // offset of the first record on flash
 	count  int32
 	sent   bool // set just before the batch is sent; only for senders with a lease
-	done   func(upstream int64, err error)
+	done   func(centreOffset int64, err error)
 
 	latest     int64         // the latest timestamp
 	isCurrent  bool          // when it was queued, its timestamps were the centre's time, as far as that was known
@@ -114,11 +114,11 @@ func (p *producerBatch) finish(r kafka.Produced) {
 	case r.Err == nil:
 		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime > 0)
 		p.sender.sink.clock.noteStored()
-		upstream := int64(-1)
+		centreOffset := int64(-1)
 		if r.BaseOffset >= 0 {
-			upstream = r.BaseOffset + int64(p.count)
+			centreOffset = r.BaseOffset + int64(p.count)
 		}
-		p.done(upstream, nil)
+		p.done(centreOffset, nil)
 	case errors.Is(r.Err, kerr.DuplicateSequenceNumber):
 		p.done(-1, nil) // stored before, at an unknown offset
 	default:

@@ -30,9 +30,9 @@ type Entry struct {
 
 // Mark is the position of a flow at the centre.
 type Mark struct {
-	Position int64 // offset behind the last acknowledged record; -1: not known
-	Upstream int64 // the target's offset at Position; later records are behind it
-	Anchored bool  // the batch before Upstream belongs to the flow
+	Position     int64 // offset behind the last acknowledged record; -1: not known
+	CentreOffset int64 // the target's offset at Position; later records are behind it
+	Anchored     bool  // the batch before CentreOffset belongs to the flow
 }
 
 // None is the entry of a flow that has no entry yet.
@@ -94,8 +94,8 @@ func (l *Lease) Answered(m Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--
-	if m.Upstream < 0 { // the centre does not report the offset of a repeated batch
-		m.Upstream, m.Anchored = l.entry.Upstream, l.entry.Anchored
+	if m.CentreOffset < 0 { // the centre does not report the offset of a repeated batch
+		m.CentreOffset, m.Anchored = l.entry.CentreOffset, l.entry.Anchored
 	}
 	l.entry.Mark = m
 }

@@ -68,7 +68,7 @@ type queuedBatch struct {
 	bytes    []byte
 	header   batch.Header
 	sequence int32
-	done     func(upstream int64, err error)
+	done     func(centreOffset int64, err error)
 }
 
 // errWithdrawn is the result of batches that were not sent, since the queue was closed or an earlier

@@ -3,7 +3,7 @@
 //   - the stored batch itself, without decompressing it
 //   - the stored batch with newer timestamps: only its header changes
 //   - several small stored batches, merged
-//   - some records of a stored batch, if the target accepts no more at once, or has the others
+//   - some records of a stored batch, if the centre accepts no more at once, or has the others
 //   - any of these in another codec, with more headers in each record, or with each value in an envelope
 //
 // [Shaper.Next] makes one piece. Batches that have to be decompressed are checked first:
@@ -74,7 +74,7 @@ func New(c Config) *Shaper {
 // plain is used for a nil Shaper if a batch has to be built.
 var plain = New(Config{})
 
-// Options are the needs of one target.
+// Options are the needs of one centre.
 type Options struct {
 	// Flow is the first part of the ids that Identified adds: "site/stream/partition/flow". Copies of a card
 	// have different ones.
@@ -88,7 +88,7 @@ type Options struct {
 	// only the headers of Identified and OwnTime make it larger than BytesMax, they are left out.
 	RecordsMax int32
 	BytesMax   int
-	// Codecs that the target reads, the best first; nil: all. Every target reads uncompressed
+	// Codecs that the centre reads, the best first; nil: all. Every centre reads uncompressed
 	// batches.
 	Codecs []metadata.Codec
 	// OwnTime adds the header HeaderTime to every record.

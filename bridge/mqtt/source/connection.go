@@ -21,7 +21,7 @@ type connection struct {
 	window *window
 	client *pahoconn.Client
 
-	isFromUplink bool // the broker is that of the uplink
+	isFromCentre bool // the broker is the centre
 
 	// ctx ends with the connection; its cause is the reason. No
 	// message is put into the window or appended after that.
@@ -30,7 +30,7 @@ type connection struct {
 }
 
 func newConnection(ctx context.Context, s *Source) *connection {
-	c := &connection{Source: s, window: newWindow(s.config.Window), isFromUplink: s.isUplinkBroker(ctx)}
+	c := &connection{Source: s, window: newWindow(s.config.Window), isFromCentre: s.isCentre(ctx)}
 	c.ctx, c.fail = context.WithCancelCause(ctx)
 	c.window.onStored = func() { s.state.committed.Add(1) }
 	c.window.onLostQoS0 = func(error) { s.state.dropped.Add(1) }
@@ -97,7 +97,7 @@ func (c *connection) setConnected(present bool) {
 	c.hadSession = true
 	c.state.set(func(s *Status) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
-		s.isV311, s.isFromUplink = !c.client.IsV5(), c.isFromUplink
+		s.isV311, s.isFromCentre = !c.client.IsV5(), c.isFromCentre
 		if lost {
 			s.SessionsLost++
 		}

@@ -38,9 +38,9 @@ func (s *Source) overlaps(filter string) bool {
 	return slices.ContainsFunc(s.config.Topics, func(f string) bool { return packet.Overlap(f, filter) })
 }
 
-// isUplinkBroker reports whether the source's broker is that of the uplink: host and port are the same, or have the same
+// isCentre reports whether the source's broker is the centre: host and port are the same, or have the same
 // address. With TLS the address says nothing, since it may serve many brokers.
-func (s *Source) isUplinkBroker(ctx context.Context) bool {
+func (s *Source) isCentre(ctx context.Context) bool {
 	if s.uplink == nil {
 		return false
 	}
@@ -82,19 +82,19 @@ func resolve(ctx context.Context, host string) []netip.Addr {
 // markSource keeps a record from being drained to the broker that it came from, if its topic is among those of the uplink
 // there. The centre has it already. Sites that read each other's topics would also pass it back and forth.
 func (c *connection) markSource(topic string, r *batch.Record) {
-	if c.isFromUplink && strings.HasPrefix(topic, c.uplink.Prefix) {
+	if c.isFromCentre && strings.HasPrefix(topic, c.uplink.Prefix) {
 		r.Headers = slices.Insert(r.Headers, 0, batch.RecordHeader{Key: message.HeaderSource, Value: []byte(c.uplink.URL)})
 	}
 }
 
 // loopWarning returns a text if the site's own records may come back without being recognised, else "". isV311 and
-// isFromUplink are of the source's connection.
-func (s *Source) loopWarning(isV311, isFromUplink bool) string {
+// isFromCentre are of the source's connection.
+func (s *Source) loopWarning(isV311, isFromCentre bool) string {
 	if !isV311 || s.uplink == nil || !s.overlaps(s.uplink.Prefix[:strings.LastIndex(s.uplink.Prefix, "/")+1]+"#") {
 		return ""
 	}
 	switch {
-	case isFromUplink:
+	case isFromCentre:
 		return fmt.Sprintf("%s is also the uplink's broker, and supports only MQTT 3.1.1: drained records that match topics are stored on site a second time", s.config.URL)
 	case s.uplink.IsV311():
 		return fmt.Sprintf("%s and the uplink's broker support only MQTT 3.1.1: if they are the same broker, drained records that match topics circle without end", s.config.URL)

@@ -32,7 +32,7 @@ type Status struct {
 	InWindow        int    `json:"in_window"` // unacknowledged messages
 
 	Loop                 string `json:"loop,omitempty"` // set if the site's own records may come back without being recognised
-	isV311, isFromUplink bool   // of the last connection
+	isV311, isFromCentre bool   // of the last connection
 }
 
 // Subscription is a topic filter with the broker's answer.
@@ -68,7 +68,7 @@ func (s *Source) Status() Status {
 	st.Received = s.state.received.Load()
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
-	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(st.isV311, st.isFromUplink)
+	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(st.isV311, st.isFromCentre)
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
 	return st
