@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// attempt sends the records of a flow through a sender, until something fails.
+// attempt sends the records of a flow through one sender, until something fails. Then the flow begins the next attempt.
 type attempt struct {
 	*flow
 	sender       Sender

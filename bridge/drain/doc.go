@@ -5,7 +5,7 @@
 // offset. The centre uses both to recognise records that are sent again. They are stored in the flow's
 // [Cursor]. Each [Tenure] of a log has its own flow.
 //
-// # One partition's attempt
+// # An attempt of a flow
 //
 //	              ┌────────────── back-off, jitter ◀───────────────┐
 //	              ▼                                                │
