@@ -13,7 +13,10 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/agent/bundle"
+	"cistern/agent/clock"
 	"cistern/agent/config"
+	"cistern/agent/listen"
+	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/agent/users"
@@ -40,7 +43,7 @@ type Agent struct {
 	log       *slog.Logger
 	recent    *bundle.Log // the latest lines of log
 	started   time.Time
-	clock     *clock
+	clock     *clock.Clock
 	health    *status.Health
 	sets      []*metrics.Set // the first one is of the MQTT server
 	ages      sync.Map       // metadata.PartitionID → age of its backlog
@@ -48,7 +51,7 @@ type Agent struct {
 	board     *board.Board
 	lastBoard atomic.Pointer[status.Board] // the last board report; nil before the first
 	poweroff  func(context.Context) error  // switches the computer off; nil if the gateway may not
-	heartbeat heartbeat
+	heartbeat process.Heartbeat
 	received  rateMeter // of messages from devices and external brokers
 	routing   routing
 	today     func() time.Time // the time for the uplink's daily limit; nil: time.Now
@@ -58,7 +61,7 @@ type Agent struct {
 	store        *segstore.Store
 	instanceID   string // see newInstanceID
 	site         *site  // nil if the gateway has no site
-	bootTimes    *bootTimes
+	bootTimes    *clock.BootTimes
 	dataDisk     board.Disk     // at the start
 	budget       *ingest.Budget // nil without a write budget
 	ingest       *ingest.Accumulator
@@ -101,7 +104,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 		version: version,
 		log:     log,
 		recent:  recent,
-		clock:   newClock(),
+		clock:   clock.New(clock.Machine()),
 		health:  &status.Health{Log: log},
 		board:   new(board.Board),
 		sets:    []*metrics.Set{metrics.NewSet()},
@@ -113,10 +116,10 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 // Run runs the gateway until ctx ends or a part fails. It returns nil after a clean stop.
 func (a *Agent) Run(ctx context.Context) error {
 	a.started = time.Now()
-	limitMemory(a.config.Gateway.MemoryLimit)
+	process.LimitMemory(a.config.Gateway.MemoryLimit)
 	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
 		"data", a.config.Gateway.Data, "pid", os.Getpid())
-	a.heartbeat.expect(openMax, "the start")
+	a.heartbeat.Expect(process.OpenMax, "the start")
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
 	}
@@ -124,7 +127,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		return errors.Join(err, a.close())
 	}
 	parts := newSupervisor(a.log)
-	a.heartbeat.expect(stuckAfter, partJournal, partWatch)
+	a.heartbeat.Expect(process.StuckAfter, process.PartJournal, process.PartWatch)
 	a.start(parts)
 	if err := a.serve(ctx, parts); err != nil {
 		if ctx.Err() != nil {
@@ -136,19 +139,19 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
 		"mqtt", a.mqttAddresses(), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
 	if a.config.Gateway.MemoryLimit > 0 {
-		unmapProgram()
+		process.UnmapProgram()
 	}
 
 	var failure error
 	select {
 	case <-ctx.Done():
 	case failure = <-parts.failed:
-		if !errors.Is(failure, errRestart) {
+		if !errors.Is(failure, process.ErrRestart) {
 			a.log.Error("a part failed, stopping", "error", failure)
 		}
 	}
 	stopErr := a.stop(parts, errors.Join(context.Cause(ctx), failure))
-	a.log.Info("stopped", "clean", stopErr == nil && (failure == nil || errors.Is(failure, errRestart)))
+	a.log.Info("stopped", "clean", stopErr == nil && (failure == nil || errors.Is(failure, process.ErrRestart)))
 	return errors.Join(failure, stopErr)
 }
 
@@ -162,7 +165,7 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start("shares of flash", func(ctx context.Context) error { return a.flash.Run(ctx, a.store.Room) })
 	parts.start("retained messages", a.retained.Run)
 	a.startGroups(parts)
-	parts.start("clock", a.bootTimes.run)
+	parts.start("clock", a.bootTimes.Run)
 	if a.drain != nil {
 		parts.start("drain", a.drain.Run)
 		parts.start("retries", a.retryQuarantined)
@@ -176,7 +179,7 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start("reports", a.reports.run)
 	parts.start("watch", a.watch)
 	parts.start("board", a.inspectBoard)
-	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.checkJournal(ctx, a.store.AwaitCommitters) })
+	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
 }
 
 // serve starts the status server, waits for the site, and starts the MQTT server and the readers of external
@@ -184,7 +187,7 @@ func (a *Agent) start(parts *supervisor) {
 func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	a.listenToOperators()
 	if err := a.status.Listen(); err != nil {
-		return explainListen(keyHTTP, err)
+		return listen.Explain(listen.KeyHTTP, err)
 	}
 	parts.start("status", a.status.Run)
 	a.log.Info("status: listening", "socket", a.status.Socket)
@@ -208,7 +211,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		return err
 	}
 	if err := server.Listen(); err != nil {
-		return explainListen(keyListener, err)
+		return listen.Explain(listen.KeyMQTT, err)
 	}
 	if err := a.serveKafka(parts); err != nil {
 		return err
@@ -277,7 +280,7 @@ func (a *Agent) uplinkName() string {
 
 // notifyManager reports a state to the service manager, and logs a failure.
 func (a *Agent) notifyManager(state string) {
-	if err := notify(state); err != nil {
+	if err := process.Notify(state); err != nil {
 		a.log.Warn("the service manager can't be notified", "state", state, "error", err)
 	}
 }

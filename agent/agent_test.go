@@ -7,12 +7,14 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -250,5 +252,36 @@ func TestStatusDocument(t *testing.T) {
 	part.Cursor, part.Lag = 4, 0
 	if b := a.backlog(a.store.Log(p), &part, time.Now()); b != (status.Backlog{OldestSeconds: -1}) {
 		t.Errorf("backlog after all records were drained: got %+v, want none", b)
+	}
+}
+
+// TestAgentFeedsManager: an agent feeds the service manager's watchdog from its start to its stop.
+func TestAgentFeedsManager(t *testing.T) {
+	next := fakeManager(t)
+	t.Setenv("WATCHDOG_USEC", "600000")
+	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
+	a := newAgent(t, "")
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- Run(ctx, a.config, new(settings.Folder), "test", a.log) }()
+	await := func(want string) {
+		for {
+			switch state := next(); state {
+			case want:
+				return
+			case "WATCHDOG=1":
+			default:
+				t.Fatalf("got state %q, want %q", state, want)
+			}
+		}
+	}
+	await("READY=1")
+	for range 3 {
+		await("WATCHDOG=1")
+	}
+	stop()
+	await("STOPPING=1")
+	if err := <-done; err != nil {
+		t.Fatal(err)
 	}
 }

@@ -5,28 +5,25 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
-	"os"
-	"syscall"
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/listen"
+	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/firmware/board"
+	"cistern/firmware/watchdog"
 	"cistern/gossip/retry"
 )
 
 // offRetry is the interval between attempts to switch the computer off.
 const offRetry = 10 * time.Second
 
-// errRestart is the error of an agent that has stopped, and has to start again: for an event of the board, or because
-// the gateway has joined another site.
-var errRestart = errors.New("the gateway has to start again")
-
 // Run runs a gateway and watches its board. It returns nil after a clean stop when ctx ends, or the error of a part
 // that failed.
 //
-// After errRestart it executes the program again in the same process, so that the service manager keeps watching it.
+// After process.ErrRestart it executes the program again in the same process, so that the service manager keeps watching it.
 // Faults of the board are only warnings.
 func Run(ctx context.Context, c config.Config, folder *settings.Folder, version string, log *slog.Logger) error {
 	a := New(c, version, log)
@@ -35,32 +32,23 @@ func Run(ctx context.Context, c config.Config, folder *settings.Folder, version 
 	}
 	a.folder = folder
 	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
-	stopHeartbeat := a.startHeartbeat()
-	err := a.guardPorts(func() error { return a.runWithBoard(ctx) })
+	stopHeartbeat := a.heartbeat.Start(a.openWatchdog(), a.log)
+	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) })
 	stopHeartbeat()
 	a.board.Close()
-	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, errRestart) && ctx.Err() == nil {
+	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
 		log.Error("the gateway does not run with the site's new settings, and returns to the former ones", "revision", trial.Revision, "error", err)
 		if _, refuseErr := folder.Refuse(trial, err.Error()); refuseErr == nil {
-			err = errRestart
+			err = process.ErrRestart
 		}
 	}
-	if !errors.Is(err, errRestart) {
+	if !errors.Is(err, process.ErrRestart) {
 		return err
 	}
 	if ctx.Err() != nil { // a signal has ended ctx; the restarted program would not get it
 		return nil
 	}
-	return restartProgram()
-}
-
-// restartProgram executes this program again. It returns only if that fails.
-func restartProgram() error {
-	program, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	return syscall.Exec(program, os.Args, os.Environ())
+	return process.Restart()
 }
 
 // stopReasons are the events of the board that keep a gateway stopped.
@@ -91,7 +79,7 @@ func (r *stopReasons) update(e board.Event, log *slog.Logger) {
 	}
 }
 
-// runWithBoard runs the agent, and stops it when the power fails or the button is held. Then it returns errRestart as
+// runWithBoard runs the agent, and stops it when the power fails or the button is held. Then it returns process.ErrRestart as
 // soon as the gateway may start again.
 func (a *Agent) runWithBoard(ctx context.Context) error {
 	running, stop := context.WithCancelCause(ctx)
@@ -119,11 +107,11 @@ func (a *Agent) runWithBoard(ctx context.Context) error {
 }
 
 // awaitRestart waits until the power is back, and the button has not switched the gateway off. Then it returns
-// errRestart. Meanwhile it switches the computer off if it may: at once for the button, and
+// process.ErrRestart. Meanwhile it switches the computer off if it may: at once for the button, and
 // after off_after for a power failure. A UPS that still has energy when the power is back would not switch the
 // computer on again.
 func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
-	a.heartbeat.expect(0) // no part runs
+	a.heartbeat.Expect(0) // no part runs
 	// Without power at the start, the service manager has not got READY=1 yet. It kills a service that is not ready in
 	// time.
 	a.notifyManager("READY=1\nSTATUS=stopped: " + reasons.String())
@@ -152,7 +140,7 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 	}
 	a.log.Info("starting again")
 	a.notifyManager("STATUS=")
-	return errRestart
+	return process.ErrRestart
 }
 
 // inspectBoard updates the board's report at each interval until ctx ends.
@@ -234,4 +222,20 @@ func patternOf(active []status.ActiveWarning) board.Pattern {
 		worst = max(worst, p)
 	}
 	return worst
+}
+
+// openWatchdog starts the configured hardware watchdog. It returns nil if none is configured, or if it
+// can't be opened.
+func (a *Agent) openWatchdog() *watchdog.Watchdog {
+	c := &a.config.Board
+	if c.Watchdog == "" {
+		return nil
+	}
+	w, err := watchdog.Open(c.Watchdog, c.WatchdogTimeout)
+	if err != nil {
+		a.board.SetProblem("watchdog: "+err.Error(), true)
+		return nil
+	}
+	a.log.Info("hardware watchdog: running", "device", c.Watchdog, "timeout", w.Timeout().String(), "was_reset", w.WasReset())
+	return w
 }

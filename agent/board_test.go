@@ -19,6 +19,7 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/firmware/board"
@@ -41,8 +42,8 @@ func startBoardGateway(t *testing.T, toml string, poweroff func(context.Context)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		err := errRestart
-		for errors.Is(err, errRestart) {
+		err := process.ErrRestart
+		for errors.Is(err, process.ErrRestart) {
 			a := New(g.config, "test", g.log)
 			a.board, a.poweroff = &board.Board{Events: g.events}, poweroff
 			g.current.Store(a)
@@ -306,7 +307,7 @@ func TestRestartProgram(t *testing.T) {
 		}
 	case "first":
 		t.Setenv(run, "second")
-		t.Fatal(restartProgram())
+		t.Fatal(process.Restart())
 	default:
 		fmt.Println("process", os.Getpid())
 	}

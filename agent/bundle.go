@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"cistern/agent/bundle"
+	"cistern/agent/clock"
 	"cistern/agent/config"
 )
 
@@ -17,7 +18,7 @@ func BundleParts(c *config.Config, version string) map[string]func(io.Writer) er
 		"files.txt":  func(w io.Writer) error { return bundle.Files(w, c.Gateway.Data) },
 		"kernel.txt": bundle.Kernel,
 		"system.txt": func(w io.Writer) error {
-			fmt.Fprintf(w, "cistern %s\nclock: %s\n", version, newClock().check())
+			fmt.Fprintf(w, "cistern %s\nclock: %s\n", version, clock.New(clock.Machine()).Check())
 			return bundle.System(w, c.Gateway.Data)
 		},
 	}

@@ -13,6 +13,7 @@ import (
 	"cistern/gossip/sys"
 
 	"cistern/agent/config"
+	"cistern/agent/listen"
 	"cistern/agent/login"
 	"cistern/agent/owner"
 	"cistern/agent/users"
@@ -137,7 +138,7 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 		_, _, err := SiteHost(&c)
 		errs = append(errs, err)
 	}
-	errs = append(errs, a.checkAddresses(running)...)
+	errs = append(errs, listen.Try(&a.config, running)...)
 	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
@@ -157,8 +158,8 @@ func (a *Agent) checkStore() (running bool, err error) {
 	if err != nil || free >= least {
 		return running, err
 	}
-	return running, &StartError{"data in [gateway]", fmt.Errorf("%s has %s free; the journal needs %s at least", a.config.Gateway.Data, human.Bytes(free), human.Bytes(least)),
-		"make room there, or name a folder on another disk"}
+	return running, &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s has %s free; the journal needs %s at least", a.config.Gateway.Data, human.Bytes(free), human.Bytes(least)),
+		Cure: "make room there, or name a folder on another disk"}
 }
 
 // CheckOwner returns an error for each secret file that the owner of the data folder can't read. The gateway runs as
@@ -189,7 +190,7 @@ func (a *Agent) checkSocket() error {
 		return err
 	}
 	if _, err := os.Stat(filepath.Dir(a.config.Status.Socket)); err != nil {
-		return &StartError{"socket in [status]", err, "make that folder, or leave socket out"}
+		return &config.StartError{Key: "socket in [status]", Err: err, Cure: "make that folder, or leave socket out"}
 	}
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -125,18 +124,6 @@ func TestRunWithoutListener(t *testing.T) {
 	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the agent to be ready")
 	if d := a.Status(); len(d.MQTT.Listeners) != 0 {
 		t.Errorf("got listeners %v, want none", d.MQTT.Listeners)
-	}
-}
-
-func TestKernelHost(t *testing.T) {
-	for address, want := range map[string]string{
-		"127.0.0.1":        "0100007F",
-		"::ffff:127.0.0.1": "0100007F",
-		"::1":              "00000000000000000000000001000000",
-	} {
-		if got := kernelHost(netip.MustParseAddr(address)); got != want {
-			t.Errorf("%s: got %s, want %s", address, got, want)
-		}
 	}
 }
 

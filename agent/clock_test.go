@@ -1,75 +1,203 @@
 package agent
 
 import (
-	"os"
-	"path/filepath"
-	"strconv"
+	"fmt"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/agent/clock"
+	"cistern/agent/config"
+	"cistern/gossip/await"
+	"cistern/gossip/porttest"
+	"cistern/segstore/batch"
 )
 
-func TestClock(t *testing.T) {
-	var now time.Time
-	var isSynced, isKept bool
-	c := &clock{
-		now: func() time.Time { return now }, uptime: func() time.Duration { return time.Minute },
-		isSynced: func() bool { return isSynced }, isKept: func(time.Time) bool { return isKept },
+// clockError is how far the clock is ahead before it is set. The cluster would delete records whose corrected times are
+// much older.
+const clockError = 3 * 24 * time.Hour
+
+// clockGateway is a gateway with a simulated clock. It is an hour after the boot.
+type clockGateway struct {
+	t      *testing.T
+	config config.Config
+	boot   string
+	at     time.Time // the wrong time; the right one is clockError earlier
+	synced atomic.Bool
+	agent  *Agent
+	stop   func()
+}
+
+func newClockGateway(t *testing.T, c config.Config, boot int) *clockGateway {
+	return &clockGateway{t: t, config: c, boot: bootName(boot), at: time.Now()}
+}
+
+// bootedAt returns the right time of the boot, in ms since 1970.
+func (b *clockGateway) bootedAt() int64 { return b.at.Add(-clockError - time.Hour).UnixMilli() }
+
+func bootName(n int) string { return fmt.Sprintf("%032x", n) }
+
+func (b *clockGateway) storedBoots() string { return string(b.agent.store.State().Get("clock/boots")) }
+
+// start starts the agent, and waits until devices can connect. The agent runs until stop, or until the end of the test.
+func (b *clockGateway) start() {
+	b.t.Helper()
+	b.startAgent()
+	await.True(b.t, func() bool { return b.agent.mqtt.Load() != nil }, "devices to be able to connect")
+}
+
+// startAgent starts the agent, and does not wait.
+func (b *clockGateway) startAgent() {
+	a := New(b.config, "test", testLog(b.t))
+	now := func() time.Time {
+		if b.synced.Load() {
+			return b.at.Add(-clockError)
+		}
+		return b.at
 	}
-	boot, noon := time.Unix(300, 0), time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	for _, step := range []struct {
-		name             string
-		now              time.Time
-		isSynced, isKept bool
-		want             string
+	a.clock = clock.New(clock.Source{Now: now, IsSynced: b.synced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: b.boot})
+	b.agent, b.stop = a, run(b.t, a)
+}
+
+// publish publishes n records, numbered from first on, and waits until they are confirmed. It returns the times before the
+// first and after the last.
+func (b *clockGateway) publish(first, n int) (from, to time.Time) {
+	b.t.Helper()
+	client := connect(b.t, b.agent.mqtt.Load().Addrs()[0].String(), "press")
+	defer client.Disconnect(0)
+	from = time.Now()
+	for i := range n {
+		if token := client.Publish("plant/press", 1, false, fmt.Sprint(first+i)); !token.WaitTimeout(await.Limit) || token.Error() != nil {
+			b.t.Fatalf("publish: %v", token.Error())
+		}
+	}
+	return from, time.Now()
+}
+
+// consume returns the first n records of the cluster's topic.
+func consume(t *testing.T, cluster *kfake.Cluster, n int) (all []*kgo.Record) {
+	t.Helper()
+	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("mqtt"), kgo.FetchMaxWait(100*time.Millisecond))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx := await.Context(t)
+	for len(all) < n {
+		fetches := client.PollFetches(ctx)
+		if err := fetches.Err(); err != nil {
+			t.Fatalf("after %d of %d records: %v", len(all), n, err)
+		}
+		fetches.EachRecord(func(r *kgo.Record) { all = append(all, r) })
+	}
+	return all
+}
+
+// TestTimesAreCorrected: records from before the clock was set arrive at the centre in order, and with the right times.
+func TestTimesAreCorrected(t *testing.T) {
+	const before, after = 12, 5
+	for name, tc := range map[string]struct {
+		toml string
+		set  func(*clockGateway)
 	}{
-		{"boot", boot, false, false, clockUnset},
-		{"a wrong time service", boot, true, false, clockUnset},
-		{"an empty battery", boot, false, true, clockUnset},
-		{"set by hand", noon, false, false, clockUnsynced},
-		{"a battery has the same time", noon, false, true, clockKept},
-		{"weeks later", noon.Add(1000 * time.Hour), false, false, clockKept},
-		{"NTP", noon, true, true, clockSynced},
-		{"hours offline", noon.Add(12 * time.Hour), false, true, clockSynced},
-		{"set back", boot, true, true, clockUnset},
+		"while the gateway runs":             {"", func(b *clockGateway) { b.synced.Store(true) }},
+		"while the gateway runs, re-batched": {"[uplink.rebatch]\nbytes = '64KiB'\nlinger = '10ms'\n", func(b *clockGateway) { b.synced.Store(true) }},
+		"when the agent was restarted": {"", func(b *clockGateway) {
+			await.True(b.t, func() bool { return b.storedBoots() != "" }, "the boot to be stored")
+			b.stop()
+			b.synced.Store(true)
+			b.start()
+		}},
+		"before the gateway was started again": {"", func(b *clockGateway) {
+			b.synced.Store(true)
+			await.True(b.t, func() bool { return strings.Contains(b.storedBoots(), fmt.Sprint(b.bootedAt())) }, "the time of the boot to be stored")
+			b.stop()
+			b.boot = bootName(2)
+			b.start()
+		}},
 	} {
-		now, isSynced, isKept = step.now, step.isSynced, step.isKept
-		if got := c.check(); got != step.want || c.isTrusted() != (got == clockSynced || got == clockKept) {
-			t.Errorf("%s: got %s (trusted: %v), want %s", step.name, got, c.isTrusted(), step.want)
+		t.Run(name, func(t *testing.T) {
+			port := porttest.Number(t)
+			b := newClockGateway(t, newAgent(t, tc.toml+fmt.Sprintf("[uplink.kafka]\nbrokers = ['127.0.0.1:%d']\ntopic = '{stream}'\n", port)).config, 1)
+			b.start()
+			from, to := b.publish(0, before)
+			tc.set(b)
+			await.True(t, func() bool { return b.agent.clock.IsTrusted() }, "the clock to be trusted")
+			b.publish(before, after)
+
+			cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(port), kfake.SeedTopics(1, "mqtt"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer cluster.Close()
+			b.agent.drain.RetryNow()
+			var records []*kgo.Record
+			for _, r := range consume(t, cluster, before+after) {
+				if string(r.Value) != fmt.Sprint(len(records)) {
+					t.Fatalf("record %d: got value %q, want %[1]d", len(records), r.Value)
+				}
+				records = append(records, r)
+			}
+			checkTimes(t, records[:before], from.Add(-clockError), to.Add(-clockError))
+			for _, r := range records[before:] {
+				if hasClockHeader(r) || r.Timestamp.Before(to.Truncate(time.Millisecond)) {
+					t.Errorf("record %s was taken after the clock was set, but has the corrected time %s", r.Value, r.Timestamp)
+				}
+			}
+		})
+	}
+}
+
+// TestSiteHasBootTimes: all gateways of a site know the time of a boot, so that each can correct the times of records.
+func TestSiteHasBootTimes(t *testing.T) {
+	var gateways [2]*clockGateway
+	for i, c := range siteOfTwo(t) {
+		gateways[i] = newClockGateway(t, c, i)
+	}
+	gateways[1].synced.Store(true)
+	for _, b := range gateways {
+		b.startAgent()
+	}
+	defer electFirst(t, gateways[0].agent).removeG1(t)
+	for _, b := range gateways {
+		await.True(t, func() bool { return b.agent.mqtt.Load() != nil }, "devices to be able to connect")
+	}
+	gateways[0].publish(0, 3)
+	gateways[0].synced.Store(true)
+	await.True(t, func() bool { _, ok := gateways[1].agent.bootTimes.BootAt(bootName(0)); return ok }, "the other gateway to have the time of the boot")
+	if at, _ := gateways[1].agent.bootTimes.BootAt(bootName(0)); at != gateways[0].bootedAt() {
+		t.Errorf("time of the boot at the other gateway: got %d, want %d", at, gateways[0].bootedAt())
+	}
+	if _, ok := gateways[1].agent.site.BootAt(bootName(1)); ok {
+		t.Error("a boot without marked records was reported to the site")
+	}
+}
+
+// checkTimes checks that records have times between from and to, in order, and a clock header.
+func checkTimes(t *testing.T, records []*kgo.Record, from, to time.Time) {
+	t.Helper()
+	const slack = 2 * time.Millisecond // times are rounded down, twice
+	last := time.Time{}
+	for _, r := range records {
+		if r.Timestamp.Before(from.Add(-slack)) || r.Timestamp.After(to) || r.Timestamp.Before(last) {
+			t.Errorf("record %s: got time %s after %s, want %s to %s", r.Value, r.Timestamp, last, from, to)
+		}
+		last = r.Timestamp
+		if !hasClockHeader(r) {
+			t.Errorf("record %s has no header for a corrected time", r.Value)
 		}
 	}
 }
 
-// TestClockSources: the clock's sources are recognised by files of the system.
-func TestClockSources(t *testing.T) {
-	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	const battery, second, sources = "sys/class/rtc/rtc0/since_epoch", "sys/class/rtc/rtc1/since_epoch", "sys/devices/system/clocksource/clocksource0/available_clocksource"
-	seconds := func(ago time.Duration) string { return strconv.FormatInt(now.Add(-ago).Unix(), 10) + "\n" }
-	for name, tc := range map[string]struct {
-		files                  map[string]string
-		battery, host, service bool
-	}{
-		"no source":                  {map[string]string{sources: "arch_sys_counter \n"}, false, false, false},
-		"a battery":                  {map[string]string{battery: seconds(3 * time.Second)}, true, false, false},
-		"an empty battery":           {map[string]string{battery: "12\n"}, false, false, false},
-		"another time":               {map[string]string{battery: seconds(time.Hour)}, false, false, false},
-		"a clock that can't be read": {map[string]string{battery: ""}, false, false, false},
-		"the second of two":          {map[string]string{battery: "12\n", second: seconds(-time.Second)}, true, false, false},
-		"a virtual machine":          {map[string]string{sources: "tsc kvm-clock \n"}, false, true, false},
-		"a virtual machine, Azure":   {map[string]string{sources: "hyperv_clocksource_tsc_page acpi_pm \n"}, false, true, false},
-		"systemd-timesyncd":          {map[string]string{"run/systemd/timesync/synchronized": ""}, false, false, true},
-	} {
-		root := t.TempDir()
-		for file, text := range tc.files {
-			path := filepath.Join(root, file)
-			if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-				t.Fatal(err)
-			}
-			if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if b, h, s := batteryAgrees(root, now), hostKeepsTime(root), serviceSynced(root); b != tc.battery || h != tc.host || s != tc.service {
-			t.Errorf("%s: got battery %v, host %v, time service %v; want %v, %v, %v", name, b, h, s, tc.battery, tc.host, tc.service)
+func hasClockHeader(r *kgo.Record) bool {
+	for _, h := range r.Headers {
+		if h.Key == batch.HeaderClock {
+			return true
 		}
 	}
+	return false
 }

@@ -8,14 +8,12 @@ import (
 	"strings"
 
 	"cistern/agent/config"
+	"cistern/agent/listen"
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/bridge/admission"
 	"cistern/gossip/atomicfile"
 )
-
-// InContainer reports whether the gateway has a container of its own: it runs from our image, or as process 1. Marks
-// like /.dockerenv don't count, since containers for development and CI have them, too.
-func InContainer() bool { return os.Getenv("CISTERN_CONTAINER") != "" || os.Getpid() == 1 }
 
 // nameFile is the file in the data folder with the gateway's name in its last container.
 const nameFile = "name"
@@ -30,14 +28,14 @@ func Name(c *config.Gateway) string {
 // prepareContainer stores the gateway's name, because the next container has another host name. It warns of a missing
 // volume, and of addresses that others may not reach. These are only logged: they work in the host's network.
 func (a *Agent) prepareContainer() error {
-	if !InContainer() {
+	if !process.InContainer() {
 		return nil
 	}
 	c := &a.config
 	if mounts, err := os.ReadFile("/proc/self/mounts"); err == nil && !isOnVolume(c.Gateway.Data, string(mounts)) {
 		a.health.Set(status.DataInContainer, "%s is on no volume", c.Gateway.Data)
 	}
-	for _, address := range Addresses(&a.config) {
+	for _, address := range listen.Addresses(&a.config) {
 		if address.Network == "tcp" && admission.IsLoopback(address.HostPort) {
 			a.log.Warn("in a container, a published port does not reach a loopback address: leave out the host, as in \":1883\"",
 				"key", address.Key, "address", address.HostPort)

@@ -2,8 +2,9 @@ package agent
 
 import (
 	"fmt"
-	"os"
 
+	"cistern/agent/config"
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/segstore/vfs"
 )
@@ -19,13 +20,9 @@ func (a *Agent) checkDataFolder() error {
 	if kind == "" {
 		return nil
 	}
-	if isService() {
-		return &StartError{"data in [gateway]", fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), status.DataInMemory.Warning().Advice}
+	if process.IsService() {
+		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Cure: status.DataInMemory.Warning().Advice}
 	}
 	a.health.Set(status.DataInMemory, "%s is on %s", data, kind)
 	return nil
 }
-
-// isService reports whether systemd runs this process as a service. Terminals and CI jobs may inherit
-// INVOCATION_ID, but not NOTIFY_SOCKET.
-func isService() bool { return os.Getenv("INVOCATION_ID") != "" && os.Getenv("NOTIFY_SOCKET") != "" }

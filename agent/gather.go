@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
@@ -19,10 +20,10 @@ func (a *Agent) Status() *status.Document {
 	d := &status.Document{
 		Gateway: status.Gateway{
 			Name: a.config.Gateway.Name, Site: a.config.Gateway.Site, ID: a.reportID(), Version: a.version, Data: a.config.Gateway.Data,
-			Started: a.started, UptimeSeconds: now.Sub(a.started).Seconds(), Clock: a.clock.check(), TimeZone: zoneText(now),
+			Started: a.started, UptimeSeconds: now.Sub(a.started).Seconds(), Clock: a.clock.Check(), TimeZone: zoneText(now),
 		},
 		Storage: a.storageStatus(),
-		Process: process(),
+		Process: process.Status(),
 		MQTT:    a.mqttStatus(),
 		Kafka:   a.kafkaStatus(),
 		Sources: a.sourceStatus(),

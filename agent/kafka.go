@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"cistern/agent/listen"
 	"cistern/agent/status"
 	"cistern/bridge/broker"
 	"cistern/bridge/broker/group"
@@ -82,7 +83,7 @@ func (a *Agent) serveKafka(parts *supervisor) error {
 		return nil
 	}
 	if err := a.kafka.Listen(); err != nil {
-		return explainListen(keyKafka, err)
+		return listen.Explain(listen.KeyKafka, err)
 	}
 	a.log.Info("kafka: listening", "address", a.kafka.Addr().String())
 	parts.start("kafka", a.whileMember(a.kafka.Run))

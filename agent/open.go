@@ -9,9 +9,11 @@ import (
 	"strings"
 	"sync"
 
+	"cistern/agent/clock"
 	"cistern/agent/config"
 	"cistern/agent/login"
 	"cistern/agent/page"
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
@@ -155,7 +157,7 @@ func (a *Agent) newRouter() (*mqtt.Router, error) {
 	if last.router != nil && reflect.DeepEqual(routes, last.routes) && slices.Equal(partitions, last.partitions) {
 		return last.router, nil
 	}
-	router, err := mqtt.NewRouter(routes, a.partitions, a.config.Gateway.Site, a.clock.mark)
+	router, err := mqtt.NewRouter(routes, a.partitions, a.config.Gateway.Site, a.clock.Mark)
 	if err == nil {
 		last.routes, last.partitions, last.router = routes, partitions, router
 	}
@@ -213,7 +215,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.shares, Version: a.version, Metrics: a.sets[0], Logger: a.log,
 		Flash: a.flash, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
 	}
-	c.Limits.MemoryBytes = deviceMemory()
+	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.site != nil {
 		c.WasAway, c.IsAvailable = a.site.contact.wasAway, a.site.isAvailable
 	}
@@ -296,4 +298,13 @@ func (a *Agent) openStatus() error {
 		a.status.Login, err = login.Open(files)
 	}
 	return err
+}
+
+func (a *Agent) openBootTimes() error {
+	var s clock.Site
+	if a.site != nil {
+		s = a.site
+	}
+	a.bootTimes = clock.NewBootTimes(a.clock, a.store.State(), s, a.log)
+	return nil
 }

@@ -18,6 +18,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/operator"
+	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip"
@@ -159,7 +160,7 @@ func (s *siteSettings) verify(d *settings.Document) error {
 	return d.Verify(s.operators)
 }
 
-// run keeps this gateway at the settings of its site until ctx ends. It returns errRestart if other settings need a
+// run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
 // restart.
 func (s *siteSettings) run(ctx context.Context) error {
 	changed := make(chan struct{}, 1)
@@ -177,7 +178,7 @@ func (s *siteSettings) run(ctx context.Context) error {
 	})
 	for {
 		isIdle, err := s.step(ctx)
-		if errors.Is(err, errRestart) {
+		if errors.Is(err, process.ErrRestart) {
 			return err
 		}
 		if err != nil && ctx.Err() == nil {
@@ -260,7 +261,7 @@ func (s *siteSettings) refuse(d *settings.Document, reason string) error {
 // apply has the gateway read its configuration again, or restart.
 func (s *siteSettings) apply(needsRestart bool) error {
 	if needsRestart {
-		return errRestart
+		return process.ErrRestart
 	}
 	self, err := os.FindProcess(os.Getpid())
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/centre"
 	"cistern/agent/config"
 	"cistern/agent/invite"
+	"cistern/agent/listen"
 	"cistern/bridge/peer"
 	"cistern/gossip"
 	"cistern/gossip/controller"
@@ -100,7 +101,7 @@ func (a *Agent) openSite() error {
 	s.saltKey = keys[0].Salt()
 	a.site = s
 	if s.port, err = port.Listen(c.Listen, keys[0], a.config.Gateway.Name, keys[1:]...); err != nil {
-		return explainListen(keySitePort, err)
+		return listen.Explain(listen.KeySitePort, err)
 	}
 	s.port.Logger = a.log
 	host, err := s.findAddresses(keys)
@@ -118,7 +119,7 @@ func (a *Agent) openSite() error {
 		Meta: gossip.Meta{Address: s.address, Zone: c.Zone, Version: a.version, Expect: s.expect(), Formed: s.quorum.Site(), RareHeartbeats: a.allowsRareHeartbeats(),
 			SegmentBytes: a.config.Storage.SegmentBytes},
 	}); err != nil {
-		return explainListen(keyGossip, err)
+		return listen.Explain(listen.KeyGossip, err)
 	}
 	policy := controller.DefaultPolicy()
 	policy.ReplaceAfter, policy.RebalanceAfter = c.ReplaceAfter, c.RebalanceAfter
@@ -452,4 +453,22 @@ func (s *site) close() error {
 		return fmt.Errorf("site: %w", err)
 	}
 	return nil
+}
+
+// BootAt implements clock.Site.
+func (s *site) BootAt(name string) (int64, bool) {
+	c, ok := s.image().Clocks[name]
+	return c.BootAt, ok
+}
+
+// PutBoot implements clock.Site.
+func (s *site) PutBoot(ctx context.Context, name string, at int64) error {
+	s.mu.Lock()
+	r := s.registered
+	s.mu.Unlock()
+	if r.incarnation == 0 {
+		return errors.New("this gateway is not registered with the site yet")
+	}
+	_, err := s.propose(ctx, metadata.Change{PutClock: &metadata.PutClock{Boot: name, Node: r.node, BootAt: at}})
+	return err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/agent/centre"
+	"cistern/agent/process"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -206,7 +207,7 @@ func (a *Agent) canKeepParked(c metadata.StreamConfig) bool {
 }
 
 // checkOwner checks whether the logs belong to the site with this id. If they belong to another one, it returns
-// errRestart: the next start sets them aside, before any part uses them.
+// process.ErrRestart: the next start sets them aside, before any part uses them.
 func (s *site) checkOwner(id string) error {
 	switch s.owner.Site {
 	case id:
@@ -219,14 +220,14 @@ func (s *site) checkOwner(id string) error {
 	return s.restartWithoutLogs()
 }
 
-// restartWithoutLogs has the next start set the logs aside, and returns errRestart.
+// restartWithoutLogs has the next start set the logs aside, and returns process.ErrRestart.
 func (s *site) restartWithoutLogs() error {
 	o, err := loadOwner(s.a.store.State())
 	if err == nil {
 		o.Gateway = ""
 		err = o.save(s.a.store.State())
 	}
-	return errors.Join(err, errRestart)
+	return errors.Join(err, process.ErrRestart)
 }
 
 // storeName returns the store ID with which this gateway registers its logs.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/process"
 	"cistern/gossip"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/retry"
@@ -81,7 +82,7 @@ func SiteHost(c *config.Config) (host string, choice *gossip.Choice, err error) 
 // memoryInterval is the interval of remember while gossip does not change.
 const memoryInterval = 5 * time.Second
 
-// remember keeps the SiteMemory up to date. It returns errRestart if the gateway has to move to another address.
+// remember keeps the SiteMemory up to date. It returns process.ErrRestart if the gateway has to move to another address.
 func (s *site) remember(ctx context.Context) error {
 	seen, unwatch := s.gossip.Watch()
 	defer unwatch()
@@ -95,7 +96,7 @@ func (s *site) remember(ctx context.Context) error {
 		case <-seen:
 		case <-tick.C:
 			if s.mustMove() {
-				return errRestart
+				return process.ErrRestart
 			}
 		}
 		s.updateMemory()

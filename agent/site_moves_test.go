@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"cistern/agent/config"
+	"cistern/agent/process"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
@@ -116,7 +117,7 @@ func (w *moveTest) checkCentre() {
 	}
 }
 
-// start starts the gateway, again if it returns errRestart, and waits until devices can connect.
+// start starts the gateway, again if it returns process.ErrRestart, and waits until devices can connect.
 func (w *movingGateway) start() (a *Agent, stop func()) {
 	w.t.Helper()
 	for {
@@ -134,7 +135,7 @@ func (w *movingGateway) start() (a *Agent, stop func()) {
 			}
 		}
 		cancel()
-		if err := <-ended; !errors.Is(err, errRestart) {
+		if err := <-ended; !errors.Is(err, process.ErrRestart) {
 			w.t.Fatalf("Run: %v", err)
 		}
 	}

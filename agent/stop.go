@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/firmware/board"
 	"cistern/gossip/atomicfile"
@@ -47,7 +48,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 		limits = &powerFailStop
 	}
 	a.log.Info("stopping")
-	a.heartbeat.expect(stopMax, "the stop")
+	a.heartbeat.Expect(process.StopMax, "the stop")
 	a.board.Show(board.ShuttingDown)
 	a.reports.cut.Store(limits == &powerFailStop)
 	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "reports") // no more records come in
@@ -90,7 +91,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 // restartsAfter reports whether the program starts again after a stop with this cause.
 func (a *Agent) restartsAfter(cause error) bool {
 	isTrialOver := a.folder != nil && a.folder.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
-	return isTrialOver || errors.Is(cause, errRestart)
+	return isTrialOver || errors.Is(cause, process.ErrRestart)
 }
 
 // handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads. The

@@ -7,20 +7,15 @@ import (
 	"cistern/gossip/await"
 )
 
-// Tests of whole agents run in real time. So their intervals are short, and their time limits are long enough for a busy
+// Tests of whole agents run in real time. So their time limits are long enough for a busy
 // computer.
 var (
-	intervals = []*time.Duration{&clockInterval, &reportInterval}
-	limits    = []*time.Duration{&proposeTimeout, &normalStop.part, &normalStop.commit, &normalStop.site, &normalStop.store,
+	limits = []*time.Duration{&proposeTimeout, &normalStop.part, &normalStop.commit, &normalStop.site, &normalStop.store,
 		&powerFailStop.part, &powerFailStop.commit, &powerFailStop.site, &powerFailStop.store}
 	releasedLimits = map[*time.Duration]time.Duration{}
 )
 
 func init() {
-	for _, d := range intervals {
-		*d = 10 * time.Millisecond
-	}
-
 	for _, d := range limits {
 		releasedLimits[d], *d = *d, await.Limit
 	}

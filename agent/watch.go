@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/agent/clock"
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/gossip/human"
 	"cistern/gossip/retry"
@@ -29,7 +31,7 @@ func (a *Agent) watch(ctx context.Context) error {
 		d := a.Status()
 		a.board.Show(patternOf(d.Health))
 		a.reports.check(d)
-		a.heartbeat.progress(partWatch)
+		a.heartbeat.Progress(process.PartWatch)
 		if retry.Sleep(ctx, retry.UntilNext(watchInterval)) != nil {
 			return nil
 		}
@@ -44,8 +46,8 @@ func (a *Agent) checkWarnings(d *status.Document) {
 	h.Update(status.DiskFullRefusing, isFull, "%s of %s", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(status.DiskNearlyFull, !isFull && backlogShare(d) > nearlyFull,
 		"records that are not drained take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
-	h.Update(status.ClockUnset, d.Gateway.Clock == clockUnset, "it shows %s", time.Now().UTC().Format(time.DateTime))
-	h.Update(status.ClockUnsynced, d.Gateway.Clock == clockUnsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := zoneWarning(&a.config.Uplink)
 	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
 	h.Update(status.UplinkLosesLarge, a.uplinkMeter.network.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/clock"
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
@@ -34,7 +35,7 @@ func TestCheckWarnings(t *testing.T) {
 		"uplink connects": {status.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},
 		"centre too old":  {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, TooOld: "the brokers lack Fetch"}}, status.CentreTooOld},
 		"centre drops":    {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Drops: "3 records"}}, status.CentreDrops},
-		"clock not set":   {status.Document{Gateway: status.Gateway{Clock: clockUnset}}, status.ClockUnset},
+		"clock not set":   {status.Document{Gateway: status.Gateway{Clock: clock.Unset}}, status.ClockUnset},
 		"broker down":     {status.Document{Sources: []status.Source{{Status: source.Status{Error: "refused"}}}}, status.SourceDown},
 		"topic refused":   {status.Document{Sources: []status.Source{{Status: source.Status{Connected: true, Subscriptions: []source.Subscription{{Error: "refused"}}}}}}, status.SourceDown},
 		"broker connects": {status.Document{Sources: []status.Source{{}}}, ""},

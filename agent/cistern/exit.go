@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 
-	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/gossip/port"
@@ -66,7 +65,7 @@ func printError(w io.Writer, err error) int {
 // classify returns the exit code of an error, and a hint if it is a known one.
 func classify(err error) *exitError {
 	var wrong config.Errors
-	var obstacle *agent.StartError
+	var obstacle *config.StartError
 	var format *segstore.FormatError
 	switch {
 	case errors.As(err, &format) && format.Format < segstore.Format:

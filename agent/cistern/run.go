@@ -15,6 +15,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/hangup"
+	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/segstore"
 )
@@ -98,10 +99,10 @@ func explainStart(err error, gateway *gatewayFlags) error {
 	if errors.Is(err, agent.ErrInUse) {
 		return withHint(err, "stop that one first; `cistern status` shows it. A second gateway needs its own --data and addresses")
 	}
-	if o := (*agent.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
+	if o := (*config.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
 		return withHint(err, o.Cure+". `cistern config > cistern.toml` writes a configuration, which `cistern run` then reads")
 	}
-	if agent.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+	if process.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
 		return withHint(err, fmt.Sprintf("the data folder needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
 	}
 	if path, owner := deniedOwner(err); errors.Is(err, fs.ErrPermission) && owner != "" && owner != "you" {

@@ -9,8 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/listen"
+	"cistern/agent/process"
 	"cistern/agent/service"
 	"cistern/agent/status"
 	"cistern/gossip/sys"
@@ -87,7 +88,7 @@ func wrapLines(err error) error {
 func endService(err error) error {
 	var text strings.Builder
 	printError(&text, err)
-	if err == nil || !agent.ReportFailure(strings.TrimSpace(text.String())) || !agent.LeavesPort(err) {
+	if err == nil || !process.ReportFailure(strings.TrimSpace(text.String())) || !listen.LeavesPort(err) {
 		return err
 	}
 	return &exitError{err, classify(err).hint, exitNoRestart}

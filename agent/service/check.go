@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/listen"
 	"cistern/gossip/atomicfile"
 )
 
@@ -38,15 +39,15 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 
 // explainMosquitto returns errs with one error for all ports of a Mosquitto, also of one that only starts at the next boot.
 func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error) {
-	enabled := agent.CheckMosquitto(s.root, c)
+	enabled := listen.CheckMosquitto(s.root, c)
 	var running error
 	for _, err := range errs {
-		start, isStart := errors.AsType[*agent.StartError](err)
-		if !isStart || !errors.Is(err, agent.ErrPortTaken) || !strings.Contains(err.Error(), "mosquitto") {
+		start, isStart := errors.AsType[*config.StartError](err)
+		if !isStart || !errors.Is(err, listen.ErrPortTaken) || !strings.Contains(err.Error(), "mosquitto") {
 			all = append(all, err)
 			continue
 		}
-		start.Cure, running = agent.MosquittoCure, cmp.Or(running, err)
+		start.Cure, running = listen.MosquittoCure, cmp.Or(running, err)
 	}
 	return append(all, cmp.Or(running, enabled))
 }
@@ -66,7 +67,7 @@ func (s *Service) checkFile(f config.File) error {
 	if filepath.Dir(resolve(path)) == s.Folder {
 		cure = fmt.Sprintf("`sudo chown %s %s && sudo chmod %s %[2]s`", s.User, path, mode)
 	}
-	return &agent.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
+	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
 }
 
 // findBarrier returns the reason why the service can't reach a path, or "".
@@ -127,7 +128,7 @@ func (s *Service) checkFolder(key, dir string) error {
 		}
 	}
 	fail := func(problem, cure string) error {
-		return &agent.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Cure: cure}
+		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Cure: cure}
 	}
 	if problem := s.findBarrier(dir); problem != "" {
 		return fail(problem, "name a folder in another place, such as "+config.PackageData)
@@ -180,10 +181,10 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 	if text, err := os.ReadFile(s.Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")); err == nil {
 		first, _ = strconv.Atoi(strings.TrimSpace(string(text)))
 	}
-	for _, a := range agent.Addresses(c) {
+	for _, a := range listen.Addresses(c) {
 		_, port, _ := net.SplitHostPort(a.HostPort)
 		if n, _ := strconv.Atoi(port); n > 0 && n < first {
-			errs = append(errs, &agent.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
+			errs = append(errs, &config.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
 				Cure: fmt.Sprintf("write a port from %d on, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
 		}
 	}

@@ -25,14 +25,14 @@ type Change struct {
 	Ignores func(error) bool
 }
 
-// Obstacles are the reasons why the service can't start. An *agent.StartError among them has its cure.
+// Obstacles are the reasons why the service can't start. An *config.StartError among them has its cure.
 type Obstacles []error
 
 func (o Obstacles) Error() string {
 	list := "the service can't start with this configuration:"
 	for _, one := range o {
 		list += "\n  " + one.Error()
-		if start, ok := errors.AsType[*agent.StartError](one); ok {
+		if start, ok := errors.AsType[*config.StartError](one); ok {
 			list += "\n    " + start.Cure
 		}
 	}

@@ -13,8 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/listen"
+	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/agent/update"
 	"cistern/gossip/atomicfile"
@@ -158,7 +159,7 @@ func (s *Service) State(unit string) (state State) {
 		key, value, _ := strings.Cut(line, "=")
 		values[key] = value
 	}
-	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], agent.StatusLineBreak, "\n")
+	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], process.StatusLineBreak, "\n")
 	state.HasEnded = state.Active == "failed" || values["SubState"] == "auto-restart"
 	state.PID, _ = strconv.Atoi(values["MainPID"])
 	return state
@@ -184,7 +185,7 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 	if err := s.Stop(); err != nil {
 		return err
 	}
-	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, agent.TakenFile)) {
+	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, listen.TakenFile)) {
 		leavePorts(&c) // forgets the address: this start is an operator's, also if it is the first of this boot
 	}
 	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
@@ -195,7 +196,7 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 
 // leavePorts makes the gateway leave its ports to other programs, until it has started once.
 func leavePorts(c *config.Config) {
-	_ = atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, agent.TakenFile), nil) // without a data folder it does so anyway
+	_ = atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, listen.TakenFile), nil) // without a data folder it does so anyway
 }
 
 // Stop stops the service, and clears a failure of it. It needs systemd.

@@ -16,6 +16,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/listen"
 	"cistern/agent/mosquitto"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/atomicfile"
@@ -199,16 +200,16 @@ func (t *takeover) checkListeners(addresses []string, cure string) error {
 
 // isMosquittos reports whether an obstacle is a port of the Mosquitto that is replaced.
 func (t *takeover) isMosquittos(err error) bool {
-	taken := agent.TakenAddress(err)
+	taken := listen.TakenAddress(err)
 	if taken == "" {
 		return false
 	}
-	return errors.Is(err, agent.ErrMosquittoEnabled) || t.broker.PID != 0 && mosquitto.Overlaps(t.record.Listeners, taken)
+	return errors.Is(err, listen.ErrMosquittoEnabled) || t.broker.PID != 0 && mosquitto.Overlaps(t.record.Listeners, taken)
 }
 
 // hasUnit reports whether systemd's Mosquitto is the one that is replaced, and runs or is enabled.
 func (t *takeover) hasUnit() bool {
-	return agent.CheckMosquitto(t.s.root, &t.config) != nil || t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID
+	return listen.CheckMosquitto(t.s.root, &t.config) != nil || t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID
 }
 
 func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Data, agent.SeedFile) }

@@ -1,10 +1,12 @@
-package agent
+package process
 
 import (
 	"fmt"
+	"math"
 	"runtime"
 	"slices"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"cistern/gossip/await"
@@ -65,5 +67,26 @@ func TestCleanMappings(t *testing.T) {
 	}
 	if got := cleanMappings(smaps, 0x6800); got != nil {
 		t.Errorf("got %x for code outside of a file, want none", got)
+	}
+}
+
+func TestCgroupMemory(t *testing.T) {
+	for _, c := range []struct {
+		groups, file, limit string
+		want                uint64
+	}{
+		{"0::/system.slice/cistern.service\n", "system.slice/cistern.service/memory.max", "64\n", 64},
+		{"0::/\n", "memory.max", "64\n", 64},
+		{"0::/docker/1\n", "memory.max", "64\n", 64},
+		{"4:memory:/docker/1\n", "memory/memory.limit_in_bytes", "64\n", 64},
+		{"0::/edge.slice/cistern.service\n", "edge.slice/memory.max", "64\n", 64},
+		{"5:cpu:/\n4:memory:/system.slice/cistern.service\n0::/\n", "memory/system.slice/cistern.service/memory.limit_in_bytes", "64\n", 64},
+		{"4:memory:/edge.slice/cistern.service\n", "memory/edge.slice/memory.limit_in_bytes", "64\n", 64},
+		{"0::/\n", "memory.max", "max\n", math.MaxUint64},
+	} {
+		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte(c.groups)}, "sys/fs/cgroup/" + c.file: {Data: []byte(c.limit)}}
+		if got := cgroupMemory(root); got != c.want {
+			t.Errorf("%q with %s: got %d, want %d", c.groups, c.file, got, c.want)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-package agent
+package clock
 
 import (
 	"os"
@@ -8,6 +8,17 @@ import (
 	"strings"
 	"time"
 )
+
+// Machine returns the clock of this computer.
+func Machine() Source {
+	s := Source{
+		Now:      time.Now,
+		IsSynced: func() bool { return kernelSynced() || serviceSynced("/") },
+		IsKept:   func(now time.Time) bool { return hostKeepsTime("/") || batteryAgrees("/", now) },
+	}
+	s.Boot, s.Uptime = machineBoot()
+	return s
+}
 
 // serviceSynced reports whether systemd-timesyncd has set the clock since the boot.
 func serviceSynced(root string) bool {

@@ -1,4 +1,6 @@
-package agent
+// Package listen knows the addresses that a gateway listens on, and why it can't have one: which program has the port, and
+// whether the gateway has to leave it to that program.
+package listen
 
 import (
 	"errors"
@@ -11,17 +13,8 @@ import (
 	"syscall"
 
 	"cistern/agent/config"
+	"cistern/agent/process"
 )
-
-// StartError is an error that keeps a gateway from starting.
-type StartError struct {
-	Key  string // the setting that causes it
-	Err  error
-	Cure string
-}
-
-func (o *StartError) Error() string { return o.Key + ": " + o.Err.Error() }
-func (o *StartError) Unwrap() error { return o.Err }
 
 // Address is an address that the gateway listens on.
 type Address struct {
@@ -30,51 +23,52 @@ type Address struct {
 	HostPort string
 }
 
+// The keys of the configuration that have addresses.
 const (
-	keyListener = "[[mqtt.listener]]"
-	keyHTTP     = "http in [status]"
-	keyKafka    = "listen in [kafka]"
-	keySitePort = "listen in [site]"
-	keyGossip   = "gossip in [site]"
+	KeyMQTT     = "[[mqtt.listener]]"
+	KeyHTTP     = "http in [status]"
+	KeyKafka    = "listen in [kafka]"
+	KeySitePort = "listen in [site]"
+	KeyGossip   = "gossip in [site]"
 )
 
 // addressCures are the cures for addresses that another program uses, by key.
 var addressCures = map[string]string{
-	keyListener: "write another address there, or read that broker with [[mqtt.source]], and write listener = [] in [mqtt] in place of all [[mqtt.listener]]",
-	keyKafka:    "write another port there, or leave listen out",
-	keyHTTP:     "write another address there, or leave http out",
-	keySitePort: "write another port there; the other gateways find it by themselves",
-	keyGossip:   "write another port there, and in join of the gateways that name this one",
+	KeyMQTT:     "write another address there, or read that broker with [[mqtt.source]], and write listener = [] in [mqtt] in place of all [[mqtt.listener]]",
+	KeyKafka:    "write another port there, or leave listen out",
+	KeyHTTP:     "write another address there, or leave http out",
+	KeySitePort: "write another port there; the other gateways find it by themselves",
+	KeyGossip:   "write another port there, and in join of the gateways that name this one",
 }
 
 // Addresses returns the addresses that a gateway listens on.
 func Addresses(c *config.Config) (all []Address) {
 	for _, l := range c.MQTT.Listeners {
-		all = append(all, Address{keyListener, "tcp", l.Address})
+		all = append(all, Address{KeyMQTT, "tcp", l.Address})
 	}
 	if c.Status.HTTP != "" {
-		all = append(all, Address{keyHTTP, "tcp", c.Status.HTTP})
+		all = append(all, Address{KeyHTTP, "tcp", c.Status.HTTP})
 	}
 	if c.Kafka.Address != "" {
-		all = append(all, Address{keyKafka, "tcp", c.Kafka.Address})
+		all = append(all, Address{KeyKafka, "tcp", c.Kafka.Address})
 	}
 	if c.IsSite() {
-		all = append(all, Address{keySitePort, "tcp", c.Site.Listen}, Address{keyGossip, "tcp", c.Site.Gossip}, Address{keyGossip, "udp", c.Site.Gossip})
+		all = append(all, Address{KeySitePort, "tcp", c.Site.Listen}, Address{KeyGossip, "tcp", c.Site.Gossip}, Address{KeyGossip, "udp", c.Site.Gossip})
 	}
 	return all
 }
 
-// checkAddresses returns an error for each address that the gateway could not listen on. running reports whether the
+// Try returns an error for each address that the gateway could not listen on. running reports whether the
 // gateway runs already, and uses them itself.
-func (a *Agent) checkAddresses(running bool) (errs []error) {
-	for _, address := range Addresses(&a.config) {
+func Try(c *config.Config, running bool) (errs []error) {
+	for _, address := range Addresses(c) {
 		l, err := address.listen()
 		if err == nil {
 			defer l.Close() // at the end, to find an address that is there twice
 			continue
 		}
-		if !running || !a.isOwnAddress(err) {
-			errs = append(errs, explainListen(address.Key, err))
+		if !running || !isOwnAddress(c, err) {
+			errs = append(errs, Explain(address.Key, err))
 		}
 	}
 	return errs
@@ -88,20 +82,20 @@ func (t *Address) listen() (io.Closer, error) {
 }
 
 // isOwnAddress reports whether the gateway that uses this data folder listens on the address in err.
-func (a *Agent) isOwnAddress(err error) bool {
+func isOwnAddress(c *config.Config, err error) bool {
 	var op *net.OpError
 	var user portUser
 	return errors.Is(err, syscall.EADDRINUSE) && errors.As(err, &op) &&
-		(!user.find(op.Addr) || user.hasOpen(filepath.Join(a.config.Gateway.Data, "lock")))
+		(!user.find(op.Addr) || user.hasOpen(filepath.Join(c.Gateway.Data, "lock")))
 }
 
-// explainListen adds the cause and the cure to the error of a listen call. It returns other errors unchanged.
-func explainListen(key string, err error) error {
+// Explain adds the cause and the cure to the error of a listen call. It returns other errors unchanged.
+func Explain(key string, err error) error {
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "listen" {
 		return err
 	}
-	o := &StartError{key, op, "`ip address` shows the addresses of this computer; 0.0.0.0 stands for all of them"}
+	o := &config.StartError{Key: key, Err: op, Cure: "`ip address` shows the addresses of this computer; 0.0.0.0 stands for all of them"}
 	switch {
 	case op.Net == "unix":
 		o.Key, o.Cure = "socket in [status]", "its folder has to be there; or leave socket out"
@@ -125,7 +119,7 @@ func explainListen(key string, err error) error {
 	case errors.Is(err, syscall.EACCES):
 		o.Err = fmt.Errorf("%s: ports below 1024 are for root (%w)", op.Addr, syscall.EACCES)
 		o.Cure = "write a port from 1024 on"
-		if isService() {
+		if process.IsService() {
 			o.Cure += "; `sudo cistern config check` shows how to allow this one"
 		}
 	}

@@ -1,4 +1,4 @@
-package agent
+package clock
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ type testBoard struct {
 	log    bytes.Buffer
 }
 
-// fakeState implements bootState.
+// fakeState implements State.
 type fakeState struct {
 	values map[string][]byte
 	writes int
@@ -48,10 +48,10 @@ func newTestBoard() *testBoard {
 func bootName(n int) string { return fmt.Sprintf("%032x", n) }
 
 // start returns the boot times of a new process in boot n.
-func (b *testBoard) start(n int, site bootSite) *bootTimes {
-	c := &clock{now: func() time.Time { return b.wall }, isSynced: func() bool { return b.synced }, uptime: func() time.Duration { return b.up }, boot: bootName(n)}
-	c.check()
-	return newBootTimes(c, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
+func (b *testBoard) start(n int, site Site) *BootTimes {
+	c := New(Source{Now: func() time.Time { return b.wall }, IsSynced: func() bool { return b.synced }, Uptime: func() time.Duration { return b.up }, Boot: bootName(n)})
+	c.Check()
+	return NewBootTimes(c, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
 }
 
 // reboot resets the clock.
@@ -61,16 +61,16 @@ func (b *testBoard) advance(d time.Duration) { b.up, b.wall = b.up+d, b.wall.Add
 
 func (b *testBoard) setClock(t time.Time) { b.wall, b.synced = t, true }
 
-func updateTimes(t *testing.T, c *bootTimes) {
+func updateTimes(t *testing.T, c *BootTimes) {
 	t.Helper()
-	c.clock.check()
+	c.clock.Check()
 	if err := c.update(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // wantBoot checks the time of boot n. A zero time means that it is not known.
-func wantBoot(t *testing.T, c *bootTimes, n int, want time.Time) {
+func wantBoot(t *testing.T, c *BootTimes, n int, want time.Time) {
 	t.Helper()
 	at, ok := c.BootAt(bootName(n))
 	if ok != !want.IsZero() || ok && at != want.UnixMilli() {
@@ -89,9 +89,9 @@ func TestBootTimeIsStored(t *testing.T) {
 		t.Error("a boot without marked records was stored")
 	}
 	b.advance(5 * time.Second)
-	mark := string(c.clock.mark(nil, b.wall))
-	if want := "unset " + bootName(1) + " 15000"; mark != want {
-		t.Errorf("got mark %q, want %q", mark, want)
+	Mark := string(c.clock.Mark(nil, b.wall))
+	if want := "unset " + bootName(1) + " 15000"; Mark != want {
+		t.Errorf("got mark %q, want %q", Mark, want)
 	}
 	updateTimes(t, c)
 	updateTimes(t, c)
@@ -104,8 +104,8 @@ func TestBootTimeIsStored(t *testing.T) {
 	updateTimes(t, c)
 	updateTimes(t, c)
 	wantBoot(t, c, 1, noon.Add(-20*time.Second))
-	if mark := c.clock.mark(nil, b.wall); len(mark) > 0 || b.state.writes != 2 {
-		t.Errorf("with a set clock: got mark %q and %d writes, want none and 2", mark, b.state.writes)
+	if Mark := c.clock.Mark(nil, b.wall); len(Mark) > 0 || b.state.writes != 2 {
+		t.Errorf("with a set clock: got mark %q and %d writes, want none and 2", Mark, b.state.writes)
 	}
 
 	// Boot 2 has no marked records. So boot 3 knows only the time of boot 1.
@@ -131,7 +131,7 @@ func TestNextProcessStoresBootTime(t *testing.T) {
 	b := newTestBoard()
 	b.reboot()
 	c := b.start(1, nil)
-	c.clock.mark(nil, b.wall)
+	c.clock.Mark(nil, b.wall)
 	updateTimes(t, c)
 	b.advance(time.Minute)
 	b.setClock(noon)
@@ -148,7 +148,7 @@ func TestBootTimeStaysUnknown(t *testing.T) {
 	b := newTestBoard()
 	b.reboot()
 	c := b.start(1, nil)
-	c.clock.mark(nil, b.wall)
+	c.clock.Mark(nil, b.wall)
 	updateTimes(t, c)
 	b.reboot()
 	b.setClock(noon)
@@ -163,7 +163,7 @@ func TestBootsAreBounded(t *testing.T) {
 	for n := range boots {
 		b.reboot()
 		c := b.start(n, nil)
-		c.clock.mark(nil, b.wall)
+		c.clock.Mark(nil, b.wall)
 		b.setClock(noon.Add(time.Duration(n) * time.Hour))
 		updateTimes(t, c)
 	}
@@ -190,16 +190,16 @@ func TestDecodeBootsSkipsInvalidLines(t *testing.T) {
 	}
 }
 
-// fakeSite implements bootSite.
+// fakeSite implements Site.
 type fakeSite struct {
 	boots map[string]int64
 	puts  int
-	err   error // of putBoot
+	err   error // of PutBoot
 }
 
-func (s *fakeSite) bootAt(name string) (int64, bool) { at, ok := s.boots[name]; return at, ok }
+func (s *fakeSite) BootAt(name string) (int64, bool) { at, ok := s.boots[name]; return at, ok }
 
-func (s *fakeSite) putBoot(_ context.Context, name string, at int64) error {
+func (s *fakeSite) PutBoot(_ context.Context, name string, at int64) error {
 	if s.err == nil {
 		s.boots[name], s.puts = at, s.puts+1
 	}
@@ -214,9 +214,9 @@ func TestBootIsReportedToSite(t *testing.T) {
 	if at, ok := c.BootAt(bootName(99)); !ok || at != 42 {
 		t.Errorf("another gateway's boot: got %d, %v; want 42", at, ok)
 	}
-	c.clock.mark(nil, b.wall)
+	c.clock.Mark(nil, b.wall)
 	b.setClock(noon)
-	c.clock.check()
+	c.clock.Check()
 	if err := c.update(t.Context()); err != noLeader.err {
 		t.Fatalf("update: got %v, want %v", err, noLeader.err)
 	}
@@ -243,7 +243,7 @@ func TestBootIsStoredAfterError(t *testing.T) {
 	b := newTestBoard()
 	b.reboot()
 	c := b.start(1, nil)
-	c.clock.mark(nil, b.wall)
+	c.clock.Mark(nil, b.wall)
 	b.state.err = errors.New("read-only")
 	if err := c.update(t.Context()); !errors.Is(err, b.state.err) {
 		t.Fatalf("update: got %v, want %v", err, b.state.err)
@@ -267,22 +267,22 @@ func TestMachineBoot(t *testing.T) {
 	if second := uptime(); first < 0 || second < first {
 		t.Errorf("got uptime %s, and then %s; want it to grow", first, second)
 	}
-	c := newClock()
-	c.isSynced = func() bool { return false }
-	c.state.Store(clockUnsynced)
-	boot, monotonic, ok := batch.ParseClockMark(c.mark(nil, time.Now()))
-	if up := c.uptime().Milliseconds(); !ok || string(boot) != c.boot || monotonic > up || monotonic < up-10_000 {
-		t.Errorf("got mark %q %d (%v), want %q %d", boot, monotonic, ok, c.boot, up)
+	c := New(Machine())
+	c.source.IsSynced = func() bool { return false }
+	c.state.Store(Unsynced)
+	boot, monotonic, ok := batch.ParseClockMark(c.Mark(nil, time.Now()))
+	if up := c.source.Uptime().Milliseconds(); !ok || string(boot) != c.source.Boot || monotonic > up || monotonic < up-10_000 {
+		t.Errorf("got mark %q %d (%v), want %q %d", boot, monotonic, ok, c.source.Boot, up)
 	}
 }
 
 func BenchmarkMark(b *testing.B) {
-	c := newClock()
-	c.state.Store(clockUnsynced)
+	c := New(Machine())
+	c.state.Store(Unsynced)
 	var buf [64]byte
 	now := time.Now()
 	b.ReportAllocs()
 	for b.Loop() {
-		c.mark(buf[:0], now)
+		c.Mark(buf[:0], now)
 	}
 }

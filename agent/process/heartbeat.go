@@ -1,4 +1,4 @@
-package agent
+package process
 
 import (
 	"context"
@@ -16,14 +16,14 @@ import (
 // Time limits without progress. After them the agent feeds its watchdogs no more, and is killed.
 //
 // A healthy card may need 10 to 20 s for a flush. A restart would not help then, and disconnects devices. So
-// stuckAfter is four times as long. A latched journal does not count as stuck, since it recovers by itself.
+// StuckAfter is four times as long. A latched journal does not count as stuck, since it recovers by itself.
 //
 // Feeding a watchdog does not write to flash. It may still have to wait until a slow card has loaded pages of the
 // program. So a service manager should wait for at least a minute.
 const (
-	stuckAfter = 80 * time.Second
-	openMax    = 10 * time.Minute // for a start; after a power cut it reads the whole journal
-	stopMax    = 90 * time.Second // for a stop; see also stopLimits
+	StuckAfter = 80 * time.Second
+	OpenMax    = 10 * time.Minute // for a start; after a power cut it reads the whole journal
+	StopMax    = 90 * time.Second // for a stop; see also stopLimits
 
 	journalInterval = 5 * time.Second
 	feedsPerPeriod  = 3 // within the time that a watchdog waits, so two may be late
@@ -32,18 +32,18 @@ const (
 // The parts that have to report progress. The watch part takes the locks of the journal, the site, the drain and the
 // listeners in turn. So it is stuck if one of these is.
 const (
-	partJournal = "the journal's committer"
-	partWatch   = "the status of all parts"
+	PartJournal = "the journal's committer"
+	PartWatch   = "the status of all parts"
 )
 
-// heartbeat feeds watchdogs until a part of the agent is stuck.
-type heartbeat struct {
+// Heartbeat feeds watchdogs until a part of the agent is stuck.
+type Heartbeat struct {
 	mu  sync.Mutex
 	due map[string]time.Time // deadline of each part for its next progress
 }
 
-// expect replaces the parts whose progress is checked. Each has to report its first progress within limit.
-func (h *heartbeat) expect(limit time.Duration, parts ...string) {
+// Expect replaces the parts whose progress is checked. Each has to report its first progress within limit.
+func (h *Heartbeat) Expect(limit time.Duration, parts ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.due = map[string]time.Time{}
@@ -52,17 +52,17 @@ func (h *heartbeat) expect(limit time.Duration, parts ...string) {
 	}
 }
 
-// progress reports progress of a part.
-func (h *heartbeat) progress(part string) {
+// Progress reports progress of a part.
+func (h *Heartbeat) Progress(part string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if _, isChecked := h.due[part]; isChecked {
-		h.due[part] = time.Now().Add(stuckAfter)
+		h.due[part] = time.Now().Add(StuckAfter)
 	}
 }
 
 // stuck returns the name of a part that has missed its deadline, or "".
-func (h *heartbeat) stuck() string {
+func (h *Heartbeat) stuck() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for part, due := range h.due {
@@ -74,7 +74,7 @@ func (h *heartbeat) stuck() string {
 }
 
 // feed feeds the watchdogs at an interval until ctx ends, but not while a part is stuck.
-func (h *heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, watchdogs []func() error) {
+func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, watchdogs []func() error) {
 	before, isFed := "", true
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
 		stuck := h.stuck()
@@ -99,27 +99,27 @@ func (h *heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Du
 	}
 }
 
-// checkJournal calls check, which returns when each committer of the journal has answered, at an interval until ctx
+// CheckJournal calls check, which returns when each committer of the journal has answered, at an interval until ctx
 // ends.
-func (h *heartbeat) checkJournal(ctx context.Context, check func(context.Context) error) error {
+func (h *Heartbeat) CheckJournal(ctx context.Context, check func(context.Context) error) error {
 	for {
 		if err := check(ctx); err != nil {
 			return err
 		}
-		h.progress(partJournal)
+		h.Progress(PartJournal)
 		if retry.Sleep(ctx, retry.UntilNext(journalInterval)) != nil {
 			return nil
 		}
 	}
 }
 
-// startHeartbeat feeds the service manager's watchdog, as in sd_notify(3), and the configured hardware watchdog, until
-// end is called.
-func (a *Agent) startHeartbeat() (end func()) {
-	period, chip := managerPeriod(), a.openWatchdog()
+// Start feeds the service manager's watchdog, as in sd_notify(3), and the hardware watchdog chip, until end is called. chip
+// may be nil.
+func (h *Heartbeat) Start(chip *watchdog.Watchdog, log *slog.Logger) (end func()) {
+	period := managerPeriod()
 	var watchdogs []func() error
 	if period > 0 {
-		watchdogs = append(watchdogs, func() error { return notify("WATCHDOG=1") })
+		watchdogs = append(watchdogs, func() error { return Notify("WATCHDOG=1") })
 	}
 	if chip != nil {
 		watchdogs = append(watchdogs, chip.Feed)
@@ -130,7 +130,7 @@ func (a *Agent) startHeartbeat() (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sending sync.WaitGroup
 	if len(watchdogs) > 0 {
-		sending.Go(func() { a.heartbeat.feed(ctx, a.log, period/feedsPerPeriod, watchdogs) })
+		sending.Go(func() { h.feed(ctx, log, period/feedsPerPeriod, watchdogs) })
 	}
 	return func() {
 		cancel()
@@ -139,7 +139,7 @@ func (a *Agent) startHeartbeat() (end func()) {
 			return
 		}
 		if err := chip.Close(); err != nil { // else it would reset the computer later
-			a.log.Warn("the hardware watchdog can't be stopped", "error", err)
+			log.Warn("the hardware watchdog can't be stopped", "error", err)
 		}
 	}
 }
@@ -155,20 +155,4 @@ func managerPeriod() time.Duration {
 		return 0
 	}
 	return time.Duration(n) * time.Microsecond
-}
-
-// openWatchdog starts the configured hardware watchdog. It returns nil if none is configured, or if it
-// can't be opened.
-func (a *Agent) openWatchdog() *watchdog.Watchdog {
-	c := &a.config.Board
-	if c.Watchdog == "" {
-		return nil
-	}
-	w, err := watchdog.Open(c.Watchdog, c.WatchdogTimeout)
-	if err != nil {
-		a.board.SetProblem("watchdog: "+err.Error(), true)
-		return nil
-	}
-	a.log.Info("hardware watchdog: running", "device", c.Watchdog, "timeout", w.Timeout().String(), "was_reset", w.WasReset())
-	return w
 }

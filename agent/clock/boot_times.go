@@ -1,8 +1,7 @@
-package agent
+package clock
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -10,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -20,21 +18,20 @@ const (
 	bootsKey    = "clock/boots" // in the store's State
 )
 
-// Intervals, shorter in tests.
-var (
+const (
 	clockInterval  = time.Second
 	reportInterval = 10 * time.Second // between attempts to report a boot to the site
 )
 
-// bootTimes stores when this computer was booted. A record that was taken before the clock was set has only the time
+// BootTimes stores when this computer was booted. A record that was taken before the clock was set has only the time
 // since the boot. When it is drained, perhaps many boots later and by another gateway, its real time follows from the
 // boot's.
 //
 // Only boots with such records are stored.
-type bootTimes struct {
-	clock *clock
-	state bootState
-	site  bootSite // nil if the gateway has no site
+type BootTimes struct {
+	clock *Clock
+	state State
+	site  Site // nil if the gateway has no site
 	log   *slog.Logger
 
 	mu    sync.Mutex
@@ -45,18 +42,18 @@ type bootTimes struct {
 	nextReport time.Time
 }
 
-// bootState stores the boots. It is the store's State.
-type bootState interface {
+// State stores the boots. It is the store's State.
+type State interface {
 	Get(key string) []byte
 	PutSync(key string, value []byte) error
 }
 
-// bootSite stores the boots of all gateways of a site.
-type bootSite interface {
-	// bootAt returns the time of a boot, in ms since 1970.
-	bootAt(name string) (int64, bool)
-	// putBoot stores the time of a boot.
-	putBoot(ctx context.Context, name string, at int64) error
+// Site stores the boots of all gateways of a site.
+type Site interface {
+	// BootAt returns the time of a boot, in ms since 1970.
+	BootAt(name string) (int64, bool)
+	// PutBoot stores the time of a boot.
+	PutBoot(ctx context.Context, name string, at int64) error
 }
 
 // boot is one boot of this computer.
@@ -66,14 +63,15 @@ type boot struct {
 	isReported bool  // to the site
 }
 
-func newBootTimes(c *clock, state bootState, site bootSite, log *slog.Logger) *bootTimes {
-	return &bootTimes{clock: c, state: state, site: site, log: log, boots: decodeBoots(state.Get(bootsKey))}
+// NewBootTimes loads the stored boots. site is nil if the gateway has none.
+func NewBootTimes(c *Clock, state State, site Site, log *slog.Logger) *BootTimes {
+	return &BootTimes{clock: c, state: state, site: site, log: log, boots: decodeBoots(state.Get(bootsKey))}
 }
 
-// run checks the clock at an interval until ctx ends.
-func (c *bootTimes) run(ctx context.Context) error {
+// Run checks the clock at an interval until ctx ends.
+func (c *BootTimes) Run(ctx context.Context) error {
 	for {
-		c.clock.check()
+		c.clock.Check()
 		if err := c.update(ctx); err != nil && ctx.Err() == nil && err.Error() != c.lastError {
 			c.lastError = err.Error()
 			c.log.Warn("the time of this boot can't be saved yet; trying again", "error", err)
@@ -85,28 +83,28 @@ func (c *bootTimes) run(ctx context.Context) error {
 }
 
 // update saves this boot when it has marked records, and its time when the clock is set.
-func (c *bootTimes) update(ctx context.Context) error {
-	this, known := c.find(c.clock.boot)
+func (c *BootTimes) update(ctx context.Context) error {
+	this, known := c.find(c.clock.source.Boot)
 	if !known && c.clock.marked.Load() {
 		// If this process stops before the clock is set, the next one of this boot saves the time.
-		if err := c.put(boot{name: c.clock.boot}); err != nil {
+		if err := c.put(boot{name: c.clock.source.Boot}); err != nil {
 			return err
 		}
 		known = true
 	}
-	if known && this.at == 0 && c.clock.isTrusted() {
+	if known && this.at == 0 && c.clock.IsTrusted() {
 		at := c.clock.bootAt()
-		if err := c.put(boot{name: c.clock.boot, at: at}); err != nil {
+		if err := c.put(boot{name: c.clock.source.Boot, at: at}); err != nil {
 			return err
 		}
-		c.log.Info("the clock is set: earlier records are drained with corrected times", "boot", c.clock.boot,
+		c.log.Info("the clock is set: earlier records are drained with corrected times", "boot", c.clock.source.Boot,
 			"started", time.UnixMilli(at).UTC().Format(time.RFC3339))
 	}
 	return c.report(ctx)
 }
 
 // report reports each boot to the site once. The site deletes old ones later.
-func (c *bootTimes) report(ctx context.Context) error {
+func (c *BootTimes) report(ctx context.Context) error {
 	if c.site == nil || time.Now().Before(c.nextReport) {
 		return nil
 	}
@@ -117,8 +115,8 @@ func (c *bootTimes) report(ctx context.Context) error {
 		if b.at == 0 || b.isReported {
 			continue
 		}
-		if at, ok := c.site.bootAt(b.name); !ok || at != b.at {
-			if err := c.site.putBoot(ctx, b.name, b.at); err != nil {
+		if at, ok := c.site.BootAt(b.name); !ok || at != b.at {
+			if err := c.site.PutBoot(ctx, b.name, b.at); err != nil {
 				c.nextReport = time.Now().Add(reportInterval)
 				return err
 			}
@@ -133,20 +131,20 @@ func (c *bootTimes) report(ctx context.Context) error {
 
 // BootAt returns the time of a boot of this computer, or of another gateway of the site, in ms since 1970. It is called
 // for each batch that was taken before the clock was set.
-func (c *bootTimes) BootAt(name string) (int64, bool) {
+func (c *BootTimes) BootAt(name string) (int64, bool) {
 	if b, ok := c.find(name); ok && b.at != 0 {
 		return b.at, true
 	}
-	if name == c.clock.boot && c.clock.isTrusted() {
+	if name == c.clock.source.Boot && c.clock.IsTrusted() {
 		return c.clock.bootAt(), true
 	}
 	if c.site != nil {
-		return c.site.bootAt(name)
+		return c.site.BootAt(name)
 	}
 	return 0, false
 }
 
-func (c *bootTimes) find(name string) (boot, bool) {
+func (c *BootTimes) find(name string) (boot, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, b := range c.boots {
@@ -158,7 +156,7 @@ func (c *bootTimes) find(name string) (boot, bool) {
 }
 
 // put adds or replaces a boot, and makes it durable.
-func (c *bootTimes) put(b boot) error {
+func (c *BootTimes) put(b boot) error {
 	c.mu.Lock()
 	boots := slices.Clone(c.boots)
 	c.mu.Unlock()
@@ -201,31 +199,4 @@ func decodeBoots(stored []byte) (boots []boot) {
 
 func isBootName(name string) bool {
 	return len(name) == bootNameLen && strings.Trim(name, "0123456789abcdef") == ""
-}
-
-// bootAt implements bootSite.
-func (s *site) bootAt(name string) (int64, bool) {
-	c, ok := s.image().Clocks[name]
-	return c.BootAt, ok
-}
-
-// putBoot implements bootSite.
-func (s *site) putBoot(ctx context.Context, name string, at int64) error {
-	s.mu.Lock()
-	r := s.registered
-	s.mu.Unlock()
-	if r.incarnation == 0 {
-		return errors.New("this gateway is not registered with the site yet")
-	}
-	_, err := s.propose(ctx, metadata.Change{PutClock: &metadata.PutClock{Boot: name, Node: r.node, BootAt: at}})
-	return err
-}
-
-func (a *Agent) openBootTimes() error {
-	var s bootSite
-	if a.site != nil {
-		s = a.site
-	}
-	a.bootTimes = newBootTimes(a.clock, a.store.State(), s, a.log)
-	return nil
 }

@@ -1,4 +1,4 @@
-package agent
+package process
 
 import (
 	"context"
@@ -10,8 +10,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"cistern/agent/settings"
 )
 
 func TestManagerPeriod(t *testing.T) {
@@ -35,7 +33,7 @@ func TestManagerPeriod(t *testing.T) {
 // TestStuckParts: a part is stuck when it has missed its deadline, and not before.
 func TestStuckParts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h heartbeat
+		var h Heartbeat
 		stuck := func(after time.Duration, want string) {
 			t.Helper()
 			time.Sleep(after)
@@ -43,21 +41,21 @@ func TestStuckParts(t *testing.T) {
 				t.Errorf("got stuck part %q, want %q", got, want)
 			}
 		}
-		h.progress(partWatch) // ignored before expect
-		h.expect(openMax, "the start")
-		stuck(openMax, "")
+		h.Progress(PartWatch) // ignored before expect
+		h.Expect(OpenMax, "the start")
+		stuck(OpenMax, "")
 		stuck(time.Second, "the start")
-		h.expect(stuckAfter, partJournal, partWatch)
-		stuck(stuckAfter, "")
-		h.progress(partWatch)
-		stuck(time.Second, partJournal)
-		h.progress(partJournal)
-		stuck(stuckAfter, partWatch)
-		h.expect(stopMax, "the stop")
-		h.progress(partWatch)
-		stuck(stuckAfter+time.Second, "")
-		stuck(stopMax-stuckAfter, "the stop")
-		h.expect(0)
+		h.Expect(StuckAfter, PartJournal, PartWatch)
+		stuck(StuckAfter, "")
+		h.Progress(PartWatch)
+		stuck(time.Second, PartJournal)
+		h.Progress(PartJournal)
+		stuck(StuckAfter, PartWatch)
+		h.Expect(StopMax, "the stop")
+		h.Progress(PartWatch)
+		stuck(StuckAfter+time.Second, "")
+		stuck(StopMax-StuckAfter, "the stop")
+		h.Expect(0)
 		stuck(24*time.Hour, "")
 	})
 }
@@ -65,12 +63,12 @@ func TestStuckParts(t *testing.T) {
 // TestFeedWatchdogs: watchdogs are fed, but not while a part is stuck.
 func TestFeedWatchdogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h heartbeat
+		var h Heartbeat
 		var log strings.Builder
 		feeds := 0
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		h.expect(stuckAfter, partJournal, partWatch)
+		h.Expect(StuckAfter, PartJournal, PartWatch)
 		go h.feed(ctx, slog.New(slog.NewTextHandler(&log, nil)), time.Second, []func() error{func() error {
 			feeds++
 			return errors.New("no such device") // feed goes on after an error
@@ -78,7 +76,7 @@ func TestFeedWatchdogs(t *testing.T) {
 		for _, step := range []struct {
 			duration time.Duration
 			want     int
-		}{{stuckAfter + time.Second/2, int(stuckAfter/time.Second) + 1}, {time.Hour, 0}} {
+		}{{StuckAfter + time.Second/2, int(StuckAfter/time.Second) + 1}, {time.Hour, 0}} {
 			time.Sleep(step.duration)
 			synctest.Wait()
 			if feeds != step.want {
@@ -86,8 +84,8 @@ func TestFeedWatchdogs(t *testing.T) {
 			}
 			feeds = 0
 		}
-		h.progress(partJournal)
-		h.progress(partWatch)
+		h.Progress(PartJournal)
+		h.Progress(PartWatch)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if feeds != 3 {
@@ -102,18 +100,18 @@ func TestFeedWatchdogs(t *testing.T) {
 // TestStuckCommitter: the journal is stuck while a committer does not answer.
 func TestStuckCommitter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h heartbeat
-		h.expect(stuckAfter, partJournal, partWatch)
+		var h Heartbeat
+		h.Expect(StuckAfter, PartJournal, PartWatch)
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		hangs := make(chan struct{})
 		go func() {
-			_ = h.checkJournal(ctx, func(context.Context) error { <-hangs; return nil })
+			_ = h.CheckJournal(ctx, func(context.Context) error { <-hangs; return nil })
 		}()
-		time.Sleep(stuckAfter + time.Second)
-		h.progress(partWatch)
-		if got := h.stuck(); got != partJournal {
-			t.Errorf("got stuck part %q, want %q", got, partJournal)
+		time.Sleep(StuckAfter + time.Second)
+		h.Progress(PartWatch)
+		if got := h.stuck(); got != PartJournal {
+			t.Errorf("got stuck part %q, want %q", got, PartJournal)
 		}
 		close(hangs)
 		synctest.Wait()
@@ -121,35 +119,4 @@ func TestStuckCommitter(t *testing.T) {
 			t.Errorf("after the committer has answered: got stuck part %q, want none", got)
 		}
 	})
-}
-
-// TestAgentFeedsManager: an agent feeds the service manager's watchdog from its start to its stop.
-func TestAgentFeedsManager(t *testing.T) {
-	next := fakeManager(t)
-	t.Setenv("WATCHDOG_USEC", "600000")
-	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
-	a := newAgent(t, "")
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- Run(ctx, a.config, new(settings.Folder), "test", a.log) }()
-	await := func(want string) {
-		for {
-			switch state := next(); state {
-			case want:
-				return
-			case "WATCHDOG=1":
-			default:
-				t.Fatalf("got state %q, want %q", state, want)
-			}
-		}
-	}
-	await("READY=1")
-	for range 3 {
-		await("WATCHDOG=1")
-	}
-	stop()
-	await("STOPPING=1")
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
 }

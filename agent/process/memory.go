@@ -1,4 +1,4 @@
-package agent
+package process
 
 import (
 	"bytes"
@@ -35,9 +35,9 @@ type heapLimit struct {
 	allocated atomic.Uint64 // allocatedBytes when quiet was set
 }
 
-// limitMemory adjusts the garbage collector to limit after each collection, and frees memory after bursts. GOMEMLIMIT and
+// LimitMemory adjusts the garbage collector to limit after each collection, and frees memory after bursts. GOMEMLIMIT and
 // GOGC in the environment take precedence; 0 sets no limit.
-func limitMemory(limit int64) {
+func LimitMemory(limit int64) {
 	if limit <= 0 || os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
 		return
 	}
@@ -106,7 +106,7 @@ func (h *heapLimit) releaseIfQuiet() {
 	unused := int64(heap) - int64(readMetric("/gc/heap/live:bytes"))
 	if total > h.bytes && unused >= unusedMin {
 		debug.FreeOSMemory()
-		unmapProgram()
+		UnmapProgram()
 	}
 }
 
@@ -146,8 +146,8 @@ func heapGrowth(limit, live, others uint64) int {
 // bufferShare limits the memory for messages of devices to 1/bufferShare of the computer's.
 const bufferShare = 8
 
-// deviceMemory returns the number of bytes for messages of devices, or 0 for the default of the MQTT server.
-func deviceMemory() int {
+// DeviceMemory returns the number of bytes for messages of devices, or 0 for the default of the MQTT server.
+func DeviceMemory() int {
 	ram := availableMemory()
 	if ram == 0 {
 		return 0

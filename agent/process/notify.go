@@ -1,4 +1,4 @@
-package agent
+package process
 
 import (
 	"fmt"
@@ -11,8 +11,8 @@ import (
 // notifyMax is the time limit for one message.
 const notifyMax = 5 * time.Second
 
-// notify sends a state to the service manager, as in sd_notify(3). Without NOTIFY_SOCKET it does nothing.
-func notify(state string) error {
+// Notify sends a state to the service manager, as in sd_notify(3). Without NOTIFY_SOCKET it does nothing.
+func Notify(state string) error {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
 		return nil
@@ -40,9 +40,13 @@ const StatusLineBreak = " ¶ "
 // ReportFailure makes the reason of a failed start the status text of the service, where `cistern status` finds it. It reports
 // whether this process is a service.
 func ReportFailure(reason string) bool {
-	if !isService() {
+	if !IsService() {
 		return false
 	}
-	_ = notify("STATUS=" + strings.ToValidUTF8(fmt.Sprintf("%.1500s", strings.ReplaceAll(reason, "\n", StatusLineBreak)), "?")) // the log has it too
+	_ = Notify("STATUS=" + strings.ToValidUTF8(fmt.Sprintf("%.1500s", strings.ReplaceAll(reason, "\n", StatusLineBreak)), "?")) // the log has it too
 	return true
 }
+
+// IsService reports whether systemd runs this process as a service. Terminals and CI jobs may inherit
+// INVOCATION_ID, but not NOTIFY_SOCKET.
+func IsService() bool { return os.Getenv("INVOCATION_ID") != "" && os.Getenv("NOTIFY_SOCKET") != "" }

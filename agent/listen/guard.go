@@ -1,4 +1,4 @@
-package agent
+package listen
 
 import (
 	"errors"
@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
+	"cistern/agent/process"
 	"cistern/agent/update"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/atomicfile"
@@ -66,7 +67,7 @@ func CheckMosquitto(root string, c *config.Config) error {
 	for _, a := range Addresses(c) {
 		if a.Network == "tcp" && mosquitto.Overlaps(theirs, a.HostPort) {
 			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
-			return &StartError{a.Key, &takenError{err, a.HostPort, true}, MosquittoCure}
+			return &config.StartError{Key: a.Key, Err: &takenError{err, a.HostPort, true}, Cure: MosquittoCure}
 		}
 	}
 	return nil
@@ -76,28 +77,28 @@ func CheckMosquitto(root string, c *config.Config) error {
 // of that boot, and the address.
 const TakenFile = "port-taken"
 
-// guardPorts calls run, unless the package's service would take a port from another program.
-func (a *Agent) guardPorts(run func() error) error {
+// Guard calls run, unless the package's service would take a port from another program.
+func Guard(c *config.Config, run func() error) error {
 	root := os.Getenv(update.RootEnv)
-	if root == "" || !isService() {
+	if root == "" || !process.IsService() {
 		return run()
 	}
-	path := filepath.Join(a.config.Gateway.Data, TakenFile)
+	path := filepath.Join(c.Gateway.Data, TakenFile)
 	last, notTaken := os.ReadFile(path)
-	if notTaken != nil && a.isInUse() {
+	if notTaken != nil && isInUse(c) {
 		return run()
 	}
-	if err := CheckMosquitto(root, &a.config); err != nil {
+	if err := CheckMosquitto(root, c); err != nil {
 		return err
 	}
 	_ = os.Remove(path)
 	boot := managerBoot(root)
 	lastBoot, taken, _ := strings.Cut(string(last), " ")
-	all := Addresses(&a.config)
+	all := Addresses(c)
 	var err error
 	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
-		err = &StartError{all[i].Key, &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken, true},
-			"if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
+		err = &config.StartError{Key: all[i].Key, Err: &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken, true},
+			Cure: "if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
 	} else {
 		err = run()
 	}
@@ -109,8 +110,7 @@ func (a *Agent) guardPorts(run func() error) error {
 }
 
 // isInUse reports whether the gateway has run before, and has a site, an uplink or listeners of its operator's choice.
-func (a *Agent) isInUse() bool {
-	c := &a.config
+func isInUse(c *config.Config) bool {
 	isChosen := func(l mqtt.Listener) bool { return l.Address != config.Default().MQTT.Listeners[0].Address }
 	return segstore.Exists(c.Gateway.Data) && (c.IsSite() || c.Uplink.Centre() != config.CentreNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen))
 }

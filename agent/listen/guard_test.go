@@ -1,8 +1,7 @@
-package agent
+package listen
 
 import (
 	"errors"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -29,12 +28,11 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 	other := mosquittotest.Start(t, "") // any process but this one
 	_, port, _ := net.SplitHostPort(other.Address)
 	c.Gateway.Data, c.MQTT.Listeners[0].Address = root, ":"+port
-	a := New(c, "", slog.New(slog.DiscardHandler))
 	start := func(when, boot string, wantsTry, wantsLeft bool) {
 		t.Helper()
 		put("proc/sys/kernel/random/boot_id", boot+"\n")
 		hasTried := false
-		err := a.guardPorts(func() error { hasTried = true; return errors.Join(a.checkAddresses(false)...) })
+		err := Guard(&c, func() error { hasTried = true; return errors.Join(Try(&c, false)...) })
 		if hasTried != wantsTry || LeavesPort(err) != wantsLeft {
 			t.Errorf("%s: has tried the port: %t; error %v", when, hasTried, err)
 		}
@@ -57,7 +55,7 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "/nowhere")
 	put("witness", "")
 	start("in use, beside an enabled Mosquitto", "4", true, false)
-	a.config.MQTT.Listeners[0].Address = mosquittotest.Start(t, "").Address
+	c.MQTT.Listeners[0].Address = mosquittotest.Start(t, "").Address
 	start("in use, beside another program", "4", true, false)
 	start("in use, at the next boot", "5", true, false)
 	put(TakenFile, "")

@@ -1,27 +1,12 @@
-package agent
+package process
 
 import (
 	"math"
 	"os"
 	"runtime"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
-
-// kernelSynced reports whether a time service sets the kernel's clock. It returns false if a sandbox forbids the system
-// call.
-func kernelSynced() bool {
-	var t unix.Timex
-	state, err := unix.Adjtimex(&t)
-	return err == nil && state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0
-}
-
-func sinceBoot() (time.Duration, bool) {
-	var t unix.Timespec
-	err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t)
-	return time.Duration(t.Nano()), err == nil
-}
 
 // cpuSeconds returns the processor time of this process.
 func cpuSeconds() float64 {
@@ -32,9 +17,9 @@ func cpuSeconds() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }
 
-// unmapProgram removes the pages of the program file from the resident memory, since many were only needed for the start or
+// UnmapProgram removes the pages of the program file from the resident memory, since many were only needed for the start or
 // for a burst. They stay in the page cache until the system needs the memory, and return when they are used. Errors are ignored.
-func unmapProgram() {
+func UnmapProgram() {
 	maps, _ := os.ReadFile("/proc/self/smaps")
 	code, _, _, _ := runtime.Caller(0)
 	for _, r := range cleanMappings(string(maps), code) {

@@ -1,0 +1,13 @@
+//go:build !linux
+
+package process
+
+import (
+	"math"
+)
+
+func cpuSeconds() float64 { return 0 }
+func totalMemory() uint64 { return math.MaxUint64 }
+
+// UnmapProgram does nothing on this system.
+func UnmapProgram() {}
