@@ -78,7 +78,7 @@ func (s *site) removeG1(t *testing.T) { s.evacuateAndRemove(t, "g1") }
 func (s *site) evacuateAndRemove(t *testing.T, name string) {
 	t.Helper()
 	await.True(t, func() bool { // an order with an error may have been carried out
-		err := errors.Join(s.Evacuate(t.Context(), name, true), s.RemoveMember(t.Context(), name))
+		err := errors.Join(s.Evacuate(t.Context(), status.MemberOrder{Name: name, On: true}), s.RemoveMember(t.Context(), status.MemberOrder{Name: name}))
 		_, isMember := s.quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)

@@ -20,21 +20,23 @@ import (
 	"cistern/segstore/batch"
 )
 
-var (
-	_ status.DrainAdmin     = (*Agent)(nil)
-	_ status.RecordTransfer = (*recordTransfer)(nil)
-)
-
 // listenToOperators has the status server accept orders at its socket, and also at the site port if there is a site.
 func (a *Agent) listenToOperators() {
-	a.status.Drain, a.status.Transfer = a, &recordTransfer{Agent: a}
+	a.handleDrainOrders(a.status)
+	(&recordTransfer{Agent: a}).handleOrders(a.status)
 	if a.site != nil {
-		a.status.Remote = a.site.port.Listener(status.Protocol)
-		a.status.Gate = &operator.Gate{Keys: a.config.Site.OperatorKeys(), File: filepath.Join(a.config.Gateway.Data, "operator")}
+		operators := &operator.Gate{Keys: a.config.Site.OperatorKeys(), File: filepath.Join(a.config.Gateway.Data, "operator")}
+		a.status.Remote, a.status.AdmitOperator = a.site.port.Listener(status.Protocol), operators.Admit
 	}
 	if a.updates != nil {
-		a.status.Updates = a.updates
+		a.updates.handleOrders(a.status)
 	}
+}
+
+func (a *Agent) handleDrainOrders(server *status.Server) {
+	status.PauseDrain.Handle(server, a.PauseDrain)
+	status.SkipDrain.Handle(server, a.SkipDrain)
+	status.RetryDrain.Handle(server, a.RetryDrain)
 }
 
 // selected returns the partitions of an order.
@@ -91,7 +93,7 @@ const (
 	pauseRetry = time.Second
 )
 
-// PauseDrain implements status.DrainAdmin. The cursor of a partition has the state, so it stays paused when another
+// PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
 // gateway takes over its drain.
 func (a *Agent) PauseDrain(ctx context.Context, o status.PauseOrder) (answer status.PauseAnswer, err error) {
 	if a.drain == nil && (a.site == nil || o.Here) {
@@ -206,8 +208,11 @@ func (a *Agent) pause(ctx context.Context, p metadata.PartitionID, on bool) erro
 
 var errElsewhere = errors.New("another gateway drains the partition")
 
-// SkipDrain implements status.DrainAdmin.
+// SkipDrain carries out status.SkipDrain.
 func (a *Agent) SkipDrain(ctx context.Context, o status.SkipOrder) (status.SkipAnswer, error) {
+	if o.To < status.SkipToEnd {
+		return status.SkipAnswer{}, fmt.Errorf("no such offset: %d", o.To)
+	}
 	if o.Stream == metadata.QuarantineStream {
 		return a.skipQuarantined(&o)
 	}

@@ -75,6 +75,7 @@ func TestSkipOrders(t *testing.T) {
 	}
 	for _, wrong := range []status.SkipOrder{
 		{Stream: "mqtt", Partition: 1, To: 6}, {Stream: "mqtt", Partition: 3, To: 1}, {Stream: "mqtt", Partition: -1, To: 1}, {Stream: "other"},
+		{Stream: "mqtt", Partition: 1, To: -2},
 	} {
 		if got, err := a.SkipDrain(t.Context(), wrong); err == nil {
 			t.Errorf("%+v: got %+v, want an error", wrong, got)

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"cistern/agent/config"
+	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/shape"
 	"cistern/bridge/export"
@@ -21,6 +22,11 @@ import (
 type recordTransfer struct {
 	*Agent
 	lastImport string // key of the importNote of the previous chunk; "" if that failed, or was interrupted before
+}
+
+func (t *recordTransfer) handleOrders(server *status.Server) {
+	server.Transfer = t
+	status.MoveExported.Handle(server, t.Move)
 }
 
 // StoppedGateway is the data folder of a stopped gateway. It implements export.Source.

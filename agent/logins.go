@@ -57,8 +57,8 @@ func loginFile(c *config.Config, path string) status.LoginFile {
 // overridesWait is how long overrides waits for the other gateways.
 const overridesWait = 5 * time.Second
 
-// overrides implements status.Server.Overrides.
-func (s *site) overrides(ctx context.Context, user string) *status.Overrides {
+// overrides carries out status.GetOverrides.
+func (s *site) overrides(ctx context.Context, q status.UserQuery) (*status.Overrides, error) {
 	ctx, cancel := context.WithTimeout(ctx, overridesWait)
 	defer cancel()
 	var others []string
@@ -69,12 +69,12 @@ func (s *site) overrides(ctx context.Context, user string) *status.Overrides {
 	}
 	slices.Sort(others)
 	o := &status.Overrides{Files: map[string]status.LoginFile{}}
-	for _, r := range ask(s, others, func(c *status.Client) (*status.Logins, error) { return c.Logins(ctx, user) }) {
+	for _, r := range ask(s, others, func(c *status.Client) (*status.Logins, error) { return status.GetLogins.Send(ctx, c, q) }) {
 		if r.err != nil || r.answer == nil {
 			o.Unknown = append(o.Unknown, r.gateway)
-		} else if slices.Contains(r.answer.FileUsers, user) {
+		} else if slices.Contains(r.answer.FileUsers, q.User) {
 			o.Files[r.gateway] = r.answer.PasswordFile
 		}
 	}
-	return o
+	return o, nil
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -286,13 +287,17 @@ func (a *Agent) openStatus() error {
 		return err
 	}
 	a.status = &status.Server{Socket: socket, HTTP: a.config.Status.HTTP, Gatherer: a, Gateway: a.otherGateway, Sets: a.sets, Log: a.log,
-		Hosts: a.config.Status.Hosts, ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts(), ForgetDevice: a.ForgetDevice}
-	a.status.Logins = func(user string) *status.Logins { return ReadLogins(&a.config, user) }
+		Hosts: a.config.Status.Hosts, ReportEvery: a.reports.interval(), Page: page.Handler(a.reports), Bundle: a.bundleParts()}
+	status.ForgetDevice.Handle(a.status, func(ctx context.Context, o status.DeviceOrder) error { return a.ForgetDevice(ctx, o.Client) })
+	status.GetLogins.Handle(a.status, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
+		return ReadLogins(&a.config, q.User), nil
+	})
 	if a.site != nil {
-		a.status.Site, a.status.Users, a.status.Invite, a.status.Overrides = a.site, a.site.users, a.site.invite, a.site.overrides
+		a.site.handleOrders(a.status)
+		a.site.users.handleOrders(a.status)
 	}
 	if a.settings != nil {
-		a.status.Settings = a.settings
+		a.settings.handleOrders(a.status)
 	}
 	if files := a.config.Status.Files; files.CertFile != "" {
 		a.status.Login, err = login.Open(files)

@@ -164,7 +164,7 @@ func (a *Agent) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 	return drain.EncodeCursor(c)
 }
 
-// RetryDrain implements status.DrainAdmin. On a site it asks the other gateways with quarantined records, too.
+// RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
 func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer status.RetryAnswer, err error) {
 	var others []string
 	if a.site != nil && !o.Here {
@@ -179,7 +179,7 @@ func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer sta
 		}
 	}
 	o.Here = true
-	for _, r := range ask(a.site, others, func(c *status.Client) (status.RetryAnswer, error) { return c.RetryDrain(ctx, o) }) {
+	for _, r := range ask(a.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, o) }) {
 		answer.Done = append(answer.Done, r.answer.Done...)
 		if r.err != nil {
 			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.gateway, r.err))

@@ -32,7 +32,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	return session.New(c)
 }
 
-// ForgetDevice implements status.Server.ForgetDevice.
+// ForgetDevice carries out status.ForgetDevice.
 func (a *Agent) ForgetDevice(ctx context.Context, client string) error {
 	server := a.mqtt.Load()
 	if server == nil {

@@ -28,8 +28,6 @@ import (
 	"cistern/segstore/table"
 )
 
-var _ status.SettingsAdmin = (*siteSettings)(nil)
-
 // Keys in the table of settings. Each gateway has a report under keyReport and its name.
 const (
 	keyConfirmed = "confirmed"
@@ -421,7 +419,14 @@ func (s *siteSettings) describe() *status.SettingsState {
 	return out
 }
 
-// Settings implements status.SettingsAdmin.
+func (s *siteSettings) handleOrders(server *status.Server) {
+	status.GetSettings.Handle(server, s.Settings)
+	status.ProposeSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.Propose(ctx, &d) })
+	status.ConfirmSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.Confirm(ctx, &d) })
+	status.CancelSettings.Handle(server, s.Cancel)
+}
+
+// Settings carries out status.GetSettings.
 func (s *siteSettings) Settings(context.Context) (*settings.Site, error) {
 	site, ok := s.site()
 	if !ok {
@@ -436,7 +441,7 @@ func (s *siteSettings) Settings(context.Context) (*settings.Site, error) {
 	return site, nil
 }
 
-// Propose implements status.SettingsAdmin.
+// Propose carries out status.ProposeSettings.
 func (s *siteSettings) Propose(ctx context.Context, d *settings.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
@@ -492,7 +497,7 @@ func (s *siteSettings) put(ctx context.Context, key string, d *settings.Document
 
 var errOtherSettings = errors.New("another operator has changed the settings meanwhile")
 
-// Confirm implements status.SettingsAdmin.
+// Confirm carries out status.ConfirmSettings.
 func (s *siteSettings) Confirm(ctx context.Context, d *settings.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
@@ -513,7 +518,7 @@ func (s *siteSettings) Confirm(ctx context.Context, d *settings.Document) error 
 	return s.put(ctx, keyConfirmed, d)
 }
 
-// Cancel implements status.SettingsAdmin.
+// Cancel carries out status.CancelSettings.
 func (s *siteSettings) Cancel(ctx context.Context, c settings.Cancellation) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()

@@ -15,8 +15,17 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// site carries out operators' orders from the status server.
-var _ status.SiteAdmin = (*site)(nil)
+func (s *site) handleOrders(server *status.Server) {
+	status.Evacuate.Handle(server, s.Evacuate)
+	status.RemoveMember.Handle(server, s.RemoveMember)
+	status.Elect.Handle(server, s.Elect)
+	status.Invite.Handle(server, s.invite)
+	status.GetOverrides.Handle(server, s.overrides)
+	status.ApplyStreams.Handle(server, func(ctx context.Context, _ struct{}) (status.ApplyAnswer, error) {
+		changed, err := s.applyStreams(ctx, nil)
+		return status.ApplyAnswer{Streams: changed}, err
+	})
+}
 
 func (s *site) member(name string) (metadata.Member, error) {
 	m, ok := s.quorum.Image().Member(name)
@@ -61,19 +70,19 @@ func (a *Agent) checkMajority() error {
 	return a.site.checkMajority()
 }
 
-// Evacuate implements status.SiteAdmin.
-func (s *site) Evacuate(ctx context.Context, name string, on bool) error {
-	m, err := s.member(name)
+// Evacuate carries out status.Evacuate.
+func (s *site) Evacuate(ctx context.Context, o status.MemberOrder) error {
+	m, err := s.member(o.Name)
 	if err != nil {
 		return err
 	}
-	_, err = s.order(ctx, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: on}})
+	_, err = s.order(ctx, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: o.On}})
 	return err
 }
 
-// RemoveMember implements status.SiteAdmin.
-func (s *site) RemoveMember(ctx context.Context, name string) error {
-	m, err := s.member(name)
+// RemoveMember carries out status.RemoveMember.
+func (s *site) RemoveMember(ctx context.Context, o status.MemberOrder) error {
+	m, err := s.member(o.Name)
 	if err != nil {
 		return err
 	}
@@ -81,7 +90,7 @@ func (s *site) RemoveMember(ctx context.Context, name string) error {
 	return err
 }
 
-// Elect implements status.SiteAdmin.
+// Elect carries out status.Elect.
 func (s *site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
 	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
 	image := s.quorum.Image()
@@ -177,12 +186,7 @@ func alterStream(c metadata.StreamConfig) metadata.Change {
 	return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}
 }
 
-// ApplyStreams implements status.SiteAdmin.
-func (s *site) ApplyStreams(ctx context.Context) (changed []string, err error) {
-	return s.applyStreams(ctx, nil)
-}
-
-// applyStreams is ApplyStreams for the named streams, or for all if there are no names.
+// applyStreams carries out status.ApplyStreams for the named streams, or for all if there are no names.
 func (s *site) applyStreams(ctx context.Context, names []string) (changed []string, err error) {
 	for _, name := range s.configDiffs() {
 		if len(names) > 0 && !slices.Contains(names, name) {

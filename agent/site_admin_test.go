@@ -62,7 +62,7 @@ func TestElectEvacuated(t *testing.T) {
 	if answer, err := a.site.Elect(await.Context(t), order); err != nil || answer.Leader != order.To {
 		t.Errorf("before the evacuation: got %+v, %v", answer, err)
 	}
-	if err := a.site.Evacuate(await.Context(t), order.To, true); err != nil {
+	if err := a.site.Evacuate(await.Context(t), status.MemberOrder{Name: order.To, On: true}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { m, _ := a.site.quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")

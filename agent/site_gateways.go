@@ -76,7 +76,7 @@ func (s *site) pauseElsewhere(ctx context.Context, o status.PauseOrder, left []s
 		}
 	}
 	o.Here = true
-	for _, r := range ask(s, gateways, func(c *status.Client) (status.PauseAnswer, error) { return c.PauseDrain(ctx, o) }) {
+	for _, r := range ask(s, gateways, func(c *status.Client) (status.PauseAnswer, error) { return status.PauseDrain.Send(ctx, c, o) }) {
 		for i := range left {
 			p := &left[i]
 			if p.Gateway != r.gateway {

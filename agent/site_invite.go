@@ -1,23 +1,24 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
 
 	"cistern/agent/invite"
+	"cistern/agent/status"
 	"cistern/agent/update"
 )
 
-// invite implements status.Server.Invite.
-func (s *site) invite(valid time.Duration) (string, error) {
+// invite carries out status.Invite.
+func (s *site) invite(_ context.Context, o status.Invitation) (status.Invitation, error) {
 	if s.removal.isRemoved() {
-		return "", errors.New("this gateway was removed from the site: ask another one")
+		return status.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
 	}
-	code, err := s.invitations.Open(valid)
-	return code.Text(), err
+	code, err := s.invitations.Open(o.Valid)
+	return status.Invitation{Code: code.Text()}, err
 }
 
 // offer implements invite.Host.Offer.

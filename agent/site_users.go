@@ -18,10 +18,7 @@ import (
 	"cistern/segstore/table"
 )
 
-var (
-	_ status.UserAdmin = (*siteUsers)(nil)
-	_ users.Directory  = (*siteUsers)(nil)
-)
+var _ users.Directory = (*siteUsers)(nil)
 
 // siteUsers are the users of the site. If the gateway has operators, users need the signature of one of them. Otherwise
 // the thief of a card could add users.
@@ -118,7 +115,12 @@ func (u *siteUsers) counts(name string, value []byte) bool {
 	return c.counts
 }
 
-// PutUser implements status.UserAdmin.
+func (u *siteUsers) handleOrders(server *status.Server) {
+	status.PutUser.Handle(server, func(ctx context.Context, o status.UserOrder) error { return u.PutUser(ctx, o.Name, o.Hash) })
+	status.GetUsers.Handle(server, u.Users)
+}
+
+// PutUser carries out status.PutUser.
 func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
 	hash := operator.Value([]byte(value))
 	if len(hash) > 0 {
@@ -142,7 +144,7 @@ func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
 	return u.a.putOrder(ctx, u.Table, name, []byte(cmp.Or(value, users.Removed))) // an empty value would delete the name
 }
 
-// Users implements status.UserAdmin.
+// Users carries out status.GetUsers.
 func (u *siteUsers) Users(context.Context) (*status.SiteUsers, error) {
 	all := &status.SiteUsers{Site: u.site, Signed: len(u.operators) > 0, Users: []status.SiteUser{}, SCRAM: true}
 	for name, value := range u.Range("") {

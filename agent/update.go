@@ -13,7 +13,7 @@ import (
 // cross/deb/package/gpio.conf.
 const poweroffEnv = "CISTERN_POWEROFF"
 
-// updates implements status.UpdateAdmin.
+// updates carries out the orders for updates.
 type updates struct {
 	update.System
 	gateway string
@@ -32,7 +32,13 @@ func (a *Agent) openSystem() error {
 	return nil
 }
 
-// State implements status.UpdateAdmin.
+func (u *updates) handleOrders(server *status.Server) {
+	server.ReceiveUpdate = u.Receive
+	status.GetUpdateState.Handle(server, u.State)
+	status.InstallUpdate.Handle(server, func(ctx context.Context, o status.InstallOrder) error { return u.Install(ctx, o.Version) })
+}
+
+// State carries out status.GetUpdateState.
 func (u *updates) State(ctx context.Context) (*status.UpdateState, error) {
 	last := u.Last() // first: the installer writes a result after it has changed the package
 	installed, err := u.Installed(ctx)

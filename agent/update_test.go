@@ -116,7 +116,7 @@ func TestUpdateWarnings(t *testing.T) {
 	t.Cleanup(func() { close(verdict) })
 	c := startClient(t, newAgent(t, ""))
 	await.True(t, func() bool {
-		s, err := c.UpdateState(t.Context())
+		s, err := status.GetUpdateState.Send(t.Context(), c)
 		return err == nil && s.Version == "1.0" && len(s.Missing) == 0
 	}, "the agent to be ready")
 	awaitWarnings := func(want string) {
@@ -136,11 +136,11 @@ func TestUpdateWarnings(t *testing.T) {
 		}, "the warnings %q", want)
 	}
 	for _, attempt := range []struct{ why, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
-		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature, ""), c.InstallUpdate(t.Context(), "1.1")); err != nil {
+		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature, ""), status.InstallUpdate.Send(t.Context(), c, status.InstallOrder{Version: "1.1"})); err != nil {
 			t.Fatal(err)
 		}
 		awaitWarnings("UPDATE_ON_TRIAL version 1.1")
-		if s, err := c.UpdateState(t.Context()); err != nil || len(s.Missing) == 0 {
+		if s, err := status.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
 			t.Errorf("the process from before the update passes its trial: %+v, %v", s, err)
 		}
 		verdict <- attempt.why

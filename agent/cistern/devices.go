@@ -74,7 +74,7 @@ func newDevicesForget() *cobra.Command {
 		Long:  devicesForgetHelp,
 		Args:  arguments(1, 1, "one client ID"),
 	}, func(c *cobra.Command, client *status.Client, args []string) error {
-		if err := client.ForgetDevice(c.Context(), args[0]); err != nil {
+		if err := status.ForgetDevice.Send(c.Context(), client, status.DeviceOrder{Client: args[0]}); err != nil {
 			return err
 		}
 		_, err := fmt.Fprintf(c.OutOrStdout(), "%s is forgotten\n", printable(args[0]))

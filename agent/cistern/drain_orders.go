@@ -78,7 +78,7 @@ func newDrainRetry() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a, err := client.RetryDrain(c.Context(), status.RetryOrder{Stream: stream, Partition: partition})
+		a, err := status.RetryDrain.Send(c.Context(), client, status.RetryOrder{Stream: stream, Partition: partition})
 		if err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a, err := client.PauseDrain(c.Context(), status.PauseOrder{Stream: stream, Partition: partition, On: on})
+		a, err := status.PauseDrain.Send(c.Context(), client, status.PauseOrder{Stream: stream, Partition: partition, On: on})
 		if err != nil {
 			return err
 		}
@@ -215,7 +215,7 @@ func parseOffset(s string) (int64, error) {
 func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.SkipOrder, yes bool) error {
 	preview := o
 	preview.Try = true
-	a, err := client.SkipDrain(c.Context(), preview)
+	a, err := status.SkipDrain.Send(c.Context(), client, preview)
 	if err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 		return err
 	}
 	o.To = a.Next // not more than was shown
-	done, err := client.SkipDrain(c.Context(), o)
+	done, err := status.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
 	}
@@ -238,7 +238,7 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 // skipQuarantined is skip for the quarantine.
 func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder, yes bool) error {
 	o.Stream, o.Try = metadata.QuarantineStream, true
-	a, err := client.SkipDrain(c.Context(), o)
+	a, err := status.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
 	}
@@ -248,7 +248,7 @@ func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder
 			return err
 		}
 		o.To, o.Try = a.Next, false // not more than was shown
-		if a, err = client.SkipDrain(c.Context(), o); err != nil {
+		if a, err = status.SkipDrain.Send(c.Context(), client, o); err != nil {
 			return err
 		}
 	}

@@ -82,7 +82,7 @@ func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o s
 	if o.Unclean {
 		preview := o
 		preview.Try = true
-		a, err := client.Elect(c.Context(), preview)
+		a, err := status.Elect.Send(c.Context(), client, preview)
 		if err != nil {
 			return err
 		}
@@ -100,7 +100,7 @@ func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o s
 			o.To = a.Leader // another leader might lack other records than were shown
 		}
 	}
-	a, err := client.Elect(c.Context(), o)
+	a, err := status.Elect.Send(c.Context(), client, o)
 	if err != nil {
 		return err
 	}

@@ -41,17 +41,22 @@ func (s *script) startFake(file string) error {
 	}
 	server := &status.Server{Socket: filepath.Join(s.dir, "cistern-data", "cistern.sock"), Gatherer: s.fake, Transfer: emptyTransfer{}}
 	if s.fake.doc.Site != nil {
-		server.Site = s.fake
+		status.Evacuate.Handle(server, s.fake.Evacuate)
+		status.RemoveMember.Handle(server, s.fake.RemoveMember)
+		status.Elect.Handle(server, s.fake.Elect)
+		status.ApplyStreams.Handle(server, s.fake.ApplyStreams)
 	}
 	if s.fake.doc.Uplink.State != "none" {
-		server.Drain = s.fake
+		status.PauseDrain.Handle(server, s.fake.PauseDrain)
+		status.SkipDrain.Handle(server, s.fake.SkipDrain)
+		status.RetryDrain.Handle(server, s.fake.RetryDrain)
 	}
 	if s.system != "" {
-		server.Updates = fakeUpdates{s.system}
+		handleUpdates(server, s.system)
 	}
 	if s.port != nil {
 		server.Remote = s.port.Listener(status.Protocol)
-		server.Gate = &operator.Gate{File: filepath.Join(s.dir, "cistern-data", "operator")}
+		server.AdmitOperator = (&operator.Gate{File: filepath.Join(s.dir, "cistern-data", "operator")}).Admit
 		s.background(s.port.Run)
 	}
 	if err := server.Listen(); err != nil {
@@ -120,24 +125,24 @@ func (f *fakeAgent) Tail(context.Context, status.TailQuery, func(*status.TailRec
 	return errors.New("there are no records")
 }
 
-// Evacuate implements status.SiteAdmin. The leaderships move at once.
-func (f *fakeAgent) Evacuate(_ context.Context, name string, on bool) error {
+// Evacuate carries out status.Evacuate. The leaderships move at once.
+func (f *fakeAgent) Evacuate(_ context.Context, o status.MemberOrder) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("evacuate %s %t", name, on)
-	f.doc.Site.Member(name).Leads = 0
+	f.order("evacuate %s %t", o.Name, o.On)
+	f.doc.Site.Member(o.Name).Leads = 0
 	return nil
 }
 
-// RemoveMember implements status.SiteAdmin.
-func (f *fakeAgent) RemoveMember(_ context.Context, name string) error {
+// RemoveMember carries out status.RemoveMember.
+func (f *fakeAgent) RemoveMember(_ context.Context, o status.MemberOrder) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("remove %s", name)
+	f.order("remove %s", o.Name)
 	return nil
 }
 
-// Elect implements status.SiteAdmin. Partition 0 of each stream can have a clean election, the others
+// Elect carries out status.Elect. Partition 0 of each stream can have a clean election, the others
 // only an unclean one.
 func (f *fakeAgent) Elect(_ context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
 	f.mu.Lock()
@@ -152,15 +157,15 @@ func (f *fakeAgent) Elect(_ context.Context, o status.ElectOrder) (status.ElectA
 	return status.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4"}, nil
 }
 
-// ApplyStreams implements status.SiteAdmin. It changes one stream.
-func (f *fakeAgent) ApplyStreams(context.Context) ([]string, error) {
+// ApplyStreams carries out status.ApplyStreams. It changes one stream.
+func (f *fakeAgent) ApplyStreams(context.Context, struct{}) (status.ApplyAnswer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("apply")
-	return []string{"mqtt"}, nil
+	return status.ApplyAnswer{Streams: []string{"mqtt"}}, nil
 }
 
-// PauseDrain implements status.DrainAdmin. Another gateway drains partition 1, and does not answer.
+// PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.
 func (f *fakeAgent) PauseDrain(_ context.Context, o status.PauseOrder) (status.PauseAnswer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -174,7 +179,7 @@ func (f *fakeAgent) PauseDrain(_ context.Context, o status.PauseOrder) (status.P
 	return status.PauseAnswer{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []status.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
 }
 
-// RetryDrain implements status.DrainAdmin. This gateway has quarantined records of mqtt/0. Gateway-2
+// RetryDrain carries out status.RetryDrain. This gateway has quarantined records of mqtt/0. Gateway-2
 // has some as well, and does not answer.
 func (f *fakeAgent) RetryDrain(_ context.Context, o status.RetryOrder) (a status.RetryAnswer, err error) {
 	f.mu.Lock()
@@ -189,7 +194,7 @@ func (f *fakeAgent) RetryDrain(_ context.Context, o status.RetryOrder) (a status
 	return a, nil
 }
 
-// SkipDrain implements status.DrainAdmin. The drain is at offset 5, and batches have ten records.
+// SkipDrain carries out status.SkipDrain. The drain is at offset 5, and batches have ten records.
 func (f *fakeAgent) SkipDrain(_ context.Context, o status.SkipOrder) (status.SkipAnswer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

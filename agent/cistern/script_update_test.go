@@ -15,14 +15,15 @@ import (
 	"cistern/gossip/sitekey"
 )
 
-// fakeUpdates is the system of a fake gateway that runs from a package.
-type fakeUpdates struct{ update.System }
-
-// State implements status.UpdateAdmin.
-func (u fakeUpdates) State(ctx context.Context) (*status.UpdateState, error) {
-	last := u.Last()
-	installed, err := u.Installed(ctx)
-	return &status.UpdateState{Package: installed, Gateway: "gateway-1", Last: last}, err
+// handleUpdates lets a fake gateway run from a package.
+func handleUpdates(server *status.Server, u update.System) {
+	server.ReceiveUpdate = u.Receive
+	status.InstallUpdate.Handle(server, func(ctx context.Context, o status.InstallOrder) error { return u.Install(ctx, o.Version) })
+	status.GetUpdateState.Handle(server, func(ctx context.Context) (*status.UpdateState, error) {
+		last := u.Last()
+		installed, err := u.Installed(ctx)
+		return &status.UpdateState{Package: installed, Gateway: "gateway-1", Last: last}, err
+	})
 }
 
 // openPort opens the site port of the next fake gateway.

@@ -102,7 +102,7 @@ func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.D
 		if err != nil {
 			return err
 		}
-		site, err := client.Settings(c.Context())
+		site, err := status.GetSettings.Send(c.Context(), client)
 		if err != nil {
 			return err
 		}
@@ -286,7 +286,7 @@ func newConfigShow() *cobra.Command {
 		Long:  configShowHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		site, err := client.Settings(c.Context())
+		site, err := status.GetSettings.Send(c.Context(), client)
 		if err != nil {
 			return err
 		}
@@ -343,14 +343,14 @@ func newConfigCancel() *cobra.Command {
 		Long:  configCancelHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		site, err := client.Settings(c.Context())
+		site, err := status.GetSettings.Send(c.Context(), client)
 		if err != nil {
 			return err
 		}
 		if site.Proposed == nil || site.Cancelled.Revision == site.Proposed.Revision {
 			return errors.New("no change is on trial")
 		}
-		if err := client.CancelSettings(c.Context(), settings.Cancellation{Revision: site.Proposed.Revision}); err != nil {
+		if err := status.CancelSettings.Send(c.Context(), client, settings.Cancellation{Revision: site.Proposed.Revision}); err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(c.OutOrStdout(), "revision %d is cancelled: the gateways return to their former settings\n", site.Proposed.Revision)
@@ -377,7 +377,7 @@ const cancelTimeout = 20 * time.Second
 // run proposes the document, waits until all gateways run it, and confirms it. After an error it cancels the trial.
 func (t *settingsTrial) run(called context.Context) error {
 	t.sign(t.document)
-	if err := t.client.ProposeSettings(called, t.document); err != nil {
+	if err := status.ProposeSettings.Send(called, t.client, *t.document); err != nil {
 		if isUnclear(err) {
 			return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
 		}
@@ -407,8 +407,8 @@ func (t *settingsTrial) takeBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	for {
-		cancelErr := t.client.CancelSettings(ctx, settings.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
-		site, err := t.client.Settings(ctx)
+		cancelErr := status.CancelSettings.Send(ctx, t.client, settings.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
+		site, err := status.GetSettings.Send(ctx, t.client)
 		switch {
 		case err == nil && t.isInEffect(site):
 			return nil
@@ -443,7 +443,7 @@ func (t *settingsTrial) confirm(ctx context.Context) error {
 		}
 	}
 	for {
-		site, err := t.client.Settings(ctx)
+		site, err := status.GetSettings.Send(ctx, t.client)
 		if err != nil {
 			note(err)
 		} else {
@@ -535,7 +535,7 @@ func (t *settingsTrial) sendConfirmation(ctx context.Context) error {
 	confirmed := t.document.WithoutContent()
 	confirmed.Confirmed = true
 	t.sign(confirmed)
-	return t.client.ConfirmSettings(ctx, confirmed)
+	return status.ConfirmSettings.Send(ctx, t.client, *confirmed)
 }
 
 // show prints the gateways' progress. It returns an error if one of them has refused the document.

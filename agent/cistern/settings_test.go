@@ -42,15 +42,15 @@ type fakeSettings struct {
 
 func (f *fakeSettings) Settings(context.Context) (*settings.Site, error) { return &f.site, nil }
 
-func (f *fakeSettings) Propose(_ context.Context, d *settings.Document) error {
-	f.site.Proposed = d
+func (f *fakeSettings) Propose(_ context.Context, d settings.Document) error {
+	f.site.Proposed = &d
 	f.site.Reports = map[string]settings.Report{"a": {Revision: d.Revision, Phase: settings.Running}}
 	return nil
 }
 
-func (f *fakeSettings) Confirm(_ context.Context, d *settings.Document) error {
+func (f *fakeSettings) Confirm(_ context.Context, d settings.Document) error {
 	if !f.isLost {
-		f.confirmed = d
+		f.confirmed = &d
 	}
 	return errors.New("the change is not confirmed yet, and may still be made")
 }
@@ -70,7 +70,11 @@ func TestLostConfirmation(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			site := &fakeSettings{site: settings.Site{Alive: []string{"a"}}, isLost: isLost}
 			l := newPipeListener()
-			server := &status.Server{Remote: l, Gate: openGate{}, Settings: site}
+			server := &status.Server{Remote: l, AdmitOperator: admitAll}
+			status.GetSettings.Handle(server, site.Settings)
+			status.ProposeSettings.Handle(server, site.Propose)
+			status.ConfirmSettings.Handle(server, site.Confirm)
+			status.CancelSettings.Handle(server, site.Cancel)
 			if err := server.Listen(); err != nil {
 				t.Fatal(err)
 			}

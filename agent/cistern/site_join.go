@@ -72,13 +72,13 @@ func newSiteInvite() *cobra.Command {
 }
 
 func printInvitation(c *cobra.Command, client *status.Client, valid time.Duration) error {
-	code, err := client.Invite(c.Context(), valid)
+	invitation, err := status.Invite.Send(c.Context(), client, status.Invitation{Valid: valid})
 	if err != nil {
 		return err
 	}
 	duration := strings.Replace(strings.Replace(valid.String(), "m0s", "m", 1), "h0m", "h", 1)
 	_, err = fmt.Fprintf(c.OutOrStdout(), "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
-		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code, duration)
+		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", invitation.Code, duration)
 	return err
 }
 

@@ -64,7 +64,7 @@ func newSiteEvacuate() *cobra.Command {
 		if _, err := findMember(c.Context(), client, args[0]); err != nil {
 			return err
 		}
-		if err := client.Evacuate(c.Context(), args[0], !undo); err != nil {
+		if err := status.Evacuate.Send(c.Context(), client, status.MemberOrder{Name: args[0], On: !undo}); err != nil {
 			return err
 		}
 		if undo {
@@ -151,7 +151,7 @@ func newSiteRemove() *cobra.Command {
 		if m.State == status.MemberAlive {
 			return withHint(fmt.Errorf("%s is alive and would join again", m.Name), "stop it first; if its card was stolen, change the site's key first, see `cistern site key --help`")
 		}
-		if err := client.RemoveMember(c.Context(), args[0]); err != nil {
+		if err := status.RemoveMember.Send(c.Context(), client, status.MemberOrder{Name: args[0]}); err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s is removed; other gateways replace its replicas\n", args[0])
@@ -185,13 +185,13 @@ func newSiteApply() *cobra.Command {
 		Long:  siteApplyHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		streams, err := client.ApplyStreams(c.Context())
+		applied, err := status.ApplyStreams.Send(c.Context(), client, struct{}{})
 		if err != nil {
 			return err
 		}
 		line := "nothing to change: the site has these streams already"
-		if len(streams) > 0 {
-			line = "changed: " + strings.Join(streams, ", ")
+		if len(applied.Streams) > 0 {
+			line = "changed: " + strings.Join(applied.Streams, ", ")
 		}
 		_, err = fmt.Fprintln(c.OutOrStdout(), line)
 		return err

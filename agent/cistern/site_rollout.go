@@ -64,7 +64,7 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 	if err := r.awaitSync(ctx, -1); err != nil {
 		return err
 	}
-	s, err := t.client.UpdateState(ctx)
+	s, err := status.GetUpdateState.Send(ctx, t.client)
 	if err != nil {
 		return fmt.Errorf("can't get the version of %s: %w", t.name, err)
 	}
@@ -100,7 +100,7 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 func (r *rollout) evacuate(ctx context.Context, i int) error {
 	t := r.targets[i]
 	return r.callOther(ctx, i, func(client *status.Client) error {
-		if err := client.Evacuate(ctx, t.name, true); err != nil {
+		if err := status.Evacuate.Send(ctx, client, status.MemberOrder{Name: t.name, On: true}); err != nil {
 			return fmt.Errorf("%s can't hand over its partitions: %w", t.name, err)
 		}
 		count := func(d *status.Document) int { return leadsForOthers(d, t.name) }
@@ -122,7 +122,7 @@ func (r *rollout) undoEvacuation(called context.Context, i int) error {
 	for k := i; ; {
 		k = (k + len(r.targets) - 1) % len(r.targets)
 		request, done := context.WithTimeout(ctx, undoRequestTimeout)
-		err := r.targets[k].client.Evacuate(request, t.name, false)
+		err := status.Evacuate.Send(request, r.targets[k].client, status.MemberOrder{Name: t.name, On: false})
 		done()
 		if err == nil {
 			r.progress.printLine("%s: may lead again", t.name)

@@ -27,8 +27,6 @@ import (
 
 // fakeSite is a site of gateways that only have status servers. All of them return the same status.
 type fakeSite struct {
-	status.SiteAdmin // only Evacuate is called
-
 	mu        sync.Mutex
 	doc       *status.Document
 	packages  []*fakePackage  // by gateway
@@ -44,14 +42,13 @@ type fakePackage struct {
 	onInstall func() // called before the installation; may be nil
 }
 
-// State implements status.UpdateAdmin.
+// State carries out status.GetUpdateState.
 func (b *fakePackage) State(context.Context) (*status.UpdateState, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return new(b.state), nil
 }
 
-// Receive implements status.UpdateAdmin.
 func (b *fakePackage) Receive(_ context.Context, file io.Reader, _, _ string) error {
 	_, err := io.Copy(io.Discard, file)
 	if b.onReceive != nil {
@@ -60,14 +57,14 @@ func (b *fakePackage) Receive(_ context.Context, file io.Reader, _, _ string) er
 	return err
 }
 
-// Install implements status.UpdateAdmin.
-func (b *fakePackage) Install(_ context.Context, version string) error {
+// Install carries out status.InstallUpdate.
+func (b *fakePackage) Install(_ context.Context, o status.InstallOrder) error {
 	if b.onInstall != nil {
 		b.onInstall()
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.state.Version, b.state.Last = version, update.Attempt{ID: "1", Version: version, Result: update.Good}
+	b.state.Version, b.state.Last = o.Version, update.Attempt{ID: "1", Version: o.Version, Result: update.Good}
 	return nil
 }
 
@@ -111,12 +108,7 @@ func (l *pipeListener) Accept() (net.Conn, error) {
 	}
 }
 
-// openGate admits all clients: connections in memory have no TLS.
-type openGate struct{}
-
-func (openGate) Admit(tls.ConnectionState) (operator.PublicKey, error) {
-	return operator.PublicKey{}, nil
-}
+func admitAll(tls.ConnectionState) (operator.PublicKey, error) { return operator.PublicKey{}, nil }
 
 func (l *pipeListener) Close() error   { l.close(); return nil }
 func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
@@ -127,13 +119,13 @@ type fakeGateway struct {
 	name string
 }
 
-// Evacuate implements status.SiteAdmin.
-func (g fakeGateway) Evacuate(ctx context.Context, name string, on bool) error {
-	if g.name == g.isolated && !on {
+// Evacuate carries out status.Evacuate.
+func (g fakeGateway) Evacuate(ctx context.Context, o status.MemberOrder) error {
+	if g.name == g.isolated && !o.On {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	return g.fakeSite.Evacuate(ctx, name, on)
+	return g.fakeSite.Evacuate(ctx, o.Name, o.On)
 }
 
 // Status implements status.Gatherer.
@@ -207,7 +199,10 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout)
 			status.Partition{Partition: int32(n), Replication: status.Replication{Leader: name(n), Replicas: both, ISR: both}})
 		installed := &fakePackage{state: status.UpdateState{Package: update.Package{Version: "1.0", Architecture: "arm64"}}}
 		l := newPipeListener()
-		server := &status.Server{Remote: l, Gate: openGate{}, Gatherer: site, Site: fakeGateway{site, name(n)}, Updates: installed}
+		server := &status.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
+		status.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
+		status.GetUpdateState.Handle(server, installed.State)
+		status.InstallUpdate.Handle(server, installed.Install)
 		if err := server.Listen(); err != nil {
 			t.Fatal(err)
 		}

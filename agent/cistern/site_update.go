@@ -173,7 +173,7 @@ func inOrder(members []status.Member) []status.Member {
 // does not answer is an error only if the site considers it alive. Otherwise it is a blocker, which
 // findBlocker reports.
 func (r *rollout) inspect(ctx context.Context, t *target, state string) error {
-	s, err := t.client.UpdateState(ctx)
+	s, err := status.GetUpdateState.Send(ctx, t.client)
 	switch {
 	case errors.Is(err, update.ErrNoPackage):
 		t.skipReason = "does not run from the package"

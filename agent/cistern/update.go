@@ -73,7 +73,7 @@ func newUpdateStatus() *cobra.Command {
 		Long:  updateStatusHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		s, err := client.UpdateState(c.Context())
+		s, err := status.GetUpdateState.Send(c.Context(), client)
 		if err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func installerCommands() []*cobra.Command {
 		return keys.Verify(args[0], signature)
 	}}
 	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		s, err := client.UpdateState(c.Context())
+		s, err := status.GetUpdateState.Send(c.Context(), client)
 		if err == nil && len(s.Missing) > 0 {
 			err = errors.New(strings.Join(s.Missing, "; "))
 		}

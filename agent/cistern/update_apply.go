@@ -52,7 +52,7 @@ func newUpdateApply() *cobra.Command {
 				return err
 			}
 			fmt.Fprintln(c.OutOrStdout(), file)
-			s, err := client.UpdateState(c.Context())
+			s, err := status.GetUpdateState.Send(c.Context(), client)
 			if err != nil {
 				return err
 			}
@@ -101,7 +101,7 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 		}
 	}
 	// The gateway stops after this request, so its answer may be lost.
-	if err := u.client.InstallUpdate(ctx, u.file.Version); err != nil && !errors.Is(err, status.ErrHungUp) {
+	if err := status.InstallUpdate.Send(ctx, u.client, status.InstallOrder{Version: u.file.Version}); err != nil && !errors.Is(err, status.ErrHungUp) {
 		return u.installError(ctx, err)
 	}
 	return u.awaitResult(ctx, s.Last.ID)
@@ -114,7 +114,7 @@ func (u *updater) awaitResult(called context.Context, formerID string) error {
 	u.progress.printLine("%s: installing version %s on trial", u.name, u.file.Version)
 	printed := ""
 	for {
-		s, err := u.client.UpdateState(ctx)
+		s, err := status.GetUpdateState.Send(ctx, u.client)
 		switch {
 		case err != nil || s.Last.ID == formerID: // it is stopping or starting
 		case s.Last.Result == update.Good && s.Version == u.file.Version:

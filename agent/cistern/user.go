@@ -180,7 +180,7 @@ func (l *userList) putRow(ctx context.Context, name, hash string) error {
 		return err
 	}
 	read := time.Now()
-	site, err := client.Users(ctx)
+	site, err := status.GetUsers.Send(ctx, client)
 	if err != nil {
 		return withUserHint(err)
 	}
@@ -191,7 +191,7 @@ func (l *userList) putRow(ctx context.Context, name, hash string) error {
 		return fmt.Errorf("%w: %q", users.ErrNoUser, name)
 	}
 	if !site.Signed {
-		return withUserHint(client.PutUser(ctx, name, hash))
+		return withUserHint(status.PutUser.Send(ctx, client, status.UserOrder{Name: name, Hash: hash}))
 	}
 	k, err := l.operator()
 	if err != nil {
@@ -201,7 +201,7 @@ func (l *userList) putRow(ctx context.Context, name, hash string) error {
 	if err != nil {
 		return err
 	}
-	return client.PutUser(ctx, name, signed)
+	return status.PutUser.Send(ctx, client, status.UserOrder{Name: name, Hash: signed})
 }
 
 // operator returns the operator's key, which has to exist.
@@ -247,7 +247,7 @@ func (l *userList) names(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	site, err := client.Users(ctx)
+	site, err := status.GetUsers.Send(ctx, client)
 	if err != nil {
 		return nil, withUserHint(err)
 	}

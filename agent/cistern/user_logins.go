@@ -63,7 +63,7 @@ func isReadable(path string) bool {
 // askLogins asks the running gateway. Versions before 0.9.0 have no answer.
 func (l *userList) askLogins(ctx context.Context, user string) {
 	if client, err := l.site.client(); err == nil {
-		l.logins, _ = client.Logins(ctx, user)
+		l.logins, _ = status.GetLogins.Send(ctx, client, status.UserQuery{User: user})
 	}
 }
 
@@ -127,7 +127,7 @@ func (l *userList) checkOthers(ctx context.Context, notes io.Writer, name string
 	if err != nil {
 		return err
 	}
-	o, err := client.Overrides(ctx, name)
+	o, err := status.GetOverrides.Send(ctx, client, status.UserQuery{User: name})
 	if err != nil { // such as from a version before 0.9.0
 		o = &status.Overrides{Unknown: []string{"other gateways"}}
 	}

@@ -54,7 +54,7 @@ func (l *userList) sign(c *cobra.Command, names []string, yes bool) error {
 		return err
 	}
 	read := time.Now()
-	site, err := client.Users(c.Context())
+	site, err := status.GetUsers.Send(c.Context(), client)
 	if err != nil {
 		return withUserHint(err)
 	}
@@ -74,7 +74,7 @@ func (l *userList) sign(c *cobra.Command, names []string, yes bool) error {
 		if err != nil {
 			return err
 		}
-		if err := client.PutUser(c.Context(), u.Name, signed); err != nil {
+		if err := status.PutUser.Send(c.Context(), client, status.UserOrder{Name: u.Name, Hash: signed}); err != nil {
 			return err
 		}
 	}

@@ -20,7 +20,6 @@ import (
 
 // falseGateway returns invented users and settings, and keeps the users that an operator signs.
 type falseGateway struct {
-	status.SettingsAdmin
 	users []status.SiteUser
 	got   map[string]string
 }
@@ -29,8 +28,8 @@ func (g *falseGateway) Users(context.Context) (*status.SiteUsers, error) {
 	return &status.SiteUsers{Site: "plant-7", Signed: true, Users: g.users}, nil
 }
 
-func (g *falseGateway) PutUser(_ context.Context, name, value string) error {
-	g.got[name] = value
+func (g *falseGateway) PutUser(_ context.Context, o status.UserOrder) error {
+	g.got[o.Name] = o.Hash
 	return nil
 }
 
@@ -63,7 +62,10 @@ func TestSignForFalseGateway(t *testing.T) {
 		return status.SiteUser{Name: name, Value: string(k.Seal(row)), Counts: true}
 	}
 	gateway := &falseGateway{}
-	server := &status.Server{Socket: socket, Gatherer: &fakeAgent{doc: &status.Document{}}, Users: gateway, Settings: gateway}
+	server := &status.Server{Socket: socket, Gatherer: &fakeAgent{doc: &status.Document{}}}
+	status.GetUsers.Handle(server, gateway.Users)
+	status.PutUser.Handle(server, gateway.PutUser)
+	status.GetSettings.Handle(server, gateway.Settings)
 	if err := server.Listen(); err != nil {
 		t.Fatal(err)
 	}

@@ -5,95 +5,79 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
+
+	"cistern/agent/settings"
+	"cistern/agent/update"
 )
 
-// fakeSite is a SiteAdmin that records its calls.
-type fakeSite struct {
-	calls []string
-	err   error
-}
-
-func (s *fakeSite) Evacuate(_ context.Context, name string, on bool) error {
-	s.calls = append(s.calls, fmt.Sprintf("evacuate %s %t", name, on))
-	return s.err
-}
-
-func (s *fakeSite) RemoveMember(_ context.Context, name string) error {
-	s.calls = append(s.calls, "remove "+name)
-	return s.err
-}
-
-func (s *fakeSite) Elect(_ context.Context, o ElectOrder) (ElectAnswer, error) {
-	s.calls = append(s.calls, fmt.Sprintf("elect %+v", o))
-	return ElectAnswer{"b", "from 17 on"}, s.err
-}
-
-func (s *fakeSite) ApplyStreams(context.Context) ([]string, error) {
-	s.calls = append(s.calls, "apply")
-	return nil, s.err
-}
-
-// startSite runs a Server with that admin on a unix socket and a loopback address.
-func startSite(t *testing.T, admin SiteAdmin) *Server {
+// roundTrip sends an order to a handler that returns answer, and returns the answer that the client gets.
+func roundTrip[Request, Answer any](t *testing.T, o Order[Request, Answer], request Request, answer Answer) Answer {
 	t.Helper()
-	g := example()
-	g.tails = make(chan TailQuery, 1)
-	s := &Server{Socket: filepath.Join(t.TempDir(), "s"), HTTP: "127.0.0.1:0", Gatherer: g, Site: admin}
-	if err := s.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Errorf("Run: %v", err)
-		}
+	s, _ := start(t, example(), func(s *Server) {
+		o.Handle(s, func(_ context.Context, got Request) (Answer, error) {
+			if !reflect.DeepEqual(got, request) {
+				t.Errorf("%s: the handler got %+v, want %+v", o.route.pattern, got, request)
+			}
+			return answer, nil
+		})
 	})
-	return s
+	got, err := o.Send(t.Context(), NewClient(s.Socket), request)
+	if err != nil {
+		t.Errorf("%s: %v", o.route.pattern, err)
+	}
+	return got
 }
 
-func TestSiteOrders(t *testing.T) {
-	fake := &fakeSite{}
-	c := NewClient(startSite(t, fake).Socket)
-	order := ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, Try: true}
-	elected, err := c.Elect(t.Context(), order)
-	if err != nil || elected != (ElectAnswer{"b", "from 17 on"}) {
-		t.Errorf("elect: got %+v, %v; want the answer of the SiteAdmin", elected, err)
+func TestOrders(t *testing.T) {
+	want := ElectAnswer{"b", "from 17 on"}
+	if got := roundTrip(t, Elect, ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, Try: true}, want); got != want {
+		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
-	streams, err := c.ApplyStreams(t.Context())
-	if err := errors.Join(err, c.Evacuate(t.Context(), "a", true), c.Evacuate(t.Context(), "a", false), c.RemoveMember(t.Context(), "b")); err != nil {
-		t.Error(err)
+	roundTrip(t, GetLogins, UserQuery{"anna"}, nil) // GET with a body
+	roundTrip(t, ProposeSettings.order, settings.Document{Text: strings.Repeat("#", 2*orderBytesMax)}, struct{}{})
+
+	paused := roundTrip(t, PauseDrain, PauseOrder{Stream: "mqtt", Partition: AllPartitions, On: true},
+		PauseAnswer{Elsewhere: []DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
+	if got := fmt.Sprint(paused.Elsewhere); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
+		t.Errorf("partitions of other gateways: got %s", got)
 	}
-	if streams == nil || len(streams) != 0 {
-		t.Errorf("applied streams: got %#v, want an empty list", streams)
-	}
-	want := []string{fmt.Sprintf("elect %+v", order), "apply", "evacuate a true", "evacuate a false", "remove b"}
-	if !reflect.DeepEqual(fake.calls, want) {
-		t.Errorf("calls %q\nwant %q", fake.calls, want)
-	}
-	fake.err = errors.New("no such gateway")
-	if err := c.RemoveMember(t.Context(), "x"); err == nil || err.Error() != "no such gateway" {
-		t.Errorf("got %v, want the error of the SiteAdmin", err)
+	retried, applied := roundTrip(t, RetryDrain, RetryOrder{}, RetryAnswer{}), roundTrip(t, ApplyStreams, struct{}{}, ApplyAnswer{})
+	if paused.Done == nil || retried.Done == nil || retried.Elsewhere == nil || applied.Streams == nil {
+		t.Errorf("got null in %#v, %#v or %#v; want empty lists", paused, retried, applied)
 	}
 }
 
-func TestSiteOrdersWithoutSite(t *testing.T) {
-	c := NewClient(startSite(t, nil).Socket)
-	if err := c.Evacuate(t.Context(), "a", true); !errors.Is(err, ErrNoSite) {
-		t.Errorf("got %v, want ErrNoSite", err)
+// Commands and gateways of other versions rely on these paths and errors.
+func TestOrdersWithoutHandlers(t *testing.T) {
+	s, _ := start(t, example())
+	c := NewClient(s.Socket)
+	for want, patterns := range map[error]string{
+		ErrNoSite:           "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite, POST /site/apply, POST /site/user, GET /site/users",
+		ErrNoUplink:         "POST /drain/pause, POST /drain/skip, POST /drain/retry",
+		update.ErrNoPackage: "GET /update, POST /update, POST /update/install",
+	} {
+		for pattern := range strings.SplitSeq(patterns, ", ") {
+			if _, err := call[struct{}](t.Context(), c, pattern, struct{}{}); !errors.Is(err, want) {
+				t.Errorf("%s: got %v, want %v", pattern, err, want)
+			}
+		}
+	}
+	if _, err := GetOverrides.Send(t.Context(), c, UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
+		t.Errorf("overrides: got %v, want status 404", err)
 	}
 }
 
 func TestBadOrders(t *testing.T) {
-	fake := &fakeSite{}
-	s := startSite(t, fake)
+	s, _ := start(t, example(), func(s *Server) {
+		RemoveMember.Handle(s, func(_ context.Context, o MemberOrder) error { return errors.New("no such gateway: " + o.Name) })
+	})
 	c := NewClient(s.Socket)
+	if err := RemoveMember.Send(t.Context(), c, MemberOrder{Name: "x"}); err == nil || err.Error() != "no such gateway: x" {
+		t.Errorf("got %v, want the error of the handler", err)
+	}
 	for name, body := range map[string]string{
 		"not JSON": "name=a", "too long": `{"name":"` + strings.Repeat("a", orderBytesMax) + `"}`, "unknown field": `{"name":"a","soon":true}`, "empty": "",
 	} {
@@ -104,17 +88,38 @@ func TestBadOrders(t *testing.T) {
 	if _, err := c.get(t.Context(), "/site/remove"); err == nil || !strings.Contains(err.Error(), "405") {
 		t.Errorf("GET: got %v, want status 405", err)
 	}
-	// The TCP address takes no orders, not even on loopback: a web page in a browser on this
-	// machine could send a POST there.
-	r, err := http.Post("http://"+s.Addr().String()+"/site/remove", "application/json", strings.NewReader(`{"name":"a"}`))
-	if err != nil {
-		t.Fatal(err)
+}
+
+// The web page on this machine can pause the drain. The TCP address takes no other order, and none from other web pages.
+func TestOrdersOverTCP(t *testing.T) {
+	s, _ := start(t, example(), func(s *Server) {
+		PauseDrain.Handle(s, func(context.Context, PauseOrder) (PauseAnswer, error) { return PauseAnswer{}, nil })
+	})
+	own := "http://" + s.Addr().String()
+	expect := func(pattern, origin string, want int) {
+		method, path, _ := strings.Cut(pattern, " ")
+		r, err := http.NewRequest(method, own+path, strings.NewReader("{}"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if origin != "" {
+			r.Header.Set("Origin", origin)
+		}
+		answer, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer answer.Body.Close()
+		if answer.StatusCode != want {
+			t.Errorf("%s from %q: got %s, want %d", pattern, origin, answer.Status, want)
+		}
 	}
-	r.Body.Close()
-	if r.StatusCode != http.StatusNotFound {
-		t.Errorf("order over TCP: got %s, want 404", r.Status)
-	}
-	if len(fake.calls) != 0 {
-		t.Errorf("bad orders were carried out: %q", fake.calls)
+	expect("POST /drain/pause", "", http.StatusOK)
+	expect("POST /drain/pause", own, http.StatusOK)
+	expect("POST /drain/pause", "http://evil.example", http.StatusForbidden)
+	for pattern := range routes {
+		if pattern != "POST /drain/pause" {
+			expect(pattern, "", http.StatusNotFound)
+		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"regexp"
 	"strconv"
+	"strings"
 	"syscall"
 	"unicode/utf8"
 
@@ -72,7 +73,7 @@ func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, 
 	if c.of != "" {
 		q.Set("gateway", c.of)
 	}
-	return call[T](ctx, c, http.MethodGet, path+"?"+q.Encode(), nil)
+	return call[T](ctx, c, "GET "+path+"?"+q.Encode(), nil)
 }
 
 // answerBytesMax limits the size of a response. It is enough for the status of any real gateway.
@@ -84,7 +85,8 @@ func (c *Client) Status(ctx context.Context) (*Document, error) {
 }
 
 // call sends a request with body as JSON, if it is not nil, and decodes the response.
-func call[T any](ctx context.Context, c *Client, method, path string, body any) (answer T, err error) {
+func call[T any](ctx context.Context, c *Client, methodAndPath string, body any) (answer T, err error) {
+	method, path, _ := strings.Cut(methodAndPath, " ")
 	timeout := writeTimeout
 	if method == http.MethodPost {
 		timeout += orderTimeout

@@ -107,19 +107,10 @@ func (c *Client) Devices(ctx context.Context, filter string) (*DeviceList, error
 	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}})
 }
 
-// deviceOrder is the body of /devices/forget.
-type deviceOrder struct {
+// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
+var ForgetDevice = action[DeviceOrder](route{pattern: "POST /devices/forget"})
+
+// DeviceOrder is the request of ForgetDevice.
+type DeviceOrder struct {
 	Client string `json:"client"`
-}
-
-func (s *Server) handleDeviceOrders(mux *http.ServeMux) {
-	handleOrder(mux, "POST /devices/forget", func() error { return nil }, func(ctx context.Context, o *deviceOrder) (any, error) {
-		return struct{}{}, s.ForgetDevice(ctx, o.Client)
-	})
-}
-
-// ForgetDevice frees a client id at all gateways of the site.
-func (c *Client) ForgetDevice(ctx context.Context, client string) error {
-	_, err := call[struct{}](ctx, c, http.MethodPost, "/devices/forget", deviceOrder{client})
-	return err
 }

@@ -19,15 +19,11 @@
 //
 // Requests for /status and /devices with gateway=NAME are answered by another gateway of the site.
 //
-// The unix socket also serves orders, that is requests that change something. So does
-// the site port (Server.Remote). Its clients have the site's key, and most orders need an
-// operator's key as well: see gatewayOrders.
+// The unix socket also serves orders. So does the site port (Server.Remote). Its clients have the site's
+// key, and most orders that change something need an operator's key as well.
 //
-//	/site/...      SiteAdmin and UserAdmin
-//	/drain/...     DrainAdmin
-//	/export        stored batches, unchanged (RecordTransfer), and /export/move
-//	/import        records of another gateway
-//	/update        the installed package, and a new one (UpdateAdmin)
+// A new order is one declaration in a file order_*.go. It gives both sides: the gateway calls
+// [Order.Handle], and a command calls [Order.Send].
 //
 // Without a login, the TCP address answers only to known host names: see admission.Hosts.
 //

@@ -1,23 +1,19 @@
 package status
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"net/http"
 	"time"
 )
 
-// DrainAdmin carries out orders for the drain of this gateway. It must allow concurrent
-// calls. After a context error the order may or may not have been carried out.
-type DrainAdmin interface {
+// Orders for the drain.
+var (
 	// PauseDrain stops or resumes the drain of partitions, also of those that other gateways of the site drain.
-	PauseDrain(ctx context.Context, o PauseOrder) (PauseAnswer, error)
+	PauseDrain = order[PauseOrder, PauseAnswer](route{pattern: "POST /drain/pause", unavailable: ErrNoUplink, betweenGateways: true, fromPage: true})
 	// SkipDrain lets the drain of a partition leave out records.
-	SkipDrain(ctx context.Context, o SkipOrder) (SkipAnswer, error)
-	// RetryDrain sends quarantined records again.
-	RetryDrain(ctx context.Context, o RetryOrder) (RetryAnswer, error)
-}
+	SkipDrain = order[SkipOrder, SkipAnswer](route{pattern: "POST /drain/skip", unavailable: ErrNoUplink})
+	// RetryDrain sends quarantined records to the centre again.
+	RetryDrain = order[RetryOrder, RetryAnswer](route{pattern: "POST /drain/retry", unavailable: ErrNoUplink, betweenGateways: true})
+)
 
 // ErrNoUplink is returned for an order to the drain if the gateway has no uplink.
 var ErrNoUplink = errors.New("this gateway has no uplink: it buffers, and drains nothing")
@@ -35,8 +31,8 @@ type PauseOrder struct {
 
 // PauseAnswer is the result of a PauseOrder.
 type PauseAnswer struct {
-	Done      []string    `json:"done"`      // paused or resumed partitions
-	Elsewhere []DrainedAt `json:"elsewhere"` // partitions that could not be paused or resumed
+	Done      list[string]    `json:"done"`      // paused or resumed partitions
+	Elsewhere list[DrainedAt] `json:"elsewhere"` // partitions that could not be paused or resumed
 }
 
 // DrainedAt names the gateway that drains a partition.
@@ -86,54 +82,6 @@ type RetryOrder struct {
 
 // RetryAnswer is the result of a RetryOrder.
 type RetryAnswer struct {
-	Done      []Retry  `json:"done"`
-	Elsewhere []string `json:"elsewhere"` // other gateways with quarantined records that did not take the order, each with the reason
-}
-
-// canDrain returns an error if this gateway can't take orders to the drain.
-func (s *Server) canDrain() error {
-	if s.Drain == nil {
-		return ErrNoUplink
-	}
-	return nil
-}
-
-// handlePause adds the only order that the web page can send.
-func (s *Server) handlePause(mux *http.ServeMux) {
-	handleOrder(mux, "POST /drain/pause", s.canDrain, func(ctx context.Context, o *PauseOrder) (any, error) {
-		a, err := s.Drain.PauseDrain(ctx, *o)
-		a.Done, a.Elsewhere = append([]string{}, a.Done...), append([]DrainedAt{}, a.Elsewhere...)
-		return a, err
-	})
-}
-
-func (s *Server) handleDrainOrders(mux *http.ServeMux) {
-	s.handlePause(mux)
-	handleOrder(mux, "POST /drain/skip", s.canDrain, func(ctx context.Context, o *SkipOrder) (any, error) {
-		if o.To < SkipToEnd {
-			return nil, fmt.Errorf("no such offset: %d", o.To)
-		}
-		return s.Drain.SkipDrain(ctx, *o)
-	})
-	handleOrder(mux, "POST /drain/retry", s.canDrain, func(ctx context.Context, o *RetryOrder) (any, error) {
-		a, err := s.Drain.RetryDrain(ctx, *o)
-		a.Done, a.Elsewhere = append([]Retry{}, a.Done...), append([]string{}, a.Elsewhere...)
-		return a, err
-	})
-}
-
-// RetryDrain sends quarantined records to the centre again.
-func (c *Client) RetryDrain(ctx context.Context, o RetryOrder) (RetryAnswer, error) {
-	return call[RetryAnswer](ctx, c, http.MethodPost, "/drain/retry", o)
-}
-
-// PauseDrain stops or resumes the drain of partitions.
-func (c *Client) PauseDrain(ctx context.Context, o PauseOrder) (PauseAnswer, error) {
-	return call[PauseAnswer](ctx, c, http.MethodPost, "/drain/pause", o)
-}
-
-// SkipDrain lets the drain of a partition leave out records. With o.Try it only returns the
-// expected result.
-func (c *Client) SkipDrain(ctx context.Context, o SkipOrder) (SkipAnswer, error) {
-	return call[SkipAnswer](ctx, c, http.MethodPost, "/drain/skip", o)
+	Done      list[Retry]  `json:"done"`
+	Elsewhere list[string] `json:"elsewhere"` // other gateways with quarantined records that did not take the order, each with the reason
 }

@@ -19,7 +19,7 @@ func TestForward(t *testing.T) {
 		s.Gatherer = b
 		s.Gateway = func(name string) (*Client, error) { return nil, fmt.Errorf("b was asked for %q", name) }
 	})
-	s := startSite(t, nil)
+	s, _ := start(t, example())
 	s.Gateway = func(name string) (*Client, error) {
 		switch name {
 		case "a":

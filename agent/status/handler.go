@@ -51,11 +51,11 @@ func (s *Server) handler(clients audience) http.Handler {
 	case dataOwner:
 		s.handleDetails(mux, clients)
 		s.handleBundle(mux)
-		s.handleOrders(mux)
+		s.handleOrders(mux, clients)
 	case keyHolder:
 		s.handleDetails(mux, clients)
 		s.handleBundle(mux)
-		s.handleOrders(mux)
+		s.handleOrders(mux, clients)
 		return s.requireOperator(mux)
 	default:
 		return s.requireKnownHost(http.MaxBytesHandler(mux, 0))
@@ -70,12 +70,21 @@ func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
 	mux.Handle("GET /debug/pprof/", http.DefaultServeMux)
 }
 
+// handleOrders adds the orders that the clients may give.
+func (s *Server) handleOrders(mux *http.ServeMux, clients audience) {
+	for _, o := range routes {
+		if clients == dataOwner || clients == keyHolder || o.fromPage {
+			mux.HandleFunc(o.pattern, func(w http.ResponseWriter, r *http.Request) { o.serve(s, w, r) })
+		}
+	}
+}
+
 // pageHandler returns the handler for browsers, with the web page and its paths. It refuses orders from the pages of other
 // web sites.
 func (s *Server) pageHandler(clients audience) http.Handler {
 	mux := http.NewServeMux()
 	s.handleDetails(mux, clients)
-	s.handlePause(mux)
+	s.handleOrders(mux, clients)
 	if s.Page != nil {
 		mux.Handle("GET /", s.Page)
 	}

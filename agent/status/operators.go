@@ -5,25 +5,9 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
-	"slices"
-	"strings"
 
 	"cistern/agent/operator"
 )
-
-// Gate decides which clients of the site port may operate the gateway. operator.Gate implements it.
-type Gate interface {
-	Admit(c tls.ConnectionState) (operator.PublicKey, error)
-}
-
-// gatewayOrders are the orders that clients with the site's key may send. Gateways send them to each other. All others need
-// an operator's key.
-var gatewayOrders = []string{"POST /drain/pause", "POST /drain/retry", "POST /import"}
-
-// needsOperator reports whether clients of the site port need an operator's key for a pattern of the server.
-func needsOperator(pattern string) bool {
-	return pattern != "" && !strings.HasPrefix(pattern, "GET ") && !slices.Contains(gatewayOrders, pattern)
-}
 
 // requireOperator refuses orders of clients that are no operators, and logs the others.
 func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
@@ -33,7 +17,7 @@ func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
 		if needsOperator(pattern) {
 			state, _ := r.Context().Value(tlsStateKey{}).(tls.ConnectionState)
 			var err error
-			if by, err = s.Gate.Admit(state); err != nil {
+			if by, err = s.AdmitOperator(state); err != nil {
 				s.logger().Warn("status: refused an order through the site port", "order", r.URL.Path, "from", r.RemoteAddr, "error", err)
 				writeJSON(w, http.StatusForbidden, errorBody{err.Error()})
 				return

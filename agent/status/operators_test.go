@@ -3,9 +3,7 @@ package status
 import (
 	"io"
 	"net"
-	"os"
-	"path/filepath"
-	"regexp"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -14,40 +12,15 @@ import (
 	"cistern/gossip/port"
 )
 
-// ordersInSource returns the patterns of all orders in the source of this package, so that no order can be forgotten here.
-func ordersInSource(t *testing.T) (patterns []string) {
-	t.Helper()
-	files, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if strings.HasSuffix(file, "_test.go") || file == "operators.go" {
-			continue
-		}
-		for _, m := range regexp.MustCompile(`"((?:POST|PUT|PATCH|DELETE) /[^"]*)"`).FindAllStringSubmatch(string(text), -1) {
-			patterns = append(patterns, m[1])
-		}
-	}
-	return patterns
-}
-
 // The site's key alone, which is on every card, is only enough for orders between gateways.
 func TestOrdersNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
 	guest := clientOf(t, r.port.Addr().String(), r.key, nil)
-	orders := ordersInSource(t)
-	if len(orders) < 10 {
-		t.Fatalf("found only the orders %q in the source", orders)
-	}
-	for _, pattern := range orders {
+	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /import"}
+	for pattern := range routes {
 		method, path, _ := strings.Cut(pattern, " ")
 		for name, c := range map[string]*Client{"site's key": guest, "operator's key": r.client(t, r.key)} {
-			mayPass := name == "operator's key" || slices.Contains(gatewayOrders, pattern)
+			mayPass := name == "operator's key" || method == http.MethodGet || slices.Contains(betweenGateways, pattern)
 			body, err := c.send(t.Context(), method, path, []byte("not an order"))
 			if err == nil {
 				body.Close()
@@ -55,11 +28,6 @@ func TestOrdersNeedOperator(t *testing.T) {
 			if isRefused := err != nil && err.Error() == operator.ErrNoKey.Error(); isRefused == mayPass {
 				t.Errorf("%s with the %s: got %v, want refused = %t", pattern, name, err, !mayPass)
 			}
-		}
-	}
-	for _, pattern := range gatewayOrders {
-		if !slices.Contains(orders, pattern) {
-			t.Errorf("gatewayOrders has %q, which is no order", pattern)
 		}
 	}
 	if _, err := guest.Status(t.Context()); err != nil {
@@ -80,7 +48,7 @@ func TestOperatorBehindThief(t *testing.T) {
 	l := thief.Listener(Protocol)
 	sent := make(chan error, 1)
 	go func() {
-		sent <- clientOf(t, thief.Addr().String(), r.key, r.operator).Evacuate(t.Context(), "gateway-2", true)
+		sent <- Evacuate.Send(t.Context(), clientOf(t, thief.Addr().String(), r.key, r.operator), MemberOrder{Name: "gateway-2", On: true})
 	}()
 	fromOperator, err := l.Accept()
 	if err != nil {
@@ -100,8 +68,8 @@ func TestOperatorBehindThief(t *testing.T) {
 	if err := <-sent; err == nil || !strings.Contains(err.Error(), "is not one of this gateway's") {
 		t.Errorf("the order through the thief's gateway: got %v, want a refusal", err)
 	}
-	if site := r.Site.(*fakeSite); len(site.calls) > 0 {
-		t.Errorf("the gateway has carried out %q", site.calls)
+	if r.evacuated.Load() {
+		t.Error("the gateway has carried out the order")
 	}
 }
 

@@ -22,10 +22,11 @@ import (
 // remoteServer is a Server behind a site port.
 type remoteServer struct {
 	*Server
-	key      sitekey.Key // of the site
-	operator *operator.Key
-	port     *port.Port
-	log      await.Buffer // log of the Server
+	key       sitekey.Key // of the site
+	operator  *operator.Key
+	port      *port.Port
+	log       await.Buffer // log of the Server
+	evacuated atomic.Bool
 }
 
 // startRemote runs a remoteServer. change may be nil; otherwise it is called before the start.
@@ -45,8 +46,9 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	r.port.Logger = slog.New(slog.DiscardHandler)
 	g := example()
 	g.tails = make(chan TailQuery, tailsMax+1)
-	r.Server = &Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: g, Site: &fakeSite{}, Remote: r.port.Listener(Protocol),
-		Gate: &operator.Gate{Keys: operator.PublicKeys{r.operator.Public()}}, Log: slog.New(slog.NewTextHandler(&r.log, nil))}
+	r.Server = &Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: g, Remote: r.port.Listener(Protocol),
+		AdmitOperator: (&operator.Gate{Keys: operator.PublicKeys{r.operator.Public()}}).Admit, Log: slog.New(slog.NewTextHandler(&r.log, nil))}
+	Evacuate.Handle(r.Server, func(context.Context, MemberOrder) error { r.evacuated.Store(true); return nil })
 	if change != nil {
 		change(r.Server)
 	}
@@ -100,7 +102,7 @@ func TestRemoteClient(t *testing.T) {
 	if strings.Contains(r.log.String(), "order") {
 		t.Error("a GET request was logged as an order")
 	}
-	if err := c.Evacuate(t.Context(), "gateway-2", true); err != nil {
+	if err := Evacuate.Send(t.Context(), c, MemberOrder{Name: "gateway-2", On: true}); err != nil {
 		t.Error(err)
 	}
 	if log := r.log.String(); !strings.Contains(log, "order=/site/evacuate from=127.0.0.1:") || !strings.Contains(log, `operator="anna `) {

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -246,7 +245,7 @@ func shorten(s string, sizeMax int) string {
 
 // Report returns the gateway's report as JSON. It may have fields that this version does not know.
 func (c *Client) Report(ctx context.Context) ([]byte, error) {
-	value, err := call[json.RawMessage](ctx, c, http.MethodGet, "/report", nil)
+	value, err := call[json.RawMessage](ctx, c, "GET /report", nil)
 	if err != nil {
 		return nil, err
 	}

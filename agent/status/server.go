@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"cistern/agent/login"
+	"cistern/agent/operator"
 )
 
 // Limits of the server, so that it takes little memory and time from the journal.
@@ -58,30 +60,18 @@ type Server struct {
 	Login    *login.Gate // of users at the TCP address; nil if clients there need none
 	Gatherer Gatherer
 	Remote   net.Listener // connections of clients that have proved to have the site's key; may be nil
-	Gate     Gate         // admits operators among these clients; nil if Remote is
-	Site     SiteAdmin    // nil if the gateway has no site
 
-	// Invite opens an invitation to the site, and returns its code. It is nil if Site is.
-	Invite func(valid time.Duration) (code string, err error)
-
-	// Logins returns this gateway's logins, with the access rules of a user. It may be nil.
-	Logins func(user string) *Logins
-
-	// Overrides asks the other gateways whether their password files have a user. It is nil if Site is.
-	Overrides func(ctx context.Context, user string) *Overrides
-
-	// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
-	ForgetDevice func(ctx context.Context, client string) error
+	// AdmitOperator returns the operator behind a connection of Remote: see operator.Gate.
+	AdmitOperator func(tls.ConnectionState) (operator.PublicKey, error)
 
 	// Gateway returns a client for another gateway of the site, or nil for the name of this gateway. If Gateway is nil, the
 	// server answers for all names itself.
 	Gateway func(name string) (*Client, error)
 
-	Users    UserAdmin      // nil if the gateway has no site
-	Drain    DrainAdmin     // nil if the gateway has no uplink
+	// ReceiveUpdate is update.System.Receive, or nil if the gateway does not run from the Debian package.
+	ReceiveUpdate func(ctx context.Context, file io.Reader, signature, downgrade string) error
+
 	Transfer RecordTransfer // for exports and imports
-	Settings SettingsAdmin  // of the site, or of a gateway on its own
-	Updates  UpdateAdmin    // nil if the gateway does not run from the Debian package
 	Page     http.Handler   // the web page and its data; see package page. May be nil
 	Sets     []*metrics.Set // further counters for /metrics
 
@@ -91,8 +81,9 @@ type Server struct {
 
 	Log *slog.Logger
 
-	stopWait  time.Duration // for requests under way when the server stops; 0 means stopTimeout
-	tails     chan struct{} // semaphore, as the next three: one element for each request under way
+	handlers  map[*route]any // see Order.Handle
+	stopWait  time.Duration  // for requests under way when the server stops; 0 means stopTimeout
+	tails     chan struct{}  // semaphore, as the next three: one element for each request under way
 	forwards  chan struct{}
 	imports   chan struct{}
 	updates   chan struct{}

@@ -53,11 +53,14 @@ func (g *gateway) Tail(ctx context.Context, q TailQuery, emit func(*TailRecord) 
 	return ctx.Err()
 }
 
-// start runs a Server for g on a unix socket and a loopback address.
-func start(t *testing.T, g *gateway) (s *Server, stop func()) {
+// start runs a Server for g on a unix socket and a loopback address. The changes are made before the start.
+func start(t *testing.T, g *gateway, changes ...func(*Server)) (s *Server, stop func()) {
 	t.Helper()
 	g.tails = make(chan TailQuery, tailsMax+1)
 	s = &Server{Socket: filepath.Join(t.TempDir(), "s"), HTTP: "127.0.0.1:0", Gatherer: g}
+	for _, change := range changes {
+		change(s)
+	}
 	if err := s.Listen(); err != nil {
 		t.Fatal(err)
 	}

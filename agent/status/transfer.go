@@ -16,9 +16,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
+// Orders for exports and imports.
+var (
+	// MoveExported lets the drain leave out records that were exported.
+	MoveExported = order[export.MoveOrder, export.MoveResult](route{pattern: "POST /export/move"})
+	// Client.Export and Client.Import call Server.Transfer.
+	_ = declare(route{pattern: "GET /export", serve: (*Server).export})
+	_ = declare(route{pattern: "POST /import", serve: (*Server).importChunk, betweenGateways: true})
+)
+
 // RecordTransfer exports stored records, and imports those of another gateway.
 type RecordTransfer interface {
-	export.Source
+	Export(ctx context.Context, q export.Query, give func(*export.Piece) error) error
 	export.Importer
 }
 
@@ -35,13 +44,6 @@ type exported struct {
 	Piece   *export.Piece // nil in the last message
 	Ended   bool          // this is the last message
 	Problem string        // error that ended the export; "" if it is complete
-}
-
-func (s *Server) handleExportAndImport(mux *http.ServeMux) {
-	always := func() error { return nil }
-	handleOrder(mux, "POST /export/move", always, func(ctx context.Context, o *export.MoveOrder) (any, error) { return s.Transfer.Move(ctx, *o) })
-	mux.HandleFunc("GET /export", s.export)
-	mux.HandleFunc("POST /import", s.importChunk)
 }
 
 // export writes the records that match the query.
@@ -120,7 +122,7 @@ func (c *Client) Export(ctx context.Context, q export.Query, give func(*export.P
 
 // Move implements export.Source.
 func (c *Client) Move(ctx context.Context, o export.MoveOrder) (export.MoveResult, error) {
-	return call[export.MoveResult](ctx, c, http.MethodPost, "/export/move", o)
+	return MoveExported.Send(ctx, c, o)
 }
 
 // Import implements export.Importer.

@@ -3,11 +3,8 @@ package status
 import (
 	"context"
 	"errors"
-	"fmt"
-	"net/http"
 	"reflect"
 	"slices"
-	"strings"
 	"testing"
 
 	"cistern/bridge/drain"
@@ -55,10 +52,12 @@ func (c *fakeTransfer) Import(_ context.Context, chunk export.Chunk) (export.Imp
 }
 
 // serveTransfer runs a Server with c and returns a client for it.
-func serveTransfer(t *testing.T, c RecordTransfer) *Client {
+func serveTransfer(t *testing.T, c *fakeTransfer) *Client {
 	t.Helper()
-	s := startSite(t, nil)
-	s.Transfer = c
+	s, _ := start(t, example(), func(s *Server) {
+		s.Transfer = c
+		MoveExported.Handle(s, c.Move)
+	})
 	return NewClient(s.Socket)
 }
 
@@ -120,100 +119,6 @@ func TestImportsOneAtATime(t *testing.T) {
 		fake.leave <- struct{}{}
 		if err := <-ended; err != nil {
 			t.Error(err)
-		}
-	}
-}
-
-func TestNoExportOrImportOverTCP(t *testing.T) {
-	s := startSite(t, nil)
-	s.Transfer = &fakeTransfer{}
-	for _, path := range []string{"/export?q={}", "/import"} {
-		if code, body := get(t, "http://"+s.Addr().String()+path); code != http.StatusNotFound {
-			t.Errorf("%s: got %d %s, want 404", path, code, body)
-		}
-	}
-}
-
-// fakeDrain is a DrainAdmin that records its calls.
-type fakeDrain struct{ calls []string }
-
-func (d *fakeDrain) PauseDrain(_ context.Context, o PauseOrder) (PauseAnswer, error) {
-	d.calls = append(d.calls, fmt.Sprintf("pause %+v", o))
-	return PauseAnswer{Elsewhere: []DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}}, nil
-}
-
-func (d *fakeDrain) SkipDrain(_ context.Context, o SkipOrder) (SkipAnswer, error) {
-	d.calls = append(d.calls, fmt.Sprintf("skip %+v", o))
-	return SkipAnswer{First: 1, Next: 5, Records: 4}, nil
-}
-
-func (d *fakeDrain) RetryDrain(_ context.Context, o RetryOrder) (RetryAnswer, error) {
-	d.calls = append(d.calls, fmt.Sprintf("retry %+v", o))
-	return RetryAnswer{Done: []Retry{{Partition: "mqtt/1", Records: 3}}}, nil
-}
-
-func TestDrainOrders(t *testing.T) {
-	s := startSite(t, nil)
-	fake := &fakeDrain{}
-	s.Drain = fake
-	c := NewClient(s.Socket)
-	a, err := c.PauseDrain(t.Context(), PauseOrder{Stream: "mqtt", Partition: AllPartitions, On: true})
-	if err != nil || a.Done == nil || len(a.Done) != 0 || len(a.Elsewhere) != 2 {
-		t.Errorf("pause: got %+v, %v; want two partitions of other gateways", a, err)
-	}
-	if got := fmt.Sprint(a.Elsewhere); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
-		t.Errorf("partitions of other gateways: got %s", got)
-	}
-	skipped, err := c.SkipDrain(t.Context(), SkipOrder{Stream: "mqtt", Partition: 2, To: SkipToEnd, Why: "w", Try: true})
-	if err != nil || skipped != (SkipAnswer{First: 1, Next: 5, Records: 4}) {
-		t.Errorf("skip: got %+v, %v; want the answer of the DrainAdmin", skipped, err)
-	}
-	if _, err := c.SkipDrain(t.Context(), SkipOrder{To: -2}); err == nil {
-		t.Error("offset -2 was accepted")
-	}
-	again, err := c.RetryDrain(t.Context(), RetryOrder{Stream: "mqtt", Partition: 1})
-	if err != nil || len(again.Done) != 1 || again.Done[0].Records != 3 || again.Elsewhere == nil {
-		t.Errorf("retry: got %+v, %v; want 3 records", again, err)
-	}
-	want := []string{"pause {Stream:mqtt Partition:-1 On:true Here:false}", "skip {Stream:mqtt Partition:2 To:-1 Why:w Try:true Exported:false}",
-		"retry {Stream:mqtt Partition:1 Here:false}"}
-	if !slices.Equal(fake.calls, want) {
-		t.Errorf("calls %q, want %q", fake.calls, want)
-	}
-	s.Drain = nil
-	if _, err := c.PauseDrain(t.Context(), PauseOrder{}); !errors.Is(err, ErrNoUplink) {
-		t.Errorf("got %v, want ErrNoUplink", err)
-	}
-}
-
-// The web page on this machine can pause the drain. It can send no other order, and other web pages can send none.
-func TestOrdersOfPages(t *testing.T) {
-	s := startSite(t, nil)
-	s.Drain = &fakeDrain{}
-	for _, test := range []struct {
-		path, origin string
-		want         int
-	}{
-		{"/drain/pause", "", http.StatusOK},
-		{"/drain/pause", "http://" + s.Addr().String(), http.StatusOK},
-		{"/drain/pause", "http://evil.example", http.StatusForbidden},
-		{"/drain/skip", "", http.StatusNotFound},
-		{"/site/remove", "", http.StatusNotFound},
-	} {
-		r, err := http.NewRequest(http.MethodPost, "http://"+s.Addr().String()+test.path, strings.NewReader("{}"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if test.origin != "" {
-			r.Header.Set("Origin", test.origin)
-		}
-		answer, err := http.DefaultClient.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		answer.Body.Close()
-		if answer.StatusCode != test.want {
-			t.Errorf("%s from %q: got %s, want %d", test.path, test.origin, answer.Status, test.want)
 		}
 	}
 }

@@ -13,6 +13,16 @@ import (
 	"cistern/agent/update"
 )
 
+// Orders for a gateway that runs from the Debian package. update.System explains them.
+var (
+	// GetUpdateState returns the gateway's package and its last update.
+	GetUpdateState = query[*UpdateState](route{pattern: "GET /update", unavailable: update.ErrNoPackage})
+	// Client.SendUpdate sends a package to Server.ReceiveUpdate.
+	_ = declare(route{pattern: "POST /update", serve: (*Server).serveUpdate})
+	// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
+	InstallUpdate = action[InstallOrder](route{pattern: "POST /update/install", unavailable: update.ErrNoPackage})
+)
+
 // UpdateState is the package that a gateway runs from, and its last update.
 type UpdateState struct {
 	update.Package
@@ -21,15 +31,8 @@ type UpdateState struct {
 	Missing []string       `json:"missing,omitempty"` // conditions for the end of a trial that the gateway does not meet
 }
 
-// UpdateAdmin updates a gateway that runs from the Debian package. update.System explains Receive and Install.
-type UpdateAdmin interface {
-	State(ctx context.Context) (*UpdateState, error)
-	Receive(ctx context.Context, file io.Reader, signature, downgrade string) error
-	Install(ctx context.Context, version string) error
-}
-
-// installOrder is the body of /update/install.
-type installOrder struct {
+// InstallOrder is the request of InstallUpdate.
+type InstallOrder struct {
 	Version string `json:"version"`
 }
 
@@ -43,28 +46,12 @@ const (
 	lingerMax = 5 * time.Second
 )
 
-func (s *Server) handleUpdateOrders(mux *http.ServeMux) {
-	ready := func() error {
-		if s.Updates == nil {
-			return update.ErrNoPackage
-		}
-		return nil
+// serveUpdate passes a package on while it arrives.
+func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
+	if s.ReceiveUpdate == nil {
+		writeJSON(w, http.StatusConflict, errorBody{update.ErrNoPackage.Error()})
+		return
 	}
-	handleOrder(mux, "GET /update", ready, func(ctx context.Context, _ *struct{}) (any, error) { return s.Updates.State(ctx) })
-	handleOrder(mux, "POST /update/install", ready, func(ctx context.Context, o *installOrder) (any, error) {
-		return struct{}{}, s.Updates.Install(ctx, o.Version)
-	})
-	mux.HandleFunc("POST /update", func(w http.ResponseWriter, r *http.Request) {
-		if err := ready(); err != nil {
-			writeJSON(w, http.StatusConflict, errorBody{err.Error()})
-			return
-		}
-		s.receiveUpdate(w, r)
-	})
-}
-
-// receiveUpdate passes a package on while it arrives.
-func (s *Server) receiveUpdate(w http.ResponseWriter, r *http.Request) {
 	select {
 	case s.updates <- struct{}{}:
 	default:
@@ -81,8 +68,8 @@ func (s *Server) receiveUpdate(w http.ResponseWriter, r *http.Request) {
 	_ = control.EnableFullDuplex() // the response may be written before the whole file is read
 	ctx, cancel := context.WithTimeout(r.Context(), updateTimeout)
 	defer cancel()
-	query := r.URL.Query()
-	err := s.Updates.Receive(ctx, &updateBody{http.MaxBytesReader(w, r.Body, update.BytesMax), control}, query.Get("signature"), query.Get("downgrade"))
+	q := r.URL.Query()
+	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, update.BytesMax), control}, q.Get("signature"), q.Get("downgrade"))
 	done() // before the response, since the client may then send the next file at once
 	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if err == nil {
@@ -112,15 +99,10 @@ func (s *updateBody) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// UpdateState returns the gateway's package and its last update, or update.ErrNoPackage.
-func (c *Client) UpdateState(ctx context.Context) (*UpdateState, error) {
-	return call[*UpdateState](ctx, c, http.MethodGet, "/update", nil)
-}
-
 // SendUpdate sends a package of size bytes, and returns when the gateway has verified it: see update.System.Receive.
 func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature, downgrade string) error {
-	query := url.Values{"signature": {signature}, "downgrade": {downgrade}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/update?"+query.Encode(), file)
+	q := url.Values{"signature": {signature}, "downgrade": {downgrade}}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/update?"+q.Encode(), file)
 	if err != nil {
 		return err
 	}
@@ -131,12 +113,6 @@ func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, sig
 		return err
 	}
 	return body.Close()
-}
-
-// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
-func (c *Client) InstallUpdate(ctx context.Context, version string) error {
-	_, err := call[struct{}](ctx, c, http.MethodPost, "/update/install", installOrder{version})
-	return err
 }
 
 // CheckUpdate sets and clears the warnings about the last update.

@@ -19,7 +19,7 @@ import (
 	"cistern/gossip/await"
 )
 
-// fakeUpdates is an UpdateAdmin that refuses all signatures but "good". It notes its calls.
+// fakeUpdates refuses all signatures but "good". It notes its calls.
 type fakeUpdates struct {
 	receiving atomic.Bool
 	calls     chan string
@@ -40,8 +40,8 @@ func (u *fakeUpdates) Receive(_ context.Context, file io.Reader, signature, down
 	return err
 }
 
-func (u *fakeUpdates) Install(_ context.Context, version string) error {
-	u.calls <- "install " + version
+func (u *fakeUpdates) Install(_ context.Context, o InstallOrder) error {
+	u.calls <- "install " + o.Version
 	return nil
 }
 
@@ -55,7 +55,11 @@ func (u *fakeUpdates) checkCall(t *testing.T, want string) {
 // startUpdates returns a client for the site port of a gateway with a fakeUpdates.
 func startUpdates(t *testing.T) (*Client, *fakeUpdates, *remoteServer) {
 	u := &fakeUpdates{calls: make(chan string, 10)}
-	r := startRemote(t, func(s *Server) { s.Updates = u })
+	r := startRemote(t, func(s *Server) {
+		s.ReceiveUpdate = u.Receive
+		GetUpdateState.Handle(s, u.State)
+		InstallUpdate.Handle(s, u.Install)
+	})
 	return r.client(t, r.key), u, r
 }
 
@@ -65,11 +69,11 @@ func newPackage() io.Reader { return bytes.NewReader(make([]byte, packageBytes))
 
 func TestUpdate(t *testing.T) {
 	c, u, _ := startUpdates(t)
-	s, err := c.UpdateState(t.Context())
+	s, err := GetUpdateState.Send(t.Context(), c)
 	if err != nil || s.Version != "1.0" || !slices.Equal(s.Missing, []string{"a partition"}) {
 		t.Fatalf("got %+v, %v; want version 1.0 and the missing partition", s, err)
 	}
-	if err := errors.Join(c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", "0.9+1"), c.InstallUpdate(t.Context(), "0.9+1")); err != nil {
+	if err := errors.Join(c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", "0.9+1"), InstallUpdate.Send(t.Context(), c, InstallOrder{Version: "0.9+1"})); err != nil {
 		t.Fatal(err)
 	}
 	u.checkCall(t, `complete true, downgrade "0.9+1", failed false`)
@@ -86,12 +90,9 @@ func TestRefusedUpdate(t *testing.T) {
 	if err := c.SendUpdate(t.Context(), unread, update.BytesMax+1, "good", ""); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
 		t.Errorf("file above the limit: got %v, want an error with the limit", err)
 	}
-	r.Updates = nil
-	_, stateErr := c.UpdateState(t.Context())
-	for _, err := range []error{stateErr, c.SendUpdate(t.Context(), unread, 1<<20, "good", ""), c.InstallUpdate(t.Context(), "1.1")} {
-		if !errors.Is(err, update.ErrNoPackage) {
-			t.Errorf("without a package: got %v, want ErrNoPackage", err)
-		}
+	r.ReceiveUpdate = nil
+	if err := c.SendUpdate(t.Context(), unread, 1<<20, "good", ""); !errors.Is(err, update.ErrNoPackage) {
+		t.Errorf("without a package: got %v, want ErrNoPackage", err)
 	}
 }
 
@@ -157,17 +158,8 @@ func TestReadDeadlines(t *testing.T) {
 			t.Errorf("update whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, update.deadline, hasDeadline)
 		}
 		r := &http.Request{Body: io.NopCloser(iotest.ErrReader(err))}
-		if got := readOrder(&order, r, new(memberOrder)); !errors.Is(got, err) || order.deadline.IsZero() == hasDeadline {
+		if got := readOrder(&order, r, new(MemberOrder), orderBytesMax); !errors.Is(got, err) || order.deadline.IsZero() == hasDeadline {
 			t.Errorf("order whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, order.deadline, hasDeadline)
-		}
-	}
-}
-
-func TestNoUpdateOverTCP(t *testing.T) {
-	s, _ := start(t, example())
-	for _, path := range []string{"/update", "/update/install"} {
-		if code, _ := get(t, "http://"+s.Addr().String()+path); code != 404 {
-			t.Errorf("%s: got %d, want 404", path, code)
 		}
 	}
 }

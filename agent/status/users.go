@@ -1,17 +1,28 @@
 package status
 
-import (
-	"context"
-	"net/http"
+// Orders for the users that can connect to a gateway.
+var (
+	// PutUser adds, changes or removes a user of the site, who can connect to all its gateways.
+	PutUser = action[UserOrder](route{pattern: "POST /site/user", unavailable: ErrNoSite})
+	// GetUsers returns the users of the site.
+	GetUsers = query[*SiteUsers](route{pattern: "GET /site/users", unavailable: ErrNoSite})
+	// GetOverrides returns the other gateways of the site that have a user in their password file.
+	GetOverrides = order[UserQuery, *Overrides](route{pattern: "GET /site/overrides"})
+	// GetLogins returns the gateway's logins, with the access rules of a user.
+	GetLogins = order[UserQuery, *Logins](route{pattern: "GET /logins"})
 )
 
-// UserAdmin manages the MQTT users of a site, which can connect to all its gateways. It must allow
-// concurrent calls.
-type UserAdmin interface {
-	// PutUser adds a user, or changes its password. The value is a hash with the format of a password file,
-	// or "" to remove the user. On a site with operators it has to be signed: see operator.Key.Seal.
-	PutUser(ctx context.Context, name, value string) error
-	Users(ctx context.Context) (*SiteUsers, error)
+// UserOrder is the request of PutUser.
+type UserOrder struct {
+	Name string `json:"name"`
+	// Hash has the format of a password file, or is "" to remove the user. On a site with operators it has to be signed:
+	// see operator.Key.Seal.
+	Hash string `json:"hash,omitempty"`
+}
+
+// UserQuery is the request of GetLogins and GetOverrides.
+type UserQuery struct {
+	User string `json:"user"`
 }
 
 // Overrides names the other gateways of a site at which a password file overrides a user.
@@ -31,50 +42,8 @@ type SiteUsers struct {
 // SiteUser is one user of a site. Removed ones may still be in the list.
 type SiteUser struct {
 	Name   string `json:"name"`
-	Value  string `json:"value"`  // see UserAdmin.PutUser
+	Value  string `json:"value"`  // see UserOrder.Hash
 	Counts bool   `json:"counts"` // false if the gateway ignores it, since it has no valid signature
-}
-
-// userOrder adds, changes or removes a user.
-type userOrder struct {
-	Name string `json:"name"`
-	Hash string `json:"hash,omitempty"` // see UserAdmin.PutUser
-}
-
-func (s *Server) handleUserOrders(mux *http.ServeMux) {
-	ready := func() error {
-		if s.Users == nil {
-			return ErrNoSite
-		}
-		return nil
-	}
-	handleOrder(mux, "POST /site/user", ready, func(ctx context.Context, o *userOrder) (any, error) {
-		return struct{}{}, s.Users.PutUser(ctx, o.Name, o.Hash)
-	})
-	handleOrder(mux, "GET /site/users", ready, func(ctx context.Context, _ *struct{}) (any, error) {
-		return s.Users.Users(ctx)
-	})
-	if s.Overrides != nil {
-		handleOrder(mux, "GET /site/overrides", ready, func(ctx context.Context, q *loginsQuery) (any, error) {
-			return s.Overrides(ctx, q.User), nil
-		})
-	}
-	if s.Logins != nil {
-		handleOrder(mux, "GET /logins", func() error { return nil }, func(_ context.Context, q *loginsQuery) (any, error) {
-			return s.Logins(q.User), nil
-		})
-	}
-}
-
-// PutUser adds, changes or removes a user of the site: see UserAdmin.
-func (c *Client) PutUser(ctx context.Context, name, value string) error {
-	_, err := call[struct{}](ctx, c, http.MethodPost, "/site/user", userOrder{name, value})
-	return err
-}
-
-// Users returns the users of the site.
-func (c *Client) Users(ctx context.Context) (*SiteUsers, error) {
-	return call[*SiteUsers](ctx, c, http.MethodGet, "/site/users", nil)
 }
 
 // Logins has a gateway's password file, its listeners that need no password, and the access rules of one user.
@@ -102,19 +71,4 @@ func (f *LoginFile) SetProblem(err error) {
 	if err != nil {
 		f.Problem = err.Error()
 	}
-}
-
-// loginsQuery is the body of /logins and /site/overrides.
-type loginsQuery struct {
-	User string `json:"user"`
-}
-
-// Logins returns the gateway's logins, with the access rules of user.
-func (c *Client) Logins(ctx context.Context, user string) (*Logins, error) {
-	return call[*Logins](ctx, c, http.MethodGet, "/logins", loginsQuery{user})
-}
-
-// Overrides returns the other gateways of the site that have user in their password file.
-func (c *Client) Overrides(ctx context.Context, user string) (*Overrides, error) {
-	return call[*Overrides](ctx, c, http.MethodGet, "/site/overrides", loginsQuery{user})
 }

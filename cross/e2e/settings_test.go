@@ -28,7 +28,7 @@ func (s *settingsSite) client(g *rig.Gateway) *status.Client {
 
 // settings returns the site's settings, as a gateway sees them.
 func (s *settingsSite) settings(g *rig.Gateway) *settings.Site {
-	site, err := s.client(g).Settings(s.Context())
+	site, err := status.GetSettings.Send(s.Context(), s.client(g))
 	if err != nil {
 		return &settings.Site{}
 	}
@@ -101,7 +101,7 @@ func TestSettings(t *testing.T) {
 
 	// The operator is gone, and the power of a gateway is cut during its trial.
 	now := s.settings(a)
-	must(t, s.client(a).ProposeSettings(t.Context(), &settings.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}))
+	must(t, status.ProposeSettings.Send(t.Context(), s.client(a), settings.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}))
 	s.awaitReport(a, 4, settings.Running)
 	s.awaitReport(b, 4, settings.Running)
 	b.Kill()

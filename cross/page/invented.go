@@ -172,18 +172,8 @@ func (p *plant) Tail(ctx context.Context, q status.TailQuery, emit func(*status.
 	}
 }
 
-// PauseDrain implements status.DrainAdmin.
+// PauseDrain carries out status.PauseDrain.
 func (p *plant) PauseDrain(_ context.Context, o status.PauseOrder) (status.PauseAnswer, error) {
 	p.paused.Store(o.On)
 	return status.PauseAnswer{Done: []string{"mqtt/0"}}, nil
-}
-
-// SkipDrain implements status.DrainAdmin.
-func (p *plant) SkipDrain(context.Context, status.SkipOrder) (status.SkipAnswer, error) {
-	return status.SkipAnswer{}, status.ErrNoUplink
-}
-
-// RetryDrain implements status.DrainAdmin.
-func (p *plant) RetryDrain(context.Context, status.RetryOrder) (status.RetryAnswer, error) {
-	return status.RetryAnswer{}, status.ErrNoUplink
 }

@@ -25,7 +25,8 @@ func TestLogin(t *testing.T) {
 	gate, err := login.Open(f)
 	rigtest.Must(t, err)
 	p := newPlant(3)
-	s := &status.Server{HTTP: "127.0.0.1:0", Gatherer: p, Drain: p, Page: page.Handler(p), Login: gate}
+	s := &status.Server{HTTP: "127.0.0.1:0", Gatherer: p, Page: page.Handler(p), Login: gate}
+	status.PauseDrain.Handle(s, p.PauseDrain)
 	rigtest.Must(t, s.Listen())
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)

@@ -34,6 +34,7 @@ func main() {
 
 // serve returns a server with the page of p. Its Run serves it.
 func serve(p *plant, address string) (*status.Server, error) {
-	s := &status.Server{HTTP: address, Gatherer: p, Drain: p, Page: page.Handler(p)}
+	s := &status.Server{HTTP: address, Gatherer: p, Page: page.Handler(p)}
+	status.PauseDrain.Handle(s, p.PauseDrain)
 	return s, s.Listen()
 }
