@@ -47,7 +47,7 @@ type Agent struct {
 	health    *status.Health
 	sets      []*metrics.Set // the first one is of the MQTT server
 	ages      sync.Map       // metadata.PartitionID → age of its backlog
-	warnings  status.Checker
+	warnings  status.Warner
 	board     *board.Board
 	lastBoard atomic.Pointer[status.Board] // the last board report; nil before the first
 	poweroff  func(context.Context) error  // switches the computer off; nil if the gateway may not

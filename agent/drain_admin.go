@@ -25,7 +25,7 @@ func (a *Agent) listenToOperators() {
 	a.handleDrainOrders(a.status)
 	(&recordTransfer{Agent: a}).handleOrders(a.status)
 	if a.site != nil {
-		operators := &operator.Gate{Keys: a.config.Site.OperatorKeys(), File: filepath.Join(a.config.Gateway.Data, "operator")}
+		operators := &operator.Authenticator{Keys: a.config.Site.OperatorKeys(), File: filepath.Join(a.config.Gateway.Data, "operator")}
 		a.status.Remote, a.status.AdmitOperator = a.site.port.Listener(status.Protocol), operators.Admit
 	}
 	if a.updates != nil {

@@ -49,12 +49,12 @@ func (a *Agent) Status() *status.Document {
 	d.Settings = a.settings.describe()
 	a.describeQuarantine(d)
 	a.checkWarnings(d)
-	status.CheckBoard(a.health, d)
+	status.WarnOfBoard(a.health, d)
 	if a.updates != nil {
-		status.CheckUpdate(a.health, a.updates.Last())
+		status.WarnOfUpdate(a.health, a.updates.Last())
 	}
-	status.CheckSettings(a.health, d.Settings)
-	status.CheckDevices(a.health, &d.MQTT)
+	status.WarnOfSettings(a.health, d.Settings)
+	status.WarnOfDevices(a.health, &d.MQTT)
 	d.Health = a.health.Active()
 	d.Complete()
 	return d

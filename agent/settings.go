@@ -350,7 +350,7 @@ func (s *siteSettings) isChanging() bool {
 
 // check returns an error if this gateway or its site can't use a document.
 func (s *siteSettings) check(d *settings.Document) error {
-	next, err := s.folder.Check(d)
+	next, err := s.folder.Validate(d)
 	if err != nil {
 		return err
 	}
@@ -470,7 +470,7 @@ func (s *siteSettings) isOnTrial(site *settings.Site, d *settings.Document) bool
 // put checks a document, and writes it to the table.
 func (s *siteSettings) put(ctx context.Context, key string, d *settings.Document) error {
 	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
-	if err := errors.Join(d.Check(), s.verify(d)); errors.Is(err, operator.ErrSignature) {
+	if err := errors.Join(d.Validate(), s.verify(d)); errors.Is(err, operator.ErrSignature) {
 		return fmt.Errorf("the settings are %w: name the file of an operator's key with --operator-key", err)
 	} else if err != nil {
 		return err

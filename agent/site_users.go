@@ -124,7 +124,7 @@ func (u *siteUsers) handleOrders(server *status.Server) {
 func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
 	hash := operator.Value([]byte(value))
 	if len(hash) > 0 {
-		if err := users.Check(name, string(hash)); err != nil {
+		if err := users.Validate(name, string(hash)); err != nil {
 			return err
 		}
 	}

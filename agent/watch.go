@@ -51,7 +51,7 @@ func (a *Agent) checkWarnings(d *status.Document) {
 	zone := zoneWarning(&a.config.Uplink)
 	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
 	h.Update(status.UplinkLosesLarge, a.uplinkMeter.network.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
-	a.warnings.Check(h, d)
+	a.warnings.Warn(h, d)
 	if sessions := a.sessionStore.Load(); sessions != nil {
 		problem := sessions.Problem()
 		h.Update(status.SessionsNotKept, problem != "", "%s", problem)

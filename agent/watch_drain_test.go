@@ -153,11 +153,11 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 		t.Fatal(err)
 	}
 	g := sinktest.Start(t, sink, sinktest.Setup{}, log)
-	var j status.Checker
+	var j status.Warner
 	var h status.Health
 	nextWarning := func() (details string) {
 		time.Sleep(watchInterval)
-		j.Check(&h, documentOf(g.Drainer.Status(), int64(bytes)))
+		j.Warn(&h, documentOf(g.Drainer.Status(), int64(bytes)))
 		for _, a := range h.Active() {
 			details += a.Detail
 		}

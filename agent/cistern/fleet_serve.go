@@ -47,11 +47,11 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	url := "http://" + l.Addr().String()
 	switch isLocal := l.Addr().(*net.TCPAddr).IP.IsLoopback(); {
 	case f.login != login.Files{}:
-		gate, err := login.Open(f.login)
+		guard, err := login.Open(f.login)
 		if err != nil {
 			return usageError("the page needs --cert-file, --key-file and --users-file", "%w", err)
 		}
-		l, url = gate.Protect(&server, l), "https://"+l.Addr().String()
+		l, url = guard.Protect(&server, l), "https://"+l.Addr().String()
 	case !isLocal:
 		return usageError("name --cert-file, --key-file and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
 	default:

@@ -56,7 +56,7 @@ func (s *script) startFake(file string) error {
 	}
 	if s.port != nil {
 		server.Remote = s.port.Listener(status.Protocol)
-		server.AdmitOperator = (&operator.Gate{File: filepath.Join(s.dir, "cistern-data", "operator")}).Admit
+		server.AdmitOperator = (&operator.Authenticator{File: filepath.Join(s.dir, "cistern-data", "operator")}).Admit
 		s.background(s.port.Run)
 	}
 	if err := server.Listen(); err != nil {

@@ -128,7 +128,7 @@ func withUserHint(err error) error {
 
 // check returns an error if a user can't be added.
 func (l *userList) check(ctx context.Context, name string) error {
-	if err := users.CheckName(name); err != nil {
+	if err := users.ValidateName(name); err != nil {
 		return err
 	}
 	if l.file != "" {

@@ -59,7 +59,7 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 		files[name] = *f.path
 	}
 	if len(d.errors) == 0 {
-		c.checkFiles(d)
+		c.validateFiles(d)
 	}
 	return c, files, d.err()
 }
@@ -93,6 +93,6 @@ func LoadStaged(folder, staged string) (Config, error) {
 	for _, f := range c.files() {
 		*f.path = current(*f.path)
 	}
-	c.checkFiles(d)
+	c.validateFiles(d)
 	return c, d.err()
 }

@@ -106,8 +106,8 @@ func (c *Config) Secrets() (paths []string) {
 	return paths
 }
 
-// checkFiles reports files that can't be read, and secrets that others can read. It sets c.stamps.
-func (c *Config) checkFiles(d *document) {
+// validateFiles reports files that can't be read, and secrets that others can read. It sets c.stamps.
+func (c *Config) validateFiles(d *document) {
 	c.stamps = map[string]string{}
 	for _, f := range c.files() {
 		info, err := os.Stat(*f.path)
@@ -133,7 +133,7 @@ func (c *Config) checkFiles(d *document) {
 // socketPathMax is the longest path of a unix socket on Linux, in bytes.
 const socketPathMax = 107
 
-func checkSocket(path string) error {
+func validateSocket(path string) error {
 	if len(path) > socketPathMax {
 		return fmt.Errorf("%q has %d bytes; the path of a unix socket may have at most %d", path, len(path), socketPathMax)
 	}
@@ -146,7 +146,7 @@ func (c *Config) SocketPath() (string, error) {
 	if path == "" {
 		path = filepath.Join(c.Gateway.Data, "cistern.sock")
 	}
-	if err := checkSocket(path); err != nil {
+	if err := validateSocket(path); err != nil {
 		return "", fmt.Errorf("status socket: %w; set socket in [status] to a shorter path", err)
 	}
 	return path, nil

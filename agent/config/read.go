@@ -58,7 +58,7 @@ func load(file, overlay, settings string) (Config, error) {
 		c.resolve(d)
 	}
 	if len(d.errors) == 0 {
-		c.checkFiles(d)
+		c.validateFiles(d)
 	}
 	return c, d.err()
 }
@@ -127,7 +127,7 @@ func readWith(settings *input, inputs ...input) (Config, *document) {
 		d.addSettings(*settings, own, tables)
 		d.readTable("", own, reflect.ValueOf(&c).Elem())
 	}
-	d.check(&c)
+	d.validate(&c)
 	return c, d
 }
 

@@ -104,7 +104,7 @@ func (s *Site) AdvertiseHost() string {
 // completeSite sets the defaults of a site that depend on other keys.
 func (d *document) completeSite(s *Site) {
 	withHostOf := func(address, other string) string {
-		host, _, _ := net.SplitHostPort(other) // checkSite reports an error
+		host, _, _ := net.SplitHostPort(other) // validateSite reports an error
 		_, port, _ := net.SplitHostPort(address)
 		return net.JoinHostPort(host, port)
 	}

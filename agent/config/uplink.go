@@ -124,7 +124,7 @@ func LoadKafka(file string) (Uplink, error) {
 	}
 	c, d := read(input{file, text})
 	c.resolve(d)
-	c.checkFiles(d)
+	c.validateFiles(d)
 	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool {
 		return e.Key != "" && !strings.HasPrefix(e.Key, "uplink.kafka") && !strings.HasPrefix(e.Key, "uplink.proxy")
 	})

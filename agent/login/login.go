@@ -36,8 +36,8 @@ type Files struct {
 	PasswordFile string `toml:"password_file"` // as for MQTT users
 }
 
-// Gate admits users to an HTTP server.
-type Gate struct {
+// Guard admits users to an HTTP server.
+type Guard struct {
 	users    *users.Verifier
 	certs    *certs.Keeper
 	table    *admission.Table
@@ -45,7 +45,7 @@ type Gate struct {
 }
 
 // Open reads the files.
-func Open(f Files) (*Gate, error) {
+func Open(f Files) (*Guard, error) {
 	v, err := users.NewVerifier(f.PasswordFile)
 	if err != nil {
 		return nil, err
@@ -54,12 +54,12 @@ func Open(f Files) (*Gate, error) {
 	if _, err := keeper.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Gate{users: v, certs: keeper, table: admission.NewTable(strangersMax, clientsMax, "", "", nil),
+	return &Guard{users: v, certs: keeper, table: admission.NewTable(strangersMax, clientsMax, "", "", nil),
 		failures: admission.NewFailures(failureRate, failureBurst)}, nil
 }
 
 // Problems returns the problems of the files. address names the listener.
-func (g *Gate) Problems(address string, now time.Time) []mqtt.Problem {
+func (g *Guard) Problems(address string, now time.Time) []mqtt.Problem {
 	list := mqtt.CertificateProblems(address, g.certs, now)
 	if err := g.users.Problem(); err != nil {
 		list = append(list, mqtt.Problem{Kind: mqtt.FileWrong, Reason: err.Error()})
@@ -69,7 +69,7 @@ func (g *Gate) Problems(address string, now time.Time) []mqtt.Problem {
 
 // Protect lets only users reach the handler of a server that has not started. The server has to serve the listener that
 // Protect returns, and needs a ReadHeaderTimeout.
-func (g *Gate) Protect(s *http.Server, l net.Listener) net.Listener {
+func (g *Guard) Protect(s *http.Server, l net.Listener) net.Listener {
 	s.Handler = g.requireUser(s.Handler)
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		return context.WithValue(ctx, connKey{}, c.(*tls.Conn).NetConn())
@@ -80,7 +80,7 @@ func (g *Gate) Protect(s *http.Server, l net.Listener) net.Listener {
 // connKey is the key of a request's conn in its context.
 type connKey struct{}
 
-func (g *Gate) requireUser(h http.Handler) http.Handler {
+func (g *Guard) requireUser(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := r.Context().Value(connKey{}).(*conn)
 		err := g.checkUser(r, c)
@@ -101,7 +101,7 @@ func (g *Gate) requireUser(h http.Handler) http.Handler {
 
 var errNoLogin = errors.New("log in with a user name and a password")
 
-func (g *Gate) checkUser(r *http.Request, c *conn) error {
+func (g *Guard) checkUser(r *http.Request, c *conn) error {
 	user, password, ok := r.BasicAuth()
 	if !ok {
 		return errNoLogin
@@ -120,7 +120,7 @@ func (g *Gate) checkUser(r *http.Request, c *conn) error {
 // listener counts connections, and refuses those of addresses that have sent too many wrong passwords.
 type listener struct {
 	net.Listener
-	gate *Gate
+	guard *Guard
 }
 
 // Accept implements net.Listener.
@@ -131,12 +131,12 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		from, _ := netip.ParseAddrPort(raw.RemoteAddr().String())
-		if !l.gate.failures.Allows(from.Addr(), time.Now()) {
+		if !l.guard.failures.Allows(from.Addr(), time.Now()) {
 			raw.Close()
 			continue
 		}
 		c := &conn{Conn: raw, address: from.Addr()}
-		c.slot = l.gate.table.Add(c.address, func() { raw.Close() })
+		c.slot = l.guard.table.Add(c.address, func() { raw.Close() })
 		return c, nil
 	}
 }

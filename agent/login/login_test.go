@@ -21,7 +21,7 @@ type server struct {
 	t         *testing.T
 	address   string
 	authority *certstest.Authority
-	gate      *Gate
+	guard     *Guard
 }
 
 func start(t *testing.T) *server {
@@ -39,7 +39,7 @@ func start(t *testing.T) *server {
 		t.Fatal(err)
 	}
 	var err error
-	if s.gate, err = Open(f); err != nil {
+	if s.guard, err = Open(f); err != nil {
 		t.Fatal(err)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -50,7 +50,7 @@ func start(t *testing.T) *server {
 	web := &http.Server{ReadHeaderTimeout: await.Limit, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, "welcome")
 	})}
-	l = s.gate.Protect(web, l)
+	l = s.guard.Protect(web, l)
 	ended := make(chan struct{})
 	go func() { web.Serve(l); close(ended) }()
 	t.Cleanup(func() { web.Close(); <-ended })

@@ -3,8 +3,8 @@
 // The site key lies on every card, so the thief of a card has it. It only lets a gateway take part in the site. An
 // operator's [Key] lies on no card. Gateways have the public keys of their operators in the configuration:
 //
-//	operators in [site] ─▶ PublicKeys ─┬─ Gate  orders through the site port
-//	                                   └─ Open  rows of tables, such as users
+//	operators in [site] ─▶ PublicKeys ─┬─ Authenticator  orders through the site port
+//	                                   └─ Open           rows of tables, such as users
 //
 // The client of a connection has the public key in its certificate. TLS signs the handshake with it. So a gateway that poses
 // as another one can't pass the proof on.

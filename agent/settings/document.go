@@ -113,8 +113,8 @@ func (d *Document) Complete(known ...*Document) {
 
 var validFileName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]{0,99}$`)
 
-// Check returns an error if the document is not complete.
-func (d *Document) Check() error {
+// Validate returns an error if the document is not complete.
+func (d *Document) Validate() error {
 	if d.Revision < 1 {
 		return fmt.Errorf("the revision is %d; must be 1 or more", d.Revision)
 	}
@@ -156,7 +156,7 @@ func Unpack(packed []byte) (*Document, error) {
 	if err := json.NewDecoder(io.LimitReader(r, plainBytesMax)).Decode(d); err != nil {
 		return nil, err
 	}
-	return d, d.Check()
+	return d, d.Validate()
 }
 
 // IsNewer reports whether the document replaces another one, which may be nil. Revisions of different sites can't be

@@ -260,8 +260,8 @@ func (d *Document) write(dir, like string) error {
 	return err
 }
 
-// Check returns the configuration that this gateway would have with a document, and its errors.
-func (f *Folder) Check(d *Document) (config.Config, error) {
+// Validate returns the configuration that this gateway would have with a document, and its errors.
+func (f *Folder) Validate(d *Document) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.try(d)

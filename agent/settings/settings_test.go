@@ -121,11 +121,11 @@ func TestFilesGoAlong(t *testing.T) {
 		t.Fatal(err)
 	}
 	three := document(t, next, 3)
-	if err := three.Check(); err == nil {
+	if err := three.Validate(); err == nil {
 		t.Error("a document without the content of a file passes Check")
 	}
 	three.Complete(nil, one)
-	if err := three.Check(); err != nil || string(three.Files["rules"].Content) != "topic b" {
+	if err := three.Validate(); err != nil || string(three.Files["rules"].Content) != "topic b" {
 		t.Errorf("Complete: got %+v, %v", three, err)
 	}
 	packed, err := three.Pack()
@@ -328,11 +328,11 @@ func TestCheckDocument(t *testing.T) {
 	} {
 		d := good()
 		change(d)
-		if d.Check() == nil {
+		if d.Validate() == nil {
 			t.Errorf("%s: got no error", name)
 		}
 	}
-	if err := good().Check(); err != nil {
+	if err := good().Validate(); err != nil {
 		t.Error(err)
 	}
 }

@@ -46,8 +46,8 @@ const (
 	overBudget = 1.25
 )
 
-// CheckBoard sets and clears the warnings about the board.
-func CheckBoard(h *Health, d *Document) {
+// WarnOfBoard sets and clears the warnings about the board.
+func WarnOfBoard(h *Health, d *Document) {
 	h.Update(WriteBudgetSpent, d.Storage.WaitsForBudget, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetWhy)
 	b := d.Board
 	if b == nil {

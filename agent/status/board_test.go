@@ -49,7 +49,7 @@ func TestBoardWarnings(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var h Health
-			CheckBoard(&h, &Document{Board: test.b, Storage: Storage{DailyWriteBudget: budget}})
+			WarnOfBoard(&h, &Document{Board: test.b, Storage: Storage{DailyWriteBudget: budget}})
 			var want []Code
 			if test.want != "" {
 				want = []Code{test.want}
@@ -67,7 +67,7 @@ func TestBoardWarnings(t *testing.T) {
 			if !Healthy(h.Active()) {
 				t.Error("a warning about the board has severity error, want a lower one")
 			}
-			CheckBoard(&h, &Document{Board: &Board{}})
+			WarnOfBoard(&h, &Document{Board: &Board{}})
 			if test.b != nil && len(h.Active()) > 0 {
 				t.Errorf("warnings did not end: %v", h.Active())
 			}
@@ -134,7 +134,7 @@ func TestWriteBudgetWarnings(t *testing.T) {
 	} {
 		disk := board.Disk{Device: "mmcblk0", Recent: &board.Written{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
 		var h Health
-		CheckBoard(&h, &Document{Board: &Board{Report: board.Report{Disks: []board.Disk{disk}}, DataOn: disk.Device},
+		WarnOfBoard(&h, &Document{Board: &Board{Report: board.Report{Disks: []board.Disk{disk}}, DataOn: disk.Device},
 			Storage: Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WaitsForBudget: test.waits}})
 		var got Code
 		for _, a := range h.Active() {

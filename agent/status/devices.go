@@ -27,9 +27,9 @@ func withoutDevices(d Document) *Document {
 	return &d
 }
 
-// CheckDevices sets and clears the warnings about devices that can't connect, and about
+// WarnOfDevices sets and clears the warnings about devices that can't connect, and about
 // messages and subscriptions that are refused.
-func CheckDevices(h *Health, m *MQTT) {
+func WarnOfDevices(h *Health, m *MQTT) {
 	for _, code := range append([]Code{FileWrong, CertificateExpires, CertificateUnusable}, deviceCodes...) {
 		var all []string
 		for _, t := range m.Problems {

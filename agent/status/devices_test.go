@@ -29,11 +29,11 @@ func TestDeviceWarnings(t *testing.T) {
 				Kind: mqtt.SubscriptionsRefused, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
 		} {
 			var h Health
-			CheckDevices(&h, &MQTT{Problems: []mqtt.Problem{problem}})
+			WarnOfDevices(&h, &MQTT{Problems: []mqtt.Problem{problem}})
 			if all := h.Active(); len(all) != 1 || all[0].Code != Code(problem.Kind) || all[0].Detail != want {
 				t.Errorf("got %+v\nwant %s", all, want)
 			}
-			CheckDevices(&h, &MQTT{})
+			WarnOfDevices(&h, &MQTT{})
 			if all := h.Active(); len(all) != 0 {
 				t.Errorf("got %+v after the end of the problem, want no warning", all)
 			}
@@ -48,7 +48,7 @@ func TestDeviceWarningWithManyDevices(t *testing.T) {
 		m.Problems = append(m.Problems, mqtt.Problem{Kind: mqtt.DevicesRefused, Client: id})
 	}
 	var h Health
-	CheckDevices(&h, &m)
+	WarnOfDevices(&h, &m)
 	detail := h.Active()[0].Detail
 	if !strings.Contains(detail, "press-2") || strings.Contains(detail, "press-3") || !strings.HasSuffix(detail, "; and 2 more in `cistern status --json`") {
 		t.Errorf("got %q, want three devices and the number of the others", detail)

@@ -39,8 +39,8 @@ func TestDrainWarnings(t *testing.T) {
 		var h Health
 		d := pacedDocument()
 		test.change(d)
-		var j Checker
-		j.Check(&h, d)
+		var j Warner
+		j.Warn(&h, d)
 		var got []Code
 		for _, a := range h.Active() {
 			got = append(got, a.Code)
@@ -48,7 +48,7 @@ func TestDrainWarnings(t *testing.T) {
 		if fmt.Sprint(got) != fmt.Sprint(test.want) {
 			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
-		j.Check(&h, pacedDocument())
+		j.Warn(&h, pacedDocument())
 		if left := h.Active(); len(left) > 0 {
 			t.Errorf("%s: got %v after the end of the fault, want no warning", name, left)
 		}

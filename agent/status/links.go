@@ -10,8 +10,8 @@ import (
 // docs/site-planning.md.
 const roundTripMax = 600 * time.Millisecond
 
-// checkLinks sets and clears the warnings about the network between gateways that are alive.
-func checkLinks(h *Health, s *Site, self string) {
+// warnOfLinks sets and clears the warnings about the network between gateways that are alive.
+func warnOfLinks(h *Health, s *Site, self string) {
 	var broken, small, noUDP, slow []string
 	for _, m := range s.Members {
 		if !m.isPresent() {

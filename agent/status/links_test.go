@@ -14,9 +14,9 @@ func TestLinkWarnings(t *testing.T) {
 	a.Address, b.Address = "a:7611", "b:7611"
 	check := func(want map[Code]string) {
 		t.Helper()
-		checkLinks(&h, s, "a")
+		warnOfLinks(&h, s, "a")
 		now = now.Add(linkGrace)
-		checkLinks(&h, s, "a")
+		warnOfLinks(&h, s, "a")
 		got := map[Code]string{}
 		for _, w := range h.Active() {
 			got[w.Code] = w.Detail

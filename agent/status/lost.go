@@ -77,8 +77,8 @@ func lossText(name string, l *segstore.Loss) string {
 	return text + fmt.Sprintf("; found %s ago)", human.Seconds(l.Seconds))
 }
 
-// checkLost sets and clears the warnings about lost and dropped records.
-func checkLost(h *Health, d *Document) {
+// warnOfLost sets and clears the warnings about lost and dropped records.
+func warnOfLost(h *Health, d *Document) {
 	lost := d.lost()
 	isParked := func(text string) bool { return strings.Contains(text, " parked for ") }
 	if d.Site != nil && d.Site.Parking.Lost > 0 && !slices.ContainsFunc(lost, isParked) {

@@ -115,8 +115,8 @@ func (s *Site) GatewaysWithQuarantine() (names []string) {
 	return names
 }
 
-// checkQuarantine sets and clears the warning about quarantined records.
-func checkQuarantine(h *Health, d *Document) {
+// warnOfQuarantine sets and clears the warning about quarantined records.
+func warnOfQuarantine(h *Health, d *Document) {
 	var all []string
 	q := cmp.Or(d.Quarantine, &Quarantine{})
 	if q.Records > 0 {

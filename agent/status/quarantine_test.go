@@ -15,10 +15,10 @@ func TestQuarantineDetail(t *testing.T) {
 	a := &Quarantine{Records: 3601, Streams: map[string]int64{"mqtt": 3600, "alarms": 1}, Reason: "too large"}
 	d := &Document{Quarantine: a}
 	var h Health
-	var j Checker
+	var j Warner
 	detail := func(want string) {
 		t.Helper()
-		j.Check(&h, d)
+		j.Warn(&h, d)
 		i := slices.IndexFunc(h.Active(), func(a ActiveWarning) bool { return a.Code == Quarantined })
 		if i < 0 && want != "" || i >= 0 && h.Active()[i].Detail != want {
 			t.Errorf("got %+v, want the detail %q", h.Active(), want)

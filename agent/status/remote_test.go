@@ -47,7 +47,7 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	g := example()
 	g.tails = make(chan TailQuery, tailsMax+1)
 	r.Server = &Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: g, Remote: r.port.Listener(Protocol),
-		AdmitOperator: (&operator.Gate{Keys: operator.PublicKeys{r.operator.Public()}}).Admit, Log: slog.New(slog.NewTextHandler(&r.log, nil))}
+		AdmitOperator: (&operator.Authenticator{Keys: operator.PublicKeys{r.operator.Public()}}).Admit, Log: slog.New(slog.NewTextHandler(&r.log, nil))}
 	Evacuate.Handle(r.Server, func(context.Context, MemberOrder) error { r.evacuated.Store(true); return nil })
 	if change != nil {
 		change(r.Server)
@@ -169,23 +169,23 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 	}
 }
 
-// blockedGateway is a gateway whose Status waits until gate is closed.
+// blockedGateway is a gateway whose Status waits until release is closed.
 type blockedGateway struct {
 	*gateway
-	gate  chan struct{}
-	calls atomic.Int64 // of Status
+	release chan struct{}
+	calls   atomic.Int64 // of Status
 }
 
 func (s *blockedGateway) Status() *Document {
 	s.calls.Add(1)
-	<-s.gate
+	<-s.release
 	return s.gateway.Status()
 }
 
 // Connections above remotesMax wait, and above port.PendingMax the port closes them. The waiting
 // ones are served when others have ended.
 func TestRemoteConnectionLimit(t *testing.T) {
-	s := &blockedGateway{gateway: example(), gate: make(chan struct{})}
+	s := &blockedGateway{gateway: example(), release: make(chan struct{})}
 	r := startRemote(t, func(server *Server) { server.Gatherer = s })
 	d, err := port.NewDialer(r.key, "operator")
 	if err != nil {
@@ -224,7 +224,7 @@ func TestRemoteConnectionLimit(t *testing.T) {
 	if n := s.calls.Load(); n != remotesMax {
 		t.Errorf("got %d requests served at once, want %d", n, remotesMax)
 	}
-	close(s.gate)
+	close(s.release)
 	await.True(t, func() bool { return answered.Load() == remotesMax+port.PendingMax }, "the waiting requests to be answered")
 	await.True(t, func() bool {
 		_, err := r.client(t, r.key).Status(t.Context())

@@ -54,14 +54,14 @@ type Gatherer interface {
 
 // Server serves a gateway's state and takes orders for it. See the package comment.
 type Server struct {
-	Socket   string      // path of the unix socket; "" for none
-	HTTP     string      // TCP address; "" for none
-	Hosts    []string    // further names of HTTP, see admission.Hosts
-	Login    *login.Gate // of users at the TCP address; nil if clients there need none
+	Socket   string       // path of the unix socket; "" for none
+	HTTP     string       // TCP address; "" for none
+	Hosts    []string     // further names of HTTP, see admission.Hosts
+	Login    *login.Guard // of users at the TCP address; nil if clients there need none
 	Gatherer Gatherer
 	Remote   net.Listener // connections of clients that have proved to have the site's key; may be nil
 
-	// AdmitOperator returns the operator behind a connection of Remote: see operator.Gate.
+	// AdmitOperator returns the operator behind a connection of Remote: see operator.Authenticator.
 	AdmitOperator func(tls.ConnectionState) (operator.PublicKey, error)
 
 	// Gateway returns a client for another gateway of the site, or nil for the name of this gateway. If Gateway is nil, the

@@ -277,7 +277,7 @@ func TestAccess(t *testing.T) {
 func TestOpenAddressNamesNoDevice(t *testing.T) {
 	g, h := example(), &Health{}
 	g.doc.MQTT.Problems = []mqtt.Problem{{Kind: mqtt.MessagesRefused, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
-	CheckDevices(h, &g.doc.MQTT)
+	WarnOfDevices(h, &g.doc.MQTT)
 	h.Set(RetainedNotKept, "the message of secret/x")
 	g.doc.Health = h.Active()
 	s := &Server{Gatherer: g}

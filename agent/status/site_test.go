@@ -48,19 +48,19 @@ func codes(h *Health) []Code {
 func TestSiteWarnings(t *testing.T) {
 	now := time.Unix(1000, 0)
 	h := Health{Now: func() time.Time { return now }}
-	j := new(Checker)
-	j.Check(&h, &Document{Streams: []Stream{{Partitions: []Partition{{}}}}})
+	j := new(Warner)
+	j.Warn(&h, &Document{Streams: []Stream{{Partitions: []Partition{{}}}}})
 	if got := codes(&h); got != nil {
 		t.Fatalf("without a site: got %v, want no warning", got)
 	}
 	noSite := &Document{Storage: Storage{Stats: segstore.Stats{FlushSeconds: 3}}}
-	j.Check(&h, noSite)
+	j.Warn(&h, noSite)
 	now = now.Add(electionGrace)
-	j.Check(&h, noSite)
+	j.Warn(&h, noSite)
 	if got := codes(&h); !slices.Equal(got, []Code{CardSlow}) {
 		t.Fatalf("a slow card without a site: got %v, want CARD_SLOW", got)
 	}
-	j.Check(&h, &Document{})
+	j.Warn(&h, &Document{})
 	d := siteDocument() // each step changes it
 	d.Site.ID, d.Site.Members[2].State = "", MemberLeft
 	for _, step := range []struct {
@@ -172,7 +172,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"unclean election long ago", func(*Document) { now = now.Add(lossWarningTime) }, nil, ""},
 	} {
 		step.change(d)
-		j.Check(&h, d)
+		j.Warn(&h, d)
 		if got := codes(&h); !slices.Equal(got, step.want) {
 			t.Fatalf("%s: got %v, want %v", step.name, got, step.want)
 		}
@@ -188,7 +188,7 @@ func TestStrandedRecords(t *testing.T) {
 		h, d := Health{}, siteDocument()
 		d.Uplink.State = state
 		d.Streams = append(d.Streams, Stream{Name: "cistern.foreign.0a1b2c3d.mqtt", Origin: "mqtt", Backlog: Backlog{Records: 30}})
-		new(Checker).Check(&h, d)
+		new(Warner).Warn(&h, d)
 		i := slices.IndexFunc(h.Active(), func(a ActiveWarning) bool { return a.Code == RecordsStranded })
 		if (i >= 0) != want || want && h.Active()[i].Detail != "30 records of mqtt, kept as cistern.foreign.0a1b2c3d.mqtt" {
 			t.Errorf("uplink %s: got %+v, want RECORDS_STRANDED: %t", state, h.Active(), want)
@@ -198,12 +198,12 @@ func TestStrandedRecords(t *testing.T) {
 
 // A gateway that joins a site does not warn of the unclean elections before.
 func TestEarlierUncleanElections(t *testing.T) {
-	var c Checker
+	var c Warner
 	var h Health
-	c.Check(&h, &Document{Site: &Site{}})
+	c.Warn(&h, &Document{Site: &Site{}})
 	d := siteDocument()
 	d.Streams[0].Partitions[1].Unclean = 6
-	c.Check(&h, d)
+	c.Warn(&h, d)
 	if slices.ContainsFunc(h.Active(), func(a ActiveWarning) bool { return a.Code == RecordsGivenUp }) {
 		t.Errorf("got %+v, want no RECORDS_GIVEN_UP", h.Active())
 	}

@@ -22,9 +22,9 @@ var raised = map[string]string{
 	"retention.ms":                        "7776000000", // 90 days
 }
 
-// checkTimes warns about topics that change or delete old records. A short age limit is reported at
+// warnOfTimes warns about topics that change or delete old records. A short age limit is reported at
 // once, any limit when the oldest undrained record has reached half of it.
-func checkTimes(h *Health, d *Document) {
+func warnOfTimes(h *Health, d *Document) {
 	var short, near human.Groups
 	for _, s := range d.Streams {
 		for i := range s.Partitions {
@@ -49,8 +49,8 @@ func checkTimes(h *Health, d *Document) {
 // clockErrorMin is the difference from the centre's clock from which on there is a warning.
 const clockErrorMin = 2 * time.Minute
 
-// checkClock warns about a clock that differs from that of the centre.
-func checkClock(h *Health, u *drain.Uplink) {
+// warnOfClock warns about a clock that differs from that of the centre.
+func warnOfClock(h *Health, u *drain.Uplink) {
 	ahead, side := time.Duration(u.ClockAheadSeconds)*time.Second, "ahead of"
 	if ahead < 0 {
 		side = "behind"

@@ -35,7 +35,7 @@ func TestTimeLimits(t *testing.T) {
 		p := Partition{Partition: 3, Backlog: Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times
 		var h Health
-		checkTimes(&h, &Document{Uplink: drain.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []Stream{{Name: "mqtt", Partitions: []Partition{p}}}})
+		warnOfTimes(&h, &Document{Uplink: drain.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []Stream{{Name: "mqtt", Partitions: []Partition{p}}}})
 		active := h.Active()
 		if test.code == "" && len(active) > 0 || test.code != "" && (len(active) != 1 || active[0].Code != test.code) {
 			t.Errorf("%s: got %+v, want %q", name, active, test.code)
@@ -52,7 +52,7 @@ func TestTimeLimits(t *testing.T) {
 func TestClockWarning(t *testing.T) {
 	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
 		h := new(Health)
-		checkClock(h, &drain.Uplink{ClockAheadSeconds: seconds})
+		warnOfClock(h, &drain.Uplink{ClockAheadSeconds: seconds})
 		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(ClockWrong)) != (want != "") || !strings.Contains(got, want) {
 			t.Errorf("%d s: got %s, want %q", seconds, got, want)
 		}

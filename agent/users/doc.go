@@ -19,6 +19,6 @@
 // Checking a password is slow by design, so that a stolen file is of little use. To
 // avoid that at every reconnect of a device, Verifier remembers the passwords that it
 // has checked: in memory, and in a file for the next start (vault). Passwords from
-// addresses that have sent wrong ones are checked last, one at a time (checkQueue). So
+// addresses that have sent wrong ones are checked last, one at a time (attemptQueue). So
 // guesses don't keep devices waiting, and use at most one core.
 package users

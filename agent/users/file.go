@@ -85,7 +85,7 @@ func (f *File) add(text string) (l line) {
 		l.err = errors.New("expected name:hash")
 		return l
 	}
-	if l.err = CheckName(name); l.err != nil {
+	if l.err = ValidateName(name); l.err != nil {
 		return l
 	}
 	l.user = name
@@ -150,7 +150,7 @@ func (f *File) Set(name, password string) error {
 
 // SetHash is like Set, but takes the hash of the password, or Removed.
 func (f *File) SetHash(name, text string) error {
-	if err := CheckName(name); err != nil {
+	if err := ValidateName(name); err != nil {
 		return err
 	}
 	if text == Removed {
@@ -198,8 +198,8 @@ func (f *File) Remove(name string) error {
 	return f.SetHash(name, Removed)
 }
 
-// CheckName returns an error if name is not allowed in a password file.
-func CheckName(name string) error {
+// ValidateName returns an error if name is not allowed in a password file.
+func ValidateName(name string) error {
 	switch {
 	case name == "" || len(name) > nameBytesMax:
 		return fmt.Errorf("a user name needs 1 to %d bytes", nameBytesMax)

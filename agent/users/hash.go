@@ -57,9 +57,9 @@ func Hash(password string, isRandom bool) (string, error) {
 	return h.text + h.scramText(password), nil
 }
 
-// Check returns an error if name or hash is not allowed in a password file.
-func Check(name, hash string) error {
-	if err := CheckName(name); err != nil {
+// Validate returns an error if name or hash is not allowed in a password file.
+func Validate(name, hash string) error {
+	if err := ValidateName(name); err != nil {
 		return err
 	}
 	if _, err := parseHash(hash); err != nil {

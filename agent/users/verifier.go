@@ -31,7 +31,7 @@ type Verifier struct {
 	SaltKey []byte    // see SCRAM; nil for a random one
 
 	path   string // "" if there is no file
-	checks *checkQueue
+	checks *attemptQueue
 	vault  *vault   // nil if checked passwords are only remembered in memory
 	key    [32]byte // of proofs; random for each process
 
@@ -44,7 +44,7 @@ type Verifier struct {
 
 // NewVerifier reads a password file, which has to exist. path is "" for only the site's users.
 func NewVerifier(path string) (*Verifier, error) {
-	v := &Verifier{path: path, checks: newCheckQueue(), file: &File{}, watch: textfile.NewWatch(path)}
+	v := &Verifier{path: path, checks: newAttemptQueue(), file: &File{}, watch: textfile.NewWatch(path)}
 	if _, err := rand.Read(v.key[:]); err != nil {
 		return nil, err
 	}
@@ -118,7 +118,7 @@ func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user strin
 	if !known {
 		h = decoy()
 	}
-	ok, err := v.checks.do(ctx, &check{
+	ok, err := v.checks.do(ctx, &attempt{
 		proof:   v.proof(h, password),
 		from:    origin{from, user},
 		isKnown: func() bool { return v.vault.has(h, password) },

@@ -22,10 +22,10 @@ func TestLogin(t *testing.T) {
 	hash, err := users.Hash("secret", false)
 	rigtest.Must(t, err)
 	rigtest.Must(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
-	gate, err := login.Open(f)
+	guard, err := login.Open(f)
 	rigtest.Must(t, err)
 	p := newPlant(3)
-	s := &status.Server{HTTP: "127.0.0.1:0", Gatherer: p, Page: page.Handler(p), Login: gate}
+	s := &status.Server{HTTP: "127.0.0.1:0", Gatherer: p, Page: page.Handler(p), Login: guard}
 	status.PauseDrain.Handle(s, p.PauseDrain)
 	rigtest.Must(t, s.Listen())
 	ctx, cancel := context.WithCancel(context.Background())

@@ -24,8 +24,8 @@ func slowResult(ok bool) func() bool {
 }
 
 // newCheck returns a check of password n.
-func newCheck(from origin, n int, matches func() bool) *check {
-	return &check{proof: proofNumber(n), from: from, isKnown: func() bool { return false }, matches: matches}
+func newCheck(from origin, n int, matches func() bool) *attempt {
+	return &attempt{proof: proofNumber(n), from: from, isKnown: func() bool { return false }, matches: matches}
 }
 
 // proofNumber returns a different proof for each n.
@@ -38,7 +38,7 @@ func proofNumber(n int) (p proof) {
 // own.
 func TestGuessesComeLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newCheckQueue()
+		q := newAttemptQueue()
 		for i := range 1000 {
 			go q.do(t.Context(), newCheck(origin{here, "adam"}, i, slowResult(false)))
 		}
@@ -57,7 +57,7 @@ func TestGuessesComeLast(t *testing.T) {
 // The count of wrong passwords begins at 0 after failedMemory, even without further ones.
 func TestFailuresAreForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newCheckQueue()
+		q := newAttemptQueue()
 		_, _ = q.do(t.Context(), newCheck(origin{here, "adam"}, 1, slowResult(false)))
 		time.Sleep(failedMemory + time.Second)
 		synctest.Wait()
@@ -77,7 +77,7 @@ func TestFailuresAreForgotten(t *testing.T) {
 // Devices that share a password need one check, and its result is remembered.
 func TestOneCheckForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newCheckQueue()
+		q := newAttemptQueue()
 		began := time.Now()
 		done := make(chan bool)
 		for range 3000 {
@@ -104,7 +104,7 @@ func TestOneCheckForAll(t *testing.T) {
 
 func TestCancelledCheckIsRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newCheckQueue()
+		q := newAttemptQueue()
 		go q.do(t.Context(), newCheck(origin{here, "adam"}, 1, slowResult(true)))
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)

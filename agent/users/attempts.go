@@ -20,13 +20,13 @@ type origin struct {
 	user    string
 }
 
-// checkQueue is the queue of passwords for the slow check. A password that many devices share is
+// attemptQueue is the queue of passwords for the slow check. A password that many devices share is
 // checked once. Origins with the fewest wrong passwords are first, so that devices don't wait for
 // guesses of others.
-type checkQueue struct {
+type attemptQueue struct {
 	mu      sync.Mutex
-	waiting []*check           // oldest first
-	pending map[proof]*check   // waiting or running
+	waiting []*attempt         // oldest first
+	pending map[proof]*attempt // waiting or running
 	running int                // number of checks that run
 	right   map[proof]struct{} // remembered results
 	wrong   map[proof]struct{}
@@ -35,8 +35,8 @@ type checkQueue struct {
 	failedAt time.Time      // time of the first wrong password in failed
 }
 
-// check is one password in the queue.
-type check struct {
+// attempt is one password in the queue.
+type attempt struct {
 	proof   proof
 	from    origin
 	isKnown func() bool // fast check with the vault; false if the vault has no proof
@@ -53,13 +53,13 @@ const (
 	failedMemory = 10 * time.Minute // after that the counts begin at 0
 )
 
-func newCheckQueue() *checkQueue {
-	return &checkQueue{pending: map[proof]*check{}, right: map[proof]struct{}{}, wrong: map[proof]struct{}{}, failed: map[origin]int{}}
+func newAttemptQueue() *attemptQueue {
+	return &attemptQueue{pending: map[proof]*attempt{}, right: map[proof]struct{}{}, wrong: map[proof]struct{}{}, failed: map[origin]int{}}
 }
 
 // do reports whether the password in c is right. It uses a remembered result, or waits for a slow
 // check. If ctx ends first, do returns errBusy.
-func (q *checkQueue) do(ctx context.Context, c *check) (ok bool, err error) {
+func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) {
 	q.mu.Lock()
 	if _, ok := q.right[c.proof]; ok || c.isKnown() {
 		q.mu.Unlock()
@@ -89,10 +89,10 @@ func (q *checkQueue) do(ctx context.Context, c *check) (ok bool, err error) {
 }
 
 // answerKnown ends the waiting checks that the vault can answer now.
-func (q *checkQueue) answerKnown() {
+func (q *attemptQueue) answerKnown() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.waiting = slices.DeleteFunc(q.waiting, func(c *check) bool {
+	q.waiting = slices.DeleteFunc(q.waiting, func(c *attempt) bool {
 		if !c.isKnown() {
 			return false
 		}
@@ -104,7 +104,7 @@ func (q *checkQueue) answerKnown() {
 }
 
 // leave removes a check from the queue if no other call waits for it.
-func (q *checkQueue) leave(c *check) {
+func (q *attemptQueue) leave(c *attempt) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if c.waiters--; c.waiters > 0 || c.started {
@@ -118,7 +118,7 @@ func (q *checkQueue) leave(c *check) {
 
 // start begins as many checks as may run now. One processor is left to the journal, if there are
 // several. mu is held.
-func (q *checkQueue) start() {
+func (q *attemptQueue) start() {
 	if time.Since(q.failedAt) > failedMemory {
 		clear(q.failed)
 	}
@@ -135,7 +135,7 @@ func (q *checkQueue) start() {
 
 // next removes the next check from the queue and returns it. If its address has sent wrong
 // passwords, next returns nil while another check runs.
-func (q *checkQueue) next() *check {
+func (q *attemptQueue) next() *attempt {
 	best, least := -1, [2]int{}
 	for i, c := range q.waiting {
 		n := [2]int{q.failed[c.from], q.failed[origin{address: c.from.address}]}
@@ -152,7 +152,7 @@ func (q *checkQueue) next() *check {
 }
 
 // run does the slow check of c, stores its result, and starts further checks.
-func (q *checkQueue) run(c *check) {
+func (q *attemptQueue) run(c *attempt) {
 	c.ok = c.matches()
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -169,7 +169,7 @@ func (q *checkQueue) run(c *check) {
 }
 
 // countFailure counts a wrong password.
-func (q *checkQueue) countFailure(from origin) {
+func (q *attemptQueue) countFailure(from origin) {
 	if len(q.failed) >= failedMax || time.Since(q.failedAt) > failedMemory {
 		clear(q.failed)
 		q.failedAt = time.Now()

@@ -12,10 +12,10 @@ import (
 
 const namesMax = 5 // in the detail of a warning
 
-// Checker sets and clears the warnings that follow from a Document. It remembers earlier documents,
+// Warner sets and clears the warnings that follow from a Document. It remembers earlier documents,
 // since some warnings need to know how long a state has lasted. The zero value is ready. It allows
 // concurrent calls.
-type Checker struct {
+type Warner struct {
 	drainStopped atomic.Bool // result of Stopped
 
 	mu               sync.Mutex
@@ -25,12 +25,12 @@ type Checker struct {
 	lastUnclean      time.Time        // when that number last rose; zero if it did not
 }
 
-// Check sets and clears the warnings for d.
-func (c *Checker) Check(h *Health, d *Document) {
+// Warn sets and clears the warnings for d.
+func (c *Warner) Warn(h *Health, d *Document) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.checkDrain(h, d)
-	checkLost(h, d)
+	c.warnOfDrain(h, d)
+	warnOfLost(h, d)
 	var violations []string
 	for _, v := range d.Violations {
 		violations = append(violations, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))
@@ -40,8 +40,8 @@ func (c *Checker) Check(h *Health, d *Document) {
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
 	givenUp := ""
 	if d.Site != nil {
-		checkSite(h, d)
-		unclean := checkPartitions(h, d)
+		warnOfSite(h, d)
+		unclean := warnOfPartitions(h, d)
 		if d.Site.Formed && c.isUncleanRecent(unclean, h.now()) { // before, the elections are unknown
 			givenUp = human.Plural(unclean, "unclean election")
 		}
@@ -51,7 +51,7 @@ func (c *Checker) Check(h *Health, d *Document) {
 
 // isUncleanRecent stores the number of unclean elections, and reports whether it rose within
 // lossWarningTime. The first call only stores it: the previous process has warned of those elections.
-func (c *Checker) isUncleanRecent(elections int64, now time.Time) bool {
+func (c *Warner) isUncleanRecent(elections int64, now time.Time) bool {
 	if c.counted && elections > c.uncleanElections {
 		c.lastUnclean = now
 	}

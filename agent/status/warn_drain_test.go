@@ -149,11 +149,11 @@ func TestDrainStoppedTiming(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			begin := time.Unix(1e9, 0)
 			now := begin
-			j, h := Checker{}, Health{Now: func() time.Time { return now }}
+			j, h := Warner{}, Health{Now: func() time.Time { return now }}
 			first := map[Code]int{}
 			for second := 0; second < 600; second += 5 {
 				now = begin.Add(time.Duration(second) * time.Second)
-				j.Check(&h, test.at(second).document(begin))
+				j.Warn(&h, test.at(second).document(begin))
 				for _, a := range h.Active() {
 					if _, isKnown := first[a.Code]; !isKnown {
 						first[a.Code] = second
@@ -183,7 +183,7 @@ func TestDrainStoppedDetail(t *testing.T) {
 		{Name: "b", Partitions: []Partition{{PartitionStatus: drain.PartitionStatus{Flows: flow("no right")}}}},
 	}}
 	var h Health
-	new(Checker).Check(&h, d)
+	new(Warner).Warn(&h, d)
 	if got, want := h.Active()[0].Detail, "a/0, a/1: no topic a; b/0: no right"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -193,7 +193,7 @@ func TestDrainStoppedDetail(t *testing.T) {
 func TestUplinkDownDetail(t *testing.T) {
 	for kind, want := range map[string]string{"kafka": "[uplink.kafka]: refused", "mqtt": "[uplink.mqtt]: refused"} {
 		var h Health
-		new(Checker).Check(&h, &Document{Uplink: drain.Uplink{State: "down", Kind: kind, LastError: "refused"}})
+		new(Warner).Warn(&h, &Document{Uplink: drain.Uplink{State: "down", Kind: kind, LastError: "refused"}})
 		if a := h.Active()[0]; a.Detail != want || strings.Contains(a.Advice, "[uplink.kafka]") {
 			t.Errorf("got detail %q, advice %q; want detail %q", a.Detail, a.Advice, want)
 		}
@@ -206,8 +206,8 @@ func TestDrainStoppedElsewhere(t *testing.T) {
 		{Name: "gateway-1", Self: true, State: MemberAlive, Meta: gossip.Meta{DrainStopped: true}},
 		{Name: "gateway-2", State: MemberAlive, Meta: gossip.Meta{DrainStopped: true}}, {Name: "gateway-3", State: MemberLeft, Meta: gossip.Meta{DrainStopped: true}}}}}
 	var h Health
-	j := new(Checker)
-	j.Check(&h, d)
+	j := new(Warner)
+	j.Warn(&h, d)
 	a := h.Active()
 	if len(a) != 1 || a[0].Code != DrainStopped || a[0].Detail != "records that gateway-2 drains: `cistern status` there shows the reason" {
 		t.Errorf("got %+v, want DRAIN_STOPPED with gateway-2", a)
@@ -219,7 +219,7 @@ func TestDrainStoppedElsewhere(t *testing.T) {
 
 func TestTopicsCreatedDetail(t *testing.T) {
 	var h Health
-	new(Checker).Check(&h, &Document{Uplink: drain.Uplink{State: "up", Created: []string{"alarms", "mqtt"}}})
+	new(Warner).Warn(&h, &Document{Uplink: drain.Uplink{State: "up", Created: []string{"alarms", "mqtt"}}})
 	if a := h.Active(); len(a) != 1 || a[0].Code != TopicsCreated || a[0].Detail != "alarms, mqtt did not exist" {
 		t.Errorf("got %+v, want TOPICS_CREATED with both topics", a)
 	}

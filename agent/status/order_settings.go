@@ -28,8 +28,8 @@ type SettingsState struct {
 	Refused  *settings.Refusal `json:"refused,omitempty"`
 }
 
-// CheckSettings sets and clears the warnings about the site's settings. s may be nil.
-func CheckSettings(h *Health, s *SettingsState) {
+// WarnOfSettings sets and clears the warnings about the site's settings. s may be nil.
+func WarnOfSettings(h *Health, s *SettingsState) {
 	if s == nil {
 		s = new(SettingsState)
 	}

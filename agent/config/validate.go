@@ -27,19 +27,19 @@ import (
 	"cistern/segstore/segment"
 )
 
-// check checks the rules that the sample can't declare, and sets defaults that depend on other keys.
-func (d *document) check(c *Config) {
-	d.checkGateway(c)
-	d.checkSite(&c.Site)
-	d.checkStreams(c.Streams)
-	d.checkListeners(c)
-	d.checkRoutes(c)
-	d.checkSources(c)
-	d.checkUplink(&c.Uplink)
-	d.checkProxy(&c.Uplink.Proxy)
-	d.checkSASL(&c.Uplink.Kafka.SASL)
-	d.checkBoard(&c.Board)
-	d.checkRequired(c)
+// validate checks the rules that the sample can't declare, and sets defaults that depend on other keys.
+func (d *document) validate(c *Config) {
+	d.validateGateway(c)
+	d.validateSite(&c.Site)
+	d.validateStreams(c.Streams)
+	d.validateListeners(c)
+	d.validateRoutes(c)
+	d.validateSources(c)
+	d.validateUplink(&c.Uplink)
+	d.validateProxy(&c.Uplink.Proxy)
+	d.validateSASL(&c.Uplink.Kafka.SASL)
+	d.validateBoard(&c.Board)
+	d.validateRequired(c)
 }
 
 // require reports a problem with the key at path unless the condition holds.
@@ -65,8 +65,8 @@ func (d *document) hasKeysIn(table string) bool {
 	return false
 }
 
-// checkRequired reports missing required keys: in entries of lists, and in tables that have any key.
-func (d *document) checkRequired(c *Config) {
+// validateRequired reports missing required keys: in entries of lists, and in tables that have any key.
+func (d *document) validateRequired(c *Config) {
 	for path, v := range c.values() {
 		table, key := split(path)
 		isWrong := slices.ContainsFunc(d.errors, func(e *Error) bool { return e.Key == path })
@@ -81,13 +81,13 @@ func (d *document) checkRequired(c *Config) {
 	}
 }
 
-func (d *document) checkGateway(c *Config) {
+func (d *document) validateGateway(c *Config) {
 	d.require(c.Gateway.Site != "", "gateway.site", "", "is empty; the centre needs it to tell sites apart")
 	d.require(c.Gateway.Data != "", "gateway.data", "", "is empty; it must name a folder")
 	err := sitekey.CheckName(c.Gateway.Name)
 	d.require(err == nil || c.Gateway.Name == "" || !c.IsSite(), "gateway.name", "on a site this name is part of the gateway's certificate", "%s", err)
 	if c.Status.HTTP != "" {
-		d.checkAddress("status.http", c.Status.HTTP, "127.0.0.1:8080")
+		d.validateAddress("status.http", c.Status.HTTP, "127.0.0.1:8080")
 	}
 	for _, name := range c.Status.Hosts {
 		d.require(name != "" && !strings.ContainsAny(name, "/*: "), "status.hosts", "", "has %q; must look like \"gateway-1.plant.example\"", name)
@@ -96,7 +96,7 @@ func (d *document) checkGateway(c *Config) {
 	hasAll, hasNone := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != "", f == login.Files{}
 	d.require(hasAll || hasNone, "status", "", "cert_file, key_file and password_file go together")
 	d.require(hasNone || c.Status.HTTP != "", "status.cert_file", "add http, such as \":8443\"", "needs an address")
-	err = checkSocket(c.Status.Socket)
+	err = validateSocket(c.Status.Socket)
 	d.require(err == nil, "status.socket", "", "%s", err)
 
 	s := &c.Storage
@@ -107,7 +107,7 @@ func (d *document) checkGateway(c *Config) {
 	c.Machine.Check(func(key, problem string) { d.fail("machine."+key, "", "%s", problem) })
 }
 
-func (d *document) checkSite(s *Site) {
+func (d *document) validateSite(s *Site) {
 	if s.KeyFile == "" {
 		// Other keys show that the operator wants a site. Without a key each gateway would be on
 		// its own, and have the only replica of its records.
@@ -120,10 +120,10 @@ func (d *document) checkSite(s *Site) {
 	_, err := operator.ParseAll(s.Operators)
 	d.require(err == nil, "site.operators", "`cistern operator show` prints the line for this list", "%s", err)
 	const example = "10.0.0.5:7610"
-	d.checkAddress("site.gossip", s.Gossip, example)
-	d.checkAddress("site.listen", s.Listen, example)
+	d.validateAddress("site.gossip", s.Gossip, example)
+	d.validateAddress("site.listen", s.Listen, example)
 	for _, a := range s.Join {
-		d.checkRemote("site.join", a, example)
+		d.validateRemote("site.join", a, example)
 	}
 	isAddress := s.Advertise == "" || !isWildcard(s.Advertise) && (!strings.ContainsAny(s.Advertise, ": ") || net.ParseIP(s.Advertise) != nil)
 	d.require(isAddress, "site.advertise", "the ports are those of gossip and listen", "is %q; must be the IP address or host name that others connect to", s.Advertise)
@@ -142,13 +142,13 @@ func (d *document) checkSite(s *Site) {
 	}
 }
 
-func (d *document) checkStreams(streams []metadata.StreamConfig) {
+func (d *document) validateStreams(streams []metadata.StreamConfig) {
 	names := map[string]bool{}
 	for i, s := range streams {
 		path := fmt.Sprintf("stream[%d]", i)
 		err := metadata.ValidateStreamName(s.Name)
 		switch {
-		case s.Name == "": // see checkRequired
+		case s.Name == "": // see validateRequired
 		case metadata.IsReserved(s.Name):
 			d.fail(path+".name", "", "is %q; names that begin with %s are the gateway's own", s.Name, metadata.ReservedPrefix)
 		case err != nil:
@@ -163,29 +163,29 @@ func (d *document) checkStreams(streams []metadata.StreamConfig) {
 	}
 }
 
-func (d *document) checkListeners(c *Config) {
+func (d *document) validateListeners(c *Config) {
 	for i, l := range c.MQTT.Listeners {
 		path := fmt.Sprintf("mqtt.listener[%d]", i)
-		d.checkListener(c, path, path+".address", l.Address, "0.0.0.0:1883", l.Anonymous, &l.Server)
+		d.validateListener(c, path, path+".address", l.Address, "0.0.0.0:1883", l.Anonymous, &l.Server)
 		d.require(l.WebSocket || len(l.Origins) == 0, path+".origins", "", "needs websocket = true")
 	}
 	k := &c.Kafka
 	if k.Address == "" {
 		return
 	}
-	d.checkListener(c, "kafka", "kafka.listen", k.Address, "0.0.0.0:9092", k.Anonymous, &k.Server)
+	d.validateListener(c, "kafka", "kafka.listen", k.Address, "0.0.0.0:9092", k.Anonymous, &k.Server)
 	if strings.Contains(k.Advertise, ":") && net.ParseIP(k.Advertise) == nil {
-		d.checkRemote("kafka.advertise", k.Advertise, "gateway-1.local:9092")
+		d.validateRemote("kafka.advertise", k.Advertise, "gateway-1.local:9092")
 		return
 	}
 	d.require(k.Advertise == "" || !isWildcard(k.Advertise) && !strings.Contains(k.Advertise, " "), "kafka.advertise", "",
 		"is %q; must be the host that clients connect to, or host:port", k.Advertise)
 }
 
-// checkListener checks the users and the certificates of a listener. path and addressPath are the keys of its table and of
+// validateListener checks the users and the certificates of a listener. path and addressPath are the keys of its table and of
 // its address.
-func (d *document) checkListener(c *Config, path, addressPath, address, example string, anonymous bool, s *certs.Server) {
-	if d.checkAddress(addressPath, address, example) {
+func (d *document) validateListener(c *Config, path, addressPath, address, example string, anonymous bool, s *certs.Server) {
+	if d.validateAddress(addressPath, address, example) {
 		hasUsers := c.MQTT.PasswordFile != "" || c.IsSite() || s.NeedsCertificate()
 		d.require(anonymous || hasUsers || admission.IsLoopback(address), path, "add a user with `cistern user add NAME --file users`",
 			"%s can be reached by others: it needs users (password_file in [mqtt]), or anonymous = true to let everybody in", address)
@@ -197,9 +197,9 @@ func (d *document) checkListener(c *Config, path, addressPath, address, example 
 		"add ca_file, the authorities that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
 }
 
-// checkRoutes reports routes to undeclared streams. If no route takes all messages, it adds one to the
+// validateRoutes reports routes to undeclared streams. If no route takes all messages, it adds one to the
 // default stream, which it declares if needed.
-func (d *document) checkRoutes(c *Config) {
+func (d *document) validateRoutes(c *Config) {
 	names := []string{metadata.DefaultStream}
 	for _, s := range c.Streams {
 		names = append(names, s.Name)
@@ -208,7 +208,7 @@ func (d *document) checkRoutes(c *Config) {
 	for i, r := range c.MQTT.Routes {
 		path := fmt.Sprintf("mqtt.route[%d]", i)
 		if r.Filter != "" {
-			d.checkFilter(path+".filter", r.Filter)
+			d.validateFilter(path+".filter", r.Filter)
 		}
 		d.require(!strings.HasPrefix(r.Filter, "$"), path+".filter", "", "is %q; topics that start with $ are never stored", r.Filter)
 		hint := cmp.Or(didYouMean(r.Stream, names), fmt.Sprintf("add [[stream]] with name = %q", r.Stream))
@@ -227,7 +227,7 @@ func (d *document) checkRoutes(c *Config) {
 	}
 }
 
-func (d *document) checkSources(c *Config) {
+func (d *document) validateSources(c *Config) {
 	seen := map[[2]string]bool{}
 	for i := range c.MQTT.Sources {
 		s, path := &c.MQTT.Sources[i], fmt.Sprintf("mqtt.source[%d]", i)
@@ -240,9 +240,9 @@ func (d *document) checkSources(c *Config) {
 		d.require(s.ClientID == "" || !seen[session], path+".client_id", "", "is %q, which another source uses at %s; a broker allows only one connection with the same client_id", s.ClientID, s.URL)
 		seen[session] = true
 		d.require(len(s.Topics) <= source.TopicsMax, path+".topics", "", "has %d entries; at most %d are allowed", len(s.Topics), source.TopicsMax)
-		d.checkBroker(path, s.URL, s.ClientID, s.User, s.PasswordFile, &s.TLS)
+		d.validateBroker(path, s.URL, s.ClientID, s.User, s.PasswordFile, &s.TLS)
 		for _, f := range s.Topics {
-			d.checkFilter(path+".topics", f)
+			d.validateFilter(path+".topics", f)
 			d.require(!strings.HasPrefix(f, packet.SharedPrefix), path+".topics", "let one gateway read the broker",
 				"%q is a shared subscription, with which messages stay at the broker in the session of a stopped gateway", f)
 		}
@@ -252,7 +252,7 @@ func (d *document) checkSources(c *Config) {
 // scheduleMax is the largest number of time spans in a schedule.
 const scheduleMax = 24
 
-func (d *document) checkUplink(u *Uplink) {
+func (d *document) validateUplink(u *Uplink) {
 	d.require(len(u.Hours) <= scheduleMax, "uplink.schedule", "", "has %d entries; at most %d are allowed", len(u.Hours), scheduleMax)
 	for _, span := range u.Hours {
 		window, err := pace.ParseWindow(span)
@@ -264,26 +264,26 @@ func (d *document) checkUplink(u *Uplink) {
 			"a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url")
 	}
 	for _, b := range u.Kafka.Brokers {
-		d.checkRemote("uplink.kafka.brokers", b, "kafka.example.com:9092")
+		d.validateRemote("uplink.kafka.brokers", b, "kafka.example.com:9092")
 	}
-	d.checkTLS("uplink.kafka.tls", &u.Kafka.TLS)
-	d.checkBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
+	d.validateTLS("uplink.kafka.tls", &u.Kafka.TLS)
+	d.validateBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
 		"is %q; a topic must not contain + or #, and not begin with $", u.MQTT.Prefix)
 	d.require(!strings.ContainsAny(u.MQTT.Space, "+#\x00"), "uplink.mqtt.space", "", "is %q; a topic must not contain + or #", u.MQTT.Space)
 }
 
-func (d *document) checkProxy(p *Proxy) {
+func (d *document) validateProxy(p *Proxy) {
 	if p.URL != "" {
-		d.checkURL("uplink.proxy.url", p.URL, "http://host:3128", "socks5://host:1080")
+		d.validateURL("uplink.proxy.url", p.URL, "http://host:3128", "socks5://host:1080")
 	}
-	d.checkUser("uplink.proxy", p.User, p.PasswordFile)
+	d.validateUser("uplink.proxy", p.User, p.PasswordFile)
 }
 
 // saslExtension matches an extension of OAUTHBEARER (RFC 7628, section 3.1).
 var saslExtension = regexp.MustCompile(`^[A-Za-z]+=[ -~]+$`)
 
-func (d *document) checkSASL(s *SASL) {
+func (d *document) validateSASL(s *SASL) {
 	const path = "uplink.kafka.sasl"
 	if !d.hasKeysIn(path) {
 		return
@@ -308,7 +308,7 @@ func (d *document) checkSASL(s *SASL) {
 	}
 }
 
-func (d *document) checkBoard(b *Board) {
+func (d *document) validateBoard(b *Board) {
 	d.require(b.Watchdog == "" || filepath.IsAbs(b.Watchdog), "board.watchdog", "", "is %q; must be a device like \"/dev/watchdog\"", b.Watchdog)
 	d.require(b.LED.Name == "" || b.LED.Chip == "", "board.led.name", "keep one of them", "can't be used together with chip and line")
 	for table, chip := range map[string]string{"board.power_fail": b.PowerFail.Chip, "board.button": b.Button.Chip, "board.led": b.LED.Chip} {
@@ -318,13 +318,13 @@ func (d *document) checkBoard(b *Board) {
 	}
 }
 
-// checkFilter reports an invalid topic filter.
-func (d *document) checkFilter(path, filter string) {
+// validateFilter reports an invalid topic filter.
+func (d *document) validateFilter(path, filter string) {
 	d.require(packet.ValidFilter(filter), path, "", "%q is not a topic filter: + matches one level, # all remaining levels, and nothing else may be in that level", filter)
 }
 
-// checkAddress reports an address that is not host:port. It returns whether the address is valid.
-func (d *document) checkAddress(path, address, example string) bool {
+// validateAddress reports an address that is not host:port. It returns whether the address is valid.
+func (d *document) validateAddress(path, address, example string) bool {
 	host, port, err := net.SplitHostPort(address)
 	if _, notANumber := strconv.ParseUint(port, 10, 16); err == nil && notANumber != nil {
 		err = fmt.Errorf("the port is %q; allowed are 0 to 65535", port)
@@ -335,9 +335,9 @@ func (d *document) checkAddress(path, address, example string) bool {
 	return err == nil
 }
 
-// checkRemote reports an address that can't be the destination of a connection.
-func (d *document) checkRemote(path, address, example string) {
-	if d.checkAddress(path, address, example) {
+// validateRemote reports an address that can't be the destination of a connection.
+func (d *document) validateRemote(path, address, example string) {
+	if d.validateAddress(path, address, example) {
 		host, port, _ := net.SplitHostPort(address)
 		d.require(!isWildcard(host) && strings.Trim(port, "0") != "", path, "", "%q is not an address to connect to; addresses look like %q", address, example)
 	}
@@ -346,17 +346,17 @@ func (d *document) checkRemote(path, address, example string) {
 // clientIDMax is the longest client ID in bytes. Brokers may allow less.
 const clientIDMax = 256
 
-// checkBroker checks the keys of a connection to an MQTT broker. The scheme of the URL turns TLS on.
-func (d *document) checkBroker(path, address, clientID, user, passwordFile string, t *certs.Client) {
+// validateBroker checks the keys of a connection to an MQTT broker. The scheme of the URL turns TLS on.
+func (d *document) validateBroker(path, address, clientID, user, passwordFile string, t *certs.Client) {
 	d.require(len(clientID) <= clientIDMax, path+".client_id", "", "has %d bytes; at most %d are allowed", len(clientID), clientIDMax)
-	d.checkTLS(path+".tls", t)
-	t.Enabled = address != "" && d.checkURL(path+".url", address, "mqtt://host:1883", "mqtts://host:8883")
-	d.checkUser(path, user, passwordFile)
+	d.validateTLS(path+".tls", t)
+	t.Enabled = address != "" && d.validateURL(path+".url", address, "mqtt://host:1883", "mqtts://host:8883")
+	d.validateUser(path, user, passwordFile)
 }
 
-// checkURL reports a URL that has neither the scheme of plain nor that of encrypted. It returns
+// validateURL reports a URL that has neither the scheme of plain nor that of encrypted. It returns
 // whether it has that of encrypted.
-func (d *document) checkURL(path, text, plain, encrypted string) bool {
+func (d *document) validateURL(path, text, plain, encrypted string) bool {
 	u, err := url.Parse(text)
 	if err == nil && u.User != nil {
 		d.fail(path, "use user and password_file", "secrets don't belong in the configuration")
@@ -368,13 +368,13 @@ func (d *document) checkURL(path, text, plain, encrypted string) bool {
 	return isEncrypted
 }
 
-func (d *document) checkUser(path, user, passwordFile string) {
+func (d *document) validateUser(path, user, passwordFile string) {
 	d.require(passwordFile == "" || user != "", path+".password_file", "", "needs a user as well")
 }
 
-// checkTLS checks the keys of a TLS table. If the table is in one of the files and does not set
+// validateTLS checks the keys of a TLS table. If the table is in one of the files and does not set
 // enabled, it turns TLS on.
-func (d *document) checkTLS(path string, t *certs.Client) {
+func (d *document) validateTLS(path string, t *certs.Client) {
 	if d.isSet(path) && !d.isSet(path+".enabled") {
 		t.Enabled = true
 	}

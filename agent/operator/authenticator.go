@@ -18,11 +18,11 @@ import (
 var ErrNoKey = errors.New("only an operator may do this, and the site's key is not enough: name the file of an operator's key with --operator-key; " +
 	"`cistern operator init` makes one")
 
-// Gate decides who may operate this gateway through its site port.
+// Authenticator decides who may operate this gateway through its site port.
 //
 // A gateway without operators in its configuration takes the first operator's key that it sees, and keeps it in a file.
 // So a gateway that was configured before there were operators can still be operated.
-type Gate struct {
+type Authenticator struct {
 	Keys PublicKeys // of the configuration
 	File string     // for the first key; only used without Keys
 
@@ -30,7 +30,7 @@ type Gate struct {
 }
 
 // Admit returns the operator at the other side of a connection, or an error with its cure.
-func (g *Gate) Admit(c tls.ConnectionState) (PublicKey, error) {
+func (g *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 	if sitekey.PeerName(c) != operatorName {
 		return PublicKey{}, ErrNoKey
 	}
@@ -50,7 +50,7 @@ func (g *Gate) Admit(c tls.ConnectionState) (PublicKey, error) {
 }
 
 // known returns the keys that may operate. If there are none, it stores first.
-func (g *Gate) known(first PublicKey) (PublicKeys, error) {
+func (g *Authenticator) known(first PublicKey) (PublicKeys, error) {
 	if len(g.Keys) > 0 {
 		return g.Keys, nil
 	}

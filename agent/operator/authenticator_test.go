@@ -46,11 +46,11 @@ func TestGate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	configured := &Gate{Keys: PublicKeys{anna.Public()}, File: filepath.Join(t.TempDir(), "operator")}
-	first := &Gate{File: filepath.Join(t.TempDir(), "operator")}
+	configured := &Authenticator{Keys: PublicKeys{anna.Public()}, File: filepath.Join(t.TempDir(), "operator")}
+	first := &Authenticator{File: filepath.Join(t.TempDir(), "operator")}
 	for _, test := range []struct {
 		what   string
-		gate   *Gate
+		auth   *Authenticator
 		client string
 		key    ed25519.PrivateKey
 		want   string // part of the error; "" for none
@@ -64,7 +64,7 @@ func TestGate(t *testing.T) {
 		{"first operator again", first, operatorName, ben.private, ""},
 		{"second operator", first, operatorName, anna.private, "not one of this gateway's (" + ben.Public().ID() + ")"},
 	} {
-		by, err := test.gate.Admit(connect(t, test.client, test.key))
+		by, err := test.auth.Admit(connect(t, test.client, test.key))
 		if test.want == "" && err != nil || test.want != "" && (err == nil || !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%s: got %q, %v, want an error with %q", test.what, by.Label(), err, test.want)
 		}

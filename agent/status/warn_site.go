@@ -11,8 +11,8 @@ import (
 	"cistern/gossip/human"
 )
 
-// checkSite sets and clears the warnings about the site and this gateway's part in it.
-func checkSite(h *Health, d *Document) {
+// warnOfSite sets and clears the warnings about the site and this gateway's part in it.
+func warnOfSite(h *Health, d *Document) {
 	s := d.Site
 	self := s.Self()
 	unregistered := s.whyUnregistered()
@@ -37,8 +37,8 @@ func checkSite(h *Health, d *Document) {
 	h.Update(NoOperators, s.NoOperators, "")
 	h.Update(UsersIgnored, len(s.UsersIgnored) > 0, "%s", joinNames(s.UsersIgnored))
 	h.Update(UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", joinNames(s.UsersUnsigned))
-	checkLinks(h, s, d.Gateway.Name)
-	checkParked(h, d)
+	warnOfLinks(h, s, d.Gateway.Name)
+	warnOfParked(h, d)
 	h.Update(MendingWaits, len(s.Mending) > 0, "%s", joinNames(s.mendingTexts()))
 	h.Update(RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))
 }
@@ -46,9 +46,9 @@ func checkSite(h *Health, d *Document) {
 // unconfirmedAfter is how long a message may wait for its confirmation. A partition gets another leader in less time.
 const unconfirmedAfter = 10 * time.Second
 
-// checkParked sets and clears the warnings about records that wait on this gateway for the leader of their
+// warnOfParked sets and clears the warnings about records that wait on this gateway for the leader of their
 // partition: those on flash, which are confirmed, and those in memory, which are not.
-func checkParked(h *Health, d *Document) {
+func warnOfParked(h *Health, d *Document) {
 	var parked, unconfirmed []string
 	for _, s := range d.Streams {
 		p := s.Parked
@@ -75,9 +75,9 @@ func (d *Document) stranded() (all []string) {
 	return all
 }
 
-// checkPartitions sets and clears the warnings about replicas. It returns the number of unclean
+// warnOfPartitions sets and clears the warnings about replicas. It returns the number of unclean
 // elections of all partitions.
-func checkPartitions(h *Health, d *Document) (unclean int64) {
+func warnOfPartitions(h *Health, d *Document) (unclean int64) {
 	var leaderless, starved, stopped, under []string
 	var lacking human.Groups
 	if d.Site.ReplicaError != "" {

@@ -36,8 +36,8 @@ type stall struct {
 	stopped bool      // the warning holds, until the position changes
 }
 
-// checkDrain sets and clears the warnings about the uplink and the drain.
-func (c *Checker) checkDrain(h *Health, d *Document) {
+// warnOfDrain sets and clears the warnings about the uplink and the drain.
+func (c *Warner) warnOfDrain(h *Health, d *Document) {
 	now := h.now()
 	u := &d.Uplink
 	siteHasUplink := d.Site != nil && d.Site.HasUplink()
@@ -51,14 +51,14 @@ func (c *Checker) checkDrain(h *Health, d *Document) {
 	c.drainStopped.Store(len(stopped) > 0)
 	stopped = append(stopped, d.Site.stoppedElsewhere()...)
 	h.Update(DrainStopped, len(stopped) > 0, "%s", strings.Join(stopped, "; "))
-	checkQuarantine(h, d)
-	checkTimes(h, d)
-	checkClock(h, u)
-	checkPacing(h, d)
+	warnOfQuarantine(h, d)
+	warnOfTimes(h, d)
+	warnOfClock(h, u)
+	warnOfPacing(h, d)
 }
 
 // Stopped reports whether this gateway's drain had stopped for a partition in the last document.
-func (c *Checker) Stopped() bool { return c.drainStopped.Load() }
+func (c *Warner) Stopped() bool { return c.drainStopped.Load() }
 
 // stoppedElsewhere lists the other gateways that report a stopped drain.
 func (s *Site) stoppedElsewhere() (all []string) {
@@ -86,7 +86,7 @@ func uplinkError(u *drain.Uplink) string {
 // stoppedHere returns the partitions that this gateway can't drain although the centre answers,
 // grouped by reason. A flow without progress alone does not count, since a large batch takes
 // minutes on a slow uplink.
-func (c *Checker) stoppedHere(d *Document, now time.Time) []string {
+func (c *Warner) stoppedHere(d *Document, now time.Time) []string {
 	up := d.Uplink.State == drain.UplinkUp
 	outage := !up && now.Sub(d.Uplink.Since) >= outageMin
 	maybeSlow := d.BacklogTotal().Bytes > slowBytes
@@ -155,9 +155,9 @@ func (s *stall) hasFailed(f *drain.FlowStatus, now time.Time, maybeSlow bool) bo
 	return isRepeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
 }
 
-// checkPacing sets and clears the warnings about records that an operator, the daily budget or the
+// warnOfPacing sets and clears the warnings about records that an operator, the daily budget or the
 // schedule holds back.
-func checkPacing(h *Health, d *Document) {
+func warnOfPacing(h *Health, d *Document) {
 	var paused []string
 	for _, s := range d.Streams {
 		for i := range s.Partitions {
