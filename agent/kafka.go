@@ -144,7 +144,7 @@ func (a *Agent) createOwnStream(c metadata.StreamConfig) error {
 // findKafkaLog returns a partition's log for Kafka clients.
 func (a *Agent) findKafkaLog(p metadata.PartitionID) (broker.Log, error) {
 	if a.site != nil {
-		return a.site.replicas.SiteLog(p)
+		return a.site.logs.Open(p)
 	}
 	if log := a.store.Log(p); log != nil {
 		return broker.OwnLog{Log: log}, nil

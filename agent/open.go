@@ -273,7 +273,7 @@ func (a *Agent) routes() []mqtt.Route {
 // findLog returns a partition's log for subscribers. On a site, it reads from another gateway if there is no replica here.
 func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) {
 	if a.site != nil {
-		return a.site.replicas.SiteLog(p)
+		return a.site.logs.Open(p)
 	}
 	if log := a.store.Log(p); log != nil {
 		return log, nil

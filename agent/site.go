@@ -26,6 +26,7 @@ import (
 	"cistern/gossip/sitekey"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
+	"cistern/segstore/replica/sitelog"
 	"cistern/segstore/table"
 )
 
@@ -40,6 +41,7 @@ type site struct {
 	peers    *peer.Peers
 	server   *peer.Server
 	replicas *replica.Manager
+	logs     *sitelog.Logs
 	forward  *forward.Forwarder
 	users    *siteUsers
 	saltKey  []byte // see users.Verifier
@@ -193,6 +195,7 @@ func (s *site) openReplicas() {
 		Store: a.store, Peers: s.peers, Controller: s.quorum, MinInsync: controller.MinInsync, Settings: s.settingsHere,
 		ReplicaLagMax: a.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: a.config.Storage.ScrubEvery, Logger: a.log,
 	})
+	s.logs = sitelog.New(sitelog.Config{Replicas: s.replicas, Peers: s.peers, Logger: a.log})
 	s.server = &peer.Server{Service: s.replicas, Logger: a.log}
 	s.forward = forward.New(forward.Config{
 		Store: a.store, Leader: s.replicas, Image: s.image, Changed: s.replicas.Watch, MinInsync: s.minInsync, Logger: a.log,

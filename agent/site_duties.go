@@ -11,6 +11,7 @@ import (
 	"cistern/gossip"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
+	"cistern/segstore/replica/repair"
 	"cistern/segstore/vfs"
 )
 
@@ -259,7 +260,7 @@ func (s *site) mendLost() error {
 	if len(s.lost) == 0 {
 		return nil
 	}
-	if err := s.replicas.MarkMissing(s.lost); err != nil {
+	if err := repair.MarkMissing(s.a.store, s.lost); err != nil {
 		return err
 	}
 	s.a.log.Warn("flash lost confirmed records: this gateway counts as out of sync, and fetches the missing ones from other gateways; if no other one was in sync, `cistern partitions elect --unclean` goes on without them", "partitions", s.lost)

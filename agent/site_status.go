@@ -61,7 +61,7 @@ func (s *site) status(image *metadata.Image) *status.Site {
 // mending returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.
 func (s *site) mending(image *metadata.Image) []status.Mending {
 	all := []status.Mending{}
-	for _, r := range s.replicas.Mends() {
+	for _, r := range s.replicas.Repairer().Pending() {
 		if r.Reason == "" {
 			continue // the first attempt is under way
 		}

@@ -111,7 +111,7 @@ func (a *Agent) drainConfig() drain.Config {
 		},
 	}
 	if a.site != nil {
-		c.Mender = a.site.replicas
+		c.Repairer = a.site.replicas.Repairer()
 	}
 	if a.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst

@@ -1,7 +1,7 @@
 // Package broker serves the Kafka protocol to clients on site: kcat, client libraries, Connect, MirrorMaker. A topic
 // is a stream. Begin with [Server].
 //
-//	client ──▶ kafka.Server ──▶ fetch ─────▶ replica.SiteLog: committed records, from here or from another gateway
+//	client ──▶ kafka.Server ──▶ fetch ─────▶ sitelog.Log: committed records, from here or from another gateway
 //	                        ├─▶ produce ───▶ the partition's leader, as for MQTT
 //	                        ├─▶ metadata, … metadata.Image
 //	                        └─▶ groups ────▶ group.Coordinator, here or at another gateway

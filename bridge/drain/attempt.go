@@ -70,7 +70,7 @@ func newAttempt(f *flow, sender Sender) *attempt {
 		linger: lingering{timer: time.NewTimer(time.Hour)},
 		split:  splitting{end: f.log.EndOffset(), begun: time.Now()},
 
-		mending: newMending(f.d.cfg.Mender),
+		mending: newMending(f.d.cfg.Repairer),
 	}
 	s.aging = newAging(s.traits, f.old)
 	s.name = f.cursor.FlowName(f.d.cfg.Site, f.id)

@@ -53,8 +53,8 @@ type Config struct {
 	// CutOff reports whether this gateway has lost the connection to its site. nil: it has no site.
 	CutOff func() bool
 
-	Mender      Mender // nil: there are no other replicas, and records that flash lost are gaps
-	BufferBytes int    // limit of all read buffers together; 0: BufferBytesDefault
+	Repairer    Repairer // nil: there are no other replicas, and records that flash lost are gaps
+	BufferBytes int      // limit of all read buffers together; 0: BufferBytesDefault
 
 	Order   Order                      // the zero value is strict
 	Limiter *pace.Limiter              // limits the rate; nil: no limit

@@ -7,20 +7,20 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/replica"
+	"cistern/segstore/replica/repair"
 )
 
 // MendInterval is the interval at which a flow that waits for lost records checks whether they are restored.
 const MendInterval = time.Second
 
-// Mender restores records that flash lost here from another replica of the partition. *replica.Manager
-// implements it. A gateway without a site has no Mender.
-type Mender interface {
-	// Mend begins to restore a range, if it has not begun yet, and returns the state. It does not block.
-	Mend(p metadata.PartitionID, first, last int64) replica.Mending
-	// WatchMends returns a channel that gets a value each time a range was restored, or no replica had it.
+// Repairer restores records that flash lost here from another replica of the partition. *repair.Repairer
+// implements it. A gateway without a site has no Repairer.
+type Repairer interface {
+	// Repair begins to restore a range, if it has not begun yet, and returns the state. It does not block.
+	Repair(p metadata.PartitionID, first, last int64) repair.State
+	// WatchRepairs returns a channel that gets a value each time a range was restored, or no replica had it.
 	// cancel ends the watch.
-	WatchMends() (ended <-chan struct{}, cancel func())
+	WatchRepairs() (ended <-chan struct{}, cancel func())
 }
 
 // errMending has the attempt wait until the next records are restored.
@@ -29,7 +29,7 @@ var errMending = errors.New("records that flash lost are fetched from another re
 // mending is an attempt's wait for records that flash lost here. A waiting attempt holds no memory, and does
 // not read flash.
 type mending struct {
-	ended  <-chan struct{} // nil: there is no Mender
+	ended  <-chan struct{} // nil: there is no Repairer
 	cancel func()
 	until  time.Time // the next attempt to read the log
 	timer  *time.Timer
@@ -38,11 +38,11 @@ type mending struct {
 	last   int64
 }
 
-func newMending(m Mender) mending {
+func newMending(m Repairer) mending {
 	w := mending{cancel: func() {}, timer: time.NewTimer(time.Hour), first: -1}
 	w.timer.Stop()
 	if m != nil {
-		w.ended, w.cancel = m.WatchMends()
+		w.ended, w.cancel = m.WatchRepairs()
 	}
 	return w
 }
@@ -56,20 +56,20 @@ func (w *mending) reason() string {
 	return fmt.Sprintf("flash lost records %d to %d here; waiting until another replica restores them", w.lost.FirstOffset, w.lost.LastOffset)
 }
 
-// mend has the Mender restore a range that flash lost. It returns nil if the range can be read now, errMending
+// mend has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errMending
 // if the attempt has to wait, and lost if no replica has the records.
 func (s *attempt) mend(lost *segstore.CorruptError) error {
-	if s.d.cfg.Mender == nil || s.tenure.Epoch == EpochForeign { // a log that was set aside has no replicas
+	if s.d.cfg.Repairer == nil || s.tenure.Epoch == EpochForeign { // a log that was set aside has no replicas
 		return lost
 	}
 	w := &s.mending
-	state := s.d.cfg.Mender.Mend(s.id, lost.FirstOffset, lost.LastOffset)
+	state := s.d.cfg.Repairer.Repair(s.id, lost.FirstOffset, lost.LastOffset)
 	again := lost.FirstOffset == w.first && lost.LastOffset == w.last
 	switch {
-	case state == replica.Nowhere:
+	case state == repair.Nowhere:
 		w.lost = nil
 		return lost
-	case state == replica.Mended && !again:
+	case state == repair.Repaired && !again:
 		w.lost, w.first, w.last = nil, lost.FirstOffset, lost.LastOffset
 		return nil
 	}

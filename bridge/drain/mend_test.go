@@ -13,21 +13,21 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
-	"cistern/segstore/replica"
+	"cistern/segstore/replica/repair"
 )
 
-// damagedLog is a log whose flash has lost batches. It is also their Mender.
+// damagedLog is a log whose flash has lost batches. It is also their Repairer.
 type damagedLog struct {
 	*fakeLog
 	mu    sync.Mutex
-	lost  map[int64]replica.Mending // state of each lost batch by base offset
-	asked int                       // calls of Mend
-	reads int                       // attempts to read a lost batch
+	lost  map[int64]repair.State // state of each lost batch by base offset
+	asked int                    // calls of Repair
+	reads int                    // attempts to read a lost batch
 	ended chan struct{}
 }
 
-func newDamagedLog(log *fakeLog, state replica.Mending, bases ...int64) *damagedLog {
-	r := &damagedLog{fakeLog: log, lost: map[int64]replica.Mending{}, ended: make(chan struct{}, 1)}
+func newDamagedLog(log *fakeLog, state repair.State, bases ...int64) *damagedLog {
+	r := &damagedLog{fakeLog: log, lost: map[int64]repair.State{}, ended: make(chan struct{}, 1)}
 	for _, b := range bases {
 		r.lost[b] = state
 	}
@@ -41,7 +41,7 @@ func (r *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
 	n := len(buf)
 	for rest := run; len(rest) > 0; {
 		h, _ := batch.ParseHeader(rest)
-		if state, lost := r.lost[h.BaseOffset]; lost && state != replica.Mended {
+		if state, lost := r.lost[h.BaseOffset]; lost && state != repair.Repaired {
 			if len(buf) > n {
 				return buf, nil
 			}
@@ -53,17 +53,17 @@ func (r *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
 	return buf, err
 }
 
-func (r *damagedLog) Mend(_ metadata.PartitionID, first, _ int64) replica.Mending {
+func (r *damagedLog) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.asked++
 	return r.lost[first]
 }
 
-func (r *damagedLog) WatchMends() (<-chan struct{}, func()) { return r.ended, func() {} }
+func (r *damagedLog) WatchRepairs() (<-chan struct{}, func()) { return r.ended, func() {} }
 
 // setStates changes the state of all lost batches.
-func (r *damagedLog) setStates(state replica.Mending, notify bool) {
+func (r *damagedLog) setStates(state repair.State, notify bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for b := range r.lost {
@@ -74,11 +74,11 @@ func (r *damagedLog) setStates(state replica.Mending, notify bool) {
 	}
 }
 
-func startDamagedDrain(t *testing.T, r *damagedLog, m Mender) *testDrain {
+func startDamagedDrain(t *testing.T, r *damagedLog, m Repairer) *testDrain {
 	t.Helper()
 	sink := &fakeSink{}
 	state := &fakeState{values: map[string][]byte{}}
-	d := New(Config{Sink: sink, State: state, Quarantine: noQuarantine{}, Mender: m, Logger: slog.New(slog.DiscardHandler)})
+	d := New(Config{Sink: sink, State: state, Quarantine: noQuarantine{}, Repairer: m, Logger: slog.New(slog.DiscardHandler)})
 	if err := d.Add(r, Tenure{}); err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func TestMend(t *testing.T) {
 	for name, notify := range map[string]bool{"notified": true, "polled": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newDamagedLog(newFakeLog(t, 0, 6), replica.Underway, 20, 30)
+				r := newDamagedLog(newFakeLog(t, 0, 6), repair.Underway, 20, 30)
 				b := startDamagedDrain(t, r, r)
 				wantOffsets(t, "before the lost records", b.acknowledgeAll(), 0, 10)
 				s := b.Status().Partitions[0]
@@ -130,7 +130,7 @@ func TestMend(t *testing.T) {
 					t.Errorf("while it waits: %d bytes in use and %d reads, want 0 and 1", used, r.reads)
 				}
 				before := time.Now()
-				r.setStates(replica.Mended, notify)
+				r.setStates(repair.Repaired, notify)
 				if !notify {
 					time.Sleep(MendInterval)
 				}
@@ -146,26 +146,26 @@ func TestMend(t *testing.T) {
 	}
 }
 
-// TestMendNowhere: lost records that no replica has are a gap. So are all lost records without a Mender.
+// TestMendNowhere: lost records that no replica has are a gap. So are all lost records without a Repairer.
 func TestMendNowhere(t *testing.T) {
-	for name, hasMender := range map[string]bool{"no replica has them": true, "no Mender": false} {
+	for name, hasRepairer := range map[string]bool{"no replica has them": true, "no Repairer": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newDamagedLog(newFakeLog(t, 0, 4), replica.Underway, 10)
-				var m Mender
-				if hasMender {
+				r := newDamagedLog(newFakeLog(t, 0, 4), repair.Underway, 10)
+				var m Repairer
+				if hasRepairer {
 					m = r
 					defer func() {
 						if r.asked == 0 {
-							t.Error("Mend was not called")
+							t.Error("Repair was not called")
 						}
 					}()
 				}
 				b := startDamagedDrain(t, r, m)
 				first := b.acknowledgeAll()
-				if hasMender {
+				if hasRepairer {
 					wantOffsets(t, "at first", first, 0)
-					r.setStates(replica.Nowhere, true)
+					r.setStates(repair.Nowhere, true)
 					first = append(first, b.acknowledgeAll()...)
 				}
 				wantOffsets(t, "all", first, 0, 20, 30)
@@ -180,8 +180,8 @@ func TestMendNowhere(t *testing.T) {
 // TestMendFails: a range was restored, but can't be read. The flow does not give it up, and tries again after a pause.
 func TestMendFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDamagedLog(newFakeLog(t, 0, 3), replica.Underway, 10)
-		b := startDamagedDrain(t, r, falseMender{r})
+		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
+		b := startDamagedDrain(t, r, falseRepairer{r})
 		wantOffsets(t, "before", b.acknowledgeAll(), 0)
 		time.Sleep(10*MendInterval + MendInterval/2)
 		synctest.Wait()
@@ -191,21 +191,21 @@ func TestMendFails(t *testing.T) {
 		if s := b.Status().Partitions[0]; s.State != StateMending || s.Missed != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
-		r.setStates(replica.Mended, true)
+		r.setStates(repair.Repaired, true)
 		wantOffsets(t, "behind", b.acknowledgeAll(), 10, 20)
 	})
 }
 
-// falseMender reports all records as restored, although they are not.
-type falseMender struct{ *damagedLog }
+// falseRepairer reports all records as restored, although they are not.
+type falseRepairer struct{ *damagedLog }
 
-func (falseMender) Mend(metadata.PartitionID, int64, int64) replica.Mending { return replica.Mended }
+func (falseRepairer) Repair(metadata.PartitionID, int64, int64) repair.State { return repair.Repaired }
 
 // TestMendSkip: an operator can pause a flow that waits for lost records, and skip them. The flow still waits for the next
 // lost range.
 func TestMendSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDamagedLog(newFakeLog(t, 0, 8), replica.Underway, 20, 60)
+		r := newDamagedLog(newFakeLog(t, 0, 8), repair.Underway, 20, 60)
 		b := startDamagedDrain(t, r, r)
 		wantOffsets(t, "before the lost records", b.acknowledgeAll(), 0, 10)
 		if err := b.Pause(t.Context(), testPartition, true); err != nil {
@@ -229,7 +229,7 @@ func TestMendSkip(t *testing.T) {
 // TestMendStop: a drain that waits for lost records stops at once, and saves its position.
 func TestMendStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDamagedLog(newFakeLog(t, 0, 3), replica.Underway, 10)
+		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
 		b := startDamagedDrain(t, r, r)
 		wantOffsets(t, "before", b.acknowledgeAll(), 0)
 		before := time.Now()

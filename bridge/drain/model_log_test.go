@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
-	"cistern/segstore/replica"
+	"cistern/segstore/replica/repair"
 )
 
 // recordID identifies a record. After an unclean election the log uses offsets again, so it gets a new history number.
@@ -46,7 +46,7 @@ type logBatch struct {
 	history     int32
 	lost        bool // flash has lost it
 	onReplica   bool // another replica has it
-	unreachable int  // number of failing calls of Mend until that replica answers
+	unreachable int  // number of failing calls of Repair until that replica answers
 }
 
 // append adds a batch that is not committed yet.
@@ -207,22 +207,22 @@ func (v *view) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	return buf, nil
 }
 
-// Mend implements Mender. Another replica may have the batch, and become reachable later.
-func (v *view) Mend(_ metadata.PartitionID, first, _ int64) replica.Mending {
+// Repair implements Repairer. Another replica may have the batch, and become reachable later.
+func (v *view) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	i := slices.IndexFunc(v.batches, func(k logBatch) bool { return k.first == first })
 	switch {
 	case i < 0 || !v.batches[i].lost:
-		return replica.Mended
+		return repair.Repaired
 	case !v.batches[i].onReplica:
-		return replica.Nowhere
+		return repair.Nowhere
 	case v.batches[i].unreachable > 0:
 		v.batches[i].unreachable--
-		return replica.Underway
+		return repair.Underway
 	}
 	v.batches[i].lost = false
-	return replica.Mended
+	return repair.Repaired
 }
 
-func (v *view) WatchMends() (<-chan struct{}, func()) { return nil, func() {} }
+func (v *view) WatchRepairs() (<-chan struct{}, func()) { return nil, func() {} }

@@ -231,7 +231,7 @@ func (w *simulation) startWithLimit(limit int64) {
 	n.view.hidesEnd = w.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, Quarantine: n, Order: w.order, Logger: slog.New(slog.NewTextHandler(w, nil))}
 	if !w.mutants.noMending {
-		cfg.Mender = n.view
+		cfg.Repairer = n.view
 	}
 	if w.plan.rebatch > 0 {
 		cfg.Shaper = shape.New(shape.Config{Rebatch: &shape.Rebatch{Bytes: w.plan.rebatch, Level: 1}})

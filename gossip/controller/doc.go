@@ -15,6 +15,6 @@
 // where the old one stopped. A wrong decision never loses records: each proposal has the
 // epoch for which it was made, and Apply refuses it if that epoch is over.
 //
-// [Check] and [CheckStep] verify the invariants. DESIGN.md explains the decisions
+// [ValidateImage] and [ValidateStep] verify the invariants. DESIGN.md explains the decisions
 // behind this package.
 package controller

@@ -6,7 +6,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestCheck breaks each invariant of a valid image.
+// TestValidateImage breaks each invariant of a valid image.
 func TestValidateImage(t *testing.T) {
 	type state = metadata.PartitionState
 	member := func(n metadata.NodeID, f func(m *metadata.Member)) func(*metadata.Image, *state) {
@@ -66,7 +66,7 @@ func TestValidateImage(t *testing.T) {
 			}
 			damage(img, p)
 			if ValidateImage(img) == nil {
-				t.Fatalf("Check accepted %+v", *p)
+				t.Fatalf("ValidateImage accepted %+v", *p)
 			}
 		})
 	}
@@ -80,7 +80,7 @@ func manySources() map[string]metadata.NodeID {
 	return out
 }
 
-// TestCheckStep breaks each rule for two consecutive images.
+// TestValidateStep breaks each rule for two consecutive images.
 func TestValidateStep(t *testing.T) {
 	type state = metadata.PartitionState
 	for name, step := range map[string]func(img *metadata.Image, p *state){
@@ -117,7 +117,7 @@ func TestValidateStep(t *testing.T) {
 			*p = p.Clone()
 			step(after, p)
 			if ValidateStep(before, after) == nil {
-				t.Fatalf("CheckStep accepted %+v, then %+v", before.Streams["s"].Partitions[0], *p)
+				t.Fatalf("ValidateStep accepted %+v, then %+v", before.Streams["s"].Partitions[0], *p)
 			}
 		})
 	}

@@ -50,11 +50,14 @@
 //     rounds.go is the leader's group commit.
 //   - succession.go requests another leader if a follower has more records, or if
 //     this gateway can't lead.
-//   - Manager.Mend fetches records that flash lost here from another replica:
-//     mender.go, recall.go and, after a start with damage, mendall.go.
-//   - [SiteLog] has the committed records for subscribers at any gateway, also at one without a
-//     replica. remote.go requests them from other gateways, and read.go answers.
 //   - [Peers] and [Service] are the requests between gateways.
+//
+// Two jobs have packages of their own. Imports go one way:
+//
+//	sitelog ──▶ replica ──▶ repair
+//
+// Package repair fetches records that flash lost here from another replica; recall.go answers its requests. Package
+// sitelog has the committed records for subscribers at any gateway; read.go answers its requests.
 //
 // DESIGN.md has the decisions and their costs. [Rules] lists the known faults of
 // replicated logs, each with a switch for the rule that prevents it.

@@ -18,6 +18,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/repair"
 	"cistern/segstore/vfs"
 )
 
@@ -31,7 +32,7 @@ type fakeSite struct {
 	noRecalls    bool           // Recall requests get no answer
 	segmentBytes int64          // 0: the default
 
-	listed    atomic.Int64 // partitions in all Fetch and Read requests
+	listed    atomic.Int64 // partitions in all Fetch requests
 	loseEvery atomic.Int64 // one of so many answers to Fetch is lost; 0: none
 	answers   atomic.Int64
 }
@@ -142,7 +143,7 @@ func (g *fakeGateway) start() {
 	if r.Err() != nil || r.Node != g.node {
 		t.Fatalf("register gateway %d: %+v", g.node, r)
 	}
-	if err := m.MarkMissing(lost); err != nil {
+	if err := repair.MarkMissing(store, lost); err != nil {
 		t.Fatal(err)
 	}
 	if err := store.ForgetUnclean(); err != nil {
@@ -230,7 +231,7 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 	if m == nil {
 		return nil, errNoConnection
 	}
-	r.Session = p.site.noteRequest(r.Session, len(r.Partitions))
+	p.site.listed.Add(int64(len(r.Partitions)))
 	a := m.Fetch(ctx, r)
 	if p.site.losesAnswer() {
 		return nil, errNoConnection
@@ -241,12 +242,6 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 		}
 	}
 	return a, nil
-}
-
-// noteRequest counts a request, and returns its session as the other gateway sees it.
-func (site *fakeSite) noteRequest(s FetchSession, partitions int) FetchSession {
-	site.listed.Add(int64(partitions))
-	return s
 }
 
 func (site *fakeSite) losesAnswer() bool {
@@ -264,17 +259,8 @@ func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallReques
 	return nil, errNoConnection
 }
 
-func (p fakePeers) Read(ctx context.Context, to metadata.Member, r *ReadRequest) (*ReadAnswer, error) {
-	m := p.manager(to.ID)
-	if m == nil {
-		return nil, errNoConnection
-	}
-	r.Session = p.site.noteRequest(r.Session, len(r.Partitions))
-	a := m.Read(ctx, r)
-	if p.manager(to.ID) == nil || ctx.Err() != nil {
-		return nil, errNoConnection
-	}
-	return a, nil
+func (fakePeers) Read(context.Context, metadata.Member, *ReadRequest) (*ReadAnswer, error) {
+	return nil, errNoConnection // package sitelog tests it
 }
 
 func (p fakePeers) Produce(to metadata.Member, batches []*Append) {

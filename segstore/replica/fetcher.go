@@ -30,7 +30,7 @@ type fetcher struct {
 	refused map[metadata.PartitionID]*refusedFetch // partitions that the leader refused, with their back-off
 	lastErr error                                  // the error of the last request
 
-	session     requester
+	session     FetchSessionHandler
 	incarnation uint64                 // of this gateway, in the session
 	outside     []metadata.PartitionID // partitions that an answer has taken out of the session
 
@@ -77,10 +77,10 @@ func (f *fetcher) run(ctx context.Context) {
 		f.noteAnswer(err)
 		switch {
 		case changed:
-			f.session.reset()
+			f.session.Reset()
 			clear(f.refused)
 		case err != nil:
-			f.session.reset()
+			f.session.Reset()
 			f.sleep(ctx, backoff.Next())
 		default:
 			backoff.Reset()
@@ -130,10 +130,10 @@ func (f *fetcher) request() *FetchRequest {
 	self, incarnation := f.m.Self()
 	if incarnation != f.incarnation {
 		f.incarnation = incarnation
-		f.session.reset()
+		f.session.Reset()
 	}
 	r := &FetchRequest{Node: self, Incarnation: incarnation, MaxBytes: FetchBytesMax}
-	r.Session, r.MaxWait = f.session.begin(f.m.now())
+	r.Session, r.MaxWait = f.session.Begin(f.m.now())
 	due := f.due(r.Session)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -146,7 +146,7 @@ func (f *fetcher) request() *FetchRequest {
 			delete(f.positions, l.id)
 			continue
 		}
-		p.Released, p.HasSubscribers = l.log.Released(), f.m.remote.hasWatchers(l.id) || metadata.IsTable(l.id.Stream)
+		p.Released, p.HasSubscribers = l.log.Released(), f.m.currentReaders().HasWatchers(l.id) || metadata.IsTable(l.id.Stream)
 		f.positions[l.id] = p
 		if refused := f.refused[l.id]; refused != nil && refused.until > f.m.now() {
 			r.MaxWait = min(r.MaxWait, refused.until-f.m.now())
@@ -230,7 +230,7 @@ func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err
 	default:
 		return false, err
 	}
-	f.session.answered(answer.SessionID)
+	f.session.Answered(answer.SessionID)
 	f.handleAnswer(answer)
 	return false, nil
 }

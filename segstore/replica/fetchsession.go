@@ -23,26 +23,28 @@ type FetchSession struct {
 // NoFetchSession is the FetchSession of a request that has no successor.
 var NoFetchSession = FetchSession{Epoch: -1}
 
-// requester is the requesting side of the sessions with one gateway. A session ends after FetchWaitMax, or when an answer
+// FetchSessionHandler is the requesting side of the sessions with one gateway. A session ends after FetchWaitMax, or when an answer
 // is lost. So a change that no event reports, like that of the released offset, arrives that much later at most.
-type requester struct {
+type FetchSessionHandler struct {
 	next FetchSession
 	ends time.Duration
 }
 
-// begin returns the FetchSession and the MaxWait of the next request.
-func (r *requester) begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
+// Begin returns the FetchSession and the MaxWait of the next request.
+func (r *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
 	if r.next.ID == 0 || r.ends-now < watermarkDelay {
 		r.next, r.ends = FetchSession{}, now+FetchWaitMax
 	}
 	return r.next, r.ends - now
 }
 
-// answered notes the session id of an answer. With 0 the next request begins a session.
-func (r *requester) answered(id int32) { r.next = FetchSession{ID: id, Epoch: r.next.Epoch + 1} }
+// Answered notes the session id of an answer. With 0 the next request begins a session.
+func (r *FetchSessionHandler) Answered(id int32) {
+	r.next = FetchSession{ID: id, Epoch: r.next.Epoch + 1}
+}
 
-// reset makes the next request begin a session.
-func (r *requester) reset() { r.answered(0) }
+// Reset makes the next request begin a session.
+func (r *FetchSessionHandler) Reset() { r.Answered(0) }
 
 // position is the part of a request for one partition.
 type position interface{ partition() metadata.PartitionID }

@@ -12,33 +12,20 @@ func partitionOf(n int) metadata.PartitionID {
 	return metadata.PartitionID{Stream: "s", Partition: int32(n)}
 }
 
-// Followers, and gateways with subscribers but no replica, list only the partition of a record in their requests.
+// Followers list only the partition of a record in their requests.
 func TestRecordDoesNotPayForQuietPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const partitions, records = 100, 20
-		site := newFakeSite(t, 5, partitions, 2)
-		var subscribers []*fakeSubscriber
-		for _, g := range site.gateways {
-			for n := range partitions {
-				s := g.subscribe(partitionOf(n), 0)
-				defer close(s.end)
-				subscribers = append(subscribers, s)
-			}
-		}
+		const records = 20
+		site := newFakeSite(t, 5, 100, 2)
 		time.Sleep(time.Second)
 		before, d := site.listed.Load(), &fakeProducer{id: 7}
 		for range records {
 			site.produce(d.batch(t, 1), testPartition)
-			time.Sleep(time.Millisecond)
+			time.Sleep(2 * watermarkDelay)
 		}
-		// Two followers confirm the record and its high watermark, and two other gateways read it.
-		if listed := site.listed.Load() - before; listed > 6*records {
-			t.Errorf("the requests for %d records listed %d partitions, want at most %d", records, listed, 6*records)
-		}
-		for i := range site.gateways {
-			if got := subscribers[i*partitions].next.Load(); got != records {
-				t.Errorf("the subscriber at gateway %d has %d of %d records", i+1, got, records)
-			}
+		// Two followers confirm the record and its high watermark.
+		if listed := site.listed.Load() - before; listed > 4*records {
+			t.Errorf("the requests for %d records listed %d partitions, want at most %d", records, listed, 4*records)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/repair"
 )
 
 // local is this gateway's replica of one partition: the protocol, the log, and the appends that
@@ -38,8 +39,8 @@ type local struct {
 	divergedSince      time.Duration // since when the leader lacks confirmed records of this log, 0: it has them all
 	restoringProducers bool          // restoreProducers is running
 	fetchError         string        // why this follower has got no records from its leader for a second or longer
-	mustMendAll        bool          // it may lack records, and mendAll has not started yet
-	mendAllUntil       time.Duration // no fetches before this time, while mendAll is running
+	mustRepair         bool          // it may lack records, and RepairAll has not started yet
+	repairUntil        time.Duration // no fetches before this time, while RepairAll is running
 	starved            Starved       // the last records that a follower waited for and no replica has
 	starvedAt          time.Duration // when the follower last requested them
 }
@@ -69,7 +70,7 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	}
 	log.BeforeFree(l.saveBelow)
 	log.SetHighWatermark(l.p.HighWatermark())
-	l.mustMendAll = mayLackRecords(m.cfg.Store.State(), id)
+	l.mustRepair = repair.MayLackRecords(m.cfg.Store.State(), id)
 	return l, nil
 }
 
@@ -185,7 +186,7 @@ func (l *local) tick() {
 	}
 	l.finish(l.p.Tick(l.m.now()))
 	l.truncateTail()
-	l.startMendAll()
+	l.startRepair()
 
 	l.mu.Lock()
 	l.isQuiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !(l.left && l.p.HighWatermark() < l.log.EndOffset()))
@@ -239,7 +240,7 @@ func (l *local) finish(e Effects) {
 		l.waiting = nil
 	}
 	l.mu.Unlock()
-	if restoreProducers && !l.m.background(l.restoreProducers) {
+	if restoreProducers && !l.m.Go(l.restoreProducers) {
 		l.mu.Lock()
 		l.restoringProducers = false
 		l.mu.Unlock()
@@ -262,7 +263,7 @@ func (l *local) finish(e Effects) {
 func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mustMendAll || l.m.now() < l.mendAllUntil {
+	if l.mustRepair || l.m.now() < l.repairUntil {
 		l.endQuiet()
 		return metadata.NoNode, FetchPartition{}, false
 	}

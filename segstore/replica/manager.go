@@ -17,6 +17,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
+	"cistern/segstore/replica/repair"
 )
 
 // Limits and defaults of a Manager.
@@ -84,9 +85,9 @@ type Manager struct {
 	isNeeded atomic.Bool  // a partition needs this gateway as its last in-sync replica
 	gaveUpAt atomic.Int64 // time of the last request for another leader, as a time.Duration
 
-	mender *mender
-	remote *remote
-	counts counts
+	repairer *repair.Repairer
+	readers  atomic.Pointer[Readers]
+	counts   counts
 }
 
 var _ Service = (*Manager)(nil)
@@ -113,14 +114,20 @@ func NewManager(cfg Config) *Manager {
 	for _, lane := range metadata.Lanes {
 		m.rounds[lane] = newRounds(cfg.Store)
 	}
-	m.mender, m.remote = newMender(m), newRemote(m)
+	m.SetReaders(noReaders{})
+	m.repairer = repair.New(repair.Config{Store: cfg.Store, Site: repairSite{m}, Now: m.now, Logger: m.log})
 	return m
 }
+
+// SetReaders sets the readers of this gateway.
+func (m *Manager) SetReaders(r Readers) { m.readers.Store(&r) }
+
+func (m *Manager) currentReaders() Readers { return *m.readers.Load() }
 
 // now returns the time on the protocol's clock: monotonic, since the manager was created.
 func (m *Manager) now() time.Duration { return time.Since(m.start) }
 
-// Run runs the fetchers, the mender and the scrubber, and the protocol's regular checks, until ctx
+// Run runs the fetchers, the repairer and the scrubber, and the protocol's regular checks, until ctx
 // ends.
 func (m *Manager) Run(ctx context.Context) error {
 	m.mu.Lock()
@@ -128,8 +135,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	for _, f := range m.fetchers {
 		m.startFetcher(f)
 	}
-	m.wg.Go(func() { m.mender.run(ctx) })
-	m.wg.Go(func() { (&scrubber{m: m, roundTime: m.cfg.ScrubEvery}).run(ctx) })
+	m.wg.Go(func() { m.repairer.Run(ctx) })
+	m.wg.Go(func() { m.repairer.Scrub(ctx, m.cfg.ScrubEvery) })
 	m.mu.Unlock()
 	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
@@ -142,7 +149,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			for _, l := range m.all() {
 				l.tick()
 			}
-			m.remote.update()
+			m.currentReaders().Update()
 		}
 	}
 }
@@ -215,7 +222,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 	self := m.self
 	m.mu.Unlock()
 	if isNew {
-		m.mender.changed()
+		m.repairer.MetadataChanged()
 	}
 	if self == metadata.NoNode {
 		return nil
@@ -230,7 +237,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 		m.applied = nil
 	}
 	if isNew {
-		m.remote.changed()
+		m.currentReaders().MetadataChanged()
 	}
 	return err
 }
@@ -381,6 +388,23 @@ func (m *Manager) Image() *metadata.Image {
 	return m.image
 }
 
+// Others returns the gateways with the other replicas of a partition, those in sync first.
+func (m *Manager) Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool) {
+	m.mu.RLock()
+	image, self := m.image, m.self
+	m.mu.RUnlock()
+	state := image.Partition(p)
+	if state == nil || self == metadata.NoNode {
+		return nil, false
+	}
+	for _, n := range slices.Concat(state.ISR, state.LastISR, state.Replicas) {
+		if _, member := image.Members[n]; member && n != self && !slices.Contains(nodes, n) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes, true
+}
+
 func (m *Manager) local(id metadata.PartitionID) *local {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -389,7 +413,7 @@ func (m *Manager) local(id metadata.PartitionID) *local {
 
 // propose sends an ISR change to the controller, and passes the answer to the partition.
 func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
-	m.background(func(ctx context.Context) {
+	m.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
 		select {
@@ -409,7 +433,7 @@ func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
 // there is one.
 func (m *Manager) handOver(e *metadata.Elect) {
 	m.gaveUpAt.Store(int64(m.now()))
-	m.background(func(ctx context.Context) {
+	m.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
 		r, err := m.cfg.Controller.Propose(ctx, metadata.Change{At: time.Now().UnixMilli(), Elect: e})
@@ -430,9 +454,9 @@ func (m *Manager) GaveUpLead(rebalanceAfter time.Duration) bool {
 	return at > rebalanceAfter && m.now()-at < rebalanceAfter
 }
 
-// background runs fn in a goroutine that stop waits for. It returns false if the manager does not
+// Go runs fn in a goroutine that Run waits for. It returns false if the manager does not
 // run.
-func (m *Manager) background(fn func(context.Context)) bool {
+func (m *Manager) Go(fn func(context.Context)) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	if m.running == nil {

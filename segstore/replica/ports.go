@@ -111,6 +111,19 @@ type Service interface {
 	Read(ctx context.Context, r *ReadRequest) *ReadAnswer
 }
 
+// Readers are the logs that subscribers on this gateway read. Package sitelog implements it.
+type Readers interface {
+	HasWatchers(p metadata.PartitionID) bool // see FetchPartition.HasSubscribers
+	MetadataChanged()                        // called when Apply has applied a new image
+	Update()                                 // called at each tick of Run
+}
+
+type noReaders struct{}
+
+func (noReaders) HasWatchers(metadata.PartitionID) bool { return false }
+func (noReaders) MetadataChanged()                      {}
+func (noReaders) Update()                               {}
+
 // Reasons to refuse an append or a fetch, named after the Kafka error codes that carry them between
 // gateways.
 var (

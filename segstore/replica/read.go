@@ -3,10 +3,12 @@ package replica
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
+	"cistern/segstore/replica/repair"
 )
 
 // ReadRequest requests committed records for subscribers at another gateway.
@@ -83,11 +85,46 @@ func (m *Manager) readFrom(f *ReadFrom, left int) (x ReadResult, changed bool) {
 		return x, true
 	}
 	var err error
-	if x.Records, err = m.readCommitted(l.log, f.Offset, nil, left); err != nil {
+	if x.Records, err = m.ReadCommitted(l.log, f.Offset, nil, left); err != nil {
 		x.Err = readRefusal(err)
 		if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) {
 			x.Resume = lost.LastOffset + 1
 		}
 	}
 	return x, true
+}
+
+// Readable returns the log of the replica here, nil if the site has none here that works.
+func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync bool) {
+	l := m.local(id)
+	if l == nil || !l.isReadable() {
+		return nil, false
+	}
+	return l.log, m.inSync(id)
+}
+
+// ReadCommitted reads a replica here for subscribers, behind commits. Records that flash lost are fetched from other replicas: a
+// *segstore.CorruptError means that none has them.
+func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	out, err := log.ReadPaced(offset, buf, sizeMax)
+	lost := (*segstore.CorruptError)(nil)
+	if errors.As(err, &lost) && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
+		return out, fmt.Errorf("flash lost records here, and they are not restored yet: %v", err) // %v: it is no CorruptError
+	}
+	return out, err
+}
+
+// isReadable reports whether the site has a replica here that works.
+func (l *local) isReadable() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.p.HasReplica() && !l.closed && !l.broken
+}
+
+// inSync reports whether the site counts the replica here as in sync, since this process has registered.
+func (m *Manager) inSync(id metadata.PartitionID) bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	state := m.image.Partition(id)
+	return state != nil && m.incarnation > 0 && m.image.Incarnation(m.self) == m.incarnation && state.InISR(m.self)
 }

@@ -12,7 +12,7 @@ import (
 const replayBytes = 1 << 20 // in one read
 
 // replay restores the table of producers from the stored one and all later batches. Batches that
-// flash lost are added when they are mended.
+// flash lost are added when they are repaired.
 func (l *local) replay(stored []byte) error {
 	known := NewProducers()
 	if len(stored) > 0 {
@@ -100,9 +100,9 @@ func (l *local) replayPatches(known *Producers) error {
 	}
 }
 
-// addMended adds mended batches to the table of producers: those with offsets from first to next-1. If the
+// addRepaired adds repaired batches to the table of producers: those with offsets from first to next-1. If the
 // log was truncated meanwhile, it adds only the batches that the log still has.
-func (l *local) addMended(first, next int64) {
+func (l *local) addRepaired(first, next int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unsaved = true

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/segstore"
+	"cistern/segstore/replica/repair"
 )
 
 // refuseRead answers a follower whose next records can't be read here. They are fetched from another
@@ -13,7 +14,7 @@ import (
 func (l *local) refuseRead(fp *FetchPartition, answer *FetchedPartition, err error) {
 	answer.Err = readRefusal(err)
 	c := (*segstore.CorruptError)(nil)
-	if !errors.As(err, &c) || l.m.Mend(l.id, c.FirstOffset, c.LastOffset) != Nowhere {
+	if !errors.As(err, &c) || l.m.repairer.Repair(l.id, c.FirstOffset, c.LastOffset) != repair.Nowhere {
 		return
 	}
 	if next := c.LastOffset + 1; l.mayRestart(fp, answer, next) {

@@ -47,7 +47,7 @@ func TestFollowerStartsBehindLostRecords(t *testing.T) {
 			if start, end := fresh.bounds(); start != 20 || end != 300 {
 				t.Errorf("the empty card got offsets %d to %d, want 20 to 299", start, end-1)
 			}
-			if _, lost := lead.readMending(); lost != 20 {
+			if _, lost := lead.readRepairing(); lost != 20 {
 				t.Errorf("%d records lost on the leader, want 20", lost)
 			}
 			if l := lead.store.Losses(); len(l) == 0 || l[0].Stream != testPartition.Stream || l[0].First != 0 || l[len(l)-1].Last != 19 {

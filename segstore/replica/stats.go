@@ -12,8 +12,6 @@ type counts struct {
 	alters    atomic.Int64
 	elections atomic.Int64
 	broken    atomic.Int64
-	mended    atomic.Int64
-	scrubbed  atomic.Int64
 }
 
 // Stats are counters since the process started. `cistern status --json` shows them.
@@ -27,7 +25,8 @@ type Stats struct {
 
 // Stats returns the current values.
 func (m *Manager) Stats() Stats {
-	return Stats{ISRChanges: m.counts.alters.Load(), Elections: m.counts.elections.Load(), Broken: m.counts.broken.Load(), Mended: m.counts.mended.Load(), Scrubbed: m.counts.scrubbed.Load()}
+	repaired, scrubbed := m.repairer.Counts()
+	return Stats{ISRChanges: m.counts.alters.Load(), Elections: m.counts.elections.Load(), Broken: m.counts.broken.Load(), Mended: repaired, Scrubbed: scrubbed}
 }
 
 // View is one partition's state at this gateway.

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
-	"cistern/segstore/replica"
+	"cistern/segstore/replica/repair"
 )
 
 const (
@@ -190,7 +190,7 @@ func (t *Table) notifyChange() {
 // another replica may have the records, it fetches them and returns false: the next call of follow reads them.
 func (t *Table) skipLost(v *values, err error) bool {
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
-	if !ok || t.c.Replicas != nil && t.c.Replicas.Mend(t.id, lost.FirstOffset, lost.LastOffset) != replica.Nowhere {
+	if !ok || t.c.Replicas != nil && t.c.Replicas.Repairer().Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
 		return false
 	}
 	t.c.Logger.Error("values of a table may be lost or old: flash lost records that no other gateway has",

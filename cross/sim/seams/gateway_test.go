@@ -23,6 +23,7 @@ import (
 	"cistern/segstore/forward"
 	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
+	"cistern/segstore/replica/repair"
 	"cistern/segstore/table"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -170,7 +171,7 @@ func (p *process) openDrain() {
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})
-	p.drain = drain.New(drain.Config{Sink: sink, State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Mender: p.replicas, Logger: p.log,
+	p.drain = drain.New(drain.Config{Sink: sink, State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
 		OnCursor: func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
 		switch c, _ := p.store.Stream(log.Partition().Stream); {
@@ -247,7 +248,7 @@ func (p *process) register(ctx context.Context, r metadata.Register) (metadata.R
 	result, err := p.order(ctx, metadata.Change{Register: &r})
 	if err == nil && r.Unclean {
 		p.s.count("unclean starts")
-		if err = p.replicas.MarkMissing(p.lost); err == nil {
+		if err = repair.MarkMissing(p.store, p.lost); err == nil {
 			p.lost, err = nil, p.store.ForgetUnclean()
 		}
 	}

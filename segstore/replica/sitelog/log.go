@@ -1,4 +1,4 @@
-package replica
+package sitelog
 
 import (
 	"context"
@@ -10,15 +10,16 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica"
 )
 
-// SiteLog has the committed records of one partition, for subscribers at any gateway of the site.
+// Log has the committed records of one partition, for subscribers at any gateway of the site.
 //
 // It reads the replica here while that is in sync, and otherwise fetches from another gateway, preferably
 // the leader. Offsets are the same everywhere, so replicas may move while subscribers read.
-type SiteLog struct {
-	m  *Manager
-	id metadata.PartitionID
+type Log struct {
+	cfg *Config
+	id  metadata.PartitionID
 
 	mu            sync.Mutex
 	log           *segstore.Log // the replica here, or nil
@@ -30,32 +31,32 @@ type SiteLog struct {
 	prefetched    []byte        // records from answers that were not read yet
 	prefetchedEnd int64         // the offset behind them
 	watchers      map[chan struct{}]func()
-	created       time.Duration
-	used          time.Duration                     // when it was last requested
-	avoided       map[metadata.NodeID]time.Duration // gateways that did not answer, and until when they get no requests
+	created       time.Time
+	used          time.Time                     // when it was last requested
+	avoided       map[metadata.NodeID]time.Time // gateways that did not answer, and until when they get no requests
 }
 
-// SiteLog returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.
-// After ErrUnreachable, try again later.
-func (m *Manager) SiteLog(id metadata.PartitionID) (*SiteLog, error) {
-	l, err := m.remote.log(id)
+// Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.
+// After replica.ErrUnreachable, try again later.
+func (r *Logs) Open(id metadata.PartitionID) (*Log, error) {
+	l, err := r.log(id)
 	if err != nil || l.isKnown() {
 		return l, err
 	}
-	m.remote.update()
-	expired := time.NewTimer(l.created + openWait - m.now())
+	r.Update()
+	expired := time.NewTimer(openWait - time.Since(l.created))
 	defer expired.Stop()
 	select {
 	case <-l.known:
 	case <-expired.C:
 		if !l.useStaleReplica() {
-			return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, ErrUnreachable)
+			return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, replica.ErrUnreachable)
 		}
 	}
 	return l, nil
 }
 
-func (l *SiteLog) isKnown() bool {
+func (l *Log) isKnown() bool {
 	l.HighWatermark()
 	select {
 	case <-l.known:
@@ -67,7 +68,7 @@ func (l *SiteLog) isKnown() bool {
 
 // useStaleReplica takes the high watermark of a replica here that is not in sync, since no other gateway answers.
 // It returns false if there is no such replica.
-func (l *SiteLog) useStaleReplica() bool {
+func (l *Log) useStaleReplica() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.log != nil {
@@ -77,7 +78,7 @@ func (l *SiteLog) useStaleReplica() bool {
 }
 
 // setBounds sets the log's start and high watermark. mu is held.
-func (l *SiteLog) setBounds(start, hw int64) {
+func (l *Log) setBounds(start, hw int64) {
 	l.start, l.hw = start, max(l.hw, hw)
 	select {
 	case <-l.known:
@@ -87,12 +88,8 @@ func (l *SiteLog) setBounds(start, hw int64) {
 }
 
 // update notes whether this gateway has a replica, and whether it is in sync.
-func (l *SiteLog) update() {
-	var log *segstore.Log
-	if r := l.m.local(l.id); r != nil && r.isReadable() {
-		log = r.log
-	}
-	inSync := log != nil && l.m.inSync(l.id)
+func (l *Log) update() {
+	log, inSync := l.cfg.Replicas.Readable(l.id)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inSync, l.isHere = inSync, l.isHere && inSync
@@ -108,7 +105,7 @@ func (l *SiteLog) update() {
 }
 
 // watch makes the replica here send to ch when its high watermark moves. mu is held.
-func (l *SiteLog) watch(ch chan struct{}) (unwatch func()) {
+func (l *Log) watch(ch chan struct{}) (unwatch func()) {
 	if l.log == nil {
 		return func() {}
 	}
@@ -116,7 +113,7 @@ func (l *SiteLog) watch(ch chan struct{}) (unwatch func()) {
 }
 
 // notify wakes the watchers. mu is held.
-func (l *SiteLog) notify() {
+func (l *Log) notify() {
 	for ch := range l.watchers {
 		select {
 		case ch <- struct{}{}:
@@ -126,13 +123,13 @@ func (l *SiteLog) notify() {
 }
 
 // Watch returns a channel that gets a value after the high watermark moved, and a function that ends the subscription.
-func (l *SiteLog) Watch() (<-chan struct{}, func()) {
+func (l *Log) Watch() (<-chan struct{}, func()) {
 	ch := make(chan struct{}, 1)
 	return ch, l.Notify(ch)
 }
 
 // Notify is like Watch for an existing channel. The channel needs a buffer for one value.
-func (l *SiteLog) Notify(ch chan struct{}) (end func()) {
+func (l *Log) Notify(ch chan struct{}) (end func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.watchers[ch] = l.watch(ch)
@@ -141,12 +138,12 @@ func (l *SiteLog) Notify(ch chan struct{}) (end func()) {
 		defer l.mu.Unlock()
 		l.watchers[ch]()
 		delete(l.watchers, ch)
-		l.used = l.m.now()
+		l.used = time.Now()
 	}
 }
 
 // HighWatermark returns the offset behind the last committed record that this gateway knows of.
-func (l *SiteLog) HighWatermark() int64 {
+func (l *Log) HighWatermark() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.inSync {
@@ -162,7 +159,7 @@ func (l *SiteLog) HighWatermark() int64 {
 
 // EndOffset returns the offset behind the last record of the replica here, committed or not, or the high watermark
 // if that is higher.
-func (l *SiteLog) EndOffset() int64 {
+func (l *Log) EndOffset() int64 {
 	hw := l.HighWatermark()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -175,21 +172,21 @@ func (l *SiteLog) EndOffset() int64 {
 // EndsBefore reports whether it is certain that no replica has the record before offset. Then the log has become shorter
 // in an unclean election. Each in-sync replica has all committed records, but this gateway may not know the present ones.
 // So all other replicas in sync must report that they lack the record.
-func (l *SiteLog) EndsBefore(ctx context.Context, offset int64) bool {
+func (l *Log) EndsBefore(ctx context.Context, offset int64) bool {
 	l.mu.Lock()
 	log := l.log
 	l.mu.Unlock()
-	state := l.m.Image().Partition(l.id)
+	state := l.cfg.Replicas.Image().Partition(l.id)
 	if state == nil || log != nil && log.EndOffset() >= offset || log == nil && len(state.ISR) == 0 {
 		return false
 	}
-	self, _ := l.m.Self()
+	self, _ := l.cfg.Replicas.Self()
 	for _, n := range state.ISR {
 		if n == self {
 			continue
 		}
-		a, err := l.m.cfg.Peers.Recall(ctx, l.m.Image().Members[n], &RecallRequest{Partition: l.id, Offset: offset - 1, MaxBytes: 1})
-		if err != nil || !errors.Is(a.Err, ErrOffsetOutOfRange) {
+		a, err := l.cfg.Peers.Recall(ctx, l.cfg.Replicas.Image().Members[n], &replica.RecallRequest{Partition: l.id, Offset: offset - 1, MaxBytes: 1})
+		if err != nil || !errors.Is(a.Err, replica.ErrOffsetOutOfRange) {
 			return false
 		}
 	}
@@ -197,7 +194,7 @@ func (l *SiteLog) EndsBefore(ctx context.Context, offset int64) bool {
 }
 
 // EndOffsetForEpoch is like segstore.Log.EndOffsetForEpoch. ok is false if there is no in-sync replica here.
-func (l *SiteLog) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool) {
+func (l *Log) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool) {
 	l.HighWatermark()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -210,7 +207,7 @@ func (l *SiteLog) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool
 
 // OffsetForTime is like segstore.Log.OffsetForTime. ok is false if there is no in-sync replica here with all committed
 // records.
-func (l *SiteLog) OffsetForTime(from, time int64) (offset int64, ok bool) {
+func (l *Log) OffsetForTime(from, time int64) (offset int64, ok bool) {
 	l.HighWatermark()
 	l.mu.Lock()
 	log, ok := l.log, l.isHere
@@ -222,7 +219,7 @@ func (l *SiteLog) OffsetForTime(from, time int64) (offset int64, ok bool) {
 }
 
 // StartOffset returns the offset of the oldest record.
-func (l *SiteLog) StartOffset() int64 {
+func (l *Log) StartOffset() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.isHere {
@@ -233,7 +230,7 @@ func (l *SiteLog) StartOffset() int64 {
 
 // Read appends whole batches to buf, as segstore.Log.Read does. A *segstore.CorruptError means that no replica
 // has the records. After other errors they may be read later, unless they are below StartOffset.
-func (l *SiteLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	l.mu.Lock()
 	log := l.log
 	if log == nil || offset < log.StartOffset() || offset >= log.HighWatermark() {
@@ -245,13 +242,13 @@ func (l *SiteLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	}
 	l.mu.Unlock()
 	if log != nil {
-		return l.m.readCommitted(log, offset, buf, sizeMax)
+		return l.cfg.Replicas.ReadCommitted(log, offset, buf, sizeMax)
 	}
 	return l.readRemote(offset, buf, sizeMax)
 }
 
 // takePrefetched appends records from earlier answers, if the one at offset is among them. mu is held.
-func (l *SiteLog) takePrefetched(offset int64, buf []byte, sizeMax int) (out []byte, ok bool) {
+func (l *Log) takePrefetched(offset int64, buf []byte, sizeMax int) (out []byte, ok bool) {
 	rest := l.prefetched
 	for len(rest) > 0 {
 		h, err := batch.ParseHeader(rest)
@@ -268,30 +265,4 @@ func (l *SiteLog) takePrefetched(offset int64, buf []byte, sizeMax int) (out []b
 		l.prefetched = rest
 	}
 	return buf, ok
-}
-
-// readCommitted reads a replica here for subscribers, behind commits. Records that flash lost are fetched from other replicas: a
-// *segstore.CorruptError means that none has them.
-func (m *Manager) readCommitted(log *segstore.Log, offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	out, err := log.ReadPaced(offset, buf, sizeMax)
-	lost := (*segstore.CorruptError)(nil)
-	if errors.As(err, &lost) && m.Mend(log.Partition(), lost.FirstOffset, lost.LastOffset) != Nowhere {
-		return out, fmt.Errorf("flash lost records here, and they are not restored yet: %v", err) // %v: it is no CorruptError
-	}
-	return out, err
-}
-
-// isReadable reports whether the site has a replica here that works.
-func (l *local) isReadable() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.p.HasReplica() && !l.closed && !l.broken
-}
-
-// inSync reports whether the site counts the replica here as in sync, since this process has registered.
-func (m *Manager) inSync(id metadata.PartitionID) bool {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	state := m.image.Partition(id)
-	return state != nil && m.incarnation > 0 && m.image.Incarnation(m.self) == m.incarnation && state.InISR(m.self)
 }

@@ -1,4 +1,4 @@
-package replica
+package repair
 
 import (
 	"context"
@@ -7,36 +7,38 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
-// Mending is the state of records that flash lost here.
-type Mending uint8
+// State is the state of records that flash lost here.
+type State uint8
 
 const (
-	Underway Mending = iota // they are being fetched, or a replica that may have them is unreachable: call Mend again
-	Mended                  // some can be read again
-	Nowhere                 // no other replica has them
+	Underway State = iota // they are being fetched, or a replica that may have them is unreachable: call Repair again
+	Repaired              // some can be read again
+	Nowhere               // no other replica has them
 )
 
-// Limits of mending.
+// Limits of a Repairer.
 const (
-	mendsMax     = 1024      // lost ranges in memory; others are added when readers retry
-	mendBytes    = 256 << 10 // of records in one request
-	mendRetryMin = 100 * time.Millisecond
-	mendRetryMax = 5 * time.Second
-	mendKept     = time.Minute      // how long a result counts
-	mendSilence  = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
+	lossesMax  = 1024      // lost ranges in memory; others are added when readers retry
+	pieceBytes = 256 << 10 // of records in one request
+	retryMin   = 100 * time.Millisecond
+	retryMax   = 5 * time.Second
+	resultKept = time.Minute      // how long a result counts
+	silence    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
 )
 
-// MendStatus is a range that flash lost here and that is not restored yet. If Awaits and Unproven are
+// Status is a range that flash lost here and that is not restored yet. If Awaits and Unproven are
 // empty, the cause is this gateway: its flash can't store the records, or it can't send requests.
-type MendStatus struct {
+type Status struct {
 	Partition   metadata.PartitionID
 	First, Last int64
-	Since       time.Duration     // on the protocol's clock
+	Since       time.Duration     // on the clock of Config.Now
 	Awaits      []metadata.NodeID // gateways that may have the records, but are unreachable or not ready
 	Unproven    []metadata.NodeID // gateways that sent records which can't be proved to be the same
 	Reason      string            // why the records are not restored; "" during the first attempt
@@ -52,8 +54,8 @@ type lossKey struct {
 type loss struct {
 	lossKey
 	last          int64
-	since, needed time.Duration // when a reader first and last called Mend for it
-	due           time.Duration // when it is fetched next; never: not before the next call of Mend
+	since, needed time.Duration // when a reader first and last called Repair for it
+	due           time.Duration // when it is fetched next; never: not before the next call of Repair
 	retry         time.Duration // the next back-off
 	ended         time.Duration // when due became never
 	nowhere       int64         // no other replica has the records from first to nowhere-1
@@ -69,7 +71,7 @@ const never time.Duration = math.MaxInt64
 // blocked is the reason why records are not restored, or are only in memory. If err is nil, they are restored,
 // or no other replica has them.
 type blocked struct {
-	await    []metadata.NodeID // see MendStatus
+	await    []metadata.NodeID // see Status
 	unproven []metadata.NodeID
 	err      error
 }
@@ -78,58 +80,66 @@ func (b *blocked) same(o blocked) bool {
 	return (b.err == nil) == (o.err == nil) && slices.Equal(b.await, o.await) && slices.Equal(b.unproven, o.unproven)
 }
 
-// mender fetches records that flash lost here from other replicas, one range after the other.
-type mender struct {
-	m    *Manager
-	wake chan struct{}
+// Site has the replicas on this gateway and on the others. Package replica implements it.
+type Site interface {
+	// Logs returns the logs of the replicas on this gateway.
+	Logs() map[metadata.PartitionID]*segstore.Log
+	// Others returns the gateways with the other replicas of a partition, the best first. known is false while this
+	// gateway does not know them.
+	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
+	NameOf(n metadata.NodeID) string
+	// Recall requests records from a gateway. An error means that no answer came.
+	Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (Answer, error)
+	// Repaired is called when the records from first to next-1 can be read again.
+	Repaired(p metadata.PartitionID, first, next int64)
+}
 
-	mu       sync.Mutex
+// Config of a Repairer. All fields are required.
+type Config struct {
+	Store  *segstore.Store
+	Site   Site
+	Now    func() time.Duration // a monotonic clock
+	Logger *slog.Logger
+}
+
+// Repairer fetches records that flash lost here from other replicas, one range after the other.
+type Repairer struct {
+	cfg      Config
+	wake     chan struct{}
+	repaired atomic.Int64 // records
+	scrubbed atomic.Int64 // bytes
+
+	mu       sync.Mutex // guards the fields below, and those of each loss
 	losses   map[lossKey]*loss
 	silent   map[metadata.NodeID]time.Duration // gateways that did not answer, and until when they get no requests
 	logged   time.Duration                     // when a loss was logged last
 	watchers map[chan struct{}]struct{}
 }
 
-func newMender(m *Manager) *mender {
-	return &mender{m: m, wake: make(chan struct{}, 1), losses: map[lossKey]*loss{},
+// New returns a Repairer. It fetches records while Run runs.
+func New(cfg Config) *Repairer {
+	return &Repairer{cfg: cfg, wake: make(chan struct{}, 1), losses: map[lossKey]*loss{},
 		silent: map[metadata.NodeID]time.Duration{}, watchers: map[chan struct{}]struct{}{}}
 }
 
-// Mend starts to fetch records that flash lost here from another replica, and returns their state. It
+// Repair starts to fetch records that flash lost here from another replica, and returns their state. It
 // does not block. Records count as Underway while a replica is unreachable, since it may be the only one
 // that has them.
-func (m *Manager) Mend(p metadata.PartitionID, first, last int64) Mending {
+func (d *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 	result := Nowhere
-	if others, known := m.others(p); !known || len(others) > 0 {
-		result = m.mender.schedule(lossKey{p, first}, last)
+	if others, known := d.cfg.Site.Others(p); !known || len(others) > 0 {
+		result = d.schedule(lossKey{p, first}, last)
 	}
 	if result == Nowhere {
-		m.cfg.Store.AddLoss(p, first, last)
+		d.cfg.Store.AddLoss(p, first, last)
 	}
 	return result
 }
 
-// others returns the gateways with the other replicas of a partition, those in sync first.
-func (m *Manager) others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool) {
-	m.mu.RLock()
-	image, self := m.image, m.self
-	m.mu.RUnlock()
-	state := image.Partition(p)
-	if state == nil || self == metadata.NoNode {
-		return nil, false
-	}
-	for _, n := range slices.Concat(state.ISR, state.LastISR, state.Replicas) {
-		if _, member := image.Members[n]; member && n != self && !slices.Contains(nodes, n) {
-			nodes = append(nodes, n)
-		}
-	}
-	return nodes, true
-}
-
-// WatchMends returns a channel that gets a value after records were mended or found nowhere, and a
+// WatchRepairs returns a channel that gets a value after records were repaired or found nowhere, and a
 // function that ends the subscription.
-func (m *Manager) WatchMends() (<-chan struct{}, func()) {
-	d, ch := m.mender, make(chan struct{}, 1)
+func (d *Repairer) WatchRepairs() (<-chan struct{}, func()) {
+	ch := make(chan struct{}, 1)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.watchers[ch] = struct{}{}
@@ -140,16 +150,15 @@ func (m *Manager) WatchMends() (<-chan struct{}, func()) {
 	}
 }
 
-// Mends returns the ranges that are not restored yet.
-func (m *Manager) Mends() (out []MendStatus) {
-	d := m.mender
+// Pending returns the ranges that are not restored yet.
+func (d *Repairer) Pending() (out []Status) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, e := range d.losses {
 		if e.due == never && e.err == nil {
 			continue
 		}
-		s := MendStatus{Partition: e.id, First: e.first, Last: e.last, Since: e.since, Awaits: e.await, Unproven: e.unproven}
+		s := Status{Partition: e.id, First: e.first, Last: e.last, Since: e.since, Awaits: e.await, Unproven: e.unproven}
 		if e.err != nil {
 			s.Reason = e.err.Error()
 		}
@@ -158,23 +167,26 @@ func (m *Manager) Mends() (out []MendStatus) {
 	return out
 }
 
+// Counts returns the number of repaired records, and the bytes that Scrub has read.
+func (d *Repairer) Counts() (repaired, scrubbed int64) { return d.repaired.Load(), d.scrubbed.Load() }
+
 // schedule makes a lost range due unless its result is known, and returns the state of the range.
-func (d *mender) schedule(k lossKey, last int64) Mending {
+func (d *Repairer) schedule(k lossKey, last int64) State {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now, e := d.m.now(), d.losses[k]
-	if e == nil && len(d.losses) >= mendsMax {
-		maps.DeleteFunc(d.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.needed > mendKept })
-		if len(d.losses) >= mendsMax {
+	now, e := d.cfg.Now(), d.losses[k]
+	if e == nil && len(d.losses) >= lossesMax {
+		maps.DeleteFunc(d.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.needed > resultKept })
+		if len(d.losses) >= lossesMax {
 			return Underway
 		}
 	}
-	log, hw := d.m.cfg.Store.Log(k.id), int64(0)
+	log, hw := d.cfg.Store.Log(k.id), int64(0)
 	if log != nil {
 		hw = log.HighWatermark()
 	}
-	if e == nil || e.due == never && (last > e.last || now-e.ended > mendKept || e.isConfirmedSince(hw)) {
-		e = &loss{lossKey: k, last: last, since: now, due: now, retry: mendRetryMin, nowhere: k.first, hw: hw}
+	if e == nil || e.due == never && (last > e.last || now-e.ended > resultKept || e.isConfirmedSince(hw)) {
+		e = &loss{lossKey: k, last: last, since: now, due: now, retry: retryMin, nowhere: k.first, hw: hw}
 		d.losses[k] = e
 		d.wakeUp()
 	}
@@ -185,25 +197,25 @@ func (d *mender) schedule(k lossKey, last int64) Mending {
 	case e.due != never:
 		return Underway
 	case e.err == nil:
-		return Mended
+		return Repaired
 	}
 	e.due = now // flash may have room again
 	d.wakeUp()
 	if log != nil && log.IsInMemory(e.nowhere) {
-		return Mended
+		return Repaired
 	}
 	return Underway
 }
 
-func (d *mender) wakeUp() {
+func (d *Repairer) wakeUp() {
 	select {
 	case d.wake <- struct{}{}:
 	default:
 	}
 }
 
-// changed is called when metadata has changed. It makes all waiting ranges due at once.
-func (d *mender) changed() {
+// MetadataChanged makes all waiting ranges due at once.
+func (d *Repairer) MetadataChanged() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	clear(d.silent)
@@ -215,7 +227,8 @@ func (d *mender) changed() {
 	d.wakeUp()
 }
 
-func (d *mender) run(ctx context.Context) {
+// Run fetches the ranges that are due, until ctx ends.
+func (d *Repairer) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		e, wait := d.next()
 		if e != nil && wait <= 0 {
@@ -235,10 +248,10 @@ func (d *mender) run(ctx context.Context) {
 }
 
 // next returns the range that is due first, and the time until then.
-func (d *mender) next() (first *loss, wait time.Duration) {
+func (d *Repairer) next() (first *loss, wait time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := d.m.now()
+	now := d.cfg.Now()
 	maps.DeleteFunc(d.losses, func(_ lossKey, e *loss) bool { return d.isOver(e, now) })
 	for _, e := range d.losses {
 		if e.due != never && (first == nil || e.due < first.due) {
@@ -251,17 +264,17 @@ func (d *mender) next() (first *loss, wait time.Duration) {
 	return first, first.due - now
 }
 
-// isOver reports whether a range need not be fetched any more. Undrained records are fetched until the
-// log no longer has them.
-func (d *mender) isOver(e *loss, now time.Duration) bool {
-	log := d.m.cfg.Store.Log(e.id)
+// isOver reports whether a range need not be fetched any more. Records that are not released are fetched until the
+// log no longer has them. d.mu is held.
+func (d *Repairer) isOver(e *loss, now time.Duration) bool {
+	log := d.cfg.Store.Log(e.id)
 	return log == nil || e.last < log.StartOffset() || e.first >= log.EndOffset() ||
-		now-e.needed > mendKept && (e.due == never || e.last < log.Released())
+		now-e.needed > resultKept && (e.due == never || e.last < log.Released())
 }
 
 // fetch tries once to fetch a range, piece by piece. It continues behind records that no other
 // replica has, since another replica may have later ones.
-func (d *mender) fetch(ctx context.Context, e *loss) {
+func (d *Repairer) fetch(ctx context.Context, e *loss) {
 	d.mu.Lock()
 	last := e.last
 	d.mu.Unlock()
@@ -284,18 +297,18 @@ func (d *mender) fetch(ctx context.Context, e *loss) {
 
 // noteResult notes the result of a fetch up to last. If the fetch was blocked, that was at offset
 // got.next.
-func (d *mender) noteResult(e *loss, last, nowhere int64, got piece) {
+func (d *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := d.m.now()
+	now := d.cfg.Now()
 	e.nowhere = nowhere
-	d.m.counts.mended.Add(got.kept)
+	d.repaired.Add(got.kept)
 	if got.kept > 0 {
 		d.log(now, e, "flash lost records here, and they were fetched from another gateway", "records", got.kept)
 	}
 	rest := e
 	if got.readable > 0 && got.err != nil { // the rest becomes a separate loss
-		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, retry: mendRetryMin, nowhere: got.next}
+		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, retry: retryMin, nowhere: got.next}
 		d.losses[rest.lossKey] = rest
 	}
 	if got.readable > 0 || got.err == nil {
@@ -313,13 +326,13 @@ func (d *mender) noteResult(e *loss, last, nowhere int64, got piece) {
 }
 
 // delay notes why a range is not restored, and when it is fetched again. readable is true if its records can
-// be read from memory meanwhile.
-func (d *mender) delay(e *loss, got piece) (readable bool) {
-	now := d.m.now()
+// be read from memory meanwhile. d.mu is held.
+func (d *Repairer) delay(e *loss, got piece) (readable bool) {
+	now := d.cfg.Now()
 	if !e.same(got.blocked) {
 		d.log(now, e, "flash lost records here, and they are not restored yet", "error", got.err)
 	}
-	e.blocked, e.due, e.retry = got.blocked, now+e.retry, min(2*e.retry, mendRetryMax)
+	e.blocked, e.due, e.retry = got.blocked, now+e.retry, min(2*e.retry, retryMax)
 	if got.inMemory { // memory has only the last fetched piece of a log, so other ranges are forgotten
 		maps.DeleteFunc(d.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.due == never && o.err != nil })
 		e.due, e.ended = never, now
@@ -328,11 +341,11 @@ func (d *mender) delay(e *loss, got piece) (readable bool) {
 }
 
 // log logs one loss a minute as a warning, and the others as debug messages: a card may have
-// thousands. The status lists them all.
-func (d *mender) log(now time.Duration, e *loss, message string, attrs ...any) {
+// thousands. The status lists them all. d.mu is held.
+func (d *Repairer) log(now time.Duration, e *loss, message string, attrs ...any) {
 	level := slog.LevelDebug
 	if d.logged == 0 || now-d.logged >= time.Minute {
 		d.logged, level = now, slog.LevelWarn
 	}
-	d.m.log.Log(context.Background(), level, message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
+	d.cfg.Logger.Log(context.Background(), level, message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
 }

@@ -1,8 +1,9 @@
-package replica
+package repair
 
 import (
 	"context"
 	"errors"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -24,7 +25,7 @@ const (
 // stored: it starts at a random one. Recently written records may come from the kernel's cache; if
 // flash has lost them, the next round finds that.
 type scrubber struct {
-	m         *Manager
+	*Repairer
 	roundTime time.Duration
 	at        place // the next place to read
 }
@@ -35,10 +36,12 @@ type place struct {
 	offset int64
 }
 
-func (s *scrubber) run(ctx context.Context) {
-	if s.roundTime <= 0 {
+// Scrub reads all replicas on this gateway once in each roundTime, until ctx ends. With 0 it returns at once.
+func (d *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
+	if roundTime <= 0 {
 		return
 	}
+	s := &scrubber{Repairer: d, roundTime: roundTime}
 	s.at = s.randomPlace()
 	for read := int64(scrubBytes); ; read = s.readNext() {
 		select {
@@ -52,8 +55,8 @@ func (s *scrubber) run(ctx context.Context) {
 // pause returns how long to wait after reading that many bytes, so that a round takes roundTime.
 func (s *scrubber) pause(read int64) time.Duration {
 	var kept int64
-	for _, l := range s.m.all() {
-		kept += l.log.Bytes()
+	for _, log := range s.cfg.Site.Logs() {
+		kept += log.Bytes()
 	}
 	share := min(float64(read)/float64(max(kept, 1)), 1)
 	return min(max(time.Duration(share*float64(s.roundTime)), scrubPauseMin), scrubPauseMax)
@@ -69,28 +72,28 @@ func (s *scrubber) readNext() (read int64) {
 	return scrubBytes // all are empty
 }
 
-// read reads up to sizeMax bytes from p on, at least one batch, and calls Mend for lost records. It
+// read reads up to sizeMax bytes from p on, at least one batch, and calls Repair for lost records. It
 // returns the place behind them. At the end of a replica that is offset 0 of the next one.
 func (s *scrubber) read(p place, sizeMax int) (next place, read int64) {
-	l := s.m.local(p.id)
-	if l == nil || p.offset >= l.log.HighWatermark() {
+	log := s.cfg.Site.Logs()[p.id]
+	if log == nil || p.offset >= log.HighWatermark() {
 		return s.after(p.id), 0
 	}
-	p.offset = max(p.offset, l.log.StartOffset())
-	raw, err := l.log.Read(p.offset, nil, sizeMax)
+	p.offset = max(p.offset, log.StartOffset())
+	raw, err := log.Read(p.offset, nil, sizeMax)
 	read = int64(len(raw))
-	s.m.counts.scrubbed.Add(read)
+	s.scrubbed.Add(read)
 	lost := (*segstore.CorruptError)(nil)
 	switch {
 	case errors.As(err, &lost):
-		s.m.Mend(p.id, lost.FirstOffset, lost.LastOffset)
+		s.Repair(p.id, lost.FirstOffset, lost.LastOffset)
 		return place{p.id, lost.LastOffset + 1}, read
 	case errors.Is(err, segstore.ErrReadFailed): // until the records can be read, or count as lost
 		return place{p.id, max(p.offset, 1)}, 0
 	case errors.Is(err, segstore.ErrOffsetOutOfRange): // it expired meanwhile
-		return place{p.id, max(l.log.StartOffset(), 1)}, read
+		return place{p.id, max(log.StartOffset(), 1)}, read
 	case err != nil: // not a damaged record
-		s.m.log.Warn("scrubbing a replica failed; the next round tries again", "partition", p.id, "offset", p.offset, "error", err)
+		s.cfg.Logger.Warn("scrubbing a replica failed; the next round tries again", "partition", p.id, "offset", p.offset, "error", err)
 		return s.after(p.id), read
 	}
 	_, behind := wanted(raw, p.offset, math.MaxInt64)
@@ -113,20 +116,15 @@ func (s *scrubber) after(id metadata.PartitionID) place {
 // randomPlace returns a random place. A gateway that restarts every day would otherwise read the same
 // records each time.
 func (s *scrubber) randomPlace() place {
-	ids := s.ids()
-	if len(ids) == 0 {
+	logs := s.cfg.Site.Logs()
+	if len(logs) == 0 {
 		return place{}
 	}
-	id := ids[rand.IntN(len(ids))]
-	log := s.m.local(id).log
-	start, end := log.StartOffset(), log.HighWatermark()
+	id := slices.Collect(maps.Keys(logs))[rand.IntN(len(logs))]
+	start, end := logs[id].StartOffset(), logs[id].HighWatermark()
 	return place{id, start + rand.Int64N(max(end-start, 1))}
 }
 
-func (s *scrubber) ids() (ids []metadata.PartitionID) {
-	for _, l := range s.m.all() {
-		ids = append(ids, l.id)
-	}
-	slices.SortFunc(ids, metadata.PartitionID.Compare)
-	return ids
+func (s *scrubber) ids() []metadata.PartitionID {
+	return slices.SortedFunc(maps.Keys(s.cfg.Site.Logs()), metadata.PartitionID.Compare)
 }

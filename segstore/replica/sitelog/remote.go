@@ -1,10 +1,11 @@
-package replica
+package sitelog
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -13,11 +14,12 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica"
 )
 
 // Limits of reading from other gateways.
 const (
-	openWait       = 5 * time.Second  // how long SiteLog waits for the first answer of another gateway, once for each log
+	openWait       = 5 * time.Second  // how long Open waits for the first answer of another gateway, once for each log
 	readWait       = 10 * time.Second // how long a read from other gateways may take
 	logKept        = 30 * time.Second // how long a log without watchers is kept up to date
 	sourceAvoid    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
@@ -27,23 +29,48 @@ const (
 
 var errBehind = errors.New("its replica is behind")
 
-// remote has the logs that subscribers here read. It polls another gateway for each log without an in-sync replica here.
-// Each of these gateways gets one session for all partitions.
-type remote struct {
-	m *Manager
+// Replicas are the replicas on this gateway, and its view of the site. *replica.Manager implements it.
+type Replicas interface {
+	Image() *metadata.Image
+	Self() (metadata.NodeID, uint64)
+	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
+	Readable(p metadata.PartitionID) (log *segstore.Log, inSync bool)
+	ReadCommitted(log *segstore.Log, offset int64, buf []byte, sizeMax int) ([]byte, error)
+	SetReaders(replica.Readers)
+	Go(func(context.Context)) bool
+}
 
-	mu          sync.Mutex
-	logs        map[metadata.PartitionID]*SiteLog
+// Peers is the part of replica.Peers that reads.
+type Peers interface {
+	Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error)
+	Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error)
+}
+
+// Config of Logs. All fields are required.
+type Config struct {
+	Replicas Replicas
+	Peers    Peers
+	Logger   *slog.Logger
+}
+
+// Logs has the logs that subscribers here read. It polls another gateway for each log without an in-sync replica here.
+// Each of these gateways gets one session for all partitions.
+type Logs struct {
+	cfg   Config
+	began time.Time
+
+	mu          sync.Mutex // it is taken before that of a Log
+	logs        map[metadata.PartitionID]*Log
 	polls       map[metadata.NodeID]*sourcePoll
-	prefetching map[*SiteLog]struct{} // logs that may have prefetched records
+	prefetching map[*Log]struct{} // logs that may have prefetched records
 }
 
 // sourcePoll is the session with one gateway.
 type sourcePoll struct {
-	session requester
-	outside []*SiteLog // logs that the last answer has taken out of the session
+	session replica.FetchSessionHandler
+	outside []*Log // logs that the last answer has taken out of the session
 
-	// remote.mu guards these fields:
+	// Logs.mu guards these fields:
 	logs   map[metadata.PartitionID]requestedLog
 	cancel context.CancelFunc // ends the open request
 	isOld  bool               // a log is missing in the session
@@ -51,19 +78,22 @@ type sourcePoll struct {
 
 // requestedLog is a log with the offset of its last request.
 type requestedLog struct {
-	*SiteLog
+	*Log
 	offset int64
 }
 
-func newRemote(m *Manager) *remote {
-	return &remote{m: m, logs: map[metadata.PartitionID]*SiteLog{}, polls: map[metadata.NodeID]*sourcePoll{},
-		prefetching: map[*SiteLog]struct{}{}}
+// New makes the logs of a gateway, and sets them as the readers of cfg.Replicas. They are kept up to date while that runs.
+func New(cfg Config) *Logs {
+	r := &Logs{cfg: cfg, began: time.Now(), logs: map[metadata.PartitionID]*Log{}, polls: map[metadata.NodeID]*sourcePoll{},
+		prefetching: map[*Log]struct{}{}}
+	cfg.Replicas.SetReaders(r)
+	return r
 }
 
-func (r *remote) log(id metadata.PartitionID) (*SiteLog, error) {
-	switch image := r.m.Image(); {
+func (r *Logs) log(id metadata.PartitionID) (*Log, error) {
+	switch image := r.cfg.Replicas.Image(); {
 	case image.Index == 0:
-		return nil, fmt.Errorf("%s: %w: this gateway has no metadata of its site yet", id, ErrUnreachable)
+		return nil, fmt.Errorf("%s: %w: this gateway has no metadata of its site yet", id, replica.ErrUnreachable)
 	case image.Partition(id) == nil:
 		return nil, fmt.Errorf("%s: %w", id, segstore.ErrUnknownStream)
 	}
@@ -71,18 +101,18 @@ func (r *remote) log(id metadata.PartitionID) (*SiteLog, error) {
 	defer r.mu.Unlock()
 	l := r.logs[id]
 	if l == nil {
-		l = &SiteLog{m: r.m, id: id, created: r.m.now(), known: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Duration{}}
+		l = &Log{cfg: &r.cfg, id: id, created: time.Now(), known: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
 		r.logs[id] = l
 		l.update()
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.used = r.m.now()
+	l.used = time.Now()
 	return l, nil
 }
 
-// hasWatchers reports whether subscribers here read a partition.
-func (r *remote) hasWatchers(id metadata.PartitionID) bool {
+// HasWatchers reports whether subscribers here read a partition.
+func (r *Logs) HasWatchers(id metadata.PartitionID) bool {
 	r.mu.Lock()
 	l := r.logs[id]
 	r.mu.Unlock()
@@ -94,8 +124,8 @@ func (r *remote) hasWatchers(id metadata.PartitionID) bool {
 	return len(l.watchers) > 0
 }
 
-// changed is called when metadata has changed. All gateways get requests again.
-func (r *remote) changed() {
+// MetadataChanged lets all gateways get requests again.
+func (r *Logs) MetadataChanged() {
 	r.mu.Lock()
 	for _, l := range r.logs {
 		l.mu.Lock()
@@ -103,15 +133,15 @@ func (r *remote) changed() {
 		l.mu.Unlock()
 	}
 	r.mu.Unlock()
-	r.update()
+	r.Update()
 }
 
-// update removes logs that have not been used for a while. For each of the others it makes sure that the right gateway
+// Update removes logs that have not been used for a while. For each of the others it makes sure that the right gateway
 // is polled.
-func (r *remote) update() {
+func (r *Logs) Update() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.logs, func(_ metadata.PartitionID, l *SiteLog) bool { return l.isUnused() })
+	maps.DeleteFunc(r.logs, func(_ metadata.PartitionID, l *Log) bool { return l.isUnused() })
 	for _, l := range r.logs {
 		l.update()
 		n := l.source()
@@ -122,24 +152,24 @@ func (r *remote) update() {
 		switch {
 		case p == nil:
 			p = &sourcePoll{}
-			if r.m.background(func(ctx context.Context) { r.poll(ctx, n, p) }) {
+			if r.cfg.Replicas.Go(func(ctx context.Context) { r.poll(ctx, n, p) }) {
 				r.polls[n] = p
 			}
-		case p.cancel != nil && p.logs[l.id].SiteLog != l:
+		case p.cancel != nil && p.logs[l.id].Log != l:
 			p.isOld = true
 			p.cancel()
 		}
 	}
 }
 
-func (l *SiteLog) isUnused() bool {
+func (l *Log) isUnused() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.watchers) == 0 && l.m.now()-l.used > logKept
+	return len(l.watchers) == 0 && time.Since(l.used) > logKept
 }
 
 // source returns the gateway to poll, or NoNode if the replica here is in sync or no gateway answers.
-func (l *SiteLog) source() metadata.NodeID {
+func (l *Log) source() metadata.NodeID {
 	l.mu.Lock()
 	inSync := l.inSync
 	l.mu.Unlock()
@@ -153,9 +183,9 @@ func (l *SiteLog) source() metadata.NodeID {
 }
 
 // sources returns the gateways that have the records, the best first: the leader, then others in sync.
-func (l *SiteLog) sources() []metadata.NodeID {
-	image := l.m.Image()
-	all, _ := l.m.others(l.id)
+func (l *Log) sources() []metadata.NodeID {
+	image := l.cfg.Replicas.Image()
+	all, _ := l.cfg.Replicas.Others(l.id)
 	if state := image.Partition(l.id); state != nil {
 		if i := slices.Index(all, state.Leader); i > 0 {
 			all = slices.Insert(slices.Delete(all, i, i+1), 0, state.Leader)
@@ -163,18 +193,18 @@ func (l *SiteLog) sources() []metadata.NodeID {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now := l.m.now()
-	return slices.DeleteFunc(all, func(n metadata.NodeID) bool { return l.avoided[n] > now })
+	now := time.Now()
+	return slices.DeleteFunc(all, func(n metadata.NodeID) bool { return l.avoided[n].After(now) })
 }
 
-func (l *SiteLog) avoid(n metadata.NodeID) {
+func (l *Log) avoid(n metadata.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.avoided[n] = l.m.now() + sourceAvoid
+	l.avoided[n] = time.Now().Add(sourceAvoid)
 }
 
 // poll requests changes from a gateway, until no log needs them.
-func (r *remote) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
+func (r *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 	for {
 		polling, cancel := context.WithCancel(ctx)
 		request := r.request(n, p, cancel)
@@ -182,40 +212,40 @@ func (r *remote) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 			cancel()
 			return
 		}
-		a, err := r.m.cfg.Peers.Read(polling, r.m.Image().Members[n], request)
+		a, err := r.cfg.Peers.Read(polling, r.cfg.Replicas.Image().Members[n], request)
 		isInterrupted := polling.Err() != nil
 		cancel()
 		switch {
 		case err == nil:
 			r.handleAnswer(n, p, a)
 		case isInterrupted:
-			p.session.reset()
+			p.session.Reset()
 		default:
-			p.session.reset()
-			r.m.log.Debug("a gateway does not send records to subscribers here; trying others", "gateway", r.m.Image().NameOf(n), "error", err)
+			p.session.Reset()
+			r.cfg.Logger.Debug("a gateway does not send records to subscribers here; trying others", "gateway", r.cfg.Replicas.Image().NameOf(n), "error", err)
 			for _, l := range p.logs {
 				l.avoid(n)
 			}
-			r.update()
+			r.Update()
 		}
 	}
 }
 
 // request returns the next request to a gateway. If there is none, the poll has ended.
-func (r *remote) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *ReadRequest {
-	self, _ := r.m.Self()
+func (r *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *replica.ReadRequest {
+	self, _ := r.cfg.Replicas.Self()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if p.isOld {
-		p.session.reset()
+		p.session.Reset()
 	}
 	for _, l := range p.outside {
 		r.prefetching[l] = struct{}{}
 	}
-	request := &ReadRequest{Node: self, MaxBytes: r.prefetchRoom()}
-	request.Session, request.MaxWait = p.session.begin(r.m.now())
+	request := &replica.ReadRequest{Node: self, MaxBytes: r.prefetchRoom()}
+	request.Session, request.MaxWait = p.session.Begin(time.Since(r.began))
 	if self == metadata.NoNode { // the other gateway keeps sessions by node
-		request.Session = NoFetchSession
+		request.Session = replica.NoFetchSession
 	}
 	due := p.outside
 	p.outside, p.cancel, p.isOld = nil, cancel, false
@@ -239,7 +269,7 @@ func (r *remote) request(n metadata.NodeID, p *sourcePoll, cancel context.Cancel
 }
 
 // prefetchRoom returns the bytes that may still be prefetched. r.mu is held.
-func (r *remote) prefetchRoom() int {
+func (r *Logs) prefetchRoom() int {
 	room := prefetchMax
 	for l := range r.prefetching {
 		bytes := l.prefetchedBytes()
@@ -251,7 +281,7 @@ func (r *remote) prefetchRoom() int {
 	return room
 }
 
-func (l *SiteLog) prefetchedBytes() int {
+func (l *Log) prefetchedBytes() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.prefetched)
@@ -259,10 +289,10 @@ func (l *SiteLog) prefetchedBytes() int {
 
 // next returns the log's part of the next request. The answer comes when the high watermark has moved, and has the
 // new records.
-func (l *SiteLog) next() ReadFrom {
+func (l *Log) next() replica.ReadFrom {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f := ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, prefetchLogMax-len(l.prefetched))}
+	f := replica.ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, prefetchLogMax-len(l.prefetched))}
 	select {
 	case <-l.known:
 	default:
@@ -271,8 +301,8 @@ func (l *SiteLog) next() ReadFrom {
 	return f
 }
 
-func (r *remote) handleAnswer(n metadata.NodeID, p *sourcePoll, a *ReadAnswer) {
-	p.session.answered(a.SessionID)
+func (r *Logs) handleAnswer(n metadata.NodeID, p *sourcePoll, a *replica.ReadAnswer) {
+	p.session.Answered(a.SessionID)
 	failed := false
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
@@ -280,8 +310,8 @@ func (r *remote) handleAnswer(n metadata.NodeID, p *sourcePoll, a *ReadAnswer) {
 		if !ok {
 			continue
 		}
-		p.outside = append(p.outside, l.SiteLog)
-		if x.Err == nil || errors.Is(x.Err, ErrOffsetOutOfRange) || errors.Is(x.Err, ErrCorrupt) { // readers continue behind lost records
+		p.outside = append(p.outside, l.Log)
+		if x.Err == nil || errors.Is(x.Err, replica.ErrOffsetOutOfRange) || errors.Is(x.Err, replica.ErrCorrupt) { // readers continue behind lost records
 			l.handleResult(x, l.offset)
 			continue
 		}
@@ -289,12 +319,12 @@ func (r *remote) handleAnswer(n metadata.NodeID, p *sourcePoll, a *ReadAnswer) {
 		l.avoid(n)
 	}
 	if failed {
-		r.update()
+		r.Update()
 	}
 }
 
 // handleResult takes bounds and records from another gateway. offset is the requested one.
-func (l *SiteLog) handleResult(x *ReadResult, offset int64) {
+func (l *Log) handleResult(x *replica.ReadResult, offset int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.isHere {
@@ -323,20 +353,20 @@ func endOffset(batches []byte) (end int64) {
 }
 
 // readRemote reads records from the first gateway that has them.
-func (l *SiteLog) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), readWait)
 	defer cancel()
-	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, ErrUnreachable)
+	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, replica.ErrUnreachable)
 	sizeMax = max(1, sizeMax)
-	request := &ReadRequest{Session: NoFetchSession, MaxBytes: sizeMax, Partitions: []ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
+	request := &replica.ReadRequest{Session: replica.NoFetchSession, MaxBytes: sizeMax, Partitions: []replica.ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
 	for _, n := range l.sources() {
-		a, err := l.m.cfg.Peers.Read(ctx, l.m.Image().Members[n], request)
+		a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
 		if err == nil && len(a.Partitions) != 1 {
 			err = errors.New("its answer lacks the partition")
 		}
 		if err != nil {
 			l.avoid(n)
-			failed = fmt.Errorf("gateway %s: %w", l.m.Image().NameOf(n), err)
+			failed = fmt.Errorf("gateway %s: %w", l.cfg.Replicas.Image().NameOf(n), err)
 			continue
 		}
 		x := &a.Partitions[0]
@@ -346,17 +376,17 @@ func (l *SiteLog) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, err
 			l.setBounds(x.LogStart, x.HighWatermark)
 			l.mu.Unlock()
 			return append(buf, x.Records...), nil
-		case errors.Is(x.Err, ErrCorrupt) && x.Resume > offset:
+		case errors.Is(x.Err, replica.ErrCorrupt) && x.Resume > offset:
 			return buf, &segstore.CorruptError{Stream: l.id.Stream, Partition: l.id.Partition, FirstOffset: offset, LastOffset: x.Resume - 1, Cause: x.Err}
-		case errors.Is(x.Err, ErrOffsetOutOfRange) && x.LogStart > offset:
+		case errors.Is(x.Err, replica.ErrOffsetOutOfRange) && x.LogStart > offset:
 			l.mu.Lock()
 			l.setBounds(x.LogStart, x.HighWatermark)
 			l.mu.Unlock()
 			return buf, fmt.Errorf("%s, offset %d: %w", l.id, offset, segstore.ErrOffsetOutOfRange)
-		case errors.Is(x.Err, ErrUnknownPartition):
+		case errors.Is(x.Err, replica.ErrUnknownPartition):
 			l.avoid(n)
 		}
-		failed = fmt.Errorf("gateway %s does not have the records now: %w", l.m.Image().NameOf(n), cmp.Or(x.Err, errBehind))
+		failed = fmt.Errorf("gateway %s does not have the records now: %w", l.cfg.Replicas.Image().NameOf(n), cmp.Or(x.Err, errBehind))
 	}
 	return buf, failed
 }

@@ -69,7 +69,7 @@ func (site *damagedSite) wantNoDuplicates() {
 	site.t.Helper()
 	for i := len(site.lost) - 1; i >= 0; i-- {
 		if err := site.g.deliver(site.lost[i], testPartition); err != nil {
-			site.t.Errorf("retry of a mended batch: %v", err)
+			site.t.Errorf("retry of a repaired batch: %v", err)
 		}
 	}
 	if end := site.g.store.Log(testPartition).EndOffset(); end != site.end {
@@ -80,8 +80,8 @@ func (site *damagedSite) wantNoDuplicates() {
 	}
 }
 
-// Lost batches are mended before the replica leads. It recognises retries of them.
-func TestMendedBatchesAreNotStoredTwice(t *testing.T) {
+// Lost batches are repaired before the replica leads. It recognises retries of them.
+func TestRepairedBatchesAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
 		site.setNoRecalls(false)
@@ -90,22 +90,22 @@ func TestMendedBatchesAreNotStoredTwice(t *testing.T) {
 	})
 }
 
-// Lost batches are mended while the replica leads. It recognises retries of them.
-func TestBatchesMendedByLeaderAreNotStoredTwice(t *testing.T) {
+// Lost batches are repaired while the replica leads. It recognises retries of them.
+func TestBatchesRepairedByLeaderAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
 		site.makeLeader()
 		site.setNoRecalls(false)
 		site.other.start()
-		site.g.awaitMended(20)
+		site.g.awaitRepaired(20)
 		site.awaitLead()
 		site.wantNoDuplicates()
 	})
 }
 
-// Batches are mended, and the process is killed before it has stored the new table of producers. The next process
-// recognises retries of the mended batches.
-func TestMendedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
+// Batches are repaired, and the process is killed before it has stored the new table of producers. The next process
+// recognises retries of the repaired batches.
+func TestRepairedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
 		site.awaitInSync(site.g)
@@ -119,7 +119,7 @@ func TestMendedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 			t.Fatalf("stored high watermark %d, want %d; %v", f.HighWatermark, site.end, err)
 		}
 		site.setNoRecalls(false)
-		site.g.awaitMended(20)
+		site.g.awaitRepaired(20)
 		site.g.killWithCheckpoint(old)
 		site.fence(site.g)
 		site.g.start()
@@ -128,9 +128,9 @@ func TestMendedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 	})
 }
 
-// The log is truncated while lost batches are being mended. Batches behind the cut are not added to the table of
+// The log is truncated while lost batches are being repaired. Batches behind the cut are not added to the table of
 // producers.
-func TestMendedBatchesBehindTruncation(t *testing.T) {
+func TestRepairedBatchesBehindTruncation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 1, 1)
 		d := &fakeProducer{id: gatewayIDBit + 7}
@@ -140,7 +140,7 @@ func TestMendedBatchesBehindTruncation(t *testing.T) {
 		l.p.truncating, l.p.truncateTo = true, 20
 		l.p.rollback(20)
 		l.mu.Unlock()
-		l.addMended(10, 40)
+		l.addRepaired(10, 40)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.p.truncating = false

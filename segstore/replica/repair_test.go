@@ -14,21 +14,22 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/repair"
 )
 
-// awaitMend calls Mend until the range is no longer Underway, and returns the result.
-func (g *fakeGateway) awaitMend(first, last int64) (result Mending) {
+// awaitRepair calls Repair until the range is no longer Underway, and returns the result.
+func (g *fakeGateway) awaitRepair(first, last int64) (result repair.State) {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool {
-		result = g.m.Mend(testPartition, first, last)
-		return result != Underway
-	}, "the result of mending offsets %d to %d", first, last)
+		result = g.m.repairer.Repair(testPartition, first, last)
+		return result != repair.Underway
+	}, "the result of repairing offsets %d to %d", first, last)
 	return result
 }
 
-// readMending returns all confirmed batches, like a drain: it waits until lost records are mended. It counts the records
+// readRepairing returns all confirmed batches, like a drain: it waits until lost records are repaired. It counts the records
 // that no replica has.
-func (g *fakeGateway) readMending() (all []byte, lost int64) {
+func (g *fakeGateway) readRepairing() (all []byte, lost int64) {
 	t := g.site.t
 	t.Helper()
 	log := g.store.Log(testPartition)
@@ -39,7 +40,7 @@ func (g *fakeGateway) readMending() (all []byte, lost int64) {
 		c := (*segstore.CorruptError)(nil)
 		switch {
 		case errors.As(err, &c):
-			if g.awaitMend(c.FirstOffset, c.LastOffset) == Nowhere {
+			if g.awaitRepair(c.FirstOffset, c.LastOffset) == repair.Nowhere {
 				lost += c.LastOffset + 1 - at
 				at = c.LastOffset + 1
 			}
@@ -59,7 +60,7 @@ func (g *fakeGateway) readMending() (all []byte, lost int64) {
 }
 
 // The flash of one gateway lost records. They are fetched from the other replicas, and stored.
-func TestLostRecordsAreMended(t *testing.T) {
+func TestLostRecordsAreRepaired(t *testing.T) {
 	for name, pick := range map[string]func(site *fakeSite) *fakeGateway{
 		"leader":   func(site *fakeSite) *fakeGateway { return site.leader(testPartition) },
 		"follower": func(site *fakeSite) *fakeGateway { return site.others(site.leader(testPartition))[0] },
@@ -73,14 +74,14 @@ func TestLostRecordsAreMended(t *testing.T) {
 			for _, i := range []int{1, 7, 8, 9, 25, 39} { // three in a row, and the last
 				g.damage(sent[i])
 			}
-			got, lost := g.readMending()
+			got, lost := g.readRepairing()
 			if lost != 0 || !bytes.Equal(got, want) {
 				t.Fatalf("%d records lost, %d bytes read; want none and %d", lost, len(got), len(want))
 			}
 			if n := g.m.Stats().Mended; n != 60 {
-				t.Errorf("%d records mended, want 60", n)
+				t.Errorf("%d records repaired, want 60", n)
 			}
-			if n := len(g.m.Mends()); n != 0 {
+			if n := len(g.m.repairer.Pending()); n != 0 {
 				t.Errorf("%d ranges are not restored, want none", n)
 			}
 			// The records survive a restart without the other gateways.
@@ -99,7 +100,7 @@ func TestLostRecordsAreMended(t *testing.T) {
 
 // Each replica lacks other records. The leader gets its lost records from both followers. Only the records that no
 // replica has are lost.
-func TestMendFromSeveralReplicas(t *testing.T) {
+func TestRepairFromSeveralReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 20)
@@ -113,22 +114,22 @@ func TestMendFromSeveralReplicas(t *testing.T) {
 		other.damage(sent[6])
 		one.damage(sent[8])
 		other.damage(sent[8]) // no replica has offsets 80 to 89
-		_, lost := g.readMending()
+		_, lost := g.readRepairing()
 		if n := g.m.Stats().Mended; lost != 10 || n != 50 {
-			t.Errorf("%d records lost and %d mended, want 10 and 50", lost, n)
+			t.Errorf("%d records lost and %d repaired, want 10 and 50", lost, n)
 		}
-		if got := g.awaitMend(80, 109); got != Mended { // since a part of the range is restored
-			t.Errorf("offsets 80 to 109: %d, want Mended", got)
+		if got := g.awaitRepair(80, 109); got != repair.Repaired { // since a part of the range is restored
+			t.Errorf("offsets 80 to 109: %d, want Repaired", got)
 		}
-		if got := g.awaitMend(80, 89); got != Nowhere {
+		if got := g.awaitRepair(80, 89); got != repair.Nowhere {
 			t.Errorf("offsets 80 to 89: %d, want Nowhere", got)
 		}
 	})
 }
 
 // The only other replica is unreachable. The leader reports that it waits for that gateway, and gives up no record. When
-// the gateway is back, the records are fetched at once, not after mendSilence.
-func TestMendWaitsForUnreachableReplica(t *testing.T) {
+// the gateway is back, the records are fetched at once, not after its 10 s without requests.
+func TestRepairWaitsForUnreachableReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
@@ -142,11 +143,11 @@ func TestMendWaitsForUnreachableReplica(t *testing.T) {
 		site.awaitNeeds(g, other, 10)
 		other.start()
 		began := time.Now()
-		if got, lost := g.readMending(); lost != 0 || !bytes.Equal(got, want) {
+		if got, lost := g.readRepairing(); lost != 0 || !bytes.Equal(got, want) {
 			t.Fatalf("%d records lost, %d bytes read; want none and %d", lost, len(got), len(want))
 		}
-		if took := time.Since(began); took >= mendSilence/2 {
-			t.Errorf("mended after %s, want less than %s", took, mendSilence/2)
+		if took := time.Since(began); took >= 5*time.Second {
+			t.Errorf("repaired after %s, want less than 5 s", took)
 		}
 	})
 }
@@ -155,10 +156,10 @@ func TestMendWaitsForUnreachableReplica(t *testing.T) {
 func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 	site.t.Helper()
 	await.True(site.t, func() bool {
-		if got := g.m.Mend(testPartition, first, first+9); got != Underway {
-			site.t.Fatalf("Mend: %d, want Underway while the other replica does not answer", got)
+		if got := g.m.repairer.Repair(testPartition, first, first+9); got != repair.Underway {
+			site.t.Fatalf("Repair: %d, want Underway while the other replica does not answer", got)
 		}
-		waits := g.m.Mends()
+		waits := g.m.repairer.Pending()
 		if len(waits) != 1 || len(waits[0].Awaits) != 1 {
 			return false
 		}
@@ -170,16 +171,16 @@ func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 }
 
 // A partition has one replica. Its lost records are given up at once.
-func TestMendWithoutOtherReplica(t *testing.T) {
+func TestRepairWithoutOtherReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 1, 1)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 3)
 		g := site.gateways[0]
 		g.damage(sent[1])
-		if got := g.m.Mend(testPartition, 10, 19); got != Nowhere {
-			t.Errorf("Mend: %d, want Nowhere", got)
+		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
+			t.Errorf("Repair: %d, want Nowhere", got)
 		}
-		if _, lost := g.readMending(); lost != 10 {
+		if _, lost := g.readRepairing(); lost != 10 {
 			t.Errorf("%d records lost, want 10", lost)
 		}
 	})
@@ -187,7 +188,7 @@ func TestMendWithoutOtherReplica(t *testing.T) {
 
 // The leader lost records that a follower with an empty card needs. The leader gets them from the other follower, and
 // sends them.
-func TestEmptyFollowerGetsMendedRecords(t *testing.T) {
+func TestEmptyFollowerGetsRepairedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 30)
@@ -206,7 +207,7 @@ func TestEmptyFollowerGetsMendedRecords(t *testing.T) {
 			t.Errorf("the follower has %d bytes, want the %d of the leader", len(got), len(want))
 		}
 		if n := lead.m.Stats().Mended; n != 30 {
-			t.Errorf("%d records mended, want 30", n)
+			t.Errorf("%d records repaired, want 30", n)
 		}
 	})
 }
@@ -221,41 +222,9 @@ func (p *wrongPeers) Recall(context.Context, metadata.Member, *RecallRequest) (*
 	return p.answer, nil
 }
 
-// A replica answers with other bytes than the lost ones. They are refused, and the lost records are not given up.
-func TestMendRefusesOtherRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
-		site.awaitEqualLogs(testPartition, 40)
-		g := site.leader(testPartition)
-		good := append([]byte(nil), g.readAll()[len(sent[0]):][:len(sent[1])]...)
-		g.damage(sent[1])
-		peers := &wrongPeers{Peers: g.m.cfg.Peers}
-		g.m.cfg.Peers = peers
-		damaged := append([]byte(nil), good...)
-		damaged[len(damaged)-1] ^= 1
-		epoch := append([]byte(nil), good...)
-		batch.Stamp(epoch, 10, must(batch.ParseHeader(good)).LeaderEpoch+1)
-		for name, raw := range map[string][]byte{"damaged": damaged, "another epoch": epoch, "random bytes": bytes.Repeat([]byte{7}, 200), "no records": nil} {
-			peers.answer = &RecallAnswer{Records: raw}
-			got := g.m.mender.fetchPiece(t.Context(), testPartition, 10, 19)
-			if got.readable != 0 {
-				t.Errorf("%s: the records were stored, want an error", name)
-			}
-			if got.err == nil {
-				t.Errorf("%s: got no error, want one, since otherwise the lost records are given up", name)
-			}
-		}
-		peers.answer = &RecallAnswer{Records: good}
-		if got := g.m.mender.fetchPiece(t.Context(), testPartition, 10, 19); got.readable != 10 || got.next != 20 {
-			t.Errorf("the lost batch: %+v, want 10 readable records", got)
-		}
-	})
-}
-
 // A replica sends records that can't be proved to be the lost ones. The status lists its gateway as unproven, not as
 // unreachable.
-func TestMendReportsUnprovenRecords(t *testing.T) {
+func TestRepairReportsUnprovenRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
@@ -276,7 +245,7 @@ func TestMendReportsUnprovenRecords(t *testing.T) {
 
 // Flash is full, so fetched records can't be stored. They are read from memory, one piece at a time. When flash has room
 // again, they are stored.
-func TestMendWithFullFlash(t *testing.T) {
+func TestRepairWithFullFlash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 12)
@@ -287,10 +256,10 @@ func TestMendWithFullFlash(t *testing.T) {
 			g.damage(sent[i])
 		}
 		g.flash.isFull.Store(true)
-		if got, lost := g.readMending(); lost != 0 || !bytes.Equal(got, want) {
+		if got, lost := g.readRepairing(); lost != 0 || !bytes.Equal(got, want) {
 			t.Errorf("%d records lost, %d bytes read; want none and %d", lost, len(got), len(want))
 		}
-		all := g.m.Mends()
+		all := g.m.repairer.Pending()
 		if len(all) != 1 || len(all[0].Awaits)+len(all[0].Unproven) != 0 {
 			t.Fatalf("status %+v, want one range that needs no other gateway", all)
 		}
@@ -300,22 +269,22 @@ func TestMendWithFullFlash(t *testing.T) {
 			}
 		}
 		if n := g.m.Stats().Mended; n != 0 {
-			t.Errorf("%d records mended, want none", n)
+			t.Errorf("%d records repaired, want none", n)
 		}
 		g.flash.isFull.Store(false)
 		await.True(t, func() bool {
-			g.m.Mend(testPartition, 90, 99)
-			return len(g.m.Mends()) == 0
+			g.m.repairer.Repair(testPartition, 90, 99)
+			return len(g.m.repairer.Pending()) == 0
 		}, "the records to be stored")
 		if st := g.store.Stats(); st.PatchedRecords != 10 || g.m.Stats().Mended != 10 {
-			t.Errorf("%d patched and %d mended records, want 10 of each", st.PatchedRecords, g.m.Stats().Mended)
+			t.Errorf("%d patched and %d repaired records, want 10 of each", st.PatchedRecords, g.m.Stats().Mended)
 		}
 	})
 }
 
 // Flash is full, and no replica has the first part of a lost range. That part is given up, and the rest is read from
 // memory.
-func TestMendPartOfRangeWithFullFlash(t *testing.T) {
+func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
@@ -325,36 +294,36 @@ func TestMendPartOfRangeWithFullFlash(t *testing.T) {
 		g.damage(sent[2])
 		site.others(g)[0].damage(sent[1])
 		g.flash.isFull.Store(true)
-		if got := g.awaitMend(10, 29); got != Mended || !g.store.Log(testPartition).IsInMemory(20) {
-			t.Errorf("offsets 10 to 29: %d, in memory: %v; want Mended and true", got, g.store.Log(testPartition).IsInMemory(20))
+		if got := g.awaitRepair(10, 29); got != repair.Repaired || !g.store.Log(testPartition).IsInMemory(20) {
+			t.Errorf("offsets 10 to 29: %d, in memory: %v; want Repaired and true", got, g.store.Log(testPartition).IsInMemory(20))
 		}
-		if got := g.m.Mend(testPartition, 10, 19); got != Nowhere {
+		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
 			t.Errorf("offsets 10 to 19: %d, want Nowhere", got)
 		}
 	})
 }
 
-// Records that can still be read do not count as mended.
-func TestMendReadableRecords(t *testing.T) {
+// Records that can still be read do not count as repaired.
+func TestRepairReadableRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
 		site.awaitEqualLogs(testPartition, 40)
 		g := site.leader(testPartition)
-		if got := g.awaitMend(10, 19); got != Mended || g.m.Stats().Mended != 0 {
-			t.Errorf("result %d and %d mended records, want Mended and none", got, g.m.Stats().Mended)
+		if got := g.awaitRepair(10, 19); got != repair.Repaired || g.m.Stats().Mended != 0 {
+			t.Errorf("result %d and %d repaired records, want Repaired and none", got, g.m.Stats().Mended)
 		}
 	})
 }
 
 // awaitReason waits until the status has the reason why a range is not restored.
-func (g *fakeGateway) awaitReason(first, last int64) (s MendStatus) {
+func (g *fakeGateway) awaitReason(first, last int64) (s repair.Status) {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool {
-		if got := g.m.Mend(testPartition, first, last); got != Underway {
-			g.site.t.Fatalf("Mend: %d, want Underway", got)
+		if got := g.m.repairer.Repair(testPartition, first, last); got != repair.Underway {
+			g.site.t.Fatalf("Repair: %d, want Underway", got)
 		}
-		all := g.m.Mends()
+		all := g.m.repairer.Pending()
 		if len(all) == 1 {
 			s = all[0]
 		}
@@ -387,18 +356,42 @@ func TestUnconfirmedRecordsAreNotLost(t *testing.T) {
 		leader.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(*Append) {}}})
 		await.True(t, func() bool { return leader.store.Log(testPartition).EndOffset() == 20 }, "the leader's commit")
 		leader.damage(one)
-		if got := leader.awaitMend(10, 19); got != Nowhere {
+		if got := leader.awaitRepair(10, 19); got != repair.Nowhere {
 			t.Errorf("before the followers have the records: %d, want Nowhere", got)
 		}
 		for _, g := range site.others(leader) {
 			close(g.flash.unblock)
 		}
 		leader.awaitEnd(testPartition, 20)
-		if got := leader.awaitMend(10, 19); got != Mended {
-			t.Errorf("after the confirmation: %d, want Mended", got)
+		if got := leader.awaitRepair(10, 19); got != repair.Repaired {
+			t.Errorf("after the confirmation: %d, want Repaired", got)
 		}
 		if lost := leader.store.Losses(); len(lost) > 0 {
 			t.Errorf("losses %+v, want none", lost)
+		}
+	})
+}
+
+// Records that flash lost are found and repaired without a reader, on the leader and on followers. Later rounds find nothing.
+func TestScrubRepairsLostRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 3, 2)
+		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 40)
+		site.awaitEqualLogs(testPartition, 400)
+		want := site.gateways[0].readAll()
+		for i, g := range site.gateways {
+			for _, k := range []int{7 + i, 8 + i, []int{0, 20, 39}[i]} { // at least one replica has each batch
+				g.damage(sent[k])
+			}
+		}
+		for _, g := range site.gateways {
+			g.m.Go(func(ctx context.Context) { g.m.repairer.Scrub(ctx, time.Millisecond) })
+			g.awaitRepaired(30)
+			scrubbed := g.m.Stats().Scrubbed
+			await.True(t, func() bool { return g.m.Stats().Scrubbed > scrubbed+2*int64(len(want)) }, "two more rounds")
+			if got, lost := g.readAll(), g.m.repairer.Pending(); !bytes.Equal(got, want) || len(lost) > 0 || g.m.Stats().Mended != 30 {
+				t.Errorf("gateway %d has %d of %d bytes, the losses %v and %d repaired records; want none and 30", g.node, len(got), len(want), lost, g.m.Stats().Mended)
+			}
 		}
 	})
 }

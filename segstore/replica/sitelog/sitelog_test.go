@@ -1,0 +1,379 @@
+package sitelog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/replica"
+	"cistern/segstore/table"
+	"cistern/segstore/table/tabletest"
+)
+
+// testSite is a site whose gateways have Logs. Their Read and Recall requests go through the testSite.
+type testSite struct {
+	*tabletest.Site
+	t      *testing.T
+	next   int64        // the offset behind the last produced record
+	listed atomic.Int64 // partitions in all Read requests
+
+	mu     sync.Mutex
+	logs   map[metadata.NodeID]*Logs
+	silent map[metadata.NodeID]bool // these gateways neither answer nor reach the others
+}
+
+// newSite returns a site, and the first partition of its stream. Records expire after a second.
+func newSite(t *testing.T, gateways, partitions, replicas int) (*testSite, metadata.PartitionID) {
+	site := &testSite{Site: tabletest.New(t, gateways, table.Config{Name: "unused"}), t: t, logs: map[metadata.NodeID]*Logs{}, silent: map[metadata.NodeID]bool{}}
+	t.Cleanup(site.Close)
+	for _, n := range site.nodes() {
+		site.attach(n)
+	}
+	c := metadata.DefaultStreamConfig("s")
+	c.RetentionTime, c.Partitions, c.Replicas, c.MinInsync = time.Second, int32(partitions), replicas, 1
+	site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
+	synctest.Wait() // until all managers run
+	return site, metadata.PartitionID{Stream: "s"}
+}
+
+// nodes returns the running gateways.
+func (site *testSite) nodes() (all []metadata.NodeID) {
+	for i, g := range site.Gateways {
+		if g.IsOn() {
+			all = append(all, metadata.NodeID(i+1))
+		}
+	}
+	return all
+}
+
+func (site *testSite) attach(n metadata.NodeID) {
+	logs := New(Config{Replicas: site.Gateways[n-1].Replicas, Peers: testPeers{site, n}, Logger: slog.New(slog.DiscardHandler)})
+	site.mu.Lock()
+	defer site.mu.Unlock()
+	site.logs[n], site.silent[n] = logs, false
+}
+
+func (site *testSite) setSilent(isSilent bool, nodes ...metadata.NodeID) {
+	site.mu.Lock()
+	defer site.mu.Unlock()
+	for _, n := range nodes {
+		site.silent[n] = isSilent
+	}
+}
+
+func (site *testSite) change(c metadata.Change) {
+	site.t.Helper()
+	if r := site.Propose(c); r.Err() != nil {
+		site.t.Fatal(r.Err())
+	}
+}
+
+func (site *testSite) state(p metadata.PartitionID) *metadata.PartitionState {
+	return site.Image().Partition(p)
+}
+
+func (site *testSite) open(n metadata.NodeID, p metadata.PartitionID) *Log {
+	site.t.Helper()
+	log, err := site.logs[n].Open(p)
+	if err != nil {
+		site.t.Fatalf("gateway %d: %v", n, err)
+	}
+	return log
+}
+
+// produce stores a batch whose records have its base offset as their value.
+func (site *testSite) produce(p metadata.PartitionID, records int) {
+	b := batch.NewBuilder(metadata.CodecNone)
+	for range records {
+		if _, err := b.Append(&batch.Record{Value: fmt.Append(nil, site.next)}); err != nil {
+			site.t.Fatal(err)
+		}
+	}
+	one, err := b.AppendTo(nil, batch.Producer{ID: 7, Sequence: int32(site.next)})
+	if err != nil {
+		site.t.Fatal(err)
+	}
+	await.True(site.t, func() bool {
+		done := make(chan error, 1)
+		site.Gateways[site.nodes()[0]-1].Replicas.Deliver([]*replica.Append{{Partition: p, Batch: one, Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a.Err }}})
+		return <-done == nil
+	}, "a batch to be confirmed")
+	site.next += int64(records)
+}
+
+// testPeers sends the requests of one gateway.
+type testPeers struct {
+	*testSite
+	from metadata.NodeID
+}
+
+// at returns the replicas of a gateway, or nil if it can't be reached.
+func (p testPeers) at(to metadata.Member) *replica.Manager {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.silent[p.from] || p.silent[to.ID] {
+		return nil
+	}
+	return p.logs[to.ID].cfg.Replicas.(*replica.Manager)
+}
+
+func (p testPeers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
+	if m := p.at(to); m != nil {
+		p.listed.Add(int64(len(r.Partitions)))
+		if a := m.Read(ctx, r); p.at(to) != nil && ctx.Err() == nil {
+			return a, nil
+		}
+	}
+	return nil, replica.ErrUnreachable
+}
+
+func (p testPeers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
+	if m := p.at(to); m != nil {
+		return m.Recall(r), nil
+	}
+	return nil, replica.ErrUnreachable
+}
+
+// subscriber reads a Log up to the high watermark, like bridge/mqtt/fanout. It reports an error unless it gets
+// each record once, in order.
+type subscriber struct {
+	t    *testing.T
+	log  *Log
+	next atomic.Int64
+	stop context.CancelFunc
+}
+
+func (site *testSite) subscribe(n metadata.NodeID, p metadata.PartitionID) *subscriber {
+	ctx, stop := context.WithCancel(site.t.Context())
+	s := &subscriber{t: site.t, log: site.open(n, p), stop: stop}
+	go s.run(ctx)
+	return s
+}
+
+func (s *subscriber) run(ctx context.Context) {
+	moved, unwatch := s.log.Watch()
+	defer unwatch()
+	for ctx.Err() == nil {
+		if s.next.Load() < s.log.HighWatermark() {
+			if err := s.read(); err != nil {
+				time.Sleep(100 * time.Millisecond)
+			}
+			continue
+		}
+		select {
+		case <-moved:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (s *subscriber) read() error {
+	next := s.next.Load()
+	raw, err := s.log.Read(next, nil, 100)
+	if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) || s.log.StartOffset() > next {
+		s.t.Errorf("records from offset %d on are lost: %v", next, err)
+	}
+	if err != nil {
+		return err
+	}
+	for len(raw) > 0 {
+		one, rest, err := batch.Next(raw)
+		if err != nil {
+			s.t.Error(err)
+		}
+		h, _ := batch.ParseHeader(one)
+		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+			if want := fmt.Sprint(h.BaseOffset); err != nil || r.Offset == next && string(r.Value) != want || r.Offset > next {
+				s.t.Errorf("offset %d has %q, want %q; %v", r.Offset, r.Value, want, err)
+			}
+			next = max(next, r.Offset+1)
+		}
+		raw = rest
+	}
+	s.next.Store(next)
+	return nil
+}
+
+func (s *subscriber) await(next int64) {
+	s.t.Helper()
+	await.True(s.t, func() bool { return s.next.Load() == next }, "a subscriber to get all records below %d", next)
+}
+
+// A subscriber at each gateway gets every record once, in order, while replicas move to other gateways and while the
+// leader is killed.
+func TestSubscribersGetAllRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 4, 1, 2)
+		publish := func() {
+			for range 20 {
+				site.produce(p, 3)
+			}
+		}
+		publish()
+		all := map[metadata.NodeID]*subscriber{}
+		for _, n := range site.nodes() {
+			if next := site.open(n, p).HighWatermark(); next > site.next || next < site.next-3 {
+				t.Errorf("gateway %d: a new subscriber begins at offset %d, want about %d", n, next, site.next)
+			}
+			all[n] = site.subscribe(n, p)
+		}
+		awaitAll := func() {
+			t.Helper()
+			publish()
+			for _, n := range site.nodes() {
+				all[n].await(site.next)
+			}
+		}
+		awaitAll()
+		for range 3 { // each round moves all replicas
+			for _, n := range site.state(p).Replicas {
+				added := n%4 + 1
+				for site.state(p).IsReplica(added) {
+					added = added%4 + 1
+				}
+				to := slices.DeleteFunc(append([]metadata.NodeID{added}, site.state(p).Replicas...), func(m metadata.NodeID) bool { return m == n })
+				site.change(metadata.Change{Reassign: &metadata.Reassign{Partition: p, PartitionEpoch: -1, Replicas: to}})
+				publish()
+				await.True(t, func() bool { return !site.state(p).IsReplica(n) }, "a replica to move")
+				awaitAll()
+			}
+		}
+		lead := site.state(p).Leader
+		all[lead].stop()
+		site.setSilent(true, lead)
+		site.Stop(site.Gateways[lead-1])
+		awaitAll()
+		site.Start(site.Gateways[lead-1])
+		site.attach(lead)
+		all[lead] = site.subscribe(lead, p)
+		awaitAll()
+	})
+}
+
+// A subscriber reads from another gateway, which stops answering. The subscriber continues with the next one, before the
+// controller has noticed the failure.
+func TestSubscriberLeavesSilentGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 2)
+		site.produce(p, 3)
+		reader := 6 - site.state(p).Replicas[0] - site.state(p).Replicas[1]
+		s := site.subscribe(reader, p)
+		s.await(3)
+		site.setSilent(true, site.state(p).Leader)
+		site.subscribe(reader, p).await(3)
+		site.Stop(site.Gateways[site.state(p).Leader-1])
+		site.produce(p, 3)
+		s.await(6)
+	})
+}
+
+// Without subscribers, logs and open requests are removed after logKept.
+func TestUnusedLogsAreRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 1)
+		for _, n := range site.nodes() {
+			site.subscribe(n, p).stop()
+		}
+		time.Sleep(logKept + replica.FetchWaitMax + time.Second)
+		for n, logs := range site.logs {
+			logs.mu.Lock()
+			if len(logs.logs)+len(logs.polls) > 0 {
+				t.Errorf("gateway %d has %d logs and %d open requests, want none", n, len(logs.logs), len(logs.polls))
+			}
+			logs.mu.Unlock()
+		}
+	})
+}
+
+// Subscribers at all gateways get a record as soon as it is confirmed. Gateways without a replica list only the partition
+// of the record in their requests.
+func TestSubscribersGetRecordsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const partitions, records = 20, 20
+		site, p := newSite(t, 4, partitions, 2)
+		site.produce(p, 1)
+		var all []*subscriber
+		for _, n := range site.nodes() {
+			all = append(all, site.subscribe(n, p))
+			for quiet := range int32(partitions - 1) {
+				site.subscribe(n, metadata.PartitionID{Stream: p.Stream, Partition: 1 + quiet})
+			}
+		}
+		time.Sleep(replica.FetchWaitMax + time.Second) // the open requests of followers have HasSubscribers then
+		before := site.listed.Load()
+		for range records {
+			site.produce(p, 1)
+			synctest.Wait()
+			for i, s := range all {
+				if got := s.next.Load(); got != site.next {
+					t.Errorf("the subscriber at gateway %d has %d records, want %d", i+1, got, site.next)
+				}
+			}
+		}
+		if listed := site.listed.Load() - before; listed > 2*records {
+			t.Errorf("the requests of two gateways for %d records listed %d partitions", records, listed)
+		}
+	})
+}
+
+// A gateway without a replica is cut off until records have expired. Its subscribers continue with the newer ones.
+func TestSubscriberContinuesAfterRetention(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 2, 1, 1)
+		store, reader := site.Gateways[site.state(p).Leader-1].Store, 3-site.state(p).Leader
+		site.produce(p, 3)
+		log := site.open(reader, p)
+		_, unwatch := log.Watch()
+		defer unwatch()
+		site.setSilent(true, reader)
+		for range 40 {
+			site.produce(p, 1000)
+		}
+		go store.Run(t.Context())
+		store.Log(p).Release(site.next)
+		await.True(t, func() bool { return store.Log(p).StartOffset() > 3 }, "records to expire")
+		site.setSilent(false, reader)
+		await.True(t, func() bool { return log.HighWatermark() == site.next }, "the high watermark %d", site.next)
+	})
+}
+
+func TestReadAboveHighWatermark(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 2, 1, 1)
+		if _, err := site.open(3-site.state(p).Leader, p).Read(0, nil, 100); !errors.Is(err, errBehind) {
+			t.Errorf("read: %v, want errBehind", err)
+		}
+	})
+}
+
+// A reader behind the end of a log learns so only if all in-sync replicas say so: this gateway may lack records.
+func TestEndsBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 4, 1, 3)
+		site.produce(p, 3)
+		time.Sleep(time.Second) // until followers have the high watermark
+		if epoch, end, ok := site.open(site.state(p).Leader, p).EndOffsetForEpoch(site.state(p).LeaderEpoch); !ok || end != 3 {
+			t.Errorf("got epoch %d up to %d, %t, want the end 3", epoch, end, ok)
+		}
+		for _, othersAnswer := range []bool{true, false} {
+			site.setSilent(!othersAnswer, site.nodes()...)
+			for _, n := range site.nodes() {
+				log := site.open(n, p)
+				if last, behind := log.EndsBefore(t.Context(), 3), log.EndsBefore(t.Context(), 4); last || behind != othersAnswer {
+					t.Errorf("others answer: %t; gateway %d reports %t for the last record and %t for the next", othersAnswer, n, last, behind)
+				}
+			}
+		}
+	})
+}
