@@ -91,7 +91,7 @@ func TestDamagedJournal(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			checked, err := n.Check(func(int, int) {})
+			checked, err := n.Verify(func(int, int) {})
 			if err != nil {
 				t.Fatal(err)
 			}

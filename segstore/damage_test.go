@@ -166,7 +166,7 @@ const (
 var damages = []struct {
 	name     string
 	maxLost  int  // records that may be lost
-	harmless bool // Check finds no problem
+	harmless bool // Verify finds no problem
 	damage   func(c *card)
 }{
 	{name: "no change", harmless: true, damage: func(c *card) {}},
@@ -266,20 +266,20 @@ func (c *card) files() map[string]string {
 	return all
 }
 
-// check returns the results of Inspector.Check: problems, the number of missing records, and the number
+// check returns the results of Inspector.Verify: problems, the number of missing records, and the number
 // that earlier starts have found lost. The check must not change any file.
 func (c *card) check() (problems []string, missing, before int) {
 	files := c.files()
 	defer func() {
 		if !maps.Equal(files, c.files()) {
-			c.t.Error("Check has changed files")
+			c.t.Error("Verify has changed files")
 		}
 	}()
 	n, err := Inspect(c.dir)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	r, err := n.Check(func(int, int) {})
+	r, err := n.Verify(func(int, int) {})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -382,7 +382,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 		t.Errorf("Losses has %d records, and maybe more: %v; want %d", n, more, missing)
 	}
 	if checked > missing || checked < missing && closed || missing > c.late && len(problems) == 0 || harmless && len(problems) > 0 {
-		t.Errorf("Check found %d missing records, problems %q; want %d", checked, problems, missing)
+		t.Errorf("Verify found %d missing records, problems %q; want %d", checked, problems, missing)
 	}
 
 	for p := range cardPartitions {
@@ -394,7 +394,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 		t.Fatal(err)
 	}
 	if _, _, before := c.check(); before != n {
-		t.Errorf("Check lists %d lost records, want %d", before, n)
+		t.Errorf("Verify lists %d lost records, want %d", before, n)
 	}
 	s, lost = c.open()
 	if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
@@ -418,9 +418,9 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	}
 }
 
-// A folder is copied while the store is written, so that its files are of different moments. Check
+// A folder is copied while the store is written, so that its files are of different moments. Verify
 // finds the same missing records as a start with that copy.
-func TestCheckCopyOfOpenStore(t *testing.T) {
+func TestVerifyCopyOfOpenStore(t *testing.T) {
 	dir := t.TempDir()
 	s := openStore(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
@@ -461,13 +461,13 @@ func TestCheckCopyOfOpenStore(t *testing.T) {
 	}
 	arrived := c.drain(s)
 	if n, _ := lost(); n != missing || len(problems) == 0 || n == 0 || arrived+n != commits {
-		t.Errorf("%d records are drained and %d lost, want %d in all; Check found %d missing, problems %q", arrived, n, commits, missing, problems)
+		t.Errorf("%d records are drained and %d lost, want %d in all; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
 	}
 }
 
-// A stream was set aside, and another one removed. Check reports the missing records of the one that was set
+// A stream was set aside, and another one removed. Verify reports the missing records of the one that was set
 // aside and of the new stream with its name, and none of the removed one.
-func TestCheckAfterSetAside(t *testing.T) {
+func TestVerifyAfterSetAside(t *testing.T) {
 	c := &card{t: t, dir: t.TempDir()}
 	s := openStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
@@ -510,7 +510,7 @@ func TestCheckAfterSetAside(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := n.Check(func(int, int) {})
+		r, err := n.Verify(func(int, int) {})
 		if err != nil {
 			t.Fatal(err)
 		}

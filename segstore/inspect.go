@@ -12,7 +12,20 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Inspector reads a store's segments and patches. It writes nothing.
+// OpenDryRun opens the store in cfg.Dir as Open does, on a file system that discards all writes. So
+// it shows the result of a start without changing anything. running reports whether an agent has the
+// store open meanwhile.
+func OpenDryRun(cfg Config) (s *Store, running bool, err error) { return openDryRun(vfs.OS, cfg) }
+
+func openDryRun(fsys vfs.FS, cfg Config) (s *Store, running bool, err error) {
+	flash := vfs.NewDryRun(fsys)
+	cfg.FS = flash
+	s, err = Open(cfg)
+	return s, flash.WasLocked, err
+}
+
+// Inspector reads a store's segments and patches. It writes nothing. It is part of this package because it runs the
+// steps of recovery itself: so it reports exactly the damage that a start would find.
 type Inspector struct {
 	store *Store // not opened: only its methods for reading files are used
 	slots []slotInfo
@@ -50,7 +63,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	if err := checkFormat(fsys, dir); err != nil {
 		return nil, err
 	}
-	flash := &readOnly{FS: fsys}
+	flash := vfs.NewDryRun(fsys)
 	s := &Store{cfg: cfg, fs: flash, log: cfg.Logger}
 	n := &Inspector{store: s}
 	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasWitness() { // a store that has lost all segments has a witness
@@ -60,7 +73,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.InUse = flash.locked
+	n.InUse = flash.WasLocked
 	if s.id, _, err = s.storeOfSegments(); err != nil {
 		return nil, err
 	}
@@ -148,4 +161,48 @@ func (n *Inspector) walk(f slotInfo, fn func(segment.Commit) error, damaged func
 	}
 	_, _, err := n.store.scan(f.slot, seqEnd, fn, damaged)
 	return err
+}
+
+// PatchSummary describes a patch file: records that flash lost, and that were
+// fetched from another replica.
+type PatchSummary struct {
+	File      string `json:"file"`
+	Partition string `json:"partition,omitempty"`
+	First     int64  `json:"first"`
+	Last      int64  `json:"last"`
+	Epoch     int32  `json:"leader_epoch"`
+	Bytes     int64  `json:"bytes"`
+	Problem   string `json:"problem,omitempty"`
+}
+
+// Patches lists the patches, and whether each can be read.
+func (n *Inspector) Patches() (out []PatchSummary) {
+	if len(n.store.patches.found) == 0 {
+		return nil
+	}
+	names := n.Names()
+	for _, number := range n.store.patches.found {
+		h, size, _, err := n.store.readPatch(number, true)
+		s := PatchSummary{File: patchName(number), First: h.First, Last: h.Next - 1, Epoch: h.Epoch, Bytes: size}
+		if id, ok := names[h.Ref]; ok {
+			s.Partition = id.String()
+		} else if h.Next > 0 {
+			s.Partition = fmt.Sprintf("partition number %d", h.Ref)
+		}
+		if err != nil {
+			s.Problem = err.Error()
+		}
+		out = append(out, s)
+	}
+	return out
+}
+
+// PatchBatches returns the batches in a patch.
+func (n *Inspector) PatchBatches(file string) ([]byte, error) {
+	number, ok := parseName(file, patchSuffix)
+	if !ok {
+		return nil, fmt.Errorf("%s is not a patch file", file)
+	}
+	_, _, batches, err := n.store.readPatch(number, true)
+	return batches, err
 }

@@ -198,8 +198,8 @@ func TestLostEndProvenByFacts(t *testing.T) {
 }
 
 // The oldest segment file is missing. It had the beginning of every log, so that no log has a
-// gap. Check still reports a problem.
-func TestCheckReportsMissingFile(t *testing.T) {
+// gap. Verify still reports a problem.
+func TestVerifyReportsMissingFile(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
 	first := pair.store.pool.path(pair.store.segmentFrom(1, 0).slot)
@@ -216,7 +216,7 @@ func TestCheckReportsMissingFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := n.Check(func(int, int) {})
+		r, err := n.Verify(func(int, int) {})
 		if err != nil || len(r.Problems) > 0 != lost {
 			t.Errorf("file removed: %v; got problems %v, error %v; want problems only if it was removed", lost, r.Problems, err)
 		}

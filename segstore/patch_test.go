@@ -114,8 +114,8 @@ func (pair *replicaPair) wipe(seg *segmentInfo) {
 	})
 }
 
-// mend reads all records of store, patches the lost ones from peer, and returns their number.
-func (pair *replicaPair) mend(sizeMax int) (lost int64) {
+// repair reads all records of store, patches the lost ones from peer, and returns their number.
+func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 	pair.t.Helper()
 	for p := range crashPartitions {
 		a, b := pair.store.Log(pid(p)), pair.peer.Log(pid(p))
@@ -200,7 +200,7 @@ func (pair *replicaPair) wantSame() {
 
 // Bits flip anywhere in sealed segments, while the store is open or closed. The lost records
 // are patched from another replica. All records are there then, also after a restart.
-func TestPatchMendsBitFlips(t *testing.T) {
+func TestPatchRepairsBitFlips(t *testing.T) {
 	seeds := uint64(6)
 	if testing.Short() {
 		seeds = 2
@@ -223,7 +223,7 @@ func TestPatchMendsBitFlips(t *testing.T) {
 				} else {
 					damage()
 				}
-				lost := pair.mend(1 + rng.IntN(30000))
+				lost := pair.repair(1 + rng.IntN(30000))
 				if lost == 0 {
 					t.Fatal("no record was lost")
 				}
@@ -233,7 +233,7 @@ func TestPatchMendsBitFlips(t *testing.T) {
 				}
 				pair.restart(func() {})
 				pair.wantSame()
-				if again := pair.mend(1000); again != 0 {
+				if again := pair.repair(1000); again != 0 {
 					t.Errorf("%d records are lost after the restart, want none", again)
 				}
 			})
@@ -243,7 +243,7 @@ func TestPatchMendsBitFlips(t *testing.T) {
 
 // A whole segment is lost, as after the failure of an erase block. All its records are reported
 // as lost, and can be patched.
-func TestPatchMendsLostSegment(t *testing.T) {
+func TestPatchRepairsLostSegment(t *testing.T) {
 	for at := range 5 {
 		t.Run(fmt.Sprint(at), func(t *testing.T) {
 			pair := newReplicaPair(t)
@@ -268,7 +268,7 @@ func TestPatchMendsLostSegment(t *testing.T) {
 				held += e.Next - e.Base
 			}
 			pair.restart(func() { pair.wipe(seg) })
-			if lost := pair.mend(20000); lost != held {
+			if lost := pair.repair(20000); lost != held {
 				t.Errorf("%d records were lost, want %d: those of the segment", lost, held)
 			}
 			pair.wantSame()

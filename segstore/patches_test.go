@@ -208,7 +208,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 		for at := int64(10); at < 300; at += 10 {
 			pair.damageBatch(0, at)
 		}
-		pair.mend(1000)
+		pair.repair(1000)
 		pair.wantSame()
 		return pair, pair.store.Log(pid(0))
 	}
@@ -293,7 +293,7 @@ func TestTruncationInPatch(t *testing.T) {
 	if !ok || err != nil || last-first < 9 {
 		t.Fatalf("the hole is %d to %d (%v, %v), want at least 10 records", first, last, ok, err)
 	}
-	pair.mend(1 << 20)
+	pair.repair(1 << 20)
 	pair.wantSame()
 	if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: first + 4}); err != nil {
 		t.Fatal(err)
@@ -500,9 +500,9 @@ func TestPatchDuringOtherWork(t *testing.T) {
 	}
 }
 
-// Batches are damaged, with or without the footer of a segment. Check reports problems. When the batches were
+// Batches are damaged, with or without the footer of a segment. Verify reports problems. When the batches were
 // patched it lists them as mended. Then a patch is damaged, and is a problem.
-func TestCheckMendedRecords(t *testing.T) {
+func TestVerifyRepairedRecords(t *testing.T) {
 	for _, footer := range []bool{true, false} {
 		pair := newReplicaPair(t)
 		pair.fill(150)
@@ -511,15 +511,15 @@ func TestCheckMendedRecords(t *testing.T) {
 			pair.damageBatch(1, at)
 		}
 		patchDamaged := false
-		check := func() CheckReport {
+		check := func() VerifyReport {
 			t.Helper()
-			var r CheckReport
+			var r VerifyReport
 			pair.restart(func() {
 				n, err := inspect(pair.disk, "store")
 				if err != nil {
 					t.Fatal(err)
 				}
-				if r, err = n.Check(func(int, int) {}); err != nil {
+				if r, err = n.Verify(func(int, int) {}); err != nil {
 					t.Fatal(err)
 				}
 				for _, p := range n.Patches() {
@@ -537,7 +537,7 @@ func TestCheckMendedRecords(t *testing.T) {
 		if r := check(); len(r.Problems) == 0 || len(r.Mended) > 0 {
 			t.Errorf("footer intact: %v; problems %q, mended %q; want only problems", footer, r.Problems, r.Mended)
 		}
-		pair.mend(1000)
+		pair.repair(1000)
 		problems := 0
 		if !footer {
 			problems = 2 // without the footer it is unknown which batches were lost
@@ -554,8 +554,8 @@ func TestCheckMendedRecords(t *testing.T) {
 }
 
 // The last batch of a log is lost, in a segment without a footer, and so is a batch of another log. Only the other
-// batch is patched. Check still reports a problem.
-func TestCheckLostEndOfLog(t *testing.T) {
+// batch is patched. Verify still reports a problem.
+func TestVerifyLostEndOfLog(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.append(2, 1, 30)
 	for range 4 {
@@ -576,7 +576,7 @@ func TestCheckLostEndOfLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := n.Check(func(int, int) {})
+		r, err := n.Verify(func(int, int) {})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -646,7 +646,7 @@ func TestPatchWithoutEpochs(t *testing.T) {
 		t.Errorf("a patch between two epochs: %v, want ErrForeignBatch", err)
 	}
 	pair.damageBatch(0, 29) // flips the same bit back
-	if lost := pair.mend(1); lost != 1 {
+	if lost := pair.repair(1); lost != 1 {
 		t.Errorf("%d records were lost, want 1: the one without a patch", lost)
 	}
 	pair.wantSame()

@@ -49,7 +49,7 @@ func (g *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		b := now()
 		out, err := g.read(offset, b, buf, sizeMax)
 		if err != nil {
-			out, err = g.readMended(now, b, offset, out, err, sizeMax)
+			out, err = g.readRepaired(now, b, offset, out, err, sizeMax)
 		}
 		after := now()
 		switch {
@@ -67,9 +67,9 @@ func (g *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 	}
 }
 
-// readMended returns records from patches if err means that the journal has lost them. Without a patch
+// readRepaired returns records from patches if err means that the journal has lost them. Without a patch
 // it returns an error with the lost offsets, within the bounds b.
-func (g *Log) readMended(now func() bounds, b bounds, offset int64, buf []byte, err error, sizeMax int) ([]byte, error) {
+func (g *Log) readRepaired(now func() bounds, b bounds, offset int64, buf []byte, err error, sizeMax int) ([]byte, error) {
 	if errors.Is(err, errRecycled) && now().start <= offset {
 		err = g.corruptError(offset, offset, nil, 0, err)
 	}

@@ -115,7 +115,7 @@ func TestAppendReadReopen(t *testing.T) {
 	s.Close()
 }
 
-func TestInspectAndCheck(t *testing.T) {
+func TestInspectAndVerify(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openStore(t, cfg)
 	if err := s.PutStream(testStream("a", 2)); err != nil {
@@ -131,14 +131,14 @@ func TestInspectAndCheck(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.Check(func(int, int) {}); !errors.Is(err, ErrInUse) {
+	if _, err := n.Verify(func(int, int) {}); !errors.Is(err, ErrInUse) {
 		t.Errorf("check beside a running store: %v, want ErrInUse", err)
 	}
 	s.Close()
 	if n, err = Inspect(cfg.Dir); err != nil {
 		t.Fatal(err)
 	}
-	r, err := n.Check(func(int, int) {})
+	r, err := n.Verify(func(int, int) {})
 	if err != nil || len(r.Problems) > 0 || r.Records != 200 || r.Partitions["a/1"] != (PartitionReport{Next: 100, Records: 100}) {
 		t.Errorf("check: %v, %+v; want 200 records and no problem", err, r)
 	}
@@ -153,7 +153,7 @@ func TestInspectAndCheck(t *testing.T) {
 	if n, err = Inspect(cfg.Dir); err != nil {
 		t.Fatal(err)
 	}
-	if r, err = n.Check(func(int, int) {}); err != nil || len(r.Problems) == 0 || !strings.Contains(r.Problems[0], "checksum") {
+	if r, err = n.Verify(func(int, int) {}); err != nil || len(r.Problems) == 0 || !strings.Contains(r.Problems[0], "checksum") {
 		t.Errorf("check after a bit flip: %v, %q; want a checksum problem", err, r.Problems)
 	}
 }

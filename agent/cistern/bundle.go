@@ -216,7 +216,7 @@ func checkStore(w io.Writer, dir string, progress func(done, of int)) error {
 	if err != nil {
 		return err
 	}
-	r, err := store.Check(progress)
+	r, err := store.Verify(progress)
 	if err != nil {
 		return err
 	}

@@ -46,7 +46,7 @@ func newCheck() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			r, err := n.Check(showProgress(c.ErrOrStderr()))
+			r, err := n.Verify(showProgress(c.ErrOrStderr()))
 			if errors.Is(err, segstore.ErrInUse) {
 				return withHint(errors.New("a gateway is running on this store"), "stop it first; `cistern status` and `cistern dump` also work while it runs")
 			}
@@ -55,7 +55,7 @@ func newCheck() *cobra.Command {
 			}
 			show := showCheck
 			if asJSON {
-				show = func(w io.Writer, r *segstore.CheckReport) error { return writeJSON(w, r) }
+				show = func(w io.Writer, r *segstore.VerifyReport) error { return writeJSON(w, r) }
 			}
 			if err := show(c.OutOrStdout(), &r); err != nil {
 				return err
@@ -104,7 +104,7 @@ func showProgress(w io.Writer) func(done, of int) {
 	}
 }
 
-func showCheck(w io.Writer, r *segstore.CheckReport) error {
+func showCheck(w io.Writer, r *segstore.VerifyReport) error {
 	var b strings.Builder
 	var t table
 	t.row("PARTITION", "START", "END", "RECORDS", "MISSING")

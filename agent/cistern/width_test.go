@@ -103,7 +103,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 		"fleet":      text(func(b *strings.Builder) { showFleet(b, colors{}, busyFleet(d), false) }),
 		"board":      (&hardware{Report: &report}).show,
 		"check": func(w io.Writer) error {
-			return showCheck(w, &segstore.CheckReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
+			return showCheck(w, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{parkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
 		},
 		"site update": (&rollout{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show,

@@ -14,8 +14,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// CheckReport is the result of Check.
-type CheckReport struct {
+// VerifyReport is the result of Verify.
+type VerifyReport struct {
 	Segments   int                        `json:"segments"`
 	Commits    int64                      `json:"commits"`
 	Batches    int64                      `json:"batches"`
@@ -35,81 +35,81 @@ type PartitionReport struct {
 	Missing int64 `json:"missing"` // records that can't be read, and that no patch holds
 }
 
-// problemsMax bounds each list in a CheckReport, whose last line counts the rest.
+// problemsMax bounds each list in a VerifyReport, whose last line counts the rest.
 const problemsMax = 100
 
-// Check opens the store as a start does, and reads every record as a drain does. It writes nothing.
-// progress is called after each segment. Check returns ErrInUse if an agent has the store open: its
+// Verify opens the store as a start does, and reads every record as a drain does. It writes nothing.
+// progress is called after each segment. Verify returns ErrInUse if an agent has the store open: its
 // newest segment is never complete. It returns ErrFormat for the store of another version, which is not damaged.
-func (n *Inspector) Check(progress func(done, of int)) (CheckReport, error) {
+func (n *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
 	if n.InUse {
-		return CheckReport{}, ErrInUse
+		return VerifyReport{}, ErrInUse
 	}
-	c := checker{logs: map[uint32]*checkedLog{}}
+	v := verifier{logs: map[uint32]*verifiedLog{}}
 	cfg := n.store.cfg
-	cfg.Logger = slog.New(&c.problems)
+	cfg.Logger = slog.New(&v.problems)
 	s, _, err := openDryRun(cfg.FS, cfg)
 	if errors.Is(err, ErrFormat) {
-		return CheckReport{}, err
+		return VerifyReport{}, err
 	}
 	if err != nil {
-		c.problems.add("the store can't be opened: %v", err)
-		return c.finish(nil), nil
+		v.problems.add("the store can't be opened: %v", err)
+		return v.finish(nil), nil
 	}
 	defer s.Close()
 	for _, f := range n.slots {
 		if f.id > 0 && f.damaged == nil {
-			c.report.Segments++
+			v.report.Segments++
 		}
 	}
 	for ref, g := range s.refs {
 		if !g.removed.Load() {
-			c.logs[ref] = &checkedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
+			v.logs[ref] = &verifiedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
 		}
 	}
 	for _, number := range n.store.patches.found {
 		if _, _, _, err := s.readPatch(number, true); err != nil {
-			c.problems.add("%s: %v", patchName(number), err)
+			v.problems.add("%s: %v", patchName(number), err)
 		}
 	}
-	c.readSegments(s, progress)
-	for _, ref := range slices.Sorted(maps.Keys(c.logs)) {
-		c.read(c.logs[ref], math.MaxInt64)
-		c.addLostEnd(c.logs[ref])
+	v.readSegments(s, progress)
+	for _, ref := range slices.Sorted(maps.Keys(v.logs)) {
+		v.read(v.logs[ref], math.MaxInt64)
+		v.addLostEnd(v.logs[ref])
 	}
-	c.report.Lost = s.Losses()
-	return c.finish(s.lostLogs), nil
+	v.report.Lost = s.Losses()
+	return v.finish(s.lostLogs), nil
 }
 
-type checker struct {
-	report   CheckReport
+type verifier struct {
+	report   VerifyReport
 	problems findings // also the errors that a start logs
-	mended   findings
-	logs     map[uint32]*checkedLog // by their numbers
+	repaired findings
+	logs     map[uint32]*verifiedLog // by their numbers
 	buf      []byte
 }
 
-// checkedLog is a log that was read up to Next.
-type checkedLog struct {
+// verifiedLog is a log that was read up to Next.
+type verifiedLog struct {
 	PartitionReport
 	log *Log
 }
 
 // readSegments reads the records of all logs, one sealed segment after the other. So each segment is read
 // only once.
-func (c *checker) readSegments(s *Store, progress func(done, of int)) {
+func (v *verifier) readSegments(s *Store, progress func(done, of int)) {
 	done := 0
 	for _, l := range s.lanes {
 		for seg := s.segmentFrom(l.index, 0); seg != nil; seg = s.segmentFrom(l.index, seg.id+1) {
-			c.report.Commits += int64(seg.lastSeq + 1 - seg.firstSeq)
+			v.report.Commits += int64(seg.lastSeq + 1 - seg.firstSeq)
 			for _, key := range s.state.Keys(damageKey(l, seg.id)) {
-				c.problems.addPlace(slotName(seg.slot), string(s.state.Get(key)))
+				v.problems.addPlace(slotName(seg.slot), string(s.state.Get(key)))
 			}
 			if seg.sealed.Load() {
 				x, _ := s.index.get(seg) // on an error the later reads find the records missing
 				for _, ref := range slices.Sorted(maps.Keys(x)) {
-					if p := c.logs[ref]; p != nil {
-						c.read(p, x[ref].Next)
+					if p := v.logs[ref]; p != nil {
+						v.read(p, x[ref].Next)
 					}
 				}
 			}
@@ -117,80 +117,80 @@ func (c *checker) readSegments(s *Store, progress func(done, of int)) {
 			progress(done, len(s.segments))
 		}
 	}
-	c.report.Commits -= s.stats.commits.Load() // of this start: they are not on flash
+	v.report.Commits -= s.stats.commits.Load() // of this start: they are not on flash
 }
 
 // read reads a log up to limit, and notes what flash has lost.
-func (c *checker) read(p *checkedLog, limit int64) {
+func (v *verifier) read(p *verifiedLog, limit int64) {
 	b := p.log.synced()
 	for p.Next < min(limit, b.limit) {
 		from, lost := p.Next, (*CorruptError)(nil)
-		raw, err := p.log.read(from, b, c.buf[:0], readSpanMax)
+		raw, err := p.log.read(from, b, v.buf[:0], readSpanMax)
 		if errors.As(err, &lost) {
 			lost.FirstOffset, lost.LastOffset = from, min(lost.LastOffset, b.limit-1)
 			raw, err = p.log.readPatched(from, b.limit, lost, raw, readSpanMax)
 		}
-		switch c.buf = raw; {
+		switch v.buf = raw; {
 		case err == nil:
-			c.count(p, raw)
+			v.count(p, raw)
 			if lost != nil {
 				lost.LastOffset = p.Next - 1
-				c.mended.add("%v", lost)
+				v.repaired.add("%v", lost)
 			}
 		case lost != nil:
-			c.problems.add("%v", lost)
+			v.problems.add("%v", lost)
 			p.Next = lost.LastOffset + 1
 			p.Missing += p.Next - from
 		default:
-			c.problems.add("%s can't be read from offset %d on: %v", p.log.Partition(), from, err)
+			v.problems.add("%s can't be read from offset %d on: %v", p.log.Partition(), from, err)
 			return
 		}
 	}
 }
 
 // count adds batches to the report.
-func (c *checker) count(p *checkedLog, raw []byte) {
+func (v *verifier) count(p *verifiedLog, raw []byte) {
 	for len(raw) > 0 {
 		one, rest, _ := batch.Next(raw) // readers return whole batches
 		h, err := batch.Verify(one)
 		if err != nil {
-			c.problems.add("%s: a batch was damaged before it was stored: %v", p.log.Partition(), err)
+			v.problems.add("%s: a batch was damaged before it was stored: %v", p.log.Partition(), err)
 		}
-		c.report.Batches++
-		c.report.Records += int64(h.Count)
-		c.report.Bytes += int64(len(one))
+		v.report.Batches++
+		v.report.Records += int64(h.Count)
+		v.report.Bytes += int64(len(one))
 		p.Records += int64(h.Count)
 		p.Next, raw = h.NextOffset(), rest
 	}
 }
 
 // addLostEnd adds the records that a start finds missing behind the log's end.
-func (c *checker) addLostEnd(p *checkedLog) {
+func (v *verifier) addLostEnd(p *verifiedLog) {
 	if end := p.log.tailNext; end > p.Next {
 		p.Missing += end - p.Next
 		p.Next = end
 	}
 	if p.log.tailUnknown > 0 {
-		c.problems.add("%s: an unknown number of records is missing at the end of the log", p.log.Partition())
+		v.problems.add("%s: an unknown number of records is missing at the end of the log", p.log.Partition())
 	}
 }
 
 // finish adds logs of which flash has lost everything.
-func (c *checker) finish(lost []logEnd) CheckReport {
-	c.report.Partitions = map[string]PartitionReport{}
-	for ref, p := range c.logs {
+func (v *verifier) finish(lost []logEnd) VerifyReport {
+	v.report.Partitions = map[string]PartitionReport{}
+	for ref, p := range v.logs {
 		name := p.log.Partition().String()
 		if p.log.Partition().Stream == "" {
 			name = fmt.Sprintf("partition number %d", ref)
 		}
-		c.report.Partitions[name] = p.PartitionReport
+		v.report.Partitions[name] = p.PartitionReport
 	}
 	for _, x := range lost {
-		c.problems.add("%s: flash has lost all of it", x.id())
-		c.report.Partitions[x.id().String()] = PartitionReport{Next: x.End, Missing: x.End}
+		v.problems.add("%s: flash has lost all of it", x.id())
+		v.report.Partitions[x.id().String()] = PartitionReport{Next: x.End, Missing: x.End}
 	}
-	c.report.Problems, c.report.Mended = c.problems.lines(), c.mended.lines()
-	return c.report
+	v.report.Problems, v.report.Mended = v.problems.lines(), v.repaired.lines()
+	return v.report
 }
 
 // findings are lines of a report. As a slog.Handler they collect the errors that are logged.
