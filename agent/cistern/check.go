@@ -90,20 +90,6 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 	return n, dir, nil
 }
 
-// showProgress returns a function that prints the progress of a check. It prints nothing if w is
-// not a terminal.
-func showProgress(w io.Writer) func(done, of int) {
-	if !newColors(w).enabled {
-		return func(int, int) {}
-	}
-	return func(done, of int) {
-		fmt.Fprintf(w, "\r%d of %s", done, human.Plural(of, "segment"))
-		if done == of {
-			fmt.Fprint(w, "\r\x1b[K")
-		}
-	}
-}
-
 func showCheck(w io.Writer, r *segstore.VerifyReport) error {
 	var b strings.Builder
 	var t table

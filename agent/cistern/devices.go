@@ -58,30 +58,6 @@ func newDevices() *cobra.Command {
 	return c
 }
 
-const devicesForgetHelp = `Forget ends the session of a client id at all gateways of the site. The device
-does not get the messages that it has missed, and its will is not published. If
-it is connected, it is disconnected. After that any user can have the id.
-
-    $ cistern devices forget press-7
-
-To keep a device out, remove its user: see "cistern user remove".
-`
-
-func newDevicesForget() *cobra.Command {
-	return gatewayCommand(&cobra.Command{
-		Use:   "forget ID",
-		Short: "end the session of a client id, and free the id",
-		Long:  devicesForgetHelp,
-		Args:  arguments(1, 1, "one client ID"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
-		if err := status.ForgetDevice.Send(c.Context(), client, status.DeviceOrder{Client: args[0]}); err != nil {
-			return err
-		}
-		_, err := fmt.Fprintf(c.OutOrStdout(), "%s is forgotten\n", printable(args[0]))
-		return err
-	})
-}
-
 // clientMax is the number of characters of a client id in a table of 80 columns.
 const clientMax = 20
 
@@ -138,4 +114,28 @@ func refusal(d *status.Device) string {
 		return ""
 	}
 	return "refused " + human.Plural(d.RefusedCount, "time") + ": " + printable(d.Refused)
+}
+
+const devicesForgetHelp = `Forget ends the session of a client id at all gateways of the site. The device
+does not get the messages that it has missed, and its will is not published. If
+it is connected, it is disconnected. After that any user can have the id.
+
+    $ cistern devices forget press-7
+
+To keep a device out, remove its user: see "cistern user remove".
+`
+
+func newDevicesForget() *cobra.Command {
+	return gatewayCommand(&cobra.Command{
+		Use:   "forget ID",
+		Short: "end the session of a client id, and free the id",
+		Long:  devicesForgetHelp,
+		Args:  arguments(1, 1, "one client ID"),
+	}, func(c *cobra.Command, client *status.Client, args []string) error {
+		if err := status.ForgetDevice.Send(c.Context(), client, status.DeviceOrder{Client: args[0]}); err != nil {
+			return err
+		}
+		_, err := fmt.Fprintf(c.OutOrStdout(), "%s is forgotten\n", printable(args[0]))
+		return err
+	})
 }

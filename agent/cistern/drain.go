@@ -5,13 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
+	"cistern/gossip/human"
 )
 
 const drainHelp = `Drain shows how the running gateway sends its records to the centre: the backlog
@@ -39,9 +41,6 @@ These commands control the drain:
 On a site each partition is drained by one gateway. If that is not the queried
 one, STATE names it: "at gateway-2". All gateways show if a partition is paused.
 `
-
-// watchInterval is the interval of --watch and --until-empty.
-const watchInterval = time.Second
 
 // drainView holds the output flags of `cistern drain`.
 type drainView struct {
@@ -123,15 +122,227 @@ func (v *drainView) show(w io.Writer, d *status.Document, screen bool) error {
 	return err
 }
 
-// redraw overwrites the screen of a terminal. Clearing it first would flicker.
-func redraw(w io.Writer, text string) error {
-	lines := strings.ReplaceAll(text, "\n", "\x1b[K\n")
-	_, err := io.WriteString(w, "\x1b[H"+lines+"\x1b[J")
-	return err
+// drainJSON is the output of `cistern drain --json`.
+type drainJSON struct {
+	Time        time.Time        `json:"time"`
+	Gateway     string           `json:"gateway"`
+	Uplink      drain.Uplink     `json:"uplink"`
+	Left        int64            `json:"records_left"`
+	LeftBytes   int64            `json:"bytes_left"`
+	Rate        float64          `json:"records_per_second"`
+	ByteRate    float64          `json:"bytes_per_second"`
+	SecondsLeft *float64         `json:"seconds_left,omitempty"` // nil if unknown
+	Partitions  []drainPartition `json:"partitions"`
 }
 
-// onTerminal reports whether w is a terminal that can move its cursor.
-func onTerminal(w io.Writer) bool {
-	f, isFile := w.(*os.File)
-	return isFile && os.Getenv("TERM") != "dumb" && isTerminal(f)
+// drainPartition has the fields of `cistern partitions --json`, and older names for some of them.
+type drainPartition struct {
+	partitionJSON
+	Here          bool               `json:"here"` // this gateway drains it
+	State         string             `json:"state,omitempty"`
+	Reason        string             `json:"reason,omitempty"`
+	Left          int64              `json:"records_left"`
+	LeftBytes     int64              `json:"bytes_left"`
+	OldestSeconds float64            `json:"oldest_seconds"`
+	SecondsLeft   *float64           `json:"seconds_left,omitempty"`
+	Paused        bool               `json:"paused,omitempty"`
+	Flows         []drain.FlowStatus `json:"flows,omitempty"`
+}
+
+func newDrainJSON(d *status.Document) *drainJSON {
+	left := localBacklog(d)
+	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, Left: left.Records, LeftBytes: left.Bytes,
+		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
+	for _, p := range drainedPartitions(d) {
+		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Here: p.isDrainedHere, State: p.State, Reason: p.Reason,
+			Left: p.Backlog.Records, LeftBytes: p.Backlog.Bytes, OldestSeconds: p.Backlog.OldestSeconds,
+			SecondsLeft: p.SecondsLeft, Paused: p.Paused, Flows: p.Flows})
+	}
+	return out
+}
+
+// localBacklog returns the backlog of the partitions that this gateway drains.
+func localBacklog(d *status.Document) (sum status.Backlog) {
+	for _, p := range drainedPartitions(d) {
+		if p.isDrainedHere {
+			sum.Add(p.Backlog)
+		}
+	}
+	return sum
+}
+
+// localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown: the rate
+// is a mean, which stays above zero for a while after a drain has stopped.
+func localSecondsLeft(d *status.Document) *float64 {
+	for _, p := range drainedPartitions(d) {
+		if p.isDrainedHere && p.Backlog.Records > 0 && d.IsHalted(&p.Partition) {
+			return nil
+		}
+	}
+	return status.TimeLeft(localBacklog(d).Records, d.Uplink.RecordsPerSecond)
+}
+
+// checkOtherDrainers returns an error that names the partitions that other gateways drain, or nil
+// without any. This gateway does not know their backlog.
+func checkOtherDrainers(d *status.Document) error {
+	var others []string
+	for _, p := range drainedPartitions(d) {
+		if !p.isDrainedHere {
+			others = append(others, status.DrainedAt{Partition: p.name(), Gateway: p.Drainer}.String())
+		}
+	}
+	if len(others) == 0 {
+		return nil
+	}
+	return withHint(errors.New("nothing is left here, but "+strings.Join(others, ", ")), "run `cistern drain` there as well, or with --gateway")
+}
+
+// showDrain prints the drain for people, in wide output also offsets and targets.
+func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
+	var t pairs
+	t.add("uplink", uplinkLine(&d.Uplink))
+	if mode := modeLine(&d.Uplink); mode != "" {
+		t.add("mode", mode)
+	}
+	if d.Uplink.Pacing != nil {
+		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
+	}
+	t.add("backlog", drainBacklogLine(d))
+	if d.Quarantine != nil && d.Quarantine.Records > 0 {
+		t.add("refused", quarantineLine(d.Quarantine))
+	}
+	t.write(b, p)
+	b.WriteByte('\n')
+	columns := []string{"BACKLOG", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "TIME LEFT", "STATE"}
+	if wide {
+		columns = append(columns, "NEXT", "TARGET")
+	}
+	all := drainedPartitions(d)
+	for i := range all {
+		all[i].state = drainState(d, &all[i])
+	}
+	showPartitions(b, d, all, wide, drainNote, columns...)
+}
+
+// quarantineLine returns the number of quarantined records, and the progress of their retries.
+func quarantineLine(a *status.Quarantine) string {
+	line := human.Plural(a.Records, "record") + " quarantined"
+	if len(a.Retries) == 0 {
+		return line + "; `cistern status` shows the reason, `cistern drain retry` sends them again"
+	}
+	var retries []string
+	for _, r := range a.Retries {
+		one := fmt.Sprintf("%s of %s (%s)", human.Count(r.Records), r.Partition, r.State)
+		if r.Error != "" {
+			one = fmt.Sprintf("%s of %s (%s: %s)", human.Count(r.Records), r.Partition, r.State, printable(r.Error))
+		}
+		retries = append(retries, one)
+	}
+	return line + "; sending again: " + strings.Join(retries, ", ")
+}
+
+// drainState returns the state of a partition's drain. If another gateway drains it, that is the
+// gateway's name, unless the drain is paused.
+func drainState(d *status.Document, p *partitionJSON) string {
+	switch {
+	case d.Site == nil || p.isDrainedHere || p.Paused:
+		return p.state
+	case p.Drainer != "":
+		return "at " + p.Drainer
+	}
+	return "not drained"
+}
+
+// drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
+func drainBacklogLine(d *status.Document) string {
+	left, u := localBacklog(d), &d.Uplink
+	if left.Records == 0 {
+		return "none"
+	}
+	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(left.Records, "record"), human.Bytes(left.Bytes), rateText(u.RecordsPerSecond))
+	if u.RecordsPerSecond > 0 {
+		line += fmt.Sprintf(", %s/s; time left %s", human.Bytes(int64(u.BytesPerSecond)), timeText(localSecondsLeft(d)))
+	}
+	return line
+}
+
+// drainNote returns the note below the table about a partition: its flows, the numbers of records
+// that did not go the usual way, and the reason of its state.
+func drainNote(_ *status.Document, r *partitionJSON) string {
+	if !r.isDrainedHere {
+		return ""
+	}
+	var notes []string
+	if len(r.Flows) > 1 {
+		for _, f := range r.Flows {
+			note := fmt.Sprintf("%s %s left", f.Kind, human.Count(f.Lag))
+			if f.Kind == drain.Backfill {
+				note = fmt.Sprintf("%s from %s: %s left", f.Kind, human.Count(f.Position), human.Count(f.Lag))
+			}
+			if f.State != "" && f.State != r.State {
+				note += " (" + f.State + ")"
+			}
+			notes = append(notes, note)
+		}
+	}
+	for _, n := range []struct {
+		count int64
+		text  string
+	}{
+		{r.InQuarantine, "quarantined"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Retimed, "sent with new timestamps"}, {r.Abandoned, "at the centre, but lost here"},
+	} {
+		if n.count > 0 {
+			notes = append(notes, human.Count(n.count)+" "+n.text)
+		}
+	}
+	if r.Reason != "" {
+		notes = append(notes, printable(r.Reason))
+	}
+	return strings.Join(notes, "; ")
+}
+
+func modeLine(u *drain.Uplink) string {
+	line := u.Kind
+	if u.Mode != "" {
+		line += ", " + u.Mode
+	}
+	if u.ModeWhy != "" {
+		line += ": " + printable(u.ModeWhy)
+	}
+	return line
+}
+
+// pacingLine returns the limits of the uplink: schedule, rate and daily volume.
+func pacingLine(p *pace.Status, now time.Time) string {
+	var parts []string
+	if !p.Open {
+		closed := "closed"
+		if p.Why != "" {
+			closed += ": " + p.Why
+		}
+		if !p.Until.IsZero() {
+			closed += fmt.Sprintf(", opens in %s (%s)", human.Age(max(0, p.Until.Sub(now))), p.Until.Local().Format("Mon 15:04"))
+		}
+		parts = append(parts, closed)
+	}
+	if p.BytesPerSecond > 0 {
+		limit := "at most " + human.Bytes(p.BytesPerSecond) + "/s"
+		if p.Ramping {
+			limit += ", rising"
+		}
+		parts = append(parts, limit)
+	}
+	if len(p.Schedule) > 0 {
+		parts = append(parts, "schedule "+strings.Join(p.Schedule, ", "))
+	}
+	if p.DailyBytes > 0 {
+		parts = append(parts, fmt.Sprintf("%s of %s today", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes)))
+	}
+	if p.ClockUnset {
+		parts = append(parts, "the clock was never set: the schedule is off, and a day is any 24 hours")
+	}
+	if len(parts) == 0 {
+		return "none"
+	}
+	return strings.Join(parts, "; ")
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -94,21 +93,4 @@ func importInto(c *cobra.Command, dir string, m *export.Manifest, to export.Impo
 		return err
 	}
 	return writeLine(c.OutOrStdout(), "The exporting gateway drains them as well, unless they were moved (export --move).")
-}
-
-// progressInterval is the interval between two updates of a progress line.
-const progressInterval = 200 * time.Millisecond
-
-// byteMeter returns a function that adds up bytes, and shows the sum on a terminal. The next output
-// overwrites its line.
-func byteMeter(c *cobra.Command, words string) func(bytes int64) {
-	w := c.ErrOrStderr()
-	terminal, sum, last := onTerminal(w), int64(0), time.Time{}
-	return func(bytes int64) {
-		sum += bytes
-		if terminal && time.Since(last) >= progressInterval {
-			last = time.Now()
-			fmt.Fprintf(w, "%s %s\x1b[K\r", human.Bytes(sum), words)
-		}
-	}
 }

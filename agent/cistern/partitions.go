@@ -3,14 +3,12 @@ package main
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/status"
 	"cistern/gossip/human"
-	"cistern/gossip/metadata"
 )
 
 const partitionsHelp = `Partitions lists the leader and the replicas of each partition, as the running
@@ -89,14 +87,4 @@ func partitionNote(d *status.Document, p *partitionJSON) string {
 		notes = append(notes, human.Plural(p.Unclean, "unclean election"))
 	}
 	return strings.Join(notes, "; ")
-}
-
-// parsePartition parses an argument STREAM/PARTITION.
-func parsePartition(s string) (metadata.PartitionID, error) {
-	stream, number, ok := strings.Cut(s, "/")
-	n, err := strconv.ParseUint(number, 10, 31)
-	if !ok || err != nil || metadata.ValidateStreamName(stream) != nil {
-		return metadata.PartitionID{}, usageError("partitions look like mqtt/3; `cistern partitions` lists them", "%q is not a partition", s)
-	}
-	return metadata.PartitionID{Stream: stream, Partition: int32(n)}, nil
 }

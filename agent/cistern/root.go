@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"io"
-	"strings"
 
 	"github.com/spf13/cobra"
 )
@@ -90,33 +89,4 @@ func unknownCommand(c *cobra.Command, args []string) error {
 		hint = "did you mean `cistern " + s[0] + "`?"
 	}
 	return usageError(hint, "unknown command %q", args[0])
-}
-
-// subcommands checks the arguments of a command that takes only the name of a subcommand.
-func subcommands(c *cobra.Command, args []string) error {
-	if len(args) == 0 {
-		return nil
-	}
-	var names []string
-	for _, sub := range c.Commands() {
-		if !sub.Hidden {
-			names = append(names, sub.Name())
-		}
-	}
-	return usageError("the commands are "+strings.Join(names, ", "), "unknown command %q", c.Name()+" "+args[0])
-}
-
-// arguments checks that a command has between low and high arguments. words describes the allowed
-// arguments in the error, for example "one DIR at most".
-func arguments(low, high int, words string) cobra.PositionalArgs {
-	return func(c *cobra.Command, args []string) error {
-		if len(args) >= low && len(args) <= high {
-			return nil
-		}
-		hint := "see `" + c.CommandPath() + " --help`"
-		if last := len(args) - 1; last >= high && strings.HasSuffix(args[last], ".toml") && c.Flags().Lookup("config") != nil {
-			hint = "name the configuration with --config " + args[last]
-		}
-		return usageError(hint, "%s takes %s", c.CommandPath(), words)
-	}
 }

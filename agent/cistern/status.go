@@ -1,9 +1,7 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -52,66 +50,6 @@ func newStatus() *cobra.Command {
 	}, func(d *status.Document, _ []string) (*status.Document, error) { return d, nil }, showStatus)
 }
 
-// gatewayCommand returns c as a command that needs a running gateway. It adds the flags that name the
-// gateway, and run gets a client for it.
-func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
-	var gateway gatewayFlags
-	gateway.addClientFlags(c)
-	c.RunE = func(c *cobra.Command, args []string) error {
-		client, err := gateway.client()
-		if err == nil {
-			err = run(c, client, args)
-		}
-		return gateway.explainService(err)
-	}
-	return c
-}
-
-// readCommand is gatewayCommand for a command that can also show another gateway of the site.
-func readCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
-	var of string
-	c.Flags().StringVar(&of, "of", "", "show another gateway of the site: its `NAME`")
-	return gatewayCommand(c, func(c *cobra.Command, client *status.Client, args []string) error {
-		return run(c, client.Of(of), args)
-	})
-}
-
-// statusCommand returns c as a command that prints a part of the gateway's status. The function choose
-// returns the part. It is printed by show, or as JSON.
-func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *status.Document, part T, wide bool)) *cobra.Command {
-	var asJSON, wide bool
-	wideFlag(c, &wide)
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	return readCommand(c, func(c *cobra.Command, client *status.Client, args []string) error {
-		d, err := client.Status(c.Context())
-		if err != nil {
-			return err
-		}
-		part, err := choose(d, args)
-		if err != nil {
-			return err
-		}
-		out := c.OutOrStdout()
-		if asJSON {
-			return writeJSON(out, part)
-		}
-		var b strings.Builder
-		show(&b, newColors(out), d, part, wide)
-		_, err = io.WriteString(out, b.String())
-		return err
-	})
-}
-
-func wideFlag(c *cobra.Command, wide *bool) {
-	c.Flags().BoolVar(wide, "wide", false, "print more columns, in lines of any length")
-}
-
-func writeJSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
-}
-
 // showStatus prints a status for people.
 func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) {
 	g := d.Gateway
@@ -158,43 +96,6 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 	t.add("data", g.Data)
 	boardLines(&t, d.Board)
 	t.write(b, p)
-}
-
-// showSummary prints whether all messages are safe, and on their way to the centre.
-func showSummary(b *strings.Builder, p colors, s status.Summary) {
-	mark := p.bold
-	if !s.IsWell {
-		mark = p.red
-	}
-	for _, line := range wrap(printable(s.Text), screenWidth) {
-		fmt.Fprintln(b, mark(line))
-	}
-}
-
-func showHealth(b *strings.Builder, p colors, active []status.ActiveWarning) {
-	for _, a := range active {
-		detail := fmt.Sprintf("%s for %s", a.Code, human.Age(time.Since(a.Since)))
-		if a.Detail != "" {
-			detail += ": " + a.Detail
-		}
-		showWarning(b, p, &a.Warning, detail)
-	}
-}
-
-// showWarning prints a warning with its details, each in lines of its own, and its advice.
-func showWarning(b *strings.Builder, p colors, w *status.Warning, details ...string) {
-	mark := map[status.Severity]string{
-		status.Failing: p.red("error:"), status.Warn: p.yellow("warning:"), status.Info: "note:",
-	}[w.Severity]
-	fmt.Fprintf(b, "\n%s %s\n", mark, p.bold(printable(w.Title)))
-	for _, detail := range details {
-		for _, line := range wrap(printable(detail), screenWidth-4) {
-			fmt.Fprintf(b, "    %s\n", line)
-		}
-	}
-	for _, line := range wrap(printable(w.Advice), screenWidth-4) {
-		fmt.Fprintf(b, "    %s\n", p.dim(line))
-	}
 }
 
 func parkedLine(p status.Parked) string {

@@ -2,10 +2,7 @@ package main
 
 import (
 	"errors"
-	"fmt"
-	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -31,27 +28,6 @@ the key once, and copy update.pub to /etc/cistern on each gateway. A folder from
 "cistern site update" updates every gateway of a site, one after the other.
 `
 
-const updateStatusHelp = `Status shows the installed version, and the result of the last update.
-
-    $ cistern update status --gateway 10.0.0.11 --key-file site.key
-    $ cistern update status --json | jq .last
-`
-
-const updateKeygenHelp = `Keygen makes the key for updates in a folder; the default is this one.
-
-    $ cistern update keygen plant-7
-
-update.key signs packages. A package can do all that root can, so keep this file
-secret, and never on a gateway. update.pub belongs into /etc/cistern on each
-gateway. It may have several keys, one on each line.
-`
-
-const updateSignHelp = `Sign writes the signature of a package beside it, as FILE.sig. An operator who
-has both files can install the package without the key for updates.
-
-    $ cistern update sign cistern_1.3_arm64.deb --update-key plant-7/update.key
-`
-
 func newUpdate() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "update",
@@ -65,51 +41,38 @@ func newUpdate() *cobra.Command {
 	return c
 }
 
-func newUpdateStatus() *cobra.Command {
-	var asJSON bool
-	c := gatewayCommand(&cobra.Command{
-		Use:   "status",
-		Short: "show the installed version, and the last update",
-		Long:  updateStatusHelp,
-		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		s, err := status.GetUpdateState.Send(c.Context(), client)
+// installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
+// version on trial. So "ready" must never change.
+func installerCommands() []*cobra.Command {
+	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(_ *cobra.Command, args []string) error {
+		keys, err := update.ReadPublicKeys(config.PackageFolder + "/" + update.PublicFile)
 		if err != nil {
 			return err
 		}
-		if asJSON {
-			return writeJSON(c.OutOrStdout(), s)
+		signature, err := update.ReadSignature(args[0])
+		if err != nil {
+			return err
 		}
-		return showUpdateState(c.OutOrStdout(), s)
+		return keys.Verify(args[0], signature)
+	}}
+	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		s, err := status.GetUpdateState.Send(c.Context(), client)
+		if err == nil && len(s.Missing) > 0 {
+			err = errors.New(strings.Join(s.Missing, "; "))
+		}
+		return err
 	})
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	return c
+	return []*cobra.Command{verify, ready}
 }
 
-func showUpdateState(w io.Writer, s *status.UpdateState) error {
-	last := "none"
-	switch u := s.Last; u.Result {
-	case "":
-	case update.Trying:
-		last = "version " + u.Version + ": on trial; " + trialLine(s)
-	default:
-		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
-	}
-	var b strings.Builder
-	var t pairs
-	fmt.Fprintf(&b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
-	t.add("update", printable(last))
-	t.write(&b, newColors(w))
-	_, err := io.WriteString(w, b.String())
-	return err
-}
+const updateKeygenHelp = `Keygen makes the key for updates in a folder; the default is this one.
 
-func trialLine(s *status.UpdateState) string {
-	if len(s.Missing) > 0 {
-		return "waiting for: " + printable(strings.Join(s.Missing, "; "))
-	}
-	return "all conditions are met"
-}
+    $ cistern update keygen plant-7
+
+update.key signs packages. A package can do all that root can, so keep this file
+secret, and never on a gateway. update.pub belongs into /etc/cistern on each
+gateway. It may have several keys, one on each line.
+`
 
 func newUpdateKeygen() *cobra.Command {
 	return &cobra.Command{
@@ -126,6 +89,12 @@ func newUpdateKeygen() *cobra.Command {
 		},
 	}
 }
+
+const updateSignHelp = `Sign writes the signature of a package beside it, as FILE.sig. An operator who
+has both files can install the package without the key for updates.
+
+    $ cistern update sign cistern_1.3_arm64.deb --update-key plant-7/update.key
+`
 
 func newUpdateSign() *cobra.Command {
 	var key string
@@ -152,28 +121,4 @@ func newUpdateSign() *cobra.Command {
 	}
 	c.Flags().StringVar(&key, "update-key", update.PrivateFile, "the key `FILE`")
 	return c
-}
-
-// installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
-// version on trial. So "ready" must never change.
-func installerCommands() []*cobra.Command {
-	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(_ *cobra.Command, args []string) error {
-		keys, err := update.ReadPublicKeys(config.PackageFolder + "/" + update.PublicFile)
-		if err != nil {
-			return err
-		}
-		signature, err := update.ReadSignature(args[0])
-		if err != nil {
-			return err
-		}
-		return keys.Verify(args[0], signature)
-	}}
-	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		s, err := status.GetUpdateState.Send(c.Context(), client)
-		if err == nil && len(s.Missing) > 0 {
-			err = errors.New(strings.Join(s.Missing, "; "))
-		}
-		return err
-	})
-	return []*cobra.Command{verify, ready}
 }

@@ -30,7 +30,7 @@ with a stolen card. To sign them, name them:
 `
 
 func newUserSign() *cobra.Command {
-	var list userList
+	var list userStore
 	var yes bool
 	c := &cobra.Command{
 		Use:   "sign [NAME...]",
@@ -44,7 +44,7 @@ func newUserSign() *cobra.Command {
 }
 
 // sign signs the users with these names, or all that can log in.
-func (l *userList) sign(c *cobra.Command, names []string, yes bool) error {
+func (l *userStore) sign(c *cobra.Command, names []string, yes bool) error {
 	client, err := l.client()
 	if err != nil {
 		return err

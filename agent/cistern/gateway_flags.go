@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"errors"
+	"io/fs"
 	"net"
 	"os"
 	"strings"
@@ -15,6 +16,74 @@ import (
 	"cistern/gossip/port"
 	"cistern/gossip/sitekey"
 )
+
+// gatewayFlags holds the flags that name the gateway of a command.
+type gatewayFlags struct {
+	config, overlay, data, socket string
+	remote                        remote
+}
+
+func (f *gatewayFlags) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&f.config, "config", "", "the gateway's configuration `FILE`")
+	overlayFlag(c, &f.overlay)
+	c.Flags().StringVar(&f.data, "data", "", "the gateway's data `FOLDER` (default ./cistern-data)")
+}
+
+func overlayFlag(c *cobra.Command, overlay *string) {
+	c.Flags().StringVar(overlay, "overlay", "", "a `FILE` whose keys override the configuration's")
+}
+
+// load reads the configuration that the flags name. The flag --data overrides the file's data
+// folder.
+func (f *gatewayFlags) load() (config.Config, error) {
+	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
+		f.config = config.MainFile
+	}
+	c, err := config.Load(f.config, cmp.Or(f.overlay, config.DefaultOverlay(f.config)))
+	if err != nil {
+		return c, err
+	}
+	if f.data != "" {
+		c.Gateway.Data = f.data
+	}
+	return c, nil
+}
+
+// packagedConfig is the configuration of the installed package.
+var packagedConfig = config.PackageFolder + "/" + config.MainFile
+
+// loadExisting loads the configuration for commands that need an existing gateway. Without flags, and
+// without a gateway in this folder, it loads packagedConfig.
+func (f *gatewayFlags) loadExisting() (config.Config, error) {
+	if f.config == "" && f.data == "" {
+		_, configErr := os.Stat(config.MainFile)
+		_, dataErr := os.Stat(config.Default().Gateway.Data)
+		_, packagedErr := os.Stat(packagedConfig)
+		// If access to the package's file is denied, load returns the error.
+		if errors.Is(configErr, fs.ErrNotExist) && errors.Is(dataErr, fs.ErrNotExist) && !errors.Is(packagedErr, fs.ErrNotExist) {
+			f.config = packagedConfig
+		}
+	}
+	return f.load()
+}
+
+// findSocket returns the path of the gateway's status socket.
+func (f *gatewayFlags) findSocket() (string, error) {
+	if f.socket != "" {
+		return f.socket, nil
+	}
+	c, err := f.loadExisting()
+	if err == nil {
+		return c.SocketPath()
+	}
+	// The configuration has errors. A gateway that was started before them still answers.
+	if socket, _ := c.SocketPath(); c.Gateway.Data != "" {
+		if _, missing := os.Stat(socket); missing == nil {
+			return socket, nil
+		}
+	}
+	return "", err
+}
 
 // remote holds the flags for a gateway on another machine. The command connects to the gateway's site
 // port, which requires the key of the site, and for most orders that of an operator.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -11,7 +12,79 @@ import (
 	"testing"
 
 	"cistern/gossip/await"
+	"cistern/gossip/porttest"
 )
+
+// If an address is in use, run and config check name the process that listens there. In a check the
+// addresses of the running gateway itself count as free.
+func TestErrorNamesProcessWithAddress(t *testing.T) {
+	s := newScript(t)
+	s.unpack(fmt.Sprintf("-- a.toml --\n[gateway]\ndata = 'a'\n%[1]s-- b.toml --\n[gateway]\ndata = 'b'\n%[1]s",
+		"[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n"))
+	if err := s.start([]string{"--config", "a.toml"}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.cistern(succeeds, []string{"config", "check", "a.toml"}); err != nil || !strings.Contains(s.stdout, "The gateway is running.") {
+		t.Errorf("check with the gateway's own address: got %v, want no error\n%s%s", err, s.stdout, s.stderr)
+	}
+	want := fmt.Sprintf("(process %d) listens there", s.agent.Process.Pid)
+	for _, args := range [][]string{{"config", "check", "b.toml"}, {"run", "--config", "b.toml"}} {
+		if err := s.cistern(fails, args); err != nil || !strings.Contains(s.stderr, want) || !strings.Contains(s.stderr, "each needs addresses of its own") {
+			t.Errorf("%s: %v, no %q in\n%s", args[0], err, want, s.stderr)
+		}
+	}
+}
+
+// cross/container has the same with a real container and another host name.
+func TestContainerKeepsNameAndWarnsOfLoopback(t *testing.T) {
+	s := newScript(t)
+	s.env = []string{"CISTERN_CONTAINER=1"}
+	listener := "[[mqtt.listener]]\naddress = '" + porttest.Reserve(t) + "'\n"
+	s.run("container", `
+start --config named.toml
+stop
+start --config unnamed.toml
+cistern status --config unnamed.toml --json
+stdout '"name": "first"'
+stop
+-- named.toml --
+gateway.name = 'first'
+`+listener+`-- unnamed.toml --
+`+listener)
+	if want := "a published port does not reach a loopback address"; !strings.Contains(s.log.String(), want) {
+		t.Errorf("want %q in the log", want)
+	}
+}
+
+// With its data folder in memory, the service refuses to start, and a gateway that is started by hand warns.
+func TestDataFolderInMemory(t *testing.T) {
+	data, err := os.MkdirTemp("/dev/shm", "c")
+	if err != nil {
+		t.Skip(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(data) })
+	s := newScript(t)
+	s.env = []string{checkMemory + "=1", "INVOCATION_ID=1", "NOTIFY_SOCKET=n"}
+	s.run("service", `
+! cistern run --config c.toml
+stderr 'is in memory, on tmpfs: a power cut would delete confirmed records'
+stderr 'hint: Put the data folder on a card'
+cistern config check c.toml
+stdout 'Warning: .* is in memory, on tmpfs'
+-- c.toml --
+gateway.data = '`+data+`'
+[[mqtt.listener]]
+address = '`+porttest.Reserve(t)+`'
+`)
+	s.env = s.env[:1]
+	s.run("by hand", `
+start --config c.toml
+cistern status --config c.toml
+stdout '^Some messages are not safe: the data folder is in memory'
+stdout DATA_IN_MEMORY
+stop
+`)
+}
 
 // gatewayLog is the log of a gateway process.
 type gatewayLog struct {

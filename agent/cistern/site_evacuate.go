@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,28 +23,6 @@ restart.
 
 The leadership of a partition can only move to a replica that is in sync. The
 command waits 15 seconds for that, and exits with 1 if some could not move.
-`
-
-const siteRemoveHelp = `Remove deletes a gateway from the site. Other gateways replace its replicas at
-once, and do not wait for replace_after. Stop the gateway first. If it is
-started again, it can't join before "site forget" was run there. Confirmed
-records that no other gateway has stay on its flash.
-
-    $ cistern site remove gateway-2
-`
-
-const siteApplyHelp = `Apply changes the streams of the site to those in the configuration of the
-running gateway. Change the configuration of all gateways, restart them one
-after the other, and run this command at one of them.
-Without it the site keeps its streams as they are, so that a gateway with an old
-configuration can't undo a change.
-
-The number of partitions never changes, because that would break the order of a
-device's records. Streams that are not in the configuration are not changed.
-
-    $ cistern config check /etc/cistern/cistern.toml
-    $ systemctl restart cistern
-    $ cistern site apply
 `
 
 const (
@@ -135,65 +112,4 @@ func waitEvacuated(called context.Context, client *status.Client, name string, c
 		return withHint(fmt.Errorf("%s still leads %s without another replica in sync", name, human.Plural(leads, "partition")),
 			"they move as soon as another replica is in sync; `cistern partitions` shows them")
 	}
-}
-
-func newSiteRemove() *cobra.Command {
-	return gatewayCommand(&cobra.Command{
-		Use:   "remove NAME",
-		Short: "delete a gateway from the site",
-		Long:  siteRemoveHelp,
-		Args:  arguments(1, 1, "one NAME"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
-		m, err := findMember(c.Context(), client, args[0])
-		if err != nil {
-			return err
-		}
-		if m.State == status.MemberAlive {
-			return withHint(fmt.Errorf("%s is alive and would join again", m.Name), "stop it first; if its card was stolen, change the site's key first, see `cistern site key --help`")
-		}
-		if err := status.RemoveMember.Send(c.Context(), client, status.MemberOrder{Name: args[0]}); err != nil {
-			return err
-		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), "%s is removed; other gateways replace its replicas\n", args[0])
-		return err
-	})
-}
-
-// findMember returns the gateway of that name from the status of the running gateway.
-func findMember(ctx context.Context, client *status.Client, name string) (*status.Member, error) {
-	d, err := client.Status(ctx)
-	switch {
-	case err != nil:
-		return nil, err
-	case d.Site == nil:
-		return nil, status.ErrNoSite
-	}
-	if m := d.Site.Member(name); m != nil {
-		return m, nil
-	}
-	var names []string
-	for _, m := range d.Site.Members {
-		names = append(names, m.Name)
-	}
-	return nil, withHint(fmt.Errorf("the site has no gateway %q", name), "it has "+strings.Join(names, ", "))
-}
-
-func newSiteApply() *cobra.Command {
-	return gatewayCommand(&cobra.Command{
-		Use:   "apply",
-		Short: "change the site's streams to those of the configuration",
-		Long:  siteApplyHelp,
-		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		applied, err := status.ApplyStreams.Send(c.Context(), client, struct{}{})
-		if err != nil {
-			return err
-		}
-		line := "nothing to change: the site has these streams already"
-		if len(applied.Streams) > 0 {
-			line = "changed: " + strings.Join(applied.Streams, ", ")
-		}
-		_, err = fmt.Fprintln(c.OutOrStdout(), line)
-		return err
-	})
 }

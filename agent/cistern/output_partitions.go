@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -153,4 +154,34 @@ func unreportedReason(d *status.Document, p *partitionJSON) string {
 		return ""
 	}
 	return printable(p.Reason)
+}
+
+// partitionTitle returns the name of a partition for people. Logs of parked batches, and those of
+// an earlier site, are marked: they have offsets of their own.
+func partitionTitle(name string) string {
+	if of, parked := strings.CutPrefix(name, parkedPrefix); parked {
+		return of + " (parked)"
+	}
+	if metadata.IsForeign(name) { // written before the gateway changed its site
+		return metadata.Origin(name) + " (earlier)"
+	}
+	return name
+}
+
+// parkedPrefix begins the names of streams with parked batches, which wait for the leader of their
+// partition.
+const parkedPrefix = metadata.ReservedPrefix + "parked."
+
+func rateText(perSecond float64) string {
+	if perSecond > 0 && perSecond < 10 {
+		return fmt.Sprintf("%.1f", perSecond)
+	}
+	return human.Count(int64(math.Round(perSecond)))
+}
+
+func timeText(seconds *float64) string {
+	if seconds == nil {
+		return "unknown"
+	}
+	return human.Seconds(*seconds)
 }

@@ -72,3 +72,34 @@ func (u *upload) end() {
 		fmt.Fprint(u.meter, "\r\x1b[K")
 	}
 }
+
+// progressInterval is the interval between two updates of a progress line.
+const progressInterval = 200 * time.Millisecond
+
+// byteMeter returns a function that adds up bytes, and shows the sum on a terminal. The next output
+// overwrites its line.
+func byteMeter(c *cobra.Command, words string) func(bytes int64) {
+	w := c.ErrOrStderr()
+	terminal, sum, last := onTerminal(w), int64(0), time.Time{}
+	return func(bytes int64) {
+		sum += bytes
+		if terminal && time.Since(last) >= progressInterval {
+			last = time.Now()
+			fmt.Fprintf(w, "%s %s\x1b[K\r", human.Bytes(sum), words)
+		}
+	}
+}
+
+// showProgress returns a function that prints the progress of a check. It prints nothing if w is
+// not a terminal.
+func showProgress(w io.Writer) func(done, of int) {
+	if !newColors(w).enabled {
+		return func(int, int) {}
+	}
+	return func(done, of int) {
+		fmt.Fprintf(w, "\r%d of %s", done, human.Plural(of, "segment"))
+		if done == of {
+			fmt.Fprint(w, "\r\x1b[K")
+		}
+	}
+}

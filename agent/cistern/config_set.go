@@ -1,0 +1,76 @@
+package main
+
+import (
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/settings"
+)
+
+const configSetHelp = `Set changes settings of all gateways of the site, or of a gateway on its own.
+They override the configuration file of each gateway.
+
+    $ cistern config set mqtt.keep_alive_max=1h uplink.bytes_per_second=64KiB
+    gateway-1: runs revision 1
+    gateway-2: runs revision 1
+    revision 1 is in effect on 2 gateways
+
+The change is on trial at first. The gateways use it one after the other, so
+devices can always connect to one of them. When all run and still answer, this
+command confirms the change. Otherwise, and after --within at the latest, every
+gateway returns to its former settings by itself. If devices were connected, at
+least one has to connect again before that.
+
+The keys are those of the configuration; ` + "`cistern config`" + ` prints them. Write
+stream.NAME.KEY for a key of a stream. If a key names a file, its content is
+sent. To change lists, such as routes and listeners: "config edit".
+
+    $ cistern config set stream.alarms.commit_window=5ms mqtt.acl_file=rules
+
+Keys that differ between gateways, such as those of [gateway], [site] and
+[board], stay in their files.
+`
+
+func newConfigSet() *cobra.Command {
+	return settingsCommand(&cobra.Command{
+		Use:   "set KEY=VALUE...",
+		Short: "change settings of all gateways",
+		Long:  configSetHelp,
+		Args:  arguments(1, 1000, "one or more KEY=VALUE"),
+	}, func(_ *cobra.Command, d *settings.Draft, _ *settings.Document, args []string) error {
+		for _, arg := range args {
+			key, value, ok := strings.Cut(arg, "=")
+			if !ok {
+				return usageError("write "+arg+"=VALUE, or remove the key with `cistern config unset "+arg+"`", "%q has no value", arg)
+			}
+			if err := d.Set(key, value); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+const configUnsetHelp = `Unset removes keys from the site's settings. The value in the configuration file
+of each gateway, or else the default, is then used again.
+
+    $ cistern config unset mqtt.keep_alive_max
+    $ cistern config unset stream.alarms
+`
+
+func newConfigUnset() *cobra.Command {
+	return settingsCommand(&cobra.Command{
+		Use:   "unset KEY...",
+		Short: "remove settings, so that the gateways' files apply again",
+		Long:  configUnsetHelp,
+		Args:  arguments(1, 1000, "one or more KEYs"),
+	}, func(_ *cobra.Command, d *settings.Draft, _ *settings.Document, args []string) error {
+		for _, key := range args {
+			if err := d.Unset(key); err != nil {
+				return withHint(err, "`cistern config show` prints the site's settings")
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+	"cistern/agent/update"
+)
+
+const updateStatusHelp = `Status shows the installed version, and the result of the last update.
+
+    $ cistern update status --gateway 10.0.0.11 --key-file site.key
+    $ cistern update status --json | jq .last
+`
+
+func newUpdateStatus() *cobra.Command {
+	var asJSON bool
+	c := gatewayCommand(&cobra.Command{
+		Use:   "status",
+		Short: "show the installed version, and the last update",
+		Long:  updateStatusHelp,
+		Args:  arguments(0, 0, "no arguments"),
+	}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		s, err := status.GetUpdateState.Send(c.Context(), client)
+		if err != nil {
+			return err
+		}
+		if asJSON {
+			return writeJSON(c.OutOrStdout(), s)
+		}
+		return showUpdateState(c.OutOrStdout(), s)
+	})
+	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
+	return c
+}
+
+func showUpdateState(w io.Writer, s *status.UpdateState) error {
+	last := "none"
+	switch u := s.Last; u.Result {
+	case "":
+	case update.Trying:
+		last = "version " + u.Version + ": on trial; " + trialLine(s)
+	default:
+		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
+	}
+	var b strings.Builder
+	var t pairs
+	fmt.Fprintf(&b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
+	t.add("update", printable(last))
+	t.write(&b, newColors(w))
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+func trialLine(s *status.UpdateState) string {
+	if len(s.Missing) > 0 {
+		return "waiting for: " + printable(strings.Join(s.Missing, "; "))
+	}
+	return "all conditions are met"
+}
