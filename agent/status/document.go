@@ -3,6 +3,7 @@ package status
 import (
 	"time"
 
+	"cistern/agent/settings"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
@@ -161,4 +162,11 @@ func (d *Document) BacklogTotal() Backlog {
 		total.Add(s.Backlog)
 	}
 	return total
+}
+
+// SettingsState is the part of a status about the site's settings.
+type SettingsState struct {
+	Revision int64             `json:"revision"` // in effect on this gateway; 0 for none
+	Trial    bool              `json:"trial"`    // it is not confirmed yet
+	Refused  *settings.Refusal `json:"refused,omitempty"`
 }

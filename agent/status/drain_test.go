@@ -2,7 +2,6 @@ package status
 
 import (
 	"bytes"
-	"fmt"
 	"strings"
 	"testing"
 
@@ -19,39 +18,6 @@ func pacedDocument() *Document {
 				{Kind: drain.Backfill, Lag: 20}, {Kind: drain.Backfill, Lag: 20}, {Kind: drain.Live, Lag: 10}}}},
 			{Partition: 1, PartitionStatus: drain.PartitionStatus{Cursor: -1}},
 		}}},
-	}
-}
-
-func TestDrainWarnings(t *testing.T) {
-	for name, test := range map[string]struct {
-		change func(d *Document)
-		want   []Code
-	}{
-		"no fault":                     {func(*Document) {}, nil},
-		"paused":                       {func(d *Document) { d.Streams[0].Partitions[0].Paused = true }, []Code{DrainPaused}},
-		"budget spent":                 {func(d *Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []Code{BudgetSpent}},
-		"schedule closed":              {func(d *Document) { d.Uplink.Pacing.Open = false }, nil},
-		"schedule closed, old backlog": {func(d *Document) { d.Uplink.Pacing.Open, d.Streams[0].Backlog.OldestSeconds = false, 90_000 }, []Code{ScheduleClosed}},
-		"old backlog":                  {func(d *Document) { d.Streams[0].Backlog.OldestSeconds = 90_000 }, nil},
-		"no pacing":                    {func(d *Document) { d.Uplink.Pacing = nil }, nil},
-		"budget spent, no backlog":     {func(d *Document) { d.Uplink.Pacing.BytesToday, d.Streams[0].Backlog = 1000, Backlog{OldestSeconds: -1} }, nil},
-	} {
-		var h Health
-		d := pacedDocument()
-		test.change(d)
-		var j Warner
-		j.Warn(&h, d)
-		var got []Code
-		for _, a := range h.Active() {
-			got = append(got, a.Code)
-		}
-		if fmt.Sprint(got) != fmt.Sprint(test.want) {
-			t.Errorf("%s: got %v, want %v", name, got, test.want)
-		}
-		j.Warn(&h, pacedDocument())
-		if left := h.Active(); len(left) > 0 {
-			t.Errorf("%s: got %v after the end of the fault, want no warning", name, left)
-		}
 	}
 }
 

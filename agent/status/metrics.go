@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/metric"
+	"cistern/firmware/board"
 	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
 )
@@ -190,4 +191,37 @@ func (e *exposition) site(s *Site) {
 	e.Add("cistern_batches_handed_over_total", "Parked batches that their leader has taken.", s.Parking.HandedOver)
 	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Parking.Resent)
 	e.Add("cistern_parked_lost_records_total", "Parked records that flash lost.", s.Parking.Lost)
+}
+
+func (e *exposition) board(b *Board) {
+	for i := range b.Disks {
+		d := &b.Disks[i]
+		labels := []string{"device", d.Device, "id", d.ID(), "kind", d.Kind}
+		if d.ID() != "" {
+			e.Add("cistern_card_written_bytes_total", "Bytes written to the card or disk as counted by gateways on this data folder, over restarts.", d.WrittenTotal, labels...)
+		}
+		e.Add("cistern_card_boot_written_bytes", "Bytes written to the card or disk since the board was started.", d.BytesWritten, labels...)
+		if v := d.Recent.PerDay(); v >= 0 {
+			e.Add("cistern_card_written_per_day_bytes", "Bytes written to the card or disk a day, measured over the last one to two days of running.", v, labels...)
+		}
+		if life := d.LifeUsed(); life > 0 {
+			e.Add("cistern_card_life_used_percent", "Used life of an eMMC by its own count, rounded up to tens.", life, labels...)
+		}
+		if level := 1 + slices.Index([]string{board.PreEOLNormal, board.PreEOLWarning, board.PreEOLUrgent}, d.PreEOL); level > 0 {
+			e.Add("cistern_card_pre_eol", "Spare blocks that an eMMC has used: 1 is less than 80 %, 2 is 80 % or more, 3 is 90 % or more.", level, labels...)
+		}
+		e.Add("cistern_card_write_protected", "1 if the card or disk refuses writes.", d.WriteProtected, labels...)
+	}
+	for _, t := range b.Temperatures {
+		e.Add("cistern_board_temperature_celsius", "Temperature of the board's sensors.", t.Celsius, "zone", t.Zone, "type", t.Type)
+	}
+	if s := b.Supply; s != nil {
+		e.Add("cistern_board_under_voltage", "1 while the supply voltage is too low.", s.UnderVoltage)
+		e.Add("cistern_board_under_voltage_since_boot", "1 if the supply voltage was too low at any time since the gateway started.", s.UnderVoltageOnce)
+	}
+	e.Add("cistern_board_problems", "Number of configured parts of the board that don't work.", len(b.Problems))
+	if p := b.PowerFail; p != nil {
+		e.Add("cistern_power_fail_clean_seconds", "Time from the last report of the power-fail line until all data was written.", p.CleanSeconds)
+		e.Add("cistern_power_fail_clean", "1 if all data was written before the power was gone, at the last power failure.", p.Clean)
+	}
 }

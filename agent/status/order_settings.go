@@ -20,24 +20,3 @@ var (
 )
 
 var errNoSettings = errors.New("this gateway has no settings of a site")
-
-// SettingsState is the part of a status about the site's settings.
-type SettingsState struct {
-	Revision int64             `json:"revision"` // in effect on this gateway; 0 for none
-	Trial    bool              `json:"trial"`    // it is not confirmed yet
-	Refused  *settings.Refusal `json:"refused,omitempty"`
-}
-
-// WarnOfSettings sets and clears the warnings about the site's settings. s may be nil.
-func WarnOfSettings(h *Health, s *SettingsState) {
-	if s == nil {
-		s = new(SettingsState)
-	}
-	r := s.Refused
-	if r == nil {
-		r = new(settings.Refusal)
-	}
-	h.Update(SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(SettingsOnTrial, s.Trial, "revision %d", s.Revision)
-}

@@ -114,9 +114,3 @@ func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, sig
 	}
 	return body.Close()
 }
-
-// WarnOfUpdate sets and clears the warnings about the last update.
-func WarnOfUpdate(h *Health, last update.Attempt) {
-	h.Update(UpdateOnTrial, last.Result == update.Trying, "version %s", last.Version)
-	h.Update(UpdateRolledBack, last.Result == update.RolledBack, "version %s: %s", last.Version, last.Why)
-}

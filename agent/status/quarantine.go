@@ -114,23 +114,3 @@ func (s *Site) GatewaysWithQuarantine() (names []string) {
 	}
 	return names
 }
-
-// warnOfQuarantine sets and clears the warning about quarantined records.
-func warnOfQuarantine(h *Health, d *Document) {
-	var all []string
-	q := cmp.Or(d.Quarantine, &Quarantine{})
-	if q.Records > 0 {
-		all = append(all, q.String())
-	}
-	if q.Problem != "" {
-		all = append(all, "the quarantine can't be opened: "+q.Problem)
-	}
-	if q.FormerFolder != "" {
-		all = append(all, "a former version has left refused records in "+q.FormerFolder+
-			": `cistern drain retry` of that version sends them, not that of this one; `cistern dump FILE.batch` shows them; deleting the folder ends this warning")
-	}
-	for _, name := range d.Site.GatewaysWithQuarantine() {
-		all = append(all, fmt.Sprintf("records at %s: `cistern status` there shows more", name))
-	}
-	h.Update(Quarantined, len(all) > 0, "%s", strings.Join(all, "; "))
-}

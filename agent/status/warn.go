@@ -1,12 +1,15 @@
 package status
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"cistern/agent/settings"
+	"cistern/agent/update"
 	"cistern/gossip/human"
 )
 
@@ -68,4 +71,44 @@ func joinNames(names []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:namesMax], ", "), n-namesMax)
 	}
 	return strings.Join(names, ", ")
+}
+
+// WarnOfSettings sets and clears the warnings about the site's settings. s may be nil.
+func WarnOfSettings(h *Health, s *SettingsState) {
+	if s == nil {
+		s = new(SettingsState)
+	}
+	r := s.Refused
+	if r == nil {
+		r = new(settings.Refusal)
+	}
+	h.Update(SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(SettingsOnTrial, s.Trial, "revision %d", s.Revision)
+}
+
+// WarnOfUpdate sets and clears the warnings about the last update.
+func WarnOfUpdate(h *Health, last update.Attempt) {
+	h.Update(UpdateOnTrial, last.Result == update.Trying, "version %s", last.Version)
+	h.Update(UpdateRolledBack, last.Result == update.RolledBack, "version %s: %s", last.Version, last.Why)
+}
+
+// warnOfQuarantine sets and clears the warning about quarantined records.
+func warnOfQuarantine(h *Health, d *Document) {
+	var all []string
+	q := cmp.Or(d.Quarantine, &Quarantine{})
+	if q.Records > 0 {
+		all = append(all, q.String())
+	}
+	if q.Problem != "" {
+		all = append(all, "the quarantine can't be opened: "+q.Problem)
+	}
+	if q.FormerFolder != "" {
+		all = append(all, "a former version has left refused records in "+q.FormerFolder+
+			": `cistern drain retry` of that version sends them, not that of this one; `cistern dump FILE.batch` shows them; deleting the folder ends this warning")
+	}
+	for _, name := range d.Site.GatewaysWithQuarantine() {
+		all = append(all, fmt.Sprintf("records at %s: `cistern status` there shows more", name))
+	}
+	h.Update(Quarantined, len(all) > 0, "%s", strings.Join(all, "; "))
 }

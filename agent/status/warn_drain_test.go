@@ -1,6 +1,7 @@
 package status
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -222,5 +223,38 @@ func TestTopicsCreatedDetail(t *testing.T) {
 	new(Warner).Warn(&h, &Document{Uplink: drain.Uplink{State: "up", Created: []string{"alarms", "mqtt"}}})
 	if a := h.Active(); len(a) != 1 || a[0].Code != TopicsCreated || a[0].Detail != "alarms, mqtt did not exist" {
 		t.Errorf("got %+v, want TOPICS_CREATED with both topics", a)
+	}
+}
+
+func TestDrainWarnings(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(d *Document)
+		want   []Code
+	}{
+		"no fault":                     {func(*Document) {}, nil},
+		"paused":                       {func(d *Document) { d.Streams[0].Partitions[0].Paused = true }, []Code{DrainPaused}},
+		"budget spent":                 {func(d *Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []Code{BudgetSpent}},
+		"schedule closed":              {func(d *Document) { d.Uplink.Pacing.Open = false }, nil},
+		"schedule closed, old backlog": {func(d *Document) { d.Uplink.Pacing.Open, d.Streams[0].Backlog.OldestSeconds = false, 90_000 }, []Code{ScheduleClosed}},
+		"old backlog":                  {func(d *Document) { d.Streams[0].Backlog.OldestSeconds = 90_000 }, nil},
+		"no pacing":                    {func(d *Document) { d.Uplink.Pacing = nil }, nil},
+		"budget spent, no backlog":     {func(d *Document) { d.Uplink.Pacing.BytesToday, d.Streams[0].Backlog = 1000, Backlog{OldestSeconds: -1} }, nil},
+	} {
+		var h Health
+		d := pacedDocument()
+		test.change(d)
+		var j Warner
+		j.Warn(&h, d)
+		var got []Code
+		for _, a := range h.Active() {
+			got = append(got, a.Code)
+		}
+		if fmt.Sprint(got) != fmt.Sprint(test.want) {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
+		j.Warn(&h, pacedDocument())
+		if left := h.Active(); len(left) > 0 {
+			t.Errorf("%s: got %v after the end of the fault, want no warning", name, left)
+		}
 	}
 }

@@ -217,3 +217,19 @@ var (
 	CentreDrops = define("CENTRE_DROPS", Info, "the central broker may drop records that it has confirmed",
 		"Check that its access list allows this gateway all topics below the prefix. Let readers subscribe with persistent sessions.")
 )
+
+// Codes of the warnings that a summary names, by their effect on messages.
+var (
+	// UnsafeCodes: messages are not confirmed, or confirmed ones were lost or are not on flash.
+	UnsafeCodes = []Code{
+		StoreLatched, DiskFullRefusing, MessagesUnconfirmed, GatewayRemoved, RecordsGivenUp,
+		RecordsLost, RecordsDropped, AssertionFailed, DataInMemory, DataInContainer,
+	}
+	// DelayCodes: records can't be drained now.
+	DelayCodes = []Code{
+		SiteNoQuorum, DrainStopped, PartitionLeaderless, MendingWaits, RecordsParked, RecordsStranded,
+		UplinkDown, BudgetSpent, ScheduleClosed, DrainPaused,
+	}
+	// IntakeCodes: messages don't reach the gateway.
+	IntakeCodes = []Code{CertificateUnusable, SourceDown, BridgeLoop, DevicesRefused, DevicesLimited, ClientIDShared}
+)
