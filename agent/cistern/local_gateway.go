@@ -124,27 +124,18 @@ const formerSuffix = ".former"
 
 // installInFolder is service.Service.Install for a gateway without the package. The names have no folders.
 func (g *localGateway) installInFolder(files map[string][]byte) error {
-	staged, err := os.MkdirTemp("", "cistern-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(staged)
-	for name, content := range files {
-		err = errors.Join(err, os.WriteFile(filepath.Join(staged, name), content, 0o600))
-	}
-	if err != nil {
-		return err
-	}
 	folder, _ := filepath.Abs(filepath.Dir(g.file))
-	c, err := config.LoadStaged(folder, staged)
-	if err == nil {
-		_, err = agent.Check(c)
-	}
+	_, err := service.Stage(folder, files, func(c config.Config, _ string) error {
+		if _, err := agent.Check(c); err != nil {
+			return err
+		}
+		if _, errs := agent.CheckStart(c); len(errs) > 0 {
+			return startError(g.file, errs)
+		}
+		return nil
+	})
 	if err != nil {
 		return err
-	}
-	if _, errs := agent.CheckStart(c); len(errs) > 0 {
-		return startError(g.file, errs)
 	}
 	err = atomicfile.MkdirAll(folder, 0o700)
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool { return name == config.MainFile })

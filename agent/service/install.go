@@ -50,37 +50,45 @@ func (s *Service) Read(name string) ([]byte, error) {
 }
 
 // Try checks whether the service could start after a change, and changes nothing. It returns the configuration after the
-// change, whose paths of new files are not valid. Errors are config.Errors, Obstacles, or those of agent.Check.
+// change, as Stage does. Errors are config.Errors, Obstacles, or those of agent.Check.
 func (s *Service) Try(change Change) (config.Config, error) {
+	return Stage(s.Folder, change.Files, func(c config.Config, staged string) error {
+		if _, err := agent.Check(c); err != nil {
+			return errors.New(strings.ReplaceAll(err.Error(), staged, s.Folder))
+		}
+		_, errs := s.check(c, staged)
+		errs = slices.DeleteFunc(errs, func(err error) bool {
+			return errors.Is(err, errLowPort) || change.Ignores != nil && change.Ignores(err)
+		})
+		if len(errs) > 0 {
+			return Obstacles(errs)
+		}
+		return nil
+	})
+}
+
+// Stage returns the configuration that a folder would have with new files, and the error of try for it. The new files are
+// in the temporary folder staged while try runs. Their paths are not valid afterwards.
+func Stage(folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	staged, err := os.MkdirTemp("", "cistern-")
 	if err != nil {
 		return config.Config{}, err
 	}
 	defer os.RemoveAll(staged)
-	for name, content := range change.Files {
+	for name, content := range files {
 		if !filepath.IsLocal(name) {
-			return config.Config{}, fmt.Errorf("%q is not a file in %s", name, s.Folder)
+			return config.Config{}, fmt.Errorf("%q is not a file in %s", name, folder)
 		}
 		path := filepath.Join(staged, name)
 		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)); err != nil {
 			return config.Config{}, err
 		}
 	}
-	c, err := config.LoadStaged(s.Folder, staged)
+	c, err := config.LoadStaged(folder, staged)
 	if err != nil {
 		return c, err
 	}
-	if _, err := agent.Check(c); err != nil {
-		return c, errors.New(strings.ReplaceAll(err.Error(), staged, s.Folder))
-	}
-	_, errs := s.check(c, staged)
-	errs = slices.DeleteFunc(errs, func(err error) bool {
-		return errors.Is(err, errLowPort) || change.Ignores != nil && change.Ignores(err)
-	})
-	if len(errs) > 0 {
-		return c, Obstacles(errs)
-	}
-	return c, nil
+	return c, try(c, staged)
 }
 
 // keptFile is a file as it was before a change.
