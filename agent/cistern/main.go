@@ -1,6 +1,16 @@
 // Command cistern runs a gateway, and has the commands with which an operator inspects and controls
 // it. Begin reading in root.go, which lists the commands.
 //
+// A command is one file with its help, flags and work: site_join.go for `cistern site join`. A tiny subcommand shares
+// the file of its parent, or of its opposite. A new command needs such a file, and its constructor in its parent's
+// AddCommand. It reaches a running gateway with gatewayCommand, and sends orders that package status declares. Scripts
+// in testdata test it. The other files serve several commands:
+//
+//	gateway_*.go, local_gateway.go, service.go      find a gateway, running or stopped
+//	arguments.go, confirm.go, terminal*.go          input
+//	output*.go, exit.go, permission.go              tables, progress, errors with hints
+//	logins.go, package_file.go, settings_trial.go   the work that the commands for users, updates or settings share
+//
 // Results go to stdout. Errors go to stderr, with a hint for the operator. Output for people may
 // change; with --json it is a stable interface for scripts. Colours appear on terminals only, and
 // never if NO_COLOR is set.

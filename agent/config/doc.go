@@ -6,8 +6,10 @@
 //
 // The file sample.toml, which `cistern config` prints, declares the keys: each with its meaning, its
 // default and the allowed values. This package reads the defaults and the allowed values from there.
-// To add a key, add it to the sample, and add a field with the key as its tag: to Config, or to the
-// struct of the package that uses it, such as mqtt.Limits. Rules for several keys are in check.go.
+//
+// A new key needs a line in sample.toml, and a field with the key as its tag: in config.go, site.go or
+// uplink.go, or in the struct of the package that uses it, such as mqtt.Limits. A rule for several keys
+// goes into validate.go. A key that differs between the gateways of a site goes into ownKeys.
 //
 // Reading is strict. An unknown key, a wrong type and a value out of range are errors. An [Error] has
 // the file, line, column and key, and the allowed values or a similar key. All errors of a file are

@@ -40,7 +40,7 @@ func connect(t *testing.T, name string, own ed25519.PrivateKey) tls.ConnectionSt
 	return s.ConnectionState()
 }
 
-func TestGate(t *testing.T) {
+func TestAuthenticator(t *testing.T) {
 	anna, ben := newKey(t, "anna"), newKey(t, "ben")
 	_, other, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {

@@ -267,7 +267,7 @@ func (f *Folder) Validate(d *Document) (config.Config, error) {
 	return f.try(d)
 }
 
-// try is Check. A nil document stands for none.
+// try is Validate. A nil document stands for none.
 func (f *Folder) try(d *Document) (next config.Config, err error) {
 	defer os.RemoveAll(f.path(trialDir))
 	path := ""

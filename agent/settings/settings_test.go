@@ -314,7 +314,7 @@ func TestFolder(t *testing.T) {
 	end(f)
 }
 
-func TestCheckDocument(t *testing.T) {
+func TestValidateDocument(t *testing.T) {
 	good := func() *Document {
 		return &Document{Revision: 1, Trial: time.Minute, Files: map[string]File{"a": NewFile([]byte("x"))}}
 	}

@@ -5,6 +5,9 @@
 // all made from it, so they can't disagree. Warnings lists every warning with its
 // code, severity, title and advice; Health holds those that are active.
 //
+// A new warning needs a definition in warnings.go, and a call of [Health.Update] with its condition in
+// a file warn_*.go. `go test ./agent -run TestWarningRules -update` then writes its alert rule.
+//
 // Server serves HTTP on a unix socket that only the owner of the data folder can
 // open, and on a TCP address if one is configured:
 //
