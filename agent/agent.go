@@ -13,11 +13,13 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/agent/bundle"
+	"cistern/agent/centre"
 	"cistern/agent/clock"
 	"cistern/agent/config"
 	"cistern/agent/listen"
 	"cistern/agent/process"
 	"cistern/agent/settings"
+	"cistern/agent/site"
 	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/broker"
@@ -58,40 +60,42 @@ type Agent struct {
 	clocks    segstore.Clock   // of the stores; zero except in tests
 
 	// The parts, in the order in which open makes them.
-	store        *segstore.Store
-	instanceID   string // see newInstanceID
-	site         *site  // nil if the gateway has no site
-	bootTimes    *clock.BootTimes
-	dataDisk     board.Disk     // at the start
-	budget       *ingest.Budget // nil without a write budget
-	ingest       *ingest.Accumulator
-	refused      *refusedLog
-	tables       []*table.Table // run as one part
-	flash        *share.Flash
-	retained     *retained.Index
-	lastValues   *table.Table // of retained
-	sessions     *table.Table // of MQTT clients
-	publishers   *table.Table // of client ids, see session.Registry
-	shares       *shares
-	groups       *group.Coordinator             // of Kafka clients; nil without a site and a listener for them
-	kafka        *broker.Server                 // nil with groups
-	alone        atomic.Pointer[metadata.Image] // a gateway without a site, described as a site; nil with groups
-	creating     sync.Mutex                     // held while createOwnStream runs
-	quarantine   *quarantine
-	drain        *drain.Drainer // nil without an uplink
-	gate         *pace.Limiter  // limits the uplink; nil without one
-	uplinkMeter  connMeter
-	logins       logins
-	readers      atomic.Pointer[[]*reader]       // of external brokers; nil until devices can connect
-	users        *users.Verifier                 // of MQTT and Kafka clients; nil without a password file and a site
-	access       *access.File                    // nil if every client may use every topic
-	mqtt         atomic.Pointer[mqtt.Server]     // nil until devices can connect
-	sessionStore atomic.Pointer[session.Durable] // of MQTT clients; nil until devices can connect
-	status       *status.Server
-	reports      *reports
-	updates      *updates         // nil if the gateway does not run from the Debian package
-	folder       *settings.Folder // with the site's settings; nil in tests
-	settings     *siteSettings    // nil without folder
+	store          *segstore.Store
+	instanceID     string     // see newInstanceID
+	site           *site.Site // nil if the gateway has no site
+	cursors        *centre.Cursors
+	parkedSessions *table.Table
+	bootTimes      *clock.BootTimes
+	dataDisk       board.Disk     // at the start
+	budget         *ingest.Budget // nil without a write budget
+	ingest         *ingest.Accumulator
+	refused        *refusedLog
+	tables         []*table.Table // run as one part
+	flash          *share.Flash
+	retained       *retained.Index
+	lastValues     *table.Table // of retained
+	sessions       *table.Table // of MQTT clients
+	publishers     *table.Table // of client ids, see session.Registry
+	shares         *shares
+	groups         *group.Coordinator             // of Kafka clients; nil without a site and a listener for them
+	kafka          *broker.Server                 // nil with groups
+	alone          atomic.Pointer[metadata.Image] // a gateway without a site, described as a site; nil with groups
+	creating       sync.Mutex                     // held while createOwnStream runs
+	quarantine     *quarantine
+	drain          *drain.Drainer // nil without an uplink
+	gate           *pace.Limiter  // limits the uplink; nil without one
+	uplinkMeter    connMeter
+	logins         logins
+	readers        atomic.Pointer[[]*reader]       // of external brokers; nil until devices can connect
+	users          *users.Verifier                 // of MQTT and Kafka clients; nil without a password file and a site
+	access         *access.File                    // nil if every client may use every topic
+	mqtt           atomic.Pointer[mqtt.Server]     // nil until devices can connect
+	sessionStore   atomic.Pointer[session.Durable] // of MQTT clients; nil until devices can connect
+	status         *status.Server
+	reports        *reports
+	updates        *updates         // nil if the gateway does not run from the Debian package
+	folder         *settings.Folder // with the site's settings; nil in tests
+	settings       *siteSettings    // nil without folder
 }
 
 // New returns an agent. It opens nothing yet.
@@ -159,7 +163,7 @@ func (a *Agent) Run(ctx context.Context) error {
 func (a *Agent) start(parts *supervisor) {
 	parts.start("journal", a.store.Run)
 	if a.site != nil {
-		a.site.start(parts)
+		a.site.Start(parts.start)
 	}
 	parts.start("tables", a.runTables)
 	parts.start("shares of flash", func(ctx context.Context) error { return a.flash.Run(ctx, a.store.Room) })
@@ -171,7 +175,7 @@ func (a *Agent) start(parts *supervisor) {
 		parts.start("retries", a.retryQuarantined)
 	}
 	if a.drain != nil && a.site != nil {
-		parts.start("drain assignments", a.site.cursors.Run)
+		parts.start("drain assignments", a.cursors.Run)
 	}
 	if a.settings != nil {
 		parts.start("settings", a.settings.run)
@@ -219,11 +223,11 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	a.mqtt.Store(server)
 	a.sessionStore.Store(sessions)
 	if a.site != nil {
-		parts.start("users", a.site.users.countChanges)
+		parts.start("users", a.site.Users.CountChanges)
 	}
 	parts.start("sessions", sessions.Run)
-	parts.start("mqtt", a.whileMember(server.Run))
-	parts.start("external brokers", a.whileMember(a.readBrokers))
+	parts.start("mqtt", a.site.WhileMember(server.Run))
+	parts.start("external brokers", a.site.WhileMember(a.readBrokers))
 	return nil
 }
 
@@ -232,7 +236,7 @@ func (a *Agent) awaitSite(ctx context.Context, parts *supervisor) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	ended := make(chan error, 1)
-	go func() { ended <- a.site.await(ctx) }()
+	go func() { ended <- a.site.Await(ctx) }()
 	select {
 	case err := <-ended:
 		return err
@@ -248,10 +252,7 @@ func (a *Agent) close() error {
 	if a.ingest != nil {
 		a.closeIngest()
 	}
-	var siteErr error
-	if a.site != nil {
-		siteErr = a.site.close()
-	}
+	siteErr := a.site.Close()
 	if a.store == nil {
 		return siteErr
 	}

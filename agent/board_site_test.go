@@ -59,37 +59,38 @@ partitions = 4
 }
 
 // electFirst makes g0 the raft leader of a new site at once. Otherwise it would wait for the heartbeat timeout.
-func electFirst(t *testing.T, g0 *Agent) *site {
+func electFirst(t *testing.T, g0 *Agent) *Agent {
 	t.Helper()
 	await.True(t, func() bool { return len(g0.health.Active()) > 0 }, "g0 to be open")
 	s := g0.site
 	await.True(t, func() bool {
-		s.quorum.Suspect("unknown")
-		_, leads := s.quorum.Leader()
+		s.Quorum.Suspect("unknown")
+		_, leads := s.Quorum.Leader()
 		return leads
 	}, "g0 to lead")
-	return s
+	return g0
 }
 
 // removeG1 removes g1 from its site. Otherwise the last gateway would wait for a majority when it stops.
-func (s *site) removeG1(t *testing.T) { s.evacuateAndRemove(t, "g1") }
+func (a *Agent) removeG1(t *testing.T) { a.evacuateAndRemove(t, "g1") }
 
 // evacuateAndRemove removes a gateway from a site of two.
-func (s *site) evacuateAndRemove(t *testing.T, name string) {
+func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 	t.Helper()
+	s := a.site
 	await.True(t, func() bool { // an order with an error may have been carried out
 		err := errors.Join(s.Evacuate(t.Context(), status.MemberOrder{Name: name, On: true}), s.RemoveMember(t.Context(), status.MemberOrder{Name: name}))
-		_, isMember := s.quorum.Image().Member(name)
+		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)
-	await.True(t, func() bool { return len(s.quorum.Servers()) == 1 }, "%s to be removed", name)
+	await.True(t, func() bool { return len(s.Quorum.Servers()) == 1 }, "%s to be removed", name)
 }
 
 // restartedGateway is g1 of a site of two. The test stops and starts it. g0 is the raft leader.
 type restartedGateway struct {
 	*Agent
 	t      *testing.T
-	g0     *site
+	g0     *Agent
 	cancel context.CancelCauseFunc // begins a stop
 	stop   func()                  // stops g1, and waits for that
 }
@@ -147,7 +148,7 @@ func (g *restartedGateway) awaitRegistration(before uint64, leads int) {
 
 // metadata returns g1 in the site's metadata, and the numbers of its leaderships and in-sync replicas.
 func (g *restartedGateway) metadata() (m metadata.Member, leads, inSync int) {
-	image := g.g0.quorum.Image()
+	image := g.g0.site.Quorum.Image()
 	m, ok := image.Member("g1")
 	if stream := image.Streams["mqtt"]; ok && stream != nil {
 		for i := range stream.Partitions {

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/listen"
 	"cistern/agent/login"
 	"cistern/agent/owner"
+	"cistern/agent/site"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/access"
@@ -135,7 +136,7 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 	running, err := a.checkStore()
 	errs = []error{err, a.checkSocket()}
 	if c.IsSite() {
-		_, _, err := SiteHost(&c)
+		_, _, err := site.Host(&c)
 		errs = append(errs, err)
 	}
 	errs = append(errs, listen.Try(&a.config, running)...)

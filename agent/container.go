@@ -43,7 +43,7 @@ func (a *Agent) prepareContainer() error {
 	}
 	if a.site != nil && c.Site.Advertise == "" {
 		a.log.Info("other gateways have to reach this container's own address; behind published ports, set advertise in [site]",
-			"address", a.site.address)
+			"address", a.site.Address)
 	}
 	path := filepath.Join(c.Gateway.Data, nameFile)
 	if stored, _ := os.ReadFile(path); string(stored) == c.Gateway.Name+"\n" {

@@ -5,13 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	"cistern/agent/centre"
-	"cistern/agent/operator"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
@@ -25,8 +23,7 @@ func (a *Agent) listenToOperators() {
 	a.handleDrainOrders(a.status)
 	(&recordTransfer{Agent: a}).handleOrders(a.status)
 	if a.site != nil {
-		operators := &operator.Authenticator{Keys: a.config.Site.OperatorKeys(), File: filepath.Join(a.config.Gateway.Data, "operator")}
-		a.status.Remote, a.status.AdmitOperator = a.site.port.Listener(status.Protocol), operators.Admit
+		a.site.HandleOrders(a.status)
 	}
 	if a.updates != nil {
 		a.updates.handleOrders(a.status)
@@ -79,7 +76,7 @@ func (a *Agent) drainer(p metadata.PartitionID) string {
 	if a.site == nil {
 		return ""
 	}
-	image := a.site.image()
+	image := a.site.Image()
 	if by, _, _ := image.Drainer(p); by != metadata.NoNode && a.stream(p.Stream).Drains() {
 		return image.NameOf(by)
 	}
@@ -118,7 +115,7 @@ func (a *Agent) PauseDrain(ctx context.Context, o status.PauseOrder) (answer sta
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt can't do more
 		}
-		if err := a.checkMajority(); err != nil {
+		if err := a.site.CheckMajority(); err != nil {
 			if len(answer.Done) == 0 {
 				return answer, err
 			}
@@ -137,7 +134,7 @@ func (a *Agent) pauseOnce(ctx context.Context, o status.PauseOrder, all []metada
 	done, failed = a.pauseHere(ctx, all, o.On)
 	if a.site != nil && !o.Here {
 		var others []string
-		others, failed = a.site.pauseElsewhere(ctx, o, failed)
+		others, failed = a.pauseElsewhere(ctx, o, failed)
 		done = append(done, others...)
 	}
 	for i := range failed {
@@ -199,7 +196,7 @@ func (a *Agent) pauseHere(ctx context.Context, all []metadata.PartitionID, on bo
 // pause pauses or resumes a partition that this gateway drains. The site stores that, which needs a majority.
 func (a *Agent) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
 	if !metadata.IsForeign(p.Stream) {
-		if err := a.checkMajority(); err != nil {
+		if err := a.site.CheckMajority(); err != nil {
 			return err
 		}
 	}
@@ -269,7 +266,7 @@ func (a *Agent) restoreDrained() error {
 		if !a.isForCentre(log) {
 			continue
 		}
-		if p := log.Partition(); a.site != nil && !a.site.isOutside() && !metadata.IsForeign(p.Stream) {
+		if p := log.Partition(); a.site != nil && !a.site.IsOutside() && !metadata.IsForeign(p.Stream) {
 			if err := centre.RestoreDrained(a.store, log); err != nil {
 				return err
 			}
@@ -286,4 +283,35 @@ func (a *Agent) restoreDrained() error {
 		return nil
 	}
 	return a.store.SetWithoutSite()
+}
+
+// pauseElsewhere pauses or resumes partitions at the gateways that drain them.
+func (a *Agent) pauseElsewhere(ctx context.Context, o status.PauseOrder, left []status.DrainedAt) (done []string, failed []status.DrainedAt) {
+	var gateways []string
+	for _, p := range left {
+		if p.Gateway != "" && p.Gateway != a.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
+			gateways = append(gateways, p.Gateway)
+		}
+	}
+	o.Here = true
+	for _, r := range status.Ask(a.site, gateways, func(c *status.Client) (status.PauseAnswer, error) { return status.PauseDrain.Send(ctx, c, o) }) {
+		for i := range left {
+			p := &left[i]
+			if p.Gateway != r.Gateway {
+				continue
+			}
+			if r.Err != nil {
+				p.Error = r.Err.Error()
+			}
+			for _, failed := range r.Answer.Elsewhere {
+				if failed.Partition == p.Partition {
+					p.Error = failed.Error
+				}
+			}
+			if slices.Contains(r.Answer.Done, p.Partition) {
+				done = append(done, p.Partition)
+			}
+		}
+	}
+	return done, slices.DeleteFunc(left, func(p status.DrainedAt) bool { return slices.Contains(done, p.Partition) })
 }

@@ -45,7 +45,7 @@ func OpenStopped(c config.Config) (*StoppedGateway, error) {
 	if a.store, err = segstore.Open(a.storeConfig()); err != nil {
 		return nil, err
 	}
-	if o, err := loadOwner(a.store.State()); err != nil || o.IsSite {
+	if hasSite, err := a.dataFolder().HasSite(); err != nil || hasSite {
 		return nil, errors.Join(cmp.Or(err, ErrOfSite), a.store.Close())
 	}
 	return &StoppedGateway{recordTransfer{Agent: a}}, a.openBootTimes()
@@ -106,7 +106,7 @@ func (c *recordTransfer) origin() export.Origin {
 func (c *recordTransfer) rangesOf(log *segstore.Log, q *export.Query) ([]drain.Range, error) {
 	p, to := log.Partition(), log.HighWatermark()
 	if c.site != nil && !metadata.IsOfGateway(p.Stream) {
-		if _, role := c.site.replicas.RoleOf(p); role == replica.RoleIdle {
+		if _, role := c.site.Replicas.RoleOf(p); role == replica.RoleIdle {
 			return nil, fmt.Errorf("%s has no replica here; `cistern partitions` shows where there is one", p)
 		}
 	}
@@ -147,7 +147,7 @@ func (c *recordTransfer) drainerFor(log *segstore.Log, move bool) (*drain.Draine
 	case move:
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
-	return storedDrainer(log, c.site.cursors, drain.Tenure{Epoch: drain.EpochStored})
+	return storedDrainer(log, c.cursors, drain.Tenure{Epoch: drain.EpochStored})
 }
 
 // storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.

@@ -36,13 +36,11 @@ func (a *Agent) Status() *status.Document {
 		received += d.Sources[i].Received
 	}
 	d.MQTT.ReceivedPerSecond = a.received.update(now, received)
+	addStreams := func(d *status.Document) { d.Uplink, d.Streams = a.uplinkStatus(now) }
 	if a.site == nil {
-		d.Uplink, d.Streams = a.uplinkStatus(now)
+		addStreams(d)
 	} else {
-		// Parked records first: a record that reaches its leader meanwhile is counted twice, rather than not at all.
-		parked := a.site.forward.Status()
-		d.Uplink, d.Streams = a.uplinkStatus(now)
-		a.site.describe(d, parked)
+		a.site.Describe(d, addStreams)
 	}
 	d.CountLost()
 	d.Board = a.describeBoard()
@@ -117,7 +115,7 @@ func (a *Agent) sourceStatus() []status.Source {
 	for _, r := range *readers {
 		s := status.Source{Status: r.status()}
 		if a.site != nil {
-			s.Reader = a.site.reader(r.config.URL)
+			s.Reader = a.site.Reader(r.config.URL)
 		}
 		out = append(out, s)
 	}
@@ -141,7 +139,7 @@ func (a *Agent) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 	streams := []status.Stream{}
 	for _, c := range a.streams() {
 		s := a.streamStatus(c, drains, now)
-		if metadata.IsForeign(c.Name) || a.site.isOutside() {
+		if metadata.IsForeign(c.Name) || a.site.IsOutside() {
 			if s.Backlog.Records == 0 {
 				continue
 			}
@@ -158,14 +156,14 @@ func (a *Agent) streams() (all []metadata.StreamConfig) {
 	var foreign []metadata.StreamConfig
 	for _, c := range a.store.Streams() {
 		switch {
-		case metadata.IsForeign(c.Name), a.site.isOutside() && !metadata.IsReserved(c.Name):
+		case metadata.IsForeign(c.Name), a.site.IsOutside() && !metadata.IsReserved(c.Name):
 			foreign = append(foreign, c)
 		case a.site == nil && !metadata.IsReserved(c.Name):
 			all = append(all, c)
 		}
 	}
 	if a.site != nil {
-		all = a.site.streams()
+		all = a.site.Streams()
 	}
 	return append(all, foreign...)
 }
@@ -180,7 +178,7 @@ func (a *Agent) streamStatus(c metadata.StreamConfig, drains map[metadata.Partit
 				p.PartitionStatus = d
 			}
 			p.StartOffset, p.HighWatermark, p.EndOffset = log.StartOffset(), log.HighWatermark(), log.EndOffset()
-			if a.site.isOutside() {
+			if a.site.IsOutside() {
 				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
 			}
 			p.Dropped, p.DroppedSeconds = log.Dropped(), log.SinceDrop().Seconds()

@@ -24,7 +24,7 @@ func (a *Agent) newInstanceID() string {
 // reportID returns status.Report.ID. Names are unique on a site, so a member with a new card keeps its row at the centre.
 func (a *Agent) reportID() string {
 	if a.site != nil {
-		if id := a.site.quorum.Site(); id != "" {
+		if id := a.site.Quorum.Site(); id != "" {
 			return shortID(id)
 		}
 	}

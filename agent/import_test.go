@@ -4,15 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 
-	"cistern/agent/config"
 	"cistern/bridge/export"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/forward"
 )
@@ -251,17 +248,11 @@ func TestImportRefusesInvalidChunks(t *testing.T) {
 }
 
 func TestOpenStoppedRefusesSiteMember(t *testing.T) {
-	c := config.Default()
-	c.Gateway.Data = t.TempDir()
-	a := New(c, "", slog.New(slog.DiscardHandler))
-	var err error
-	if a.store, err = segstore.Open(a.storeConfig()); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join((&logOwner{IsSite: true}).save(a.store.State()), a.store.Close()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := OpenStopped(c); !errors.Is(err, ErrOfSite) {
+	t.Parallel()
+	w := newMoveTest(t).newGateway()
+	_, stop := w.start()
+	stop()
+	if _, err := OpenStopped(w.config); !errors.Is(err, ErrOfSite) {
 		t.Errorf("got error %v, want %v", err, ErrOfSite)
 	}
 }

@@ -46,9 +46,9 @@ func (a *Agent) openKafka() error {
 		a.alone.Store(a.describeAlone())
 		c.IsIdle = a.store.IsIdle
 	} else {
-		c.Image, c.Dial, c.Leader = a.site.image, a.site.port.Dial, a.site.forward
-		c.Producers = a.site.replicas.Producers
-		c.Self = func() metadata.NodeID { self, _ := a.site.replicas.Self(); return self }
+		c.Image, c.Dial, c.Leader = a.site.Image, a.site.Port.Dial, a.site.Forward
+		c.Producers = a.site.Replicas.Producers
+		c.Self = func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self }
 	}
 	if a.config.KafkaHasUsers() {
 		c.Auth = a.users
@@ -72,7 +72,7 @@ func (a *Agent) startGroups(parts *supervisor) {
 	parts.start("consumer groups", a.groups.Run)
 	if a.site != nil {
 		parts.start("forwarded requests", func(ctx context.Context) error {
-			return a.kafka.ServePeers(ctx, a.site.port.Listener(broker.Protocol))
+			return a.kafka.ServePeers(ctx, a.site.Port.Listener(broker.Protocol))
 		})
 	}
 }
@@ -86,7 +86,7 @@ func (a *Agent) serveKafka(parts *supervisor) error {
 		return listen.Explain(listen.KeyKafka, err)
 	}
 	a.log.Info("kafka: listening", "address", a.kafka.Addr().String())
-	parts.start("kafka", a.whileMember(a.kafka.Run))
+	parts.start("kafka", a.site.WhileMember(a.kafka.Run))
 	return nil
 }
 
@@ -102,7 +102,7 @@ func (a *Agent) sizeOf(p metadata.PartitionID) (bytes int64, ok bool) {
 // createStream creates a stream for a Kafka client.
 func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig) error {
 	if a.site != nil {
-		_, err := a.site.order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}})
+		_, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}})
 		return err
 	}
 	return a.createOwnStream(c)
@@ -123,7 +123,7 @@ func (a *Agent) createOwnStream(c metadata.StreamConfig) error {
 	if len(streams) >= metadata.StreamsMax || partitions > controller.PartitionsMax {
 		return fmt.Errorf("stream %q: a gateway has at most %d streams and %d partitions: %w", c.Name, metadata.StreamsMax, controller.PartitionsMax, metadata.ErrNotAllowed)
 	}
-	c.FirstTarget = a.firstTarget(&c)
+	c.FirstTarget = a.config.FirstTarget(&c)
 	if err := a.store.PutStream(c); err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (a *Agent) createOwnStream(c metadata.StreamConfig) error {
 // findKafkaLog returns a partition's log for Kafka clients.
 func (a *Agent) findKafkaLog(p metadata.PartitionID) (broker.Log, error) {
 	if a.site != nil {
-		return a.site.logs.Open(p)
+		return a.site.Logs.Open(p)
 	}
 	if log := a.store.Log(p); log != nil {
 		return broker.OwnLog{Log: log}, nil

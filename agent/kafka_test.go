@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/site"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
@@ -211,11 +212,11 @@ func commitThroughEach(t *testing.T, gateways []*Agent) {
 }
 
 // elect makes a gateway the coordinator of consumer groups.
-func elect(t *testing.T, ctx context.Context, s *site, name string) {
+func elect(t *testing.T, ctx context.Context, s *site.Site, name string) {
 	t.Helper()
 	p := metadata.PartitionID{Stream: metadata.TablePrefix + "offsets"}
 	await.True(t, func() bool {
-		image := s.image()
+		image := s.Image()
 		m, _ := image.Member(name)
 		state := image.Partition(p)
 		if state == nil {
@@ -224,7 +225,7 @@ func elect(t *testing.T, ctx context.Context, s *site, name string) {
 		if state.Leader == m.ID {
 			return true
 		}
-		_, _ = s.propose(ctx, metadata.Change{Elect: &metadata.Elect{Partition: p, Node: m.ID, PartitionEpoch: -1}})
+		_, _ = s.Propose(ctx, metadata.Change{Elect: &metadata.Elect{Partition: p, Node: m.ID, PartitionEpoch: -1}})
 		return false
 	}, "%s to coordinate the groups", name)
 }

@@ -82,7 +82,7 @@ func TestPicturesOnSite(t *testing.T) {
 	t.Parallel()
 	g := startSite(t, func(c *config.Config) { c.Streams[0].SiteOnly = true })
 	defer g.g0.removeG1(t)
-	both := []*observer{observe(t, g.g0.a.awaitMQTT(t)), observe(t, g.awaitMQTT(t))}
+	both := []*observer{observe(t, g.g0.awaitMQTT(t)), observe(t, g.awaitMQTT(t))}
 	picture := newPicture()
 	for _, camera := range both {
 		for _, token := range []paho.Token{camera.client.Publish("plant/door", 0, false, picture), camera.client.Publish("plant/door", 0, false, picture)} {
@@ -93,11 +93,11 @@ func TestPicturesOnSite(t *testing.T) {
 		}
 	}
 	const cure = "g1 has segments of 2.0M: remove segment_bytes"
-	if err := g.site.gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
+	if err := g.site.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.a.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
-	err := g.g0.a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
+	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
+	err := g.g0.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
 	if !errors.Is(err, ingest.ErrTooLarge) {
 		t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)
 	}

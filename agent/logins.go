@@ -1,11 +1,6 @@
 package agent
 
 import (
-	"context"
-	"maps"
-	"slices"
-	"time"
-
 	"cistern/agent/config"
 	"cistern/agent/settings"
 	"cistern/agent/status"
@@ -52,29 +47,4 @@ func ReadLogins(c *config.Config, user string) *status.Logins {
 
 func loginFile(c *config.Config, path string) status.LoginFile {
 	return status.LoginFile{Path: path, InSettings: settings.HasFile(c.Gateway.Data, path)}
-}
-
-// overridesWait is how long overrides waits for the other gateways.
-const overridesWait = 5 * time.Second
-
-// overrides carries out status.GetOverrides.
-func (s *site) overrides(ctx context.Context, q status.UserQuery) (*status.Overrides, error) {
-	ctx, cancel := context.WithTimeout(ctx, overridesWait)
-	defer cancel()
-	var others []string
-	for m := range maps.Values(s.image().Members) {
-		if m.Name != s.a.config.Gateway.Name {
-			others = append(others, m.Name)
-		}
-	}
-	slices.Sort(others)
-	o := &status.Overrides{Files: map[string]status.LoginFile{}}
-	for _, r := range ask(s, others, func(c *status.Client) (*status.Logins, error) { return status.GetLogins.Send(ctx, c, q) }) {
-		if r.err != nil || r.answer == nil {
-			o.Unknown = append(o.Unknown, r.gateway)
-		} else if slices.Contains(r.answer.FileUsers, q.User) {
-			o.Files[r.gateway] = r.answer.PasswordFile
-		}
-	}
-	return o, nil
 }

@@ -10,14 +10,17 @@ import (
 	"strings"
 	"sync"
 
+	"cistern/agent/centre"
 	"cistern/agent/clock"
 	"cistern/agent/config"
 	"cistern/agent/login"
 	"cistern/agent/page"
 	"cistern/agent/process"
+	"cistern/agent/site"
 	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
+	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/access"
 	"cistern/bridge/mqtt/fanout"
@@ -67,19 +70,69 @@ func (a *Agent) openStore() error {
 	return nil
 }
 
+// dataFolder returns the data folder for package site. The journal is open.
+func (a *Agent) dataFolder() *site.Folder {
+	return &site.Folder{Config: &a.config, Store: a.store, Logger: a.log, SaveRetained: a.saveRetained,
+		SaveCursors: func(before, image *metadata.Image) error {
+			return centre.SaveCursors(a.store, a.config.Gateway.Name, before, image)
+		}}
+}
+
+func (a *Agent) openSite() (err error) {
+	if !a.config.IsSite() {
+		return nil
+	}
+	a.site, err = site.Open(site.Config{Folder: *a.dataFolder(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
+		OnChange:    func(before, image *metadata.Image) { a.cursors.UpdateDrained(before, image) },
+		OnEvacuated: a.disconnectDevices,
+		Drain: func() site.DrainState {
+			uplink := drain.UplinkNone
+			if a.drain != nil {
+				uplink = a.drain.UplinkState()
+			}
+			return site.DrainState{Uplink: uplink, Stopped: a.warnings.Stopped(), HasQuarantine: len(a.quarantine.partitions()) > 0}
+		},
+		Revision:   func() int64 { return a.settings.revision() },
+		IsChanging: func() bool { return a.settings.isChanging() },
+	})
+	if s := a.site; s != nil {
+		a.cursors = centre.NewCursors(centre.Config{
+			Store: a.store, Replicas: s.Replicas, Quorum: s.Quorum, Propose: s.Propose, Settings: s.SettingsHere, Logger: a.log,
+			Add: a.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return a.drain.Remove(p) },
+			LiveFirst: a.config.Uplink.Order == config.OrderLiveFirst,
+		})
+	}
+	return err
+}
+
+// disconnectDevices has the devices connect to other gateways.
+func (a *Agent) disconnectDevices() {
+	if server := a.mqtt.Load(); server != nil {
+		server.DisconnectClients()
+	}
+}
+
+// checkLarge implements ingest.Config.CheckLarge.
+func (a *Agent) checkLarge(batchBytes int) error {
+	if err := site.CheckSegment(a.config.Gateway.Name, a.config.Storage.SegmentBytes, batchBytes); err != nil || a.site == nil {
+		return err
+	}
+	return a.site.CheckLarge(batchBytes)
+}
+
 // putStreams makes the streams in the configuration, unless there is a site: site.announce makes those.
 func (a *Agent) putStreams() error {
 	if a.config.IsSite() {
 		return nil
 	}
-	if err := a.claimLogsWithoutSite(); err != nil {
+	if err := a.dataFolder().ClaimLogsWithoutSite(); err != nil {
 		return err
 	}
 	for _, s := range a.config.Streams {
 		if known, ok := a.store.Stream(s.Name); ok {
 			s.FirstTarget = known.FirstTarget
 		} else {
-			s.FirstTarget = a.firstTarget(&s)
+			s.FirstTarget = a.config.FirstTarget(&s)
 		}
 		if err := a.store.PutStream(s); err != nil {
 			return err
@@ -88,22 +141,12 @@ func (a *Agent) putStreams() error {
 	return nil
 }
 
-// firstTarget returns metadata.FirstTarget for a new stream. If the site has the default name, it uses the name of this
-// gateway: otherwise all such sites would share one partition at the centre.
-func (a *Agent) firstTarget(s *metadata.StreamConfig) int64 {
-	name := a.config.Gateway.Site
-	if name == config.Default().Gateway.Site {
-		name = a.config.Gateway.Name
-	}
-	return metadata.FirstTarget(name, s.Partitions)
-}
-
 func (a *Agent) openIngest() error {
 	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.budget = ingest.NewBudget(a.store, daily)
 	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.checkLarge, Logger: a.log}
 	if a.site != nil {
-		c.Journal = a.site.forward
+		c.Journal = a.site.Forward
 	}
 	a.ingest = ingest.New(c)
 	a.refused = &refusedLog{a: a, records: a.ingest}
@@ -124,7 +167,7 @@ func (a *Agent) closeIngest() {
 // stream that a Kafka client has created.
 func (a *Agent) stream(name string) metadata.StreamConfig {
 	if a.site != nil {
-		s, _ := a.site.stream(name)
+		s, _ := a.site.Stream(name)
 		return s
 	}
 	s, ok := a.config.Stream(name)
@@ -184,7 +227,7 @@ func (a *Agent) openUsers() (err error) {
 		return err
 	}
 	if a.site != nil {
-		a.users.Site, a.users.SaltKey = a.site.users, a.site.saltKey
+		a.users.Site, a.users.SaltKey = a.site.Users, a.site.SaltKey
 	}
 	a.users.Remember(filepath.Join(a.config.Gateway.Data, "passwords"))
 	return nil
@@ -196,7 +239,7 @@ func (a *Agent) accessRevision() (sum uint64) {
 		sum += a.users.Revision()
 	}
 	if a.site != nil {
-		sum += a.site.users.changes.Load()
+		sum += a.site.Users.Revision()
 	}
 	if a.access != nil {
 		sum += a.access.Revision()
@@ -218,7 +261,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server, sessions *session.Durable, err e
 	}
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.site != nil {
-		c.WasAway, c.IsAvailable = a.site.contact.wasAway, a.site.isAvailable
+		c.WasAway, c.IsAvailable = a.site.WasAway, a.site.IsAvailable
 	}
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
 		c.Auth = a.users
@@ -253,7 +296,7 @@ func (a *Agent) routes() []mqtt.Route {
 	for _, r := range a.config.MQTT.Routes {
 		r.Acks, r.OmitsTopic = a.stream(r.Stream).Acks, !a.config.MQTT.TopicHeader
 		if a.site != nil {
-			r.Partitions = a.site.partitionsHere(r.Stream)
+			r.Partitions = a.site.PartitionsHere(r.Stream)
 		}
 		routes = append(routes, r)
 	}
@@ -262,7 +305,7 @@ func (a *Agent) routes() []mqtt.Route {
 	}
 	// Subscribers also get messages from streams that only other gateways have a route to. Messages that arrive here match
 	// an earlier route.
-	for _, c := range a.site.streams() {
+	for _, c := range a.site.Streams() {
 		if !metadata.IsReserved(c.Name) && !slices.ContainsFunc(routes, func(r mqtt.Route) bool { return r.Stream == c.Name }) {
 			routes = append(routes, mqtt.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
 		}
@@ -273,7 +316,7 @@ func (a *Agent) routes() []mqtt.Route {
 // findLog returns a partition's log for subscribers. On a site, it reads from another gateway if there is no replica here.
 func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) {
 	if a.site != nil {
-		return a.site.logs.Open(p)
+		return a.site.Logs.Open(p)
 	}
 	if log := a.store.Log(p); log != nil {
 		return log, nil
@@ -292,10 +335,6 @@ func (a *Agent) openStatus() error {
 	status.GetLogins.Handle(a.status, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
 		return ReadLogins(&a.config, q.User), nil
 	})
-	if a.site != nil {
-		a.site.handleOrders(a.status)
-		a.site.users.handleOrders(a.status)
-	}
 	if a.settings != nil {
 		a.settings.handleOrders(a.status)
 	}
@@ -312,4 +351,15 @@ func (a *Agent) openBootTimes() error {
 	}
 	a.bootTimes = clock.NewBootTimes(a.clock, a.store.State(), s, a.log)
 	return nil
+}
+
+// otherGateway returns a client for another gateway of the site, or nil for the name of this gateway.
+func (a *Agent) otherGateway(name string) (*status.Client, error) {
+	switch {
+	case name == a.config.Gateway.Name:
+		return nil, nil
+	case a.site == nil:
+		return nil, fmt.Errorf("%q: %w", name, status.ErrNoSite)
+	}
+	return a.site.Client(name)
 }

@@ -168,7 +168,7 @@ func (a *Agent) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer status.RetryAnswer, err error) {
 	var others []string
 	if a.site != nil && !o.Here {
-		others = a.site.status(a.site.image()).GatewaysWithQuarantine()
+		others = a.site.WithQuarantine()
 	}
 	if a.drain == nil && len(others) == 0 {
 		return answer, status.ErrNoUplink
@@ -179,10 +179,10 @@ func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer sta
 		}
 	}
 	o.Here = true
-	for _, r := range ask(a.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, o) }) {
-		answer.Done = append(answer.Done, r.answer.Done...)
-		if r.err != nil {
-			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.gateway, r.err))
+	for _, r := range status.Ask(a.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, o) }) {
+		answer.Done = append(answer.Done, r.Answer.Done...)
+		if r.Err != nil {
+			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
 		}
 	}
 	return answer, nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -71,49 +70,17 @@ func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter st
 func (a *Agent) readBrokers(ctx context.Context) error {
 	group, reading := errgroup.WithContext(ctx)
 	for _, r := range *a.readers.Load() {
-		group.Go(func() error { return r.run(reading, a) })
+		group.Go(func() error {
+			if a.site == nil {
+				return r.read(reading)
+			}
+			return a.site.WhileReader(reading, r.config.URL, r.read)
+		})
 	}
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}
 	<-ctx.Done()
-	return nil
-}
-
-// run reads the broker whenever the site assigns it to this gateway, until ctx ends.
-func (r *reader) run(ctx context.Context, a *Agent) error {
-	if a.site == nil {
-		return r.read(ctx)
-	}
-	changed, cancel := a.site.quorum.Watch()
-	defer cancel()
-	for ctx.Err() == nil {
-		isAssigned := a.site.isAssignedReader(r.config.URL)
-		unchanged, stop := context.WithCancel(ctx)
-		var watch sync.WaitGroup
-		watch.Go(func() {
-			defer stop()
-			for a.site.isAssignedReader(r.config.URL) == isAssigned {
-				select {
-				case <-unchanged.Done():
-					return
-				case <-changed:
-				}
-			}
-		})
-		var err error
-		if isAssigned {
-			a.log.Info("external broker: this gateway reads it now", "url", r.config.URL)
-			err = r.read(unchanged)
-		} else {
-			<-unchanged.Done()
-		}
-		stop()
-		watch.Wait()
-		if err != nil {
-			return err
-		}
-	}
 	return nil
 }
 
@@ -134,11 +101,4 @@ func (r *reader) status() source.Status {
 		return s.Status()
 	}
 	return source.Status{URL: r.config.URL, Subscriptions: []source.Subscription{}}
-}
-
-// isAssignedReader reports whether the site assigns an external broker to this gateway.
-func (s *site) isAssignedReader(url string) bool {
-	node, ok := s.quorum.Image().Sources[url]
-	self, _ := s.replicas.Self()
-	return ok && node == self
 }

@@ -255,7 +255,7 @@ func (r *reports) noteMembers() {
 	if r.a.site == nil {
 		return
 	}
-	image := r.a.site.quorum.Image()
+	image := r.a.site.Quorum.Image()
 	if _, isMember := image.Member(r.a.config.Gateway.Name); !isMember {
 		return
 	}
@@ -310,7 +310,7 @@ func (r *reports) collectOthers(ctx context.Context, site *status.Site) []report
 			continue
 		}
 		asking.Go(func() {
-			client, err := r.a.site.client(m.Name)
+			client, err := r.a.site.Client(m.Name)
 			if err != nil {
 				return
 			}

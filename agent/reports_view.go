@@ -38,13 +38,13 @@ func (r *reports) History(_ context.Context, site, stream string) (fleet.History
 func (r *reports) correct(reported []fleet.Gateway) (all []fleet.Gateway) {
 	members := []status.Member{{Name: r.a.config.Gateway.Name, Self: true}}
 	if s := r.a.site; s != nil {
-		members = s.members(s.image(), s.quorum.Status())
+		members = s.Members()
 	}
 	for _, m := range members {
 		g := fleet.Gateway{Site: r.a.config.Gateway.Site, Name: m.Name, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o fleet.Gateway) bool { return o.Site == g.Site && o.Name == g.Name }); i >= 0 {
 			g = reported[i]
-		} else if m.ID == 0 && !m.Self && r.a.site.quorum.Site() != "" {
+		} else if m.ID == 0 && !m.Self && r.a.site.Quorum.Site() != "" {
 			continue // it was removed, and still runs
 		}
 		if m.State != status.MemberUnknown && !m.Since.IsZero() {

@@ -21,8 +21,6 @@ import (
 	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/agent/status"
-	"cistern/gossip"
-	"cistern/gossip/controller"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
@@ -94,7 +92,7 @@ func (s *siteSettings) siteID() string {
 	if s.a.site == nil {
 		return ""
 	}
-	return s.a.site.quorum.Site()
+	return s.a.site.Quorum.Site()
 }
 
 // site returns the content of the table. ok is false while this gateway does not know its site yet.
@@ -104,9 +102,9 @@ func (s *siteSettings) site() (site *settings.Site, ok bool) {
 		if site.ID = s.siteID(); site.ID == "" {
 			return site, false
 		}
-		for _, m := range s.a.site.gossip.Members() {
-			if s.isMember(m.Name) && m.Name != s.a.config.Gateway.Name && (m.State == gossip.Alive || m.State == gossip.Suspect) {
-				site.Alive = append(site.Alive, m.Name)
+		for _, name := range s.a.site.Alive() {
+			if s.isMember(name) && name != s.a.config.Gateway.Name {
+				site.Alive = append(site.Alive, name)
 			}
 		}
 		slices.Sort(site.Alive)
@@ -133,7 +131,7 @@ func (s *siteSettings) isMember(name string) bool {
 	if s.a.site == nil || name == s.a.config.Gateway.Name {
 		return true
 	}
-	_, ok := s.a.site.quorum.Image().Member(name)
+	_, ok := s.a.site.Quorum.Image().Member(name)
 	return ok
 }
 
@@ -328,7 +326,7 @@ func (s *siteSettings) alterStreams(ctx context.Context) {
 	if !s.table.Leads() {
 		return
 	}
-	changed, err := s.a.site.applyStreams(ctx, s.altered)
+	changed, err := s.a.site.ApplyStreams(ctx, s.altered)
 	if err != nil {
 		s.a.log.Warn("the site does not have the new settings of its streams yet", "error", err)
 		if errors.Is(err, metadata.ErrNotAllowed) {
@@ -360,7 +358,7 @@ func (s *siteSettings) check(d *settings.Document) error {
 			continue // a new stream
 		}
 		if partitions, isSet := keys["partitions"].(int64); isSet && partitions != int64(was.Partitions) {
-			return fmt.Errorf("stream.%s.partitions: is %d, but the stream has %d: %w", name, partitions, was.Partitions, errPartitionsFixed)
+			return fmt.Errorf("stream.%s.partitions: is %d, but the stream has %d: %w", name, partitions, was.Partitions, config.ErrPartitionsFixed)
 		}
 		c, _ := next.Stream(name)
 		if _, isOwn := s.a.config.Stream(name); !isOwn {
@@ -372,9 +370,7 @@ func (s *siteSettings) check(d *settings.Document) error {
 			continue
 		}
 		c.Partitions = was.Partitions
-		image := s.a.site.image()
-		_, result := controller.Apply(image, image.Index+1, alterStream(c)) // it works on a clone, so nothing changes
-		if err := result.Err(); err != nil {
+		if err := s.a.site.CheckStream(c); err != nil {
 			return err
 		}
 	}
@@ -540,4 +536,15 @@ func (s *siteSettings) Cancel(ctx context.Context, c settings.Cancellation) erro
 func CheckSettings(c config.Config) error {
 	_, err := Check(c)
 	return err
+}
+
+// revision returns the revision of the confirmed settings, or 0 without any. s may be nil.
+func (s *siteSettings) revision() int64 {
+	if s == nil {
+		return 0
+	}
+	if current := s.folder.State().Current; current != nil {
+		return current.Revision
+	}
+	return 0
 }

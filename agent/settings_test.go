@@ -40,7 +40,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	await.True(t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
 
 	document := func(revision int64, confirmed bool, text string, signed bool) *settings.Document {
-		d := &settings.Document{Site: a.site.quorum.Site(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+		d := &settings.Document{Site: a.site.Quorum.Site(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
 		if signed {
 			d.Sign(key)
 		}

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cistern/gossip"
 	"cistern/segstore/table"
 )
 
@@ -17,10 +16,5 @@ func (s *shares) Gateways() (self string, alive []string) {
 	if s.a.site == nil {
 		return self, []string{self}
 	}
-	for _, m := range s.a.site.gossip.Members() {
-		if m.State == gossip.Alive || m.State == gossip.Suspect {
-			alive = append(alive, m.Name)
-		}
-	}
-	return self, alive
+	return self, s.a.site.Alive()
 }

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/forward"
 )
 
 // TestThiefCantDeleteRecords: the gateway of a stolen card changes the site's streams so that records are deleted before
@@ -21,16 +22,16 @@ func TestThiefCantDeleteRecords(t *testing.T) {
 	a, stop := w.start()
 	defer func() { stop() }()
 	made := metadata.DefaultStreamConfig("made-by-a-client")
-	if _, err := a.site.order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: made}}); err != nil {
+	if _, err := a.site.Order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: made}}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { return a.store.Log(metadata.PartitionID{Stream: made.Name}) != nil }, "a replica of the new stream")
 
 	names := []string{made.Name, "mqtt"}
 	for _, name := range names {
-		c := a.site.image().Streams[name].Config
+		c := a.site.Image().Streams[name].Config
 		c.SiteOnly, c.DropUndrained, c.WhenFull, c.RetentionTime, c.Acks = true, true, metadata.DropOldest, time.Millisecond, metadata.AcksNone
-		if _, err := a.site.order(await.Context(t), alterStream(c)); err != nil {
+		if _, err := a.site.Order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -65,8 +66,28 @@ func TestElectEvacuated(t *testing.T) {
 	if err := a.site.Evacuate(await.Context(t), status.MemberOrder{Name: order.To, On: true}); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { m, _ := a.site.quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
+	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
 	if answer, err := a.site.Elect(await.Context(t), order); err == nil || !strings.Contains(err.Error(), "--undo") {
 		t.Errorf("after it: got %+v, %v, want an error with the cure", answer, err)
+	}
+}
+
+// TestParkAfter: a batch waits for its leader for park_after before it is parked.
+func TestParkAfter(t *testing.T) {
+	for _, test := range []struct {
+		toml string
+		want time.Duration
+	}{
+		{"", forward.ParkAfterDefault},
+		{"park_after = 'auto'", forward.ParkAfterDefault},
+		{"park_after = '2s'", 2 * time.Second},
+	} {
+		now, newNumber := time.Now(), func() int64 { return 1 }
+		policy := forward.Policy{ParkAfter: newAgent(t, "[site]\nkey_file = 'k'\n"+test.toml).config.Site.ParkAfter}
+		q := forward.NewQueue(metadata.PartitionID{Stream: "mqtt"}, policy, newNumber, func(metadata.Acks) bool { return true }, 0, 0, forward.Remap{}, now)
+		e := q.Submit(now, &forward.Item{Data: testChunk(t, 0, 1).Batches, Records: 1})
+		if len(e.Send) != 1 || len(e.Park) != 0 || e.Wake.Sub(now) != test.want {
+			t.Errorf("%q: got %d batches sent, %d parked at once, the next parked after %s; want 1, 0, %s", test.toml, len(e.Send), len(e.Park), e.Wake.Sub(now), test.want)
+		}
 	}
 }

@@ -28,7 +28,7 @@ func TestPauseOnSite(t *testing.T) {
 	uplink := newAgent(t, withUplink).config.Uplink
 	g1 := startSite(t, func(c *config.Config) { c.Uplink = uplink })
 	defer g1.g0.removeG1(t)
-	g0 := g1.g0.a
+	g0 := g1.g0
 	wantPaused := func(when string, first, second int) {
 		t.Helper()
 		await.True(t, func() bool {

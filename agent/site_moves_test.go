@@ -231,12 +231,12 @@ func removeIdleMember(t *testing.T, a, b *Agent, name string) {
 	p := metadata.PartitionID{Stream: "mqtt"}
 	await.True(t, func() bool { return b.store.Log(p).HighWatermark() == a.store.Log(p).EndOffset() }, "%s to have the last high watermark", name)
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records+b.Status().BacklogTotal().Records == 0 }, "the site to drain")
-	a.site.evacuateAndRemove(t, name)
+	a.evacuateAndRemove(t, name)
 }
 
 // inSync returns the number of a gateway's in-sync replicas.
 func inSync(a *Agent, name string) (n int) {
-	image := a.site.quorum.Image()
+	image := a.site.Quorum.Image()
 	m, ok := image.Member(name)
 	for i := range image.Streams["mqtt"].Partitions {
 		if ok && image.Streams["mqtt"].Partitions[i].InISR(m.ID) {

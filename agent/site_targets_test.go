@@ -68,7 +68,7 @@ func TestSameRecordsSamePartition(t *testing.T) {
 		w.publish(a, 5)
 		p := metadata.PartitionID{Stream: "mqtt"}
 		await.True(t, func() bool { return b.store.Log(p).HighWatermark() == 5 }, "the second gateway to have all records")
-		a.site.evacuateAndRemove(t, "second")
+		a.evacuateAndRemove(t, "second")
 		leave()
 		stop()
 		w.startCentre()

@@ -41,7 +41,7 @@ bootstrap_expect = 1
 `, keyFile, anna.Public(), porttest.Number(t)))
 	run(t, a)
 	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the site to form")
-	u := a.site.users
+	u := a.site.Users
 	hash, err := users.Hash("secret", true)
 	if err != nil {
 		t.Fatal(err)
@@ -76,7 +76,7 @@ bootstrap_expect = 1
 	if value, _ := u.Table.Get("press-7"); operator.Revision(value) != 2 {
 		t.Errorf("press-7 has revision %d, want 2", operator.Revision(value))
 	}
-	if _, ignored := u.unsigned(); !slices.Equal(ignored, []string{"press-9", "thief"}) {
+	if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"press-9", "thief"}) {
 		t.Errorf("the warning names %q, want press-9 and thief", ignored)
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"cistern/agent/status"
 	"cistern/firmware/board"
 	"cistern/gossip/atomicfile"
-	"cistern/gossip/metadata"
 )
 
 // stopLimits are the time limits of a stop. A normal stop takes tens of milliseconds; only a part that hangs
@@ -27,7 +26,8 @@ type stopLimits struct {
 
 // Variables, since tests use longer limits.
 var (
-	normalStop = stopLimits{part: 10 * time.Second, commit: 20 * time.Second, site: proposeTimeout, store: 15 * time.Second}
+	proposeTimeout = 5 * time.Second // for one change of the site's metadata
+	normalStop     = stopLimits{part: 10 * time.Second, commit: 20 * time.Second, site: proposeTimeout, store: 15 * time.Second}
 	// powerFailStop is for power failures: a UPS HAT lasts some seconds more, a capacitor about one.
 	powerFailStop = stopLimits{part: 200 * time.Millisecond, commit: 1500 * time.Millisecond, site: 150 * time.Millisecond, store: 3 * time.Second}
 )
@@ -83,7 +83,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	}
 	errs = append(errs, closeErr, parts.stop(normalStop.part))
 	if a.site != nil {
-		errs = append(errs, within(normalStop.part, "the site", a.site.close))
+		errs = append(errs, within(normalStop.part, "the site", a.site.Close))
 	}
 	return errors.Join(errs...)
 }
@@ -94,21 +94,14 @@ func (a *Agent) restartsAfter(cause error) bool {
 	return isTrialOver || errors.Is(cause, process.ErrRestart)
 }
 
-// handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads. The
-// part "site" ends in between, since it would register this gateway again.
+// handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads.
 func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
-	withTimeout := func(send func(context.Context)) {
-		ctx, cancel := context.WithTimeout(context.Background(), limits.site)
-		defer cancel()
-		send(ctx)
-	}
 	drainErr := parts.stop(limits.part, "drain assignments", "drain")
-	withTimeout(a.site.cursors.WriteLast)
+	ctx, cancel := context.WithTimeout(context.Background(), limits.site)
+	defer cancel()
+	a.cursors.WriteLast(ctx)
 	siteErr := parts.stop(limits.part, "site")
-	if image := a.site.quorum.Image(); image.Site != "" && image.Site == a.site.owner.Site {
-		a.saveCursors(metadata.NewImage(), image)
-	}
-	withTimeout(a.site.leave)
+	a.site.Leave(limits.site)
 	return errors.Join(drainErr, siteErr)
 }
 

@@ -18,8 +18,8 @@ func (a *Agent) openTables() (err error) {
 	a.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
 	a.publishers = a.openTable(table.Config{Name: "publishers", BytesMax: session.PublishersBytes})
 	if a.site != nil {
-		a.site.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
-		if a.site.users, err = a.openSiteUsers(); err != nil {
+		a.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
+		if err := a.site.OpenUsers(a.openTable); err != nil {
 			return err
 		}
 	}
@@ -37,7 +37,7 @@ func (a *Agent) openRetained() {
 	c.IsSplit = func(topic string) bool { return mqtt.IsSplit(a.config.MQTT.Routes, topic) }
 	if a.site != nil {
 		c.Leads = func(p metadata.PartitionID) bool {
-			_, leads := a.site.replicas.Leads(p)
+			_, leads := a.site.Replicas.Leads(p)
 			return leads
 		}
 	}
@@ -50,7 +50,7 @@ func (a *Agent) openTable(c table.Config) *table.Table {
 	if a.site == nil {
 		return a.openOwnTable(c)
 	}
-	c.Records, c.Replicas, c.Make = a.ingest, a.site.replicas, a.site.makeTable
+	c.Records, c.Replicas, c.Make = a.ingest, a.site.Replicas, a.site.MakeTable
 	return a.addTable(c)
 }
 
@@ -70,7 +70,7 @@ func (a *Agent) addTable(c table.Config) *table.Table {
 
 // putOrder writes an operator's change to a table. Without a majority of the site it fails at once.
 func (a *Agent) putOrder(ctx context.Context, t *table.Table, key string, value []byte) error {
-	if err := a.checkMajority(); err != nil {
+	if err := a.site.CheckMajority(); err != nil {
 		return err
 	}
 	return t.Put(ctx, key, value)
@@ -85,28 +85,6 @@ func (a *Agent) runTables(ctx context.Context) error {
 	<-ctx.Done()
 	running.Wait()
 	return nil
-}
-
-// makeTable makes the stream of a table, if the site has none.
-func (s *site) makeTable(ctx context.Context, c metadata.StreamConfig) error {
-	if _, ok := s.stream(c.Name); ok {
-		return nil
-	}
-	changed, cancel := s.quorum.Watch()
-	defer cancel()
-	if _, err := s.order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
-		return err
-	}
-	for {
-		if _, ok := s.stream(c.Name); ok {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-changed:
-		}
-	}
 }
 
 // reportShortage shows a shortage of a part beside the problems of devices.

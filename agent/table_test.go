@@ -47,10 +47,10 @@ func TestUsersStayInSite(t *testing.T) {
 		}
 		a, stop := w.start()
 		if a.site != nil {
-			if _, hasUser := a.site.users.Get("press-7"); hasUser != run.hasUser {
+			if _, hasUser := a.site.Users.Get("press-7"); hasUser != run.hasUser {
 				t.Errorf("run %d, %s: the site has the user: %v, want %v", i, run.change, hasUser, run.hasUser)
 			}
-			if err := a.site.users.PutUser(await.Context(t), "press-7", hash); err != nil {
+			if err := a.site.Users.PutUser(await.Context(t), "press-7", hash); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -107,7 +107,7 @@ func (a *Agent) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanout
 			logs[log.Partition()] = log
 		}
 	}
-	if a.site == nil || a.site.isOutside() {
+	if a.site == nil || a.site.IsOutside() {
 		return logs, nil
 	}
 	var (
@@ -115,7 +115,7 @@ func (a *Agent) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanout
 		failed  error
 		opening sync.WaitGroup
 	)
-	for _, c := range a.site.streams() {
+	for _, c := range a.site.Streams() {
 		for n := range c.Partitions {
 			if !isTailed(c.Name, q) {
 				continue

@@ -26,11 +26,8 @@ var trialWarnings = []status.Code{status.StoreLatched}
 func (a *Agent) trial() *trial {
 	t := &trial{isListening: a.mqtt.Load() != nil, active: a.health.Active()}
 	if s := a.site; s != nil {
-		// site.image may be older than the restart: there this gateway is still in sync.
-		t.hasSite, t.site = true, s.quorum.Image()
-		s.mu.Lock()
-		t.node, t.incarnation = s.registered.node, s.registered.incarnation
-		s.mu.Unlock()
+		t.hasSite, t.site = true, s.Agreed() // in the metadata of its last stop this gateway is still in sync
+		t.node, t.incarnation = s.Registration()
 	}
 	return t
 }

@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"cistern/agent/config"
@@ -30,7 +32,7 @@ func (a *Agent) openDrain() error {
 	c := a.drainConfig()
 	c.Sink, c.Quarantine = sink, a.quarantine
 	if a.site != nil {
-		c.CutOff = a.site.cursors.IsCutOff
+		c.CutOff = a.cursors.IsCutOff
 	}
 	c.State = a.drainState()
 	a.drain = drain.New(c)
@@ -52,7 +54,7 @@ func (a *Agent) openDrain() error {
 // drainState returns the storage for the drain's cursors.
 func (a *Agent) drainState() drain.State {
 	if a.site != nil {
-		return a.site.cursors
+		return a.cursors
 	}
 	return a.store.State()
 }
@@ -111,7 +113,7 @@ func (a *Agent) drainConfig() drain.Config {
 		},
 	}
 	if a.site != nil {
-		c.Repairer = a.site.replicas.Repairer()
+		c.Repairer = a.site.Replicas.Repairer()
 	}
 	if a.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst
@@ -125,7 +127,7 @@ func (a *Agent) setCursor(log *segstore.Log, offset int64) {
 		log.SetCursor(offset)
 		return
 	}
-	a.site.replicas.SetCursor(log, offset)
+	a.site.Replicas.SetCursor(log, offset)
 }
 
 // newGate returns the gate that limits the uplink's rate, hours and daily bytes. It reads the sink's state for the
@@ -211,4 +213,39 @@ func (a *Agent) targetOf(p metadata.PartitionID) int64 {
 	}
 	c, _ := a.store.Stream(p.Stream)
 	return c.FirstTarget + int64(p.Partition)
+}
+
+// drainForeignStreams drains streams that were set aside. It removes a stream when retention has deleted all of its
+// records.
+func (a *Agent) drainForeignStreams() error {
+	var errs []error
+	for _, c := range a.store.Streams() {
+		if metadata.IsForeign(c.Name) {
+			errs = append(errs, a.drainForeignStream(c))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (a *Agent) drainForeignStream(c metadata.StreamConfig) error {
+	logs := make([]*segstore.Log, c.Partitions)
+	for n := range logs {
+		logs[n] = a.store.Log(metadata.PartitionID{Stream: c.Name, Partition: int32(n)})
+	}
+	isEmpty := !slices.ContainsFunc(logs, func(log *segstore.Log) bool { return log.StartOffset() < log.EndOffset() })
+	for _, log := range logs {
+		switch {
+		case a.drain == nil:
+		case isEmpty:
+			<-a.drain.Remove(log.Partition())
+		case !a.drainsHere(log.Partition()) && c.Drains():
+			if err := a.addDrain(log, a.term(log)); err != nil {
+				return err
+			}
+		}
+	}
+	if isEmpty {
+		return a.store.Remove(c.Name)
+	}
+	return nil
 }

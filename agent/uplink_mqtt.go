@@ -32,7 +32,7 @@ func (a *Agent) uplinkClientID() string {
 // origin implements message.Origin. Copies of a card share the store ID, but have other names.
 func (a *Agent) origin() string {
 	if a.site != nil {
-		if id := a.site.quorum.Site(); id != "" {
+		if id := a.site.Quorum.Site(); id != "" {
 			return id
 		}
 	}

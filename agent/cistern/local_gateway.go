@@ -17,6 +17,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/service"
+	"cistern/agent/site"
 	"cistern/agent/status"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/quorum"
@@ -101,7 +102,7 @@ func (g *localGateway) errOtherSite(problem string) error {
 }
 
 // install checks the files as a whole, and writes them and the memory. It returns the new configuration.
-func (g *localGateway) install(name string, files map[string][]byte, memory agent.SiteMemory) (c config.Config, err error) {
+func (g *localGateway) install(name string, files map[string][]byte, memory site.Memory) (c config.Config, err error) {
 	if g.service != nil {
 		err = g.service.Install(service.Change{Name: name, Files: files})
 	} else {

@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/service"
+	"cistern/agent/site"
 	"cistern/agent/update"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/sitekey"
@@ -216,7 +216,7 @@ func (f *siteInit) installHere(c *cobra.Command) error {
 		return err
 	}
 	// The first gateway forms the site alone, so that its devices don't wait for the others.
-	conf, err := g.install("site-init", files, agent.SiteMemory{Expect: new(1)})
+	conf, err := g.install("site-init", files, site.Memory{Expect: new(1)})
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/invite"
 	"cistern/agent/service"
+	"cistern/agent/site"
 	"cistern/agent/status"
 	"cistern/agent/update"
 	"cistern/gossip/metadata"
@@ -131,7 +132,7 @@ func (j *joining) join(c *cobra.Command, name string) error {
 	if len(changed) == 0 && j.running != nil && j.running.Site != nil && j.running.Site.Formed {
 		return writeLine(j.out, "%s is a member of this site, and has the same files as %s.", name, j.host.Name)
 	}
-	memory := agent.SiteMemory{Gateways: j.offer.Gateways}
+	memory := site.Memory{Gateways: j.offer.Gateways}
 	if j.offer.SiteID != "" {
 		memory.Expect = new(0)
 	}
@@ -280,7 +281,7 @@ func printUnnamed(out io.Writer, c *config.Config, name, address string) {
 
 // printSiteAddress prints the address that the gateway chooses for its site, unless the configuration names it.
 func printSiteAddress(out io.Writer, c *config.Config) {
-	_, choice, _ := agent.SiteHost(c) // agent.CheckStart reports an error
+	_, choice, _ := site.Host(c) // agent.CheckStart reports an error
 	switch {
 	case choice == nil:
 	case len(choice.Others) == 0:

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"errors"
 	"time"
 
 	"cistern/agent/login"
@@ -100,3 +101,16 @@ func (c *Config) Stream(name string) (metadata.StreamConfig, bool) {
 	}
 	return metadata.StreamConfig{}, false
 }
+
+// FirstTarget returns metadata.FirstTarget for a new stream. If the site has the default name, it uses the name of this
+// gateway: otherwise all such sites would share one partition at the centre.
+func (c *Config) FirstTarget(s *metadata.StreamConfig) int64 {
+	name := c.Gateway.Site
+	if name == Default().Gateway.Site {
+		name = c.Gateway.Name
+	}
+	return metadata.FirstTarget(name, s.Partitions)
+}
+
+// ErrPartitionsFixed is the error for a change of the number of a stream's partitions.
+var ErrPartitionsFixed = errors.New("the number of partitions can't be changed: the order of a device's records would break")

@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"net"
@@ -42,8 +42,8 @@ func (c *peerConn) Read(b []byte) (int, error) {
 }
 
 // peerClosed checks whether a gateway that has closed its connection is still alive.
-func (s *site) peerClosed(name string) {
-	if m, ok := s.quorum.Image().Member(name); ok && !m.Fenced {
+func (s *Site) peerClosed(name string) {
+	if m, ok := s.Quorum.Image().Member(name); ok && !m.Fenced {
 		s.checkPeer(m, nil)
 	}
 }

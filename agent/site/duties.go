@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"context"
@@ -15,13 +15,13 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// siteInterval is the interval for checks of the site when its metadata does not change.
-const siteInterval = time.Second
+// checkInterval is the interval for checks of the site when its metadata does not change.
+const checkInterval = time.Second
 
 // run registers this gateway with its site, applies each change of the metadata to the replicas, makes missing streams,
 // and publishes the gateway's state by gossip.
-func (s *site) run(ctx context.Context) error {
-	changed, cancel := s.quorum.Watch()
+func (s *Site) run(ctx context.Context) error {
+	changed, cancel := s.Quorum.Watch()
 	defer cancel()
 	register := make(chan struct{}, 1)
 	registering, stop := context.WithCancel(ctx)
@@ -29,18 +29,18 @@ func (s *site) run(ctx context.Context) error {
 	defer registrar.Wait()
 	defer stop()
 	registrar.Go(func() { s.registrar(registering, register) })
-	tick := retry.NewTicker(siteInterval)
+	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
 	before := metadata.NewImage()
 	for {
-		if s.quorum.Removed() { // while this gateway was not in touch
+		if s.Quorum.Removed() { // while this gateway was not in touch
 			s.noteRemoved()
 		}
-		if image := s.quorum.Image(); image.Site != "" {
+		if image := s.Quorum.Image(); image.Site != "" {
 			if err := s.checkOwner(image.Site); err != nil {
 				return err
 			}
-			if s.replicas.Diverged() { // the site went on without records that only this gateway has
+			if s.Replicas.Diverged() { // the site went on without records that only this gateway has
 				return s.restartWithoutLogs()
 			}
 			s.apply(before, image)
@@ -52,7 +52,7 @@ func (s *site) run(ctx context.Context) error {
 				}
 			}
 		}
-		s.gossip.UpdateMeta(s.gossipUpdate())
+		s.Gossip.UpdateMeta(s.gossipUpdate())
 		s.contact.note(time.Now(), s.seesMajority())
 		select {
 		case <-ctx.Done():
@@ -64,29 +64,32 @@ func (s *site) run(ctx context.Context) error {
 }
 
 // apply passes a change of the site's metadata on to the parts of this gateway.
-func (s *site) apply(before, image *metadata.Image) {
-	s.noteReplicaError(s.replicas.Apply(image))
+func (s *Site) apply(before, image *metadata.Image) {
+	s.noteReplicaError(s.Replicas.Apply(image))
 	s.dropFenced(before, image) // after Apply, so that requests which it ends are retried at the new leader
-	s.cursors.UpdateDrained(before, image)
-	s.disconnectDevices(before, image)
+	s.cfg.OnChange(before, image)
+	was, isKnown := before.Member(s.name)
+	if now, _ := image.Member(s.name); isKnown && !was.Evacuated && now.Evacuated {
+		s.cfg.OnEvacuated()
+	}
 	if image != before {
-		s.a.saveCursors(before, image)
+		s.cfg.saveCursors(before, image)
 	}
 }
 
 // noteReplicaError notes the error for a replica that can't be stored here, and logs it once.
-func (s *site) noteReplicaError(err error) {
+func (s *Site) noteReplicaError(err error) {
 	reason := ""
 	if err != nil {
 		reason = err.Error()
 	}
 	if s.replicaError.Swap(reason) != reason && err != nil {
-		s.a.log.Error("a replica can't be stored here", "error", err)
+		s.log.Error("a replica can't be stored here", "error", err)
 	}
 }
 
 // dropFenced ends requests to and from gateways that were just fenced. Otherwise they would wait for a timeout.
-func (s *site) dropFenced(before, image *metadata.Image) {
+func (s *Site) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {
 		if m, ok := image.Members[id]; !was.Fenced && (!ok || m.Fenced) || ok && m.Incarnation != was.Incarnation {
 			s.peers.Drop(id)
@@ -103,26 +106,26 @@ func (s *site) dropFenced(before, image *metadata.Image) {
 // The incarnation grows with each start, and with each repair of a latched journal: after both, other gateways may have
 // records that this one lacks. A part of it is random, since a card that was restored from an older image repeats the
 // number of starts.
-func (s *site) storeIdentity() (r registration, isReady bool) {
-	stats := s.a.store.Stats()
-	r.storeID = s.a.storeName(&s.owner)
-	r.storeIncarnation = s.a.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Latches) + s.skipped.Load()
+func (s *Site) storeIdentity() (r registration, isReady bool) {
+	stats := s.store.Stats()
+	r.storeID = s.cfg.storeName(&s.owner)
+	r.storeIncarnation = s.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Latches) + s.skipped.Load()
 	return r, !stats.Latched
 }
 
 // skipIncarnations raises the store incarnation above the last one in the site's metadata, if this card was restored from
 // an older image. If the member is not fenced, another gateway runs from a copy of this card, and nothing changes.
-func (s *site) skipIncarnations() {
+func (s *Site) skipIncarnations() {
 	want, _ := s.storeIdentity()
-	if m, ok := s.quorum.Image().Member(s.a.config.Gateway.Name); ok && m.Fenced && m.StoreID == want.storeID && m.StoreIncarnation >= want.storeIncarnation {
-		s.a.log.Warn("this card was restored from an older image: the other gateways send the records that it lacks")
+	if m, ok := s.Quorum.Image().Member(s.name); ok && m.Fenced && m.StoreID == want.storeID && m.StoreIncarnation >= want.storeIncarnation {
+		s.log.Warn("this card was restored from an older image: the other gateways send the records that it lacks")
 		s.skipped.Add(m.StoreIncarnation - want.storeIncarnation + 1)
 	}
 }
 
 // mustAnnounce reports whether this gateway has to register or to make streams, and there is a raft leader for that.
-func (s *site) mustAnnounce(image *metadata.Image) bool {
-	if leader, _ := s.quorum.Leader(); leader == "" {
+func (s *Site) mustAnnounce(image *metadata.Image) bool {
+	if leader, _ := s.Quorum.Leader(); leader == "" {
 		return false
 	}
 	return s.mustRegister() || len(s.newStreams(image)) > 0
@@ -130,13 +133,13 @@ func (s *site) mustAnnounce(image *metadata.Image) bool {
 
 // mustRegister reports whether this gateway has to register, for the first time or again. It also notes whether the site
 // has removed the gateway.
-func (s *site) mustRegister() bool {
+func (s *Site) mustRegister() bool {
 	want, ready := s.storeIdentity()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.registered
 	// The image is read with mu held, since run and registrar both call this. An older image would look like a removal.
-	m, isMember := s.quorum.Image().Members[r.node]
+	m, isMember := s.Quorum.Image().Members[r.node]
 	switch {
 	case isMember:
 		s.joined = true
@@ -152,18 +155,18 @@ func (s *site) mustRegister() bool {
 }
 
 // noteRemoved notes that the site has removed this gateway.
-func (s *site) noteRemoved() {
-	isNew, err := s.removal.remove(s.quorum.Site(), s.quorum.RemovedCleanly())
+func (s *Site) noteRemoved() {
+	isNew, err := s.removal.remove(s.Quorum.Site(), s.Quorum.RemovedCleanly())
 	if err != nil {
-		s.a.log.Warn("the removal from the site can't be stored", "error", err)
+		s.log.Warn("the removal from the site can't be stored", "error", err)
 	}
 	if isNew {
-		s.a.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site forget` and start it")
+		s.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site forget` and start it")
 	}
 }
 
 // registrar calls announce for each signal on wake, until ctx ends.
-func (s *site) registrar(ctx context.Context, wake <-chan struct{}) {
+func (s *Site) registrar(ctx context.Context, wake <-chan struct{}) {
 	lastError := ""
 	for {
 		select {
@@ -177,7 +180,7 @@ func (s *site) registrar(ctx context.Context, wake <-chan struct{}) {
 		}
 		if err != nil && ctx.Err() == nil && err.Error() != lastError {
 			lastError = err.Error()
-			s.a.log.Warn("this gateway can't register with the site yet; trying again", "error", err)
+			s.log.Warn("this gateway can't register with the site yet; trying again", "error", err)
 		}
 		if err == nil {
 			lastError = ""
@@ -186,15 +189,15 @@ func (s *site) registrar(ctx context.Context, wake <-chan struct{}) {
 }
 
 // announce registers this gateway if necessary, and makes the streams that the site lacks.
-func (s *site) announce(ctx context.Context) error {
+func (s *Site) announce(ctx context.Context) error {
 	if s.mustRegister() {
 		s.awaitLeader(ctx)
 		if err := s.register(ctx); err != nil {
 			return err
 		}
 	}
-	for _, c := range s.newStreams(s.quorum.Image()) {
-		if _, err := s.propose(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil && !errors.Is(err, metadata.ErrNotAllowed) {
+	for _, c := range s.newStreams(s.Quorum.Image()) {
+		if _, err := s.Propose(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil && !errors.Is(err, metadata.ErrNotAllowed) {
 			return fmt.Errorf("make stream %q: %w", c.Name, err)
 		}
 	}
@@ -203,39 +206,39 @@ func (s *site) announce(ctx context.Context) error {
 
 // awaitLeader waits until gossip sees the raft leader. Before that, the leader does not know that this gateway is alive
 // again, and fences it after each registration.
-func (s *site) awaitLeader(ctx context.Context) {
-	changed, cancel := s.gossip.Watch()
+func (s *Site) awaitLeader(ctx context.Context) {
+	changed, cancel := s.Gossip.Watch()
 	defer cancel()
 	for !s.seesLeader() {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-time.After(siteInterval): // there may be another leader
+		case <-time.After(checkInterval): // there may be another leader
 		}
 	}
 }
 
 // seesLeader reports whether gossip sees the raft leader, or this gateway is the leader.
-func (s *site) seesLeader() bool {
-	leader, self := s.quorum.Leader()
-	return self || slices.ContainsFunc(s.gossip.Members(), func(m gossip.Member) bool {
+func (s *Site) seesLeader() bool {
+	leader, self := s.Quorum.Leader()
+	return self || slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
 		return m.Name == leader && (m.State == gossip.Alive || m.State == gossip.Suspect)
 	})
 }
 
-func (s *site) register(ctx context.Context) error {
-	c := &s.a.config
+func (s *Site) register(ctx context.Context) error {
+	c := s.config
 	want, ready := s.storeIdentity()
 	if !ready {
 		return nil
 	}
-	r := metadata.Register{Name: c.Gateway.Name, Address: s.address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.a.version,
-		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: len(s.lost) > 0, SetAside: s.owner.SetAside, Kafka: c.Kafka.AdvertisedAddress(s.address)}
+	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
+		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: len(s.lost) > 0, SetAside: s.owner.SetAside, Kafka: c.Kafka.AdvertisedAddress(s.Address)}
 	for _, src := range c.MQTT.Sources {
 		r.Sources = append(r.Sources, src.URL)
 	}
-	result, err := s.propose(ctx, metadata.Change{Register: &r})
+	result, err := s.Propose(ctx, metadata.Change{Register: &r})
 	s.mu.Lock()
 	s.refused = err
 	s.mu.Unlock()
@@ -249,23 +252,23 @@ func (s *site) register(ctx context.Context) error {
 	s.mu.Lock()
 	s.registered = want
 	s.mu.Unlock()
-	s.a.log.Info("registered with the site", "incarnation", want.incarnation)
-	return s.replicas.Registered(want.node, want.incarnation)
+	s.log.Info("registered with the site", "incarnation", want.incarnation)
+	return s.Replicas.Registered(want.node, want.incarnation)
 }
 
 // mendLost is called after the registration has reported the partitions whose records flash has lost, and before this
 // gateway follows a leader. The replicas fetch these records from other gateways. If no other one was in sync, the
 // partition has no leader until an operator elects one.
-func (s *site) mendLost() error {
+func (s *Site) mendLost() error {
 	if len(s.lost) == 0 {
 		return nil
 	}
-	if err := repair.MarkMissing(s.a.store, s.lost); err != nil {
+	if err := repair.MarkMissing(s.store, s.lost); err != nil {
 		return err
 	}
-	s.a.log.Warn("flash lost confirmed records: this gateway counts as out of sync, and fetches the missing ones from other gateways; if no other one was in sync, `cistern partitions elect --unclean` goes on without them", "partitions", s.lost)
+	s.log.Warn("flash lost confirmed records: this gateway counts as out of sync, and fetches the missing ones from other gateways; if no other one was in sync, `cistern partitions elect --unclean` goes on without them", "partitions", s.lost)
 	s.lost = nil
-	return s.a.store.ForgetUnclean()
+	return s.store.ForgetUnclean()
 }
 
 // firstStreamsWait is how long a new site waits for bootstrap_expect gateways before it makes its first streams.
@@ -274,16 +277,16 @@ const firstStreamsWait = 30 * time.Second
 // newStreams returns the streams in the configuration that the site does not have. The first ones wait until the site has
 // bootstrap_expect gateways, so that their replicas are spread evenly. But a gateway may have failed since the site formed,
 // so they don't wait for longer than firstStreamsWait.
-func (s *site) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
+func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
 	s.mu.Lock()
 	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsWait
 	s.mu.Unlock()
 	if len(image.Streams) == 0 && len(image.Members) < s.expect() && !hasWaited {
 		return nil
 	}
-	for _, c := range s.a.config.Streams {
+	for _, c := range s.config.Streams {
 		if image.Streams[c.Name] == nil {
-			c.FirstTarget = s.a.firstTarget(&c)
+			c.FirstTarget = s.config.FirstTarget(&c)
 			missing = append(missing, c)
 		}
 	}
@@ -291,13 +294,13 @@ func (s *site) newStreams(image *metadata.Image) (missing []metadata.StreamConfi
 }
 
 // configDiffs returns the names of streams that the site has with other settings than this gateway.
-func (s *site) configDiffs() []string {
+func (s *Site) configDiffs() []string {
 	names := []string{}
-	for name, st := range s.image().Streams {
-		own, ok := s.ownStreams[name]
+	for name, st := range s.Image().Streams {
+		own, ok := s.config.Stream(name)
 		own.FirstTarget = st.Config.FirstTarget
 		if !ok {
-			own = s.settingsHere(st.Config)
+			own = s.SettingsHere(st.Config)
 		}
 		if own != st.Config {
 			names = append(names, name)
@@ -308,23 +311,17 @@ func (s *site) configDiffs() []string {
 }
 
 // gossipUpdate returns a function that updates the state of this gateway in gossip.
-func (s *site) gossipUpdate() func(*gossip.Meta) {
-	s.mu.Lock()
-	incarnation := s.registered.incarnation
-	s.mu.Unlock()
-	uplink := "none"
-	if s.a.drain != nil {
-		uplink = s.a.drain.UplinkState()
-	}
-	free, _ := vfs.OS.Free(s.a.config.Gateway.Data) // 0 if it is not known
+func (s *Site) gossipUpdate() func(*gossip.Meta) {
+	_, incarnation := s.Registration()
+	drain := s.cfg.Drain()
+	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if it is not known
 	free = free >> flashFreeShift << flashFreeShift
-	stats := s.a.store.Stats()
-	flush := int(max(stats.FlushSeconds, s.quorum.FlushTime().Seconds()))
-	formed, stopped := s.quorum.Site(), s.a.warnings.Stopped()
-	noMajority, hasQuarantine := s.checkMajority() != nil, len(s.a.quarantine.partitions()) > 0
+	stats := s.store.Stats()
+	flush := int(max(stats.FlushSeconds, s.Quorum.FlushTime().Seconds()))
+	formed, noMajority := s.ID(), s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
-		m.DrainStopped, m.NoMajority, m.HasQuarantine = stopped, noMajority, hasQuarantine
-		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, uplink, free, stats.Latched, flush
+		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.HasQuarantine
+		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, drain.Uplink, free, stats.Latched, flush
 	}
 }
 

@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip"
@@ -18,32 +19,25 @@ import (
 	"cistern/segstore/replica"
 )
 
-// streams returns the site's streams, sorted by name.
-func (s *site) streams() (all []metadata.StreamConfig) {
-	for _, st := range s.image().Streams {
-		all = append(all, st.Config)
-	}
-	slices.SortFunc(all, func(a, b metadata.StreamConfig) int { return cmp.Compare(a.Name, b.Name) })
-	return all
-}
-
-// describe adds the state of the site to a status.
-func (s *site) describe(d *status.Document, f forward.Status) {
-	image := s.image()
+// Describe adds the state of the site to a status. addStreams has to add the streams with their offsets.
+func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
+	f := s.Forward.Status() // first: a record that reaches its leader meanwhile is counted twice, rather than not at all
+	addStreams(d)
+	image := s.Image()
 	d.Site = s.status(image)
-	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.gossip.HealthScore(), s.nameConflict(), s.gossip.OtherKey()
-	d.Site.ConfigDiffs, d.Site.Stats, d.Site.ReplicaError = []string{}, s.replicas.Stats(), s.replicaError.Load().(string)
-	if !s.a.settings.isChanging() {
+	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.OtherKey()
+	d.Site.ConfigDiffs, d.Site.Stats, d.Site.ReplicaError = []string{}, s.Replicas.Stats(), s.replicaError.Load().(string)
+	if !s.cfg.IsChanging() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
 	d.Site.Parking, d.Site.Mending = f.Counts, s.mending(image)
-	if err := s.gossip.Search().Err; err != nil {
-		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.gossip.Addr()))
+	if err := s.Gossip.Search().Err; err != nil {
+		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
 	}
-	d.Site.NoOperators = len(s.users.operators) == 0
-	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.users.unsigned()
+	d.Site.NoOperators = len(s.Users.operators) == 0
+	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.Users.unsigned()
 	if d.Site.Quorum.Removed {
-		d.MQTT.Listeners = []status.Listener{} // closed: see whileMember
+		d.MQTT.Listeners = []status.Listener{} // closed: see WhileMember
 	}
 	s.describeParked(d, f.Partitions, image)
 	s.describePartitions(d, image)
@@ -51,22 +45,22 @@ func (s *site) describe(d *status.Document, f forward.Status) {
 }
 
 // status returns the site's members, and the state of the quorum.
-func (s *site) status(image *metadata.Image) *status.Site {
-	q := s.quorum.Status()
+func (s *Site) status(image *metadata.Image) *status.Site {
+	q := s.Quorum.Status()
 	q.Removed = s.removal.isRemoved()
-	return &status.Site{Name: s.a.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
+	return &status.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
 		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason()}
 }
 
 // mending returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.
-func (s *site) mending(image *metadata.Image) []status.Mending {
+func (s *Site) mending(image *metadata.Image) []status.Mending {
 	all := []status.Mending{}
-	for _, r := range s.replicas.Repairer().Pending() {
+	for _, r := range s.Replicas.Repairer().Pending() {
 		if r.Reason == "" {
 			continue // the first attempt is under way
 		}
 		m := status.Mending{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
-			Seconds: s.replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unproven: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
+			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unproven: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
 		all = append(all, m)
 	}
 	slices.SortFunc(all, func(a, b status.Mending) int {
@@ -76,24 +70,29 @@ func (s *site) mending(image *metadata.Image) []status.Mending {
 }
 
 // nameConflict describes two gateways that both have this one's name. It returns "" if there is only one.
-func (s *site) nameConflict() string {
-	for _, c := range s.gossip.Conflicts() {
-		if c.Name == s.a.config.Gateway.Name {
+func (s *Site) nameConflict() string {
+	for _, c := range s.Gossip.Conflicts() {
+		if c.Name == s.name {
 			return fmt.Sprintf("%s and %s both have the name %s", c.Addr, c.Other, c.Name)
 		}
 	}
 	return ""
 }
 
-// members returns the site's gateways, with their states from gossip.
-func (s *site) members(image *metadata.Image, q quorum.Status) []status.Member {
+// Members returns the site's gateways by name, with their states from gossip.
+func (s *Site) Members() []status.Member { return s.members(s.Image(), s.Quorum.Status()) }
+
+// WithQuarantine returns the names of the other gateways that have quarantined records.
+func (s *Site) WithQuarantine() []string { return s.status(s.Image()).GatewaysWithQuarantine() }
+
+func (s *Site) members(image *metadata.Image, q quorum.Status) []status.Member {
 	byName := map[string]*status.Member{}
 	leaders, replicas := countReplicas(image)
 	for _, m := range image.Members {
-		byName[m.Name] = &status.Member{Name: m.Name, State: status.MemberUnknown, Since: s.a.started, ID: m.ID, Incarnation: m.Incarnation, Fenced: m.Fenced, Evacuated: m.Evacuated,
+		byName[m.Name] = &status.Member{Name: m.Name, State: status.MemberUnknown, Since: s.cfg.Started, ID: m.ID, Incarnation: m.Incarnation, Fenced: m.Fenced, Evacuated: m.Evacuated,
 			Leads: leaders[m.ID], Replicas: replicas[m.ID], Meta: gossip.Meta{Address: m.Address, Zone: m.Zone, Version: m.Version}}
 	}
-	for _, g := range s.gossip.Members() {
+	for _, g := range s.Gossip.Members() {
 		m := byName[g.Name]
 		if m == nil && image.Site != "" && !g.State.Present() && !slices.Contains(q.Voters, g.Name) {
 			continue // it was removed, or has never joined
@@ -107,7 +106,7 @@ func (s *site) members(image *metadata.Image, q quorum.Status) []status.Member {
 	}
 	all := make([]status.Member, 0, len(byName))
 	for _, m := range byName {
-		m.Self = m.Name == s.a.config.Gateway.Name
+		m.Self = m.Name == s.name
 		m.Voter, m.QuorumLeader = slices.Contains(q.Voters, m.Name), m.Name == q.Leader
 		all = append(all, *m)
 	}
@@ -130,7 +129,7 @@ func countReplicas(image *metadata.Image) (leaders, replicas map[metadata.NodeID
 }
 
 // describeParked adds the records that are parked here.
-func (s *site) describeParked(d *status.Document, parked []forward.PartitionStatus, image *metadata.Image) {
+func (s *Site) describeParked(d *status.Document, parked []forward.PartitionStatus, image *metadata.Image) {
 	for i := range d.Streams {
 		sum := &status.Parked{OldestSeconds: -1}
 		for _, p := range parked {
@@ -148,8 +147,8 @@ func (s *site) describeParked(d *status.Document, parked []forward.PartitionStat
 }
 
 // parkedBytes estimates the size of a partition's parked records.
-func (s *site) parkedBytes(p *forward.PartitionStatus) int64 {
-	log := s.a.store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + p.Partition.Stream, Partition: p.Partition.Partition})
+func (s *Site) parkedBytes(p *forward.PartitionStatus) int64 {
+	log := s.store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + p.Partition.Stream, Partition: p.Partition.Partition})
 	if log == nil || p.Parked == 0 {
 		return 0
 	}
@@ -186,9 +185,9 @@ func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *status.S
 }
 
 // describePartitions adds the replicas of each partition.
-func (s *site) describePartitions(d *status.Document, image *metadata.Image) {
+func (s *Site) describePartitions(d *status.Document, image *metadata.Image) {
 	views := map[metadata.PartitionID]replica.View{}
-	for _, v := range s.replicas.Views() {
+	for _, v := range s.Replicas.Views() {
 		views[v.Partition] = v
 	}
 	for i := range d.Streams {
@@ -219,10 +218,10 @@ func (s *site) describePartitions(d *status.Document, image *metadata.Image) {
 }
 
 // asideReplication describes a partition that was set aside: this gateway has the only replica.
-func (s *site) asideReplication() status.Replication {
-	name := s.a.config.Gateway.Name
+func (s *Site) asideReplication() status.Replication {
+	name := s.name
 	r := status.Replication{Role: status.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
-	if s.a.drain != nil {
+	if s.config.Uplink.Centre() != config.CentreNone {
 		r.Drainer = name
 	}
 	return r
@@ -256,7 +255,7 @@ func awaited(p *metadata.PartitionState, image *metadata.Image) string {
 }
 
 // describeView adds the state of this gateway's replica.
-func (s *site) describeView(r *status.Replication, v *replica.View, image *metadata.Image) {
+func (s *Site) describeView(r *status.Replication, v *replica.View, image *metadata.Image) {
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
 	}
@@ -264,17 +263,8 @@ func (s *site) describeView(r *status.Replication, v *replica.View, image *metad
 	for _, f := range v.Followers {
 		one := status.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
 		if f.CaughtUp > 0 {
-			one.CaughtUp = max(0, s.replicas.Since(f.CaughtUp).Seconds())
+			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())
 		}
 		r.Followers = append(r.Followers, one)
 	}
-}
-
-// reader returns the name of the gateway that reads an external broker, or "" if none does.
-func (s *site) reader(url string) string {
-	image := s.quorum.Image()
-	if n, ok := image.Sources[url]; ok {
-		return image.NameOf(n)
-	}
-	return ""
 }

@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"context"
@@ -81,10 +81,10 @@ func (r *removal) clear() {
 	}
 }
 
-// whileMember returns a part that calls run, and stops it when the site removes this gateway. So devices connect to
+// WhileMember returns a part that calls run, and stops it when the site removes this gateway. So devices connect to
 // another one.
-func (a *Agent) whileMember(run func(context.Context) error) func(context.Context) error {
-	if a.site == nil {
+func (s *Site) WhileMember(run func(context.Context) error) func(context.Context) error {
+	if s == nil {
 		return run
 	}
 	return func(ctx context.Context) error {
@@ -92,7 +92,7 @@ func (a *Agent) whileMember(run func(context.Context) error) func(context.Contex
 		defer stop()
 		go func() {
 			select {
-			case <-a.site.removal.gone:
+			case <-s.removal.gone:
 				stop()
 			case <-serving.Done():
 			}

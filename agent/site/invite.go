@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 )
 
 // invite carries out status.Invite.
-func (s *site) invite(_ context.Context, o status.Invitation) (status.Invitation, error) {
+func (s *Site) invite(_ context.Context, o status.Invitation) (status.Invitation, error) {
 	if s.removal.isRemoved() {
 		return status.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
 	}
@@ -22,19 +22,15 @@ func (s *site) invite(_ context.Context, o status.Invitation) (status.Invitation
 }
 
 // offer implements invite.Host.Offer.
-func (s *site) offer() (o *invite.Offer, err error) {
-	c := &s.a.config
-	o = &invite.Offer{Site: c.Gateway.Site, SiteID: s.quorum.Site(), Members: s.members(s.image(), s.quorum.Status()), Gateways: map[string]string{}}
-	for _, m := range s.gossip.Members() {
+func (s *Site) offer() (o *invite.Offer, err error) {
+	c := s.config
+	o = &invite.Offer{Site: c.Gateway.Site, SiteID: s.Quorum.Site(), Members: s.Members(), Gateways: map[string]string{}}
+	for _, m := range s.Gossip.Members() {
 		if m.State.Present() {
 			o.Gateways[m.Name] = m.Addr
 		}
 	}
-	if s.a.folder != nil {
-		if current := s.a.folder.State().Current; current != nil {
-			o.Revision = current.Revision
-		}
-	}
+	o.Revision = s.cfg.Revision()
 	if o.Config, o.Files, err = c.Shared(); err != nil {
 		return nil, err
 	}

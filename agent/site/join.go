@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"cmp"
@@ -30,27 +30,24 @@ type joinState struct {
 }
 
 // joinState returns nil if the gateway is registered, or was removed.
-func (s *site) joinState(q quorum.Status) *joinState {
+func (s *Site) joinState(q quorum.Status) *joinState {
 	s.mu.Lock()
 	refused, incarnation := s.refused, s.registered.incarnation
 	s.mu.Unlock()
 	if s.removal.isRemoved() || incarnation > 0 && refused == nil {
 		return nil
 	}
-	j := &joinState{refused: refused, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.address, gossip: s.a.config.Site.Gossip}
-	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect(), s.gossip.Search(), s.gossip.Addr(), s.memory.Load().addresses()
+	j := &joinState{refused: refused, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.Address, gossip: s.config.Site.Gossip}
+	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect(), s.Gossip.Search(), s.Gossip.Addr(), s.memory.Load().addresses()
 	j.noMajority = true
-	for _, m := range s.gossip.Members() {
-		if m.State == gossip.Alive && m.Meta.Formed != "" && m.Name != s.a.config.Gateway.Name {
+	for _, m := range s.Gossip.Members() {
+		if m.State == gossip.Alive && m.Meta.Formed != "" && m.Name != s.name {
 			j.members = append(j.members, m.Name)
 			j.noMajority = j.noMajority && m.Meta.NoMajority
 		}
 	}
 	return j
 }
-
-// isOutside reports whether this gateway is configured for a site, but has not joined one yet.
-func (s *site) isOutside() bool { return s != nil && s.quorum.Site() == "" }
 
 const membersNamed = 3
 

@@ -1,17 +1,19 @@
-package agent
+package site
 
 import (
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/agent/centre"
+	"cistern/agent/config"
 	"cistern/agent/process"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
@@ -20,6 +22,17 @@ import (
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )
+
+// Folder is the data folder of a gateway, with an open journal.
+type Folder struct {
+	Config *config.Config
+	Store  *segstore.Store
+	Logger *slog.Logger
+	// SaveCursors saves the site's drain cursors in the store, for a drain without the site.
+	SaveCursors func(before, image *metadata.Image) error
+	// SaveRetained saves the retained messages of a gateway on its own, before its logs are set aside.
+	SaveRetained func() error
+}
 
 // ownerKey is the key for the owner of the logs in a data folder: a site, or the gateway itself. Offsets, epochs and
 // sequence numbers are valid only for that owner. If the owner changes, the gateway sets the logs aside and begins
@@ -56,15 +69,15 @@ func (o *logOwner) save(state *segstore.State) error {
 	return state.PutSync(ownerKey, b)
 }
 
-// claimLogsWithoutSite makes a gateway without a site the owner of its logs. It sets the logs of a former site aside.
-func (a *Agent) claimLogsWithoutSite() error {
-	state := a.store.State()
+// ClaimLogsWithoutSite makes a gateway without a site the owner of its logs. It sets the logs of a former site aside.
+func (f *Folder) ClaimLogsWithoutSite() error {
+	state := f.Store.State()
 	o, err := loadOwner(state)
 	if err != nil || !o.IsSite {
 		return err
 	}
-	a.saveLastCursors(&o)
-	if err := a.beginLogs(&o, func(metadata.StreamConfig) bool { return false }); err != nil {
+	f.saveLastCursors(&o)
+	if err := f.beginLogs(&o, func(metadata.StreamConfig) bool { return false }); err != nil {
 		return err
 	}
 	o.IsSite, o.Site = false, ""
@@ -73,18 +86,18 @@ func (a *Agent) claimLogsWithoutSite() error {
 
 // beginLogs sets the logs aside, except the streams that keep selects, and begins empty ones. The site gets another store
 // ID for these.
-func (a *Agent) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
-	isComplete := o.IsSite && len(replica.Unclean(a.store)) == 0
-	if o.IsSite && isRemovedCleanly(a.store.State(), o.Site) {
-		if err := replica.TruncateUnconfirmed(a.store); err != nil {
+func (f *Folder) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
+	isComplete := o.IsSite && len(replica.Unclean(f.Store)) == 0
+	if o.IsSite && isRemovedCleanly(f.Store.State(), o.Site) {
+		if err := replica.TruncateUnconfirmed(f.Store); err != nil {
 			return err
 		}
 	}
-	if err := a.setAside(keep); err != nil {
+	if err := f.setAside(keep); err != nil {
 		return err
 	}
 	if isComplete {
-		all := append(o.SetAside, metadata.Logs{Store: a.storeName(o), Incarnation: a.store.Incarnation() * metadata.StartStep})
+		all := append(o.SetAside, metadata.Logs{Store: f.storeName(o), Incarnation: f.Store.Incarnation() * metadata.StartStep})
 		o.SetAside = all[max(0, len(all)-metadata.AsideMax):]
 	}
 	o.Logs = rand.Text()[:8]
@@ -93,39 +106,39 @@ func (a *Agent) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) er
 
 // setAside sets all streams aside but those that keep selects, and removes streams without
 // records.
-func (a *Agent) setAside(keep func(metadata.StreamConfig) bool) error {
-	if err := a.addParkedCursors(); err != nil {
+func (f *Folder) setAside(keep func(metadata.StreamConfig) bool) error {
+	if err := f.addParkedCursors(); err != nil {
 		return err
 	}
-	for _, c := range a.store.Streams() {
+	for _, c := range f.Store.Streams() {
 		if metadata.IsOfGateway(c.Name) || keep(c) {
 			continue
 		}
-		aside, err := replica.FreeName(a.store, c.Name)
+		aside, err := replica.FreeName(f.Store, c.Name)
 		if err != nil {
 			return err
 		}
 		if aside != "" {
-			a.log.Warn("records from before this gateway changed its site were set aside, and will be drained", "stream", metadata.Origin(c.Name), "kept_as", aside)
+			f.Logger.Warn("records from before this gateway changed its site were set aside, and will be drained", "stream", metadata.Origin(c.Name), "kept_as", aside)
 		}
 	}
-	_, err := a.store.State().Drop(forward.PositionKeys, func(key string) bool {
+	_, err := f.Store.State().Drop(forward.PositionKeys, func(key string) bool {
 		stream, _, _ := strings.Cut(strings.TrimPrefix(key, forward.PositionKeys), "/")
-		_, isParked := a.store.Stream(metadata.ParkedPrefix + stream)
+		_, isParked := f.Store.Stream(metadata.ParkedPrefix + stream)
 		return !isParked
 	})
-	return errors.Join(err, a.store.ForgetUnclean()) // the new logs are empty, so they lack no records
+	return errors.Join(err, f.Store.ForgetUnclean()) // the new logs are empty, so they lack no records
 }
 
 // addParkedCursors saves a drain cursor for each parked log, at the first record that the partition's leader does not have
 // yet.
-func (a *Agent) addParkedCursors() error {
-	if err := forward.SkipReplicated(a.store); err != nil {
+func (f *Folder) addParkedCursors() error {
+	if err := forward.SkipReplicated(f.Store); err != nil {
 		return err
 	}
-	for _, log := range a.store.Logs() {
+	for _, log := range f.Store.Logs() {
 		if p := log.Partition(); strings.HasPrefix(p.Stream, metadata.ParkedPrefix) {
-			if err := a.store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
+			if err := f.Store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
 				return err
 			}
 		}
@@ -135,51 +148,51 @@ func (a *Agent) addParkedCursors() error {
 
 // saveLastCursors calls saveCursors with the metadata in the quorum's file, if that is of the site that owns the logs. It is
 // for a stopped quorum.
-func (a *Agent) saveLastCursors(of *logOwner) {
-	r, err := quorum.Inspect(a.quorumDir())
+func (f *Folder) saveLastCursors(of *logOwner) {
+	r, err := quorum.Inspect(f.quorumDir())
 	switch {
 	case err == nil && (r.Site == of.Site || of.Site == ""):
-		a.saveCursors(metadata.NewImage(), r.Image)
+		f.saveCursors(metadata.NewImage(), r.Image)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		a.log.Warn("the quorum's file can't be read: this gateway may have only drain cursors of some minutes ago", "error", err)
+		f.Logger.Warn("the quorum's file can't be read: this gateway may have only drain cursors of some minutes ago", "error", err)
 	}
 }
 
-// saveCursors calls centre.SaveCursors.
-func (a *Agent) saveCursors(before, image *metadata.Image) {
-	if err := centre.SaveCursors(a.store, a.config.Gateway.Name, before, image); err != nil {
-		a.log.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", "error", err)
+// saveCursors calls SaveCursors, and logs an error.
+func (f *Folder) saveCursors(before, image *metadata.Image) {
+	if err := f.SaveCursors(before, image); err != nil {
+		f.Logger.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", "error", err)
 	}
 }
 
-func (a *Agent) quorumDir() string { return filepath.Join(a.config.Gateway.Data, "quorum") }
+func (f *Folder) quorumDir() string { return filepath.Join(f.Config.Gateway.Data, "quorum") }
 
 // forgetFormerName removes the quorum's file if it has another name for this gateway. Then the gateway was renamed, or runs
 // from a copy of another one's card. It joins the site as a new gateway.
-func (a *Agent) forgetFormerName() error {
-	o, err := loadOwner(a.store.State())
-	name := a.config.Gateway.Name
+func (f *Folder) forgetFormerName() error {
+	o, err := loadOwner(f.Store.State())
+	name := f.Config.Gateway.Name
 	if err != nil || o.Gateway == "" || o.Gateway == name {
 		return err
 	}
-	r, err := quorum.Inspect(a.quorumDir())
+	r, err := quorum.Inspect(f.quorumDir())
 	if err != nil || slices.ContainsFunc(r.Servers, func(x quorum.Server) bool { return x.Name == name }) {
 		return nil // quorum.Open reports errors
 	}
-	a.log.Warn("this folder is of a gateway with another name: this one joins the site as a new gateway", "name", name, "was", o.Gateway)
-	return quorum.Forget(a.quorumDir())
+	f.Logger.Warn("this folder is of a gateway with another name: this one joins the site as a new gateway", "name", name, "was", o.Gateway)
+	return quorum.Forget(f.quorumDir())
 }
 
 // claimLogs sets aside logs that don't belong to the site. Parked records of its streams stay: they are sent to the leaders
 // there.
-func (s *site) claimLogs() (err error) {
-	state, id, name := s.a.store.State(), s.quorum.Site(), s.a.config.Gateway.Name
+func (s *Site) claimLogs() (err error) {
+	state, id, name := s.store.State(), s.Quorum.Site(), s.name
 	if s.owner, err = loadOwner(state); err != nil {
 		return err
 	}
 	o := &s.owner
 	if !o.IsSite {
-		if err := s.a.saveRetained(); err != nil {
+		if err := s.cfg.SaveRetained(); err != nil {
 			return err
 		}
 	}
@@ -188,7 +201,7 @@ func (s *site) claimLogs() (err error) {
 	case o.IsSite && o.Site == "" && id != "": // the site was recovered
 		o.Site, o.Gateway = id, name
 	case !o.IsSite || o.Gateway != name || left:
-		if err := s.a.beginLogs(o, s.a.canKeepParked); err != nil {
+		if err := s.cfg.beginLogs(o, s.cfg.canKeepParked); err != nil {
 			return err
 		}
 		o.IsSite, o.Site, o.Gateway = true, "", name
@@ -200,76 +213,72 @@ func (s *site) claimLogs() (err error) {
 
 // canKeepParked reports whether c is the parked log of a stream with the same lane in the configuration, and no fewer
 // partitions.
-func (a *Agent) canKeepParked(c metadata.StreamConfig) bool {
+func (f *Folder) canKeepParked(c metadata.StreamConfig) bool {
 	name, isParked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
-	of, known := a.config.Stream(name)
+	of, known := f.Config.Stream(name)
 	return isParked && known && of.Partitions >= c.Partitions && of.Lane == c.Lane
 }
 
 // checkOwner checks whether the logs belong to the site with this id. If they belong to another one, it returns
 // process.ErrRestart: the next start sets them aside, before any part uses them.
-func (s *site) checkOwner(id string) error {
+func (s *Site) checkOwner(id string) error {
 	switch s.owner.Site {
 	case id:
 		return nil
 	case "":
 		s.owner.Site = id
-		return s.owner.save(s.a.store.State())
+		return s.owner.save(s.store.State())
 	}
-	s.a.log.Warn("this gateway has joined another site", "id", id, "was", s.owner.Site)
+	s.log.Warn("this gateway has joined another site", "id", id, "was", s.owner.Site)
 	return s.restartWithoutLogs()
 }
 
 // restartWithoutLogs has the next start set the logs aside, and returns process.ErrRestart.
-func (s *site) restartWithoutLogs() error {
-	o, err := loadOwner(s.a.store.State())
+func (s *Site) restartWithoutLogs() error {
+	o, err := loadOwner(s.store.State())
 	if err == nil {
 		o.Gateway = ""
-		err = o.save(s.a.store.State())
+		err = o.save(s.store.State())
 	}
 	return errors.Join(err, process.ErrRestart)
 }
 
 // storeName returns the store ID with which this gateway registers its logs.
-func (a *Agent) storeName(o *logOwner) string {
-	name := fmt.Sprintf("%x", a.store.ID())
+func (f *Folder) storeName(o *logOwner) string {
+	name := fmt.Sprintf("%x", f.Store.ID())
 	if o.Logs != "" {
 		name += "-" + o.Logs
 	}
 	return name
 }
 
-// drainForeignStreams drains streams that were set aside. It removes a stream when retention has deleted all of its
-// records.
-func (a *Agent) drainForeignStreams() error {
-	var errs []error
-	for _, c := range a.store.Streams() {
-		if metadata.IsForeign(c.Name) {
-			errs = append(errs, a.drainForeignStream(c))
-		}
-	}
-	return errors.Join(errs...)
+// HasSite reports whether the logs belong to a site.
+func (f *Folder) HasSite() (bool, error) {
+	o, err := loadOwner(f.Store.State())
+	return o.IsSite, err
 }
 
-func (a *Agent) drainForeignStream(c metadata.StreamConfig) error {
-	logs := make([]*segstore.Log, c.Partitions)
-	for n := range logs {
-		logs[n] = a.store.Log(metadata.PartitionID{Stream: c.Name, Partition: int32(n)})
+// Forget has a stopped gateway leave its site. The logs still belong to that site until the gateway joins another one.
+func (f *Folder) Forget() error {
+	o, err := loadOwner(f.Store.State())
+	if err != nil {
+		return err
 	}
-	isEmpty := !slices.ContainsFunc(logs, func(log *segstore.Log) bool { return log.StartOffset() < log.EndOffset() })
-	for _, log := range logs {
-		switch {
-		case a.drain == nil:
-		case isEmpty:
-			<-a.drain.Remove(log.Partition())
-		case !a.drainsHere(log.Partition()) && c.Drains():
-			if err := a.addDrain(log, a.term(log)); err != nil {
-				return err
-			}
-		}
+	if o.IsSite {
+		f.saveLastCursors(&o)
 	}
-	if isEmpty {
-		return a.store.Remove(c.Name)
+	return errors.Join(os.RemoveAll(filepath.Join(f.Config.Gateway.Data, memoryFile)), quorum.Forget(f.quorumDir()))
+}
+
+// Recover makes a stopped gateway the only voter of its site.
+func (f *Folder) Recover(self quorum.Server) (quorum.Report, error) {
+	o, err := loadOwner(f.Store.State())
+	if err == nil && o.IsSite { // the next start finds the site's new id in the quorum's file
+		o.Site = ""
+		err = o.save(f.Store.State())
 	}
-	return nil
+	if err != nil {
+		return quorum.Report{}, err
+	}
+	return quorum.Recover(f.quorumDir(), self)
 }

@@ -1,99 +1,69 @@
-package agent
+package site
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
+	"cistern/agent/config"
+	"cistern/agent/operator"
 	"cistern/agent/status"
 	"cistern/gossip/controller"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
-	"cistern/gossip/quorum"
 )
 
-func (s *site) handleOrders(server *status.Server) {
+// HandleOrders lets a server carry out the orders to the site, and serve the site port.
+func (s *Site) HandleOrders(server *status.Server) {
+	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
+	server.Remote, server.AdmitOperator = s.Port.Listener(status.Protocol), operators.Admit
+	status.PutUser.Handle(server, func(ctx context.Context, o status.UserOrder) error { return s.Users.PutUser(ctx, o.Name, o.Hash) })
+	status.GetUsers.Handle(server, s.Users.list)
 	status.Evacuate.Handle(server, s.Evacuate)
 	status.RemoveMember.Handle(server, s.RemoveMember)
 	status.Elect.Handle(server, s.Elect)
 	status.Invite.Handle(server, s.invite)
 	status.GetOverrides.Handle(server, s.overrides)
 	status.ApplyStreams.Handle(server, func(ctx context.Context, _ struct{}) (status.ApplyAnswer, error) {
-		changed, err := s.applyStreams(ctx, nil)
+		changed, err := s.ApplyStreams(ctx, nil)
 		return status.ApplyAnswer{Streams: changed}, err
 	})
 }
 
-func (s *site) member(name string) (metadata.Member, error) {
-	m, ok := s.quorum.Image().Member(name)
+func (s *Site) member(name string) (metadata.Member, error) {
+	m, ok := s.Quorum.Image().Member(name)
 	if !ok {
 		return m, fmt.Errorf("%q: %w; `cistern site` lists them", name, metadata.ErrUnknownMember)
 	}
 	return m, nil
 }
 
-// orderTries is the number of attempts to carry out an order while a majority elects a raft leader.
-const orderTries = 2
-
-// order proposes an operator's change. Without a majority it fails at once.
-func (s *site) order(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
-	for range orderTries {
-		if err := s.checkMajority(); err != nil {
-			return r, err
-		}
-		if r, err = s.propose(ctx, c); !errors.Is(err, quorum.ErrNoLeader) {
-			return r, err
-		}
-	}
-	return r, cmp.Or(s.checkMajority(), fmt.Errorf("%w; `cistern status` may show the reason", err))
-}
-
-// checkMajority returns quorum.ErrNoLeader with a cure if the site has no majority.
-func (s *site) checkMajority() error {
-	if leader, _ := s.quorum.Leader(); leader != "" {
-		return nil
-	}
-	if reason := s.status(s.image()).NoMajority(); reason != "" {
-		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are gone for good: stop this gateway, run `cistern site recover` and start it", quorum.ErrNoLeader, reason)
-	}
-	return nil
-}
-
-// checkMajority returns nil for a gateway on its own.
-func (a *Agent) checkMajority() error {
-	if a.site == nil {
-		return nil
-	}
-	return a.site.checkMajority()
-}
-
 // Evacuate carries out status.Evacuate.
-func (s *site) Evacuate(ctx context.Context, o status.MemberOrder) error {
+func (s *Site) Evacuate(ctx context.Context, o status.MemberOrder) error {
 	m, err := s.member(o.Name)
 	if err != nil {
 		return err
 	}
-	_, err = s.order(ctx, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: o.On}})
+	_, err = s.Order(ctx, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: o.On}})
 	return err
 }
 
 // RemoveMember carries out status.RemoveMember.
-func (s *site) RemoveMember(ctx context.Context, o status.MemberOrder) error {
+func (s *Site) RemoveMember(ctx context.Context, o status.MemberOrder) error {
 	m, err := s.member(o.Name)
 	if err != nil {
 		return err
 	}
-	_, err = s.order(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
+	_, err = s.Order(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
 	return err
 }
 
 // Elect carries out status.Elect.
-func (s *site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
+func (s *Site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
 	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
-	image := s.quorum.Image()
+	image := s.Quorum.Image()
 	p := image.Partition(id)
 	if p == nil {
 		return status.ElectAnswer{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
@@ -115,7 +85,7 @@ func (s *site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnsw
 	}
 	if o.Unclean && !isAnyAlive(p.Replicas, image) {
 		if to == metadata.NoNode {
-			to, _ = s.replicas.Self()
+			to, _ = s.Replicas.Self()
 		}
 		answer.Leader = image.NameOf(to)
 		if o.Try {
@@ -134,7 +104,7 @@ func (s *site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnsw
 		}
 		return answer, nil
 	}
-	r, err := s.order(ctx, metadata.Change{Elect: &elect})
+	r, err := s.Order(ctx, metadata.Change{Elect: &elect})
 	if err != nil {
 		return answer, err
 	}
@@ -146,9 +116,9 @@ func (s *site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnsw
 
 // addReplica gives another gateway a replica of a partition whose replicas are all lost, so that it can lead. It may still
 // have records from an earlier replica.
-func (s *site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
+func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
 	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.ReplicasMax-1)]), to)
-	r, err := s.order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
+	r, err := s.Order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
 	return r.Partition, err
 }
 
@@ -165,13 +135,13 @@ func isAnyAlive(gateways []metadata.NodeID, image *metadata.Image) bool {
 }
 
 // givenUp describes the records that an unclean election may lose, since only missing replicas have them.
-func (s *site) givenUp(id metadata.PartitionID, p *metadata.PartitionState, image *metadata.Image) string {
+func (s *Site) givenUp(id metadata.PartitionID, p *metadata.PartitionState, image *metadata.Image) string {
 	last := p.LastISR
 	if len(last) == 0 {
 		last = p.ISR
 	}
 	names := strings.Join(image.NamesOf(last), ", ")
-	log := s.a.store.Log(id)
+	log := s.store.Log(id)
 	if log == nil {
 		return fmt.Sprintf("every record that only %s had", names)
 	}
@@ -179,21 +149,19 @@ func (s *site) givenUp(id metadata.PartitionID, p *metadata.PartitionState, imag
 		log.EndOffset(), names, log.EndOffset(), log.HighWatermark())
 }
 
-var errPartitionsFixed = errors.New("the number of partitions can't be changed: the order of a device's records would break")
-
 // alterStream returns the change that gives a stream of the site other settings.
 func alterStream(c metadata.StreamConfig) metadata.Change {
 	return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}
 }
 
-// applyStreams carries out status.ApplyStreams for the named streams, or for all if there are no names.
-func (s *site) applyStreams(ctx context.Context, names []string) (changed []string, err error) {
+// ApplyStreams carries out status.ApplyStreams for the named streams, or for all if there are no names.
+func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
 	for _, name := range s.configDiffs() {
 		if len(names) > 0 && !slices.Contains(names, name) {
 			continue
 		}
-		was, _ := s.stream(name)
-		c, isOwn := s.a.config.Stream(name)
+		was, _ := s.Stream(name)
+		c, isOwn := s.config.Stream(name)
 		if !isOwn {
 			continue
 		}
@@ -201,12 +169,19 @@ func (s *site) applyStreams(ctx context.Context, names []string) (changed []stri
 			c.Partitions = was.Partitions
 		}
 		if c.Partitions != was.Partitions {
-			return changed, fmt.Errorf("stream %q has %s, the file says %d: %w", name, human.Plural(was.Partitions, "partition"), c.Partitions, errPartitionsFixed)
+			return changed, fmt.Errorf("stream %q has %s, the file says %d: %w", name, human.Plural(was.Partitions, "partition"), c.Partitions, config.ErrPartitionsFixed)
 		}
-		if _, err := s.order(ctx, alterStream(c)); err != nil {
+		if _, err := s.Order(ctx, alterStream(c)); err != nil {
 			return changed, fmt.Errorf("stream %q: %w", name, err)
 		}
 		changed = append(changed, name)
 	}
 	return changed, nil
+}
+
+// CheckStream returns an error if the site would refuse new settings of a stream.
+func (s *Site) CheckStream(c metadata.StreamConfig) error {
+	image := s.Image()
+	_, result := controller.Apply(image, image.Index+1, alterStream(c)) // it works on a clone, so nothing changes
+	return result.Err()
 }

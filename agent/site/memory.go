@@ -1,10 +1,9 @@
-package agent
+package site
 
 import (
 	"context"
 	"encoding/json"
 	"maps"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -19,8 +18,8 @@ import (
 	"cistern/gossip/textfile"
 )
 
-// SiteMemory is the file in the data folder with which a gateway finds its site, without mDNS and without join.
-type SiteMemory struct {
+// Memory is the file in the data folder with which a gateway finds its site, without mDNS and without join.
+type Memory struct {
 	Key      string            `json:"key"`      // fingerprint of the site's key; with another key the file is ignored
 	Gateways map[string]string `json:"gateways"` // gossip addresses of the other gateways, by name
 	// Expect replaces bootstrap_expect until this gateway is a member: 1 for the first gateway of a site, and 0 for one that
@@ -29,12 +28,12 @@ type SiteMemory struct {
 }
 
 const (
-	siteMemoryFile     = "site.json"
-	siteMemoryBytesMax = 64 << 10
+	memoryFile     = "site.json"
+	memoryBytesMax = 64 << 10
 )
 
 // Save writes the file for a gateway, whose data folder and key file have to exist.
-func (m SiteMemory) Save(c *config.Config) error {
+func (m Memory) Save(c *config.Config) error {
 	key, err := sitekey.Load(c.Site.KeyFile)
 	if err != nil {
 		return err
@@ -43,35 +42,33 @@ func (m SiteMemory) Save(c *config.Config) error {
 	return m.write(c.Gateway.Data)
 }
 
-func (m SiteMemory) write(data string) error {
+func (m Memory) write(data string) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	return atomicfile.WriteBytes(filepath.Join(data, siteMemoryFile), text)
+	return atomicfile.WriteBytes(filepath.Join(data, memoryFile), text)
 }
 
-// loadSiteMemory returns the zero value if the file is missing, damaged, or of a site with other keys.
-func loadSiteMemory(data string, keys []sitekey.Key) (m SiteMemory) {
-	text, _ := textfile.Read(filepath.Join(data, siteMemoryFile), siteMemoryBytesMax)
+// loadMemory returns the zero value if the file is missing, damaged, or of a site with other keys.
+func loadMemory(data string, keys []sitekey.Key) (m Memory) {
+	text, _ := textfile.Read(filepath.Join(data, memoryFile), memoryBytesMax)
 	if json.Unmarshal(text, &m) != nil || !slices.ContainsFunc(keys, func(k sitekey.Key) bool { return k.Fingerprint() == m.Key }) {
-		return SiteMemory{}
+		return Memory{}
 	}
 	return m
 }
 
-func forgetSiteMemory(data string) error { return os.RemoveAll(filepath.Join(data, siteMemoryFile)) }
+func (m *Memory) addresses() []string { return slices.Sorted(maps.Values(m.Gateways)) }
 
-func (m *SiteMemory) addresses() []string { return slices.Sorted(maps.Values(m.Gateways)) }
-
-// SiteHost returns the host by which other gateways reach the gateway with this configuration. choice is nil if the
+// Host returns the host by which other gateways reach the gateway with this configuration. choice is nil if the
 // configuration names the host.
-func SiteHost(c *config.Config) (host string, choice *gossip.Choice, err error) {
+func Host(c *config.Config) (host string, choice *gossip.Choice, err error) {
 	if host = c.Site.AdvertiseHost(); host != "" {
 		return host, nil, nil
 	}
 	keys, _ := sitekey.LoadAll(c.Site.KeyFile) // Check reports an error
-	memory := loadSiteMemory(c.Gateway.Data, keys)
+	memory := loadMemory(c.Gateway.Data, keys)
 	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, memory.addresses()))
 	if err != nil {
 		return "", nil, err
@@ -82,9 +79,9 @@ func SiteHost(c *config.Config) (host string, choice *gossip.Choice, err error) 
 // memoryInterval is the interval of remember while gossip does not change.
 const memoryInterval = 5 * time.Second
 
-// remember keeps the SiteMemory up to date. It returns process.ErrRestart if the gateway has to move to another address.
-func (s *site) remember(ctx context.Context) error {
-	seen, unwatch := s.gossip.Watch()
+// remember keeps the Memory up to date. It returns process.ErrRestart if the gateway has to move to another address.
+func (s *Site) remember(ctx context.Context) error {
+	seen, unwatch := s.Gossip.Watch()
 	defer unwatch()
 	tick := retry.NewTicker(memoryInterval)
 	defer tick.Stop()
@@ -104,20 +101,20 @@ func (s *site) remember(ctx context.Context) error {
 }
 
 // updateMemory adds the gateways that are in touch, drops those that were removed, and writes the file if it has changed.
-func (s *site) updateMemory() {
-	before, image := s.memory.Load(), s.image()
-	next := SiteMemory{Key: s.fingerprint, Gateways: map[string]string{}}
-	if s.isOutside() {
+func (s *Site) updateMemory() {
+	before, image := s.memory.Load(), s.Image()
+	next := Memory{Key: s.fingerprint, Gateways: map[string]string{}}
+	if s.IsOutside() {
 		next.Expect = before.Expect
 	}
-	_, isListed := image.Member(s.a.config.Gateway.Name) // if not, the image may be one from long ago
+	_, isListed := image.Member(s.name) // if not, the image may be one from long ago
 	for name, address := range before.Gateways {
 		if _, isMember := image.Member(name); isMember || !isListed {
 			next.Gateways[name] = address
 		}
 	}
-	for _, m := range s.gossip.Members() {
-		if m.State.Present() && m.Name != s.a.config.Gateway.Name {
+	for _, m := range s.Gossip.Members() {
+		if m.State.Present() && m.Name != s.name {
 			maps.DeleteFunc(next.Gateways, func(_, address string) bool { return address == m.Addr })
 			next.Gateways[m.Name] = m.Addr
 		}
@@ -126,26 +123,26 @@ func (s *site) updateMemory() {
 		return
 	}
 	s.memory.Store(&next)
-	if err := next.write(s.a.config.Gateway.Data); err != nil {
-		s.a.log.Warn("the addresses of the other gateways can't be stored: after a restart this one needs mDNS or join", "error", err)
+	if err := next.write(s.config.Gateway.Data); err != nil {
+		s.log.Warn("the addresses of the other gateways can't be stored: after a restart this one needs mDNS or join", "error", err)
 	}
 }
 
 // mustMove reports whether this gateway has lost its address or is in touch with no other, and would now choose a better one.
 // At boot a tunnel or a modem may be up before the cable, and DHCP may change an address.
-func (s *site) mustMove() bool {
+func (s *Site) mustMove() bool {
 	if s.choice == nil || s.inTouch() > 1 && gossip.IsLocal(s.choice.Addr) {
 		return false
 	}
-	_, now, err := SiteHost(&s.a.config)
+	_, now, err := Host(s.config)
 	if err != nil || now.Addr == s.choice.Addr || !now.LeadsToPeer && len(s.memory.Load().Gateways) > 0 {
 		return false
 	}
-	s.a.log.Warn("this gateway restarts with another address for its site", "address", now.String(), "was", s.choice.String())
+	s.log.Warn("this gateway restarts with another address for its site", "address", now.String(), "was", s.choice.String())
 	return true
 }
 
 // inTouch returns the number of gateways that gossip reaches, including this one.
-func (s *site) inTouch() int {
-	return len(slices.DeleteFunc(s.gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() }))
+func (s *Site) inTouch() int {
+	return len(slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() }))
 }

@@ -1,4 +1,4 @@
-package agent
+package site
 
 import (
 	"bytes"
@@ -7,10 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"cistern/agent/operator"
 	"cistern/agent/status"
@@ -18,19 +21,19 @@ import (
 	"cistern/segstore/table"
 )
 
-var _ users.Directory = (*siteUsers)(nil)
+var _ users.Directory = (*Users)(nil)
 
-// siteUsers are the users of the site. If the gateway has operators, users need the signature of one of them. Otherwise
+// Users are the users of the site. If the gateway has operators, users need the signature of one of them. Otherwise
 // the thief of a card could add users.
 //
 // Users that the gateway knew before it had operators still count, so that devices are not locked out. Their hashes are in a
 // file, which is written once.
-type siteUsers struct {
+type Users struct {
 	*table.Table
-	a         *Agent
-	operators operator.PublicKeys
-	site      string      // name
-	old       *users.File // from before the operators
+	checkMajority func() error
+	operators     operator.PublicKeys
+	site          string      // name
+	old           *users.File // from before the operators
 
 	changes atomic.Uint64 // of the table
 
@@ -47,15 +50,16 @@ type checkedUser struct {
 // usersBytes is the size of the table. It is enough for 12,000 signed users with keys for SCRAM.
 const usersBytes = 6 << 20
 
-// openSiteUsers opens the table of users.
-func (a *Agent) openSiteUsers() (*siteUsers, error) {
-	u := &siteUsers{a: a, operators: a.config.Site.OperatorKeys(), site: a.config.Gateway.Site, checked: map[string]checkedUser{}}
-	u.Table = a.openTable(table.Config{Name: users.Table, BytesMax: usersBytes, Choose: u.operators.Choose(users.Table, u.site)})
-	return u, u.openOld(filepath.Join(a.config.Gateway.Data, "users-without-signature"))
+// OpenUsers sets s.Users. open opens a table of the site.
+func (s *Site) OpenUsers(open func(table.Config) *table.Table) error {
+	u := &Users{checkMajority: s.CheckMajority, operators: s.config.Site.OperatorKeys(), site: s.config.Gateway.Site, checked: map[string]checkedUser{}}
+	u.Table = open(table.Config{Name: users.Table, BytesMax: usersBytes, Choose: u.operators.Choose(users.Table, u.site)})
+	s.Users = u
+	return u.openOld(filepath.Join(s.config.Gateway.Data, "users-without-signature"))
 }
 
 // openOld reads the file with the users from before the operators. At the first start with operators, it writes the file.
-func (u *siteUsers) openOld(file string) (err error) {
+func (u *Users) openOld(file string) (err error) {
 	if len(u.operators) == 0 {
 		if err := os.Remove(file); !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -80,7 +84,7 @@ func (u *siteUsers) openOld(file string) (err error) {
 }
 
 // Get implements users.Directory. It returns only users that count, and removed ones.
-func (u *siteUsers) Get(name string) (hash []byte, ok bool) {
+func (u *Users) Get(name string) (hash []byte, ok bool) {
 	value, ok := u.Table.Get(name)
 	if !ok || !u.counts(name, value) {
 		return nil, false
@@ -91,16 +95,19 @@ func (u *siteUsers) Get(name string) (hash []byte, ok bool) {
 	return hash, true
 }
 
-// countChanges counts the changes of the table until ctx ends.
-func (u *siteUsers) countChanges(ctx context.Context) error {
+// CountChanges counts the changes of the table until ctx ends.
+func (u *Users) CountChanges(ctx context.Context) error {
 	for range u.Changes(ctx) {
 		u.changes.Add(1)
 	}
 	return nil
 }
 
+// Revision returns a number that grows with each change of the users, while CountChanges runs.
+func (u *Users) Revision() uint64 { return u.changes.Load() }
+
 // counts reports whether a value of the table is signed by an operator, or need not be.
-func (u *siteUsers) counts(name string, value []byte) bool {
+func (u *Users) counts(name string, value []byte) bool {
 	if len(u.operators) == 0 {
 		return true
 	}
@@ -115,13 +122,8 @@ func (u *siteUsers) counts(name string, value []byte) bool {
 	return c.counts
 }
 
-func (u *siteUsers) handleOrders(server *status.Server) {
-	status.PutUser.Handle(server, func(ctx context.Context, o status.UserOrder) error { return u.PutUser(ctx, o.Name, o.Hash) })
-	status.GetUsers.Handle(server, u.Users)
-}
-
 // PutUser carries out status.PutUser.
-func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
+func (u *Users) PutUser(ctx context.Context, name, value string) error {
 	hash := operator.Value([]byte(value))
 	if len(hash) > 0 {
 		if err := users.Validate(name, string(hash)); err != nil {
@@ -141,11 +143,14 @@ func (u *siteUsers) PutUser(ctx context.Context, name, value string) error {
 			return fmt.Errorf("user %q was changed meanwhile; try again", name)
 		}
 	}
-	return u.a.putOrder(ctx, u.Table, name, []byte(cmp.Or(value, users.Removed))) // an empty value would delete the name
+	if err := u.checkMajority(); err != nil {
+		return err
+	}
+	return u.Put(ctx, name, []byte(cmp.Or(value, users.Removed))) // an empty value would delete the name
 }
 
-// Users carries out status.GetUsers.
-func (u *siteUsers) Users(context.Context) (*status.SiteUsers, error) {
+// list carries out status.GetUsers.
+func (u *Users) list(context.Context) (*status.SiteUsers, error) {
 	all := &status.SiteUsers{Site: u.site, Signed: len(u.operators) > 0, Users: []status.SiteUser{}, SCRAM: true}
 	for name, value := range u.Range("") {
 		user := status.SiteUser{Name: name, Value: string(value), Counts: u.counts(name, value)}
@@ -162,7 +167,7 @@ const checksMax = 50
 
 // unsigned returns the names of users without an operator's signature: old ones, which still count, and ignored ones. After the
 // start it takes several calls to find all.
-func (u *siteUsers) unsigned() (old, ignored []string) {
+func (u *Users) unsigned() (old, ignored []string) {
 	if len(u.operators) == 0 {
 		return nil, nil
 	}
@@ -184,4 +189,29 @@ func (u *siteUsers) unsigned() (old, ignored []string) {
 		}
 	}
 	return old, ignored
+}
+
+// overridesWait is how long overrides waits for the other gateways.
+const overridesWait = 5 * time.Second
+
+// overrides carries out status.GetOverrides.
+func (s *Site) overrides(ctx context.Context, q status.UserQuery) (*status.Overrides, error) {
+	ctx, cancel := context.WithTimeout(ctx, overridesWait)
+	defer cancel()
+	var others []string
+	for m := range maps.Values(s.Image().Members) {
+		if m.Name != s.name {
+			others = append(others, m.Name)
+		}
+	}
+	slices.Sort(others)
+	o := &status.Overrides{Files: map[string]status.LoginFile{}}
+	for _, r := range status.Ask(s, others, func(c *status.Client) (*status.Logins, error) { return status.GetLogins.Send(ctx, c, q) }) {
+		if r.Err != nil || r.Answer == nil {
+			o.Unknown = append(o.Unknown, r.Gateway)
+		} else if slices.Contains(r.Answer.FileUsers, q.User) {
+			o.Files[r.Gateway] = r.Answer.PasswordFile
+		}
+	}
+	return o, nil
 }

@@ -1,0 +1,52 @@
+package site
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/gossip"
+)
+
+// contact has the times at which this gateway was in touch with its site.
+type contact struct {
+	mu      sync.Mutex
+	notedAt time.Time
+	awayAt  time.Time // the last time at which it was not
+}
+
+// note is called in each checkInterval. After a longer pause the process has hung.
+func (c *contact) note(now time.Time, isInTouch bool) {
+	isAway := !isInTouch || c.wasAway(now)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.notedAt = now
+	if isAway {
+		c.awayAt = now
+	}
+}
+
+func (c *contact) wasAway(since time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.awayAt.After(since) || time.Since(c.notedAt) > 2*checkInterval
+}
+
+// seesMajority reports whether gossip reaches most gateways of the site. It notices a cut earlier than raft.
+func (s *Site) seesMajority() bool {
+	alive := slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.State != gossip.Alive })
+	return 2*len(alive) > len(s.Image().Members)
+}
+
+// WasAway implements mqtt.Config.WasAway.
+func (s *Site) WasAway(since time.Time) bool { return s.contact.wasAway(since) }
+
+// Alive returns the names of the gateways that gossip calls alive or suspect, with this one.
+func (s *Site) Alive() (names []string) {
+	for _, m := range s.Gossip.Members() {
+		if m.State == gossip.Alive || m.State == gossip.Suspect {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}

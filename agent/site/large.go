@@ -1,0 +1,39 @@
+package site
+
+import (
+	"fmt"
+
+	"cistern/gossip/human"
+	"cistern/segstore"
+)
+
+// segmentReserve is the part of a segment that is left for its snapshot of the journal's state, and for its footer.
+const segmentReserve = 1 << 20
+
+// CheckLarge returns an error if a gateway of the site can't take a batch. Each of them may get a replica.
+func (s *Site) CheckLarge(batchBytes int) error {
+	for _, m := range s.Quorum.Image().Members {
+		if err := s.checkLarge(m.Name, batchBytes); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkLarge returns an error if gossip shows that a gateway can't take a batch above metadata.ClientBatchBytesMax.
+func (s *Site) checkLarge(gateway string, batchBytes int) error {
+	for _, m := range s.Gossip.Members() {
+		if m.Name == gateway {
+			return CheckSegment(gateway, m.Meta.SegmentBytes, batchBytes)
+		}
+	}
+	return nil
+}
+
+// CheckSegment returns an error if a large batch does not fit the segments of a gateway.
+func CheckSegment(gateway string, segmentBytes int64, batchBytes int) error {
+	if segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.SegmentBytesDefault) {
+		return fmt.Errorf("gateway %s has segments of %s: remove segment_bytes from its [storage]", gateway, human.Bytes(segmentBytes))
+	}
+	return nil
+}

@@ -1,0 +1,102 @@
+package site
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/gossip"
+	"cistern/gossip/metadata"
+	"cistern/gossip/port"
+	"cistern/gossip/quorum"
+	"cistern/gossip/retry"
+)
+
+// linkTimeout is the time for a probe of another gateway's site port. TCP repeats a lost SYN twice within it.
+const linkTimeout = 3500 * time.Millisecond
+
+// reportLinks probes the site ports of gateways that gossip calls alive, if there is a doubt. It reports the results by
+// gossip, since that may be the only way left. Then the raft leader moves leaders away from a gateway that is cut off.
+func (s *Site) reportLinks(ctx context.Context) error {
+	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
+		doubtful := s.doubtfulMembers()
+		links := make([]port.Link, len(doubtful))
+		var probes sync.WaitGroup
+		for i, m := range doubtful {
+			probes.Go(func() { links[i] = s.Port.Probe(ctx, m.Meta.Address, quorum.ProtocolQuorum, linkTimeout+2*m.RoundTrip) })
+		}
+		probes.Wait()
+		var unreached, losesLarge gossip.Names
+		present := s.presentMembers()
+		for i, m := range doubtful {
+			if ctx.Err() != nil || !slices.ContainsFunc(present, func(o gossip.Member) bool { return o.Name == m.Name }) {
+				continue // the failure says nothing about the link
+			}
+			if links[i].IsBroken {
+				unreached = unreached.With(m.Name)
+			}
+			if links[i].LosesLarge {
+				losesLarge = losesLarge.With(m.Name)
+			}
+		}
+		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreached, m.LosesLarge = unreached, losesLarge }); err != nil {
+			s.log.Warn("links that don't work can't be reported to the site", "unreached", unreached, "error", err)
+		}
+	}
+	return nil
+}
+
+// isUnreached reports whether this gateway can't connect to another one that is alive.
+func (s *Site) isUnreached(n metadata.NodeID) bool {
+	name := s.Quorum.Image().NameOf(n)
+	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
+		return m.Name == s.name && slices.Contains(m.Meta.Unreached.List(), name)
+	})
+}
+
+// presentMembers returns the gateways that gossip calls alive, with this one.
+func (s *Site) presentMembers() []gossip.Member {
+	return slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() || m.Meta.Leaving })
+}
+
+// doubtfulMembers returns the gateways to probe: dials to them get no answer, records wait here for them, or they are
+// at an end of a link that any gateway reports. A site without faults sends no probes.
+func (s *Site) doubtfulMembers() []gossip.Member {
+	present, image := s.presentMembers(), s.Image()
+	var names []string
+	for _, p := range s.Forward.Status().Partitions {
+		if state := image.Partition(p.Partition); state != nil && p.Held+p.Parked > 0 {
+			names = append(names, image.NamesOf(state.ISR)...)
+		}
+	}
+	for _, m := range present {
+		if reported := slices.Concat(m.Meta.Unreached.List(), m.Meta.LosesLarge.List()); len(reported) > 0 {
+			names = append(append(names, m.Name), reported...)
+		}
+	}
+	return slices.DeleteFunc(present, func(m gossip.Member) bool {
+		return m.Name == s.name || !slices.Contains(names, m.Name) && !s.Port.NeedsProbe(m.Meta.Address)
+	})
+}
+
+// stallsInterval is the interval of reportStalls. It is short, since the whole site waits for a card that stalls.
+const stallsInterval = 250 * time.Millisecond
+
+// isSlow reports whether a gateway's card takes seconds for each flush.
+func (s *Site) isSlow(n metadata.NodeID) bool {
+	name := s.Quorum.Image().NameOf(n)
+	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == name && m.Meta.FlushSeconds > 0 })
+}
+
+// reportStalls reports by gossip whether this gateway's card stalls or fails, so that other gateways lead in its place. It
+// has its own goroutine, since run may wait for the card.
+func (s *Site) reportStalls(ctx context.Context) error {
+	for {
+		stalls := s.store.FlushStalls() || s.Quorum.FlushStalls() || s.Replicas.GaveUpLead(s.config.Site.RebalanceAfter)
+		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls = stalls }) // run logs an error
+		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,195 @@
+package site
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/gossip/quorum"
+)
+
+// ID returns the random ID of the site. It is "" before this gateway has joined one.
+func (s *Site) ID() string {
+	if s == nil {
+		return ""
+	}
+	return s.Quorum.Site()
+}
+
+// IsOutside reports whether this gateway is configured for a site, but has not joined one yet.
+func (s *Site) IsOutside() bool { return s != nil && s.ID() == "" }
+
+// Registration returns the node ID and the incarnation that the site has given this process, or zeros.
+func (s *Site) Registration() (node metadata.NodeID, incarnation uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.registered.node, s.registered.incarnation
+}
+
+// Agreed returns the metadata that the quorum has agreed on since the start of this process. Unlike Image it is never that of
+// the last stop.
+func (s *Site) Agreed() *metadata.Image { return s.Quorum.Image() }
+
+// Image returns the site's latest known metadata. After a start without a majority, that is the one of the last stop.
+func (s *Site) Image() *metadata.Image {
+	if i := s.Quorum.Image(); i.Index >= s.lastStop.Index {
+		return i
+	}
+	return s.lastStop
+}
+
+// Stream returns the site's configuration of a stream, with this gateway's retention.
+func (s *Site) Stream(name string) (metadata.StreamConfig, bool) {
+	if st := s.Image().Streams[name]; st != nil {
+		return s.SettingsHere(st.Config), true
+	}
+	return metadata.StreamConfig{}, false
+}
+
+// Streams returns the site's streams, sorted by name.
+func (s *Site) Streams() (all []metadata.StreamConfig) {
+	for _, st := range s.Image().Streams {
+		all = append(all, st.Config)
+	}
+	slices.SortFunc(all, func(a, b metadata.StreamConfig) int { return cmp.Compare(a.Name, b.Name) })
+	return all
+}
+
+// SettingsHere returns the settings with which this gateway stores a stream of the site. It deletes records only if the
+// site's settings and its own configuration allow that. Otherwise the thief of a card could delete records that are not at
+// the centre, since his gateway can change the site's settings. If the configuration does not have the stream, the settings
+// from before the change count instead.
+func (s *Site) SettingsHere(c metadata.StreamConfig) metadata.StreamConfig {
+	own, ok := s.config.Stream(c.Name)
+	if !ok {
+		own, ok = s.store.Stream(c.Name)
+	}
+	if !ok || metadata.IsReserved(c.Name) {
+		return c
+	}
+	return c.Safest(own)
+}
+
+// PartitionsHere returns the partitions of a stream for records that arrive at this gateway; nil stands for all.
+func (s *Site) PartitionsHere(stream string) []int32 {
+	image := s.Image()
+	st := image.Streams[stream]
+	if st == nil {
+		return nil
+	}
+	m, _ := image.Member(s.name) // before the registration its ID is 0, which no partition prefers
+	return st.PartitionsAt(m.ID)
+}
+
+// minInsync returns the number of gateways that must have a record of a partition before it is confirmed. It returns 2
+// for unknown partitions, and for tables: these would not show a parked record.
+func (s *Site) minInsync(id metadata.PartitionID) int {
+	image := s.Image()
+	p := image.Partition(id)
+	if p == nil || metadata.IsTable(id.Stream) {
+		return 2
+	}
+	return controller.MinInsync(image.Streams[id.Stream].Config, p.Settled())
+}
+
+// ConfirmsParked reports whether a stream of the site confirms messages that only this gateway has.
+func (s *Site) ConfirmsParked() bool {
+	return slices.ContainsFunc(s.Streams(), func(c metadata.StreamConfig) bool {
+		return !metadata.IsReserved(c.Name) && s.Forward.ConfirmsParked(metadata.PartitionID{Stream: c.Name}, c.Acks)
+	})
+}
+
+// IsAvailable implements mqtt.Config.IsAvailable.
+func (s *Site) IsAvailable(p metadata.PartitionID) bool {
+	c, ok := s.Stream(p.Stream)
+	return !ok || s.Forward.CheckAvailable(p, c.Acks) == nil
+}
+
+// Propose proposes a change of the site's metadata, and waits until it is applied. If there is no majority, the error has
+// a cure.
+func (s *Site) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.ProposeTimeout)
+	defer cancel()
+	c.At = time.Now().UnixMilli()
+	r, err := s.Quorum.Propose(ctx, c)
+	switch {
+	case err == nil:
+		err = r.Err()
+	case errors.Is(err, quorum.ErrNoLeader):
+		err = cmp.Or(s.CheckMajority(), err)
+	}
+	return r, err
+}
+
+// orderTries is the number of attempts to carry out an order while a majority elects a raft leader.
+const orderTries = 2
+
+// Order proposes an operator's change. Without a majority it fails at once.
+func (s *Site) Order(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
+	for range orderTries {
+		if err := s.CheckMajority(); err != nil {
+			return r, err
+		}
+		if r, err = s.Propose(ctx, c); !errors.Is(err, quorum.ErrNoLeader) {
+			return r, err
+		}
+	}
+	return r, cmp.Or(s.CheckMajority(), fmt.Errorf("%w; `cistern status` may show the reason", err))
+}
+
+// CheckMajority returns quorum.ErrNoLeader with a cure if the site has no majority.
+func (s *Site) CheckMajority() error {
+	if s == nil {
+		return nil
+	}
+	if leader, _ := s.Quorum.Leader(); leader != "" {
+		return nil
+	}
+	if reason := s.status(s.Image()).NoMajority(); reason != "" {
+		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are gone for good: stop this gateway, run `cistern site recover` and start it", quorum.ErrNoLeader, reason)
+	}
+	return nil
+}
+
+// MakeTable makes the stream of a table, if the site has none.
+func (s *Site) MakeTable(ctx context.Context, c metadata.StreamConfig) error {
+	if _, ok := s.Stream(c.Name); ok {
+		return nil
+	}
+	changed, cancel := s.Quorum.Watch()
+	defer cancel()
+	if _, err := s.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
+		return err
+	}
+	for {
+		if _, ok := s.Stream(c.Name); ok {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-changed:
+		}
+	}
+}
+
+// BootAt implements clock.Site.
+func (s *Site) BootAt(name string) (int64, bool) {
+	c, ok := s.Image().Clocks[name]
+	return c.BootAt, ok
+}
+
+// PutBoot implements clock.Site.
+func (s *Site) PutBoot(ctx context.Context, name string, at int64) error {
+	node, incarnation := s.Registration()
+	if incarnation == 0 {
+		return errors.New("this gateway is not registered with the site yet")
+	}
+	_, err := s.Propose(ctx, metadata.Change{PutClock: &metadata.PutClock{Boot: name, Node: node, BootAt: at}})
+	return err
+}

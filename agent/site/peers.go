@@ -1,0 +1,82 @@
+package site
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/gossip"
+	"cistern/gossip/human"
+	"cistern/gossip/metadata"
+)
+
+// Client returns a client for the site port of a member that is in touch.
+func (s *Site) Client(name string) (*status.Client, error) {
+	m, err := s.member(name)
+	if err != nil {
+		return nil, err
+	}
+	address := m.Address
+	for _, g := range s.Gossip.Members() {
+		if g.Name != name {
+			continue
+		}
+		if !g.State.Present() {
+			return nil, fmt.Errorf("%s is not in touch (%s for %s): check its power and its network", name, g.State, human.Age(time.Since(g.Since)))
+		}
+		address = cmp.Or(g.Meta.Address, address)
+	}
+	return status.NewRemoteClient(address, s.Port.Dial), nil
+}
+
+// probeTimeout is the timeout for a probe of another gateway.
+const probeTimeout = time.Second
+
+// checkPeer is called when another gateway has closed or refused a connection. If its process has ended, checkPeer fences
+// it at once. Gossip would take longer to notice that.
+func (s *Site) checkPeer(to metadata.Member, _ error) {
+	s.mu.Lock()
+	_, busy := s.probing[to.ID]
+	s.probing[to.ID] = struct{}{}
+	s.mu.Unlock()
+	if busy {
+		return
+	}
+	go func() {
+		defer func() {
+			s.mu.Lock()
+			delete(s.probing, to.ID)
+			s.mu.Unlock()
+		}()
+		ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+		defer cancel()
+		if err := s.Gossip.Probe(ctx, to.Name); !errors.Is(err, gossip.ErrRefused) {
+			return
+		}
+		level := s.endedLevel(to)
+		s.log.Log(ctx, level, "a gateway's process has ended", "gateway", to.Name, "incarnation", to.Incarnation)
+		s.Quorum.Suspect(to.Name)
+		if m := s.Quorum.Image().Members[to.ID]; m.Fenced || m.Incarnation != to.Incarnation {
+			return
+		}
+		if _, err := s.Propose(context.Background(), metadata.Change{Fence: &metadata.Fence{Node: to.ID, Incarnation: to.Incarnation}}); err != nil && !errors.Is(err, metadata.ErrStaleIncarnation) {
+			s.log.Log(ctx, level, "a gateway whose process has ended can't be fenced yet", "gateway", to.Name, "error", err)
+		}
+	}()
+}
+
+// endedLevel returns the log level for the end of a gateway's process. Without a majority the gateway can't be fenced, and
+// is probed again every few seconds. Only the first time is a warning.
+func (s *Site) endedLevel(to metadata.Member) slog.Level {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ended[to.ID] == to.Incarnation {
+		return slog.LevelDebug
+	}
+	s.ended[to.ID] = to.Incarnation
+	return slog.LevelWarn
+}

@@ -1,0 +1,118 @@
+package site
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"cistern/agent/config"
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/gossip/porttest"
+	"cistern/gossip/sitekey"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// openFolder returns the data folder of a new gateway, which is open until the end of the test.
+func openFolder(t *testing.T) Folder {
+	t.Helper()
+	c := config.Default()
+	c.Gateway.Name, c.Gateway.Data = "g1", t.TempDir()
+	store, err := segstore.Open(segstore.Config{Dir: c.Gateway.Data})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { store.Close() })
+	return Folder{Config: &c, Store: store, Logger: slog.New(slog.DiscardHandler),
+		SaveCursors: func(_, _ *metadata.Image) error { return nil }, SaveRetained: func() error { return nil }}
+}
+
+// TestOldImageIsNoRemoval: run may still work with an image from before the registration, when the registrar has
+// seen a newer one.
+func TestOldImageIsNoRemoval(t *testing.T) {
+	f := openFolder(t)
+	c := &f.Config.Site
+	c.KeyFile, c.Listen, c.Gossip, c.BootstrapExpect, c.MDNS = filepath.Join(t.TempDir(), "site.key"), "127.0.0.1:0", porttest.Reserve(t), 1, false
+	key, err := sitekey.Generate()
+	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
+		t.Fatal(err)
+	}
+	s, err := Open(Config{Folder: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var running sync.WaitGroup
+	t.Cleanup(func() { running.Wait(); s.Close() })
+	s.Start(func(_ string, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) })
+	if err := s.Await(await.Context(t)); err != nil {
+		t.Fatal(err)
+	}
+	await.True(t, func() bool { s.mustAnnounce(s.Agreed()); s.mu.Lock(); defer s.mu.Unlock(); return s.joined }, "the registration")
+	s.mustAnnounce(metadata.NewImage())
+	if s.removal.isRemoved() {
+		t.Error("a member counts as removed")
+	}
+}
+
+// TestRemovalSurvivesRestart: a gateway counts as removed at each start until it has forgotten the site.
+func TestRemovalSurvivesRestart(t *testing.T) {
+	state := openFolder(t).Store.State()
+	for i, start := range []struct {
+		site string
+		want bool
+	}{{"x", false}, {"x", true}, {"y", false}, {"x", true}, {"", false}, {"x", false}} {
+		r, err := newRemoval(state, start.site)
+		if err != nil || r.isRemoved() != start.want {
+			t.Errorf("start %d with site %q: got removed %v (%v), want %v", i, start.site, r.isRemoved(), err, start.want)
+		}
+		if i == 0 && !isNewRemoval(t, r, false) {
+			t.Error("the first removal from site x: got false, want true")
+		}
+	}
+}
+
+// A removed gateway drains its unconfirmed records only if the site may lack them.
+func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
+	for isClean, want := range map[bool]int64{true: 2, false: 3} {
+		f := openFolder(t)
+		if err := f.Store.PutStream(f.Config.Streams[0]); err != nil {
+			t.Fatal(err)
+		}
+		log, state := f.Store.Log(metadata.PartitionID{Stream: "mqtt"}), f.Store.State()
+		for range 3 {
+			b := batch.NewBuilder(metadata.CodecNone)
+			_, appendErr := b.Append(&batch.Record{Value: []byte("v")})
+			one, buildErr := b.AppendTo(nil, batch.NoProducer)
+			if _, err := f.Store.Commit(segstore.Entry{Log: log, Batch: one}); errors.Join(appendErr, buildErr, err) != nil {
+				t.Fatal(appendErr, buildErr, err)
+			}
+		}
+		state.Put("replica/mqtt/0", []byte{1, 0, 0, 0, 0, 0, 0, 0, 2}) // the checkpoint: version, high watermark
+		r, err := newRemoval(state, "x")
+		if err != nil {
+			t.Fatal(err)
+		}
+		isNewRemoval(t, r, isClean)
+		owner := logOwner{IsSite: true, Site: "x"}
+		if err := errors.Join(owner.save(state), f.ClaimLogsWithoutSite()); err != nil {
+			t.Fatal(err)
+		}
+		if !metadata.IsForeign(log.Partition().Stream) || log.EndOffset() != want {
+			t.Errorf("clean removal %v: %s ends at %d, want a log that is set aside and ends at %d", isClean, log.Partition(), log.EndOffset(), want)
+		}
+	}
+}
+
+// isNewRemoval lets site x remove the gateway.
+func isNewRemoval(t *testing.T, r *removal, isClean bool) bool {
+	t.Helper()
+	isNew, err := r.remove("x", isClean)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return isNew
+}

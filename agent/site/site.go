@@ -1,0 +1,363 @@
+package site
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/invite"
+	"cistern/agent/listen"
+	"cistern/bridge/peer"
+	"cistern/gossip"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/gossip/port"
+	"cistern/gossip/quorum"
+	"cistern/gossip/sitekey"
+	"cistern/segstore"
+	"cistern/segstore/forward"
+	"cistern/segstore/replica"
+	"cistern/segstore/replica/sitelog"
+)
+
+// Config of a Site. The functions are first called after Start.
+type Config struct {
+	Folder
+	Version        string
+	Started        time.Time     // of the process
+	ProposeTimeout time.Duration // for one change of the metadata
+
+	OnChange    func(before, image *metadata.Image) // the replicas have applied image
+	OnEvacuated func()                              // an operator has evacuated this gateway
+	Drain       func() DrainState
+	Revision    func() int64 // of the site's settings in effect; 0 without any
+	IsChanging  func() bool  // the settings of streams may differ from the site's for a while
+}
+
+// DrainState is the state of this gateway's drain, which the other gateways get by gossip: see gossip.Meta.
+type DrainState struct {
+	Uplink        string
+	Stopped       bool
+	HasQuarantine bool
+}
+
+// Site is a gateway as a member of its site. ID, IsOutside, CheckMajority, WhileMember and Close also work for nil, which
+// stands for a gateway on its own.
+type Site struct {
+	// The parts that the gateway connects with its others. They don't change after Open.
+	Port     *port.Port
+	Quorum   *quorum.Quorum
+	Gossip   *gossip.Membership
+	Replicas *replica.Manager
+	Logs     *sitelog.Logs
+	Forward  *forward.Forwarder
+	Users    *Users // nil before OpenUsers
+	Address  string // of the site port, for other gateways
+	SaltKey  []byte // see users.Verifier
+
+	cfg      Config
+	config   *config.Config
+	name     string // of this gateway
+	store    *segstore.Store
+	log      *slog.Logger
+	keeper   *quorum.Keeper
+	peers    *peer.Peers
+	server   *peer.Server
+	lastStop *metadata.Image // the metadata at the last stop
+	removal  *removal
+	contact  contact
+
+	choice      *gossip.Choice // of the address; nil if the configuration names it
+	fingerprint string         // of the site's newest key
+	memory      atomic.Pointer[Memory]
+	firstExpect *int // Memory.Expect at the start
+	invitations *invite.Host
+
+	owner logOwner               // of the logs here; only run uses it
+	lost  []metadata.PartitionID // partitions whose lost records are not reported to the site yet; only the registrar uses it
+
+	random  uint64        // part of the store incarnation; see storeIdentity
+	skipped atomic.Uint64 // part of the store incarnation; see skipIncarnations
+
+	mu         sync.Mutex
+	registered registration                 // the last one; zero before the first
+	refused    error                        // of the last attempt to register; nil if it succeeded
+	joined     bool                         // the site has had this process as a member
+	probing    map[metadata.NodeID]struct{} // gateways that are being probed
+	ended      map[metadata.NodeID]uint64   // incarnations whose end was logged
+
+	replicaError atomic.Value // string: why a replica can't be stored here; "" if all are
+}
+
+// registration identifies the logs and the process of this gateway in its site; see metadata.Register.
+type registration struct {
+	storeID          string
+	storeIncarnation uint64
+	node             metadata.NodeID
+	incarnation      uint64 // from the site
+	at               time.Time
+}
+
+// Open opens the ports and the quorum's file, and sets the logs of another site aside. No part runs yet.
+func Open(c Config) (*Site, error) {
+	s := &Site{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger,
+		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, ended: map[metadata.NodeID]uint64{}}
+	s.replicaError.Store("")
+	if err := s.open(); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+func (s *Site) open() error {
+	c := &s.config.Site
+	keys, err := sitekey.LoadAll(c.KeyFile)
+	if err != nil {
+		return err
+	}
+	s.SaltKey = keys[0].Salt()
+	if s.Port, err = port.Listen(c.Listen, keys[0], s.name, keys[1:]...); err != nil {
+		return listen.Explain(listen.KeySitePort, err)
+	}
+	s.Port.Logger = s.log
+	host, err := s.findAddresses(keys)
+	if err != nil {
+		return err
+	}
+	s.invitations = &invite.Host{Port: s.Port, Address: s.Address, Offer: s.offer, Logger: s.log}
+	gossipProfile, raftProfile := profiles(c, host)
+	if err := s.openQuorum(raftProfile); err != nil {
+		return err
+	}
+	if s.Gossip, err = gossip.New(gossip.Config{
+		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
+		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
+		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, Expect: s.expect(), Formed: s.Quorum.Site(), RareHeartbeats: s.allowsRareHeartbeats(),
+			SegmentBytes: s.config.Storage.SegmentBytes},
+	}); err != nil {
+		return listen.Explain(listen.KeyGossip, err)
+	}
+	policy := controller.DefaultPolicy()
+	policy.ReplaceAfter, policy.RebalanceAfter = c.ReplaceAfter, c.RebalanceAfter
+	override(&policy.DrainAfter, c.Timing.DrainAfter)
+	override(&policy.DrainBackAfter, c.Timing.DrainBackAfter)
+	s.keeper = &quorum.Keeper{Quorum: s.Quorum, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
+	s.openReplicas()
+	return nil
+}
+
+// findAddresses reads the addresses of the other gateways, and sets that of this one. It returns its host.
+func (s *Site) findAddresses(keys []sitekey.Key) (host string, err error) {
+	c := s.config
+	memory := loadMemory(c.Gateway.Data, keys)
+	s.memory.Store(&memory)
+	s.fingerprint, s.firstExpect = keys[0].Fingerprint(), memory.Expect
+	if host, s.choice, err = Host(c); err != nil {
+		return "", err
+	}
+	if s.choice != nil {
+		s.log.Info("chose the address for other gateways; advertise in [site] names another", "address", s.choice.String(), "not", s.choice.Others)
+	}
+	_, number, err := net.SplitHostPort(s.Port.Addr().String())
+	s.Address = net.JoinHostPort(host, number)
+	return host, err
+}
+
+// expect returns the number of gateways that form a site with this one, or 0 if it must not form one.
+func (s *Site) expect() int { return *cmp.Or(s.firstExpect, &s.config.Site.BootstrapExpect) }
+
+// openQuorum opens the quorum's file, and sets logs of another site aside.
+func (s *Site) openQuorum(profile quorum.Profile) (err error) {
+	if err := s.cfg.forgetFormerName(); err != nil {
+		return err
+	}
+	if s.Quorum, err = quorum.Open(quorum.Config{
+		Dir: s.cfg.quorumDir(), Name: s.name, Address: s.Address, Port: s.Port, Profile: profile, Logger: s.log, RareHeartbeats: s.allowsRareHeartbeats(),
+	}); err != nil {
+		return err
+	}
+	s.lastStop = s.Quorum.Hint()
+	if err := s.claimLogs(); err != nil {
+		return err
+	}
+	s.lost = slices.DeleteFunc(replica.Unclean(s.store), func(p metadata.PartitionID) bool { return metadata.IsForeign(p.Stream) })
+	s.removal, err = newRemoval(s.store.State(), s.Quorum.Site())
+	return err
+}
+
+// newActivity returns a function that reports whether the journal was written to since its last call.
+func (s *Site) newActivity() func() bool {
+	var before int64
+	return func() bool {
+		now := s.store.Stats().Commits
+		isBusy := now != before
+		before = now
+		return isBusy
+	}
+}
+
+// allowsRareHeartbeats returns quorum.Config.RareHeartbeats. With live_first, a gateway that drains for others has to
+// notice at once that it is cut off; see centre.CursorsConfig.LiveFirst.
+func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != config.OrderLiveFirst }
+
+// openReplicas makes the parts that replicate records.
+func (s *Site) openReplicas() {
+	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkLarge, Logger: s.log})
+	s.Replicas = replica.NewManager(replica.Config{
+		Store: s.store, Peers: s.peers, Controller: s.Quorum, MinInsync: controller.MinInsync, Settings: s.SettingsHere,
+		ReplicaLagMax: s.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Storage.ScrubEvery, Logger: s.log,
+	})
+	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: s.peers, Logger: s.log})
+	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
+	s.Forward = forward.New(forward.Config{
+		Store: s.store, Leader: s.Replicas, Image: s.Image, Changed: s.Replicas.Watch, MinInsync: s.minInsync, Logger: s.log,
+		Policy: forward.Policy{ParkAfter: s.config.Site.ParkAfter},
+	})
+}
+
+// profiles returns the timings of gossip and raft for the configured kind of network, or that of the host's interface. Timings
+// in the configuration override them.
+func profiles(c *config.Site, host string) (gossip.Profile, quorum.Profile) {
+	name, g := gossip.ProfileOf(host)
+	switch c.Profile {
+	case config.ProfileWired:
+		name, g = c.Profile, gossip.Wired()
+	case config.ProfileWiFi:
+		name, g = c.Profile, gossip.Wifi()
+	}
+	q := quorum.Wired()
+	if name == config.ProfileWiFi {
+		q = quorum.Wifi()
+	}
+	t := &c.Timing
+	override(&g.ProbeInterval, t.ProbeInterval)
+	override(&g.ProbeTimeout, t.ProbeTimeout)
+	override(&g.SuspicionMult, t.SuspicionMult)
+	override(&g.SuspicionMaxMult, t.SuspicionMaxMult)
+	override(&g.GossipInterval, t.GossipInterval)
+	override(&q.Heartbeat, t.RaftHeartbeat)
+	override(&q.Election, t.RaftElection)
+	override(&q.Lease, t.RaftLease)
+	q.Lease = min(q.Lease, q.Heartbeat)
+	return g, q
+}
+
+func override[T comparable](value *T, by T) {
+	var zero T
+	if by != zero {
+		*value = by
+	}
+}
+
+// Start calls start for each part of the site. Each runs until its context ends.
+func (s *Site) Start(start func(name string, run func(context.Context) error)) {
+	start("site port", s.Port.Run)
+	start("quorum", s.runQuorum)
+	start("gossip", s.Gossip.Run)
+	start("keeper", s.keeper.Run)
+	start("peers", s.peers.Run)
+	start("replicas", s.Replicas.Run)
+	start("peer server", func(ctx context.Context) error {
+		return s.server.Serve(ctx, peerListener{s.Port.Listener(peer.Protocol), s.peerClosed})
+	})
+	start("forwarder", s.Forward.Run)
+	start("site", s.run)
+	start("addresses", s.remember)
+	start("card", s.reportStalls)
+	start("links", s.reportLinks)
+}
+
+// runQuorum runs the quorum. If raft does not stop in time that is no error, since all agreed changes are on flash.
+func (s *Site) runQuorum(ctx context.Context) error {
+	err := s.Quorum.Run(ctx)
+	switch {
+	case errors.Is(err, quorum.ErrDiverged):
+		return errors.Join(err, s.restartWithoutLogs())
+	case errors.Is(err, quorum.ErrNotEnded):
+		return nil
+	}
+	return err
+}
+
+// Await waits until the site has all streams that this gateway's routes lead to. A gateway that was removed also waits
+// until it is a member again.
+func (s *Site) Await(ctx context.Context) error {
+	changed, cancel := s.Quorum.Watch()
+	defer cancel()
+	tick := time.NewTicker(checkInterval)
+	defer tick.Stop()
+	isLogged := false
+	for {
+		missing, isRemoved := s.missingStream(), s.removal.isRemoved()
+		if missing == "" && !isRemoved {
+			return nil
+		}
+		if !isLogged && !isRemoved {
+			s.log.Info("waiting for the site before devices can connect", "stream", missing, "bootstrap_expect", s.expect())
+			isLogged = true
+		}
+		select {
+		case <-changed:
+		case <-tick.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// missingStream returns the first stream of a route that the site does not have, or "" if it has all.
+func (s *Site) missingStream() string {
+	for _, r := range s.config.MQTT.Routes {
+		if _, ok := s.Stream(r.Stream); !ok {
+			return r.Stream
+		}
+	}
+	return ""
+}
+
+// Leave saves the drain's cursors, and hands over the partitions that this gateway leads. It waits for the site until limit.
+// The part "site" must have ended, since it would register this gateway again.
+func (s *Site) Leave(limit time.Duration) {
+	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site {
+		s.cfg.saveCursors(metadata.NewImage(), image)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	node, incarnation := s.Registration()
+	if leader, _ := s.Quorum.Leader(); incarnation == 0 || leader == "" {
+		return
+	}
+	if _, err := s.Propose(ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}); err != nil {
+		s.log.Warn("leaderships could not be handed over before stopping", "error", err)
+	}
+}
+
+// Close closes the ports and the quorum's file.
+func (s *Site) Close() error {
+	if s == nil {
+		return nil
+	}
+	var errs []error
+	if s.Gossip != nil {
+		errs = append(errs, s.Gossip.Close())
+	}
+	if s.Quorum != nil {
+		errs = append(errs, s.Quorum.Close())
+	}
+	if s.Port != nil {
+		s.Port.Close()
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("site: %w", err)
+	}
+	return nil
+}

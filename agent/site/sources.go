@@ -1,0 +1,57 @@
+package site
+
+import (
+	"context"
+	"sync"
+)
+
+// WhileReader calls read whenever the site assigns an external broker to this gateway, until ctx ends. The context of read
+// ends with the assignment.
+func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Context) error) error {
+	changed, cancel := s.Quorum.Watch()
+	defer cancel()
+	for ctx.Err() == nil {
+		isAssigned := s.isAssignedReader(url)
+		unchanged, stop := context.WithCancel(ctx)
+		var watch sync.WaitGroup
+		watch.Go(func() {
+			defer stop()
+			for s.isAssignedReader(url) == isAssigned {
+				select {
+				case <-unchanged.Done():
+					return
+				case <-changed:
+				}
+			}
+		})
+		var err error
+		if isAssigned {
+			s.log.Info("external broker: this gateway reads it now", "url", url)
+			err = read(unchanged)
+		} else {
+			<-unchanged.Done()
+		}
+		stop()
+		watch.Wait()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isAssignedReader reports whether the site assigns an external broker to this gateway.
+func (s *Site) isAssignedReader(url string) bool {
+	node, ok := s.Quorum.Image().Sources[url]
+	self, _ := s.Replicas.Self()
+	return ok && node == self
+}
+
+// Reader returns the name of the gateway that reads an external broker, or "" if none does.
+func (s *Site) Reader(url string) string {
+	image := s.Quorum.Image()
+	if n, ok := image.Sources[url]; ok {
+		return image.NameOf(n)
+	}
+	return ""
+}
