@@ -14,6 +14,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/export"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -24,7 +25,7 @@ import (
 // the chunk is sent again. The import then leaves out the records that the logs already have behind these offsets.
 //
 // On a site the logs may be on other gateways. There the import appends all records of an interrupted chunk again.
-// Consumers can recognise them by export.HeaderImported.
+// Consumers can recognise them by message.HeaderImported.
 
 const (
 	importKeys = "import/"
@@ -125,7 +126,7 @@ func (in *incoming) each(do func(r *batch.Record, p metadata.PartitionID, from b
 			p.Partition = metadata.PartitionFor(r.Key, in.target.Partitions)
 		}
 		from := fmt.Appendf(nil, "%s/%s/%d/%s", in.Origin.Site, in.Chunk.Partition, r.Offset, in.Origin.Gateway)
-		return do(r, p, batch.RecordHeader{Key: export.HeaderImported, Value: from})
+		return do(r, p, batch.RecordHeader{Key: message.HeaderImported, Value: from})
 	})
 }
 

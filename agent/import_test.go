@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"cistern/bridge/export"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/forward"
@@ -55,7 +56,7 @@ func storedByKey(t *testing.T, a *Agent, stream string) map[string][]string {
 				next = r.Offset + 1
 				all[string(r.Key)] = append(all[string(r.Key)], string(r.Value))
 				want := "north/mqtt/2/" + string(r.Value) + "/g1"
-				if n := len(r.Headers); n != 2 || r.Headers[0].Key != "own" || r.Headers[1].Key != export.HeaderImported || string(r.Headers[1].Value) != want {
+				if n := len(r.Headers); n != 2 || r.Headers[0].Key != "own" || r.Headers[1].Key != message.HeaderImported || string(r.Headers[1].Value) != want {
 					t.Errorf("offset %d: got headers %q, want %q", r.Offset, r.Headers, want)
 				}
 				if got := metadata.PartitionFor(r.Key, 3); got != log.Partition().Partition || r.Timestamp%1_000_000 >= 1000 {

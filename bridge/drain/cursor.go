@@ -122,7 +122,7 @@ func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch i
 	c.Producer, c.ProducerEpoch = producer, epoch
 }
 
-// FlowName returns the prefix of the flow's record ids; see shape.HeaderID. It does not change when records are
+// FlowName returns the prefix of the flow's record ids; see message.HeaderID. It does not change when records are
 // left out: later records may have arrived already, and must keep their ids.
 func (c *Cursor) FlowName(site string, p metadata.PartitionID) string {
 	return fmt.Sprintf("%s/%s/%d/%x", site, metadata.Origin(p.Stream), p.Partition, cmp.Or(c.Named, c.Seed))

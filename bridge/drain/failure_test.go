@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -274,7 +275,7 @@ func TestSizeGrows(t *testing.T) {
 func (d *delivery) checkTimes(t *testing.T, own map[int64]int64) (replaced int) {
 	t.Helper()
 	for _, r := range d.records {
-		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == shape.HeaderTime })
+		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == message.HeaderTime })
 		if i < 0 && r.Timestamp != own[r.Offset] {
 			t.Fatalf("record %d has time %d, its own was %d", r.Offset, r.Timestamp, own[r.Offset])
 		}

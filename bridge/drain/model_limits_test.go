@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -88,7 +88,7 @@ func (c *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 		}
 		own := strconv.FormatInt(r.Timestamp, 10)
 		for _, header := range r.Headers {
-			if header.Key == shape.HeaderTime {
+			if header.Key == message.HeaderTime {
 				own = string(header.Value)
 			}
 		}

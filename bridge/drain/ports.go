@@ -156,7 +156,7 @@ type Traits struct {
 
 // Times describes how the centre treats the timestamps of records. If the centre would replace a
 // timestamp, or refuse or delete the record because of it, the record has its own time in the header
-// shape.HeaderTime.
+// message.HeaderTime.
 type Times struct {
 	// Replaced: the centre sets each timestamp to the time of arrival.
 	Replaced bool `msgpack:"r,omitempty"`

@@ -21,10 +21,6 @@ import (
 // ChunkBytes is the maximum size of the batches in a Chunk. A larger batch is a Chunk of its own.
 const ChunkBytes = metadata.BatchBytesMax
 
-// HeaderImported is the header of an imported record that has its origin:
-// site/stream/partition/offset/gateway. The gateway is the one that exported it.
-const HeaderImported = "cistern.imported"
-
 // Importer imports records into a gateway.
 type Importer interface {
 	// Import stores the complete batches at the start of a chunk, at least one. It returns

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"cistern/bridge/drain/kafkasink"
-	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/await"
 )
 
@@ -90,7 +90,7 @@ func TestReplacedTimestampIsInHeader(t *testing.T) {
 	for _, r := range readRecords(t, b, log.id.Stream) {
 		own := int64(0)
 		for _, h := range r.Headers {
-			if h.Key == shape.HeaderTime {
+			if h.Key == message.HeaderTime {
 				own, _ = strconv.ParseInt(string(h.Value), 10, 64)
 			}
 		}

@@ -21,7 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -311,7 +311,7 @@ func (c *testCentre) expectTimes(topic string, log *fakeLog) {
 	for _, r := range c.records(topic, log.id.Partition) {
 		got := r.Timestamp.UnixMilli()
 		for _, h := range r.Headers {
-			if h.Key == shape.HeaderTime {
+			if h.Key == message.HeaderTime {
 				got, _ = strconv.ParseInt(string(h.Value), 10, 64)
 			}
 		}

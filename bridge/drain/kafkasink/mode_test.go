@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/message"
 )
 
 func TestParseMode(t *testing.T) {
@@ -49,7 +49,7 @@ func TestRecordIDs(t *testing.T) {
 		for _, r := range c.records(stream, 0) {
 			id := ""
 			for _, h := range r.Headers {
-				if h.Key == shape.HeaderID {
+				if h.Key == message.HeaderID {
 					id = string(h.Value)
 				}
 			}

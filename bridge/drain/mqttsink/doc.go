@@ -10,7 +10,7 @@
 // the reports of gateways, see [Sink.Post]. The payload is the value. No message is retained.
 //
 // In MQTT 5 the user properties have the rest of the record: its headers, cistern.time (ms since 1970),
-// cistern.id (see [shape.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
+// cistern.id (see [message.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
 // response topic, correlation data and payload format are those that the device sent. A value that is not a
 // valid MQTT string is encoded in base64, and the name of its property ends with -base64. MQTT 3.1.1 has
 // no place for any of this.

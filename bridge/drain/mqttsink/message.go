@@ -8,18 +8,13 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"cistern/bridge/drain/shape"
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/segstore/batch"
 )
 
-const (
-	// propertyKey is the user property with the key of a record, if the topic does not contain it.
-	propertyKey = "cistern.key"
-	// suffixBase64 ends the name of a user property whose value is in base64, since it is not a valid MQTT string.
-	suffixBase64 = "-base64"
-)
+// suffixBase64 ends the name of a user property whose value is in base64, since it is not a valid MQTT string.
+const suffixBase64 = "-base64"
 
 // message returns the PUBLISH packet of a record. It shares the memory of the record.
 func (l *publisher) message(r *record, topic string, now time.Time) *packet.Publish {
@@ -34,12 +29,12 @@ func (l *publisher) message(r *record, topic string, now time.Time) *packet.Publ
 		}
 	}
 	if len(r.Key) > 0 && topic != prefix+string(r.Key) {
-		addUser(p, propertyKey, r.Key)
+		addUser(p, mqttmessage.PropertyKey, r.Key)
 	}
-	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == shape.HeaderTime }) {
-		addUser(p, shape.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
+	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == mqttmessage.HeaderTime }) {
+		addUser(p, mqttmessage.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
 	}
-	addUser(p, shape.HeaderID, fmt.Appendf(nil, "%s/%d/%d", l.name, r.Epoch, r.Offset))
+	addUser(p, mqttmessage.HeaderID, fmt.Appendf(nil, "%s/%d/%d", l.name, r.Epoch, r.Offset))
 	l.conn.sink.cfg.Origin.Mark(p)
 	return p
 }

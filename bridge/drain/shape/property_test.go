@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -215,10 +216,10 @@ func (f *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 		w := r.Record
 		var extra []batch.RecordHeader
 		if o.Identified {
-			extra = append(extra, batch.RecordHeader{Key: HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
+			extra = append(extra, batch.RecordHeader{Key: message.HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
 		}
 		if o.OwnTime && r.hasTime {
-			extra = append(extra, batch.RecordHeader{Key: HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
+			extra = append(extra, batch.RecordHeader{Key: message.HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
 		}
 		const extraMax = 100
 		if len(got) == 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax-extraMax && len(got[0].Headers) == len(w.Headers) {

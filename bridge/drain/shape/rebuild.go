@@ -6,22 +6,13 @@ import (
 	"strconv"
 	"sync"
 
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
-// HeaderID is the key of the header that Options.Identified adds to each record, behind its own headers. Its value is
-// "site/stream/partition/flow/leader epoch/offset". If a record is sent again, the value is the same, so consumers can
-// detect duplicates.
-const HeaderID = "cistern.id"
-
-// HeaderTime is the key of the header that Options.OwnTime adds to each record, behind its own headers. Its value is
-// the time at which the record was stored, in ms since 1970. If the clock could not be trusted, and the time of the
-// boot is not known, the record also has the header batch.HeaderClock, with the boot and the time since then. HeaderTime
-// is left out then if it would be before plausibleFrom.
-const HeaderTime = "cistern.time"
-
-// plausibleFrom is the start of 2024, in ms since 1970. A clock that was set by hand shows a later time.
+// plausibleFrom is the start of 2024, in ms since 1970. A clock that was set by hand shows a later time. A record with
+// batch.HeaderClock and an earlier time gets no message.HeaderTime.
 const plausibleFrom = 1_704_067_200_000
 
 // Limits of building batches.
@@ -246,12 +237,12 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 	all := w.extra[:0]
 	if o.Identified {
 		w.id = strconv.AppendInt(w.id[:w.prefix], w.raw.Offset, 10)
-		all = append(all, batch.RecordHeader{Key: HeaderID, Value: w.id})
+		all = append(all, batch.RecordHeader{Key: message.HeaderID, Value: w.id})
 	}
 	if o.OwnTime && (w.hasTime || w.raw.Timestamp >= plausibleFrom) {
-		if _, has := w.raw.Header(HeaderTime); !has {
+		if _, has := w.raw.Header(message.HeaderTime); !has {
 			w.time = strconv.AppendInt(w.time[:0], w.raw.Timestamp, 10)
-			all = append(all, batch.RecordHeader{Key: HeaderTime, Value: w.time})
+			all = append(all, batch.RecordHeader{Key: message.HeaderTime, Value: w.time})
 		}
 	}
 	return all

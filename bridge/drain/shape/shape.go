@@ -79,7 +79,7 @@ type Options struct {
 	// Flow is the first part of the ids that Identified adds: "site/stream/partition/flow". Copies of a card
 	// have different ones.
 	Flow string
-	// Identified adds the header HeaderID to every record.
+	// Identified adds the header message.HeaderID to every record.
 	Identified bool
 
 	// From is the first offset of the piece, if the first batch of the run begins before it.
@@ -91,7 +91,7 @@ type Options struct {
 	// Codecs that the centre reads, the best first; nil: all. Every centre reads uncompressed
 	// batches.
 	Codecs []metadata.Codec
-	// OwnTime adds the header HeaderTime to every record.
+	// OwnTime adds the header message.HeaderTime to every record.
 	OwnTime bool
 	// Envelope puts each value into JSON with its topic, time and site: see envelope.
 	Envelope bool

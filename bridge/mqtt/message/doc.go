@@ -2,5 +2,5 @@
 // ([FromRecord]).
 //
 // The value of a record is the payload, unchanged. The key is the topic, unless the route sets
-// another key. The header mqtt.topic has the topic, too. The other headers are in header.go.
+// another key. The header mqtt.topic has the topic, too. All headers that Cistern sets are declared in header.go.
 package message

@@ -10,7 +10,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Record headers that Cistern sets. A header with its default value is left out.
+// All record headers that Cistern sets are declared here. A new one also needs a row in docs/records.md.
+
+// Headers that Mapper sets. A header with its default value is left out.
 const (
 	headerQoS             = "mqtt.qos"    // when not 1
 	HeaderRetain          = "mqtt.retain" // "1" when set
@@ -29,6 +31,20 @@ const (
 	headerSize            = "cistern.size"    // of the whole payload, in bytes
 	HeaderSite            = "cistern.site"
 	headerClock           = batch.HeaderClock // always the last header: see batch.Record.ClockMark
+)
+
+// Headers that other packages add.
+const (
+	HeaderSource   = "cistern.source"   // URL of the centre's broker, if the record was read from it and is not to go back
+	HeaderImported = "cistern.imported" // origin of an imported record: site/stream/partition/offset/exporting gateway
+	HeaderID       = "cistern.id"       // site/stream/partition/flow/leader epoch/offset; the same if the drain repeats the record
+	HeaderTime     = "cistern.time"     // when the record was stored, in ms since 1970
+)
+
+// User properties of messages to an MQTT centre, beside the headers.
+const (
+	PropertyKey    = "cistern.key"    // the record's key, if the topic does not contain it
+	propertyOrigin = "cistern.origin" // the mark of an Origin
 )
 
 // propertyHeaders are the headers that stand for a property of a PUBLISH.

@@ -9,13 +9,6 @@ import (
 	"cistern/segstore/batch"
 )
 
-const (
-	// propertyOrigin is the user property with the mark of an Origin.
-	propertyOrigin = "cistern.origin"
-	// HeaderSource has the URL of the uplink's broker, if the record was read from that broker and is not to go back.
-	HeaderSource = "cistern.source"
-)
-
 // Origin returns an id that all gateways of a site share. It marks the messages that the site drains to an MQTT 5 broker,
 // and recognises them if they come back. The site's name can't do that, since two sites may have the same. A nil Origin
 // marks and recognises no message.
