@@ -65,18 +65,14 @@ func (s *script) everySecret() (toml string, secrets []string) {
 		case table == "mqtt" || table == "status":
 			file = filepath.Join(s.dir, "users")
 		default:
-			if err := os.WriteFile(file, []byte(rand.Text()), 0o600); err != nil {
-				s.Fatal(err)
-			}
+			must(s, os.WriteFile(file, []byte(rand.Text()), 0o600))
 		}
 		toml += fmt.Sprintf("%s = %q\n", key, file)
 		if key == "ca_file" || key == "crl_file" {
 			continue
 		}
 		text, err := os.ReadFile(file)
-		if err != nil {
-			s.Fatal(err)
-		}
+		must(s, err)
 		secrets = append(secrets, regexp.MustCompile(`[^\s:$]{12,}`).FindAllString(string(text), -1)...)
 	}
 	return toml, secrets
@@ -93,27 +89,19 @@ func (s *script) must(args ...string) {
 // unpackBundle returns the texts in a bundle by their names, without the folder.
 func (s *script) unpackBundle(name string) map[string]string {
 	file, err := os.Open(filepath.Join(s.dir, name))
-	if err != nil {
-		s.Fatal(err)
-	}
+	must(s, err)
 	defer file.Close()
 	text, err := gzip.NewReader(file)
-	if err != nil {
-		s.Fatal(err)
-	}
+	must(s, err)
 	all := map[string]string{}
 	for archive := tar.NewReader(text); ; {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
 			return all
 		}
-		if err != nil {
-			s.Fatal(err)
-		}
+		must(s, err)
 		part, err := io.ReadAll(archive)
-		if err != nil {
-			s.Fatal(err)
-		}
+		must(s, err)
 		all[filepath.Base(header.Name)] = string(part)
 	}
 }
@@ -121,9 +109,7 @@ func (s *script) unpackBundle(name string) map[string]string {
 func TestBundleHasNoSecrets(t *testing.T) {
 	s := newScript(t)
 	toml, secrets := s.everySecret()
-	if err := os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte(toml), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte(toml), 0o600))
 	if len(secrets) < 20 {
 		t.Fatalf("got only %d secrets", len(secrets))
 	}
@@ -145,18 +131,12 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		}
 	}
 	s.must("config", "check", "cistern.toml", "--elsewhere")
-	if err := s.start(nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.start(nil))
 	check("running.tar.gz", "status.json", "log.txt", "config.txt", "system.txt", "files.txt", "metrics.txt", "goroutines.txt")
-	if err := s.end(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.end(syscall.SIGTERM))
 	check("stopped.tar.gz", "config.txt", "system.txt", "files.txt", "check.txt")
 
 	// A mistake in the configuration keeps the gateway from starting, and has a secret.
-	if err := os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte("[uplink.mqtt]\npassword = 'secret-in-a-comment'\nurl = 'mqtt://sasl-user:secret-in-a-comment@centre'\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte("[uplink.mqtt]\npassword = 'secret-in-a-comment'\nurl = 'mqtt://sasl-user:secret-in-a-comment@centre'\n"), 0o600))
 	check("mistake.tar.gz", "config-errors.txt", "check.txt")
 }

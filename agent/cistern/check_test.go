@@ -14,6 +14,19 @@ import (
 	"cistern/segstore/batch"
 )
 
+// commitRecord commits a batch with one record of the topic a/b.
+func commitRecord(t *testing.T, store *segstore.Store, log *segstore.Log, value string) {
+	t.Helper()
+	b := batch.NewBuilder(metadata.CodecNone)
+	_, err := b.Append(&batch.Record{Key: []byte("a/b"), Value: []byte(value)})
+	must(t, err)
+	one, err := b.AppendTo(nil, batch.NoProducer)
+	must(t, err)
+	entries, err := store.Commit(segstore.Entry{Log: log, Batch: one})
+	must(t, err)
+	must(t, entries[0].Err)
+}
+
 // A lost record that was fetched from another replica is listed as mended, not as damage.
 func TestCheckListsMendedRecords(t *testing.T) {
 	s := newScript(t)
@@ -23,24 +36,12 @@ func TestCheckListsMendedRecords(t *testing.T) {
 		if err == nil {
 			err = store.PutStream(metadata.DefaultStreamConfig("mqtt"))
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return store, store.Log(metadata.PartitionID{Stream: "mqtt"})
 	}
 	store, log := open()
 	for i := range 40 {
-		b := batch.NewBuilder(metadata.CodecNone)
-		if _, err := b.Append(&batch.Record{Key: []byte("a/b"), Value: fmt.Appendf(nil, "number %d. %0*d", i, segstore.SegmentBytesMin/30, 0)}); err != nil {
-			t.Fatal(err)
-		}
-		one, err := b.AppendTo(nil, batch.NoProducer)
-		if err == nil {
-			_, err = store.Commit(segstore.Entry{Log: log, Batch: one})
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		commitRecord(t, store, log, fmt.Sprintf("number %d. %0*d", i, segstore.SegmentBytesMin/30, 0))
 	}
 	replica, err := log.Read(5, nil, 1) // the batch as another gateway has it
 	if err = errors.Join(err, store.Close()); err != nil {
@@ -62,9 +63,7 @@ cistern dump
 `, at))
 	store, log = open()
 	_, err = log.Patch(replica)
-	if err := errors.Join(err, store.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, store.Close()))
 	s.run("mended", `
 cistern check
 stdout ': all damage is mended$'
@@ -96,32 +95,13 @@ stderr 'no such file'
 func TestCheckAndDumpMarkParkedBatches(t *testing.T) {
 	dir := t.TempDir()
 	store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 32 << 20, SegmentBytes: 4 << 20})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	parked := metadata.DefaultStreamConfig(parkedPrefix + "mqtt")
-	if err := store.PutStream(parked); err != nil {
-		t.Fatal(err)
-	}
-	b := batch.NewBuilder(metadata.CodecNone)
-	if _, err := b.Append(&batch.Record{Key: []byte("a/b"), Value: []byte("one")}); err != nil {
-		t.Fatal(err)
-	}
-	one, err := b.AppendTo(nil, batch.NoProducer)
-	if err != nil {
-		t.Fatal(err)
-	}
-	entries, err := store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: parked.Name}), Batch: one})
-	if err != nil || entries[0].Err != nil {
-		t.Fatal(err, entries[0].Err)
-	}
-	if err := store.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, store.PutStream(parked))
+	commitRecord(t, store, store.Log(metadata.PartitionID{Stream: parked.Name}), "one")
+	must(t, store.Close())
 	s := newScript(t)
-	if err := os.Rename(dir, filepath.Join(s.dir, "cistern-data")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(dir, filepath.Join(s.dir, "cistern-data")))
 	s.run("parked", strings.TrimSpace(`
 cistern check
 stdout '^mqtt/0 \(parked\) +0 +1 +1 +0$'

@@ -17,9 +17,7 @@ import (
 func TestDocs(t *testing.T) {
 	t.Setenv("SOURCE_DATE_EPOCH", "1700000000")
 	dir := t.TempDir()
-	if err := writeDocs(newRoot(), dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, writeDocs(newRoot(), dir))
 	read := func(name string) string {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {

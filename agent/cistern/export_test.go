@@ -22,9 +22,7 @@ import (
 func startCentre(t *testing.T) (address string) {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(3, "mqtt"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(c.Close)
 	return c.ListenAddrs()[0]
 }
@@ -36,14 +34,10 @@ func readCentre(t *testing.T, address string) (byKey map[string][]string, record
 	ctx := await.Context(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchMaxWait(10*time.Millisecond))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer client.Close()
 	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, "mqtt")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	total := 0
 	ends.Each(func(o kadm.ListedOffset) { total += int(o.Offset) })
 	byKey = map[string][]string{}
@@ -65,9 +59,7 @@ func readCentre(t *testing.T, address string) (byKey map[string][]string, record
 func (s *script) publishMany(first, n, topics int) {
 	s.Helper()
 	client, err := s.device()
-	if err != nil {
-		s.Fatal(err)
-	}
+	must(s, err)
 	defer client.Disconnect(0)
 	var tokens []mqtt.Token
 	for i := first; i < first+n; i++ {
@@ -82,9 +74,7 @@ func (s *script) publishMany(first, n, topics int) {
 
 func (s *script) write(name, text string) {
 	s.Helper()
-	if err := os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600); err != nil {
-		s.Fatal(err)
-	}
+	must(s, os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600))
 }
 
 const listener = "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n"
@@ -184,9 +174,7 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 			a.run("a", "stop\ncistern export --out carried\n")
 			name := filepath.Join(a.dir, "carried", "manifest.json")
 			m, err := os.ReadFile(name)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			// Mark the export as an interrupted move.
 			a.write("carried/manifest.json", strings.Replace(string(m), `"partitions"`, `"move": "pending", "partitions"`, 1))
 			a.run("a", "start --config up.toml\ncistern drain --until-empty\n")

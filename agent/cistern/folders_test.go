@@ -106,18 +106,14 @@ func (s *script) awaitBacklog(records int64) {
 
 func (s *script) mustAnswer(token mqtt.Token) {
 	s.Helper()
-	if err := awaitAnswer(token); err != nil {
-		s.Fatal(err)
-	}
+	must(s, awaitAnswer(token))
 }
 
 // session connects a client with a persistent session.
 func (s *script) session(id string, handle mqtt.MessageHandler) mqtt.Client {
 	s.Helper()
 	d, err := s.status()
-	if err != nil {
-		s.Fatal(err)
-	}
+	must(s, err)
 	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + d.MQTT.Listeners[0].Address).SetClientID(id).SetCleanSession(false).
 		SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false).SetDefaultPublishHandler(handle))
 	s.mustAnswer(c.Connect())
@@ -148,9 +144,7 @@ func readFiles(t *testing.T, dir string) map[string]string {
 		files[path] = string(b)
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return files
 }
 
@@ -163,31 +157,21 @@ func packFolder(t *testing.T, dir, file string) {
 		_, writeErr := io.WriteString(archive, files[name])
 		err = errors.Join(err, headerErr, writeErr)
 	}
-	if err := errors.Join(err, archive.Close(), compressed.Close(), os.WriteFile(file, b.Bytes(), 0o644)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, archive.Close(), compressed.Close(), os.WriteFile(file, b.Bytes(), 0o644)))
 }
 
 func unpackFolder(t *testing.T, file, dir string) {
 	t.Helper()
 	b, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	plain, err := gzip.NewReader(bytes.NewReader(b))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	archive := tar.NewReader(plain)
 	for h, err := archive.Next(); err != io.EOF; h, err = archive.Next() {
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		content, err := io.ReadAll(archive)
 		path := filepath.Join(dir, h.Name)
-		if err := errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)))
 	}
 }
 
@@ -201,9 +185,7 @@ func TestLaterFormatIsRefused(t *testing.T) {
 	}
 	unpackFolder(t, files[0], s.dir)
 	text, err := msgpack.Marshal(map[string]any{"Version": segstore.Format + 1, "Writer": "7.1.0", "Logs": "of another type"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	witness := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
 	witness = binary.BigEndian.AppendUint32(witness, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
 	s.write("cistern-data/witness", string(append(witness, text...)))

@@ -10,16 +10,12 @@ import (
 func TestFindSocketDespiteConfigError(t *testing.T) {
 	dir := t.TempDir()
 	file, socket := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "cistern.sock")
-	if err := os.WriteFile(file, []byte("gateway.data = '.'\nmqtt.password_file = 'gone'\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("gateway.data = '.'\nmqtt.password_file = 'gone'\n"), 0o600))
 	p := gatewayFlags{config: file}
 	if got, err := p.findSocket(); err == nil {
 		t.Errorf("without a gateway: got %s, want an error", got)
 	}
-	if err := os.WriteFile(socket, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(socket, nil, 0o600))
 	if got, err := p.findSocket(); err != nil || got != socket {
 		t.Errorf("got %s, %v, want %s", got, err, socket)
 	}

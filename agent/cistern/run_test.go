@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,9 +20,7 @@ func TestErrorNamesProcessWithAddress(t *testing.T) {
 	s := newScript(t)
 	s.unpack(fmt.Sprintf("-- a.toml --\n[gateway]\ndata = 'a'\n%[1]s-- b.toml --\n[gateway]\ndata = 'b'\n%[1]s",
 		"[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n"))
-	if err := s.start([]string{"--config", "a.toml"}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.start([]string{"--config", "a.toml"}))
 	if err := s.cistern(succeeds, []string{"config", "check", "a.toml"}); err != nil || !strings.Contains(s.stdout, "The gateway is running.") {
 		t.Errorf("check with the gateway's own address: got %v, want no error\n%s%s", err, s.stdout, s.stderr)
 	}
@@ -115,11 +112,7 @@ func (l *gatewayLog) find(text string) string {
 // SIGHUP reloads the configuration, here while the gateway still waits for its site. It never ends
 // the gateway, even if the log can't be written any more.
 func TestHangupReloads(t *testing.T) {
-	dir, err := os.MkdirTemp("", "h")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer os.RemoveAll(dir)
+	s := newScript(t)
 	const text = `
 [gateway]
 data = "d"
@@ -130,15 +123,10 @@ listen = "127.0.0.1:0"
 [mqtt]
 listener = []
 `
-	write := func(text string) {
-		if err := os.WriteFile(filepath.Join(dir, "c.toml"), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write(text)
+	s.write("c.toml", text)
 	cistern := func(args ...string) *exec.Cmd {
 		c := exec.CommandContext(await.Context(t), os.Args[0], args...)
-		c.Dir, c.Env = dir, environment()
+		c.Dir, c.Env = s.dir, environment()
 		return c
 	}
 	if out, err := cistern("site", "init", "--key", "site.key").CombinedOutput(); err != nil {
@@ -146,18 +134,12 @@ listener = []
 	}
 	gateway := cistern("run", "--config", "c.toml")
 	stderr, err := gateway.StderrPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := gateway.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, gateway.Start())
 	log := &gatewayLog{t, make(chan string)}
 	go log.read(stderr)
 	hangup := func() {
-		if err := gateway.Process.Signal(syscall.SIGHUP); err != nil {
-			t.Fatal(err)
-		}
+		must(t, gateway.Process.Signal(syscall.SIGHUP))
 	}
 
 	log.find("cistern starts")
@@ -165,23 +147,19 @@ listener = []
 	if line := log.find("SIGHUP"); !strings.Contains(line, "were read again") {
 		t.Errorf("after a SIGHUP without changes: got %s, want %q", line, "were read again")
 	}
-	write(text + "[log]\nlevel = 'debug'\n[storage]\nmax_bytes = '1GiB'\n")
+	s.write("c.toml", text+"[log]\nlevel = 'debug'\n[storage]\nmax_bytes = '1GiB'\n")
 	hangup()
 	if line := log.find("need a restart"); !strings.HasSuffix(line, "keys=storage.max_bytes") {
 		t.Errorf("got %s, want keys=storage.max_bytes", line)
 	}
-	write("[log]\nlevel = 'loud'\n[gatewy]\n")
+	s.write("c.toml", "[log]\nlevel = 'loud'\n[gatewy]\n")
 	hangup()
 	log.find("gatewy")
 	log.find("log.level")
 
-	if err := stderr.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, stderr.Close())
 	hangup()
-	if err := gateway.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	must(t, gateway.Process.Signal(syscall.SIGTERM))
 	if err := gateway.Wait(); err != nil {
 		t.Errorf("end of the gateway: got %v, want exit code 0", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
 	"cistern/agent/operator"
@@ -57,12 +58,9 @@ func (s *script) startFake(file string) error {
 	if s.port != nil {
 		server.Remote = s.port.Listener(status.Protocol)
 		server.AdmitOperator = (&operator.Authenticator{File: filepath.Join(s.dir, "cistern-data", "operator")}).Admit
-		s.background(s.port.Run)
+		background(s.T, s.port.Run)
 	}
-	if err := server.Listen(); err != nil {
-		return err
-	}
-	s.background(server.Run)
+	serve(s.T, server)
 	return nil
 }
 
@@ -73,15 +71,21 @@ func (emptyTransfer) Export(context.Context, export.Query, func(*export.Piece) e
 	return nil
 }
 
-// background runs a part of the fake gateway until the test ends.
-func (s *script) background(run func(context.Context) error) {
+// serve runs the server of a fake gateway until the test ends.
+func serve(t *testing.T, server *status.Server) {
+	must(t, server.Listen())
+	background(t, server.Run)
+}
+
+// background runs a part of a fake gateway until the test ends.
+func background(t *testing.T, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- run(ctx) }()
-	s.Cleanup(func() {
+	t.Cleanup(func() {
 		cancel()
 		if err := <-ended; err != nil {
-			s.Error(err)
+			t.Error(err)
 		}
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -79,18 +78,11 @@ func TestLostConfirmation(t *testing.T) {
 			status.ProposeSettings.Handle(server, site.Propose)
 			status.ConfirmSettings.Handle(server, site.Confirm)
 			status.CancelSettings.Handle(server, site.Cancel)
-			if err := server.Listen(); err != nil {
-				t.Fatal(err)
-			}
-			var running sync.WaitGroup
-			defer running.Wait() // the clock stops when the test returns
-			ctx, stop := context.WithCancel(t.Context())
-			defer stop()
-			running.Go(func() { _ = server.Run(ctx) })
+			serve(t, server)
 			var out strings.Builder
 			trial := &settingsTrial{client: status.NewRemoteClient("a", l.dial), document: &settings.Document{Revision: 1, Trial: settings.TrialDefault},
 				progress: &progress{out: &out, meter: io.Discard}, printed: map[string]string{}}
-			err := trial.run(ctx)
+			err := trial.run(t.Context())
 			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {
 				t.Errorf("lost %v: got %v, and the output\n%s", isLost, err, out.String())
 			}
@@ -101,13 +93,9 @@ func TestLostConfirmation(t *testing.T) {
 // TestConfirmForeign: a stolen gateway may return invented settings, which the operator would sign with the next change.
 func TestConfirmForeign(t *testing.T) {
 	own, err := operator.Generate("anna")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	other, err := operator.Generate("ben")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := confirmForeign(&cobra.Command{}, new(settings.Document), own, false); err != nil {
 		t.Errorf("no settings yet: %v", err)
 	}

@@ -260,13 +260,9 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout)
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "good.deb")
 	updatetest.WritePackage(t, path, "1.1", "arm64")
-	if err := os.WriteFile(path+update.SignatureSuffix, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path+update.SignatureSuffix, nil, 0o600))
 	file, err := new(updateFlags).read(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	site := &fakeSite{doc: &status.Document{Site: &status.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []status.Stream{{Name: "mqtt"}}}}
 	r := &rollout{file: file, progress: &progress{out: out, meter: io.Discard}}
 	name := func(n int) string { return string(rune('a' + n%gateways)) }
@@ -281,16 +277,7 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout)
 		status.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
 		status.GetUpdateState.Handle(server, installed.State)
 		status.InstallUpdate.Handle(server, installed.Install)
-		if err := server.Listen(); err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithCancel(context.Background())
-		ended := make(chan struct{})
-		go func() {
-			defer close(ended)
-			_ = server.Run(ctx)
-		}()
-		t.Cleanup(func() { cancel(); <-ended })
+		serve(t, server)
 		site.packages, site.listeners = append(site.packages, installed), append(site.listeners, l)
 		r.targets = append(r.targets, &target{name: name(n), client: status.NewRemoteClient(name(n), l.dial)})
 	}
@@ -388,9 +375,7 @@ func TestRolloutWaitsForDeadGatewayBeforeRestart(t *testing.T) {
 		site.packages[0].onReceive = func() {
 			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberDead })
 		}
-		if err := r.run(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for c")
 		}
@@ -418,9 +403,7 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 		site.packages[0].onReceive = func() {
 			site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = true })
 		}
-		if err := r.run(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for b")
 		}
@@ -456,9 +439,7 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 					p := &d.Streams[0].Partitions[0]
 					p.Replicas, p.ISR = []string{"a"}, []string{"a"}
 				})
-				if err := r.run(t.Context()); err != nil {
-					t.Fatal(err)
-				}
+				must(t, r.run(t.Context()))
 				for i, installed := range site.packages {
 					if v := installed.version(); v != "1.1" {
 						t.Errorf("gateway %d runs %s, want 1.1", i, v)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"math"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -40,23 +39,13 @@ func (*falseGateway) Settings(context.Context) (*settings.Site, error) {
 // TestSignForFalseGateway: an operator signs only users that he has confirmed or named, and none that have his signature
 // already. He signs no revision that ends all further changes.
 func TestSignForFalseGateway(t *testing.T) {
-	dir, err := os.MkdirTemp("", "u") // short, for the path of the socket
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer os.RemoveAll(dir)
+	dir := newScript(t).dir
 	anna, err := operator.Generate("anna")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ben, err := operator.Generate("ben")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "s")
-	if err := anna.Save(keyFile); err != nil {
-		t.Fatal(err)
-	}
+	must(t, anna.Save(keyFile))
 	user := func(k *operator.Key, name, hash string, revision uint64) status.SiteUser {
 		row := operator.Row{Table: users.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
 		return status.SiteUser{Name: name, Value: string(k.Seal(row)), Counts: true}
@@ -66,13 +55,7 @@ func TestSignForFalseGateway(t *testing.T) {
 	status.GetUsers.Handle(server, gateway.Users)
 	status.PutUser.Handle(server, gateway.PutUser)
 	status.GetSettings.Handle(server, gateway.Settings)
-	if err := server.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- server.Run(ctx) }()
-	defer func() { cancel(); <-ended }()
+	serve(t, server)
 
 	own, other := user(anna, "press-1", "old", 1), user(ben, "press-2", "x", 7)
 	added := status.SiteUser{Name: "thief\x1b[2K", Value: "hash", Counts: true}

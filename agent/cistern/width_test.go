@@ -110,9 +110,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer
-			if err := show(&b); err != nil {
-				t.Fatal(err)
-			}
+			must(t, show(&b))
 			checkWidth(t, b.String())
 		})
 	}

@@ -30,9 +30,7 @@ key_file = "cert.key"
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
 	for _, name := range []string{"users", "ca.pem", "cert.pem", "cert.key", "other.pem"} {
@@ -40,9 +38,7 @@ key_file = "cert.key"
 	}
 	load := func(text string) *Config {
 		c, err := Load(write("f.toml", text), "")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return &c
 	}
 	first := load(text)
@@ -65,9 +61,7 @@ key_file = "cert.key"
 	}
 	for file, want := range map[string]string{"users": "", "cert.pem": "", "cert.key": "", "ca.pem": "uplink.kafka.tls.ca_file"} {
 		later := time.Now().Add(time.Hour)
-		if err := os.Chtimes(filepath.Join(dir, file), later, later); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Chtimes(filepath.Join(dir, file), later, later))
 		if got := strings.Join(first.Changes(load(text)), " "); got != want {
 			t.Errorf("after a change of %s: got %q, want %q", file, got, want)
 		}

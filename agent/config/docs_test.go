@@ -14,15 +14,11 @@ var tomlBlock = regexp.MustCompile("(?s)```toml\n(.*?)```")
 func TestConfigurationsInDocs(t *testing.T) {
 	root := filepath.Join("..", "..")
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	found := 0
 	for _, page := range append(pages, filepath.Join(root, "README.md")) {
 		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		for _, m := range tomlBlock.FindAllStringSubmatchIndex(string(text), -1) {
 			found++
 			line := 1 + strings.Count(string(text[:m[2]]), "\n")

@@ -60,13 +60,9 @@ stream = "alarms"
 brokers = ["a:9092"]
 `
 	got, err := readBoth(site, own)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	want, err := Parse("f", []byte(merged))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("\n got %+v\nwant %+v", got, want)
 	}
@@ -133,9 +129,7 @@ func TestOverlayPaths(t *testing.T) {
 	}
 	write(t, filepath.Join(own, "k"), "", 0o600)
 	c, err := Load(file, overlay)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if c.Site.KeyFile != filepath.Join(own, "k") || c.MQTT.PasswordFile != filepath.Join(site, "users") || c.Gateway.Data != filepath.Join(site, "d") {
 		t.Errorf("got %q, %q, %q; want the key file in %s, the others in %s", c.Site.KeyFile, c.MQTT.PasswordFile, c.Gateway.Data, own, site)
 	}

@@ -34,9 +34,7 @@ func loadWith(t *testing.T, base, settings string) (Config, error) {
 	t.Helper()
 	dir := t.TempDir()
 	file, own := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "settings", "site.toml")
-	if err := os.Mkdir(filepath.Dir(own), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Mkdir(filepath.Dir(own), 0o700))
 	write(t, file, base, 0o644)
 	write(t, own, settings, 0o600)
 	write(t, filepath.Join(dir, "settings", "rules"), "topic #", 0o600)
@@ -63,9 +61,7 @@ commit_window = "20ms"
 [[mqtt.listener]]
 address = "127.0.0.1:3"
 `)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	alarms, _ := c.Stream("alarms")
 	var names []string
 	for _, s := range c.Streams {

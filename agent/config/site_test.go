@@ -51,9 +51,7 @@ client_id = "other"
 topics = ["#"]
 `
 	c, err := Parse("f", []byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	want := Site{
 		KeyFile: "site.key", Gossip: "10.0.0.4:7610", Listen: "10.0.0.4:7611", Advertise: "gateway-1.plant.example",
 		Join: []string{"10.0.0.5:7610", "gateway-3:7610"}, MDNS: true, Zone: "hall-2", Weight: 2, BootstrapExpect: 5, Profile: ProfileWiFi,

@@ -36,9 +36,7 @@ qos = 2
 window = 7
 tls.ca_file = "ca.pem"
 `))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	u, want := c.Uplink, Default().Uplink
 	want.Order, want.BytesPerSecond, want.DailyBytes, want.RampUp = OrderLiveFirst, 20_000, 50<<20, false
 	want.Hours = []string{"02:00-05:00", "22:30-01:00"}
@@ -63,9 +61,7 @@ func TestNoCentre(t *testing.T) {
 
 func TestRelativePathsOfUplinks(t *testing.T) {
 	c, err := Parse("f", []byte("[uplink.mqtt]\nuser='u'\npassword_file='q'\ntls.ca_file='ca'\n"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	c.resolve(&document{file: "/etc/cistern/f"})
 	for _, path := range []string{c.Uplink.MQTT.PasswordFile, c.Uplink.MQTT.TLS.CAFile} {
 		if !strings.HasPrefix(path, "/etc/cistern/") {
@@ -111,9 +107,7 @@ func TestLoadKafka(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(dir, "f")
-			if err := os.WriteFile(file, []byte(test.text), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(file, []byte(test.text), 0o600))
 			u, err := LoadKafka(file)
 			k := u.Kafka
 			if test.want == "" && (err != nil || !slices.Equal(k.Brokers, []string{"a:1"}) || !k.TLS.Enabled) {

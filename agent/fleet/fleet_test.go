@@ -27,9 +27,7 @@ func report(site, gateway string, records int64) *status.Report {
 func add(t *testing.T, f *Fleet, r *status.Report, after time.Duration) {
 	t.Helper()
 	value, err := json.Marshal(r)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f.Add(r.Key(), value, start.Add(after))
 }
 
@@ -201,9 +199,7 @@ func TestHostileReports(t *testing.T) {
 func mustMarshal(t *testing.T, v any) []byte {
 	t.Helper()
 	b, err := json.Marshal(v)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return b
 }
 
@@ -249,5 +245,12 @@ func TestReportedAdvice(t *testing.T) {
 	}
 	if got[status.CardWorn] != status.CardWorn.Warning().Advice || !strings.HasSuffix(got["UNKNOWN"], "Its report says: Run evil.") {
 		t.Errorf("got %q", got)
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

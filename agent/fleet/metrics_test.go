@@ -34,9 +34,7 @@ func TestWriteMetrics(t *testing.T) {
 		}
 	}
 	docs, err := os.ReadFile("../../docs/fleet.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, m := range regexp.MustCompile(`(?m)^# HELP (\w+)`).FindAllStringSubmatch(b.String(), -1) {
 		if !strings.Contains(string(docs), "`"+m[1]+"`") {
 			t.Errorf("docs/fleet.md lacks %s", m[1])

@@ -37,23 +37,17 @@ type centre struct {
 func newCentre(t *testing.T, partitions int32, timestamps string, opts ...kfake.Opt) centre {
 	t.Helper()
 	cluster, err := kfake.NewCluster(opts...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(cluster.Close)
 	configs := map[string]string{"cleanup.policy": "compact", "message.timestamp.type": timestamps}
-	if err := cluster.CreateTopic(topic, partitions, configs); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cluster.CreateTopic(topic, partitions, configs))
 	return centre{cluster, t}
 }
 
 func (c centre) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.ListenAddrs()...), kgo.DefaultProduceTopic(topic))...)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	c.t.Cleanup(client.Close)
 	return client
 }
@@ -72,26 +66,18 @@ func (c centre) produce(client *kgo.Client, reports ...*status.Report) {
 	var records []*kgo.Record
 	for _, r := range reports {
 		value, err := json.Marshal(r)
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		must(c.t, err)
 		records = append(records, kgo.KeyStringRecord(r.Key(), string(value)))
 	}
-	if err := client.ProduceSync(await.Context(c.t), records...).FirstErr(); err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, client.ProduceSync(await.Context(c.t), records...).FirstErr())
 }
 
 // load reads the topic up to its end, and returns the states of the gateways.
 func (c centre) load(r *Reader) (View, []string) {
 	c.t.Helper()
-	if err := r.Load(await.Context(c.t)); err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, r.Load(await.Context(c.t)))
 	v, err := r.View(c.t.Context())
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	return v, states(v)
 }
 
@@ -111,26 +97,18 @@ func TestReader(t *testing.T) {
 
 	// Later come control batches, other leaders, more partitions, and a tombstone.
 	txn := c.client(kgo.TransactionalID("t"))
-	if err := txn.BeginTransaction(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, txn.BeginTransaction())
 	c.produce(txn, report("b", "g", 7))
-	if err := txn.EndTransaction(await.Context(t), kgo.TryCommit); err != nil {
-		t.Fatal(err)
-	}
+	must(t, txn.EndTransaction(await.Context(t), kgo.TryCommit))
 	for i := range 3 {
-		if err := c.MoveTopicPartition(topic, int32(i), (c.LeaderFor(topic, int32(i))+1)%3); err != nil {
-			t.Fatal(err)
-		}
+		must(t, c.MoveTopicPartition(topic, int32(i), (c.LeaderFor(topic, int32(i))+1)%3))
 	}
 	client := c.client()
 	if _, err := kadm.NewClient(client).CreatePartitions(t.Context(), 4, topic); err != nil {
 		t.Fatal(err)
 	}
 	deleted := &kgo.Record{Key: []byte("a/g0")}
-	if err := client.ProduceSync(await.Context(t), deleted).FirstErr(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.ProduceSync(await.Context(t), deleted).FirstErr())
 	want = append(want[1:], "b/g alive")
 	if _, got := c.load(r); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -188,9 +166,7 @@ func TestReaderTLS(t *testing.T) {
 		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the centre does not answer with TLS at this port", "connect without TLS"},
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		go func() {
 			for {
 				c, err := l.Accept()
@@ -234,17 +210,13 @@ func checkError(t *testing.T, r *Reader, fault, cure string) {
 func appended(t *testing.T, r *status.Report, offset int64, at time.Time) []byte {
 	t.Helper()
 	value, err := json.Marshal(r)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	builder := batch.NewBuilder(metadata.CodecNone)
 	if _, err := builder.Append(&batch.Record{Timestamp: 7, Key: []byte(r.Key()), Value: value}); err != nil {
 		t.Fatal(err)
 	}
 	b, err := builder.AppendTo(nil, batch.NoProducer)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	const crc, attributes, maxTimestamp = 17, 21, 35
 	batch.Stamp(b, offset, 0)
 	b[attributes+1] |= 1 << 3
@@ -260,14 +232,10 @@ func TestArrivalTimes(t *testing.T) {
 	there := time.Now().Add(-time.Hour)
 	read := func(b []byte) []string {
 		t.Helper()
-		if err := r.readBatches(b, 0); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.readBatches(b, 0))
 		r.partitions[0].reached, r.read = time.Now(), time.Now()
 		v, err := r.View(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		got := states(v)
 		for _, p := range v.Problems {
 			got = append(got, string(p.Code))
@@ -294,15 +262,11 @@ func TestCreateTime(t *testing.T) {
 	c := newCentre(t, 1, "CreateTime", kfake.NumBrokers(1))
 	client, r := c.client(), c.reader(kafka.Config{})
 	value, err := json.Marshal(report("a", "g", 0))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	produce := func(at time.Time) {
 		t.Helper()
 		record := &kgo.Record{Key: []byte("a/g"), Value: value, Timestamp: at}
-		if err := client.ProduceSync(await.Context(t), record).FirstErr(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, client.ProduceSync(await.Context(t), record).FirstErr())
 	}
 	produce(time.Now().Add(24 * time.Hour))
 	if v, got := c.load(r); got[0] != "a/g alive" || len(v.Problems) != 1 || v.Problems[0].Code != reportTimes {

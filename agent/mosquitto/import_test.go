@@ -20,22 +20,14 @@ func importFiles(t *testing.T, files ...string) (config.Config, []Note) {
 	dir := t.TempDir()
 	for i := 0; i < len(files); i += 2 {
 		path := filepath.Join(dir, files[i])
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(strings.ReplaceAll(files[i+1], "DIR", dir)), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		must(t, os.WriteFile(path, []byte(strings.ReplaceAll(files[i+1], "DIR", dir)), 0o600))
 	}
 	r, err := Import(filepath.Join(dir, files[0]), Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	text, notes := r.Text, r.Notes
 	path := filepath.Join(dir, "cistern.toml")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, []byte(text), 0o600))
 	c, err := config.Load(path, "")
 	if err != nil {
 		t.Errorf("the result has errors: %v\n%s", err, text)
@@ -202,5 +194,12 @@ func TestImportEveryOption(t *testing.T) {
 	}
 	if len(notes) < len(all) {
 		t.Errorf("got %d notes, want one or more for each of %d options", len(notes), len(all))
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

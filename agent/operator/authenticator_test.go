@@ -17,35 +17,25 @@ import (
 func connect(t *testing.T, name string, own ed25519.PrivateKey) tls.ConnectionState {
 	t.Helper()
 	site, err := sitekey.Generate()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	gateway, err := site.TLS("gateway-1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	client, err := site.TLSOf(name, own)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	left, right := net.Pipe()
 	defer left.Close()
 	defer right.Close()
 	c, s := tls.Client(left, client), tls.Server(right, gateway)
 	done := make(chan error, 1)
 	go func() { done <- c.Handshake() }()
-	if err := errors.Join(s.Handshake(), <-done); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.Handshake(), <-done))
 	return s.ConnectionState()
 }
 
 func TestAuthenticator(t *testing.T) {
 	anna, ben := newKey(t, "anna"), newKey(t, "ben")
 	_, other, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	configured := &Authenticator{Keys: PublicKeys{anna.Public()}, File: filepath.Join(t.TempDir(), "operator")}
 	first := &Authenticator{File: filepath.Join(t.TempDir(), "operator")}
 	for _, test := range []struct {

@@ -15,9 +15,7 @@ import (
 func edit(t *testing.T, text string) *Draft {
 	t.Helper()
 	d, err := Edit(&Document{Text: text})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return d
 }
 
@@ -25,9 +23,7 @@ func edit(t *testing.T, text string) *Draft {
 func document(t *testing.T, d *Draft, revision int64) *Document {
 	t.Helper()
 	next, err := d.Document("", revision, TrialDefault)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return next
 }
 
@@ -80,35 +76,25 @@ func TestFilesGoAlong(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, content string) string {
 		path := filepath.Join(dir, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o600)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o600)))
 		return path
 	}
 	d := edit(t, "")
-	if err := d.Set("mqtt.acl_file", write("rules", "topic a")); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.Set("mqtt.acl_file", write("new/rules", "topic b")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Set("mqtt.acl_file", write("rules", "topic a")))
+	must(t, d.Set("mqtt.acl_file", write("new/rules", "topic b")))
 	one := document(t, d, 1)
 	if f := one.Files["rules"]; len(one.Files) != 1 || string(f.Content) != "topic b" || one.Text != "[mqtt]\nacl_file = 'rules'\n" {
 		t.Errorf("the new file replaces the old one: got %+v", one)
 	}
 
 	next, err := Edit(one.WithoutContent())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	write("a/ca.pem", "A")
 	write("b/ca.pem", "B")
 	if err := next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", filepath.Join(dir, "elsewhere")); err == nil {
 		t.Error("a missing file: got no error")
 	}
-	if err := next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", dir))
 	two := document(t, next, 2)
 	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
 		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA" {
@@ -117,9 +103,7 @@ func TestFilesGoAlong(t *testing.T) {
 	if next, err = Edit(one.WithoutContent()); err != nil {
 		t.Fatal(err)
 	}
-	if err := next.Replace(one.Text+"user_as_client_id = true", ""); err != nil {
-		t.Fatal(err)
-	}
+	must(t, next.Replace(one.Text+"user_as_client_id = true", ""))
 	three := document(t, next, 3)
 	if err := three.Validate(); err == nil {
 		t.Error("a document without the content of a file passes Check")
@@ -129,9 +113,7 @@ func TestFilesGoAlong(t *testing.T) {
 		t.Errorf("Complete: got %+v, %v", three, err)
 	}
 	packed, err := three.Pack()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if same, err := Unpack(packed); err != nil || string(same.message()) != string(three.message()) {
 		t.Errorf("Unpack: got %+v, %v", same, err)
 	}
@@ -243,13 +225,9 @@ func TestLateGatewaysTakeTurns(t *testing.T) {
 func TestFolder(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cistern.toml")
-	if err := os.WriteFile(file, []byte("[log]\nlevel = 'info'"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("[log]\nlevel = 'info'"), 0o600))
 	base, err := config.Load(file, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	base.Gateway.Data = dir
 	check := func(c config.Config) error {
 		if c.Log.Format == "json" {
@@ -260,13 +238,9 @@ func TestFolder(t *testing.T) {
 	start := func() (*Folder, config.Config) {
 		t.Helper()
 		f, err := Open(dir, check)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		c, err := f.Start(base)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return f, c
 	}
 	end := func(f *Folder) { f.lock.Close() }
@@ -292,9 +266,7 @@ func TestFolder(t *testing.T) {
 	if r := f.State().Refused; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
 		t.Errorf("after a crash during the trial: got %s, %+v; want the former settings", c.Log.Level, r)
 	}
-	if err := f.Accept(level); err != nil {
-		t.Fatal(err)
-	}
+	must(t, f.Accept(level))
 	end(f)
 	f, _ = start()
 	if needsRestart, err := f.Begin(limit); !needsRestart || err != nil {
@@ -352,13 +324,9 @@ func TestConfirmedIsOther(t *testing.T) {
 func loadEmpty(t *testing.T) config.Config {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "cistern.toml")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, nil, 0o600))
 	c, err := config.Load(file, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return c
 }
 
@@ -366,13 +334,9 @@ func loadEmpty(t *testing.T) config.Config {
 func start(t *testing.T, dir string, base config.Config) (*Folder, config.Config) {
 	t.Helper()
 	f, err := Open(dir, func(config.Config) error { return nil })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	c, err := f.Start(base)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return f, c
 }
 
@@ -383,9 +347,7 @@ func TestFullDisk(t *testing.T) {
 		dir := t.TempDir()
 		trial := document(t, edit(t, "log.format = 'json'"), 2)
 		f, _ := start(t, dir, base)
-		if err := f.Accept(document(t, edit(t, "log.level = 'warn'"), 1)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, f.Accept(document(t, edit(t, "log.level = 'warn'"), 1)))
 		f.lock.Close()
 		f, _ = start(t, dir, base)
 		if _, err := f.Begin(trial); err != nil {
@@ -396,9 +358,7 @@ func TestFullDisk(t *testing.T) {
 		// Folders in the place of the temporary files let each write fail.
 		for _, name := range []string{stateFile, filesDir + "/" + textFile} {
 			path := filepath.Join(dir, filepath.Dir(name), "."+filepath.Base(name)+".new", "full")
-			if err := os.MkdirAll(path, 0o700); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.MkdirAll(path, 0o700))
 		}
 		if !isCut {
 			if needsRestart, err := f.Refuse(trial, "no operator"); !needsRestart || err != nil {
@@ -420,15 +380,11 @@ func TestDamagedState(t *testing.T) {
 	damage := func(f *Folder) {
 		t.Helper()
 		f.lock.Close()
-		if err := os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600))
 	}
 	f, _ := start(t, dir, base)
 	confirmed := document(t, edit(t, "log.level = 'warn'"), 1)
-	if err := f.Accept(confirmed); err != nil {
-		t.Fatal(err)
-	}
+	must(t, f.Accept(confirmed))
 	f.lock.Close()
 	f, _ = start(t, dir, base)
 	damage(f)
@@ -451,4 +407,11 @@ func TestDamagedState(t *testing.T) {
 		t.Errorf("damaged during a trial: got level %s, want the former settings", c.Log.Level)
 	}
 	f.lock.Close()
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -1,7 +1,6 @@
 package status
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 	"testing"
@@ -76,10 +75,6 @@ func TestBoardWarnings(t *testing.T) {
 }
 
 func TestBoardMetrics(t *testing.T) {
-	var none, out bytes.Buffer
-	if err := WriteMetrics(&none, &Document{}); err != nil {
-		t.Fatal(err)
-	}
 	d := &Document{Board: &Board{
 		Report: board.Report{
 			Temperatures: []board.Temperature{{Zone: "thermal_zone0", Type: "cpu-thermal", Celsius: 48.5}},
@@ -92,9 +87,7 @@ func TestBoardMetrics(t *testing.T) {
 		},
 		Problems: []string{"a"}, PowerFail: &PowerFail{Clean: true, CleanSeconds: 0.25},
 	}}
-	if err := WriteMetrics(&out, d); err != nil {
-		t.Fatal(err)
-	}
+	none, out := metricsOf(t, &Document{}), metricsOf(t, d)
 	for _, want := range []string{
 		`cistern_card_written_bytes_total{device="mmcblk0",id="cid-150100",kind="eMMC"} 4096`,
 		`cistern_card_boot_written_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 512`,
@@ -106,15 +99,15 @@ func TestBoardMetrics(t *testing.T) {
 		`cistern_board_under_voltage 0`, `cistern_board_under_voltage_since_boot 1`, `cistern_board_problems 1`,
 		`cistern_power_fail_clean_seconds 0.25`, `cistern_power_fail_clean 1`,
 	} {
-		if !strings.Contains(out.String(), "\n"+want+"\n") {
+		if !strings.Contains(out, "\n"+want+"\n") {
 			t.Errorf("missing: %s", want)
 		}
-		if strings.Contains(none.String(), "\n"+want+"\n") {
+		if strings.Contains(none, "\n"+want+"\n") {
 			t.Errorf("a gateway without a board has the metric %s", want)
 		}
 	}
 	for _, unwanted := range []string{`written_bytes_total{device="vda"`, `per_day_bytes{device="vda"`, `life_used_percent{device="vda"`, `pre_eol{device="vda"`} {
-		if strings.Contains(out.String(), unwanted) {
+		if strings.Contains(out, unwanted) {
 			t.Errorf("vda does not report this value, but the metrics have %s", unwanted)
 		}
 	}

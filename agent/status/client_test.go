@@ -13,9 +13,7 @@ func TestEscapeControls(t *testing.T) {
 		"\u009b2J\x7f":                   `\x9b2J\x7f`,
 	} {
 		text, err := json.Marshal(in)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		got := ""
 		if err := json.Unmarshal(escapeControls(text), &got); err != nil || got != want {
 			t.Errorf("%q: got %q, %v, want %q", in, got, err, want)

@@ -1,7 +1,6 @@
 package status
 
 import (
-	"bytes"
 	"strings"
 	"testing"
 
@@ -22,11 +21,8 @@ func pacedDocument() *Document {
 }
 
 func TestDrainMetrics(t *testing.T) {
-	var out bytes.Buffer
-	if err := WriteMetrics(&out, pacedDocument()); err != nil {
-		t.Fatal(err)
-	}
-	for _, line := range []string{
+	out := metricsOf(t, pacedDocument())
+	expectMetrics(t, out,
 		`cistern_drain_flow_records{stream="mqtt",partition="0",flow="backfill"} 40`,
 		`cistern_drain_flow_records{stream="mqtt",partition="0",flow="live"} 10`,
 		`cistern_records_skipped_total{stream="mqtt",partition="0"} 3`,
@@ -37,12 +33,8 @@ func TestDrainMetrics(t *testing.T) {
 		`cistern_uplink_today_bytes 10`,
 		`cistern_uplink_daily_bytes 1000`,
 		`cistern_uplink_open 1`,
-	} {
-		if !strings.Contains(out.String(), line+"\n") {
-			t.Errorf("the metrics lack %s", line)
-		}
-	}
-	if strings.Contains(out.String(), `cistern_drain_paused{stream="mqtt",partition="1"}`) {
+	)
+	if strings.Contains(out, `cistern_drain_paused{stream="mqtt",partition="1"}`) {
 		t.Error("the metrics have cistern_drain_paused for a partition that this gateway does not drain")
 	}
 }

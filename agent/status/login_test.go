@@ -1,7 +1,6 @@
 package status
 
 import (
-	"context"
 	"crypto/tls"
 	"net/http"
 	"path/filepath"
@@ -19,28 +18,13 @@ func TestLogin(t *testing.T) {
 	f := login.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = authority.Issue("gateway-1")
 	hash, err := users.Hash("secret", true)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
 	s := &Server{HTTP: "127.0.0.1:0", Gatherer: example(), Page: http.NotFoundHandler()}
 	if s.Login, err = login.Open(f); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
-	defer func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	}()
+	serve(t, s)
 	browser := http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: authority.Pool}}}
 	for _, test := range []struct {
 		method, path, password, site string
@@ -58,17 +42,13 @@ func TestLogin(t *testing.T) {
 		{"POST", "/reboot", "secret", "same-origin", 405},
 	} {
 		r, err := http.NewRequest(test.method, "https://"+s.Addr().String()+test.path, strings.NewReader("{}"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if test.password != "" {
 			r.SetBasicAuth("anna", test.password)
 		}
 		r.Header.Set("Sec-Fetch-Site", test.site)
 		resp, err := browser.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		resp.Body.Close()
 		if resp.StatusCode != test.want {
 			t.Errorf("%s %s with password %q from %q: got %d, want %d", test.method, test.path, test.password, test.site, resp.StatusCode, test.want)

@@ -40,9 +40,7 @@ func TestOrdersNeedOperator(t *testing.T) {
 func TestOperatorBehindThief(t *testing.T) {
 	r := startRemote(t, nil)
 	thief, err := port.Listen("127.0.0.1:0", r.key, "gateway-1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer thief.Close()
 	go thief.Run(t.Context())
 	l := thief.Listener(Protocol)
@@ -51,18 +49,12 @@ func TestOperatorBehindThief(t *testing.T) {
 		sent <- Evacuate.Send(t.Context(), clientOf(t, thief.Addr().String(), r.key, r.operator), MemberOrder{Name: "gateway-2", On: true})
 	}()
 	fromOperator, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer fromOperator.Close()
 	d, err := port.NewDialer(r.key, "operator.cistern.internal") // the thief can choose any name
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	toGateway, err := d.Dial(t.Context(), r.port.Addr().String(), Protocol)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	go relay(toGateway, fromOperator)
 	go relay(fromOperator, toGateway)
 	if err := <-sent; err == nil || !strings.Contains(err.Error(), "is not one of this gateway's") {

@@ -99,16 +99,12 @@ func TestOrdersOverTCP(t *testing.T) {
 	expect := func(pattern, origin string, want int) {
 		method, path, _ := strings.Cut(pattern, " ")
 		r, err := http.NewRequest(method, own+path, strings.NewReader("{}"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if origin != "" {
 			r.Header.Set("Origin", origin)
 		}
 		answer, err := http.DefaultClient.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer answer.Body.Close()
 		if answer.StatusCode != want {
 			t.Errorf("%s from %q: got %s, want %d", pattern, origin, answer.Status, want)

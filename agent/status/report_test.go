@@ -118,9 +118,7 @@ func TestReportIsSmall(t *testing.T) {
 	}
 	size := func() int {
 		b, err := json.Marshal(NewReport(d, time.Minute))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return len(b)
 	}
 	if n := size(); n > 1000 {
@@ -144,9 +142,7 @@ func TestReportIsSmall(t *testing.T) {
 // The example in the documentation has the fields of a report, and each field is explained or in the example.
 func TestReportDocs(t *testing.T) {
 	text, err := os.ReadFile("../../docs/fleet.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	_, section, _ := strings.Cut(string(text), "\n## The report\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	_, example, _ := strings.Cut(section, "```json\n")
@@ -154,13 +150,9 @@ func TestReportDocs(t *testing.T) {
 	var r Report
 	d := json.NewDecoder(strings.NewReader(example))
 	d.DisallowUnknownFields()
-	if err := d.Decode(&r); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Decode(&r))
 	again, err := json.Marshal(&r)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var short bytes.Buffer
 	if err := json.Compact(&short, []byte(example)); err != nil || short.String() != string(again) {
 		t.Errorf("the example is\n%s, %v\nthe same report is\n%s", &short, err, again)
@@ -180,9 +172,7 @@ func TestReportDocs(t *testing.T) {
 func TestGiantReport(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	size := 0
 	server := http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "%q", strings.Repeat("x", size))

@@ -61,9 +61,13 @@ func start(t *testing.T, g *gateway, changes ...func(*Server)) (s *Server, stop 
 	for _, change := range changes {
 		change(s)
 	}
-	if err := s.Listen(); err != nil {
-		t.Fatal(err)
-	}
+	return s, serve(t, s)
+}
+
+// serve runs s until stop is called or the test ends.
+func serve(t *testing.T, s *Server) (stop func()) {
+	t.Helper()
+	must(t, s.Listen())
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
@@ -75,7 +79,7 @@ func start(t *testing.T, g *gateway, changes ...func(*Server)) (s *Server, stop 
 		done <- nil
 	}
 	t.Cleanup(stop)
-	return s, stop
+	return stop
 }
 
 func example() *gateway {
@@ -108,14 +112,10 @@ func TestStatusOverTheSocket(t *testing.T) {
 func get(t *testing.T, url string) (int, string) {
 	t.Helper()
 	r, err := http.Get(url)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer r.Body.Close()
 	b, err := io.ReadAll(r.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return r.StatusCode, string(b)
 }
 
@@ -149,18 +149,14 @@ func TestMetrics(t *testing.T) {
 	if code != 200 {
 		t.Fatal(code, body)
 	}
-	for _, line := range []string{
+	expectMetrics(t, body,
 		`cistern_info{name="g\"1",site="",version="v"} 1`,
 		`cistern_high_watermark{stream="mqtt",partition="3"} 17`,
 		`cistern_backlog_oldest_seconds{stream="mqtt",partition="3"} 2.5`,
 		`cistern_warning{code="UPLINK_DOWN",severity="warning"} 1`,
 		`cistern_warning{code="STORE_LATCHED",severity="error"} 0`,
 		`# TYPE cistern_commits_total counter`,
-	} {
-		if !strings.Contains(body, line+"\n") {
-			t.Errorf("the metrics lack %s", line)
-		}
-	}
+	)
 	valid := regexp.MustCompile(`^(# (HELP|TYPE) \w+ .+|\w+(\{\w+="[^\n]*"(,\w+="[^\n]*")*\})? [-+0-9.eNaInf]+)$`)
 	for _, line := range strings.Split(strings.TrimSpace(body), "\n") {
 		if !valid.MatchString(line) {
@@ -216,9 +212,7 @@ func TestAccess(t *testing.T) {
 	s, _ := start(t, g)
 	public := &http.Server{Handler: s.handler(anyNetwork)}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	go public.Serve(l)
 	defer public.Close()
 	for path, want := range map[string]int{"/tail": 404, "/debug/pprof/heap": 404, "/status": 200, "/nothing": 404} {
@@ -253,14 +247,10 @@ func TestAccess(t *testing.T) {
 		{"localhost:8080", "/tail?n=-1", 400}, {"[::1]:8080", "/tail?n=-1", 400}, {"127.0.0.1", "/status", 200},
 	} {
 		req, err := http.NewRequest("GET", local+test.path, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		req.Host = test.host
 		r, err := http.DefaultClient.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		r.Body.Close()
 		if r.StatusCode != test.want {
 			t.Errorf("host %s, %s: got %d, want %d", test.host, test.path, r.StatusCode, test.want)
@@ -294,9 +284,7 @@ func TestOpenAddressNamesNoDevice(t *testing.T) {
 
 func TestSocketFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
-	if err := os.WriteFile(path, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, []byte("x"), 0o600))
 	if err := (&Server{Socket: path}).Listen(); err == nil || !strings.Contains(err.Error(), "is not a socket") {
 		t.Errorf("Listen at the path of another file: got %v, want an error", err)
 	}
@@ -306,9 +294,7 @@ func TestSocketFile(t *testing.T) {
 	}
 
 	old, err := net.Listen("unix", path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := (&Server{Socket: path}).Listen(); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("socket in use: got %v, want an error", err)
 	}
@@ -318,14 +304,10 @@ func TestSocketFile(t *testing.T) {
 		t.Errorf("socket file of a killed gateway: got %v, want ErrNotRunning", err)
 	}
 	s := &Server{Socket: path, Gatherer: example()}
-	if err := s.Listen(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Listen())
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := s.Run(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Run(ctx))
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("socket file after Run: got %v, want ErrNotExist", err)
 	}
@@ -357,5 +339,28 @@ func TestSetValue(t *testing.T) {
 	}
 	if r.SetValue([]byte{0xc3, 0x28}); r.Value != nil || len(r.ValueBase64) != 2 {
 		t.Errorf("binary value: got %+v, want it in ValueBase64", r)
+	}
+}
+
+func metricsOf(t *testing.T, d *Document) string {
+	t.Helper()
+	var b strings.Builder
+	must(t, WriteMetrics(&b, d))
+	return b.String()
+}
+
+func expectMetrics(t *testing.T, metrics string, lines ...string) {
+	t.Helper()
+	for _, line := range lines {
+		if !strings.Contains("\n"+metrics, "\n"+line+"\n") {
+			t.Errorf("the metrics lack %s", line)
+		}
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -1,7 +1,6 @@
 package status
 
 import (
-	"bytes"
 	"encoding/json"
 	"reflect"
 	"strings"
@@ -34,13 +33,9 @@ func siteDocument() *Document {
 }
 
 func TestSiteMetrics(t *testing.T) {
-	var b bytes.Buffer
 	d := siteDocument()
 	d.Streams[0].Parked = &Parked{30, 300, 7, 1.5, ""}
-	if err := WriteMetrics(&b, d); err != nil {
-		t.Fatal(err)
-	}
-	for _, line := range []string{
+	expectMetrics(t, metricsOf(t, d),
 		`cistern_site_members{state="alive"} 2`, `cistern_site_members{state="dead"} 1`, `cistern_site_members{state="suspect"} 0`,
 		`cistern_site_quorum 1`, `cistern_site_quorum_term 7`, `cistern_site_fenced 0`, `cistern_gossip_health_score 2`,
 		`cistern_isr_changes_total 3`, `cistern_elections_total 5`, `cistern_scrubbed_bytes_total 9999`, `cistern_mended_records_total 12`, `cistern_mending_ranges 0`, `cistern_batches_handed_over_total 9`,
@@ -50,23 +45,16 @@ func TestSiteMetrics(t *testing.T) {
 		`cistern_partition_under_replicated{stream="mqtt",partition="0"} 1`, `cistern_follower_lag_records{stream="mqtt",partition="0",follower="c"} 17`,
 		`cistern_parked_records{stream="mqtt"} 30`,
 		`cistern_parked_held_records{stream="mqtt"} 7`, `cistern_parked_oldest_seconds{stream="mqtt"} 1.5`,
-	} {
-		if !strings.Contains(b.String(), line+"\n") {
-			t.Errorf("the metrics lack %s", line)
-		}
-	}
-	b.Reset()
-	if err := WriteMetrics(&b, &example().doc); err != nil || strings.Contains(b.String(), "\ncistern_partition_leader{") || strings.Contains(b.String(), "\ncistern_site_") {
-		t.Errorf("a gateway without a site has metrics of a site, or an error: %v", err)
+	)
+	if out := metricsOf(t, &example().doc); strings.Contains(out, "\ncistern_partition_leader{") || strings.Contains(out, "\ncistern_site_") {
+		t.Error("a gateway without a site has metrics of a site")
 	}
 }
 
 func TestSiteJSONRoundTrip(t *testing.T) {
 	d := siteDocument()
 	b, err := json.Marshal(d)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	got := new(Document)
 	if err := json.Unmarshal(b, got); err != nil || !reflect.DeepEqual(got, d) {
 		t.Errorf("%v\n got %+v\nwant %+v", err, got, d)

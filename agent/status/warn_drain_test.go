@@ -1,7 +1,7 @@
 package status
 
 import (
-	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -245,11 +245,7 @@ func TestDrainWarnings(t *testing.T) {
 		test.change(d)
 		var j Warner
 		j.Warn(&h, d)
-		var got []Code
-		for _, a := range h.Active() {
-			got = append(got, a.Code)
-		}
-		if fmt.Sprint(got) != fmt.Sprint(test.want) {
+		if got := codes(&h); !slices.Equal(got, test.want) {
 			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 		j.Warn(&h, pacedDocument())

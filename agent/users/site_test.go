@@ -25,21 +25,15 @@ func (d directory) Get(name string) ([]byte, bool) {
 func TestSiteUsers(t *testing.T) {
 	hashed := func(password string) string {
 		h, err := Hash(password, false)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return h
 	}
 	site := directory{"adam": hashed("of the site"), "eve": hashed("old"), "bad": "no hash"}
 	v, err := NewVerifier(newFile(t, "adam", "of the file"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	v.Site = site
 	siteOnly, err := NewVerifier("")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	siteOnly.Site = site
 	check := func(v *Verifier, user, password string, ok bool) {
 		t.Helper()
@@ -88,9 +82,7 @@ func TestSCRAMKeys(t *testing.T) {
 	hash, _ := Hash("secret", false)
 	other, _ := Hash("other", false)
 	v, err := NewVerifier(write(t, "new:"+hash+"\nold:"+withoutSCRAM(hash)+"\nedited:"+withoutSCRAM(other)+hash[len(withoutSCRAM(hash)):]+"\n"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for user, want := range map[string]bool{"new": true, "old": false, "edited": false, "unknown": false} {
 		keys := v.SCRAM(user)
 		logsIn := func(salted []byte) bool {

@@ -34,9 +34,7 @@ func newFile(t *testing.T, nameAndPassword ...string) string {
 
 func edit(t *testing.T, path string, change func(*File) error) {
 	t.Helper()
-	if err := Edit(path, change); err != nil {
-		t.Fatal(err)
-	}
+	must(t, Edit(path, change))
 }
 
 func TestFile(t *testing.T) {
@@ -84,9 +82,7 @@ func TestFile(t *testing.T) {
 func write(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "users")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
@@ -94,9 +90,7 @@ func write(t *testing.T, text string) string {
 func TestBadLines(t *testing.T) {
 	hashed := func(password string) string {
 		h, err := newHash(password, iterations)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return h.text
 	}
 	old, good := "eve:"+hashed("old")+"\n", "eve:"+hashed("x")+"\n"
@@ -123,9 +117,7 @@ func TestBadLines(t *testing.T) {
 		" eve : " + hashed("x") + ":further":                        "",
 	} {
 		f, err := Open(write(t, text))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if !slices.Equal(f.Names(), []string{"eve"}) || !f.users["eve"].matches([]byte("x")) {
 			t.Errorf("%.200q: got users %v, want only eve", text, f.Names())
 		}
@@ -152,9 +144,7 @@ func TestEditKeepsBadLines(t *testing.T) {
 func TestVerifier(t *testing.T) {
 	path := newFile(t, "adam", "right")
 	v, err := NewVerifier(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	check := func(user, password string) error {
 		return v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password))
 	}
@@ -184,19 +174,13 @@ func TestVerifier(t *testing.T) {
 func TestVerifierSeesChanges(t *testing.T) {
 	path := newFile(t, "adam", "old", "eve", "pw")
 	v, err := NewVerifier(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("old")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("old")))
 	edit(t, path, func(f *File) error {
 		return errors.Join(f.Set("adam", "new"), f.Remove("eve"))
 	})
 	later := time.Now().Add(time.Minute) // for file systems with coarse times
-	if err := os.Chtimes(path, later, later); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Chtimes(path, later, later))
 	v.watch = textfile.NewWatch(path) // checks the file at once
 	for user, password := range map[string]string{"adam": "old", "eve": "pw"} {
 		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); !errors.Is(err, mqtt.ErrBadCredentials) {
@@ -208,9 +192,7 @@ func TestVerifierSeesChanges(t *testing.T) {
 	}
 
 	// While the file can't be read, the users that it had can connect.
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(path))
 	v.watch = textfile.NewWatch(path)
 	if err := v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("new")); err != nil {
 		t.Errorf("known user without a file: %v", err)
@@ -263,9 +245,7 @@ func TestOtherHashes(t *testing.T) {
 // A file of mosquitto_passwd 2.0.11 works unchanged.
 func TestMosquittoPasswd(t *testing.T) {
 	v, err := NewVerifier("testdata/mosquitto_passwd")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := v.Problem(); err != nil {
 		t.Error(err)
 	}
@@ -287,4 +267,11 @@ func FuzzParse(f *testing.F) {
 		file := &File{path: "f", users: map[string]hash{}}
 		file.parse([]byte(text))
 	})
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
