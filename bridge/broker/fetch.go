@@ -44,12 +44,12 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 // answerFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
 func (s *Server) answerFetch(ctx context.Context, c *client, h share.Holder, req *kmsg.FetchRequest, written func()) *fetchResponse {
 	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), isCommitted: req.IsolationLevel == 1, release: written}
-	partitions, code := c.session.update(req)
+	partitions, code := c.fetchSession.update(req)
 	if code != 0 {
 		resp.ErrorCode = code
 		return resp
 	}
-	resp.SessionID = c.session.id
+	resp.SessionID = c.fetchSession.id
 	f := &fetch{server: s, client: c, holder: h, bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), version: req.Version}
 	f.open(partitions)
 	isQuick := time.Since(c.fetchedAt) < aheadTime
@@ -72,10 +72,10 @@ func (s *Server) answerFetch(ctx context.Context, c *client, h share.Holder, req
 		}
 	}
 	if f.isFull {
-		c.session.rotate()
+		c.fetchSession.rotate()
 	}
 	if slices.ContainsFunc(f.all, func(p *fetched) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
-		c.session, resp.SessionID = fetchSession{}, 0 // a session keeps no names that a client has made up
+		c.fetchSession, resp.SessionID = fetchSession{}, 0 // a session keeps no names that a client has made up
 	}
 	if resp.records = f.records; f.records != nil {
 		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.holder) }

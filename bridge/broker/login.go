@@ -202,11 +202,11 @@ func (l *login) accept(accounts mqtt.Accounts) error {
 	l.mu.Lock()
 	l.proofs = l.given
 	l.mu.Unlock()
-	return l.check(accounts)
+	return l.checkValid(accounts)
 }
 
-// check returns an error if the user, the password or the certificate is no longer valid.
-func (l *login) check(accounts mqtt.Accounts) error {
+// checkValid returns an error if the user, the password or the certificate is no longer valid.
+func (l *login) checkValid(accounts mqtt.Accounts) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.proofs.Check(accounts)
@@ -228,7 +228,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 			if who == nil {
 				continue
 			}
-			if err := c.login.check(s.cfg.Accounts); err != nil {
+			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
 				s.logins.Delete(c)
 				s.report(c, mqtt.AccessEnded, who.user, "a Kafka client is disconnected, since "+err.Error())
 				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)

@@ -59,7 +59,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 			err := checkTarget(req, image, id)
 			if err == nil {
 				slot := takeSlot(s.checks, c.Holder)
-				err = check.check(in.Topic, records)
+				err = check.validate(in.Topic, records)
 				slot.Release()
 			}
 			if err == nil && !s.takeFlash(c, len(records)) {

@@ -41,10 +41,10 @@ func refuse(code *kerr.Error, format string, args ...any) error {
 	return &kafka.Refusal{Err: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// check returns an error if a batch must not be stored. Brokers of Kafka check the same: an invalid batch would be
+// validate returns an error if a batch must not be stored. Brokers of Kafka check the same: an invalid batch would be
 // refused by the centre later, and block all batches behind it. check then writes the producer id for the leader into the
 // header, and the latest timestamp, which some clients don't set.
-func (k *batchCheck) check(stream string, b []byte) error {
+func (k *batchCheck) validate(stream string, b []byte) error {
 	switch {
 	case k.version < recordsVersion:
 		return refuse(kerr.UnsupportedForMessageFormat, "the record format of Kafka 0.10 and older is not supported")

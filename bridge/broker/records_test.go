@@ -125,7 +125,7 @@ func TestInvalidBatches(t *testing.T) {
 		if c.version == 0 {
 			check.version = 9
 		}
-		err := check.check("orders", c.batch)
+		err := check.validate("orders", c.batch)
 		if got, _ := errors.AsType[*kerr.Error](err); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
@@ -154,7 +154,7 @@ func TestCheckedBatch(t *testing.T) {
 		late.Timestamp += 50
 		b := makeBatch(t, codec, batch.Producer{ID: testClient, Epoch: 3, Sequence: 9}, late, record("k", "b"))
 		set(t, b, posMaxTimestamp, int64(-1))
-		if err := (&batchCheck{version: 9, user: "mes"}).check("s", b); err != nil {
+		if err := (&batchCheck{version: 9, user: "mes"}).validate("s", b); err != nil {
 			t.Fatal(err)
 		}
 		h, err := batch.Verify(b)

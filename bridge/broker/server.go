@@ -227,9 +227,9 @@ type client struct {
 	fetched chan struct{} // closed when the response to the last Fetch was written; nil before the first one
 
 	// Only used by the Fetch that is being answered.
-	session   fetchSession
-	fetchedAt time.Time     // when the last response was written
-	ahead     <-chan *fetch // see readAhead; nil before the first one
+	fetchSession fetchSession
+	fetchedAt    time.Time     // when the last response was written
+	ahead        <-chan *fetch // see readAhead; nil before the first one
 
 	login    login    // used by any goroutine, see identity
 	readable readable // used by any goroutine

@@ -21,7 +21,7 @@ func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 		return 0, false, err
 	}
 	if p.QoS == 2 {
-		if err := c.begin(p); err != nil {
+		if err := c.beginExchange(p); err != nil {
 			return 0, false, err
 		}
 	}

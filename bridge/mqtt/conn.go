@@ -197,7 +197,7 @@ type readClock struct {
 	handshakeEnd time.Time     // deadline of the CONNECT; zero after it
 	idleAt       time.Time     // c becomes idle if no bytes arrive before; zero if it can't
 	reads        uint8         // since the last pause, see busyReads
-	isOverdue    bool          // see checkOwner
+	isOverdue    bool          // see checkNotMoved
 	wasBehind    bool          // at the last call of noteProgress, many bytes were on their way to the client
 	fired        bool          // the deadline has passed; reads fail until another one is set
 }

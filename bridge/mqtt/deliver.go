@@ -369,7 +369,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 		switch {
 		case !u.Received:
 			u.Received = true
-			c.release(p.PacketID)
+			c.queuePubrel(p.PacketID)
 		case !d.held.isActive: // otherwise the first PUBREL may wait for the session to be saved
 			c.ack(packet.TypePubrel, p.PacketID, packet.Success)
 		}

@@ -23,7 +23,7 @@ import (
 // are read from the log.
 //
 // No record may reach the log after this search. So the first gateway withdraws the records that it could not send in time,
-// see numbered, and checks that the client is still its own before it takes late messages, see checkOwner.
+// see numbered, and checks that the client is still its own before it takes late messages, see checkNotMoved.
 
 // numbered is the Completion for the QoS 2 messages of a client with a session.
 type numbered struct{ *conn }
@@ -86,8 +86,8 @@ func (in *incoming) hasUnconfirmed() bool { return in.mayBeStored || in.next != 
 // bytes returns the size of the reserved memory.
 func (in *incoming) bytes() int { return in.room * idBytes }
 
-// begin adds a new message. After the call, its number is next-1.
-func (c *conn) begin(p *packet.Publish) error {
+// beginExchange adds a new message. After the call, its number is next-1.
+func (c *conn) beginExchange(p *packet.Publish) error {
 	in := &c.incoming
 	if len(in.ids) >= idsFree+in.room {
 		if !c.Memory().Reserve(idsStep * idBytes) {
@@ -187,9 +187,9 @@ func (c *conn) saveSession() {
 	}
 }
 
-// checkOwner returns an error if the client may have connected to another gateway. If a gateway has hung, or its cable was out,
+// checkNotMoved returns an error if the client may have connected to another gateway. If a gateway has hung, or its cable was out,
 // it may read messages that the client has sent again to another gateway. They would be stored twice.
-func (c *conn) checkOwner() error {
+func (c *conn) checkNotMoved() error {
 	if !c.clock.isOverdue || c.expiry == 0 {
 		return nil
 	}

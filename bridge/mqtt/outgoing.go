@@ -42,8 +42,8 @@ func (c *conn) openDelivery(qos byte) *buffer {
 	return c.output.open()
 }
 
-// release queues the PUBREL of a delivery. The mutex is held.
-func (c *conn) release(id uint16) {
+// queuePubrel queues the PUBREL of a delivery. The mutex is held.
+func (c *conn) queuePubrel(id uint16) {
 	b := c.openDelivery(2)
 	b.b = packet.AppendAck(b.b, c.version, packet.TypePubrel, id, packet.Success)
 }

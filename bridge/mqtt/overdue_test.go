@@ -45,7 +45,7 @@ func TestOverdueMessages(t *testing.T) {
 			c := newConn(g.Server, serverEnd, true)
 			c.client, c.expiry, c.keepAlive, c.clock.lastRead = "valve", tc.expiry, time.Minute, now
 			c.noteOverdue(now.Add(tc.late))
-			if err := c.checkOwner(); (err == nil) != tc.isAccepted {
+			if err := c.checkNotMoved(); (err == nil) != tc.isAccepted {
 				t.Errorf("got %v, want accepted: %v", err, tc.isAccepted)
 			}
 		})

@@ -38,7 +38,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	c.s.count.received[p.QoS].Inc()
 	c.s.count.receivedBytes.Add(len(p.Payload))
 	if p.QoS == 2 {
-		if err := c.checkOwner(); err != nil {
+		if err := c.checkNotMoved(); err != nil {
 			return err
 		}
 	}

@@ -176,14 +176,14 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 func (c *conn) repeat(d session.Delivery, m *message.Message, subscriptions []packet.Subscription) {
 	switch {
 	case d.Received:
-		c.release(d.PacketID)
+		c.queuePubrel(d.PacketID)
 	case m == nil:
 		c.s.count.deliveryMissed.Inc()
 		if d.QoS == 1 {
 			return
 		}
 		d.Received = true // the client may know the packet id, and would take the next message with it for a repetition
-		c.release(d.PacketID)
+		c.queuePubrel(d.PacketID)
 	default:
 		q := queued{message: m, delivery: fanout.Delivery{QoS: d.QoS, Retain: d.Retain, IDs: identifiers(subscriptions, m.Topic)}}
 		if m.Size > freeBytes {

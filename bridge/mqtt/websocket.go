@@ -255,7 +255,7 @@ func (w *webSocket) upgrade() error {
 	}
 	status, refusal := http.StatusBadRequest, "its HTTP request can't be read"
 	if err == nil && in.Buffered() == 0 {
-		status, refusal = w.check(r)
+		status, refusal = w.checkRequest(r)
 	}
 	w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
 	defer w.Conn.SetWriteDeadline(time.Time{})
@@ -276,8 +276,8 @@ func (w *webSocket) upgrade() error {
 // tlsHandshake is the first byte of a TLS connection.
 const tlsHandshake = 0x16
 
-// check checks a WebSocket request. It returns a status and a reason if the request is refused, and "" otherwise.
-func (w *webSocket) check(r *http.Request) (status int, refusal string) {
+// checkRequest checks a WebSocket request. It returns a status and a reason if the request is refused, and "" otherwise.
+func (w *webSocket) checkRequest(r *http.Request) (status int, refusal string) {
 	key, err := base64.StdEncoding.DecodeString(r.Header.Get("Sec-WebSocket-Key"))
 	switch {
 	case !hasToken(r, "Connection", "upgrade") || !hasToken(r, "Upgrade", "websocket"):

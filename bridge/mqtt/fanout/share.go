@@ -43,11 +43,11 @@ type Share struct {
 
 // sharePosition is a shared subscription's position in one partition.
 type sharePosition struct {
-	reader  *Reader             // nil if this gateway does not serve the partition
-	next    int64               // offset of the next record to deliver, if reader is nil
-	term    uint64              // see partEntry
-	endedAt time.Time           // when reading ended; zero after release
-	open    map[int64]openState // unacknowledged records, by offset
+	reader    *Reader             // nil if this gateway does not serve the partition
+	next      int64               // offset of the next record to deliver, if reader is nil
+	handovers uint64              // see partEntry
+	endedAt   time.Time           // when reading ended; zero after release
+	open      map[int64]openState // unacknowledged records, by offset
 }
 
 // unacknowledgedMax limits sharePosition.open. At the limit, new records wait. Otherwise members

@@ -62,7 +62,7 @@ type shareEntry struct {
 type partEntry struct {
 	Stream    string  `msgpack:"s"`
 	Partition int32   `msgpack:"p"`
-	Term      uint64  `msgpack:"t,omitempty"` // increased by each gateway that takes over; 0 if nothing was read yet
+	Handovers uint64  `msgpack:"t,omitempty"` // increased by each gateway that takes over; 0 if nothing was read yet
 	Next      int64   `msgpack:"n"`           // the first record that was not delivered
 	Open      []int64 `msgpack:"o,omitempty"` // records below Next that are not acknowledged
 	Serves    bool    `msgpack:"r,omitempty"` // the gateway serves the partition
@@ -354,7 +354,7 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 	}
 	s.positionsMu.Lock()
 	p.reader = r
-	p.term++ // only after success, since each new term is written to the table
+	p.handovers++ // only after success, since each handover is written to the table
 	s.positionsMu.Unlock()
 	r.Restored()
 }
@@ -380,10 +380,10 @@ func (s *Share) takeOver(id metadata.PartitionID, p *sharePosition, others map[s
 
 // continueFrom adopts the positions of an entry if they are newer. positionsMu is held.
 func (p *sharePosition) continueFrom(x *partEntry) {
-	if x == nil || x.Term < p.term || x.Term == p.term && x.Next >= p.next && p.next >= 0 {
+	if x == nil || x.Handovers < p.handovers || x.Handovers == p.handovers && x.Next >= p.next && p.next >= 0 {
 		return
 	}
-	p.term, p.next = x.Term, x.Next
+	p.handovers, p.next = x.Handovers, x.Next
 	clear(p.open)
 	for _, offset := range x.Open {
 		p.open[offset] = openReturned
@@ -410,7 +410,7 @@ func (s *Share) release(p *sharePosition, isEmpty bool) {
 func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others map[string]*shareEntry) *shareEntry {
 	e := &shareEntry{}
 	for id, p := range positions {
-		x := partEntry{Stream: id.Stream, Partition: id.Partition, Next: p.next, Term: p.term, Serves: p.reader != nil || !p.endedAt.IsZero()}
+		x := partEntry{Stream: id.Stream, Partition: id.Partition, Next: p.next, Handovers: p.handovers, Serves: p.reader != nil || !p.endedAt.IsZero()}
 		if p.reader != nil {
 			x.Next = p.reader.Positions()[id]
 		}
@@ -517,7 +517,7 @@ func (s *Share) isDue(e *shareEntry, value []byte) bool {
 	}
 	old := s.savedEntry
 	return !bytes.Equal(value, s.saved) && (time.Since(s.savedAt) >= saveInterval || !slices.Equal(e.Clients, old.Clients) || !maps.Equal(e.Away, old.Away) ||
-		!slices.EqualFunc(e.Parts, old.Parts, func(a, b partEntry) bool { return a.Serves == b.Serves && a.Term == b.Term }))
+		!slices.EqualFunc(e.Parts, old.Parts, func(a, b partEntry) bool { return a.Serves == b.Serves && a.Handovers == b.Handovers }))
 }
 
 func (s *Share) put(gateway string, value []byte) bool {

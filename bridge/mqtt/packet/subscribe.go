@@ -33,7 +33,7 @@ type Subscription struct {
 	ID      uint32 // subscription identifier; 0: not set
 }
 
-func (o Options) check(v Version) error {
+func (o Options) validate(v Version) error {
 	switch {
 	case o.QoS() == 3:
 		return malformed("subscription QoS 3 does not exist")
@@ -87,7 +87,7 @@ func checkFilter(filter []byte, o Options, v Version) error {
 	if o.NoLocal() && bytes.HasPrefix(filter, []byte(SharedPrefix)) {
 		return protocol("No Local on a shared subscription")
 	}
-	return o.check(v)
+	return o.validate(v)
 }
 
 // Filters iterates over the topic filters in order.

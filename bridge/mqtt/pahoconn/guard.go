@@ -174,15 +174,15 @@ func (g *guard) accept(first byte, body []byte) (err error) {
 		_, n := binary.Uvarint(g.packet[1:])
 		body = g.packet[1+n:]
 	}
-	if !g.check(first, body) {
+	if !g.isValid(first, body) {
 		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", ErrProtocol, first>>4, first&0x0f, g.length)
 	}
 	g.unread = g.packet
 	return nil
 }
 
-// check reports whether a packet is valid and expected.
-func (g *guard) check(first byte, body []byte) bool {
+// isValid reports whether a packet is valid and expected.
+func (g *guard) isValid(first byte, body []byte) bool {
 	if first>>4 == packets.Publish {
 		return new(packet.Publish).Decode(packet.V311, first&0x07, body) == nil // the flags without DUP, which may always be set
 	}

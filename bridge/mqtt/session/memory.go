@@ -34,7 +34,7 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 	}
 	old := m.all[c.ID]
 	if old != nil {
-		if err := c.check(old.client.Owner); err != nil {
+		if err := c.checkOwner(old.client.Owner); err != nil {
 			return nil, err
 		}
 	}

@@ -36,7 +36,7 @@ func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	}
 	state := s.sessionOf(old)
 	if old != nil && (state != nil || old.Connected) {
-		if err := c.check(old.Owner); err != nil {
+		if err := c.checkOwner(old.Owner); err != nil {
 			s.mu.Unlock()
 			return nil, err
 		}
@@ -257,7 +257,7 @@ func (s *Durable) Save(ctx context.Context, id string, state func() *State) erro
 	if err := s.await(ctx, cl, number); err != nil {
 		return err
 	}
-	return s.checkOwner(ctx, cl, saved)
+	return s.checkNotMoved(ctx, cl, saved)
 }
 
 // setState replaces the session of a connected client. It returns the number and the version of the change, or 0.
@@ -280,9 +280,9 @@ func (s *Durable) setState(ctx context.Context, cl *client, state func() *State)
 	return cl.changes, cl.entry.version, nil
 }
 
-// checkOwner returns an error if the client is connected to another gateway. A gateway that was
+// checkNotMoved returns an error if the client is connected to another gateway. A gateway that was
 // disconnected has the current entry again when its table has the version that it has saved, or a newer one.
-func (s *Durable) checkOwner(ctx context.Context, cl *client, saved version) error {
+func (s *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) error {
 	for {
 		s.mu.Lock()
 		e, ok := s.stored(cl.id)

@@ -143,8 +143,8 @@ type Client struct {
 	State func() *State
 }
 
-// check returns an OwnerError if the client may neither use nor end the session of o.
-func (c *Client) check(o Owner) error {
+// checkOwner returns an OwnerError if the client may neither use nor end the session of o.
+func (c *Client) checkOwner(o Owner) error {
 	if c.MayUseSession == nil || c.MayUseSession(o) {
 		return nil
 	}
