@@ -75,17 +75,6 @@ func (s *Server) connectionsReached() string {
 	return fmt.Sprintf("connections_max = %d in [mqtt] is reached, and this user or address has the most", s.limits.Connections)
 }
 
-// forget removes a connection that is closed.
-func (s *Server) forget(c *conn) {
-	c.slot.Remove()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if _, ok := s.conns[c]; ok {
-		delete(s.conns, c)
-		s.connected.Done()
-	}
-}
-
 // Memory
 
 // budget is the memory of one connection. It implements packet.Awaiter.

@@ -169,25 +169,6 @@ func (c *conn) mustWait(p metadata.PartitionID) bool { return slices.Contains(c.
 // commitWait limits the time in which an ending connection waits for the commit of its records.
 const commitWait = time.Second
 
-// awaitCommits waits for the commit of the records before the connection ends. So the client gets their acks, or the session
-// contains their packet ids, and they are not stored again.
-func (c *conn) awaitCommits(isBroken bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !isBroken && !c.incoming.hasUnconfirmed() {
-		return
-	}
-	isLate := false
-	timer := time.AfterFunc(commitWait, func() {
-		c.mu.Lock()
-		isLate = true
-		c.changed.Broadcast()
-		c.mu.Unlock()
-	})
-	defer timer.Stop()
-	c.awaitAcks(func() bool { return isLate })
-}
-
 // awaitAcks waits until all messages are settled, or isOver returns true. The mutex is held.
 func (c *conn) awaitAcks(isOver func() bool) {
 	for c.acks.Len() > 0 && !isOver() {

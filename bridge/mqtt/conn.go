@@ -143,49 +143,6 @@ func (c *conn) renewContext() {
 	}
 }
 
-// end ends the connection without blocking. serve then stops reading, sends the reason and closes the connection. If end is
-// called again, the first reason stays.
-func (c *conn) end(r packet.Reason, why string) {
-	c.mu.Lock()
-	c.endLocked(r, why)
-	c.mu.Unlock()
-}
-
-func (c *conn) endLocked(r packet.Reason, why string) {
-	if c.ended.Load() {
-		return
-	}
-	c.reason, c.why = r, why
-	c.ended.Store(true)
-	c.changed.Broadcast()
-	c.cancel()
-	c.wake()
-	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not keep the connection
-	if r.Failed() && r != packet.ServerShuttingDown {
-		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "why", why)
-	}
-}
-
-// wake makes serve call checkStop, also if c is idle or waits for the network. The caller has set the reason to stop.
-func (c *conn) wake() {
-	c.net.SetReadDeadline(time.Unix(1, 0))
-	c.s.idle.wake(c)
-}
-
-// stopWaiting wakes the goroutines that wait on changed, so that they check whether the server stops.
-func (c *conn) stopWaiting() {
-	c.mu.Lock()
-	c.changed.Broadcast()
-	c.mu.Unlock()
-}
-
-// killLocked closes the connection at once, without a DISCONNECT. The mutex is held.
-func (c *conn) killLocked(r packet.Reason, why string) {
-	c.endLocked(r, why)
-	c.silent = true
-	c.net.Close()
-}
-
 // readClock has the times from which the deadline of a read follows.
 type readClock struct {
 	lastRead     time.Time     // when the last bytes were read, or reading began again after a wait

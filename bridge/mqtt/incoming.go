@@ -291,41 +291,6 @@ func (c *conn) restoreIncoming(s *session.State) {
 	}
 }
 
-// unsettledConn is a connection that has ended before the commit of its QoS 2 messages. The client's next connection waits for
-// the results, since only messages that are not committed may be stored again.
-type unsettledConn struct {
-	conn    *conn
-	settled chan struct{} // closed when the results of all records are known, or the server stops
-}
-
-// registerUnsettled makes the client's next connection wait for the results of the records of c, which has ended. The
-// caller calls settle last.
-func (c *conn) registerUnsettled() (settle func()) {
-	s, o := c.s, &unsettledConn{c, make(chan struct{})}
-	c.mu.Lock()
-	isOpen := c.expiry != 0 && c.acks.Len() > 0 && c.incoming.hasUnconfirmed()
-	c.mu.Unlock()
-	if !isOpen {
-		return func() {}
-	}
-	s.mu.Lock()
-	s.unsettled[c.client] = append(s.unsettled[c.client], o)
-	s.mu.Unlock()
-	return func() {
-		s.forget(c) // c no longer counts as a connection
-		c.mu.Lock()
-		c.awaitAcks(s.stopping.Load)
-		c.mu.Unlock()
-		close(o.settled)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.unsettled[c.client] = slices.DeleteFunc(s.unsettled[c.client], func(x *unsettledConn) bool { return x == o })
-		if len(s.unsettled[c.client]) == 0 {
-			delete(s.unsettled, c.client)
-		}
-	}
-}
-
 // awaitUnsettled waits for the results of records from the client's earlier connections to this gateway.
 func (c *conn) awaitUnsettled(ctx context.Context) {
 	c.s.mu.Lock()

@@ -1,10 +1,6 @@
 package mqtt
 
 import (
-	"errors"
-	"io"
-	"os"
-	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -90,37 +86,4 @@ func (c *conn) saveDeliveries() {
 			return
 		}
 	}
-}
-
-// finishDeliveries completes the QoS 2 deliveries that have begun, for commitWait at most, before the server stops. Some
-// libraries pass a repeated PUBLISH to their program although they know its packet id. Packets other than
-// acknowledgements are dropped without an answer, so the client sends them again.
-func (c *conn) finishDeliveries() {
-	if !c.awaitsPubcomp() {
-		return
-	}
-	in := packet.NewReader(io.MultiReader(c.in.Rest(), c.net), c.s.limits.PacketBytes, nil)
-	for end := time.Now().Add(commitWait); c.awaitsPubcomp() && time.Now().Before(end); {
-		c.net.SetReadDeadline(end)
-		h, body, err := in.Next()
-		if err == nil && (h.Type == packet.TypePuback || h.Type == packet.TypePubrec || h.Type == packet.TypePubcomp) {
-			err = c.acked(h.Type, body)
-		}
-		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) { // wake sets a deadline, too
-			return
-		}
-	}
-}
-
-// awaitsPubcomp stops new deliveries to a client with a session, and reports whether one at QoS 2 is unfinished.
-func (c *conn) awaitsPubcomp() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	d := c.deliveries
-	if d == nil || !d.hasSession || c.ended.Load() {
-		return false
-	}
-	c.isPaused = true
-	c.flush()
-	return slices.ContainsFunc(d.unacked, func(u session.Delivery) bool { return u.QoS == 2 })
 }

@@ -2,25 +2,10 @@ package mqtt
 
 import (
 	"errors"
-	"io"
-	"net"
 	"os"
-	"syscall"
 	"time"
 
-	"cistern/gossip/sys"
-
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/progress"
-)
-
-// Errors that end serve, besides *packet.Error.
-var (
-	errEnded    = errors.New("the connection was ended") // see conn.end
-	errStopping = errors.New("the server stops, or disconnects its clients")
-	errLeft     = errors.New("the client has sent DISCONNECT")
-	errLeftWill = errors.New("the client has sent DISCONNECT with the will message")
-	errIdle     = errors.New("the connection is idle") // it continues in another goroutine, see idle and queueSubscribe
 )
 
 // serve handles the packets of the client, on a worker. It returns when the connection has ended or is
@@ -102,61 +87,6 @@ func (c *conn) queueSubscribe(h packet.Header, body []byte) {
 	})
 }
 
-// finish ends the connection. err is the result of receive.
-func (c *conn) finish(err error) {
-	defer c.s.forget(c)
-	c.freeScratch()
-	if errors.Is(err, errStopping) {
-		c.finishDeliveries()
-		c.awaitLastAcks()
-	} else {
-		_, isBroken := errors.AsType[*packet.Error](err)
-		c.awaitCommits(isBroken)
-	}
-	err = c.findDisconnect(err)
-	c.setEndReason(err)
-	settle := c.registerUnsettled()
-	defer settle()
-	c.closeSession(err)
-	c.s.releaseID(c)
-	c.s.count.disconnects(c.reason).Inc()
-	successor := c.successor.Load()
-	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be another device
-	isClosed := c.close()
-	if isOther && (isClosed || successor != nil && c.hasReturned(successor)) {
-		c.reportSharedID(successor)
-	}
-}
-
-// hasReturned reports whether two addresses use the client id in turn: the successor of c has the same address as the
-// predecessor, and c has another one.
-func (c *conn) hasReturned(successor *conn) bool {
-	return successor.address() == c.replacedAddress && c.address() != c.replacedAddress
-}
-
-// hasLeft reports whether the client has closed its side of the connection. A device that connects again has done so before.
-// If two devices have the same client id, the other one closes its connection only after the server has.
-func hasLeft(nc net.Conn) bool {
-	socket, _ := progress.Socket(nc)
-	if socket == nil {
-		return false
-	}
-	left := false
-	socket.Control(func(fd uintptr) { // reads only bytes that have arrived
-		b := make([]byte, 4<<10)
-		for range hasLeftBytesMax / len(b) {
-			if n, err := sys.Read(fd, b); n <= 0 {
-				left = !errors.Is(err, syscall.EAGAIN)
-				break
-			}
-		}
-	})
-	return left
-}
-
-// hasLeftBytesMax is the number of unread bytes after which hasLeft stops searching for the end.
-const hasLeftBytesMax = 1 << 20
-
 // prepareRead is called before serve waits for the network. It sends the answers to the handled packets, and
 // frees the scratch memory.
 func (c *conn) prepareRead() {
@@ -202,17 +132,6 @@ func (c *conn) next() (packet.Header, []byte, error) {
 		}
 		return h, body, err
 	}
-}
-
-// checkStop returns an error if the connection should end.
-func (c *conn) checkStop() error {
-	if c.ended.Load() {
-		return errEnded
-	}
-	if c.s.stopping.Load() || c.isClosing.Load() {
-		return errStopping
-	}
-	return nil
 }
 
 // freeScratch returns the scratch memory to the pool.
@@ -277,104 +196,4 @@ func (c *conn) disconnected(body []byte) error {
 		return errLeftWill
 	}
 	return errLeft
-}
-
-// awaitLastAcks waits for the remaining acks when the server stops or disconnects its clients.
-func (c *conn) awaitLastAcks() {
-	timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway stops") })
-	defer timer.Stop()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.awaitAcks(c.ended.Load)
-}
-
-// setEndReason sets the reason for the DISCONNECT from the error that ended serve.
-func (c *conn) setEndReason(err error) {
-	var wrong *packet.Error
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch {
-	case errors.As(err, &wrong):
-		c.endLocked(wrong.Reason, wrong.Detail)
-	case errors.Is(err, errStopping):
-		c.endLocked(packet.ServerShuttingDown, "the gateway stops")
-	case errors.Is(err, errEnded):
-	default: // DISCONNECT, EOF, a broken connection
-		c.endLocked(packet.Success, "")
-		c.silent = true
-	}
-}
-
-// lingerMax limits the time in which the input of a closing connection is read, in multiples of Limits.LingerTime. Before the
-// login, the limit is 1.
-const lingerMax = 5
-
-// mustReconnect reports whether a client should connect again soon, after its connection has ended for reason r. It gets no
-// DISCONNECT then: in MQTT 5, mosquitto_sub and mosquitto_pub 2.0.11 (Debian 12) never connect again after a DISCONNECT.
-func mustReconnect(r packet.Reason) bool {
-	return r == packet.ServerShuttingDown || r == packet.ServerBusy || r == packet.QuotaExceeded
-}
-
-// close writes the last answers and closes the connection. Before that it releases the reserved memory, since the client
-// may read slowly. It reports whether the client has closed its side, too.
-func (c *conn) close() bool {
-	c.in.Close()
-	c.aliases = nil
-	(*budget)(c).Release(c.aliasBytes)
-	c.Memory().Release(c.incoming.bytes())
-	c.mu.Lock()
-	if !c.silent {
-		c.output.answers = 0 // the DISCONNECT always fits
-		if c.version == packet.V5 && !mustReconnect(c.reason) {
-			p := packet.Disconnect{Reason: c.reason}
-			c.answerWithReason(&p.Properties, c.why, func(b []byte) []byte { return p.AppendTo(b, c.version) })
-		}
-		c.net.SetWriteDeadline(time.Now().Add(c.s.limits.LingerTime))
-		c.flushAndWait()
-	}
-	silent := c.silent
-	if c.resendTimer != nil {
-		c.resendTimer.Stop()
-	}
-	c.mu.Unlock()
-	isClosed := !silent && linger(c.net, c.s.limits.LingerTime, lingerMax)
-	c.net.Close()
-	c.mu.Lock()
-	c.closed = true
-	for c.output.writing {
-		c.changed.Wait()
-	}
-	c.output.take()
-	c.freeTaken(&c.output)
-	c.mu.Unlock()
-	c.cancel()
-	return isClosed
-}
-
-// linger closes the sending side of a connection, and discards input until the client has closed its side, or has been
-// silent for a pause, or pausesMax pauses are over. If the connection was closed with unread input, it would be reset, and
-// the client would lose the last acks. linger reports whether the client has closed its side.
-func linger(nc net.Conn, pause time.Duration, pausesMax int) bool {
-	half, ok := nc.(interface{ CloseWrite() error })
-	if !ok || half.CloseWrite() != nil {
-		return false
-	}
-	_, err := io.Copy(io.Discard, lingerReader{nc, pause, time.Now().Add(time.Duration(pausesMax) * pause)})
-	return err == nil
-}
-
-// lingerReader is a connection whose reads fail after a pause without bytes, and after the end.
-type lingerReader struct {
-	net.Conn
-	pause time.Duration
-	end   time.Time
-}
-
-func (l lingerReader) Read(b []byte) (int, error) {
-	deadline := time.Now().Add(l.pause)
-	if deadline.After(l.end) {
-		deadline = l.end
-	}
-	l.SetReadDeadline(deadline)
-	return l.Conn.Read(b)
 }

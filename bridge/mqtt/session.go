@@ -250,34 +250,6 @@ func lowerPosition(positions map[metadata.PartitionID]int64, m *message.Message)
 	}
 }
 
-// closeSession ends the subscriptions, and passes the session to the store. err is the reason for the end of the connection.
-func (c *conn) closeSession(err error) {
-	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft) && !c.isRevoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
-	if c.expiry != 0 {
-		end.State = cmp.Or(c.state(), c.found, &session.State{})
-	}
-	c.mu.Lock()
-	c.isRestored = false // from now on the subscriptions are incomplete
-	if c.deliveries != nil {
-		c.deliveries.returnShared()
-	}
-	c.mu.Unlock()
-	if c.reader != nil {
-		expiry := c.expiry
-		if limit := c.s.limits.SessionExpiry; expiry == session.Forever && limit > 0 {
-			expiry = uint32(limit / time.Second)
-		}
-		c.reader.SetExpiry(expiry)
-		c.reader.Leave()
-	}
-	c.mu.Lock()
-	if c.deliveries != nil {
-		c.releaseDeliveries()
-	}
-	c.mu.Unlock()
-	c.s.sessions.Close(c.client, end)
-}
-
 // subscribeTime limits the time in which a SUBSCRIBE waits for its session to be saved. It is enough for an election, and for
 // a new site to create its table of sessions. Many programs ignore a SUBACK with an error.
 const subscribeTime = 8 * time.Second

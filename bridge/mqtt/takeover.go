@@ -1,0 +1,130 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"syscall"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
+	"cistern/bridge/progress"
+	"cistern/gossip/sys"
+)
+
+// claimID makes c the connection of its client id. If another connection has the id, claimID ends it first, and waits
+// until it accepts no more messages. So the messages of a client never come from two connections at once.
+func (s *Server) claimID(ctx context.Context, c *conn) error {
+	for {
+		s.mu.Lock()
+		old := s.clients[c.client]
+		if old == nil {
+			s.clients[c.client] = c
+			s.clientsMax = max(s.clientsMax, len(s.clients))
+			s.mu.Unlock()
+			return nil
+		}
+		s.mu.Unlock()
+		if owner := old.owner(); !c.mayUseSession(owner) {
+			if !c.mayEndSession(owner) {
+				return &session.OwnerError{Owner: owner}
+			}
+			c.takenFrom = &owner
+		}
+		c.takeOver(ctx, old)
+		select {
+		case <-old.idReleased():
+		case <-ctx.Done():
+			return fmt.Errorf("mqtt: client %q: its other connection did not end in time: %w", c.client, ctx.Err())
+		}
+		if old.successor.Load() != c { // the client has connected once more: c is outdated, and could end the session of the newest connection
+			return fmt.Errorf("mqtt: client %q has connected again meanwhile", c.client)
+		}
+	}
+}
+
+// takeOver ends the connection old, which has the client id of c. While old keeps the id, takeOver waits.
+func (c *conn) takeOver(ctx context.Context, old *conn) {
+	c.replacedAddress = old.address()
+	old.successor.Store(c)
+	if pause := time.Duration(old.keepsIDUntil.Load()) - time.Since(c.s.began); pause > 0 {
+		select {
+		case <-time.After(pause):
+		case <-old.idReleased(): // its client has closed it
+			return
+		case <-ctx.Done():
+			old.successor.CompareAndSwap(c, nil)
+		}
+		if old.successor.Load() != c {
+			return
+		}
+	}
+	c.s.count.takeovers.Inc()
+	c.keepID()
+	old.end(packet.SessionTakenOver, "another connection uses this client id")
+}
+
+// keepID lets the next connection with the client id of c wait: see session.TakeoverPause.
+func (c *conn) keepID() {
+	c.keepsIDUntil.Store(int64(time.Since(c.s.began) + c.s.limits.TakeoverPause))
+}
+
+// releaseID frees the client id of c for another connection. c accepts no more messages.
+func (s *Server) releaseID(c *conn) {
+	s.mu.Lock()
+	if s.clients[c.client] == c {
+		delete(s.clients, c.client)
+	}
+	if c.released != nil && c.released != closedChannel {
+		close(c.released)
+	}
+	c.released = closedChannel
+	s.mu.Unlock()
+}
+
+// idReleased returns a channel that is closed when c accepts no more messages. Few connections ever need one.
+func (c *conn) idReleased() <-chan struct{} {
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	if c.released == nil {
+		c.released = make(chan struct{})
+	}
+	return c.released
+}
+
+var closedChannel = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
+
+// hasReturned reports whether two addresses use the client id in turn: the successor of c has the same address as the
+// predecessor, and c has another one.
+func (c *conn) hasReturned(successor *conn) bool {
+	return successor.address() == c.replacedAddress && c.address() != c.replacedAddress
+}
+
+// hasLeft reports whether the client has closed its side of the connection. A device that connects again has done so before.
+// If two devices have the same client id, the other one closes its connection only after the server has.
+func hasLeft(nc net.Conn) bool {
+	socket, _ := progress.Socket(nc)
+	if socket == nil {
+		return false
+	}
+	left := false
+	socket.Control(func(fd uintptr) { // reads only bytes that have arrived
+		b := make([]byte, 4<<10)
+		for range hasLeftBytesMax / len(b) {
+			if n, err := sys.Read(fd, b); n <= 0 {
+				left = !errors.Is(err, syscall.EAGAIN)
+				break
+			}
+		}
+	})
+	return left
+}
+
+// hasLeftBytesMax is the number of unread bytes after which hasLeft stops searching for the end.
+const hasLeftBytesMax = 1 << 20
