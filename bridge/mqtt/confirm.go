@@ -47,12 +47,7 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 // awaitWindow waits until the number of uncommitted messages is below the Receive Maximum. After an outage, some MQTT 5 clients
 // ignore the Receive Maximum and send their whole queue. They are not disconnected, since they would send everything again.
 func (c *conn) awaitWindow() error {
-	for c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil {
-		c.flush()
-		c.awaitsAcks = true
-		c.changed.Wait()
-		c.awaitsAcks = false
-	}
+	c.awaitAcks(func() bool { return c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil })
 	return c.checkStop()
 }
 
@@ -166,15 +161,29 @@ func (c *conn) postpone(d *destination, seq uint64, err error) {
 // mustWait reports whether an earlier message for the partition was postponed.
 func (c *conn) mustWait(p metadata.PartitionID) bool { return slices.Contains(c.postponed, p) }
 
-// commitWait limits the time in which an ending connection waits for the commit of its records.
+// commitWait limits the time in which an ending connection or a SUBSCRIBE waits for the commit of the client's records.
 const commitWait = time.Second
 
-// awaitAcks waits until all messages are settled, or isOver returns true. The mutex is held.
-func (c *conn) awaitAcks(isOver func() bool) {
-	for c.acks.Len() > 0 && !isOver() {
+// awaitAcks sends the acks that are ready, and waits as long as isPending returns true. Only the serving goroutine calls it.
+// mu is held, and released during the wait.
+func (c *conn) awaitAcks(isPending func() bool) {
+	for isPending() {
 		c.flush()
 		c.awaitsAcks = true
 		c.changed.Wait()
 	}
 	c.awaitsAcks = false
+}
+
+// awaitAcksBriefly is awaitAcks for commitWait at most. mu is held.
+func (c *conn) awaitAcksBriefly(isPending func() bool) {
+	isLate := false
+	timer := time.AfterFunc(commitWait, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		isLate = true
+		c.changed.Broadcast()
+	})
+	defer timer.Stop()
+	c.awaitAcks(func() bool { return !isLate && isPending() })
 }

@@ -58,7 +58,7 @@ func (q *queued) ownBytes() int {
 
 // Deliver implements fanout.Subscriber. It queues m, unless the queue is full.
 func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool) {
-	if delivery.Share == nil && c.rights != nil && !c.rights.MayReceive(m.Topic) { // for shared subscriptions, Fits has checked it
+	if delivery.Share == nil && !c.mayReceive(m.Topic) { // for shared subscriptions, Fits has checked it
 		return true
 	}
 	c.mu.Lock()

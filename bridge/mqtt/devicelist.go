@@ -2,7 +2,9 @@ package mqtt
 
 import (
 	"iter"
+	"maps"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -85,10 +87,7 @@ func (a *activity) qos() (all []int) {
 func (s *Server) Devices() iter.Seq[Device] {
 	return func(yield func(Device) bool) {
 		s.mu.Lock()
-		connected := make([]*conn, 0, len(s.clients))
-		for _, c := range s.clients {
-			connected = append(connected, c)
-		}
+		connected := slices.Collect(maps.Values(s.clients))
 		s.mu.Unlock()
 		now := time.Now()
 		for _, c := range connected {

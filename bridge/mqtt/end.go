@@ -14,6 +14,29 @@ import (
 	"cistern/gossip/sys"
 )
 
+// A connection ends in two phases.
+//
+// First, serve gets an error: from a packet, from the network, or from checkStop. Any goroutine can cause the latter:
+//
+//	end, endLocked   set the reason and wake serve; no further acks or deliveries are queued
+//	killLocked       also closes the socket, so the client gets no DISCONNECT
+//	Server.stop, Server.DisconnectClients
+//	                 wake serve without a reason, so the client still gets its acks
+//
+// Then the serving goroutine calls finish, once. Its steps have this order:
+//
+//	1  awaitLastAcks      waits for commits, so that the client need not repeat their messages
+//	2  findDisconnect     after a takeover, an unread DISCONNECT still drops the will
+//	3  setEndReason       calls endLocked, unless a reason is set
+//	4  registerUnsettled  before 6, so that the client's next connection finds the records without a result
+//	5  closeSession       ends the subscriptions, and passes session and will to the store
+//	6  Server.releaseID   after 5, so that the client's next connection finds the session
+//	7  close              after 6, since a slow client may take long to read the DISCONNECT
+//	8  Server.forget      frees the place among the connections
+//	9  settleUnsettled    waits for the records of step 4
+//
+// A connection without a successful CONNECT has no session. For it, serve takes only steps 6 to 8.
+
 // Errors that end serve, besides *packet.Error.
 var (
 	errEnded    = errors.New("the connection was ended") // see conn.end
@@ -77,21 +100,13 @@ func (c *conn) checkStop() error {
 	return nil
 }
 
-// finish ends the connection. err is the result of receive.
+// finish takes the steps at the top of this file. err is the error that has ended serve.
 func (c *conn) finish(err error) {
-	defer c.s.forget(c)
 	c.freeScratch()
-	if errors.Is(err, errStopping) {
-		c.finishDeliveries()
-		c.awaitLastAcks()
-	} else {
-		_, isBroken := errors.AsType[*packet.Error](err)
-		c.awaitCommits(isBroken)
-	}
+	c.awaitLastAcks(err)
 	err = c.findDisconnect(err)
 	c.setEndReason(err)
-	settle := c.registerUnsettled()
-	defer settle()
+	unsettled := c.registerUnsettled()
 	c.closeSession(err)
 	c.s.releaseID(c)
 	c.s.count.disconnects(c.reason).Inc()
@@ -100,6 +115,31 @@ func (c *conn) finish(err error) {
 	isClosed := c.close()
 	if isOther && (isClosed || successor != nil && c.hasReturned(successor)) {
 		c.reportSharedID(successor)
+	}
+	c.s.forget(c)
+	if unsettled != nil {
+		c.settleUnsettled(unsettled)
+	}
+}
+
+// awaitLastAcks waits for the commit of the client's records. So the client gets their acks, or the session contains their
+// packet ids, and they are not stored again. A server that stops waits for Limits.StopTime. Otherwise the limit is
+// commitWait, and only an invalid packet or unanswered QoS 2 messages cause a wait.
+func (c *conn) awaitLastAcks(err error) {
+	isStopping := errors.Is(err, errStopping)
+	if isStopping {
+		c.finishDeliveries()
+		timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway stops") })
+		defer timer.Stop()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, isBroken := errors.AsType[*packet.Error](err)
+	switch {
+	case isStopping:
+		c.awaitAcks(func() bool { return c.acks.Len() > 0 && !c.ended.Load() })
+	case isBroken || c.incoming.hasUnconfirmed():
+		c.awaitAcksBriefly(func() bool { return c.acks.Len() > 0 })
 	}
 }
 
@@ -134,34 +174,6 @@ func (c *conn) awaitsPubcomp() bool {
 	c.isPaused = true
 	c.flush()
 	return slices.ContainsFunc(d.unacked, func(u session.Delivery) bool { return u.QoS == 2 })
-}
-
-// awaitLastAcks waits for the remaining acks when the server stops or disconnects its clients.
-func (c *conn) awaitLastAcks() {
-	timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway stops") })
-	defer timer.Stop()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.awaitAcks(c.ended.Load)
-}
-
-// awaitCommits waits for the commit of the records before the connection ends. So the client gets their acks, or the session
-// contains their packet ids, and they are not stored again.
-func (c *conn) awaitCommits(isBroken bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !isBroken && !c.incoming.hasUnconfirmed() {
-		return
-	}
-	isLate := false
-	timer := time.AfterFunc(commitWait, func() {
-		c.mu.Lock()
-		isLate = true
-		c.changed.Broadcast()
-		c.mu.Unlock()
-	})
-	defer timer.Stop()
-	c.awaitAcks(func() bool { return isLate })
 }
 
 // findDisconnect searches the unread bytes of a connection for a DISCONNECT, after its client has connected again. On a busy
@@ -226,31 +238,34 @@ type unsettledConn struct {
 	settled chan struct{} // closed when the results of all records are known, or the server stops
 }
 
-// registerUnsettled makes the client's next connection wait for the results of the records of c, which has ended. The
-// caller calls settle last.
-func (c *conn) registerUnsettled() (settle func()) {
-	s, o := c.s, &unsettledConn{c, make(chan struct{})}
+// registerUnsettled makes the client's next connection wait for the results of the records of c. It returns nil if there is
+// no need to wait.
+func (c *conn) registerUnsettled() *unsettledConn {
 	c.mu.Lock()
 	isOpen := c.expiry != 0 && c.acks.Len() > 0 && c.incoming.hasUnconfirmed()
 	c.mu.Unlock()
 	if !isOpen {
-		return func() {}
+		return nil
 	}
+	u := &unsettledConn{c, make(chan struct{})}
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	c.s.unsettled[c.client] = append(c.s.unsettled[c.client], u)
+	return u
+}
+
+// settleUnsettled waits for the results of the records of c, and then lets the client's next connection continue.
+func (c *conn) settleUnsettled(u *unsettledConn) {
+	s := c.s
+	c.mu.Lock()
+	c.awaitAcks(func() bool { return c.acks.Len() > 0 && !s.stopping.Load() })
+	c.mu.Unlock()
+	close(u.settled)
 	s.mu.Lock()
-	s.unsettled[c.client] = append(s.unsettled[c.client], o)
-	s.mu.Unlock()
-	return func() {
-		s.forget(c) // c no longer counts as a connection
-		c.mu.Lock()
-		c.awaitAcks(s.stopping.Load)
-		c.mu.Unlock()
-		close(o.settled)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.unsettled[c.client] = slices.DeleteFunc(s.unsettled[c.client], func(x *unsettledConn) bool { return x == o })
-		if len(s.unsettled[c.client]) == 0 {
-			delete(s.unsettled, c.client)
-		}
+	defer s.mu.Unlock()
+	s.unsettled[c.client] = slices.DeleteFunc(s.unsettled[c.client], func(x *unsettledConn) bool { return x == u })
+	if len(s.unsettled[c.client]) == 0 {
+		delete(s.unsettled, c.client)
 	}
 }
 

@@ -179,9 +179,7 @@ func (c *conn) saveSession() {
 	if time.Since(c.s.began) < c.incoming.saveRetryAt {
 		return
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
-	defer cancel()
-	if err := c.s.sessions.Save(ctx, c.client, c.state); err != nil {
+	if err := c.saveWithin(saveTime); err != nil {
 		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
 		c.s.limiter.Warn("mqtt: a session is not saved, so QoS 2 messages may be stored twice if this gateway fails", "client", c.client, "error", err)
 	}
@@ -193,9 +191,7 @@ func (c *conn) checkNotMoved() error {
 	if !c.clock.isOverdue || c.expiry == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, saveTime)
-	defer cancel()
-	if err := c.s.sessions.Save(ctx, c.client, c.state); err != nil {
+	if err := c.saveWithin(saveTime); err != nil {
 		return &packet.Error{Reason: packet.ServerBusy, Detail: "its QoS 2 messages were read late, and it may have sent them to another gateway: " + err.Error()}
 	}
 	c.clock.isOverdue = false

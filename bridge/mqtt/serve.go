@@ -172,7 +172,9 @@ func (c *conn) ping(body []byte) error {
 	if len(body) > 0 {
 		return &packet.Error{Reason: packet.MalformedPacket, Detail: "a PINGREQ with a body"}
 	}
-	c.answer(packet.AppendPingresp)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.answerLocked(packet.AppendPingresp)
 	return nil
 }
 

@@ -268,14 +268,19 @@ func (c *conn) saveSubscriptions() error {
 	if time.Since(c.s.began) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBEs
 		timeout = saveTime
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, timeout)
-	defer cancel()
-	err := c.s.sessions.Save(ctx, c.client, c.state)
+	err := c.saveWithin(timeout)
 	if err != nil {
 		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
 		c.s.limiter.Warn("mqtt: the subscriptions of a session are not saved", "client", c.client, "error", err)
 	}
 	return err
+}
+
+// saveWithin saves the session, and returns when it is on flash or the timeout is over.
+func (c *conn) saveWithin(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(c.ctx, timeout)
+	defer cancel()
+	return c.s.sessions.Save(ctx, c.client, c.state)
 }
 
 // LivePositions returns offsets. Subscribers that are not behind have received all records below them.

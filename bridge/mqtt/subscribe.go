@@ -3,7 +3,6 @@ package mqtt
 import (
 	"errors"
 	"strings"
-	"time"
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
@@ -88,20 +87,7 @@ func (r *retaining) Flush() {}
 func (c *conn) awaitPublished() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isLate := false
-	timer := time.AfterFunc(commitWait, func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		isLate = true
-		c.changed.Broadcast()
-	})
-	defer timer.Stop()
-	for c.acks.Len()+c.retaining > 0 && !isLate && c.checkStop() == nil {
-		c.flush()
-		c.awaitsAcks = true
-		c.changed.Wait()
-	}
-	c.awaitsAcks = false
+	c.awaitAcksBriefly(func() bool { return c.acks.Len()+c.retaining > 0 && c.checkStop() == nil })
 }
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
@@ -193,11 +179,4 @@ func (c *conn) answerAll(ack *packet.Suback, t packet.Type, why string) {
 	c.answerWithReason(&ack.Properties, why, func(b []byte) []byte { return ack.AppendTo(b, c.version, t) })
 	c.isPaused = false
 	c.fillOutput()
-}
-
-// answer queues a packet for the client.
-func (c *conn) answer(write func([]byte) []byte) {
-	c.mu.Lock()
-	c.answerLocked(write)
-	c.mu.Unlock()
 }
