@@ -13,7 +13,7 @@ import (
 
 // Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
 
-// Holder implements fanout.Client. Before the login the holder is the address.
+// Holder implements fanout.Client. Before the login the holder is the address. Any goroutine may call it.
 func (c *conn) Holder() share.Holder {
 	if c.isClient.Load() {
 		return c.holder
@@ -58,7 +58,7 @@ func (s *Server) admitClient(c *conn) error {
 	return &packet.Error{Reason: packet.QuotaExceeded, Detail: s.connectionsReached()}
 }
 
-// endSurplus ends a connection whose holder has the most of them.
+// endSurplus ends a connection whose holder has the most of them. Any goroutine may call it.
 func (c *conn) endSurplus() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

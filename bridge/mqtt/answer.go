@@ -27,7 +27,7 @@ func (l *clientLimits) set(p *packet.Properties) {
 }
 
 // answerWithReason queues a packet with a Reason String. The string is omitted if the packet would be too large for the
-// client. write appends the packet, with the properties props. The mutex is held.
+// client. write appends the packet, with the properties props. mu is held.
 func (c *conn) answerWithReason(props *packet.Properties, why string, write func([]byte) []byte) {
 	b := c.output.open()
 	before := len(b.b)

@@ -29,7 +29,7 @@ func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 }
 
 // isDuplicate reports whether a PUBLISH is a repetition: of a QoS 2 message without PUBREL, or of a QoS 1 message that waits
-// for its commit. At QoS 1 the repetition needs the DUP flag.
+// for its commit. At QoS 1 the repetition needs the DUP flag. mu is held.
 func (c *conn) isDuplicate(p *packet.Publish) bool {
 	if p.QoS == 1 {
 		return p.Dup && c.acks.Waiting(p.PacketID)
@@ -45,13 +45,15 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 }
 
 // awaitWindow waits until the number of uncommitted messages is below the Receive Maximum. After an outage, some MQTT 5 clients
-// ignore the Receive Maximum and send their whole queue. They are not disconnected, since they would send everything again.
+// ignore the Receive Maximum and send their whole queue. They are not disconnected, since they would send everything again. mu
+// is held.
 func (c *conn) awaitWindow() error {
 	c.awaitAcks(func() bool { return c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil })
 	return c.checkStop()
 }
 
-// Complete implements ingest.Completion. It never blocks, since that would delay the acks of other clients.
+// Complete implements ingest.Completion. It never blocks, since that would delay the acks of other clients. The Appender calls
+// it.
 func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	if err != nil {
 		c.logUnstored("", err)
@@ -64,7 +66,7 @@ func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	return c.complete(seq, packet.Success)
 }
 
-// complete settles an entry when its record is stored.
+// complete settles an entry when its record is stored. The Appender calls it.
 func (c *conn) complete(seq uint64, reason packet.Reason) (flush bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -73,7 +75,7 @@ func (c *conn) complete(seq uint64, reason packet.Reason) (flush bool) {
 	return c.needsFlush()
 }
 
-// needsFlush reports whether Flush has to be called. The mutex is held.
+// needsFlush reports whether Flush has to be called. mu is held.
 func (c *conn) needsFlush() bool {
 	if c.output.size() == 0 || c.output.writing || c.flushDue {
 		return false
@@ -82,7 +84,7 @@ func (c *conn) needsFlush() bool {
 	return true
 }
 
-// Flush implements ingest.Completion.
+// Flush implements ingest.Completion. The Appender calls it.
 func (c *conn) Flush() {
 	c.mu.Lock()
 	c.flushDue = false
@@ -90,7 +92,7 @@ func (c *conn) Flush() {
 	c.mu.Unlock()
 }
 
-// settle settles an entry from the goroutine of serve.
+// settle settles an entry from the serving goroutine.
 func (c *conn) settle(seq uint64, reason packet.Reason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,7 +100,7 @@ func (c *conn) settle(seq uint64, reason packet.Reason) {
 	c.queueAcks()
 }
 
-// queueAcks queues the acks of all PUBLISHes that are settled, in their order. The mutex is held.
+// queueAcks queues the acks of all PUBLISHes that are settled, in their order. mu is held.
 func (c *conn) queueAcks() {
 	for {
 		a, ok := c.acks.Pop()
@@ -113,6 +115,7 @@ func (c *conn) queueAcks() {
 }
 
 // confirm answers one PUBLISH. MQTT 3.1.1 has no reason codes, so a message that can never be stored is confirmed like others.
+// mu is held.
 func (c *conn) confirm(a Ack) {
 	if a.QoS == 2 {
 		c.incoming.confirm(a, c.version)

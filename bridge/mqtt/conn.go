@@ -23,66 +23,62 @@ import (
 )
 
 // conn is the connection of one client. Its size is most of the memory of an idle client, so small fields stand together.
+//
+// One goroutine at a time serves a conn: a worker in serve, or idle.run for a ping. An idle conn has none. A method runs on
+// this serving goroutine and without mu, unless its comment names another goroutine or says "mu is held".
+//
+// The order of locks is: Server.mu, loginMu or the fan-out; then mu; then the locks of idle, workers, writers and memory.
+// No goroutine waits for the network or for flash while it holds mu, since Complete must not block.
 type conn struct {
+	// Constant from newConn on.
 	s         *Server
 	net       net.Conn
 	socket    syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
+	slot      *admission.Conn // its place among the connections, see admit.go
 	copies    int             // of the output while it is written, see copiesOf
 	isPlain   bool            // net is the TCP connection itself, without TLS or WebSocket
 	anonymous bool            // the listener needs no user name
-	ended     atomic.Bool     // set with the mutex held, see end
-	isClosing atomic.Bool     // the client is being disconnected, see Server.DisconnectClients
-	isStalled atomic.Bool     // see numbered.Withdraws
-	isRevoked atomic.Bool     // the login is no longer valid, or the client was forgotten: its will is dropped
-	ctx       context.Context
-	cancel    context.CancelFunc
-	released  chan struct{}        // see idReleased; guarded by Server.mu
-	successor atomic.Pointer[conn] // the connection that took over the client id
 
-	keepsIDUntil atomic.Int64 // in ns since Server.began; 0 unless c has taken its id from an open connection, see keepID
+	// Set by the serving goroutine during the login, and constant after it.
+	version      packet.Version
+	isBridge     bool            // a Mosquitto bridge with MQTT 3.1 or 3.1.1
+	certified    bool            // user is from the certificate
+	isNew        bool            // the client asked for a new session
+	notice       string          // the topic on which a Mosquitto bridge reports its state, else ""
+	client       string          // set with mu held, since endLocked logs it
+	user         string          // the same; as the client sent it, or from its certificate
+	holder       share.Holder    // set before isClient
+	rights       Rights          // nil if the client may use every topic
+	keepAlive    time.Duration   // 1.5 times the keep alive; 0 without one
+	router       *Router         // nil before the CONNACK
+	clientLimits clientLimits    // set with mu held
+	ctx          context.Context // ends with the connection; replaced once with mu held, see renewContext
+	cancel       context.CancelFunc
 
-	// Known after CONNECT, then constant.
-	version   packet.Version
-	isBridge  bool   // a Mosquitto bridge with MQTT 3.1 or 3.1.1
-	certified bool   // user is from the certificate
-	isNew     bool   // the client asked for a new session
-	notice    string // the topic on which a Mosquitto bridge reports its state, else ""
-	client    string
-	user      string        // as the client sent it, or from its certificate
-	rights    Rights        // nil if the client may use every topic
-	keepAlive time.Duration // 1.5 times the keep alive; 0 without one
-	router    *Router
+	// Only the serving goroutine uses these fields. Devices reads the atomic fields of activity.
+	in                *packet.Reader
+	clock             readClock
+	activity          activity
+	scratch           *scratch // nil while no packet is handled
+	routed            destinations
+	postponed         []metadata.PartitionID // see postpone
+	reader            *fanout.Reader         // nil without subscriptions
+	unsaved           map[string]bool        // filters of subscriptions that could not be saved with the session
+	found             *session.State         // the session from earlier connections while it is restored, or nil
+	takenFrom         *session.Owner         // of the connection from which c took its client id back, see mayEndSession
+	replacedAddress   string                 // of the connection from which c took over the client id
+	nextPublisherNote time.Duration          // since Server.began, see notePublisher
+	aliases           []string               // MQTT 5 topic aliases; index alias-1
+	aliasBytes        int                    // size of aliases, reserved from Server.memory
+	expiry            uint32                 // see session.Client; an MQTT 5 client may change it with its DISCONNECT
+	noLocal           bool                   // a subscription has No Local, so records need the client id
+	hasNoRoom         bool                   // the store had no room for the session that the client asked for
 
-	loginMu sync.Mutex // guards login when c has its client id; locked before mu
-	login   Login
-
-	// Only the goroutine of serve uses the fields below.
-	in              *packet.Reader
-	clock           readClock
-	activity        activity
-	scratch         *scratch // nil while no packet is handled
-	aliases         []string // MQTT 5 topic aliases; index alias-1
-	replacedAddress string   // of the connection from which c took over the client id
-	routed          destinations
-
-	takenFrom         *session.Owner // of the connection from which c took its client id back, see mayEndSession
-	nextPublisherNote time.Duration  // since Server.began, see notePublisher
-
-	postponed []metadata.PartitionID // see postpone
-
-	aliasBytes int    // size of aliases, reserved from Server.memory
-	expiry     uint32 // see session.Client; an MQTT 5 client may change it with its DISCONNECT
-	noLocal    bool   // a subscription has No Local, so records need the client id
-	hasNoRoom  bool   // the store had no room for the session that the client asked for
-
-	reader  *fanout.Reader  // nil without subscriptions
-	unsaved map[string]bool // filters of subscriptions that could not be saved with the session
-	found   *session.State  // the session from earlier connections while it is restored, or nil
-
-	// mu guards the fields below.
+	// mu guards the fields up to deliveries. Acks enter the output in the order of their PUBLISHes. At most one goroutine,
+	// the writer, writes the output, and output.writing is set until it is done.
 	mu           sync.Mutex
 	changed      sync.Cond // signalled when the window has room, output was written, or the connection has ended
-	awaitsAcks   bool      // serve waits for acks to leave, for instance for room in the window
+	awaitsAcks   bool      // the serving goroutine waits in awaitAcks
 	flushDue     bool      // Complete has returned true, and Flush was not called yet
 	isPaused     bool      // deliveries wait for a SUBACK, or for the next connection
 	isRestored   bool      // the session is complete: see state
@@ -90,24 +86,31 @@ type conn struct {
 	silent       bool      // the client gets no DISCONNECT: it has no CONNACK yet, has left, or is unreachable
 	closed       bool      // no more output is written
 	reason       packet.Reason
-	why          string // explains reason
+	why          string // explains reason; both are constant once ended is set
 	acks         AckQueue
 	resendTimer  *time.Timer // ends the connection after a message was postponed; nil until then
 	retaining    int         // see expectRetained
 	incoming     incoming    // QoS 2 messages from the client
 	output       output
-	deliveries   *deliveries // nil without subscriptions
-	clientLimits clientLimits
+	deliveries   *deliveries // nil without subscriptions, and after closeSession
 
-	pieceWrittenAt atomic.Int64 // when a piece of a large message was written, since Server.began; see noteProgress
+	// Other locks guard these fields.
+	loginMu    sync.Mutex
+	login      Login         // loginMu, as soon as c has its client id
+	released   chan struct{} // Server.mu; see idReleased
+	descriptor int32         // idle.mu
 
-	// For the limits of connections and memory, see admit.go.
-	slot       *admission.Conn
-	descriptor int32        // guarded by idle.mu
-	isClient   atomic.Bool  // the client has logged in, so its names are constant
-	holder     share.Holder // set before isClient
-	bytes      atomic.Int64 // reserved from Server.memory
-	grownAt    atomic.Int64 // Unix time in ns of the last increase of bytes
+	// Any goroutine reads these fields. A flag is never cleared.
+	isClient       atomic.Bool          // the client has logged in, so its names and holder are constant
+	ended          atomic.Bool          // set with mu held, see end.go
+	isClosing      atomic.Bool          // see Server.DisconnectClients
+	isStalled      atomic.Bool          // see numbered.Withdraws
+	isRevoked      atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
+	successor      atomic.Pointer[conn] // the connection that took over the client id
+	keepsIDUntil   atomic.Int64         // in ns since Server.began; 0 unless c has taken its id from an open connection, see keepID
+	pieceWrittenAt atomic.Int64         // when a piece of a large message was written, since Server.began; see noteProgress
+	bytes          atomic.Int64         // reserved from Server.memory
+	grownAt        atomic.Int64         // Unix time in ns of the last increase of bytes
 }
 
 // scratch is memory for the decoding of packets. Idle connections have none.

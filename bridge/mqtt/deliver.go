@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/mqtt/session"
 )
 
-// deliveries has the unsent and unacknowledged messages for one subscriber.
+// deliveries has the unsent and unacknowledged messages for one subscriber. conn.mu guards it; reader is constant.
 type deliveries struct {
 	reader   *fanout.Reader
 	queue    []queued
@@ -56,7 +56,7 @@ func (q *queued) ownBytes() int {
 	return q.message.Size
 }
 
-// Deliver implements fanout.Subscriber. It queues m, unless the queue is full.
+// Deliver implements fanout.Subscriber. It queues m, unless the queue is full. Any goroutine may call it.
 func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool) {
 	if delivery.Share == nil && !c.mayReceive(m.Topic) { // for shared subscriptions, Fits has checked it
 		return true
@@ -86,7 +86,7 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 }
 
 // newQueued reserves the memory for a delivery. If the subscriber has nothing to send, it fails only for a message without a
-// record. The mutex is held.
+// record. mu is held.
 func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued, ok bool) {
 	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one usually leaves at once
 	if m.Size <= copiedBytesMax && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
@@ -124,7 +124,7 @@ func (s *Server) releaseCommon(q *queued) {
 const freeBytes = 4 << 10
 
 // reserve adjusts the reserved memory to the size of queue and output, with room for more bytes. It returns false if there is
-// no memory for them. The mutex is held.
+// no memory for them. mu is held.
 func (c *conn) reserve(more int) bool {
 	d := c.deliveries
 	size := d.own + c.output.ownBytes() + d.held.ownBytes() + more
@@ -139,7 +139,7 @@ func (c *conn) reserve(more int) bool {
 	return true
 }
 
-// releaseDeliveries frees the memory of the deliveries when the subscriptions have ended. The mutex is held.
+// releaseDeliveries frees the memory of the deliveries when the subscriptions have ended. mu is held.
 func (c *conn) releaseDeliveries() {
 	d := c.deliveries
 	for _, q := range d.queue {
@@ -150,7 +150,7 @@ func (c *conn) releaseDeliveries() {
 	c.deliveries = nil
 }
 
-// refill is called when the output or the client's window has more room. The mutex is held.
+// refill is called when the output or the client's window has more room. mu is held.
 func (c *conn) refill() {
 	if c.deliveries == nil {
 		return
@@ -163,7 +163,7 @@ func (c *conn) refill() {
 }
 
 // fillOutput moves deliveries from the queue to the output, while there is room in the output and in the client's window.
-// Messages of all QoS keep their order. The mutex is held.
+// Messages of all QoS keep their order. mu is held.
 func (c *conn) fillOutput() {
 	d := c.deliveries
 	if d == nil || c.ended.Load() || c.isPaused || len(d.unsent) > 0 {
@@ -203,7 +203,7 @@ func (c *conn) fillOutput() {
 	}
 }
 
-// withhold drops a delivery that the client may not receive. Another member of a shared subscription gets it.
+// withhold drops a delivery that the client may not receive. Another member of a shared subscription gets it. mu is held.
 func (c *conn) withhold(q queued) {
 	c.s.large.release(q.large)
 	if q.delivery.Share != nil {
@@ -212,7 +212,7 @@ func (c *conn) withhold(q queued) {
 }
 
 // send appends the PUBLISH of a queued message to the output. It returns the packet id, or 0 if there will be no
-// acknowledgement.
+// acknowledgement. mu is held.
 func (c *conn) send(q queued) (id uint16) {
 	m := q.message
 	if q.delivery.QoS > 0 {
@@ -260,8 +260,7 @@ func (f *publishFlags) publish(m *message.Message) packet.Publish {
 	return p
 }
 
-// writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the client. The mutex
-// is held.
+// writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the client. mu is held.
 func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 	m, flags := q.message, publishFlags{q.delivery.QoS, q.delivery.Retain, isDup, id, q.delivery.IDs}
 	if l := q.large; l != nil {
@@ -300,6 +299,7 @@ func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 const aliasBytes = 4
 
 // addAlias gives the topic of p an alias, unless the client has reached its Topic Alias Maximum. Aliases are never reassigned.
+// mu is held.
 func (c *conn) addAlias(p *packet.Publish, topic string) {
 	d := c.deliveries
 	if len(d.aliases) >= c.clientLimits.aliases || !c.s.memory.queues.Reserve(len(topic)) {

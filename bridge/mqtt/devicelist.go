@@ -109,6 +109,7 @@ func (s *Server) Devices() iter.Seq[Device] {
 	}
 }
 
+// device returns the entry for Devices. Any goroutine may call it after the login.
 func (c *conn) device(now time.Time) Device {
 	elapsed := now.Sub(c.s.began)
 	return Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),

@@ -38,9 +38,7 @@
 //	write       one for each client that reads slowly
 //	tail        one for each partition that has subscribers
 //
-// The mutex of a connection guards the state that its goroutines share with Complete, Flush and the deliveries of the
-// fan-out. Complete and Flush hold it for some nanoseconds, and never wait for the network. The fan-out is locked before
-// the connection.
+// The type conn says which goroutine or lock owns each field. end.go has the steps in which a connection ends.
 //
 // # Subscribers
 //

@@ -47,13 +47,14 @@ var (
 )
 
 // end ends the connection without blocking. serve then stops reading, sends the reason and closes the connection. If end is
-// called again, the first reason stays.
+// called again, the first reason stays. Any goroutine may call it.
 func (c *conn) end(r packet.Reason, why string) {
 	c.mu.Lock()
 	c.endLocked(r, why)
 	c.mu.Unlock()
 }
 
+// endLocked is end while mu is held.
 func (c *conn) endLocked(r packet.Reason, why string) {
 	if c.ended.Load() {
 		return
@@ -69,27 +70,29 @@ func (c *conn) endLocked(r packet.Reason, why string) {
 	}
 }
 
-// killLocked closes the connection at once, without a DISCONNECT. The mutex is held.
+// killLocked closes the connection at once, without a DISCONNECT. mu is held.
 func (c *conn) killLocked(r packet.Reason, why string) {
 	c.endLocked(r, why)
 	c.silent = true
 	c.net.Close()
 }
 
-// wake makes serve call checkStop, also if c is idle or waits for the network. The caller has set the reason to stop.
+// wake makes serve call checkStop, also if c is idle or waits for the network. The caller has set the reason to stop. Any
+// goroutine may call it.
 func (c *conn) wake() {
 	c.net.SetReadDeadline(time.Unix(1, 0))
 	c.s.idle.wake(c)
 }
 
-// stopWaiting wakes the goroutines that wait on changed, so that they check whether the server stops.
+// stopWaiting wakes the goroutines that wait on changed, so that they check whether the server stops. Any goroutine may call
+// it.
 func (c *conn) stopWaiting() {
 	c.mu.Lock()
 	c.changed.Broadcast()
 	c.mu.Unlock()
 }
 
-// checkStop returns an error if the connection should end.
+// checkStop returns an error if the connection should end. Any goroutine may call it.
 func (c *conn) checkStop() error {
 	if c.ended.Load() {
 		return errEnded

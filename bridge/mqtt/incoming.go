@@ -38,16 +38,16 @@ func (n numbered) Withdraws(isStalled bool) bool {
 
 // incoming is the state of a client's QoS 2 messages.
 type incoming struct {
-	// conn.mu guards these fields.
+	// conn.mu guards these fields. The serving goroutine alone changes room, next and searchStarts, and may read them without it.
 	ids          map[uint16]exchange // by packet id, from PUBLISH to PUBREL
 	room         int                 // number of packet ids for which memory is reserved
 	next         uint32              // number of the next message
 	confirmed    uint32              // number of the first message that is not answered
 	mayBeStored  bool                // unanswered messages may be stored, after a failed commit or an interrupted search
-	searchStarts searchStarts        // for the records of unanswered messages; only serve changes it
+	searchStarts searchStarts        // for the records of unanswered messages
 	hasExceeded  bool                // the client has exceeded the Receive Maximum: see finishReleases
 
-	// Only the goroutine of serve uses these fields.
+	// Only the serving goroutine uses these fields.
 	nextStarts  searchStarts // replaces searchStarts when all messages before the number nextFrom are answered
 	nextFrom    uint32
 	released    []uint16      // packet ids of unanswered PUBRELs
@@ -86,7 +86,7 @@ func (in *incoming) hasUnconfirmed() bool { return in.mayBeStored || in.next != 
 // bytes returns the size of the reserved memory.
 func (in *incoming) bytes() int { return in.room * idBytes }
 
-// beginExchange adds a new message. After the call, its number is next-1.
+// beginExchange adds a new message. After the call, its number is next-1. mu is held.
 func (c *conn) beginExchange(p *packet.Publish) error {
 	in := &c.incoming
 	if len(in.ids) >= idsFree+in.room {
@@ -106,7 +106,7 @@ func (c *conn) beginExchange(p *packet.Publish) error {
 	return nil
 }
 
-// confirm is called when a message is answered.
+// confirm is called when a message is answered. conn.mu is held.
 func (in *incoming) confirm(a Ack, v packet.Version) {
 	if a.Postponed || a.Reason.Failed() && v == packet.V5 {
 		delete(in.ids, a.PacketID)

@@ -179,7 +179,8 @@ type largePacket struct {
 	at   int // its place in buffer.b
 }
 
-// newLargePacket returns the packet for m, or nil if there is no memory. The caller has to call largeCache.release.
+// newLargePacket returns the packet for m, or nil if there is no memory. The caller has to call largeCache.release. Any
+// goroutine may call it.
 func (c *conn) newLargePacket(m *message.Message, delivery fanout.Delivery) *largePacket {
 	l, content := c.s.large.acquire(m)
 	if l == nil {
@@ -190,7 +191,7 @@ func (c *conn) newLargePacket(m *message.Message, delivery fanout.Delivery) *lar
 	return &largePacket{largeMessage: l, size: p.Size(c.version)}
 }
 
-// writeLarge writes a packet in pieces. While it waits for the client, it refers to one piece only.
+// writeLarge writes a packet in pieces. While it waits for the client, it refers to one piece only. The writer calls it.
 func (c *conn) writeLarge(p *largePacket) error {
 	piece := buffers.Get().(*buffer)
 	defer piece.free()
@@ -211,7 +212,7 @@ func (c *conn) writeLarge(p *largePacket) error {
 	return nil
 }
 
-// awaitContent returns the content of l. While the log can't be read, it waits.
+// awaitContent returns the content of l. While the log can't be read, it waits. The writer calls it.
 func (c *conn) awaitContent(l *largeMessage) (*content, error) {
 	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for end := time.Now().Add(c.s.limits.WriteTime); ; {

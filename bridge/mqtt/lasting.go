@@ -73,10 +73,10 @@ func (m *lastingMemory) claim(c *conn, size int64) share.Claim {
 	}}
 }
 
-// Memory implements fanout.Client.
+// Memory implements fanout.Client. Any goroutine may call it.
 func (c *conn) Memory() packet.Budget { return (*lastingBudget)(c) }
 
-// GiveWay implements fanout.Client.
+// GiveWay implements fanout.Client. Any goroutine may call it.
 func (c *conn) GiveWay(thing string) {
 	c.end(packet.QuotaExceeded, "there is no room for more "+thing+", and this user or address has the most")
 }

@@ -107,7 +107,8 @@ func (s *Server) revision() (sum uint64) {
 	return sum
 }
 
-// checkLogin ends the connection if its login is no longer valid, and returns the reason. The client's will is dropped.
+// checkLogin ends the connection if its login is no longer valid, and returns the reason. The client's will is dropped. Any
+// goroutine may call it.
 func (c *conn) checkLogin() error {
 	c.loginMu.Lock()
 	defer c.loginMu.Unlock()
@@ -120,7 +121,7 @@ func (c *conn) checkLogin() error {
 }
 
 // checkRights reports subscriptions for which the client has lost the right. A client that got no session since it had no
-// right is disconnected when it has one, so that it gets the session at its next connection.
+// right is disconnected when it has one, so that it gets the session at its next connection. watchLogins calls it.
 func (c *conn) checkRights() {
 	if c.rights == nil {
 		return
@@ -142,7 +143,7 @@ func (c *conn) checkRights() {
 	}
 }
 
-// mayReceive reports whether the access rules allow the client to receive a topic now.
+// mayReceive reports whether the access rules allow the client to receive a topic now. Any goroutine may call it.
 func (c *conn) mayReceive(topic string) bool { return c.rights == nil || c.rights.MayReceive(topic) }
 
 // isRemoved reports whether the owner of a session or a will was removed. On a site, a user that is unknown here may be in the

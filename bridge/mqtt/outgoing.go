@@ -21,7 +21,7 @@ type held struct {
 	isActive  bool // sendHeld runs
 }
 
-// openDelivery returns the buffer for the next PUBLISH or PUBREL. The mutex is held.
+// openDelivery returns the buffer for the next PUBLISH or PUBREL. mu is held.
 func (c *conn) openDelivery(qos byte) *buffer {
 	d := c.deliveries
 	if qos == 2 && d.hasSession {
@@ -38,20 +38,20 @@ func (c *conn) openDelivery(qos byte) *buffer {
 	return c.output.open()
 }
 
-// queuePubrel queues the PUBREL of a delivery. The mutex is held.
+// queuePubrel queues the PUBREL of a delivery. mu is held.
 func (c *conn) queuePubrel(id uint16) {
 	b := c.openDelivery(2)
 	b.b = packet.AppendAck(b.b, c.version, packet.TypePubrel, id, packet.Success)
 }
 
-// isOutputFull reports whether further deliveries have to wait. The mutex is held.
+// isOutputFull reports whether further deliveries have to wait. mu is held.
 func (c *conn) isOutputFull() bool { return c.unwritten() >= deliverHigh }
 
-// unwritten returns the size of the packets that are not written yet. The mutex is held.
+// unwritten returns the size of the packets that are not written yet. mu is held.
 func (c *conn) unwritten() int { return c.output.total() + c.deliveries.held.total() }
 
 // sendHeld saves the session and sends the held packets, until there are none. If the connection ends before, the next one
-// repeats them.
+// repeats them. It has a goroutine of its own.
 func (c *conn) sendHeld(h *held) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,7 +78,7 @@ func (c *conn) sendHeld(h *held) {
 }
 
 // saveDeliveries returns when the session is saved, or the connection has ended. A session for which there is no room
-// does not delay its deliveries: the gateway's status names it.
+// does not delay its deliveries: the gateway's status names it. sendHeld calls it.
 func (c *conn) saveDeliveries() {
 	for {
 		err := c.s.sessions.Save(c.ctx, c.client, c.state)

@@ -10,7 +10,7 @@ import (
 	"cistern/bridge/progress"
 )
 
-// output has the unsent bytes for one client.
+// output has the unsent bytes for one client. conn.mu guards it. The writer reads taken without the lock.
 type output struct {
 	buf     *buffer // nil if it is empty
 	taken   *buffer // the buffer that is being written, or nil; it does not change
@@ -86,7 +86,7 @@ func (o *output) open() *buffer {
 }
 
 // answerLocked queues an answer. write appends it to a buffer. If the client does not read its answers, the connection is
-// closed. The mutex is held.
+// closed. mu is held.
 func (c *conn) answerLocked(write func([]byte) []byte) {
 	if c.ended.Load() && c.silent {
 		return
@@ -97,7 +97,7 @@ func (c *conn) answerLocked(write func([]byte) []byte) {
 	c.countAnswer(len(b.b) - before)
 }
 
-// ack queues a PUBACK, PUBREC, PUBREL or PUBCOMP, without the allocation of a closure.
+// ack queues a PUBACK, PUBREC, PUBREL or PUBCOMP, without the allocation of a closure. mu is held.
 func (c *conn) ack(t packet.Type, id uint16, r packet.Reason) {
 	b := c.output.open()
 	before := len(b.b)
@@ -105,7 +105,7 @@ func (c *conn) ack(t packet.Type, id uint16, r packet.Reason) {
 	c.countAnswer(len(b.b) - before)
 }
 
-// countAnswer is called after an answer of n bytes was queued. It closes the connection if a limit is exceeded.
+// countAnswer is called after an answer of n bytes was queued. It closes the connection if a limit is exceeded. mu is held.
 func (c *conn) countAnswer(n int) {
 	if n > c.clientLimits.packetBytes {
 		c.killLocked(packet.PacketTooLarge, "its Maximum Packet Size is too small for an answer")
@@ -118,7 +118,7 @@ func (c *conn) countAnswer(n int) {
 	}
 }
 
-// flush starts to write the output, unless that is under way. The mutex is held.
+// flush starts to write the output, unless that is under way. mu is held.
 func (c *conn) flush() {
 	if c.output.size() > 0 && !c.output.writing && !c.closed {
 		c.output.writing = true
@@ -126,13 +126,13 @@ func (c *conn) flush() {
 	}
 }
 
-// take removes and returns the buffer, or nil. The caller has to call freeTaken. The mutex is held.
+// take removes and returns the buffer, or nil. The caller has to call freeTaken. mu is held.
 func (o *output) take() *buffer {
 	o.taken, o.buf, o.answers = o.buf, nil, 0
 	return o.taken
 }
 
-// freeTaken frees the buffer that take has returned. The mutex is held.
+// freeTaken frees the buffer that take has returned. mu is held.
 func (c *conn) freeTaken(o *output) {
 	if o.taken == nil {
 		return
@@ -144,8 +144,8 @@ func (c *conn) freeTaken(o *output) {
 	o.taken = nil
 }
 
-// write writes the taken buffer b from the byte sent on, and then the output, until it is empty. It runs in a goroutine of its
-// own for a client that reads slowly.
+// write writes the taken buffer b from the byte sent on, and then the output, until it is empty. It is the writer of a
+// client that reads slowly, on a worker.
 func (c *conn) write(b *buffer, sent int) {
 	for {
 		err := c.writeBuffer(b, sent)
@@ -164,7 +164,7 @@ func (c *conn) write(b *buffer, sent int) {
 	}
 }
 
-// writeBuffer writes b from the byte sent on.
+// writeBuffer writes b from the byte sent on. The writer calls it.
 func (c *conn) writeBuffer(b *buffer, sent int) error {
 	for _, p := range b.large {
 		if err := c.writeAll(b.b[sent:p.at]); err != nil {
@@ -178,7 +178,7 @@ func (c *conn) writeBuffer(b *buffer, sent int) error {
 	return c.writeAll(b.b[sent:])
 }
 
-// writeAll writes b, and waits as long as the client makes progress.
+// writeAll writes b, and waits as long as the client makes progress. The writer calls it.
 func (c *conn) writeAll(b []byte) error {
 	if len(b) == 0 {
 		return nil
@@ -188,7 +188,7 @@ func (c *conn) writeAll(b []byte) error {
 	return err
 }
 
-// written is called when writing has ended. The mutex is held.
+// written is called when writing has ended. mu is held.
 func (c *conn) written(err error) {
 	if err != nil {
 		c.killLocked(c.writeFailure(err))
@@ -199,7 +199,7 @@ func (c *conn) written(err error) {
 	c.changed.Broadcast()
 }
 
-// writeFailure returns the reason for the end of a connection whose output can't be written.
+// writeFailure returns the reason for the end of a connection whose output can't be written. The writer calls it.
 func (c *conn) writeFailure(err error) (r packet.Reason, why string) {
 	var wrong *packet.Error
 	switch {
@@ -211,7 +211,7 @@ func (c *conn) writeFailure(err error) (r packet.Reason, why string) {
 	return packet.Success, "" // the client has left
 }
 
-// flushAndWait writes the output, and waits until it is empty. The mutex is held.
+// flushAndWait writes the output, and waits until it is empty. mu is held.
 func (c *conn) flushAndWait() {
 	c.flush()
 	for c.output.writing {

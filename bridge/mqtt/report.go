@@ -40,9 +40,10 @@ func ShareProblem(s share.Shortage) Problem {
 // Recovered removes the problems of a refused client that has now logged in.
 func (s *Server) Recovered(client, user, address string) { s.problems.connected(client, user, address) }
 
+// address returns the IP address of the client. Any goroutine may call it after the login.
 func (c *conn) address() string { return addressText(c.net) }
 
-// report adds a problem of the client.
+// report adds a problem of the client. Any goroutine may call it.
 func (c *conn) report(t Problem) {
 	t.Client, t.User, t.Address = c.client, c.user, c.address()
 	c.s.problems.add(t)
@@ -99,7 +100,8 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	c.report(Problem{Kind: MessagesRefused, Topic: topic, Reason: reasonText(wrong)})
 }
 
-// logUnstored logs a message that can't be stored now. The reason, like full flash, has its own warning in the status.
+// logUnstored logs a message that can't be stored now. The reason, like full flash, has its own warning in the status. Any
+// goroutine may call it.
 func (c *conn) logUnstored(topic string, err error) {
 	c.s.limiter.Warn("mqtt: message not stored", "client", c.client, "topic", displayName(topic), "error", err)
 }
@@ -125,7 +127,7 @@ func (c *conn) reportSharedID(successor *conn) {
 	c.s.problems.add(Problem{Kind: ClientIDShared, Client: c.client, Reason: reason, isUncertain: true})
 }
 
-// origin returns the address and the user of a client.
+// origin returns the address and the user of a client. Any goroutine may call it after the login.
 func (c *conn) origin() string {
 	if c.user == "" {
 		return c.address()

@@ -133,7 +133,7 @@ func (s *Server) Run(ctx context.Context) error {
 }
 
 // stop closes the listeners and waits for the end of all connections. A connection ends when its client has the remaining
-// acks, see conn.awaitLastAcks.
+// acks, see end.go.
 func (s *Server) stop() {
 	s.mu.Lock()
 	s.stopping.Store(true)

@@ -41,7 +41,7 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 	return s, err
 }
 
-// isSessionIdle implements session.Client.IsIdle.
+// isSessionIdle implements session.Client.IsIdle. The session store calls it.
 func (c *conn) isSessionIdle() bool {
 	c.mu.Lock()
 	d := c.deliveries
@@ -121,7 +121,7 @@ func (c *conn) restoreState(s *session.State) error {
 }
 
 // resend repeats the PUBLISH or PUBREL of each unfinished delivery of earlier connections, within the client's window. New
-// deliveries wait until it is done.
+// deliveries wait until it is done. It has a goroutine of its own.
 func (c *conn) resend(subscriptions []packet.Subscription) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,13 +149,13 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 	c.flush()
 }
 
-// canRepeat reports whether there is room in the output and in memory for a delivery. The mutex is held.
+// canRepeat reports whether there is room in the output and in memory for a delivery. mu is held.
 func (c *conn) canRepeat() bool {
 	return c.unwritten() == 0 || !c.isOutputFull() && c.reserve(freeBytes)
 }
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
-// deleted, or if the client has lost the right to its topic. While the log can't be read, it waits.
+// deleted, or if the client has lost the right to its topic. While the log can't be read, it waits. resend calls it.
 func (c *conn) readAgain(d session.Delivery) *message.Message {
 	if d.Received {
 		return nil
@@ -172,7 +172,7 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 	}
 }
 
-// repeat sends a delivery again. m is the result of readAgain. The mutex is held.
+// repeat sends a delivery again. m is the result of readAgain. mu is held.
 func (c *conn) repeat(d session.Delivery, m *message.Message, subscriptions []packet.Subscription) {
 	switch {
 	case d.Received:
@@ -207,7 +207,7 @@ func identifiers(all []packet.Subscription, topic string) (ids []uint32) {
 }
 
 // state returns the current session, or nil before it is restored and after the client has left. The positions are read first.
-// If a message is delivered at the same time, it is repeated after a crash, and not lost.
+// If a message is delivered at the same time, it is repeated after a crash, and not lost. Any goroutine may call it.
 func (c *conn) state() *session.State {
 	s := &session.State{}
 	c.mu.Lock()

@@ -12,7 +12,7 @@ import (
 )
 
 // Fits implements fanout.Subscriber. It reports whether the client may receive the message, and accepts packets that are
-// large enough for it. If not, a message of a shared subscription goes to another client.
+// large enough for it. If not, a message of a shared subscription goes to another client. Any goroutine may call it.
 func (c *conn) Fits(m *message.Message, delivery fanout.Delivery) bool {
 	if !c.mayReceive(m.Topic) {
 		return false

@@ -84,7 +84,8 @@ func (s *Server) releaseID(c *conn) {
 	s.mu.Unlock()
 }
 
-// idReleased returns a channel that is closed when c accepts no more messages. Few connections ever need one.
+// idReleased returns a channel that is closed when c accepts no more messages. Few connections ever need one. Any goroutine may
+// call it.
 func (c *conn) idReleased() <-chan struct{} {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()

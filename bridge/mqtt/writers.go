@@ -59,7 +59,7 @@ func (w *writers) run() {
 	}
 }
 
-// writeAtOnce writes as much as possible without waiting. If bytes remain, a worker writes them.
+// writeAtOnce writes as much as possible without waiting. If bytes remain, a worker writes them. The writer calls it.
 func (c *conn) writeAtOnce(s *socketWriter) {
 	c.mu.Lock()
 	b := c.output.take()
