@@ -60,49 +60,55 @@ type Group struct {
 	change *change // facts, which come before the entries
 }
 
-// lane is one journal: a chain of segments and the goroutine that writes it.
-// work guards the fields below it. The goroutine holds it during a commit, Run while it
-// repairs the lane.
+// lane is one journal: a chain of segments and the goroutine that writes it. Submitters, that goroutine, Store.Run and
+// readers meet here. Locks are taken in this order: work, activeMu. No other lock is taken while queueMu is held.
+// Open fills a lane before the goroutine starts, so the methods in recover.go need no lock.
 type lane struct {
-	store     *Store
-	index     uint8
-	full      atomic.Bool            // flash was full when the lane last needed a segment
-	isLatched atomic.Bool            // latched != nil
-	cause     atomic.Pointer[string] // of the last latch
-	damaged   atomic.Bool            // flash lost commits of this lane: see Store.Unclean
-	lostEnd   bool                   // Open found that its last commits are lost
-	confirmed atomic.Uint64          // the last commit on flash
+	store   *Store
+	index   uint8
+	lostEnd bool // Open found that its last commits are lost; constant after that
 
+	// Any goroutine may read these without a lock.
+	full      atomic.Bool                   // flash was full when the lane last needed a segment
+	isLatched atomic.Bool                   // latched != nil
+	cause     atomic.Pointer[string]        // of the last latch
+	damaged   atomic.Bool                   // flash lost commits of this lane: see Store.Unclean
+	confirmed atomic.Uint64                 // the last commit on flash
+	needed    atomic.Uint64                 // segment ID of parts[0]: only older segments may be freed; 0: the lane is unused
+	flushed   atomic.Pointer[chan struct{}] // closed when the commit that is being written is on flash; nil: none is
+	flushes   flushtime.Meter
+
+	// queueMu guards queue and stopped. Each group that enters the queue gets one call of Done, also after stop.
 	queueMu sync.Mutex
 	queue   []*Group
-	stopped bool
-	signal  chan struct{}
-	done    chan struct{}
-	delay   CommitDelay // used by the goroutine only
-	flushes flushtime.Meter
-	flushed atomic.Pointer[chan struct{}] // closed when the commit that is being written is on flash; nil: none is
+	stopped bool          // no group enters the queue any more
+	signal  chan struct{} // wakes the goroutine
+	done    chan struct{} // closed when the goroutine has ended
+	delay   CommitDelay   // used by the goroutine only
 
-	work    sync.Mutex
-	enc     segment.Encoder
-	begun   bool // enc holds the beginning of the next commit
-	placed  []placed
-	changes []*change // of facts, in the open commit
-	shared  []*Log    // replicated ones that have batches in the open commit
-	header  segment.Header
-	file    vfs.File // of the active segment; nil if the lane has none
-	slot    uint32   // number of that file
-	pos     int64    // where the next commit goes; 0: the header page goes first
-	seq     uint64   // of the next commit
-	batches int      // in the active segment
-	latched error
+	// work guards the fields below, and Log.next with its neighbours. Its holder is the lane's only writer: the goroutine
+	// during a commit, Run while it repairs the lane or lists segments, rename, or SaveFacts. While work is free, placed,
+	// changes and shared are empty, and all before pos is synced.
+	work      sync.Mutex
+	enc       segment.Encoder
+	begun     bool // enc holds the beginning of the next commit
+	placed    []placed
+	changes   []*change // of facts, in the open commit
+	shared    []*Log    // replicated ones that have batches in the open commit
+	header    segment.Header
+	file      vfs.File // of the active segment; nil if the lane has none
+	slot      uint32   // number of that file
+	pos       int64    // where the next commit goes; 0: the header page goes first
+	seq       uint64   // of the next commit
+	batches   int      // in the active segment
+	latched   error    // not nil: nothing is written until repair has succeeded
+	snapMark  uint64   // of the pool, when the active segment's snapshot was taken
+	snapPart  part     // the keys in that snapshot
+	parts     []part   // of a complete snapshot, oldest first: Open needs them
+	factsOnly bool     // the active segment takes no records until there is room again
 
-	snapMark  uint64        // of the pool, when the active segment's snapshot was taken
-	snapPart  part          // the keys in that snapshot
-	parts     []part        // of a complete snapshot, oldest first: Open needs them
-	needed    atomic.Uint64 // segment ID of the first part: only older segments may be freed; 0: the lane is unused
-	factsOnly bool          // the active segment takes no records until there is room again
-
-	activeMu    sync.RWMutex // for readers
+	// A change of active or activeIndex needs both work and activeMu, a read either. The index has only synced batches.
+	activeMu    sync.RWMutex
 	active      *segmentInfo
 	activeIndex segment.Index
 }
@@ -133,7 +139,7 @@ func (s *Store) Submit(g *Group) {
 	}
 }
 
-// submit queues a group, unless the lane has stopped.
+// submit queues a group, unless the lane has stopped. It takes l.queueMu.
 func (l *lane) submit(g *Group) bool {
 	l.queueMu.Lock()
 	stopped := l.stopped
@@ -163,7 +169,7 @@ func (l *lane) wake() {
 	}
 }
 
-// isDue reports whether a queued group waits no longer for others, or the lane is stopping.
+// isDue reports whether a queued group waits no longer for others, or the lane is stopping. It takes l.queueMu.
 func (l *lane) isDue() bool {
 	l.queueMu.Lock()
 	defer l.queueMu.Unlock()
@@ -215,7 +221,7 @@ func (l *lane) run() {
 	}
 }
 
-// commitAll commits groups, calls their Done, and updates the group-commit delay.
+// commitAll commits groups, calls their Done, and updates the group-commit delay. Done is called without a lock.
 func (l *lane) commitAll(groups []*Group) {
 	began := time.Now()
 	several := severalSources(groups)
@@ -230,6 +236,7 @@ func (l *lane) commitAll(groups []*Group) {
 	}
 }
 
+// stop returns when the queued groups are done, and the goroutine has ended. No lock is held.
 func (l *lane) stop() {
 	l.queueMu.Lock()
 	l.stopped = true
@@ -238,7 +245,7 @@ func (l *lane) stop() {
 	<-l.done
 }
 
-// save makes a change of facts durable, with the next commit.
+// save makes a change of facts durable, with the next commit. No lock is held.
 func (l *lane) save(c *change) error {
 	done := make(chan struct{})
 	if !l.submit(&Group{change: c, Done: func(*Group) { close(done) }}) {
@@ -248,6 +255,7 @@ func (l *lane) save(c *change) error {
 	return c.err
 }
 
+// commit writes groups, in as few commits as possible. It takes l.work.
 func (l *lane) commit(groups []*Group) {
 	l.work.Lock()
 	defer l.work.Unlock()
@@ -273,7 +281,7 @@ func (l *lane) commit(groups []*Group) {
 }
 
 // flush writes and syncs the open commit, and notifies its logs and groups. On an error it
-// latches the lane and fails every entry of the commit.
+// latches the lane and fails every entry of the commit. l.work is held.
 func (l *lane) flush() {
 	if len(l.placed)+len(l.changes) == 0 {
 		return
@@ -310,6 +318,7 @@ func (l *lane) flush() {
 	l.shared = l.shared[:0]
 }
 
+// write writes and syncs the open commit, and returns the keys of its facts. l.work is held.
 func (l *lane) write() (facts []string, err error) {
 	l.noteEpochs()
 	facts, mark := l.appendFacts()
@@ -343,7 +352,7 @@ func (l *lane) write() (facts []string, err error) {
 
 var zeroPage = make([]byte, segment.PageSize)
 
-// register adds the segment to the store when its first commit is on flash.
+// register adds the segment to the store when its first commit is on flash. l.work is held.
 func (l *lane) register() {
 	seg := &segmentInfo{id: l.header.ID, slot: l.slot, lane: l.index, firstSeq: l.header.FirstSeq, size: int64(l.header.SizeBytes)}
 	l.activeMu.Lock()
@@ -357,7 +366,7 @@ func (l *lane) register() {
 }
 
 // placeFacts puts a change of small facts into the open commit. They may use room that
-// records may not: drain positions must be saved before segments can be freed.
+// records may not: drain positions must be saved before segments can be freed. l.work is held.
 func (l *lane) placeFacts(c *change) {
 	if c.err = l.reserve(c.size(), true); c.err == nil {
 		c.appendTo(&l.enc)
@@ -365,8 +374,7 @@ func (l *lane) placeFacts(c *change) {
 	}
 }
 
-// commitFacts commits changes, and returns the first error. The caller holds l.work, or the
-// lane's goroutine has not started.
+// commitFacts commits changes, and returns the first error. l.work is held.
 func (l *lane) commitFacts(changes ...*change) error {
 	for _, c := range changes {
 		l.placeFacts(c)
@@ -381,7 +389,7 @@ func (l *lane) commitFacts(changes ...*change) error {
 }
 
 // latch stops the lane after a failed write or sync. The content of the device is then unknown,
-// and a later sync may succeed although data was lost.
+// and a later sync may succeed although data was lost. l.work is held.
 func (l *lane) latch(cause error) {
 	l.latched = fmt.Errorf("%w: %w", ErrLatched, cause)
 	why := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
@@ -394,7 +402,7 @@ func (l *lane) latch(cause error) {
 }
 
 // activeRun returns the part of a log in the active segment, beginning with the batch
-// that may have the record at offset.
+// that may have the record at offset. It takes l.activeMu.
 func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	l.activeMu.RLock()
 	defer l.activeMu.RUnlock()

@@ -58,7 +58,7 @@ type Log struct {
 	onPlaced   atomic.Pointer[func()]
 	beforeFree atomic.Pointer[func(start int64)]
 
-	// The log's state after the open commit. Only the lane's goroutine uses it.
+	// The log's state after the open commit. lane.work guards it.
 	next         int64
 	lastEpoch    int32 // of the last batch; -1: no batch
 	refusedEpoch int32 // batches of this leader epoch and older ones are refused: see undo

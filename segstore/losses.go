@@ -262,7 +262,7 @@ func lostFiles(files []slotInfo) (gone, unidentified int64) {
 	return gone + next - int64(len(files)), unidentified
 }
 
-// cutShort returns how many bytes the file of the active segment has lost at its end.
+// cutShort returns how many bytes the file of the active segment has lost at its end. Only Open calls it.
 func (l *lane) cutShort() int64 {
 	h, err := readHeader(l.file)
 	if err != nil {

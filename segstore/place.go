@@ -18,7 +18,7 @@ const (
 )
 
 // place puts an entry into the open commit. If there is no room, it writes the commit first, and begins
-// another segment if needed.
+// another segment if needed. l.work is held.
 func (l *lane) place(e *Entry) error {
 	if e.isTruncation() {
 		return l.placeCut(e)
@@ -47,7 +47,7 @@ func (l *lane) place(e *Entry) error {
 }
 
 // flushConflicting writes the open commit if e can't be in the same commit as the log's entries
-// there.
+// there. l.work is held.
 func (l *lane) flushConflicting(e *Entry) {
 	if open := e.Log.open; open == openTruncation || open != openNone && e.isTruncation() {
 		l.flush()
@@ -65,7 +65,7 @@ func (g *Log) checkNext(h batch.Header) error {
 	return nil
 }
 
-// admit returns the leader epoch for a batch, or an error if the batch is refused.
+// admit returns the leader epoch for a batch, or an error if the batch is refused. l.work is held.
 func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
 	g := e.Log
 	epoch = h.LeaderEpoch
@@ -88,7 +88,7 @@ func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
 	return epoch, nil
 }
 
-// append puts a batch into the open commit, which has room for it.
+// append puts a batch into the open commit, which has room for it. l.work is held.
 func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 	g := e.Log
 	pos, payload := l.enc.End(append(l.enc.Begin(segment.FrameBatch, g.ref), e.Batch...))
@@ -108,7 +108,7 @@ func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 	l.placed = append(l.placed, placed{entry: e, next: g.next, epoch: epoch, times: timesOf(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
 }
 
-// placeCut puts a truncation or a restart into the open commit.
+// placeCut puts a truncation or a restart into the open commit. l.work is held.
 func (l *lane) placeCut(e *Entry) error {
 	g := e.Log
 	l.flushConflicting(e)
@@ -144,7 +144,7 @@ func (l *lane) placeCut(e *Entry) error {
 }
 
 // reserve makes room for need more bytes in the open commit. If flash is full, only facts and
-// truncations get room: without them no segment could be freed.
+// truncations get room: without them no segment could be freed. l.work is held.
 func (l *lane) reserve(need int, facts bool) error {
 	if l.latched != nil {
 		return l.latched
@@ -182,6 +182,7 @@ func (l *lane) reserve(need int, facts bool) error {
 
 // fits begins the next commit if none is open, and reports whether it has room for need more bytes. While
 // there is no slot for the next segment, a part of this one is left for the list of live segments: see listLive.
+// l.work is held.
 func (l *lane) fits(need int) bool {
 	if !l.begun {
 		l.enc.Reset(l.header, l.pos)
@@ -199,7 +200,7 @@ func (l *lane) fits(need int) bool {
 const listShare = 8
 
 // room returns how many bytes the open commit can take, before the footer that the segment would have
-// with one more batch.
+// with one more batch. l.work is held.
 func (l *lane) room() int {
 	partitions, batches := len(l.placed)+1, len(l.placed)+1
 	if l.pos > 0 {

@@ -2,7 +2,7 @@ package segstore
 
 import "cistern/segstore/segment"
 
-// noteEpochs notes the leader epochs that begin in this commit.
+// noteEpochs notes the leader epochs that begin in this commit. l.work is held.
 func (l *lane) noteEpochs() {
 	for _, p := range l.placed {
 		if g := p.entry.Log; !p.entry.isTruncation() {
@@ -18,7 +18,7 @@ func (l *lane) noteEpochs() {
 
 // share gives followers the batches that are about to be written, so that they and this
 // gateway sync at the same time. The batches stay in the encoder's buffer, which
-// is not used again before publish or undo.
+// is not used again before publish or undo. l.work is held.
 func (l *lane) share(commit []byte) {
 	if len(l.shared) == 0 {
 		return
@@ -40,7 +40,7 @@ func (l *lane) share(commit []byte) {
 
 // publish moves the ends of the logs when a commit is on flash. Cuts move the bounds first, and
 // then change the index. So a reader that took the bounds before sees in Log.truncations that they
-// have moved, and one that takes them after does not request removed records.
+// have moved, and one that takes them after does not request removed records. l.work is held.
 func (l *lane) publish() {
 	l.active.lastSeq, l.active.age = l.seq-1, l.store.age()
 	for _, p := range l.placed {
@@ -60,6 +60,7 @@ func (l *lane) publish() {
 	}
 }
 
+// cutBounds applies a truncation or restart to its log. l.work is held.
 func (l *lane) cutBounds(p placed) {
 	g := p.entry.Log
 	g.mu.Lock()
@@ -71,7 +72,7 @@ func (l *lane) cutBounds(p placed) {
 	g.truncateTo(l.active.id, p.next)
 }
 
-// updateIndex adds the open commit to the active segment's index.
+// updateIndex adds the open commit to the active segment's index. l.work is held; it takes l.activeMu.
 func (l *lane) updateIndex() {
 	l.activeMu.Lock()
 	defer l.activeMu.Unlock()
@@ -94,7 +95,7 @@ func (l *lane) updateIndex() {
 
 // undo takes a failed commit's entries out of the logs. If followers may have fetched batches of it,
 // its leader epoch takes no more batches: followers could not distinguish new batches at the same
-// offsets from these.
+// offsets from these. l.work is held.
 func (l *lane) undo() {
 	for _, p := range l.placed {
 		g := p.entry.Log

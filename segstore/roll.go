@@ -13,7 +13,7 @@ func (l *lane) name() string { return metadata.Lanes[l.index] }
 
 // roll seals the active segment and begins the next one. Its header page and snapshot are written
 // with the next commit, so roll needs no sync. The footer of the sealed segment is not synced. If a
-// power cut loses it, Open scans that segment. With forFacts it may use a reserved slot.
+// power cut loses it, Open scans that segment. With forFacts it may use a reserved slot. l.work is held.
 func (l *lane) roll(forFacts bool) error {
 	slot, err := l.store.takeSlot(l, forFacts)
 	if !forFacts {
@@ -45,6 +45,7 @@ func (l *lane) roll(forFacts bool) error {
 	return nil
 }
 
+// openSlot opens the file of a slot for writing, and returns its size. l.work is held.
 func (l *lane) openSlot(slot uint32) (vfs.File, int64, error) {
 	file, err := l.store.fs.Open(l.store.pool.path(slot))
 	if err != nil {
@@ -82,7 +83,7 @@ func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
 	return nil
 }
 
-// seal writes the footer of the active segment and closes its file.
+// seal writes the footer of the active segment and closes its file. l.work is held.
 func (l *lane) seal() {
 	if l.file == nil {
 		return
@@ -130,7 +131,7 @@ func writeFooter(file vfs.File, f segment.Footer, size int64) (written int64, er
 // repair makes a latched lane work again. It reads the active segment back from the device, past
 // all caches, and reports confirmed commits that are missing. Then the lane continues in a new
 // segment. Open ignores unconfirmed commits in the old one, because the new
-// segment begins with their sequence numbers.
+// segment begins with their sequence numbers. It takes l.work.
 func (l *lane) repair() {
 	l.work.Lock()
 	defer l.work.Unlock()
@@ -153,7 +154,7 @@ func (l *lane) repair() {
 }
 
 // readBack verifies that the device has every confirmed commit of the active
-// segment.
+// segment. l.work is held.
 func (l *lane) readBack() error {
 	if l.file == nil || l.pos == 0 {
 		return nil // nothing was confirmed in this segment

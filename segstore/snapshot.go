@@ -90,7 +90,7 @@ const liveMax = 1 << 24
 // logKey returns the key for a log's place in a snapshot: logs are sorted among the keys of State.
 func logKey(ref uint32) string { return string(binary.BigEndian.AppendUint32([]byte(logKeys), ref)) }
 
-// snapshot returns the next part of the lane's logs and of all small facts.
+// snapshot returns the next part of the lane's logs and of all small facts. l.work is held.
 func (l *lane) snapshot() snapshot {
 	s := l.store
 	snap := snapshot{Lane: l.index + 1, From: l.nextPart()}
@@ -126,7 +126,7 @@ func (l *lane) snapshot() snapshot {
 // appendFacts fills the last page of the open commit with changed facts, and returns their keys. Then
 // it lists the live segments, if others have expired since the last snapshot. When the commit is on
 // flash, the slots that were freed up to mark are spare. If no other slot is, the commit gets more pages
-// for that.
+// for that. l.work is held.
 func (l *lane) appendFacts() (keys []string, mark uint64) {
 	slack := func() int { return int(segment.PageAlign(int64(l.enc.Len()))) - l.enc.Len() }
 	if l.pos > 0 && l.store.pool.isWaiting() {
@@ -145,7 +145,7 @@ func (l *lane) appendFacts() (keys []string, mark uint64) {
 	return keys, mark
 }
 
-// listLive writes a list of the live segments in a commit of its own, if all free slots wait for that.
+// listLive writes a list of the live segments in a commit of its own, if all free slots wait for that. l.work is held.
 func (l *lane) listLive() error {
 	if l.latched != nil || l.file == nil || l.pos == 0 || !l.store.pool.isWaiting() {
 		return nil
@@ -160,7 +160,7 @@ func (l *lane) listLive() error {
 	return l.latched
 }
 
-// liveSegments returns a snapshot of nothing but the live segments.
+// liveSegments returns a snapshot of nothing but the live segments. l.work is held.
 func (l *lane) liveSegments() []byte {
 	snap := snapshot{Lane: l.index + 1, From: logKeys, To: logKeys}
 	snap.Live, snap.Last = l.store.live()
@@ -186,7 +186,7 @@ type part struct {
 	from, to string
 }
 
-// nextPart returns the first key of the next snapshot. The lane's goroutine calls it.
+// nextPart returns the first key of the next snapshot. l.work is held.
 func (l *lane) nextPart() string {
 	if n := len(l.parts); n > 0 {
 		return l.parts[n-1].to
@@ -216,7 +216,7 @@ func completeFrom(parts []part) (from int, ok bool) {
 }
 
 // addPart notes that the snapshot of a new segment is on flash, and forgets the parts that
-// are not needed any more.
+// are not needed any more. l.work is held.
 func (l *lane) addPart(p part) {
 	l.parts = append(l.parts, p)
 	if from, ok := completeFrom(l.parts); ok {
