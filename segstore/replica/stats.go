@@ -58,13 +58,8 @@ func (m *Manager) Views() []View {
 
 // Leads reports whether this gateway leads p, and in which epoch.
 func (m *Manager) Leads(p metadata.PartitionID) (epoch int32, ok bool) {
-	l := m.local(p)
-	if l == nil {
-		return 0, false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.p.LeaderEpoch(), l.p.Role() == RoleLeader
+	epoch, role := m.RoleOf(p)
+	return epoch, role == RoleLeader
 }
 
 // Since returns how long ago a moment of the protocol's clock was.
