@@ -176,9 +176,7 @@ func TestSetAsideDuringWrites(t *testing.T) {
 	const rounds, records = 5, 60
 	logs := map[string]*Log{}
 	for range rounds {
-		if err := s.PutStream(testStream("a", 1)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.PutStream(testStream("a", 1)))
 		g := s.Log(metadata.PartitionID{Stream: "a"})
 		begun := make(chan struct{})
 		var work sync.WaitGroup
@@ -196,9 +194,7 @@ func TestSetAsideDuringWrites(t *testing.T) {
 		})
 		<-begun
 		name, err := s.SetAside("a")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		work.Wait()
 		logs[name] = g
 		if err := s.Remove(name); !errors.Is(err, ErrNotEmpty) {
@@ -221,8 +217,7 @@ func TestSetAsideDuringWrites(t *testing.T) {
 				t.Errorf("%s has %d records, want %d", id, len(got), records)
 			}
 		}
-		s.Close()
-		s = openStore(t, cfg)
+		s = reopen(t, s)
 	}
 	s.Close()
 }
@@ -233,9 +228,7 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
 	for round := range 30 {
-		if err := s.PutStream(testStream("a", 1)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.PutStream(testStream("a", 1)))
 		g := s.Log(metadata.PartitionID{Stream: "a"})
 		for i := range 20 {
 			if err := appendValue(s, g, t, fmt.Sprintf("%d-%d", round, i)); err != nil {
@@ -245,12 +238,8 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 		if got := readValues(t, g, 0); len(got) != 20 || got[0] != fmt.Sprint(round, "-0") {
 			t.Fatalf("round %d: read %v, want the 20 records of this round", round, got)
 		}
-		if _, err := s.Commit(Entry{Log: g, Restart: true, Offset: 20}); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.Remove("a"); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, Entry{Log: g, Restart: true, Offset: 20})
+		must(t, s.Remove("a"))
 		if round%3 == 0 {
 			s.Close()
 			s = openStore(t, crashConfig(p))

@@ -12,14 +12,10 @@ import (
 func TestAwaitCommitters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _, g := faultyStore(t)
-		if err := appendValue(s, g, t, "x"); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, "x")
 		written := s.Stats().BytesWritten
 		for range 3 {
-			if err := s.AwaitCommitters(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			must(t, s.AwaitCommitters(t.Context()))
 		}
 		if now := s.Stats().BytesWritten; now != written {
 			t.Errorf("three checks wrote %d bytes, want none", now-written)
@@ -38,9 +34,7 @@ func TestAwaitCommitters(t *testing.T) {
 		if err := s.AwaitCommitters(t.Context()); err != nil {
 			t.Errorf("after the committer continued: got %v, want no error", err)
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 		if err := s.AwaitCommitters(t.Context()); !errors.Is(err, ErrClosed) {
 			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}

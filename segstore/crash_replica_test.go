@@ -267,9 +267,7 @@ func readLog(t *testing.T, g *Log) (c logState) {
 				t.Fatal(err)
 			}
 			for r, err := range batch.Records(one, 1<<20) {
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				c = c.with(logRecord{h.LeaderEpoch, string(r.Value)})
 			}
 		}
@@ -324,8 +322,6 @@ func checkCrashState(t *testing.T, w crashState[followerModel], goesOn bool) {
 		if err := m.run(s); err != nil && !errors.Is(err, ErrFull) {
 			t.Fatalf("run the script again: %v", err)
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 	}
 }

@@ -29,9 +29,7 @@ func newTornRoll(t *testing.T) *tornRoll {
 	r := &tornRoll{t: t, card: vfstest.NewPowerCut()}
 	r.open()
 	t.Cleanup(func() { r.s.Close() })
-	if err := r.s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.s.PutStream(testStream("a", 1)))
 	return r
 }
 
@@ -43,9 +41,7 @@ func (r *tornRoll) open() {
 func (r *tornRoll) append(size int) {
 	r.t.Helper()
 	v := padded(len(r.confirmed), size)
-	if err := appendValue(r.s, r.s.Log(pid(0)), r.t, v); err != nil {
-		r.t.Fatal(err)
-	}
+	mustAppend(r.t, r.s.Log(pid(0)), v)
 	r.confirmed = append(r.confirmed, v)
 }
 
@@ -87,25 +83,19 @@ func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64
 		_, err := f.ReadAt(old, from)
 		return err
 	})
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	must(r.t, err)
 	r.write(path, from, old)
 }
 
 func (r *tornRoll) write(path string, at int64, data []byte) {
 	r.t.Helper()
 	f, err := r.card.Open(path)
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	must(r.t, err)
 	defer f.Close()
 	if _, err := f.WriteAt(data, at); err != nil {
 		r.t.Fatal(err)
 	}
-	if err := f.Sync(); err != nil {
-		r.t.Fatal(err)
-	}
+	must(r.t, f.Sync())
 }
 
 func (r *tornRoll) check() {

@@ -174,9 +174,7 @@ func (m *model) check(t *testing.T, fsys vfs.FS) {
 		}
 	}
 	// New records can be appended.
-	if err := s.PutStream(testStream("a", crashPartitions-1)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.PutStream(testStream("a", crashPartitions-1)))
 	if _, err := s.Commit(Entry{Log: s.Log(pid(0)), Batch: makeBatch(t, "new")}); err != nil && !errors.Is(err, ErrFull) {
 		t.Fatalf("append after recovery: %v", err)
 	}
@@ -309,9 +307,7 @@ func (noSyncFile) Sync() error { return nil }
 // The script for power cuts covers recycling, expiry and small facts.
 func TestCrashScriptRecycles(t *testing.T) {
 	p, m := vfstest.NewPowerCut(), &model{}
-	if err := script(p, m); err != nil {
-		t.Fatal(err)
-	}
+	must(t, script(p, m))
 	s := openStore(t, crashConfig(p))
 	defer s.Close()
 	if s.newestID <= uint64(s.pool.nextSlot) {

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/vfs"
 )
 
 // card is a copy of a store's folder, made after Close or while the store was open.
@@ -32,11 +33,8 @@ const cardPartitions = 3
 // newCard fills about ten segments of a store, and returns a copy of its folder.
 func newCard(t *testing.T, closed bool, size int) *card {
 	c := &card{t: t, dir: t.TempDir()}
-	s := openStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+	s := openCard(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
-	if err := errors.Join(s.PutStream(testStream("a", cardPartitions-1)), s.PutStream(testStream("b", 1))); err != nil {
-		t.Fatal(err)
-	}
 	c.backup = filepath.Join(t.TempDir(), "backup")
 	const commits, late = 120, 4
 	for i := range commits {
@@ -45,9 +43,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 			c.late = c.records
 		}
 		if i == 70 {
-			if err := os.CopyFS(c.backup, os.DirFS(c.dir)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.CopyFS(c.backup, os.DirFS(c.dir)))
 		}
 		entries := make([]Entry, 0, cardPartitions)
 		for p := range cardPartitions {
@@ -58,9 +54,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 			c.records += len(values)
 			entries = append(entries, Entry{Log: s.Log(pid(p)), Batch: makeBatch(t, values...)})
 		}
-		if _, err := s.Commit(entries...); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, entries...)
 	}
 	for _, id := range s.order[1] {
 		c.live = append(c.live, s.pool.path(s.segment(id).slot))
@@ -73,9 +67,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 	}
 	if closed {
 		c.late = 0
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 	}
 	return c.copy(t)
 }
@@ -84,9 +76,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 func (c *card) copy(t *testing.T) *card {
 	o := *c
 	o.t, o.dir = t, filepath.Join(t.TempDir(), "store")
-	if err := os.CopyFS(o.dir, os.DirFS(c.dir)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.CopyFS(o.dir, os.DirFS(c.dir)))
 	o.live = slices.Clone(c.live)
 	for i, name := range o.live {
 		o.live[i] = o.path(name)
@@ -99,9 +89,7 @@ func (c *card) path(name string) string { return filepath.Join(c.dir, "segments"
 
 func (c *card) remove(files ...string) {
 	for _, name := range files {
-		if err := os.Remove(name); err != nil {
-			c.t.Fatal(err)
-		}
+		must(c.t, os.Remove(name))
 	}
 }
 
@@ -110,9 +98,7 @@ func (c *card) change(name string, fn func(b []byte) []byte) {
 	if err == nil {
 		err = os.WriteFile(name, fn(b), 0o600)
 	}
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 }
 
 func (c *card) fill(name string, with byte, from, to int) {
@@ -127,9 +113,7 @@ func (c *card) fill(name string, with byte, from, to int) {
 func (c *card) cut(name string, size int) { c.change(name, func(b []byte) []byte { return b[:size] }) }
 
 func (c *card) swap(a, b string) {
-	if err := errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)); err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
 }
 
 // flip changes one bit in each of several bytes: those from `from` on, or random ones if from is 0.
@@ -151,9 +135,7 @@ func (c *card) last() string { return c.live[len(c.live)-1] }
 
 func (c *card) copyFile(from, to string) {
 	b, err := os.ReadFile(from)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	c.change(to, func([]byte) []byte { return b })
 }
 
@@ -236,11 +218,8 @@ func exists(name string) bool {
 // open opens the store as a gateway without a site does. lost returns the number of records in
 // Losses, and whether there may be more.
 func (c *card) open() (s *Store, lost func() (records int, more bool)) {
-	s = openStore(c.t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+	s = openCard(c.t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	c.t.Cleanup(func() { s.Close() })
-	if err := errors.Join(s.PutStream(testStream("a", cardPartitions-1)), s.PutStream(testStream("b", 1))); err != nil {
-		c.t.Fatal(err)
-	}
 	return s, func() (records int, more bool) {
 		for _, l := range s.Losses() {
 			records += int(l.Records)
@@ -275,14 +254,7 @@ func (c *card) check() (problems []string, missing, before int) {
 			c.t.Error("Verify has changed files")
 		}
 	}()
-	n, err := Inspect(c.dir)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	r, err := n.Verify(func(int, int) {})
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	r := verifyStore(c.t, vfs.OS, c.dir)
 	for _, p := range r.Partitions {
 		missing += int(p.Missing)
 	}
@@ -369,9 +341,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	t := c.t
 	problems, checked, _ := c.check()
 	s, lost := c.open()
-	if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 	arrived := c.drain(s)
 	missing := c.records - arrived
 	n, more := lost()
@@ -386,20 +356,14 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	}
 
 	for p := range cardPartitions {
-		if err := appendValue(s, s.Log(pid(p)), t, "new"); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, s.Log(pid(p)), "new")
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Close())
 	if _, _, before := c.check(); before != n {
 		t.Errorf("Verify lists %d lost records, want %d", before, n)
 	}
 	s, lost = c.open()
-	if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 	if got := c.drain(s); got != arrived+cardPartitions {
 		t.Errorf("after another start %d records are drained, want %d", got, arrived+cardPartitions)
 	}
@@ -422,26 +386,19 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 // finds the same missing records as a start with that copy.
 func TestVerifyCopyOfOpenStore(t *testing.T) {
 	dir := t.TempDir()
-	s := openStore(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
+	s := openCard(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
-	if err := errors.Join(s.PutStream(testStream("a", cardPartitions-1)), s.PutStream(testStream("b", 1))); err != nil {
-		t.Fatal(err)
-	}
 	commits := 0
 	write := func(n int) {
 		for range n {
-			if err := appendValue(s, s.Log(pid(commits%cardPartitions)), t, padded(commits, 400)); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, s.Log(pid(commits%cardPartitions)), padded(commits, 400))
 			commits++
 		}
 	}
 	write(45)
 	active := s.lanes[1].active.id
 	c := &card{t: t, dir: filepath.Join(t.TempDir(), "store")}
-	if err := os.CopyFS(c.dir, os.DirFS(dir)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.CopyFS(c.dir, os.DirFS(dir)))
 	write(55)
 	for _, id := range s.order[1] {
 		if from := s.pool.path(s.segment(id).slot); id > active {
@@ -449,16 +406,12 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 			if err == nil {
 				err = os.WriteFile(c.path(from), b, 0o600)
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 		}
 	}
 	problems, missing, _ := c.check()
 	s, lost := c.open()
-	if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 	arrived := c.drain(s)
 	if n, _ := lost(); n != missing || len(problems) == 0 || n == 0 || arrived+n != commits {
 		t.Errorf("%d records are drained and %d lost, want %d in all; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
@@ -473,47 +426,28 @@ func TestVerifyAfterSetAside(t *testing.T) {
 	defer s.Close()
 	var names []string
 	for round := range 3 {
-		if err := s.PutStream(testStream("a", 1)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.PutStream(testStream("a", 1)))
 		for i := range 40 {
-			if err := appendValue(s, s.Log(pid(0)), t, padded(i, 400)); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, s.Log(pid(0)), padded(i, 400))
 		}
 		if round == 0 { // all of it is drained
 			s.Log(pid(0)).Release(40)
-			if _, err := s.Commit(Entry{Log: s.Log(pid(0)), Restart: true, Offset: 40}); err != nil {
-				t.Fatal(err)
-			}
-			if err := s.Remove("a"); err != nil {
-				t.Fatal(err)
-			}
+			mustCommit(t, Entry{Log: s.Log(pid(0)), Restart: true, Offset: 40})
+			must(t, s.Remove("a"))
 		} else if round == 1 {
 			name, err := s.SetAside("a")
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			names = append(names, name+"/0")
 		}
 	}
 	first := s.pool.path(s.segment(s.order[1][0]).slot)
 	last := s.pool.path(s.lanes[1].active.slot)
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Close())
 	for _, lost := range []string{"", first, last} {
 		if lost != "" {
 			c.remove(lost)
 		}
-		n, err := Inspect(c.dir)
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := n.Verify(func(int, int) {})
-		if err != nil {
-			t.Fatal(err)
-		}
+		r := verifyStore(t, vfs.OS, c.dir)
 		aside, successor := r.Partitions[names[0]], r.Partitions["a/0"]
 		if len(r.Partitions) != 2 || aside.Next != 40 || successor.Next != 40 || aside.Missing > 0 || successor.Missing > 0 != (lost == last) || len(r.Problems) > 0 != (lost != "") {
 			t.Errorf("file %q removed: got partitions %+v, problems %q; want 40 records in each, and problems only about the removed file", lost, r.Partitions, r.Problems)
@@ -534,12 +468,17 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 			for p := range cardPartitions {
 				s.Log(pid(p)).Release(int64(c.records)) // more than any log has
 			}
-			if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 			if n, more := lost(); n > 0 || more {
 				t.Errorf("%d records are lost, and maybe more: %v; want none", n, more)
 			}
 		})
 	}
+}
+
+// openCard opens a store that has the partitions of a card.
+func openCard(t *testing.T, cfg Config) *Store {
+	s := openWithStream(t, cfg, cardPartitions-1)
+	must(t, s.PutStream(testStream("b", 1)))
+	return s
 }

@@ -119,9 +119,7 @@ func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int
 	s := openStore(t, Config{Dir: t.TempDir(), FS: vfstest.NewSlowCard(vfs.OS), MaxBytes: 64 << 20})
 	defer s.Close()
 	c := testStream("s", 2)
-	if err := s.PutStream(c); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.PutStream(c))
 	if replicated {
 		for _, g := range s.Logs() {
 			g.Replicate(func() {})
@@ -154,15 +152,10 @@ func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int
 // A group with a Delay is written with the next group, or when its Delay is over.
 func TestGroupDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, err := Open(Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: 1 << 20, MaxBytes: 16 << 20})
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := openStore(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: 1 << 20, MaxBytes: 16 << 20})
 		defer s.Close()
 		c := metadata.DefaultStreamConfig("s")
-		if err := s.PutStream(c); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.PutStream(c))
 		log, begin, before := s.Log(metadata.PartitionID{Stream: "s"}), time.Now(), s.Stats().Commits
 		start := func(delay time.Duration) <-chan struct{} {
 			done := make(chan struct{})

@@ -32,9 +32,7 @@ func fingerprint(t *testing.T, dir string) string {
 		sum.Write(text)
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
@@ -42,21 +40,14 @@ func fingerprint(t *testing.T, dir string) string {
 // changes no file.
 func TestOpenDryRun(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 3)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 3)
 	id := metadata.PartitionID{Stream: "a", Partition: 2}
 	for i := range 200 {
-		if _, err := s.Commit(Entry{Log: s.Log(id), Batch: makeBatch(t, fmt.Sprint(i))}); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, s.Log(id), fmt.Sprint(i))
 	}
 	for _, running := range []bool{true, false} {
 		if !running {
-			if err := s.Close(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, s.Close())
 		}
 		before := fingerprint(t, cfg.Dir)
 		r, locked, err := OpenDryRun(cfg)
@@ -91,9 +82,7 @@ func TestOpenDryRunOfNewStore(t *testing.T) {
 		t.Errorf("files %v, error %v; want none", names, err)
 	}
 	file := filepath.Join(dir, "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, nil, 0o600))
 	for _, wrong := range []string{file, filepath.Join(file, "store")} {
 		if _, _, err := OpenDryRun(Config{Dir: wrong}); err == nil {
 			t.Errorf("store in %s: got no error, want one", wrong)

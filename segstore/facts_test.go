@@ -23,9 +23,7 @@ func TestManyFacts(t *testing.T) {
 			}
 			s := openStore(t, cfg)
 			for first := 0; first < partitions; first += metadata.PartitionsMax {
-				if err := s.PutStream(testStream(fmt.Sprint("s", first), int32(min(partitions-first, metadata.PartitionsMax)))); err != nil {
-					t.Fatal(err)
-				}
+				must(t, s.PutStream(testStream(fmt.Sprint("s", first), int32(min(partitions-first, metadata.PartitionsMax)))))
 			}
 			p := metadata.PartitionID{Stream: "s0"}
 			want := map[string]string{}
@@ -36,13 +34,10 @@ func TestManyFacts(t *testing.T) {
 					s.State().Put(key, []byte(want[key]))
 				}
 				for range 12 * int(cfg.SegmentBytes>>20) { // a few segments
-					if err := appendValue(s, s.Log(p), t, padded(round, 300_000)); err != nil {
-						t.Fatal(err)
-					}
+					mustAppend(t, s.Log(p), padded(round, 300_000))
 				}
 				if round > 0 {
-					s.Close()
-					s = openStore(t, cfg)
+					s = reopen(t, s)
 				}
 				for key, value := range want {
 					if got := string(s.State().Get(key)); got != value {
@@ -100,23 +95,15 @@ func TestFactsWhenFull(t *testing.T) {
 func TestOpenWhenFull(t *testing.T) {
 	f := vfstest.NewFaulty(vfs.OS)
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin, FS: f}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 2)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 2)
 	for g := s.Log(metadata.PartitionID{Stream: "a", Partition: 1}); g.EndOffset() < 13; { // the segment is full
-		if err := appendValue(s, g, t, "x"); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, "x")
 	}
 	s.Close()
 	f.Inject(vfstest.Rule{Op: vfstest.OpCreate, Err: syscall.ENOSPC})
 	seen := map[uint64]bool{}
 	for range 3 {
-		s, err := Open(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := openStore(t, cfg)
 		if seen[s.Incarnation()] || len(s.Unclean()) > 0 || len(s.Logs()) < 2 {
 			t.Errorf("incarnation %d after %v, unclean %v, %d logs; want a new one, none, and at least 2", s.Incarnation(), seen, s.Unclean(), len(s.Logs()))
 		}
@@ -152,9 +139,7 @@ func TestLatchedLaneStoresNoFacts(t *testing.T) {
 	check()
 	f.Clear()
 	s.lanes[1].repair()
-	if err := errors.Join(appendValue(s, g, t, "yes"), s.PutStream(testStream("other", 1)), s.Remove("other")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(appendValue(s, g, t, "yes"), s.PutStream(testStream("other", 1)), s.Remove("other")))
 	s.Close()
 	s = openStore(t, s.cfg)
 	defer s.Close()
@@ -169,9 +154,7 @@ func TestLatchedLaneStoresNoFacts(t *testing.T) {
 func TestIdleStoreWritesNothing(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
-	if err := errors.Join(s.PutStream(testStream("a", 2)), appendValue(s, s.Log(pid(0)), t, "x")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.PutStream(testStream("a", 2)), appendValue(s, s.Log(pid(0)), t, "x")))
 	s.Close()
 	s = openStore(t, crashConfig(p))
 	defer s.Close()
@@ -181,14 +164,10 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 	s.pool.refill(t.Context())
 	s.updateWitness()
 	before := p.Ops()
-	if err := s.PutStream(testStream("a", 2)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.PutStream(testStream("a", 2)))
 	for range 3 { // as in Run
 		s.pool.refill(t.Context())
-		if err := s.findLosses(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.findLosses())
 		s.retain()
 		s.reopenLanes()
 		s.sweepPatches()
@@ -278,14 +257,10 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	defer s.Close()
 	c := testStream("a", 1)
 	c.RetentionBytes = 1
-	if err := s.PutStream(c); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.PutStream(c))
 	g, key := s.Log(pid(0)), checkpointFact+pid(0).String()
 	for range 20 {
-		if err := appendValue(s, g, t, "x"); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, "x")
 	}
 	s.pool.sleep = func(time.Duration) {}
 	s.pool.refill(t.Context()) // without a spare slot a commit gets more pages for facts
@@ -296,9 +271,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 		size      int
 		isDurable bool
 	}{{3000, false}, {1, true}} {
-		if err := appendValue(s, g, t, padded(0, step.size)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, padded(0, step.size))
 		after := openStore(t, crashConfig(card.Crash(0, vfstest.Tear{})))
 		start, hasCheckpoint := after.Log(pid(0)).StartOffset(), after.State().Get(key) != nil
 		after.Close()

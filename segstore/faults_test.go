@@ -16,18 +16,9 @@ func faultyStore(t *testing.T) (*Store, *vfstest.Faulty, *Log) {
 	t.Helper()
 	f := vfstest.NewFaulty(vfstest.NewPowerCut())
 	cfg := crashConfig(f)
-	s := openStore(t, cfg)
+	s := openWithStream(t, cfg, 1)
 	t.Cleanup(func() { s.Close() })
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
 	return s, f, s.Log(metadata.PartitionID{Stream: "a"})
-}
-
-// appendValue appends a batch with one record.
-func appendValue(s *Store, g *Log, t testing.TB, v string) error {
-	_, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, v)})
-	return err
 }
 
 // A write or sync fails once, and would succeed the next time. No record is confirmed until
@@ -39,9 +30,7 @@ func TestFailedSyncLatches(t *testing.T) {
 			var confirmed []string
 			for i := range 5 {
 				v := fmt.Sprint("before", i)
-				if err := appendValue(s, g, t, v); err != nil {
-					t.Fatal(err)
-				}
+				mustAppend(t, g, v)
 				confirmed = append(confirmed, v)
 			}
 			f.Inject(vfstest.Rule{Op: op, Path: "*.seg", Fail: 1, Err: syscall.EIO})
@@ -86,9 +75,7 @@ func TestFailedSyncLatches(t *testing.T) {
 // A card fails all operations. The lane stays latched until the card works again.
 func TestDeadCardStaysLatched(t *testing.T) {
 	s, f, g := faultyStore(t)
-	if err := appendValue(s, g, t, "kept"); err != nil {
-		t.Fatal(err)
-	}
+	mustAppend(t, g, "kept")
 	for _, op := range []vfstest.Op{vfstest.OpSync, vfstest.OpWrite, vfstest.OpRead, vfstest.OpCreate} {
 		f.Inject(vfstest.Rule{Op: op, Path: "*.seg*", Err: syscall.EIO})
 	}
@@ -179,14 +166,10 @@ func TestDropOldestCountsEveryRecord(t *testing.T) {
 	bulk, alarm := testStream("bulk", 1), testStream("alarm", 1)
 	bulk.Lane, bulk.WhenFull = "bulk", metadata.DropOldest
 	alarm.Lane = "alarm"
-	if err := errors.Join(s.PutStream(bulk), s.PutStream(alarm)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.PutStream(bulk), s.PutStream(alarm)))
 	b, a := s.Log(metadata.PartitionID{Stream: "bulk"}), s.Log(metadata.PartitionID{Stream: "alarm"})
 	for i := range 40 {
-		if err := appendValue(s, b, t, fmt.Sprintf("%20000d", i)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, b, fmt.Sprintf("%20000d", i))
 	}
 	if b.Dropped() == 0 || b.Dropped() != b.StartOffset() {
 		t.Errorf("%d records dropped, want %d: the log's start", b.Dropped(), b.StartOffset())
@@ -219,16 +202,11 @@ func TestDropOldestCountsEveryRecord(t *testing.T) {
 // all other records.
 func TestDamagedBatchIsReported(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
+	s := openWithStream(t, cfg, 1)
 	defer s.Close()
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
 	g := s.Log(metadata.PartitionID{Stream: "a"})
 	for i := range 40 {
-		if _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, fmt.Sprint(i), fmt.Sprint(i))}); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, fmt.Sprint(i), fmt.Sprint(i))
 	}
 	seg := s.segmentFrom(1, 0)
 	flipBit(t, s.pool.path(seg.slot), 6*4096+90)
@@ -240,9 +218,7 @@ func TestDamagedBatchIsReported(t *testing.T) {
 			offset = found.LastOffset + 1
 			continue
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		next := offset
 		for _, r := range offsetsOf(t, buf) {
 			if r >= offset {
@@ -265,15 +241,10 @@ func TestDamagedBatchIsReported(t *testing.T) {
 func TestLostHeader(t *testing.T) {
 	for _, newest := range []bool{true, false} {
 		cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-		s := openStore(t, cfg)
-		if err := s.PutStream(testStream("a", 1)); err != nil {
-			t.Fatal(err)
-		}
+		s := openWithStream(t, cfg, 1)
 		g := s.Log(metadata.PartitionID{Stream: "a"})
 		for i := range 40 {
-			if err := appendValue(s, g, t, fmt.Sprint(i)); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, g, fmt.Sprint(i))
 		}
 		seg := s.lanes[1].active
 		if !newest {
@@ -294,19 +265,12 @@ func TestLostHeader(t *testing.T) {
 // segment before replaces it, so that no record is lost.
 func TestLostSnapshot(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 3)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 3)
 	quiet := s.Log(metadata.PartitionID{Stream: "a", Partition: 2})
-	if err := appendValue(s, quiet, t, "old"); err != nil {
-		t.Fatal(err)
-	}
+	mustAppend(t, quiet, "old")
 	const records = 50
 	for i := range records {
-		if err := appendValue(s, s.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % 2)}), t, fmt.Sprint(i)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, s.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % 2)}), fmt.Sprint(i))
 	}
 	newest := s.lanes[1].active
 	if newest.id < 3 || newest.firstSeq+3 > s.lanes[1].seq {
@@ -350,9 +314,7 @@ func TestLostSnapshot(t *testing.T) {
 func TestUnknownPartitionIsKept(t *testing.T) {
 	s, _, g := faultyStore(t)
 	for i := range 20 {
-		if err := appendValue(s, g, t, fmt.Sprint(i)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, fmt.Sprint(i))
 	}
 	g.Release(20)
 	seg := s.segmentFrom(1, 0)

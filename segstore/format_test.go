@@ -26,9 +26,7 @@ func readFolder(t *testing.T, dir string) map[string]string {
 		files[path] = string(b)
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return files
 }
 
@@ -60,13 +58,8 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-			s := openStore(t, cfg)
-			if err := s.PutStream(testStream("a", 1)); err != nil {
-				t.Fatal(err)
-			}
-			if err := errors.Join(appendValue(s, s.Log(metadata.PartitionID{Stream: "a"}), t, "x"), write(s), s.Close()); err != nil {
-				t.Fatal(err)
-			}
+			s := openWithStream(t, cfg, 1)
+			must(t, errors.Join(appendValue(s, s.Log(metadata.PartitionID{Stream: "a"}), t, "x"), write(s), s.Close()))
 			before := readFolder(t, cfg.Dir)
 			if _, err := Open(cfg); !errors.Is(err, ErrFormat) {
 				t.Errorf("got %v, want ErrFormat", err)
@@ -105,9 +98,7 @@ func TestOtherFormatInWitness(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 			s := openStore(t, cfg)
 			b, err := (&witness{Version: format, Writer: "7.1.0"}).encode()
-			if err := errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, witnessFile), b, half*s.witnessHalf)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, witnessFile), b, half*s.witnessHalf)))
 			before := readFolder(t, cfg.Dir)
 			_, openErr := Open(cfg)
 			_, inspectErr := Inspect(cfg.Dir)

@@ -33,9 +33,7 @@ func newFullStore(t *testing.T, lanes []string, slots, limit, size int, change f
 		c := testStream(lane, 1)
 		c.Lane = lane
 		change(&c)
-		if err := f.PutStream(c); err != nil {
-			t.Fatal(err)
-		}
+		must(t, f.PutStream(c))
 	}
 	size -= segment.CommitHeaderLen + segment.FrameHeaderLen
 	overhead := len(makeBatch(t, string(make([]byte, size)))) - size

@@ -28,9 +28,7 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	pair.fill(150)
 	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
 	x, err := pair.store.index.get(seg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var want []string
 	drained := pair.store.Log(pid(0))
 	for ref, e := range x {
@@ -49,18 +47,14 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 		t.Fatalf("losses before SetWithoutSite: %v, want none", got)
 	}
 	pair.store.Log(pid(0)).Release(upTo)
-	if err := pair.store.SetWithoutSite(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, pair.store.SetWithoutSite())
 	pair.store.findLosses()
 	if got := ranges(pair.store); !slices.Equal(got, want) {
 		t.Fatalf("lost are %v, want %v", got, want)
 	}
 	pair.restart(func() {})
 	before := pair.store.Losses()
-	if err := pair.store.SetWithoutSite(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, pair.store.SetWithoutSite())
 	pair.store.findLosses()
 	pair.readEach(0)
 	if got := ranges(pair.store); !slices.Equal(got, want) || len(before) != len(want) {
@@ -79,27 +73,18 @@ func (pair *replicaPair) readEach(p int) {
 // and found when it is read. The undrained records are in Losses.
 func TestLostEndAndRot(t *testing.T) {
 	p := vfstest.NewPowerCut()
-	s := openStore(t, crashConfig(p))
-	if err := s.PutStream(testStream("a", 2)); err != nil {
-		t.Fatal(err)
-	}
-	if err := appendValue(s, s.Log(pid(0)), t, "kept"); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, crashConfig(p), 2)
+	mustAppend(t, s.Log(pid(0)), "kept")
 	s.Close()
 	s = openStore(t, crashConfig(noSync{p}))
 	for range 3 {
-		if err := appendValue(s, s.Log(pid(0)), t, "lost"); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, s.Log(pid(0)), "lost")
 	}
 	s.Close()
 	s = openStore(t, crashConfig(p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})))
 	defer s.Close()
 	s.Log(pid(0)).Release(2) // the centre has one of the three
-	if err := s.SetWithoutSite(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.SetWithoutSite())
 	s.findLosses()
 	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3]" {
 		t.Errorf("lost are %s, want [a/0 2-3]", got)
@@ -108,15 +93,11 @@ func TestLostEndAndRot(t *testing.T) {
 		t.Errorf("the log continues at %d, want 2: behind the drained records", end)
 	}
 
-	if err := appendValue(s, s.Log(pid(1)), t, "rots"); err != nil {
-		t.Fatal(err)
-	}
+	mustAppend(t, s.Log(pid(1)), "rots")
 	seg := s.lanes[1].active
 	ref := s.lanes[1].activeIndex[s.Log(pid(1)).ref].Refs[0]
 	f, err := s.fs.Open(s.pool.path(seg.slot))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if _, err := f.WriteAt([]byte{0xff, 0xff}, int64(ref.Pos+ref.Len)-2); err != nil {
 		t.Fatal(err)
 	}
@@ -150,26 +131,18 @@ func TestLostEndProvenByFacts(t *testing.T) {
 			defer s.Close()
 			alarm := testStream("b", 1)
 			alarm.Lane = "alarm"
-			if err := errors.Join(s.PutStream(testStream("a", 1)), s.PutStream(alarm)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(s.PutStream(testStream("a", 1)), s.PutStream(alarm)))
 			g := s.Log(pid(0))
 			for i := range 10 {
 				if i == 3 {
 					s.updateWitness()
 				}
-				if err := appendValue(s, g, t, "x"); err != nil {
-					t.Fatal(err)
-				}
+				mustAppend(t, g, "x")
 			}
 			c.before(g)
-			if err := appendValue(s, s.Log(pid(crashPartitions-1)), t, "in the other lane"); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, s.Log(pid(crashPartitions-1)), "in the other lane")
 			copied := &card{t: t, dir: filepath.Join(t.TempDir(), "store")}
-			if err := os.CopyFS(copied.dir, os.DirFS(dir)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.CopyFS(copied.dir, os.DirFS(dir)))
 			const lost = 5
 			l := s.lanes[1]
 			copied.fill(copied.path(s.pool.path(l.slot)), 0, int(l.pos)-lost*vfs.PageSize, int(l.pos))
@@ -182,16 +155,12 @@ func TestLostEndProvenByFacts(t *testing.T) {
 				if c.proven {
 					end, losses = 8, 1
 				}
-				if err := errors.Join(s.SetWithoutSite(), s.findLosses()); err != nil {
-					t.Fatal(err)
-				}
+				must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 				got := s.Losses()
 				if g.EndOffset() != end+int64(start) || len(got) != losses || losses > 0 && (got[0].Unknown == 0 || got[0].Records > 0) {
 					t.Errorf("start %d: the log continues at %d, want %d; losses: %+v", start, g.EndOffset(), end, got)
 				}
-				if err := errors.Join(appendValue(s, g, t, "new"), s.Close()); err != nil {
-					t.Fatal(err)
-				}
+				must(t, errors.Join(appendValue(s, g, t, "new"), s.Close()))
 			}
 		})
 	}
@@ -203,19 +172,13 @@ func TestVerifyReportsMissingFile(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
 	first := pair.store.pool.path(pair.store.segmentFrom(1, 0).slot)
-	if err := pair.store.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, pair.store.Close())
 	for _, lost := range []bool{false, true} {
 		if lost {
-			if err := pair.disk.Remove(first); err != nil {
-				t.Fatal(err)
-			}
+			must(t, pair.disk.Remove(first))
 		}
 		n, err := inspect(pair.disk, pair.store.cfg.Dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		r, err := n.Verify(func(int, int) {})
 		if err != nil || len(r.Problems) > 0 != lost {
 			t.Errorf("file removed: %v; got problems %v, error %v; want problems only if it was removed", lost, r.Problems, err)

@@ -14,27 +14,18 @@ func TestPacedReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		card := vfstest.NewSlowCard(vfstest.NewPowerCut())
 		card.SlowReads = true
-		s, err := Open(Config{Dir: "d", MaxBytes: 64 << 20, FS: card})
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := openStore(t, Config{Dir: "d", MaxBytes: 64 << 20, FS: card})
 		c := metadata.DefaultStreamConfig("s")
-		if err := s.PutStream(c); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.PutStream(c))
 		g := s.Log(metadata.PartitionID{Stream: "s"})
 		value := string(make([]byte, 50_000))
 		for range 20 {
-			if err := appendValue(s, g, t, value); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, g, value)
 		}
 		commit := func(n int) time.Duration {
 			began := time.Now()
 			for range n {
-				if err := appendValue(s, g, t, "v"); err != nil {
-					t.Fatal(err)
-				}
+				mustAppend(t, g, "v")
 			}
 			return time.Since(began)
 		}

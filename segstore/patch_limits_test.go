@@ -26,12 +26,8 @@ func TestPatchReplacesDrainedOnes(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			pair := newReplicaPair(t)
-			f := vfstest.NewFaulty(pair.disk)
-			pair.store.Close()
-			pair.store = openStore(t, pair.config(f))
-			for range 60 {
-				pair.append(0, 1, 900)
-			}
+			f := pair.withFaults()
+			pair.appendMany(60, 0, 1, 900)
 			g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
 			patch := func(at int64) (int64, error) {
 				pair.damageBatch(0, at)
@@ -72,9 +68,7 @@ func TestPatchReplacesDrainedOnes(t *testing.T) {
 // truncated. They don't count as patched: the hole stays.
 func TestPatchInMemory(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 300 {
-		pair.append(0, 1, 3000)
-	}
+	pair.appendMany(300, 0, 1, 3000)
 	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
 	pair.restart(func() { pair.wipe(seg) })
 	g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
@@ -117,9 +111,7 @@ func TestPatchInMemory(t *testing.T) {
 	}
 	pair.addFakePatches(patchesMax, 0)
 	patchInMemory(fetch(t, peer, first+2, 1))
-	if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: first + 1}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: g, Truncate: true, Offset: first + 1})
 	if g.IsInMemory(first + 2) {
 		t.Error("truncated records are still in memory")
 	}
@@ -128,9 +120,7 @@ func TestPatchInMemory(t *testing.T) {
 // Patch stores only records that can't be read, and returns their number.
 func TestPatchOfReadableRecords(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 10 {
-		pair.append(0, 3, 50)
-	}
+	pair.appendMany(10, 0, 3, 50)
 	pair.damageBatch(0, 9)
 	g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
 	for i, want := range []int64{0, 3, 0} {
@@ -147,17 +137,11 @@ func TestPatchOfReadableRecords(t *testing.T) {
 // The process has too many open files to read a patch. That is no loss of records.
 func TestPatchCantBeOpened(t *testing.T) {
 	pair := newReplicaPair(t)
-	f := vfstest.NewFaulty(pair.disk)
-	pair.store.Close()
-	pair.store = openStore(t, pair.config(f))
-	for range 10 {
-		pair.append(0, 3, 50)
-	}
+	f := pair.withFaults()
+	pair.appendMany(10, 0, 3, 50)
 	pair.damageBatch(0, 9)
 	g, raw := pair.store.Log(pid(0)), fetch(t, pair.peer.Log(pid(0)), 9, 1)
-	if _, err := g.Patch(raw); err != nil {
-		t.Fatal(err)
-	}
+	mustPatch(t, g, raw)
 	f.Inject(vfstest.Rule{Op: vfstest.OpOpen, Path: "*" + patchSuffix, Fail: 1, Err: syscall.EMFILE})
 	_, err := g.Read(9, nil, 1)
 	if c := (*CorruptError)(nil); !errors.Is(err, syscall.EMFILE) || errors.As(err, &c) {
@@ -171,13 +155,9 @@ func TestPatchCantBeOpened(t *testing.T) {
 // Patch files that are too large or too many are ignored, and stay.
 func TestInvalidPatchFiles(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 10 {
-		pair.append(0, 3, 50)
-	}
+	pair.appendMany(10, 0, 3, 50)
 	pair.damageBatch(0, 9)
-	if _, err := pair.store.Log(pid(0)).Patch(fetch(t, pair.peer.Log(pid(0)), 9, 1)); err != nil {
-		t.Fatal(err)
-	}
+	mustPatch(t, pair.store.Log(pid(0)), fetch(t, pair.peer.Log(pid(0)), 9, 1))
 	path := pair.patchFiles()[0]
 	pair.store.patches.found, pair.store.patches.files = []uint32{0}, nil
 	pair.addFakePatches(patchesMax, 0)

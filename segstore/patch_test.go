@@ -29,9 +29,7 @@ func newReplicaPair(t testing.TB) *replicaPair {
 	pair.peer = openStore(t, pair.config(vfstest.NewPowerCut()))
 	t.Cleanup(func() { pair.store.Close(); pair.peer.Close() })
 	for _, s := range []*Store{pair.store, pair.peer} {
-		if err := errors.Join(s.PutStream(testStream("a", crashPartitions-1)), s.PutStream(testStream("b", 1))); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(s.PutStream(testStream("a", crashPartitions-1)), s.PutStream(testStream("b", 1))))
 	}
 	return pair
 }
@@ -53,10 +51,23 @@ func (pair *replicaPair) append(p, records, size int) {
 	b := makeBatch(pair.t, values...)
 	batch.Stamp(b, end, pair.epoch)
 	for _, s := range []*Store{pair.store, pair.peer} {
-		if _, err := s.Commit(Entry{Log: s.Log(pid(p)), Batch: b, Verbatim: true}); err != nil {
-			pair.t.Fatal(err)
-		}
+		mustCommit(pair.t, Entry{Log: s.Log(pid(p)), Batch: b, Verbatim: true})
 	}
+}
+
+func (pair *replicaPair) appendMany(batches, p, records, size int) {
+	pair.t.Helper()
+	for range batches {
+		pair.append(p, records, size)
+	}
+}
+
+// withFaults opens store again, on a file system with faults to be injected.
+func (pair *replicaPair) withFaults() *vfstest.Faulty {
+	f := vfstest.NewFaulty(pair.disk)
+	pair.store.Close()
+	pair.store = openStore(pair.t, pair.config(f))
+	return f
 }
 
 // fill appends batches of different sizes to all partitions, with rising epochs.
@@ -74,9 +85,7 @@ func (pair *replicaPair) fill(batches int) {
 // restart closes store, calls damage, and opens it again.
 func (pair *replicaPair) restart(damage func()) {
 	pair.t.Helper()
-	if err := pair.store.Close(); err != nil {
-		pair.t.Fatal(err)
-	}
+	must(pair.t, pair.store.Close())
 	damage()
 	pair.store = openStore(pair.t, pair.config(pair.disk))
 }
@@ -101,9 +110,7 @@ func (pair *replicaPair) change(path string, fn func(vfs.File) error) {
 	if err == nil {
 		err = errors.Join(fn(f), f.Sync(), f.Close())
 	}
-	if err != nil {
-		pair.t.Fatal(err)
-	}
+	must(pair.t, err)
 }
 
 // wipe overwrites a segment.
@@ -135,9 +142,7 @@ func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 				patched = next - 1
 				continue
 			}
-			if err != nil {
-				pair.t.Fatal(err)
-			}
+			must(pair.t, err)
 			at = nextOf(pair.t, out)
 		}
 	}
@@ -148,9 +153,7 @@ func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 func fetch(t testing.TB, g *Log, at int64, sizeMax int) []byte {
 	t.Helper()
 	out, err := g.Read(at, nil, sizeMax)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return out
 }
 
@@ -169,9 +172,7 @@ func nextOf(t testing.TB, batches []byte) (next int64) {
 	t.Helper()
 	for len(batches) > 0 {
 		h, err := batch.ParseHeader(batches)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		next, batches = h.NextOffset(), batches[h.Size():]
 	}
 	return next
@@ -260,9 +261,7 @@ func TestPatchRepairsLostSegment(t *testing.T) {
 				seg = pair.store.segmentFrom(1, seg.id+1)
 			}
 			x, err := pair.store.index.get(seg)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			held := int64(0)
 			for _, e := range x {
 				held += e.Next - e.Base
@@ -289,9 +288,7 @@ func TestPatchRepairsLostSegment(t *testing.T) {
 func (pair *replicaPair) patchFiles() (names []string) {
 	pair.t.Helper()
 	all, err := pair.store.fs.List(pair.store.cfg.segmentDir())
-	if err != nil {
-		pair.t.Fatal(err)
-	}
+	must(pair.t, err)
 	for _, n := range all {
 		if strings.Contains(n, patchSuffix) {
 			names = append(names, filepath.Join(pair.store.cfg.segmentDir(), n))

@@ -44,13 +44,9 @@ func (pair *replicaPair) wantCorrupt(p int, offset int64) *CorruptError {
 // Patches with other batches than those that the log lost are refused, and not stored.
 func TestForeignPatchIsRefused(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 10 {
-		pair.append(0, 3, 50)
-	}
+	pair.appendMany(10, 0, 3, 50)
 	pair.epoch = 2
-	for range 200 {
-		pair.append(0, 3, 400)
-	}
+	pair.appendMany(200, 0, 3, 400)
 	first, next := pair.damageBatch(0, 9)
 	if first != 9 || next != 12 {
 		t.Fatalf("the damaged batch has %d to %d, want 9 to 11", first, next-1)
@@ -84,9 +80,7 @@ func TestForeignPatchIsRefused(t *testing.T) {
 	}
 	pair.wantCorrupt(0, 9)
 	for range 2 {
-		if _, err := g.Patch(fetch(t, peer, 9, 1<<10)); err != nil {
-			t.Fatal(err)
-		}
+		mustPatch(t, g, fetch(t, peer, 9, 1<<10))
 		if st := pair.store.Stats(); st.Patches != 1 || st.PatchedRecords != 3 {
 			t.Errorf("stats are %+v, want one patch with 3 records", st)
 		}
@@ -98,9 +92,7 @@ func TestForeignPatchIsRefused(t *testing.T) {
 // Errors and holes always have the offsets that are still lost.
 func TestPatchesInParts(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 200 {
-		pair.append(0, 2, 300)
-	}
+	pair.appendMany(200, 0, 2, 300)
 	g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
 	for offset := int64(4); offset < 24; offset += 2 {
 		pair.damageBatch(0, offset)
@@ -120,9 +112,7 @@ func TestPatchesInParts(t *testing.T) {
 	patch := func(from, to int64) {
 		t.Helper()
 		for at := from; at < to; at += 2 {
-			if _, err := g.Patch(fetch(t, peer, at, 1)); err != nil {
-				t.Fatal(err)
-			}
+			mustPatch(t, g, fetch(t, peer, at, 1))
 		}
 	}
 	wantLost(9, 4, 23)
@@ -163,15 +153,11 @@ func TestPatchesInParts(t *testing.T) {
 func TestDamagedPatch(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
-	f := vfstest.NewFaulty(pair.disk)
-	pair.store.Close()
-	pair.store = openStore(t, pair.config(f))
+	f := pair.withFaults()
 	first, next := pair.damageBatch(0, 3)
 	patch := fetch(t, pair.peer.Log(pid(0)), first, 1)
 	g := pair.store.Log(pid(0))
-	if _, err := g.Patch(patch); err != nil {
-		t.Fatal(err)
-	}
+	mustPatch(t, g, patch)
 	f.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*" + patchSuffix, Fail: 1, Err: syscall.EIO})
 	pair.wantCorrupt(0, first)
 	pair.wantSame()
@@ -181,9 +167,7 @@ func TestDamagedPatch(t *testing.T) {
 		if c := pair.wantCorrupt(0, first); c.FirstOffset != first || c.LastOffset != next-1 {
 			t.Errorf("lost are %d to %d, want %d to %d", c.FirstOffset, c.LastOffset, first, next-1)
 		}
-		if _, err := g.Patch(patch); err != nil {
-			t.Fatal(err)
-		}
+		mustPatch(t, g, patch)
 		pair.wantSame()
 		pair.store.sweepPatches()
 		if after := pair.patchFiles(); len(after) != 1 || after[0] == before[0] {
@@ -202,9 +186,7 @@ func TestDamagedPatch(t *testing.T) {
 func TestPatchesAreRemoved(t *testing.T) {
 	build := func(t *testing.T) (*replicaPair, *Log) {
 		pair := newReplicaPair(t)
-		for range 300 {
-			pair.append(0, 1, 900)
-		}
+		pair.appendMany(300, 0, 1, 900)
 		for at := int64(10); at < 300; at += 10 {
 			pair.damageBatch(0, at)
 		}
@@ -233,38 +215,26 @@ func TestPatchesAreRemoved(t *testing.T) {
 		wantPatches(t, pair, want)
 		pair.wantSame()
 	})
-	t.Run("truncated", func(t *testing.T) {
-		pair, g := build(t)
-		if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: 105}); err != nil {
-			t.Fatal(err)
-		}
-		wantPatches(t, pair, 10)
-	})
-	t.Run("truncated to a patch", func(t *testing.T) {
-		pair, g := build(t)
-		if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: 100}); err != nil {
-			t.Fatal(err)
-		}
-		wantPatches(t, pair, 9)
-	})
-	t.Run("restarted", func(t *testing.T) {
-		pair, g := build(t)
-		if _, err := pair.store.Commit(Entry{Log: g, Restart: true, Offset: 7}); err != nil {
-			t.Fatal(err)
-		}
-		wantPatches(t, pair, 0)
-	})
+	for name, test := range map[string]struct {
+		cut  Entry
+		left int
+	}{
+		"truncated":            {Entry{Truncate: true, Offset: 105}, 10},
+		"truncated to a patch": {Entry{Truncate: true, Offset: 100}, 9},
+		"restarted":            {Entry{Restart: true, Offset: 7}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pair, g := build(t)
+			test.cut.Log = g
+			mustCommit(t, test.cut)
+			wantPatches(t, pair, test.left)
+		})
+	}
 	t.Run("crash before the removal", func(t *testing.T) {
 		pair, g := build(t)
-		if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: 105}); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, Entry{Log: g, Truncate: true, Offset: 105})
 		for i := int64(105); i < 200; i++ { // other records at these offsets, of another epoch
-			b := makeBatch(t, fmt.Sprint("other", i))
-			batch.Stamp(b, i, pair.epoch+1)
-			if _, err := pair.store.Commit(Entry{Log: g, Batch: b, Verbatim: true}); err != nil {
-				t.Fatal(err)
-			}
+			mustCommit(t, verbatim(g, i, pair.epoch+1, makeBatch(t, fmt.Sprint("other", i))))
 		}
 		if len(pair.patchFiles()) != 29 {
 			t.Fatal("patch files were removed before the crash")
@@ -283,9 +253,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 // a patch.
 func TestTruncationInPatch(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 300 {
-		pair.append(0, 3, 900)
-	}
+	pair.appendMany(300, 0, 3, 900)
 	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
 	pair.restart(func() { pair.wipe(seg) })
 	g := pair.store.Log(pid(0))
@@ -295,9 +263,7 @@ func TestTruncationInPatch(t *testing.T) {
 	}
 	pair.repair(1 << 20)
 	pair.wantSame()
-	if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: first + 4}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: g, Truncate: true, Offset: first + 4})
 	if end := g.EndOffset(); end != first+3 {
 		t.Errorf("the log ends at %d, want %d: between two batches", end, first+3)
 	}
@@ -315,9 +281,7 @@ func (pair *replicaPair) addFakePatches(files int, bytes int64) (undo func()) {
 // operator to replace the card. Without these patches a long range is stored in several files.
 func TestPatchesAreLimited(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 60 {
-		pair.append(0, 1, 20000)
-	}
+	pair.appendMany(60, 0, 1, 20000)
 	var lost []int64
 	for at := range int64(50) {
 		pair.damageBatch(0, at)
@@ -337,9 +301,7 @@ func TestPatchesAreLimited(t *testing.T) {
 		}
 		undo()
 	}
-	if _, err := g.Patch(fetchTo(t, peer, 0, 50)); err != nil {
-		t.Fatal(err)
-	}
+	mustPatch(t, g, fetchTo(t, peer, 0, 50))
 	pair.wantSame()
 	st := pair.store.Stats()
 	if want := int(st.PatchedBytes/patchFileBytes) + 1; st.Patches != want || st.PatchedRecords != int64(len(lost)) {
@@ -353,9 +315,7 @@ func TestFailedPatch(t *testing.T) {
 	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRename, vfstest.OpSyncDir} {
 		pair := newReplicaPair(t)
 		pair.fill(60)
-		f := vfstest.NewFaulty(pair.disk)
-		pair.store.Close()
-		pair.store = openStore(t, pair.config(f))
+		f := pair.withFaults()
 		first, _ := pair.damageBatch(0, 3)
 		g, patch := pair.store.Log(pid(0)), fetch(t, pair.peer.Log(pid(0)), first, 1)
 		f.Inject(vfstest.Rule{Op: op, Fail: 1, Err: syscall.ENOSPC})
@@ -368,9 +328,7 @@ func TestFailedPatch(t *testing.T) {
 		if !g.IsInMemory(first) {
 			t.Errorf("%s failed: the records can't be read from memory", op)
 		}
-		if _, err := g.Patch(patch); err != nil {
-			t.Fatal(err)
-		}
+		mustPatch(t, g, patch)
 		pair.wantSame()
 	}
 }
@@ -381,13 +339,9 @@ func TestPowerCutWhilePatching(t *testing.T) {
 	tears := []vfstest.Tear{{Sector: 512, Unsynced: vfstest.Noisy}, {Sector: 4096, Unsynced: vfstest.Lost}, {Sector: 4096, Unsynced: vfstest.Kept}, {Sector: 512, Unsynced: vfstest.Mixed}}
 	for n := int64(0); ; n++ {
 		pair := newReplicaPair(t)
-		for range 40 {
-			pair.append(0, 2, 3000)
-		}
+		pair.appendMany(40, 0, 2, 3000)
 		pair.epoch = 2
-		for range 40 {
-			pair.append(0, 2, 3000)
-		}
+		pair.appendMany(40, 0, 2, 3000)
 		for at := int64(70); at < 90; at += 2 {
 			pair.damageBatch(0, at)
 		}
@@ -445,9 +399,7 @@ func TestPowerCutWhilePatching(t *testing.T) {
 // log had.
 func TestPatchDuringOtherWork(t *testing.T) {
 	pair := newReplicaPair(t)
-	for range 400 {
-		pair.append(0, 1, 900)
-	}
+	pair.appendMany(400, 0, 1, 900)
 	for at := int64(0); at < 400; at += 3 {
 		pair.damageBatch(0, at)
 	}
@@ -484,9 +436,7 @@ func TestPatchDuringOtherWork(t *testing.T) {
 	})
 	work(func(*rand.Rand) { pair.store.sweepPatches(); _, _, _, _ = g.Hole(0) })
 	for end := int64(390); end > 200; end -= 10 {
-		if _, err := pair.store.Commit(Entry{Log: g, Truncate: true, Offset: end}); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, Entry{Log: g, Truncate: true, Offset: end})
 		if end%50 == 0 {
 			g.Release(end)
 			pair.store.freeFirst(1, releasedBelow)
@@ -516,9 +466,7 @@ func TestVerifyRepairedRecords(t *testing.T) {
 			var r VerifyReport
 			pair.restart(func() {
 				n, err := inspect(pair.disk, "store")
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				if r, err = n.Verify(func(int, int) {}); err != nil {
 					t.Fatal(err)
 				}
@@ -558,28 +506,15 @@ func TestVerifyRepairedRecords(t *testing.T) {
 func TestVerifyLostEndOfLog(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.append(2, 1, 30)
-	for range 4 {
-		pair.append(0, 1, 300)
-	}
+	pair.appendMany(4, 0, 1, 300)
 	pair.append(1, 1, 300) // the only batch of partition 1
-	for range 4 {
-		pair.append(0, 1, 300)
-	}
+	pair.appendMany(4, 0, 1, 300)
 	pair.damageBatch(0, 3)
 	pair.damageBatch(1, 0)
 	pair.restart(func() {})
-	if _, err := pair.store.Log(pid(0)).Patch(fetch(t, pair.peer.Log(pid(0)), 3, 1)); err != nil {
-		t.Fatal(err)
-	}
+	mustPatch(t, pair.store.Log(pid(0)), fetch(t, pair.peer.Log(pid(0)), 3, 1))
 	pair.restart(func() {
-		n, err := inspect(pair.disk, "store")
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := n.Verify(func(int, int) {})
-		if err != nil {
-			t.Fatal(err)
-		}
+		r := verifyStore(t, pair.disk, "store")
 		if len(r.Problems) == 0 {
 			t.Errorf("got no problem, want one about record 0 of partition 1; mended %q", r.Mended)
 		}
@@ -589,9 +524,7 @@ func TestVerifyLostEndOfLog(t *testing.T) {
 // The format of patches does not change.
 func TestPatchFormat(t *testing.T) {
 	file, err := hex.DecodeString("43495354504154010102030000000000000000000000001000000007000000030000000000000005000000000000000800000007b4276dd6ce99bdbd0000000062617463686573")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	h, batches, err := parsePatch(file, int64(len(file)))
 	if err != nil || h.Store != (segment.StoreID{1, 2, 3, 15: 16}) || h.Ref != 7 || h.Epoch != 3 || h.First != 5 || h.Next != 8 || string(batches) != "batches" {
 		t.Errorf("header %+v, batches %q, error %v; want store 010203…10, partition 7, epoch 3, offsets 5 to 7", h, batches, err)
@@ -625,16 +558,12 @@ func TestPatchWithoutEpochs(t *testing.T) {
 	pair := newReplicaPair(t)
 	for epoch := range int32(6) {
 		pair.epoch = 1 + epoch
-		for range 30 {
-			pair.append(0, 1, 900)
-		}
+		pair.appendMany(30, 0, 1, 900)
 	}
 	peer := pair.peer.Log(pid(0))
 	pair.damageBatch(0, 5)
 	pair.damageBatch(0, 7)
-	if _, err := pair.store.Log(pid(0)).Patch(fetch(t, peer, 5, 1)); err != nil {
-		t.Fatal(err)
-	}
+	mustPatch(t, pair.store.Log(pid(0)), fetch(t, peer, 5, 1))
 	pair.store.Log(pid(0)).epochs = nil
 	newer := fetch(t, peer, 7, 1)
 	batch.Stamp(newer, 7, 9)

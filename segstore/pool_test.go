@@ -52,22 +52,15 @@ func TestLargeCommitsAreWrittenOnce(t *testing.T) {
 		"without allocation": {commitBytes: largeCommitBytes, err: os.ErrInvalid},
 	} {
 		fs, dir, crashed := &allocatingFS{FS: vfs.OS, err: test.err}, t.TempDir(), t.TempDir()
-		s := openStore(t, Config{FS: fs, Dir: dir, SegmentBytes: segmentBytes})
-		if err := s.PutStream(testStream("a", 1)); err != nil {
-			t.Fatal(err)
-		}
+		s := openWithStream(t, Config{FS: fs, Dir: dir, SegmentBytes: segmentBytes}, 1)
 		id, records := metadata.PartitionID{Stream: "a"}, segments*segmentBytes/test.commitBytes
 		for range records {
-			if _, err := s.Commit(Entry{Log: s.Log(id), Batch: makeBatch(t, strings.Repeat("x", test.commitBytes))}); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, s.Log(id), strings.Repeat("x", test.commitBytes))
 		}
 		if test.isAllocated != (fs.allocated > 0) || test.isAllocated && fs.allocated < fs.created/2 {
 			t.Errorf("%s: %d of %d files were only allocated", name, fs.allocated, fs.created)
 		}
-		if err := os.CopyFS(crashed, os.DirFS(dir)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.CopyFS(crashed, os.DirFS(dir)))
 		again := openStore(t, Config{Dir: crashed, SegmentBytes: segmentBytes})
 		if got := len(readValues(t, again.Log(id), 0)); got != records || again.Stats().Damaged > 0 {
 			t.Errorf("%s: %d of %d records after a crash, %d damaged ranges", name, got, records, again.Stats().Damaged)

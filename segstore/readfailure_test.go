@@ -13,18 +13,11 @@ import (
 // Records count as lost only if the device fails to read them for longer than readGrace.
 func TestShortReadFailureLosesNothing(t *testing.T) {
 	flash, now := vfstest.NewFaulty(vfstest.NewPowerCut()), time.Duration(0)
-	s, err := Open(Config{Dir: "store", FS: flash, MaxBytes: 64 << 20, Clock: Clock{Wall: time.Now, Mono: func() time.Duration { return now }}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := openStore(t, Config{Dir: "store", FS: flash, MaxBytes: 64 << 20, Clock: Clock{Wall: time.Now, Mono: func() time.Duration { return now }}})
 	defer s.Close()
-	if err := errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutSite()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutSite()))
 	g := s.Log(metadata.PartitionID{Stream: "s"})
-	if err := appendValue(s, g, t, "reading"); err != nil {
-		t.Fatal(err)
-	}
+	mustAppend(t, g, "reading")
 	isLostAfter := func(d time.Duration) bool {
 		flash.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*.seg"})
 		defer flash.Clear()

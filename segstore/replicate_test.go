@@ -43,11 +43,8 @@ func (f heldFile) Sync() error {
 func heldStore(t *testing.T) (*Store, *heldSync, *Log) {
 	t.Helper()
 	h := &heldSync{FS: vfstest.NewPowerCut()}
-	s := openStore(t, crashConfig(h))
+	s := openWithStream(t, crashConfig(h), 1)
 	t.Cleanup(func() { s.Close() })
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
 	return s, h, s.Log(pid(0))
 }
 
@@ -69,9 +66,7 @@ func TestFollowersReadBeforeTheSync(t *testing.T) {
 	s, h, g := heldStore(t)
 	placed := make(chan int64, 10)
 	g.Replicate(func() { placed <- g.PlacedOffset() })
-	if _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, "a", "b"), Admit: admitEpoch(4)}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: g, Batch: makeBatch(t, "a", "b"), Admit: admitEpoch(4)})
 	if end := <-placed; end != 2 || g.EndOffset() != 2 || g.HighWatermark() != 0 {
 		t.Fatalf("placed %d, end %d, high watermark %d; want 2, 2, 0", end, g.EndOffset(), g.HighWatermark())
 	}
@@ -137,9 +132,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 		_, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, v), Admit: admitEpoch(epoch)})
 		return err
 	}
-	if err := lead(4, "a"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, lead(4, "a"))
 	<-fetched
 	h.armed = make(chan error, 1)
 	h.armed <- syscall.EIO
@@ -157,9 +150,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	if err := lead(5, "other"); !errors.Is(err, ErrEpochSpent) {
 		t.Errorf("another batch in the spent epoch: %v, want ErrEpochSpent", err)
 	}
-	if err := lead(6, "b"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, lead(6, "b"))
 	if epoch, end := g.EndOffsetForEpoch(5); epoch != 4 || end != 1 {
 		t.Errorf("end of epoch 5: epoch %d offset %d, want 4 and 1", epoch, end)
 	}
@@ -225,10 +216,7 @@ func TestAdmit(t *testing.T) {
 // new records, also after the store was reopened.
 func TestRestart(t *testing.T) {
 	p := vfstest.NewPowerCut()
-	s := openStore(t, crashConfig(p))
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, crashConfig(p), 1)
 	var first int64
 	var want []string
 	add := func(n int, epoch int32, prefix string) {
@@ -236,11 +224,7 @@ func TestRestart(t *testing.T) {
 		for i := range n {
 			g := s.Log(pid(0))
 			v := fmt.Sprintf("%s%d%9000d", prefix, i, i)
-			b := makeBatch(t, v)
-			batch.Stamp(b, g.EndOffset(), epoch)
-			if _, err := s.Commit(Entry{Log: g, Batch: b, Verbatim: true}); err != nil {
-				t.Fatal(err)
-			}
+			mustCommit(t, verbatim(g, g.EndOffset(), epoch, makeBatch(t, v)))
 			want = append(want, v)
 		}
 	}
@@ -259,9 +243,7 @@ func TestRestart(t *testing.T) {
 	}
 	reopen := func() {
 		t.Helper()
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 		s = openStore(t, crashConfig(p))
 		if u := s.Unclean(); len(u) > 0 {
 			t.Fatalf("unclean %v, want none", u)
@@ -269,9 +251,7 @@ func TestRestart(t *testing.T) {
 	}
 	restart := func(at int64) {
 		t.Helper()
-		if _, err := s.Commit(Entry{Log: s.Log(pid(0)), Restart: true, Offset: at}); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, Entry{Log: s.Log(pid(0)), Restart: true, Offset: at})
 		first, want = at, nil
 		if e := s.Log(pid(0)).LastEpoch(); e != -1 {
 			t.Errorf("the last epoch of an empty log is %d, want -1", e)
@@ -323,23 +303,14 @@ func TestRestart(t *testing.T) {
 // records stay.
 func TestFreeTruncatedSegment(t *testing.T) {
 	p := vfstest.NewPowerCut()
-	s := openStore(t, crashConfig(p))
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, crashConfig(p), 1)
 	g := s.Log(pid(0))
 	for range 10 {
-		if err := appendValue(s, g, t, fmt.Sprintf("old%9000d", 1)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, fmt.Sprintf("old%9000d", 1))
 	}
-	if _, err := s.Commit(Entry{Log: g, Truncate: true, Offset: 2}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: g, Truncate: true, Offset: 2})
 	for range 12 {
-		if err := appendValue(s, g, t, fmt.Sprintf("new%9000d", 1)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, fmt.Sprintf("new%9000d", 1))
 	}
 	g.Release(2)
 	for s.freeFirst(1, releasedBelow) {
@@ -358,27 +329,13 @@ func TestFreeTruncatedSegment(t *testing.T) {
 	s.Close()
 }
 
-// Reserved streams store records like any other stream.
-func TestReservedStreams(t *testing.T) {
-	s, _, _ := heldStore(t)
-	name := metadata.ReservedPrefix + "parked.a"
-	if err := s.PutStream(testStream(name, 2)); err != nil {
-		t.Fatal(err)
-	}
-	if err := appendValue(s, s.Log(metadata.PartitionID{Stream: name, Partition: 1}), t, "x"); err != nil {
-		t.Error(err)
-	}
-}
-
 // A truncation or restart changes the log's bounds before the index. Otherwise a reader between the
 // two changes would report the records as lost.
 func TestCutChangesBoundsFirst(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		s, _, g := heldStore(t)
 		for range 4 {
-			if _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, "v")}); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, g, "v")
 		}
 		g.lane.activeMu.RLock() // blocks the change of the index
 		cut := submit(s, Entry{Log: g, Truncate: !restart, Restart: restart, Offset: 2})
@@ -409,9 +366,7 @@ func TestReadDuringTruncation(t *testing.T) {
 		}
 		return nil
 	}
-	if err := add(low); err != nil {
-		t.Fatal(err)
-	}
+	must(t, add(low))
 	var reading sync.WaitGroup
 	done := make(chan struct{})
 	for range 2 {
@@ -447,26 +402,19 @@ func TestReadDuringTruncation(t *testing.T) {
 	}
 	close(done)
 	reading.Wait()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 }
 
 // The segment with a truncation is freed before an older one, which has the truncated records and
 // undrained ones of another partition. The truncation is still in effect, also after a restart.
 func TestTruncationOutlivesItsSegment(t *testing.T) {
 	p := vfstest.NewPowerCut()
-	s := openStore(t, crashConfig(p))
-	if err := s.PutStream(testStream("a", 3)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, crashConfig(p), 3)
 	log := func(i int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: i}) }
 	add := func(i int32, n int, prefix string) {
 		t.Helper()
 		for range n {
-			if err := appendValue(s, log(i), t, fmt.Sprintf("%s%9000d", prefix, 1)); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, log(i), fmt.Sprintf("%s%9000d", prefix, 1))
 		}
 	}
 	add(0, 8, "old")
@@ -474,9 +422,7 @@ func TestTruncationOutlivesItsSegment(t *testing.T) {
 	pinned := s.lanes[1].header.ID
 	add(0, 1, "old")
 	add(2, 5, "filler")
-	if _, err := s.Commit(Entry{Log: log(0), Truncate: true, Offset: 2}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: log(0), Truncate: true, Offset: 2})
 	cut := s.lanes[1].header.ID
 	add(2, 9, "filler")
 	add(0, 9, "new")
@@ -502,17 +448,10 @@ func TestTruncationOutlivesItsSegment(t *testing.T) {
 // record before, also after a restart. With another epoch the leader would take the log for a diverging one.
 func TestEpochBeforeTheStart(t *testing.T) {
 	p := vfstest.NewPowerCut()
-	s := openStore(t, crashConfig(p))
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, crashConfig(p), 1)
 	g := s.Log(pid(0))
 	for epoch := range int32(12) { // one record each, over several segments
-		b := makeBatch(t, padded(0, 9000))
-		batch.Stamp(b, int64(epoch), epoch)
-		if _, err := s.Commit(Entry{Log: g, Batch: b, Verbatim: true}); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, verbatim(g, int64(epoch), epoch, makeBatch(t, padded(0, 9000))))
 	}
 	g.Release(g.EndOffset())
 	start := int64(0)
@@ -522,9 +461,7 @@ func TestEpochBeforeTheStart(t *testing.T) {
 	if start == 0 {
 		t.Fatal("no segment was freed")
 	}
-	if _, err := s.Commit(Entry{Log: g, Truncate: true, Offset: start}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: g, Truncate: true, Offset: start})
 	for range 2 {
 		if epoch, end := g.EndOffsetForEpoch(99); int64(epoch) != start-1 || end != start {
 			t.Errorf("epoch %d ends at %d, want %d and %d", epoch, end, start-1, start)

@@ -22,11 +22,8 @@ func TestRoom(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := openStore(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: SegmentBytesMin, MaxBytes: 32 * SegmentBytesMin})
+			s := openWithStream(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: SegmentBytesMin, MaxBytes: 32 * SegmentBytesMin}, 3)
 			defer s.Close()
-			if err := s.PutStream(testStream("a", 3)); err != nil {
-				t.Fatal(err)
-			}
 			log := func(p int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: p}) }
 			value := make([]byte, 3000)
 			rand.NewChaCha8([32]byte{}).Read(value)

@@ -47,9 +47,7 @@ func (f *fullStore) alter(change func(*metadata.StreamConfig)) {
 	f.t.Helper()
 	c := f.Streams()[0]
 	change(&c)
-	if err := f.PutStream(c); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, f.PutStream(c))
 }
 
 func (f *fullStore) setAside() {

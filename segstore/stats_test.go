@@ -12,25 +12,18 @@ import (
 func TestFlushTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		card := vfstest.NewSlowCard(vfs.OS)
-		s := openStore(t, Config{Dir: t.TempDir(), FS: card, MaxBytes: 64 << 20})
-		if err := s.PutStream(testStream("a", 1)); err != nil {
-			t.Fatal(err)
-		}
+		s := openWithStream(t, Config{Dir: t.TempDir(), FS: card, MaxBytes: 64 << 20}, 1)
 		log := s.Logs()[0]
 		for _, flush := range []time.Duration{0, 0, 3 * time.Second, 3 * time.Second} {
 			if got := s.Stats().FlushSeconds; got >= 1 {
 				t.Errorf("FlushSeconds is %g after at most one slow flush, want less than 1", got)
 			}
 			card.PerFlush = flush
-			if _, err := s.Commit(Entry{Log: log, Batch: makeBatch(t, "x")}); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, log, "x")
 		}
 		if got := s.Stats().FlushSeconds; got < 3 {
 			t.Errorf("FlushSeconds is %g after two slow flushes, want 3 or more", got)
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 	})
 }

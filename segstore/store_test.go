@@ -3,93 +3,23 @@ package segstore
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
+	"cistern/segstore/vfs/vfstest"
 )
-
-func makeBatch(t testing.TB, values ...string) []byte {
-	t.Helper()
-	b := batch.NewBuilder(metadata.CodecNone)
-	for i, v := range values {
-		if _, err := b.Append(&batch.Record{Timestamp: int64(i), Key: []byte("k"), Value: []byte(v)}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	out, err := b.AppendTo(nil, batch.NoProducer)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return out
-}
-
-// readValues returns the values of every record from offset on.
-func readValues(t testing.TB, g *Log, offset int64) (out []string) {
-	t.Helper()
-	for offset < g.HighWatermark() {
-		buf, err := g.Read(offset, nil, 4096)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(buf) == 0 {
-			t.Fatalf("read nothing at %d, want the records up to %d", offset, g.HighWatermark())
-		}
-		for len(buf) > 0 {
-			one, rest, err := batch.Next(buf)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for r, err := range batch.Records(one, 1<<20) {
-				if err != nil {
-					t.Fatal(err)
-				}
-				if r.Offset >= offset {
-					if r.Offset != offset {
-						t.Fatalf("got a record at offset %d, want %d", r.Offset, offset)
-					}
-					out = append(out, string(r.Value))
-					offset++
-				}
-			}
-			buf = rest
-		}
-	}
-	return out
-}
-
-func testStream(name string, partitions int32) metadata.StreamConfig {
-	c := metadata.DefaultStreamConfig(name)
-	c.Partitions = partitions
-	return c
-}
-
-func openStore(t testing.TB, cfg Config) *Store {
-	t.Helper()
-	s, err := Open(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return s
-}
 
 func TestAppendReadReopen(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 3)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 3)
 	want := map[int32][]string{}
 	for i := range 400 {
 		p := int32(i % 3)
 		values := []string{fmt.Sprintf("v%d", i), fmt.Sprintf("w%d", i)}
-		if _, err := s.Commit(Entry{Log: s.Log(metadata.PartitionID{Stream: "a", Partition: p}), Batch: makeBatch(t, values...)}); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, s.Log(metadata.PartitionID{Stream: "a", Partition: p}), values...)
 		want[p] = append(want[p], values...)
 	}
 	check := func(s *Store) {
@@ -103,9 +33,7 @@ func TestAppendReadReopen(t *testing.T) {
 	}
 	check(s)
 	for range 2 {
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 		s = openStore(t, cfg)
 		check(s)
 	}
@@ -117,20 +45,13 @@ func TestAppendReadReopen(t *testing.T) {
 
 func TestInspectAndVerify(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 2)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 2)
 	for i := range 100 {
 		g := s.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % 2)})
-		if _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, "x", "y")}); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, "x", "y")
 	}
 	n, err := Inspect(cfg.Dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if _, err := n.Verify(func(int, int) {}); !errors.Is(err, ErrInUse) {
 		t.Errorf("check beside a running store: %v, want ErrInUse", err)
 	}
@@ -158,42 +79,17 @@ func TestInspectAndVerify(t *testing.T) {
 	}
 }
 
-func flipBit(t testing.TB, path string, pos int64) {
-	t.Helper()
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	b := make([]byte, 1)
-	if _, err := f.ReadAt(b, pos); err != nil {
-		t.Fatal(err)
-	}
-	b[0] ^= 0x10
-	if _, err := f.WriteAt(b, pos); err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestStateSurvives(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 1)
 	g := s.Log(metadata.PartitionID{Stream: "a"})
 	for i := range 100 { // over several segments
 		s.State().Put("lazy", fmt.Append(nil, i))
-		if err := func() error { _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, "x")}); return err }(); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, "x")
 	}
-	if err := s.State().PutSync("sync", []byte("now")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.State().PutSync("sync", []byte("now")))
 	s.State().Put("at close", []byte("too"))
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	defer s.Close()
 	for key, want := range map[string]string{"lazy": "99", "sync": "now", "at close": "too"} {
 		if got := string(s.State().Get(key)); got != want {
@@ -206,23 +102,16 @@ func TestStateSurvives(t *testing.T) {
 // the journal still has copies of the old one.
 func TestStateDrop(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 1)
 	commit := func() {
 		t.Helper()
-		if _, err := s.Commit(Entry{Log: s.Log(metadata.PartitionID{Stream: "a"}), Batch: makeBatch(t, "x")}); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, s.Log(metadata.PartitionID{Stream: "a"}), "x")
 	}
 	for _, key := range []string{"n/1", "n/2", "m"} {
 		s.State().Put(key, []byte("old"))
 	}
 	commit()
-	if err := s.State().PutSync("n/3", []byte("old")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.State().PutSync("n/3", []byte("old")))
 	s.State().Put("n/4", []byte("old"))
 	if got := s.State().Keys("n/"); !slices.Equal(got, []string{"n/1", "n/2", "n/3", "n/4"}) {
 		t.Errorf("keys: got %q, want n/1 to n/4", got)
@@ -232,15 +121,13 @@ func TestStateDrop(t *testing.T) {
 	}
 	s.State().setDirty([]string{"n/4"}) // as after a failed commit
 	commit()
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	if got := s.State().Keys("n/"); !slices.Equal(got, []string{"n/3"}) || string(s.State().Get("n/3"))+string(s.State().Get("m")) != "oldold" {
 		t.Errorf("after a restart: got keys %q, values %q, %q; want n/3, and the old values of n/3 and m", got, s.State().Get("n/3"), s.State().Get("m"))
 	}
 	s.State().Put("n/2", []byte("new"))
 	commit()
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	defer s.Close()
 	if got := s.State().Keys("n/"); !slices.Equal(got, []string{"n/2", "n/3"}) || string(s.State().Get("n/2")) != "new" {
 		t.Errorf("after another restart: got keys %q, value %q; want n/2 and n/3, and \"new\" for n/2", got, s.State().Get("n/2"))
@@ -267,27 +154,20 @@ func TestStateLoadOrder(t *testing.T) {
 
 func TestTruncate(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 1)
 	id := metadata.PartitionID{Stream: "a"}
 	var want []string
 	add := func(g *Log, n int, prefix string) {
 		t.Helper()
 		for range n {
 			v := fmt.Sprint(prefix, len(want))
-			if _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, v)}); err != nil {
-				t.Fatal(err)
-			}
+			mustAppend(t, g, v)
 			want = append(want, v)
 		}
 	}
 	cut := func(to int) {
 		t.Helper()
-		if _, err := s.Commit(Entry{Log: s.Log(id), Truncate: true, Offset: int64(to)}); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, Entry{Log: s.Log(id), Truncate: true, Offset: int64(to)})
 		want = want[:to]
 	}
 	check := func() {
@@ -305,13 +185,11 @@ func TestTruncate(t *testing.T) {
 	cut(21)
 	add(s.Log(id), 10, "third")
 	check()
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	check()
 	add(s.Log(id), 40, "fourth")
 	check()
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	defer s.Close()
 	check()
 }
@@ -320,19 +198,12 @@ func TestTruncate(t *testing.T) {
 // older one. The truncated epoch stays unknown, also after restarts.
 func TestEpochsAfterTruncation(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 1)
 	id := metadata.PartitionID{Stream: "a"}
 	add := func(n int, epoch int32) {
 		t.Helper()
 		for range n {
-			b := makeBatch(t, "x")
-			batch.Stamp(b, s.Log(id).EndOffset(), epoch)
-			if _, err := s.Commit(Entry{Log: s.Log(id), Batch: b, Verbatim: true}); err != nil {
-				t.Fatal(err)
-			}
+			mustCommit(t, verbatim(s.Log(id), s.Log(id).EndOffset(), epoch, makeBatch(t, "x")))
 		}
 	}
 	check := func() {
@@ -348,17 +219,13 @@ func TestEpochsAfterTruncation(t *testing.T) {
 	}
 	add(60, 3)
 	add(4, 4)
-	if _, err := s.Commit(Entry{Log: s.Log(id), Truncate: true, Offset: 60}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, Entry{Log: s.Log(id), Truncate: true, Offset: 60})
 	add(10, 3)
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	add(5, 5)
 	check()
 	for range 2 {
-		s.Close()
-		s = openStore(t, cfg)
+		s = reopen(t, s)
 		check()
 	}
 	s.Close()
@@ -366,19 +233,12 @@ func TestEpochsAfterTruncation(t *testing.T) {
 
 func TestVerbatimAndEpochs(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
-	s := openStore(t, cfg)
-	if err := s.PutStream(testStream("a", 1)); err != nil {
-		t.Fatal(err)
-	}
+	s := openWithStream(t, cfg, 1)
 	id := metadata.PartitionID{Stream: "a"}
 	at := func(offset int64, epoch int32, values ...string) Entry {
-		b := makeBatch(t, values...)
-		batch.Stamp(b, offset, epoch)
-		return Entry{Log: s.Log(id), Batch: b, Verbatim: true}
+		return verbatim(s.Log(id), offset, epoch, makeBatch(t, values...))
 	}
-	if _, err := s.Commit(at(0, 3, "a", "b"), at(2, 3, "c"), at(3, 7, "d")); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, at(0, 3, "a", "b"), at(2, 3, "c"), at(3, 7, "d"))
 	if _, err := s.Commit(at(5, 7, "gap")); !errors.Is(err, ErrWrongOffset) {
 		t.Errorf("a batch beyond the end: %v, want ErrWrongOffset", err)
 	}
@@ -394,8 +254,7 @@ func TestVerbatimAndEpochs(t *testing.T) {
 		}
 	}
 	check()
-	s.Close()
-	s = openStore(t, cfg)
+	s = reopen(t, s)
 	defer s.Close()
 	check()
 	if e := s.Log(id).Epoch(); e != 8 {
@@ -403,21 +262,12 @@ func TestVerbatimAndEpochs(t *testing.T) {
 	}
 }
 
-// offsetsOf returns the offsets of all records in some batches.
-func offsetsOf(t testing.TB, buf []byte) (offsets []int64) {
-	t.Helper()
-	for len(buf) > 0 {
-		one, rest, err := batch.Next(buf)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for r, err := range batch.Records(one, 1<<20) {
-			if err != nil {
-				t.Fatal(err)
-			}
-			offsets = append(offsets, r.Offset)
-		}
-		buf = rest
+// The active segment has more batches of a log than a reader copies at once.
+func TestReadLongActiveRun(t *testing.T) {
+	s := openWithStream(t, crashConfig(vfstest.NewPowerCut()), 1)
+	defer s.Close()
+	mustCommit(t, slices.Repeat([]Entry{{Log: s.Log(pid(0)), Batch: makeBatch(t, "x")}}, activeRunMax+10)...)
+	if got := len(readValues(t, s.Log(pid(0)), 0)); got != activeRunMax+10 {
+		t.Errorf("read %d records, want %d", got, activeRunMax+10)
 	}
-	return offsets
 }

@@ -20,9 +20,7 @@ func TestReadDuringRecycling(t *testing.T) {
 	defer s.Close()
 	a, b := testStream("a", partitions), testStream("b", partitions)
 	b.Lane = "bulk"
-	if err := errors.Join(s.PutStream(a), s.PutStream(b)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(s.PutStream(a), s.PutStream(b)))
 	ctx, stop := context.WithCancel(t.Context())
 	var running, writing, reading sync.WaitGroup
 	running.Go(func() { s.Run(ctx) })
@@ -56,14 +54,10 @@ func TestReadOfExpiredRecord(t *testing.T) {
 	s := openStore(t, crashConfig(vfstest.NewPowerCut()))
 	c := testStream("bulk", 1)
 	c.Lane, c.WhenFull = "bulk", metadata.DropOldest
-	if err := s.PutStream(c); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.PutStream(c))
 	g := s.Log(metadata.PartitionID{Stream: "bulk"})
 	for i := range 40 {
-		if err := appendValue(s, g, t, fmt.Sprintf("%20000d", i)); err != nil {
-			t.Fatal(err)
-		}
+		mustAppend(t, g, fmt.Sprintf("%20000d", i))
 	}
 	gone := g.StartOffset() - 1
 	if gone < 0 {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"cistern/segstore/batch"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -14,23 +13,14 @@ func TestLostSyncsMakeUnclean(t *testing.T) {
 	for name, stop := range map[string]bool{"clean stop": true, "leader epoch": false} {
 		t.Run(name, func(t *testing.T) {
 			p := vfstest.NewPowerCut()
-			s := openStore(t, crashConfig(p))
-			if err := s.PutStream(testStream("a", 2)); err != nil {
-				t.Fatal(err)
-			}
-			if err := appendValue(s, s.Log(pid(0)), t, "kept"); err != nil {
-				t.Fatal(err)
-			}
+			s := openWithStream(t, crashConfig(p), 2)
+			mustAppend(t, s.Log(pid(0)), "kept")
 			s.Close()
 			s = openStore(t, crashConfig(noSync{p}))
 			for epoch := range int32(2) {
 				for i := range 2 {
 					g := s.Log(pid(i))
-					b := makeBatch(t, "lost")
-					batch.Stamp(b, g.EndOffset(), 5+epoch)
-					if _, err := s.Commit(Entry{Log: g, Batch: b, Verbatim: true}); err != nil {
-						t.Fatal(err)
-					}
+					mustCommit(t, verbatim(g, g.EndOffset(), 5+epoch, makeBatch(t, "lost")))
 				}
 			}
 			if stop {
@@ -38,26 +28,16 @@ func TestLostSyncsMakeUnclean(t *testing.T) {
 			}
 			after := p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})
 			for range 2 {
-				s, err := Open(crashConfig(after))
-				if err != nil {
-					t.Fatal(err)
-				}
+				s := openStore(t, crashConfig(after))
 				if got := fmt.Sprint(s.Unclean()); got != "[a/0 a/1]" {
 					t.Errorf("unclean %v, want both", got)
 				}
 				s.Close()
 			}
-			s, err := Open(crashConfig(after))
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := s.ForgetUnclean(); err != nil {
-				t.Fatal(err)
-			}
+			s = openStore(t, crashConfig(after))
+			must(t, s.ForgetUnclean())
 			s.Close()
-			if s, err = Open(crashConfig(after)); err != nil {
-				t.Fatal(err)
-			}
+			s = openStore(t, crashConfig(after))
 			defer s.Close()
 			if u := s.Unclean(); len(u) > 0 {
 				t.Errorf("unclean after ForgetUnclean: %v, want none", u)

@@ -13,16 +13,10 @@ import (
 )
 
 func TestGarbage(t *testing.T) {
-	k := newKey(t)
-	a, _ := start(t, k, "a")
-	b, _ := start(t, k, "b")
+	a, b := startPair(t)
 	go serveName(b.Listener("one"))
 	for _, garbage := range []string{"GET / HTTP/1.1\r\n\r\n", "\x16\x03\x01\xff\xff", strings.Repeat("\x00", 70_000), "\x16\x03\x01\x00\x05\x01\x00\x00\x01\x00"} {
-		c, err := net.Dial("tcp", b.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		c.SetDeadline(time.Now().Add(await.Limit))
+		c := dialTCP(t, b)
 		io.WriteString(c, garbage)
 		c.(*net.TCPConn).CloseWrite()
 		io.Copy(io.Discard, c) // until the port closes it
@@ -32,33 +26,22 @@ func TestGarbage(t *testing.T) {
 	if b.Stats().Invalid == 0 {
 		t.Error("garbage was not counted")
 	}
-	if _, err := dial(t, a, b.Addr(), "one"); err != nil {
-		t.Error(err)
-	}
+	mustDial(t, a, b, "one")
 }
 
 // Connections that send nothing replace each other. They keep out no gateway.
 func TestFloodOfSilentConnections(t *testing.T) {
-	k := newKey(t)
-	a, _ := start(t, k, "a")
-	b, _ := start(t, k, "b")
+	a, b := startPair(t)
 	go serveName(b.Listener("one"))
 	const flood = 3 * HandshakesMax
 	for range flood {
-		c, err := net.Dial("tcp", b.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
+		dialTCP(t, b)
 		if n := b.Stats().Handshakes; n > HandshakesMax {
 			t.Fatalf("%d handshakes at once, want at most %d", n, HandshakesMax)
 		}
 	}
 	for range 5 {
-		c, err := dial(t, a, b.Addr(), "one")
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := mustDial(t, a, b, "one")
 		if got, _ := io.ReadAll(c); string(got) != "tcp a" {
 			t.Errorf("got %q, want \"tcp a\"", got)
 		}
@@ -110,18 +93,13 @@ func TestEvictionByAddress(t *testing.T) {
 }
 
 func TestListenerLimits(t *testing.T) {
-	k := newKey(t)
-	a, _ := start(t, k, "a")
-	b, _ := start(t, k, "b")
+	a, b := startPair(t)
 	l := b.Listener("one").(*listener)
 
 	l.mu.Lock()
 	l.open = ConnectionsMax // as if the maximum were open
 	l.mu.Unlock()
-	c, err := dial(t, a, b.Addr(), "one")
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := mustDial(t, a, b, "one")
 	if _, err := c.Read(make([]byte, 1)); err == nil {
 		t.Error("a connection above ConnectionsMax was served")
 	}
@@ -131,14 +109,10 @@ func TestListenerLimits(t *testing.T) {
 	l.open = 0
 	l.mu.Unlock()
 	for range PendingMax {
-		if _, err := dial(t, a, b.Addr(), "one"); err != nil {
-			t.Fatal(err)
-		}
+		mustDial(t, a, b, "one")
 	}
 	await.True(t, func() bool { return len(l.queue) == PendingMax }, "all in the queue")
-	if _, err := dial(t, a, b.Addr(), "one"); err != nil {
-		t.Fatal(err)
-	}
+	mustDial(t, a, b, "one")
 	await.True(t, func() bool { return b.Stats().Full == 2 }, "the next connection to be refused")
 
 	got, err := l.Accept()
@@ -168,12 +142,7 @@ func TestHandshakeTimeout(t *testing.T) {
 	b.dialer.limit = 10 * time.Millisecond
 	run(t, b)
 	b.Listener("one")
-	c, err := net.Dial("tcp", b.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	c.SetDeadline(time.Now().Add(await.Limit))
+	c := dialTCP(t, b)
 	io.WriteString(c, "\x16\x03\x01") // an incomplete record
 	if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the connection is still open")

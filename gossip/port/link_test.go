@@ -12,9 +12,7 @@ import (
 )
 
 func TestProbeNamesTheFault(t *testing.T) {
-	k := newKey(t)
-	a, _ := start(t, k, "a")
-	b, _ := start(t, k, "b")
+	a, b := startPair(t)
 	b.Listener("p")
 	for _, protocol := range []string{"p", "not served yet"} {
 		if got := a.Probe(t.Context(), b.Addr().String(), protocol, await.Limit); got != (Link{}) {

@@ -95,10 +95,37 @@ func dial(t testing.TB, p *Port, to net.Addr, protocol string) (net.Conn, error)
 	return c, err
 }
 
-func TestListenersByProtocol(t *testing.T) {
+// startPair returns two running ports of one site.
+func startPair(t testing.TB) (a, b *Port) {
 	k := newKey(t)
-	a, _ := start(t, k, "a")
-	b, _ := start(t, k, "b")
+	a, _ = start(t, k, "a")
+	b, _ = start(t, k, "b")
+	return a, b
+}
+
+func mustDial(t testing.TB, from, to *Port, protocol string) net.Conn {
+	t.Helper()
+	c, err := dial(t, from, to.Addr(), protocol)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// dialTCP connects without a handshake.
+func dialTCP(t testing.TB, to *Port) net.Conn {
+	t.Helper()
+	c, err := net.Dial("tcp", to.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	c.SetDeadline(time.Now().Add(await.Limit))
+	return c
+}
+
+func TestListenersByProtocol(t *testing.T) {
+	a, b := startPair(t)
 	for _, protocol := range []string{"one", "two"} {
 		l := b.Listener(protocol)
 		if b.Listener(protocol) != l {
@@ -118,10 +145,7 @@ func TestListenersByProtocol(t *testing.T) {
 		}()
 	}
 	for _, protocol := range []string{"one", "two", "one"} {
-		c, err := dial(t, a, b.Addr(), protocol)
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := mustDial(t, a, b, protocol)
 		if got, err := io.ReadAll(c); string(got) != protocol+" from a" {
 			t.Errorf("got %q, %v, want \"%s from a\"", got, err, protocol)
 		}
@@ -259,16 +283,9 @@ func TestRunClosesConnections(t *testing.T) {
 			accepted <- c
 		}
 	}()
-	c, err := dial(t, a, b.Addr(), "one")
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := mustDial(t, a, b, "one")
 	<-accepted
-	silent, err := net.Dial("tcp", b.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer silent.Close()
+	silent := dialTCP(t, b)
 	await.True(t, func() bool { return b.Stats().Handshakes == 1 }, "the handshake to begin")
 
 	waiting := make(chan error, 1)

@@ -43,9 +43,7 @@ func TestAwaitWithoutResult(t *testing.T) {
 // keeper can still be stopped.
 func TestKeeperStopsWithoutCommit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 2)
-		s.start("a", "b")
-		s.formed("a", "b")
+		s := newFormedSite(t, "a", "b")
 		leader := s.nodes[s.leader()]
 		for _, n := range s.nodes {
 			if n != leader {

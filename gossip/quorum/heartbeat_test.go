@@ -17,9 +17,7 @@ func (s *site) settledLeader() string {
 // An idle site sends few heartbeats. They are enough to avoid elections.
 func TestHeartbeatsOfIdleSite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start(names(3)...)
-		s.formed(names(3)...)
+		s := newFormedSite(t, names(3)...)
 		leader, term := s.settledLeader(), s.term()
 		const span = 10 * time.Minute
 		before := s.net.writes.Load()
@@ -75,9 +73,7 @@ func TestSilentLeaderIsReplaced(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := newSite(t, 3)
-				s.start(names(3)...)
-				s.formed(names(3)...)
+				s := newFormedSite(t, names(3)...)
 				old := s.settledLeader()
 				silent := s.nodes[old]
 				t.Cleanup(silent.stop)
@@ -101,9 +97,7 @@ func TestSilentLeaderIsReplaced(t *testing.T) {
 // leader.
 func TestLeaderWithClosedConnectionsIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start(names(3)...)
-		s.formed(names(3)...)
+		s := newFormedSite(t, names(3)...)
 		old := s.settledLeader()
 		n := s.nodes[old]
 		began := time.Now()

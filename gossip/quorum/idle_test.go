@@ -8,9 +8,7 @@ import (
 // An idle site writes nothing.
 func TestIdleSite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start(names(3)...)
-		s.formed(names(3)...)
+		s := newFormedSite(t, names(3)...)
 		s.propose("g2", putStream("x"))
 		pages := func() (n int64) {
 			for _, x := range s.nodes {

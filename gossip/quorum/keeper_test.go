@@ -10,7 +10,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip"
-	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
 
@@ -18,16 +17,9 @@ import (
 // confirmed.
 func TestEmptyVoterDoesNotVote(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		leader := s.leader()
-		rest := []string{}
-		for name := range s.nodes {
-			if name != leader {
-				rest = append(rest, name)
-			}
-		}
+		rest := s.others(leader)
 		lost, other := s.nodes[rest[0]], rest[1]
 		lost.crash()
 		gone := s.nodes[leader]
@@ -54,9 +46,7 @@ func TestEmptyVoterDoesNotVote(t *testing.T) {
 // An operator removes a gateway. Raft removes it too, and the gateway notices that, also after a restart.
 func TestRemovedGateway(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		s.await("all registrations in gossip", func() bool {
 			for _, m := range s.list() {
 				if m.Meta.Incarnation == 0 || m.Meta.Formed == "" {
@@ -69,12 +59,7 @@ func TestRemovedGateway(t *testing.T) {
 		m, _ := s.nodes[gone].q.Image().Member(gone)
 		s.propose(gone, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: true}})
 		s.propose(gone, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
-		var rest []string
-		for name := range s.nodes {
-			if name != gone {
-				rest = append(rest, name)
-			}
-		}
+		rest := s.others(gone)
 		s.await("raft has two servers", func() bool {
 			return len(s.nodes[rest[0]].q.Servers()) == 2 && len(s.nodes[rest[1]].q.Servers()) == 2
 		})
@@ -92,9 +77,7 @@ func TestRemovedGateway(t *testing.T) {
 // Without a majority, a gateway reports neither itself nor others as removed.
 func TestRemovalNeedsMajority(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		leader := s.leader()
 		for name, n := range s.nodes {
 			if name != leader {
@@ -150,20 +133,6 @@ func TestProposeWithoutASite(t *testing.T) {
 		}
 		if s.nodes["a"].q.Bootstrapped() {
 			t.Error("Bootstrapped is true without a site")
-		}
-	})
-}
-
-// The leader loses its majority during a change.
-func TestProposeWithoutMajority(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
-		leader := s.leader()
-		s.net.isolate(leader, true) // it can't commit
-		if _, err := s.nodes[leader].q.Propose(await.Context(t), putStream("x")); !errors.Is(err, ErrUnknownOutcome) {
-			t.Errorf("got %v, want ErrUnknownOutcome", err)
 		}
 	})
 }

@@ -12,9 +12,7 @@ import (
 // The raft leader still sends heartbeats, but the others can't connect to it, and so can't propose changes.
 func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		first, term := s.leader(), s.term()
 		others := slices.DeleteFunc([]string{"a", "b", "c"}, func(name string) bool { return name == first })
 		report := func(name string) {

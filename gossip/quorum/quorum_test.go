@@ -49,9 +49,7 @@ func formSite(t *testing.T, n int) {
 
 func TestLeaderCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		for i := range 20 {
 			s.propose("a", putStream(fmt.Sprint("s", i)))
 		}
@@ -79,9 +77,7 @@ func TestLeaderCrash(t *testing.T) {
 
 func TestRestartOfAll(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		s.propose("b", putStream("kept"))
 		id := s.nodes["a"].q.Image().Site
 		old := s.nodes
@@ -101,9 +97,7 @@ func TestRestartOfAll(t *testing.T) {
 // Followers apply a change at once, and not only with the next heartbeat.
 func TestFollowersApplyAtOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		for i := range 20 {
 			name := fmt.Sprint("s", i)
 			r, agreed := s.propose("b", putStream(name)), time.Now()
@@ -121,23 +115,13 @@ func TestFollowersApplyAtOnce(t *testing.T) {
 
 func TestMinorityCommitsNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		old := s.leader()
 		s.net.isolate(old, true)
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		defer cancel()
-		_, err := s.nodes[old].q.Propose(ctx, putStream("lost"))
-		if !errors.Is(err, ErrUnknownOutcome) && !errors.Is(err, ErrNoLeader) {
-			t.Errorf("Propose without a majority: got %v, want ErrUnknownOutcome or %v", err, ErrNoLeader)
+		if _, err := s.nodes[old].q.Propose(await.Context(t), putStream("lost")); !errors.Is(err, ErrUnknownOutcome) {
+			t.Errorf("Propose without a majority: got %v, want ErrUnknownOutcome", err)
 		}
-		var rest []string
-		for name := range s.nodes {
-			if name != old {
-				rest = append(rest, name)
-			}
-		}
+		rest := s.others(old)
 		s.leader(rest...)
 		s.propose(rest[0], putStream("kept"))
 		s.net.isolate(old, false)
@@ -148,9 +132,7 @@ func TestMinorityCommitsNothing(t *testing.T) {
 
 func TestNewGatewayGetsSnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 1)
-		s.start("a")
-		s.formed("a")
+		s := newFormedSite(t, "a")
 		q := s.nodes["a"].q
 		for i := range 30 {
 			s.propose("a", putStream(fmt.Sprint("s", i)))
@@ -186,9 +168,7 @@ func TestAddressesSwap(t *testing.T) {
 }
 
 func addressesSwap(t *testing.T) {
-	s := newSite(t, 3)
-	s.start("a", "b", "c")
-	s.formed("a", "b", "c")
+	s := newFormedSite(t, "a", "b", "c")
 	b, c := s.nodes["b"], s.nodes["c"]
 	b.stop()
 	c.stop()
@@ -249,9 +229,7 @@ func TestStopWaitsForChanges(t *testing.T) {
 // A task never ends. The stop gives up after stopEnd: committed changes are on flash, and the process is about to end.
 func TestStopTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 1)
-		s.start("a")
-		s.formed("a")
+		s := newFormedSite(t, "a")
 		n := s.nodes["a"]
 		pending, began := make(chan struct{}), time.Now()
 		n.q.tasks.spawn(func() { <-pending })
@@ -265,9 +243,7 @@ func TestStopTimeout(t *testing.T) {
 
 func TestStopTransfersLeadership(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		old := s.leader()
 		s.set(old, func(m *gossip.Member) { m.Meta.Leaving = true })
 		s.await("the fence before the stop", func() bool { m, _ := s.nodes["a"].q.Image().Member(old); return m.Fenced })

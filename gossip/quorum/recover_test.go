@@ -2,29 +2,22 @@ package quorum
 
 import (
 	"errors"
+	"maps"
 	"os"
 	"slices"
 	"testing"
 
-	"cistern/gossip"
 	"cistern/gossip/metadata"
 )
 
 func TestRecover(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		s.propose("a", putStream("kept"))
 		s.await("the stream on all gateways", func() bool { return s.hasStream("a", "kept") && s.hasStream("b", "kept") && s.hasStream("c", "kept") })
 		id := s.nodes["a"].q.Image().Site
-		old := map[string]*node{}
-		for name, n := range s.nodes {
-			n.crash()
-			old[name] = n
-			s.set(name, func(m *gossip.Member) { m.State = gossip.Dead })
-		}
-		clear(s.nodes)
+		old := maps.Clone(s.nodes)
+		s.crashAll()
 
 		r, err := Inspect(old["a"].dir)
 		if err != nil || r.Site != id || len(r.Members) != 3 || len(votersOf(r.Servers)) != 3 || r.Image.Streams["kept"] == nil {

@@ -49,6 +49,14 @@ func (s *site) crashAll() {
 	clear(s.nodes)
 }
 
+// restoreAll crashes all gateways, and starts some from copies of their folders.
+func (s *site) restoreAll(copies map[string]string) {
+	s.crashAll()
+	for name, dir := range copies {
+		s.boot(name, name+":9000", dir)
+	}
+}
+
 // awaitEqualImages waits until all gateways have the same image.
 func (s *site) awaitEqualImages() {
 	s.t.Helper()
@@ -80,9 +88,7 @@ func TestAllRestoredFromBackups(t *testing.T) {
 }
 
 func allRestored(t *testing.T, changes int) {
-	s := newSite(t, 3)
-	s.start("a", "b", "c")
-	s.formed("a", "b", "c")
+	s := newFormedSite(t, "a", "b", "c")
 	s.propose("a", putStream("old"))
 	copies := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b")}
 	first := s.leader()
@@ -120,18 +126,13 @@ func allRestored(t *testing.T, changes int) {
 // All gateways are restored from copies of their cards and start together. The newest copy leads.
 func TestNewestBackupLeads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		copies := map[string]string{}
 		for _, name := range []string{"a", "b", "c"} {
 			s.propose("a", putStream("at-"+name))
 			copies[name] = s.copyFolder(name)
 		}
-		s.crashAll()
-		for name, dir := range copies {
-			s.boot(name, name+":9000", dir)
-		}
+		s.restoreAll(copies)
 		s.leader()
 		for name := range copies {
 			s.await("the newest stream at "+name, func() bool { return s.hasStream(name, "at-c") })
@@ -143,9 +144,7 @@ func TestNewestBackupLeads(t *testing.T) {
 // One gateway is restored from an older copy of its card. It gets the missing changes.
 func TestOneRestoredFromBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		older := s.copyFolder("b")
 		for i := range 10 {
 			s.propose("a", putStream(fmt.Sprint("s", i)))
@@ -162,9 +161,7 @@ func TestOneRestoredFromBackup(t *testing.T) {
 // present term prove that.
 func TestEntriesOfFormerLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		s.propose("a", putStream("x"))
 		synctest.Wait()
 		q := s.nodes["a"].q
@@ -187,9 +184,7 @@ func TestEntriesOfFormerLeader(t *testing.T) {
 // Raft's goroutines of a former leader may send once more: with their old term, but with the present log and commit index.
 func TestLateRequestsOfFormerLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		synctest.Wait()
 		a, b := s.nodes["a"].q, s.nodes["b"]
 		to, former, last := raft.ServerAddress(joinPeer(b.name, b.addr)), a.raft.CurrentTerm()-1, a.raft.LastIndex()
@@ -213,17 +208,12 @@ func TestLateRequestsOfFormerLeader(t *testing.T) {
 // changes must not get the terms and indexes of those in the newest copy: raft would take them for the same.
 func TestRestoredSiteRepeatsAnEra(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		s.propose("a", putStream("old"))
 		older := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b")}
 		same := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b"), "c": s.copyFolder("c")}
 		restart := func(copies map[string]string, streams ...string) {
-			s.crashAll()
-			for name, dir := range copies {
-				s.boot(name, name+":9000", dir)
-			}
+			s.restoreAll(copies)
 			s.leader()
 			for _, name := range streams {
 				s.propose("a", putStream(name))
@@ -250,9 +240,7 @@ func TestEachStartBeginsAnEra(t *testing.T) {
 	for _, names := range [][]string{{"a"}, {"a", "b", "c"}} {
 		t.Run(fmt.Sprint(len(names), " voters"), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := newSite(t, len(names))
-				s.start(names...)
-				s.formed(names...)
+				s := newFormedSite(t, names...)
 				s.propose("a", putStream("old"))
 				lives := []map[string]string{{}, {}}
 				for _, name := range names {
@@ -260,10 +248,7 @@ func TestEachStartBeginsAnEra(t *testing.T) {
 				}
 				salts := map[uint64]bool{s.nodes["a"].q.Image().Salt: true}
 				for _, copies := range lives {
-					s.crashAll()
-					for name, dir := range copies {
-						s.boot(name, name+":9000", dir)
-					}
+					s.restoreAll(copies)
 					s.propose("a", putStream("new"))
 					s.await("the new stream", func() bool { return s.hasStream("a", "new") })
 					img := s.nodes["a"].q.Image()
@@ -282,9 +267,7 @@ func TestEachStartBeginsAnEra(t *testing.T) {
 // After its last era a site goes on with the epochs that are left.
 func TestLastEra(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 1)
-		s.start("a")
-		s.formed("a")
+		s := newFormedSite(t, "a")
 		for _, term := range []uint64{erasMax*eraTerms - 10, erasMax * eraTerms} {
 			n := s.nodes["a"]
 			n.crash()
@@ -304,9 +287,7 @@ func TestRestoredFromBeforeAJoin(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprint("the other one restarts: ", restarts), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := newSite(t, 1)
-				s.start("a")
-				s.formed("a")
+				s := newFormedSite(t, "a")
 				older := s.copyFolder("a")
 				s.nodes["a"].crash()
 				s.boot("a", "a:9000", s.nodes["a"].dir)

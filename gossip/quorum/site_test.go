@@ -69,6 +69,19 @@ func newSite(t testing.TB, expect int) *site {
 	return s
 }
 
+// newFormedSite starts gateways, and waits until they are one site.
+func newFormedSite(t testing.TB, names ...string) *site {
+	s := newSite(t, len(names))
+	s.start(names...)
+	s.formed(names...)
+	return s
+}
+
+// others returns the names of all gateways but one.
+func (s *site) others(than string) []string {
+	return slices.DeleteFunc(slices.Collect(maps.Keys(s.nodes)), func(name string) bool { return name == than })
+}
+
 func (s *site) stopAll() {
 	var wg sync.WaitGroup
 	for _, n := range s.nodes {

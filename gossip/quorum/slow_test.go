@@ -10,9 +10,7 @@ import (
 // majority with good cards.
 func TestLeaderWithSlowCardIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start("a", "b", "c")
-		s.formed("a", "b", "c")
+		s := newFormedSite(t, "a", "b", "c")
 		first, other := s.leader(), "a"
 		if first == other {
 			other = "b"

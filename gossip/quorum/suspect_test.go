@@ -35,9 +35,7 @@ func (s *site) disconnect(names ...string) {
 
 func TestSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 5)
-		s.start(names(5)...)
-		s.formed(names(5)...)
+		s := newFormedSite(t, names(5)...)
 		old := s.leader()
 		s.disconnect(old)
 		s.suspect(old)
@@ -47,9 +45,7 @@ func TestSuspect(t *testing.T) {
 // The first candidate can't be reached either, so the second one leads.
 func TestSuspectWithoutFirstCandidate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 5)
-		s.start(names(5)...)
-		s.formed(names(5)...)
+		s := newFormedSite(t, names(5)...)
 		old, first := s.leader(), "g1"
 		if old == first {
 			first = "g2"
@@ -62,9 +58,7 @@ func TestSuspectWithoutFirstCandidate(t *testing.T) {
 // The first candidate lacks log entries, so the second one refuses it and leads.
 func TestSuspectWithFirstCandidateBehind(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start(names(3)...)
-		s.formed(names(3)...)
+		s := newFormedSite(t, names(3)...)
 		old := s.leader()
 		candidates := slices.DeleteFunc(names(3), func(n string) bool { return n == old })
 		s.net.isolate(candidates[0], true)
@@ -80,9 +74,7 @@ func TestSuspectWithFirstCandidateBehind(t *testing.T) {
 // Without Suspect, another gateway leads after the heartbeat timeout.
 func TestLeaderWithoutSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start(names(3)...)
-		s.formed(names(3)...)
+		s := newFormedSite(t, names(3)...)
 		old := s.leader()
 		s.disconnect(old)
 		s.propose(s.leader(), putStream("after"))
@@ -92,9 +84,7 @@ func TestLeaderWithoutSuspect(t *testing.T) {
 // Suspect for a leader that is alive causes one election.
 func TestSuspectAliveLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSite(t, 3)
-		s.start(names(3)...)
-		s.formed(names(3)...)
+		s := newFormedSite(t, names(3)...)
 		old := s.leader()
 		term := s.term()
 		s.suspect(old)

@@ -107,14 +107,11 @@ func TestRelearningBlocksOneProducer(t *testing.T) {
 func TestRecreatedStream(t *testing.T) {
 	for name, isOff := range map[string]bool{"gateway runs": false, "gateway is off": true} {
 		t.Run(name, inBubble(func(t *testing.T) {
-			site := newFakeSite(t, 2, 2, 1)
-			site.fill(&fakeProducer{id: 1<<40 + 7}, 3)
-			site.awaitEqualLogs(testPartition, 30)
-			g := site.others(site.leader(testPartition))[0]
+			site, _ := newFilledSite(t, 2, 2, 1, 3)
+			g := site.follower()
 			want := g.readAll()
 			if isOff {
-				g.kill()
-				site.fence(g)
+				g.fail()
 			}
 			site.change(metadata.Change{DeleteStream: &metadata.DeleteStream{Name: "s"}})
 			c := metadata.DefaultStreamConfig("s")
@@ -178,8 +175,7 @@ func testUnreadableLeader(t *testing.T, read func() error) {
 		return s.Leader != lead.node
 	}, "another leader")
 	lead.flash.beforeRead.Store(nil)
-	lead.kill()
-	site.fence(lead)
+	lead.fail()
 	site.produce(d.batch(t, 10), testPartition)
 }
 
@@ -191,7 +187,7 @@ func newSiteWithOlderCards(t *testing.T) (site *fakeSite, whole *fakeGateway) {
 	site.fill(d, 3)
 	site.awaitEqualLogs(testPartition, 30)
 	images := map[*fakeGateway]string{} // folders
-	whole = site.others(site.leader(testPartition))[0]
+	whole = site.follower()
 	for _, g := range site.others(whole) {
 		g.kill()
 		images[g] = t.TempDir()

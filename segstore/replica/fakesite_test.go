@@ -75,6 +75,22 @@ func newFakeSiteWithSegments(t testing.TB, segmentBytes int64, gateways, partiti
 	return site
 }
 
+// newFilledSite returns a site whose gateways have confirmed batches of ten records in testPartition.
+func newFilledSite(t testing.TB, gateways, partitions, minInsync, batches int) (site *fakeSite, sent [][]byte) {
+	site = newFakeSite(t, gateways, partitions, minInsync)
+	sent = site.fill(&fakeProducer{id: 1<<40 + 7}, batches)
+	site.awaitEqualLogs(testPartition, int64(10*batches))
+	return site, sent
+}
+
+// roles selects a gateway by its role for testPartition.
+var roles = map[string]func(*fakeSite) *fakeGateway{
+	"leader":   func(site *fakeSite) *fakeGateway { return site.leader(testPartition) },
+	"follower": (*fakeSite).follower,
+}
+
+func (site *fakeSite) follower() *fakeGateway { return site.others(site.leader(testPartition))[0] }
+
 // inBubble runs a test with a fake clock, which moves only when all goroutines wait. So a slow machine causes no
 // timeouts.
 func inBubble(test func(*testing.T)) func(*testing.T) {
@@ -165,6 +181,12 @@ func (g *fakeGateway) startEmpty() {
 func (g *fakeGateway) kill() {
 	g.stopProcess()
 	g.store.Close()
+}
+
+// fail kills and fences a gateway.
+func (g *fakeGateway) fail() {
+	g.kill()
+	g.site.fence(g)
 }
 
 func (g *fakeGateway) stopProcess() {
@@ -388,29 +410,35 @@ func must(h batch.Header, err error) batch.Header {
 // readAll returns all confirmed batches of testPartition.
 func (g *fakeGateway) readAll() []byte { return readLog(g.site.t, g.store.Log(testPartition)) }
 
-// damage flips a bit of a batch on the gateway's flash.
-func (g *fakeGateway) damage(one []byte) {
+func (g *fakeGateway) wantLog(want []byte) {
+	g.site.t.Helper()
+	if got := g.readAll(); !bytes.Equal(got, want) {
+		g.site.t.Errorf("gateway %d has %d bytes that differ from the expected %d", g.node, len(got), len(want))
+	}
+}
+
+// damage flips a bit of each batch on the gateway's flash.
+func (g *fakeGateway) damage(batches ...[]byte) {
 	t := g.site.t
 	t.Helper()
-	records, found := one[batch.HeaderLen:], 0
-	err := filepath.WalkDir(g.dir, func(path string, e os.DirEntry, err error) error {
-		if err != nil || e.IsDir() {
-			return err
-		}
-		b, err := os.ReadFile(path)
-		if i := bytes.Index(b, records); err == nil && i >= 0 {
-			found++
-			f, err := os.OpenFile(path, os.O_WRONLY, 0)
-			if err != nil {
-				return err
+	files, _ := filepath.Glob(filepath.Join(g.dir, "segments", "*"))
+	for _, one := range batches {
+		found := 0
+		for _, path := range files {
+			b, _ := os.ReadFile(path) // a file that can't be read is not counted
+			if i := bytes.Index(b, one[batch.HeaderLen:]); i >= 0 {
+				f, err := os.OpenFile(path, os.O_WRONLY, 0)
+				if err == nil {
+					_, err = f.WriteAt([]byte{b[i+5] ^ 0x10}, int64(i+5))
+				}
+				if err = errors.Join(err, f.Close()); err != nil {
+					t.Fatal(err)
+				}
+				found++
 			}
-			defer f.Close()
-			_, err = f.WriteAt([]byte{b[i+5] ^ 0x10}, int64(i+5))
-			return err
 		}
-		return err
-	})
-	if err != nil || found != 1 {
-		t.Fatalf("found the batch in %d files of gateway %d, want 1: %v", found, g.node, err)
+		if found != 1 {
+			t.Fatalf("found the batch in %d files of gateway %d, want 1", found, g.node)
+		}
 	}
 }

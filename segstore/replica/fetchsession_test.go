@@ -67,8 +67,7 @@ func TestFullAnswerPostponesPartitions(t *testing.T) {
 		site := newFakeSite(t, 3, partitions, 2)
 		leader := site.leader(testPartition)
 		follower := site.others(leader)[0]
-		follower.kill()
-		site.fence(follower)
+		follower.fail()
 		time.Sleep(time.Second)
 		r := &FetchRequest{Node: follower.node, Incarnation: leader.m.Image().Incarnation(follower.node), MaxBytes: 1}
 		for n := range partitions {

@@ -63,8 +63,7 @@ func TestFailoverStoresBatchesOnce(t *testing.T) {
 					answered.Done()
 				}}})
 			}
-			old.kill()
-			site.fence(old)
+			old.fail()
 			answered.Wait()
 			for i, one := range batches {
 				if failed[i] {
@@ -138,8 +137,7 @@ func TestTooFewReplicasInSync(t *testing.T) {
 		lead := site.leader(testPartition)
 		for _, g := range site.gateways {
 			if g != lead {
-				g.kill()
-				site.fence(g)
+				g.fail()
 			}
 		}
 		one := d.batch(t, 1)
@@ -193,9 +191,7 @@ func TestChangedStreamSettings(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 1)
 		c := site.image.Streams["s"].Config
 		c.SiteOnly = true
-		if r := site.propose(metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}); r.Err() != nil {
-			t.Fatal(r.Err())
-		}
+		site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
 		for _, g := range site.gateways {
 			if got, _ := g.store.Stream("s"); got != c {
 				t.Errorf("gateway %d has the settings %+v, want %+v", g.node, got, c)
@@ -292,8 +288,7 @@ func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
 		retention.Wait()
 
 		g := site.others(leader)[0]
-		g.kill()
-		site.fence(g)
+		g.fail()
 		g.startEmpty()
 		await.True(t, func() bool { state := site.state(p); return state.InISR(g.node) }, "the new card to be in sync")
 		site.change(metadata.Change{Elect: &metadata.Elect{Partition: p, Node: g.node, PartitionEpoch: site.state(p).PartitionEpoch}})

@@ -106,6 +106,22 @@ func (site *manualSite) append(n metadata.NodeID) {
 	}
 }
 
+// write appends records at leader n, and syncs them.
+func (site *manualSite) write(n metadata.NodeID, records int) {
+	site.t.Helper()
+	for range records {
+		site.append(n)
+	}
+	site.sync(n)
+}
+
+// replicate writes records at a leader, and lets followers fetch them.
+func (site *manualSite) replicate(records int, leader metadata.NodeID, followers ...metadata.NodeID) {
+	site.t.Helper()
+	site.write(leader, records)
+	site.follow(leader, followers...)
+}
+
 func (site *manualSite) tryAppend(n metadata.NodeID, acks metadata.Acks, p batch.Producer) error {
 	g := site.gateways[n]
 	g.appended++

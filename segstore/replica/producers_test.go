@@ -204,9 +204,7 @@ func TestStoredProducersAfterTruncation(t *testing.T) {
 		site.sync(n)
 	}
 	site.elect(B, allGateways, allGateways...)
-	site.append(B)
-	site.sync(B)
-	site.follow(B, A, C)
+	site.replicate(1, B, A, C)
 	send(B, 7) // only at B
 	stored := site.gateways[B].Producers().Encode()
 	site.elect(A, allGateways, allGateways...)

@@ -11,14 +11,9 @@ import (
 // The released offset of the drainer reaches all replicas, also when it falls because the centre has lost records. The drain of a
 // gateway that is not the drainer changes nothing.
 func TestReleasedOffsetFollowsTheDrainer(t *testing.T) {
-	for name, pick := range map[string]func(site *fakeSite) *fakeGateway{
-		"leader":   func(site *fakeSite) *fakeGateway { return site.leader(testPartition) },
-		"follower": func(site *fakeSite) *fakeGateway { return site.others(site.leader(testPartition))[0] },
-	} {
+	for name, pick := range roles {
 		t.Run(name, inBubble(func(t *testing.T) {
-			site := newFakeSite(t, 3, 1, 2)
-			site.fill(&fakeProducer{id: 1}, 10)
-			site.awaitEqualLogs(testPartition, 100)
+			site, _ := newFilledSite(t, 3, 1, 2, 10)
 			drainer := pick(site)
 			site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})
 			for _, cursor := range []int64{95, 40, 0, 60} {

@@ -41,9 +41,7 @@ func newDamagedSite(t *testing.T) *damagedSite {
 	site.other = site.others(site.g)[0]
 	site.g.killWithCheckpoint(checkpoint{}.encode())
 	site.fence(site.g)
-	for _, one := range site.lost {
-		site.g.damage(one)
-	}
+	site.g.damage(site.lost...)
 	site.g.start()
 	site.g.awaitBlocked()
 	return site
@@ -54,8 +52,7 @@ func (site *damagedSite) makeLeader() {
 	site.t.Helper()
 	site.awaitInSync(site.g)
 	site.g.awaitEnd(testPartition, site.end)
-	site.other.kill()
-	site.fence(site.other)
+	site.other.fail()
 	site.awaitLead()
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,9 +28,17 @@ func (g *fakeGateway) awaitRepair(first, last int64) (result repair.State) {
 	return result
 }
 
-// readRepairing returns all confirmed batches, like a drain: it waits until lost records are repaired. It counts the records
-// that no replica has.
-func (g *fakeGateway) readRepairing() (all []byte, lost int64) {
+func (g *fakeGateway) wantRepaired(records int64) {
+	g.site.t.Helper()
+	if n := g.m.Stats().Mended; n != records {
+		g.site.t.Errorf("gateway %d has repaired %d records, want %d", g.node, n, records)
+	}
+}
+
+// wantRead reads all confirmed batches like a drain: it waits until lost records are repaired. It compares them with want,
+// unless that is nil. wantLost is the number of records that no replica has.
+func (g *fakeGateway) wantRead(want []byte, wantLost int64) {
+	all, lost := []byte(nil), int64(0)
 	t := g.site.t
 	t.Helper()
 	log := g.store.Log(testPartition)
@@ -56,31 +65,21 @@ func (g *fakeGateway) readRepairing() (all []byte, lost int64) {
 			at, rest = h.NextOffset(), rest[h.Size():]
 		}
 	}
-	return all, lost
+	if lost != wantLost || want != nil && !bytes.Equal(all, want) {
+		t.Fatalf("%d records lost, %d bytes read; want %d and %d", lost, len(all), wantLost, len(want))
+	}
 }
 
 // The flash of one gateway lost records. They are fetched from the other replicas, and stored.
 func TestLostRecordsAreRepaired(t *testing.T) {
-	for name, pick := range map[string]func(site *fakeSite) *fakeGateway{
-		"leader":   func(site *fakeSite) *fakeGateway { return site.leader(testPartition) },
-		"follower": func(site *fakeSite) *fakeGateway { return site.others(site.leader(testPartition))[0] },
-	} {
+	for name, pick := range roles {
 		t.Run(name, inBubble(func(t *testing.T) {
-			site := newFakeSite(t, 3, 1, 2)
-			sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 40)
-			site.awaitEqualLogs(testPartition, 400)
+			site, sent := newFilledSite(t, 3, 1, 2, 40)
 			g := pick(site)
 			want := g.readAll()
-			for _, i := range []int{1, 7, 8, 9, 25, 39} { // three in a row, and the last
-				g.damage(sent[i])
-			}
-			got, lost := g.readRepairing()
-			if lost != 0 || !bytes.Equal(got, want) {
-				t.Fatalf("%d records lost, %d bytes read; want none and %d", lost, len(got), len(want))
-			}
-			if n := g.m.Stats().Mended; n != 60 {
-				t.Errorf("%d records repaired, want 60", n)
-			}
+			g.damage(sent[1], sent[7], sent[8], sent[9], sent[25], sent[39]) // three in a row, and the last
+			g.wantRead(want, 0)
+			g.wantRepaired(60)
 			if n := len(g.m.repairer.Pending()); n != 0 {
 				t.Errorf("%d ranges are not restored, want none", n)
 			}
@@ -92,7 +91,7 @@ func TestLostRecordsAreRepaired(t *testing.T) {
 			g.start()
 			log := g.store.Log(testPartition)
 			if got, err := log.ReadPlaced(0, nil, 1<<20); err != nil || !bytes.HasPrefix(want, got) || len(got) == 0 {
-				t.Errorf("after a restart: %d bytes of %d, error %v, batches at %v", len(got), len(want), err, offsetsOf(got))
+				t.Errorf("after a restart: %d bytes of %d, error %v", len(got), len(want), err)
 			}
 		}))
 	}
@@ -102,22 +101,16 @@ func TestLostRecordsAreRepaired(t *testing.T) {
 // replica has are lost.
 func TestRepairFromSeveralReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 3, 1, 2)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 20)
-		site.awaitEqualLogs(testPartition, 200)
+		site, sent := newFilledSite(t, 3, 1, 2, 20)
 		g := site.leader(testPartition)
 		one, other := site.others(g)[0], site.others(g)[1]
-		for i := 5; i < 11; i++ {
-			g.damage(sent[i])
-		}
+		g.damage(sent[5:11]...)
 		one.damage(sent[5])
 		other.damage(sent[6])
 		one.damage(sent[8])
 		other.damage(sent[8]) // no replica has offsets 80 to 89
-		_, lost := g.readRepairing()
-		if n := g.m.Stats().Mended; lost != 10 || n != 50 {
-			t.Errorf("%d records lost and %d repaired, want 10 and 50", lost, n)
-		}
+		g.wantRead(nil, 10)
+		g.wantRepaired(50)
 		if got := g.awaitRepair(80, 109); got != repair.Repaired { // since a part of the range is restored
 			t.Errorf("offsets 80 to 109: %d, want Repaired", got)
 		}
@@ -131,21 +124,16 @@ func TestRepairFromSeveralReplicas(t *testing.T) {
 // the gateway is back, the records are fetched at once, not after its 10 s without requests.
 func TestRepairWaitsForUnreachableReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
-		site.awaitEqualLogs(testPartition, 40)
+		site, sent := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
 		other := site.others(g)[0]
 		want := g.readAll()
-		other.kill()
-		site.fence(other)
+		other.fail()
 		g.damage(sent[1])
 		site.awaitNeeds(g, other, 10)
 		other.start()
 		began := time.Now()
-		if got, lost := g.readRepairing(); lost != 0 || !bytes.Equal(got, want) {
-			t.Fatalf("%d records lost, %d bytes read; want none and %d", lost, len(got), len(want))
-		}
+		g.wantRead(want, 0)
 		if took := time.Since(began); took >= 5*time.Second {
 			t.Errorf("repaired after %s, want less than 5 s", took)
 		}
@@ -173,16 +161,13 @@ func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 // A partition has one replica. Its lost records are given up at once.
 func TestRepairWithoutOtherReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 1, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 3)
+		site, sent := newFilledSite(t, 1, 1, 1, 3)
 		g := site.gateways[0]
 		g.damage(sent[1])
 		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
 			t.Errorf("Repair: %d, want Nowhere", got)
 		}
-		if _, lost := g.readRepairing(); lost != 10 {
-			t.Errorf("%d records lost, want 10", lost)
-		}
+		g.wantRead(nil, 10)
 	})
 }
 
@@ -190,25 +175,16 @@ func TestRepairWithoutOtherReplica(t *testing.T) {
 // sends them.
 func TestEmptyFollowerGetsRepairedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 3, 1, 2)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 30)
-		site.awaitEqualLogs(testPartition, 300)
+		site, sent := newFilledSite(t, 3, 1, 2, 30)
 		lead := site.leader(testPartition)
 		want := lead.readAll()
 		fresh := site.others(lead)[0]
-		fresh.kill()
-		site.fence(fresh)
-		for _, i := range []int{3, 17, 18} {
-			lead.damage(sent[i])
-		}
+		fresh.fail()
+		lead.damage(sent[3], sent[17], sent[18])
 		fresh.startEmpty()
 		fresh.awaitEnd(testPartition, 300)
-		if got := fresh.readAll(); !bytes.Equal(got, want) {
-			t.Errorf("the follower has %d bytes, want the %d of the leader", len(got), len(want))
-		}
-		if n := lead.m.Stats().Mended; n != 30 {
-			t.Errorf("%d records repaired, want 30", n)
-		}
+		fresh.wantLog(want)
+		lead.wantRepaired(30)
 	})
 }
 
@@ -226,9 +202,7 @@ func (p *wrongPeers) Recall(context.Context, metadata.Member, *RecallRequest) (*
 // unreachable.
 func TestRepairReportsUnprovenRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
-		site.awaitEqualLogs(testPartition, 40)
+		site, sent := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
 		other := site.others(g)[0]
 		g.damage(sent[1])
@@ -247,18 +221,12 @@ func TestRepairReportsUnprovenRecords(t *testing.T) {
 // again, they are stored.
 func TestRepairWithFullFlash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 12)
-		site.awaitEqualLogs(testPartition, 120)
+		site, sent := newFilledSite(t, 2, 1, 1, 12)
 		g := site.leader(testPartition)
 		want := g.readAll()
-		for _, i := range []int{1, 2, 5, 9} {
-			g.damage(sent[i])
-		}
+		g.damage(sent[1], sent[2], sent[5], sent[9])
 		g.flash.isFull.Store(true)
-		if got, lost := g.readRepairing(); lost != 0 || !bytes.Equal(got, want) {
-			t.Errorf("%d records lost, %d bytes read; want none and %d", lost, len(got), len(want))
-		}
+		g.wantRead(want, 0)
 		all := g.m.repairer.Pending()
 		if len(all) != 1 || len(all[0].Awaits)+len(all[0].Unproven) != 0 {
 			t.Fatalf("status %+v, want one range that needs no other gateway", all)
@@ -268,9 +236,7 @@ func TestRepairWithFullFlash(t *testing.T) {
 				t.Errorf("got reason %q, want %q in it", all[0].Reason, part)
 			}
 		}
-		if n := g.m.Stats().Mended; n != 0 {
-			t.Errorf("%d records repaired, want none", n)
-		}
+		g.wantRepaired(0)
 		g.flash.isFull.Store(false)
 		await.True(t, func() bool {
 			g.m.repairer.Repair(testPartition, 90, 99)
@@ -286,12 +252,9 @@ func TestRepairWithFullFlash(t *testing.T) {
 // memory.
 func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
-		site.awaitEqualLogs(testPartition, 40)
+		site, sent := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
-		g.damage(sent[1])
-		g.damage(sent[2])
+		g.damage(sent[1], sent[2])
 		site.others(g)[0].damage(sent[1])
 		g.flash.isFull.Store(true)
 		if got := g.awaitRepair(10, 29); got != repair.Repaired || !g.store.Log(testPartition).IsInMemory(20) {
@@ -306,9 +269,7 @@ func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
 // Records that can still be read do not count as repaired.
 func TestRepairReadableRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		site.fill(&fakeProducer{id: 1<<40 + 7}, 4)
-		site.awaitEqualLogs(testPartition, 40)
+		site, _ := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
 		if got := g.awaitRepair(10, 19); got != repair.Repaired || g.m.Stats().Mended != 0 {
 			t.Errorf("result %d and %d repaired records, want Repaired and none", got, g.m.Stats().Mended)
@@ -330,15 +291,6 @@ func (g *fakeGateway) awaitReason(first, last int64) (s repair.Status) {
 		return s.Reason != ""
 	}, "the reason why offsets %d to %d are not restored", first, last)
 	return s
-}
-
-// offsetsOf returns the base offsets of batches.
-func offsetsOf(run []byte) (all []int64) {
-	for len(run) > 0 {
-		h := must(batch.ParseHeader(run))
-		all, run = append(all, h.BaseOffset), run[h.Size():]
-	}
-	return all
 }
 
 // Records that no replica has are no loss unless they were confirmed. Once they are, other replicas are asked again.
@@ -375,14 +327,10 @@ func TestUnconfirmedRecordsAreNotLost(t *testing.T) {
 // Records that flash lost are found and repaired without a reader, on the leader and on followers. Later rounds find nothing.
 func TestScrubRepairsLostRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 3, 3, 2)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 40)
-		site.awaitEqualLogs(testPartition, 400)
+		site, sent := newFilledSite(t, 3, 3, 2, 40)
 		want := site.gateways[0].readAll()
 		for i, g := range site.gateways {
-			for _, k := range []int{7 + i, 8 + i, []int{0, 20, 39}[i]} { // at least one replica has each batch
-				g.damage(sent[k])
-			}
+			g.damage(sent[7+i], sent[8+i], sent[[]int{0, 20, 39}[i]]) // at least one replica has each batch
 		}
 		for _, g := range site.gateways {
 			g.m.Go(func(ctx context.Context) { g.m.repairer.Scrub(ctx, time.Millisecond) })
@@ -391,6 +339,20 @@ func TestScrubRepairsLostRecords(t *testing.T) {
 			await.True(t, func() bool { return g.m.Stats().Scrubbed > scrubbed+2*int64(len(want)) }, "two more rounds")
 			if got, lost := g.readAll(), g.m.repairer.Pending(); !bytes.Equal(got, want) || len(lost) > 0 || g.m.Stats().Mended != 30 {
 				t.Errorf("gateway %d has %d of %d bytes, the losses %v and %d repaired records; want none and 30", g.node, len(got), len(want), lost, g.m.Stats().Mended)
+			}
+		}
+	})
+}
+
+// A gateway that does not know the partition, or can't read now, does not report that it lacks the records.
+func TestRecallOfUnknownOrUnreadableLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, _ := newFilledSite(t, 1, 1, 1, 1)
+		g, fail := site.gateways[0], func() error { return syscall.EIO }
+		g.flash.beforeRead.Store(&fail)
+		for p, want := range map[metadata.PartitionID]error{testPartition: ErrJournal, {Stream: "unknown"}: ErrNoLeader} {
+			if a := g.m.Recall(&RecallRequest{Partition: p, MaxBytes: 1}); a.Err != want {
+				t.Errorf("%s: got %v, want %v", p, a.Err, want)
 			}
 		}
 	})

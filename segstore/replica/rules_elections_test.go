@@ -13,12 +13,9 @@ import (
 func TestRestartKeepsConfirmedRecord(t *testing.T) {
 	testRule(t, WithoutEpochTruncation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B, C)
+		site.replicate(1, A, B, C)
 		site.storeHighWatermark(B)
-		site.append(A)
-		site.sync(A)
+		site.write(A, 1)
 		site.fetch(A, B)
 		site.fetch(A, C)
 		site.answer(A, B, site.request(B)) // the answer gets lost
@@ -42,9 +39,7 @@ func TestRestartKeepsConfirmedRecord(t *testing.T) {
 func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 	testRule(t, WithoutSyncedEnd, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B, C)
+		site.replicate(1, A, B, C)
 		site.append(A)
 		for range 2 {
 			for _, n := range []metadata.NodeID{B, C} {
@@ -61,9 +56,7 @@ func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 			site.cutPower(n)
 		}
 		site.elect(C, []metadata.NodeID{C, A, B}, allGateways...)
-		site.append(C)
-		site.sync(C)
-		site.follow(C, A, B)
+		site.replicate(1, C, A, B)
 		site.wantEqualLogs(A, B, C)
 		if hw > 1 {
 			return fmt.Sprintf("high watermark before the power cut: %d, want 1: the next record was lost", hw)
@@ -77,24 +70,15 @@ func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 func TestLogsAgreeAfterFastElections(t *testing.T) {
 	testRule(t, WithoutEpochWalk, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B, C)
-		site.append(A)
-		site.sync(A)
+		site.replicate(1, A, B, C)
+		site.write(A, 1)
 		site.fetch(A, B) // only B gets the second record of epoch 1
 		site.elect(C, allGateways, C)
-		for range 3 {
-			site.append(C) // offsets 1 to 3 in epoch 2, only at C
-		}
-		site.sync(C)
+		site.write(C, 3) // offsets 1 to 3 in epoch 2, only at C
 		site.elect(B, allGateways, B)
-		site.append(B) // offset 2 in epoch 3, only at B
-		site.sync(B)
+		site.write(B, 1) // offset 2 in epoch 3, only at B
 		site.elect(C, allGateways, B, C)
-		site.append(C)
-		site.sync(C)
-		site.follow(C, B)
+		site.replicate(1, C, B)
 		if !site.hasEqualLogs(B, C) {
 			return fmt.Sprintf("log of B: %s, of its leader: %s", site.gateways[B].log, site.gateways[C].log)
 		}
@@ -107,13 +91,10 @@ func TestLogsAgreeAfterFastElections(t *testing.T) {
 func TestFormerLeaderConfirmsNothing(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B)
+		site.replicate(1, A, B)
 		site.state.Unclean++
 		site.elect(C, []metadata.NodeID{C}, B, C)
-		site.append(A)
-		site.sync(A)
+		site.write(A, 1)
 		for range 2 {
 			r := site.request(B) // for leader C, but A gets it
 			a := site.answer(A, B, r)
@@ -138,11 +119,8 @@ func TestFormerLeaderConfirmsNothing(t *testing.T) {
 func TestLateAnswerOfFormerLeader(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(B, allGateways, allGateways...)
-		site.append(B)
-		site.sync(B)
-		site.follow(B, A, C)
-		site.append(B)
-		site.sync(B)
+		site.replicate(1, B, A, C)
+		site.write(B, 1)
 		site.fetch(B, C) // only C gets the second record
 		site.elect(A, allGateways, allGateways...)
 		r := site.request(B)
@@ -169,11 +147,8 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	testRule(t, WithoutMinISRWatermark, func(site *manualSite) string {
 		site.state.Replicas = []metadata.NodeID{A, B} // with a third one, B would stay in the ISR: see keepsSuccessors
 		site.elect(A, site.state.Replicas, A, B)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B)
-		site.append(A)
-		site.sync(A)
+		site.replicate(1, A, B)
+		site.write(A, 1)
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 		site.now += 2*ReplicaLagMaxDefault + 1
 		site.handleEffects(A, site.gateways[A].Altered(site.now, site.gateways[A].requestedISR, site.grant(A), nil))
@@ -199,11 +174,7 @@ func TestOnlyUncleanElectionRemovesConfirmedRecords(t *testing.T) {
 	}{{0, true, true}, {1, true, false}, {1, false, true}} {
 		site := newManualSite(t, 0)
 		site.elect(A, allGateways, allGateways...)
-		for range 3 {
-			site.append(A)
-		}
-		site.sync(A)
-		site.follow(A, B)
+		site.replicate(3, A, B)
 		site.fetch(A, C)
 		site.state.Unclean = test.unclean
 		site.gateways[B].opt.IsNeeded = func() bool { return test.isNeeded }

@@ -17,9 +17,7 @@ var noProducer = batch.NoProducer
 func TestFollowerJoinsAtEpochStart(t *testing.T) {
 	testRule(t, WithoutEpochStart, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-		site.append(A)
-		site.append(A)
-		site.sync(A)
+		site.write(A, 2)
 		site.fetch(A, B)
 		site.answer(A, B, site.request(B))
 		if hw := site.gateways[A].HighWatermark(); hw != 2 {
@@ -43,14 +41,10 @@ func TestFollowerJoinsAtEpochStart(t *testing.T) {
 func TestRequestedISRCounts(t *testing.T) {
 	testRule(t, WithoutUnion, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B, C)
+		site.replicate(1, A, B, C)
 		site.grant(A) // {A B C}
 		site.handleEffects(A, site.gateways[A].Altered(site.now, site.gateways[A].requestedISR, metadata.Result{}, errors.New("no answer")))
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B)
+		site.replicate(1, A, B)
 		if hw := site.gateways[A].HighWatermark(); hw != 1 {
 			return fmt.Sprintf("high watermark of A: %d, want 1: C may be in sync, and lacks the second record", hw)
 		}
@@ -74,17 +68,13 @@ func TestRequestedISRCounts(t *testing.T) {
 func TestRefusedISRChange(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B, C)
+	site.replicate(1, A, B, C)
 	first := site.gateways[A].requestedISR
 	c := site.state.Clone()
 	refusal := metadata.Refusal(metadata.ErrIneligibleReplica, "fenced")
 	refusal.Partition = &c
 	site.handleEffects(A, site.gateways[A].Altered(site.now, first, refusal, nil))
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B)
+	site.replicate(1, A, B)
 	if hw := site.gateways[A].HighWatermark(); hw != 2 {
 		t.Fatalf("after the refusal the high watermark of A is %d, want 2", hw)
 	}
@@ -96,9 +86,7 @@ func TestRefusedISRChange(t *testing.T) {
 		t.Fatal("A does not request C again")
 	}
 	site.handleEffects(A, site.gateways[A].Altered(site.now, first, refusal, nil))
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B)
+	site.replicate(1, A, B)
 	if hw := site.gateways[A].HighWatermark(); hw != 2 {
 		t.Fatalf("before the second answer the high watermark of A is %d, want 2: C lacks the third record", hw)
 	}
@@ -111,9 +99,7 @@ func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 	isSlow := true
 	site.gateways[A].opt.Slow = func(n metadata.NodeID) bool { return n == C && isSlow }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B, C)
+	site.replicate(1, A, B, C)
 	if a := site.gateways[A].requestedISR; a != nil {
 		t.Fatalf("A requests the ISR %v, want no request", a.ISR)
 	}
@@ -129,9 +115,7 @@ func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 func TestEmptyCardMustCatchUpAgain(t *testing.T) {
 	testRule(t, WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, C)
+		site.replicate(1, A, C)
 		old := site.request(B)
 		old.Offset, old.LastEpoch = 1, 1
 		site.gateways[A].Partition.alter.retryAt = site.now + 1 // delays the request until B has restarted
@@ -156,9 +140,7 @@ func TestEmptyCardMustCatchUpAgain(t *testing.T) {
 func TestISRRequestHasIncarnations(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B, C)
+	site.replicate(1, A, B, C)
 	a := site.gateways[A].requestedISR
 	if i := slices.Index(a.ISR, B); i < 0 || a.Incarnations[i] != site.incarnations[B] {
 		t.Fatalf("request: %+v, want B with incarnation %d", a, site.incarnations[B])
@@ -170,9 +152,7 @@ func TestISRRequestHasIncarnations(t *testing.T) {
 func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
 	testRule(t, WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B, C)
+		site.replicate(1, A, B, C)
 		site.append(A)
 		site.fetch(A, B) // B gets the second record, which A has not synced
 		site.cutPower(A)
@@ -180,15 +160,12 @@ func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
 		site.notify(A)
 		site.incarnations[A]++
 		if site.gateways[A].Role() == RoleLeader {
-			site.append(A)
-			site.sync(A)
+			site.write(A, 1)
 		}
 		site.elect(A, allGateways) // the controller knows the new incarnation, and begins another epoch
 		site.state.LeaderEpoch++
 		site.notify(allGateways...)
-		site.append(A)
-		site.sync(A)
-		site.follow(A, B, C)
+		site.replicate(1, A, B, C)
 		if !site.hasEqualLogs(A, B, C) {
 			return fmt.Sprintf("log of A: %s, of B: %s", site.gateways[A].log, site.gateways[B].log)
 		}

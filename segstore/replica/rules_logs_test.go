@@ -14,16 +14,10 @@ import (
 // offset.
 func diverge(site *manualSite) {
 	site.elect(B, allGateways, allGateways...)
-	site.append(B)
-	site.sync(B)
-	site.follow(B, A, C)
-	site.append(B) // offset 1 in epoch 1, only at B
-	site.sync(B)
+	site.replicate(1, B, A, C)
+	site.write(B, 1) // offset 1 in epoch 1, only at B
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
-	site.append(A)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, C) // offsets 1 and 2 in epoch 2, at A and C
+	site.replicate(2, A, C) // offsets 1 and 2 in epoch 2, at A and C
 }
 
 // KAFKA-14704: an answer has a divergence and a higher high watermark. B must truncate its log before it moves its high
@@ -97,11 +91,7 @@ func TestLateTruncationIsRefused(t *testing.T) {
 func TestFollowerBehindRetentionRestarts(t *testing.T) {
 	testRule(t, WithoutRestartTogether, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
-		for range 4 {
-			site.append(A)
-		}
-		site.sync(A)
-		site.follow(A, C)
+		site.replicate(4, A, C)
 		site.gateways[A].log.expire(3)
 		s := site.fetch(A, B)
 		if !s.Restart || s.Offset != 3 {
@@ -123,11 +113,7 @@ func TestFollowerBehindRetentionRestarts(t *testing.T) {
 func TestEmptyLogBehindLeadersEndRestarts(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
-	for range 2 {
-		site.append(A)
-	}
-	site.sync(A)
-	site.follow(A, C)
+	site.replicate(2, A, C)
 	site.gateways[B].log.restart(7)
 	site.state.Unclean++
 	site.start(B)
@@ -148,8 +134,7 @@ func TestRepeatedAnswersAndRequests(t *testing.T) {
 		if end := site.gateways[B].log.PlacedOffset(); end != 3 {
 			return fmt.Sprintf("the log of B ends at %d, want 3: B has acknowledged 3 records", end)
 		}
-		site.append(A)
-		site.sync(A)
+		site.write(A, 1)
 		r = site.request(B)
 		a = site.answer(A, B, r)
 		site.handleAnswer(B, r, a)
@@ -188,17 +173,13 @@ func TestProducersAfterFailover(t *testing.T) {
 	t.Run("truncated batch", func(t *testing.T) {
 		testRule(t, WithoutProducerRollback, func(site *manualSite) string {
 			site.elect(A, allGateways, allGateways...)
-			site.append(A)
-			site.sync(A)
-			site.follow(A, B, C)
+			site.replicate(1, A, B, C)
 			if err := send(site, A, 0); err != nil {
 				return err.Error()
 			}
 			site.sync(A)
 			site.elect(B, allGateways, allGateways...)
-			site.append(B)
-			site.sync(B)
-			site.follow(B, A, C)
+			site.replicate(1, B, A, C)
 			site.elect(A, allGateways, allGateways...)
 			if err := send(site, A, 0); err != nil {
 				return fmt.Sprintf("retry of a truncated batch: %v, want no error", err)
@@ -258,11 +239,7 @@ func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
 func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
-	for range 3 {
-		site.append(A)
-	}
-	site.sync(A)
-	site.follow(A, B, C)
+	site.replicate(3, A, B, C)
 	site.storeHighWatermark(B)
 	site.gateways[B].log.cut(1)
 	site.start(B)

@@ -15,6 +15,13 @@ func (g *fakeGateway) bounds() (start, end int64) {
 	return log.StartOffset(), log.EndOffset()
 }
 
+func (g *fakeGateway) wantBounds(start, end int64) {
+	g.site.t.Helper()
+	if s, e := g.bounds(); s != start || e != end {
+		g.site.t.Fatalf("gateway %d has offsets %d to %d, want %d to %d", g.node, s, e-1, start, end-1)
+	}
+}
+
 // The leader lost the first records of its log, and no other replica has them. A follower with an empty card gets the
 // remaining ones.
 func TestFollowerStartsBehindLostRecords(t *testing.T) {
@@ -26,30 +33,21 @@ func TestFollowerStartsBehindLostRecords(t *testing.T) {
 			site.awaitEqualLogs(testPartition, 300)
 			lead := site.leader(testPartition)
 			fresh := site.others(lead)[0]
-			fresh.kill()
-			site.fence(fresh)
+			fresh.fail()
 			if restarted {
-				lead.kill()
-				site.fence(lead)
+				lead.fail()
 			}
-			lead.damage(sent[0])
-			lead.damage(sent[1])
+			lead.damage(sent[0], sent[1])
 			if restarted {
 				lead.start()
 				elect := &metadata.Elect{Partition: testPartition, Node: lead.node, PartitionEpoch: -1, Unclean: true}
-				if r := site.propose(metadata.Change{Elect: elect}); r.Err() != nil {
-					t.Fatal(r.Err())
-				}
+				site.change(metadata.Change{Elect: elect})
 			}
 			fresh.startEmpty()
 			site.awaitInSync(fresh)
 			fresh.awaitEnd(testPartition, 300)
-			if start, end := fresh.bounds(); start != 20 || end != 300 {
-				t.Errorf("the empty card got offsets %d to %d, want 20 to 299", start, end-1)
-			}
-			if _, lost := lead.readRepairing(); lost != 20 {
-				t.Errorf("%d records lost on the leader, want 20", lost)
-			}
+			fresh.wantBounds(20, 300)
+			lead.wantRead(nil, 20)
 			if l := lead.store.Losses(); len(l) == 0 || l[0].Stream != testPartition.Stream || l[0].First != 0 || l[len(l)-1].Last != 19 {
 				t.Errorf("losses: %+v, want offsets 0 to 19", l)
 			}
@@ -61,15 +59,11 @@ func TestFollowerStartsBehindLostRecords(t *testing.T) {
 // waits until all of these are drained. Then it continues behind the lost records.
 func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSite(t, 2, 1, 1)
-		sent := site.fill(&fakeProducer{id: 1<<40 + 7}, 30)
-		site.awaitEqualLogs(testPartition, 300)
+		site, sent := newFilledSite(t, 2, 1, 1, 30)
 		lead := site.leader(testPartition)
 		fresh := site.others(lead)[0]
-		fresh.kill()
-		site.fence(fresh)
-		lead.damage(sent[7])
-		lead.damage(sent[20])
+		fresh.fail()
+		lead.damage(sent[7], sent[20])
 		fresh.startEmpty()
 		await.True(t, func() bool {
 			s := lead.m.Views()[0].Starved
@@ -81,9 +75,7 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		}
 		lead.store.Log(testPartition).Release(79)
 		time.Sleep(fetchRetryMax)
-		if start, end := fresh.bounds(); start != 0 || end != 70 {
-			t.Fatalf("before all is drained the follower has offsets %d to %d, want 0 to 69", start, end-1)
-		}
+		fresh.wantBounds(0, 70)
 		lead.store.Log(testPartition).Release(80)
 		await.True(t, func() bool { _, end := fresh.bounds(); return end == 200 }, "the follower to reach the next lost records")
 		if start, _ := fresh.bounds(); start != 80 {
@@ -92,9 +84,7 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		lead.store.Log(testPartition).Release(210)
 		site.awaitInSync(fresh)
 		fresh.awaitEnd(testPartition, 300)
-		if start, end := fresh.bounds(); start != 210 || end != 300 {
-			t.Errorf("the follower has offsets %d to %d, want 210 to 299", start, end-1)
-		}
+		fresh.wantBounds(210, 300)
 		if start, _ := lead.bounds(); start != 0 {
 			t.Errorf("the leader's log begins at %d, want 0", start)
 		}

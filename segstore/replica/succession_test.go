@@ -14,11 +14,7 @@ import (
 func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 	testRule(t, WithoutSuccession, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
-		for range 3 {
-			site.append(A)
-		}
-		site.sync(A)
-		site.follow(A, B, C)
+		site.replicate(3, A, B, C)
 		site.unsure = true
 		site.gateways[A].log.cut(2)
 		for _, n := range allGateways {
@@ -47,9 +43,7 @@ func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 func TestUnsureLeaderTruncatesNoFollower(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B, C)
+	site.replicate(1, A, B, C)
 	site.unsure = true
 	site.gateways[A].log.cut(0)
 	site.start(A)
@@ -68,11 +62,8 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.minInsync = 1
 	site.elect(A, allGateways, allGateways...)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B, C)
-	site.append(A)
-	site.sync(A)
+	site.replicate(1, A, B, C)
+	site.write(A, 1)
 	for range 5 {
 		site.now += ReplicaLagMaxDefault / 2
 		for _, n := range []metadata.NodeID{B, C} {
@@ -96,8 +87,7 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 func TestLeaderThatIsCutOffKeepsSuccessors(t *testing.T) {
 	testRule(t, WithoutSuccessors, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
-		site.append(A)
-		site.sync(A)
+		site.write(A, 1)
 		site.now += 100 * ReplicaLagMaxDefault
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 		if r := site.gateways[A].requestedISR; r != nil {
@@ -118,11 +108,8 @@ func TestUnsureLeaderGoesOnWithoutUnreachedFollower(t *testing.T) {
 	b := site.gateways[B]
 	b.opt.Unreached = func(n metadata.NodeID) bool { return n == A }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-	site.append(A)
-	site.sync(A)
-	site.follow(A, B)
-	site.append(A)
-	site.sync(A)
+	site.replicate(1, A, B)
+	site.write(A, 1)
 	b.unsure = true
 	site.elect(B, []metadata.NodeID{A, B}, allGateways...)
 	for range unsureLagFactor + 1 {

@@ -1,0 +1,155 @@
+package segstore
+
+import (
+	"os"
+	"testing"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/vfs"
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func openStore(t testing.TB, cfg Config) *Store {
+	t.Helper()
+	s, err := Open(cfg)
+	must(t, err)
+	return s
+}
+
+// openWithStream opens a store that has the stream "a".
+func openWithStream(t testing.TB, cfg Config, partitions int32) *Store {
+	t.Helper()
+	s := openStore(t, cfg)
+	must(t, s.PutStream(testStream("a", partitions)))
+	return s
+}
+
+func reopen(t testing.TB, s *Store) *Store {
+	t.Helper()
+	must(t, s.Close())
+	return openStore(t, s.cfg)
+}
+
+// verbatim returns an entry with a batch that a leader has stamped.
+func verbatim(g *Log, offset int64, epoch int32, b []byte) Entry {
+	batch.Stamp(b, offset, epoch)
+	return Entry{Log: g, Batch: b, Verbatim: true}
+}
+
+func mustCommit(t testing.TB, entries ...Entry) {
+	t.Helper()
+	_, err := entries[0].Log.store.Commit(entries...)
+	must(t, err)
+}
+
+// mustAppend appends one batch.
+func mustAppend(t testing.TB, g *Log, values ...string) {
+	t.Helper()
+	mustCommit(t, Entry{Log: g, Batch: makeBatch(t, values...)})
+}
+
+func mustPatch(t testing.TB, g *Log, batches []byte) {
+	t.Helper()
+	_, err := g.Patch(batches)
+	must(t, err)
+}
+
+// verifyStore returns the report about a closed store.
+func verifyStore(t testing.TB, fsys vfs.FS, dir string) VerifyReport {
+	t.Helper()
+	n, err := inspect(fsys, dir)
+	must(t, err)
+	r, err := n.Verify(func(int, int) {})
+	must(t, err)
+	return r
+}
+
+// appendValue appends a batch with one record.
+func appendValue(s *Store, g *Log, t testing.TB, v string) error {
+	_, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, v)})
+	return err
+}
+
+func makeBatch(t testing.TB, values ...string) []byte {
+	t.Helper()
+	b := batch.NewBuilder(metadata.CodecNone)
+	for i, v := range values {
+		if _, err := b.Append(&batch.Record{Timestamp: int64(i), Key: []byte("k"), Value: []byte(v)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	out, err := b.AppendTo(nil, batch.NoProducer)
+	must(t, err)
+	return out
+}
+
+// readValues returns the values of every record from offset on.
+func readValues(t testing.TB, g *Log, offset int64) (out []string) {
+	t.Helper()
+	for offset < g.HighWatermark() {
+		buf, err := g.Read(offset, nil, 4096)
+		must(t, err)
+		if len(buf) == 0 {
+			t.Fatalf("read nothing at %d, want the records up to %d", offset, g.HighWatermark())
+		}
+		for len(buf) > 0 {
+			one, rest, err := batch.Next(buf)
+			must(t, err)
+			for r, err := range batch.Records(one, 1<<20) {
+				must(t, err)
+				if r.Offset >= offset {
+					if r.Offset != offset {
+						t.Fatalf("got a record at offset %d, want %d", r.Offset, offset)
+					}
+					out = append(out, string(r.Value))
+					offset++
+				}
+			}
+			buf = rest
+		}
+	}
+	return out
+}
+
+// offsetsOf returns the offsets of all records in some batches.
+func offsetsOf(t testing.TB, buf []byte) (offsets []int64) {
+	t.Helper()
+	for len(buf) > 0 {
+		one, rest, err := batch.Next(buf)
+		must(t, err)
+		for r, err := range batch.Records(one, 1<<20) {
+			must(t, err)
+			offsets = append(offsets, r.Offset)
+		}
+		buf = rest
+	}
+	return offsets
+}
+
+func testStream(name string, partitions int32) metadata.StreamConfig {
+	c := metadata.DefaultStreamConfig(name)
+	c.Partitions = partitions
+	return c
+}
+
+func flipBit(t testing.TB, path string, pos int64) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	must(t, err)
+	defer f.Close()
+	b := make([]byte, 1)
+	if _, err := f.ReadAt(b, pos); err != nil {
+		t.Fatal(err)
+	}
+	b[0] ^= 0x10
+	if _, err := f.WriteAt(b, pos); err != nil {
+		t.Fatal(err)
+	}
+}
