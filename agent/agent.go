@@ -24,8 +24,7 @@ import (
 	"cistern/agent/users"
 	"cistern/bridge/broker"
 	"cistern/bridge/broker/group"
-	"cistern/bridge/drain"
-	"cistern/bridge/drain/pace"
+	"cistern/bridge/certs"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/access"
 	"cistern/bridge/mqtt/retained"
@@ -48,7 +47,6 @@ type Agent struct {
 	clock     *clock.Clock
 	health    *status.Health
 	sets      []*metrics.Set // the first one is of the MQTT server
-	ages      sync.Map       // metadata.PartitionID → age of its backlog
 	warnings  status.Warner
 	board     *board.Board
 	lastBoard atomic.Pointer[status.Board] // the last board report; nil before the first
@@ -63,7 +61,6 @@ type Agent struct {
 	store          *segstore.Store
 	instanceID     string     // see newInstanceID
 	site           *site.Site // nil if the gateway has no site
-	cursors        *centre.Cursors
 	parkedSessions *table.Table
 	bootTimes      *clock.BootTimes
 	dataDisk       board.Disk     // at the start
@@ -81,11 +78,8 @@ type Agent struct {
 	kafka          *broker.Server                 // nil with groups
 	alone          atomic.Pointer[metadata.Image] // a gateway without a site, described as a site; nil with groups
 	creating       sync.Mutex                     // held while createOwnStream runs
-	quarantine     *quarantine
-	drain          *drain.Drainer // nil without an uplink
-	gate           *pace.Limiter  // limits the uplink; nil without one
-	uplinkMeter    connMeter
-	logins         logins
+	outbox         *centre.Outbox
+	logins         certs.Logins
 	readers        atomic.Pointer[[]*reader]       // of external brokers; nil until devices can connect
 	users          *users.Verifier                 // of MQTT and Kafka clients; nil without a password file and a site
 	access         *access.File                    // nil if every client may use every topic
@@ -127,7 +121,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
 	}
-	if err := a.restoreDrained(); err != nil {
+	if err := a.outbox.RestoreReleased(); err != nil {
 		return errors.Join(err, a.close())
 	}
 	parts := newSupervisor(a.log)
@@ -170,13 +164,7 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start("retained messages", a.retained.Run)
 	a.startGroups(parts)
 	parts.start("clock", a.bootTimes.Run)
-	if a.drain != nil {
-		parts.start("drain", a.drain.Run)
-		parts.start("retries", a.retryQuarantined)
-	}
-	if a.drain != nil && a.site != nil {
-		parts.start("drain assignments", a.cursors.Run)
-	}
+	a.outbox.Start(parts.start)
 	if a.settings != nil {
 		parts.start("settings", a.settings.run)
 	}
@@ -273,7 +261,7 @@ func (a *Agent) mqttAddresses() string {
 
 // uplinkName returns the uplink's addresses for the log.
 func (a *Agent) uplinkName() string {
-	if a.drain == nil {
+	if a.outbox.Drain == nil {
 		return "none: buffering"
 	}
 	return strings.Join(a.config.Uplink.Addresses(), " ")

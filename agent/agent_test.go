@@ -19,6 +19,7 @@ import (
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest/ingesttest"
 )
 
 // newAgent returns an agent with a new data folder. Its path is short enough for a unix socket.
@@ -107,6 +108,9 @@ func TestRunAndStop(t *testing.T) {
 	d, err := status.NewClient(socket).Status(t.Context())
 	if err != nil || len(d.MQTT.Listeners) != 1 || d.Uplink.State != "none" || len(d.Streams) != 1 {
 		t.Fatalf("got status %+v, %v; want a listener, a stream and no uplink", d, err)
+	}
+	if d.Storage.Commits == 0 || d.Storage.MaxBytes == 0 || d.Storage.FreeBytes == 0 || d.Process.PID != os.Getpid() {
+		t.Errorf("got storage %+v, process %+v; want all fields to be set", d.Storage, d.Process)
 	}
 
 	other := New(a.config, "test", a.log)
@@ -198,60 +202,11 @@ func (a *Agent) openFor(t *testing.T) {
 	})
 }
 
-// confirmation receives the result of an append.
-type confirmation struct{ done chan error }
-
-func (c confirmation) Complete(_ uint64, _ int64, err error) bool { c.done <- err; return false }
-func (c confirmation) Flush()                                     {}
-
 // append appends a record, and waits until it is confirmed.
 func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	t.Helper()
-	s := confirmation{make(chan error, 1)}
-	if err := a.ingest.Append(t.Context(), p, &r, s, 0); err != nil {
+	if err := ingesttest.Append(t.Context(), a.ingest, p, r); err != nil {
 		t.Fatal(err)
-	}
-	if err := <-s.done; err != nil {
-		t.Fatal(err)
-	}
-}
-
-func TestStatusDocument(t *testing.T) {
-	a := open(t, "[[stream]]\nname = 'mqtt'\npartitions = 2\n")
-	hourAgo := time.Now().Add(-time.Hour)
-	p := metadata.PartitionID{Stream: "mqtt", Partition: 1}
-	for range 3 {
-		a.append(t, p, batch.Record{Key: []byte("t"), Value: []byte("v"), Timestamp: hourAgo.UnixMilli()})
-	}
-	d := a.Status()
-	if len(d.Streams) != 1 || len(d.Streams[0].Partitions) != 2 {
-		t.Fatalf("got streams %+v, want one with 2 partitions", d.Streams)
-	}
-	empty, got := d.Streams[0].Partitions[0], d.Streams[0].Partitions[1]
-	if empty.Backlog != (status.Backlog{OldestSeconds: -1}) {
-		t.Errorf("backlog of the empty partition: got %+v, want none", empty.Backlog)
-	}
-	b := got.Backlog
-	if got.HighWatermark != 3 || got.Cursor != -1 || b.Records != 3 || b.Bytes < 3*batch.HeaderLen || b.OldestSeconds < 3599 || b.OldestSeconds > 3700 {
-		t.Errorf("partition with 3 records: got %+v, want them in the backlog, 1 hour old", got)
-	}
-	if d.Streams[0].Backlog != b || d.BacklogTotal() != b {
-		t.Errorf("backlog of the stream: got %+v, want %+v", d.Streams[0].Backlog, b)
-	}
-	if d.Storage.Commits < 3 || d.Storage.MaxBytes == 0 || d.Storage.FreeBytes == 0 || d.Process.PID != os.Getpid() {
-		t.Errorf("got storage %+v, process %+v; want all fields to be set", d.Storage, d.Process)
-	}
-
-	// The age of the backlog is that of the first undrained record.
-	a.append(t, p, batch.Record{Key: []byte("t"), Timestamp: time.Now().UnixMilli()})
-	part := got
-	part.HighWatermark, part.Cursor, part.Lag = 4, 3, 1
-	if b := a.backlog(a.store.Log(p), &part, time.Now()); b.Records != 1 || b.OldestSeconds > 60 {
-		t.Errorf("backlog after 3 of 4 records were drained: got %+v, want 1 new record", b)
-	}
-	part.Cursor, part.Lag = 4, 0
-	if b := a.backlog(a.store.Log(p), &part, time.Now()); b != (status.Backlog{OldestSeconds: -1}) {
-		t.Errorf("backlog after all records were drained: got %+v, want none", b)
 	}
 }
 

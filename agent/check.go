@@ -73,14 +73,11 @@ func Check(c config.Config) (warnings []string, err error) {
 	}
 	_, routesErr := a.newRouter()
 	_, sourcesErr := a.newReaders(noAppender{})
-	var sinkErr, keyErr error
-	if c.Uplink.Centre() != config.CentreNone {
-		_, sinkErr = a.newSink()
-	}
+	var keyErr error
 	if c.IsSite() {
 		_, keyErr = sitekey.Load(c.Site.KeyFile)
 	}
-	return warnings, errors.Join(routesErr, sourcesErr, sinkErr, keyErr)
+	return warnings, errors.Join(routesErr, sourcesErr, a.newOutbox().CheckUplink(), keyErr)
 }
 
 // exposedFiles returns warnings for secret files in [mqtt] and [kafka] that other users of this computer can read. These are

@@ -134,7 +134,7 @@ func TestTimesAreCorrected(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer cluster.Close()
-			b.agent.drain.RetryNow()
+			b.agent.outbox.Drain.RetryNow()
 			var records []*kgo.Record
 			for _, r := range consume(t, cluster, before+after) {
 				if string(r.Value) != fmt.Sprint(len(records)) {

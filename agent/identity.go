@@ -30,3 +30,13 @@ func (a *Agent) reportID() string {
 	}
 	return a.instanceID
 }
+
+// origin implements message.Origin. Copies of a card share the store ID, but have other names.
+func (a *Agent) origin() string {
+	if a.site != nil {
+		if id := a.site.Quorum.Site(); id != "" {
+			return id
+		}
+	}
+	return fmt.Sprintf("%x/%s", a.store.ID(), a.config.Gateway.Name)
+}

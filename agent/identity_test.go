@@ -73,7 +73,7 @@ func TestNamesakesAtMQTTCentre(t *testing.T) {
 		run(t, a)
 		observe(t, a.awaitMQTT(t)).publish("x")
 		centre.expect("x")
-		ids[a.uplinkClientID()] = true
+		ids[a.outbox.ClientID()] = true
 	}
 	for len(seen) < 2 {
 		seen[await.Value(t, topics, "reports under two topics")] = true

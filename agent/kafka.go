@@ -129,12 +129,7 @@ func (a *Agent) createOwnStream(c metadata.StreamConfig) error {
 	}
 	a.alone.Store(a.describeAlone())
 	for i := range c.Partitions {
-		log := a.store.Log(metadata.PartitionID{Stream: c.Name, Partition: i})
-		if a.drain == nil {
-			if _, err := storedDrainer(log, a.store.State(), a.term(log)); err != nil {
-				return err
-			}
-		} else if err := a.addDrain(log, a.term(log)); err != nil {
+		if err := a.outbox.AddLog(a.store.Log(metadata.PartitionID{Stream: c.Name, Partition: i})); err != nil {
 			return err
 		}
 	}

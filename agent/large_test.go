@@ -21,12 +21,15 @@ import (
 
 const localStream = "[[stream]]\nname = 'mqtt'\n[[stream]]\nname = 'local'\ndrain = false\n[[mqtt.route]]\nfilter = 'plant/#'\nstream = 'local'\n"
 
-// newPicture returns a payload that can't be compressed, for a packet of nearly the largest size.
-func newPicture() string {
-	b := make([]byte, mqtt.PacketBytesMax-100)
+// noise returns bytes that can't be compressed.
+func noise(bytes int) []byte {
+	b := make([]byte, bytes)
 	rand.Read(b)
-	return string(b)
+	return b
 }
+
+// newPicture returns a payload for a packet of nearly the largest size.
+func newPicture() string { return string(noise(mqtt.PacketBytesMax - 100)) }
 
 func (o *observer) expect(want string) {
 	o.t.Helper()
@@ -60,22 +63,6 @@ func TestPictures(t *testing.T) {
 	observe(t, a.awaitMQTT(t)).expect(picture)
 }
 
-// A picture in an export does not stop its import into a stream that drains.
-func TestImportOfPicture(t *testing.T) {
-	b := batch.NewBuilder(metadata.CodecNone)
-	_, err := b.Append(&batch.Record{Key: []byte("plant/door"), Value: []byte(newPicture())})
-	chunk := testChunk(t, 0, 0)
-	if err == nil {
-		chunk.Batches, err = b.AppendTo(nil, batch.NoProducer)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := &recordTransfer{Agent: open(t, threePartitions)}
-	c.importChunk(t, chunk, 1)
-	c.importChunk(t, testChunk(t, 1, 3), 3)
-}
-
 // Pictures at QoS 0 cross a site in both directions, also more of them than the memory for records holds. They are refused
 // while a gateway can't take them.
 func TestPicturesOnSite(t *testing.T) {
@@ -107,8 +94,7 @@ func TestPicturesOnSite(t *testing.T) {
 func TestLargestRecordFitsSegment(t *testing.T) {
 	for segment, size := range map[string]int{"2MiB": 1 << 20, "3MiB": 2 << 20, "4MiB": metadata.LargeBatchBytesMax} {
 		a, p := open(t, localStream+"[storage]\nsegment_bytes = '"+segment+"'"), metadata.PartitionID{Stream: "local"}
-		value := make([]byte, size)
-		rand.Read(value)
+		value := noise(size)
 		a.append(t, p, batch.Record{Value: value[100:]})
 		if err := a.ingest.Append(t.Context(), p, &batch.Record{Value: value}, nil, 0); !errors.Is(err, ingest.ErrTooLarge) {
 			t.Errorf("a record of %d bytes with segments of %s: got %v, want %v", size, segment, err, ingest.ErrTooLarge)

@@ -12,15 +12,15 @@ import (
 
 	"cistern/agent/centre"
 	"cistern/agent/clock"
-	"cistern/agent/config"
 	"cistern/agent/login"
 	"cistern/agent/page"
 	"cistern/agent/process"
 	"cistern/agent/site"
 	"cistern/agent/status"
+	"cistern/agent/tail"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
-	"cistern/bridge/drain"
+	"cistern/bridge/export"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/access"
 	"cistern/bridge/mqtt/fanout"
@@ -38,7 +38,7 @@ var ErrInUse = errors.New("another gateway uses this data folder")
 
 // open makes all parts. Of these only the journal's committers run already.
 func (a *Agent) open() error {
-	for _, step := range []func() error{a.openStore, a.openSite, a.prepareContainer, a.openBootTimes, a.openIngest, a.openTables, a.openSettings, a.openUsers, a.openKafka, a.openDrain, a.openStatus, a.openSystem} {
+	for _, step := range []func() error{a.openStore, a.openSite, a.prepareContainer, a.openBootTimes, a.openIngest, a.openTables, a.openSettings, a.openUsers, a.openKafka, a.openOutbox, a.openStatus, a.openSystem} {
 		if err := step(); err != nil {
 			return err
 		}
@@ -83,25 +83,14 @@ func (a *Agent) openSite() (err error) {
 		return nil
 	}
 	a.site, err = site.Open(site.Config{Folder: *a.dataFolder(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
-		OnChange:    func(before, image *metadata.Image) { a.cursors.UpdateDrained(before, image) },
+		OnChange:    func(before, image *metadata.Image) { a.outbox.Cursors.UpdateDrained(before, image) },
 		OnEvacuated: a.disconnectDevices,
 		Drain: func() site.DrainState {
-			uplink := drain.UplinkNone
-			if a.drain != nil {
-				uplink = a.drain.UplinkState()
-			}
-			return site.DrainState{Uplink: uplink, Stopped: a.warnings.Stopped(), HasQuarantine: len(a.quarantine.partitions()) > 0}
+			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.warnings.Stopped(), HasQuarantine: a.outbox.HasQuarantine()}
 		},
 		Revision:   func() int64 { return a.settings.revision() },
 		IsChanging: func() bool { return a.settings.isChanging() },
 	})
-	if s := a.site; s != nil {
-		a.cursors = centre.NewCursors(centre.Config{
-			Store: a.store, Replicas: s.Replicas, Quorum: s.Quorum, Propose: s.Propose, Settings: s.SettingsHere, Logger: a.log,
-			Add: a.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return a.drain.Remove(p) },
-			LiveFirst: a.config.Uplink.Order == config.OrderLiveFirst,
-		})
-	}
 	return err
 }
 
@@ -362,4 +351,47 @@ func (a *Agent) otherGateway(name string) (*status.Client, error) {
 		return nil, fmt.Errorf("%q: %w", name, status.ErrNoSite)
 	}
 	return a.site.Client(name)
+}
+
+// listenToOperators has the status server accept orders at its socket, and also at the site port if there is a site.
+func (a *Agent) listenToOperators() {
+	a.outbox.HandleOrders(a.status)
+	a.status.Transfer = struct {
+		*centre.Outbox
+		*export.Destination
+	}{a.outbox, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.site != nil}}
+	if a.site != nil {
+		a.site.HandleOrders(a.status)
+	}
+	if a.updates != nil {
+		a.updates.handleOrders(a.status)
+	}
+}
+
+// newOutbox returns the outbox of this gateway. It opens nothing yet.
+func (a *Agent) newOutbox() *centre.Outbox {
+	c := centre.Config{Gateway: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
+		Origin: a.origin, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, Logger: a.log}
+	if s := a.site; s != nil {
+		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
+	}
+	return centre.New(c)
+}
+
+func (a *Agent) openOutbox() error {
+	a.outbox = a.newOutbox()
+	err := a.outbox.Open()
+	a.reports.poster = a.outbox.Poster()
+	return err
+}
+
+// Tail implements status.Gatherer.
+func (a *Agent) Tail(ctx context.Context, q status.TailQuery, emit tail.Emit) error {
+	source := tail.Source{Store: a.store, Log: a.findLog, Quarantine: a.outbox.TailQuarantine, SiteStreams: func() []metadata.StreamConfig {
+		if a.site.ID() == "" {
+			return nil
+		}
+		return a.site.Streams()
+	}}
+	return source.Tail(ctx, q, emit)
 }

@@ -32,14 +32,14 @@ func (a *Agent) openReaders() error {
 
 func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	for _, s := range a.config.MQTT.Sources {
-		login, err := a.logins.open(s.TLS, s.PasswordFile)
+		login, err := a.logins.Open(s.TLS, s.PasswordFile)
 		if err != nil {
 			return nil, fmt.Errorf("mqtt source %s: %w", s.URL, err)
 		}
 		r := &reader{config: s, make: func() (*source.Source, error) {
 			src, err := source.New(s, login, a.router(), to, a.log)
 			if m := &a.config.Uplink.MQTT; err == nil && a.config.Uplink.Centre() == config.CentreMQTT {
-				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: a.isUplinkV311})
+				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: func() bool { return a.outbox.IsV311() }})
 			}
 			return src, err
 		}}

@@ -70,8 +70,9 @@ func TestPictureAmongReadings(t *testing.T) {
 func TestEnvelopeAtMQTTCentre(t *testing.T) {
 	address := mosquittotest.Start(t, "allow_anonymous true").Address
 	reader := observe(t, address)
-	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink]\nenvelope = true\n[uplink.mqtt]\nurl = 'mqtt://%s'", address))
-	a.drainRecord(t)
+	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink]\nenvelope = true\n[uplink.mqtt]\nurl = 'mqtt://%s'", address))
+	run(t, a)
+	a.awaitMQTT(t)
 	taken := time.Date(2026, 1, 2, 3, 4, 5, 6e6, time.UTC)
 	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("22"), Timestamp: taken.UnixMilli()})
 	reader.until(`{"topic":"plant/t","time":"2026-01-02T03:04:05.006Z","value":22}`)

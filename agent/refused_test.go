@@ -11,17 +11,14 @@ import (
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest/ingesttest"
 )
 
 // refuse appends a message to the stream of refused messages.
 func (a *Agent) refuse(t *testing.T, topic string, value []byte) {
 	t.Helper()
-	s := confirmation{make(chan error, 1)}
 	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.refused", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
-	if err := a.refused.Append(t.Context(), refusedPartition, &r, s, 0); err != nil {
-		t.Fatal(err)
-	}
-	if err := <-s.done; err != nil {
+	if err := ingesttest.Append(t.Context(), a.refused, refusedPartition, r); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -52,7 +49,7 @@ func TestRefusedMessages(t *testing.T) {
 	}
 	for _, from := range []int64{0, export.Undrained} {
 		records := int64(0)
-		err := (&recordTransfer{Agent: a}).Export(t.Context(), export.Query{Stream: metadata.RefusedStream, From: from}, func(p *export.Piece) error {
+		err := a.outbox.Export(t.Context(), export.Query{Stream: metadata.RefusedStream, From: from}, func(p *export.Piece) error {
 			records += p.Records
 			return nil
 		})

@@ -51,7 +51,7 @@ func (r *reports) loadHistory(now time.Time) {
 	var buf []byte
 	for next < log.HighWatermark() {
 		var err error
-		if buf, err = log.ReadPaced(next, buf[:0], tailReadBytes); err != nil || len(buf) == 0 {
+		if buf, err = log.ReadPaced(next, buf[:0], 64<<10); err != nil || len(buf) == 0 {
 			return // a part of the plot is missing
 		}
 		for rest := buf; len(rest) > 0; {

@@ -20,6 +20,7 @@ import (
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest/ingesttest"
 )
 
 // reportReader reads the reports at a centre.
@@ -100,8 +101,7 @@ func TestReportsPassRecords(t *testing.T) {
 	stored := int64(0)
 	for value := make([]byte, 500_000); ; stored++ {
 		rand.Read(value)
-		s := confirmation{make(chan error, 1)}
-		if err := a.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: value}, s, 0); err != nil || <-s.done != nil {
+		if ingesttest.Append(t.Context(), a.ingest, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Value: value}) != nil {
 			break
 		}
 	}

@@ -85,7 +85,10 @@ func TestParkAfter(t *testing.T) {
 		now, newNumber := time.Now(), func() int64 { return 1 }
 		policy := forward.Policy{ParkAfter: newAgent(t, "[site]\nkey_file = 'k'\n"+test.toml).config.Site.ParkAfter}
 		q := forward.NewQueue(metadata.PartitionID{Stream: "mqtt"}, policy, newNumber, func(metadata.Acks) bool { return true }, 0, 0, forward.Remap{}, now)
-		e := q.Submit(now, &forward.Item{Data: testChunk(t, 0, 1).Batches, Records: 1})
+		b := batch.NewBuilder(metadata.CodecNone)
+		b.Append(new(batch.Record))
+		one, _ := b.AppendTo(nil, batch.NoProducer)
+		e := q.Submit(now, &forward.Item{Data: one, Records: 1})
 		if len(e.Send) != 1 || len(e.Park) != 0 || e.Wake.Sub(now) != test.want {
 			t.Errorf("%q: got %d batches sent, %d parked at once, the next parked after %s; want 1, 0, %s", test.toml, len(e.Send), len(e.Park), e.Wake.Sub(now), test.want)
 		}

@@ -13,7 +13,7 @@ import (
 
 // paused returns the numbers of partitions that a gateway drains, and of those that are paused.
 func (a *Agent) paused() (drained, paused int) {
-	for _, p := range a.drain.Status().Partitions {
+	for _, p := range a.outbox.Drain.Status().Partitions {
 		drained++
 		if p.Paused {
 			paused++
@@ -25,7 +25,7 @@ func (a *Agent) paused() (drained, paused int) {
 // TestPauseOnSite: each gateway can pause and resume the drain of the whole site. A partition stays paused when another
 // gateway takes over its drain, and when its gateway restarts.
 func TestPauseOnSite(t *testing.T) {
-	uplink := newAgent(t, withUplink).config.Uplink
+	uplink := newAgent(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']").config.Uplink
 	g1 := startSite(t, func(c *config.Config) { c.Uplink = uplink })
 	defer g1.g0.removeG1(t)
 	g0 := g1.g0
@@ -42,7 +42,7 @@ func TestPauseOnSite(t *testing.T) {
 	}
 	order := func(a *Agent, on bool) {
 		t.Helper()
-		answer, err := a.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: on})
+		answer, err := a.outbox.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: on})
 		if got := fmt.Sprint(answer.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(answer.Elsewhere) > 0 {
 			t.Fatalf("pause %v at %s: got %+v, %v; want all partitions of mqtt", on, a.config.Gateway.Name, answer, err)
 		}
@@ -52,7 +52,7 @@ func TestPauseOnSite(t *testing.T) {
 	for _, a := range []*Agent{g0, g1.Agent} { // each of them may have quarantined records of all partitions
 		for n := range int32(4) {
 			key := drain.StateKey(metadata.PartitionID{Stream: "mqtt", Partition: n})
-			await.True(t, func() bool { return drain.IsPaused(a.drainState().Get(key)) }, "%s to know that partition %d is paused", a.config.Gateway.Name, n)
+			await.True(t, func() bool { return drain.IsPaused(a.outbox.Cursors.Get(key)) }, "%s to know that partition %d is paused", a.config.Gateway.Name, n)
 		}
 	}
 	g1.stop()

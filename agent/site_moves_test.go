@@ -295,7 +295,7 @@ func TestDrainedWithoutMajority(t *testing.T) {
 	g := w.newGateway()
 	g.runOnce(3)
 	a := New(g.config, "test", testLog(t))
-	if err := errors.Join(a.open(), a.restoreDrained()); err != nil {
+	if err := errors.Join(a.open(), a.outbox.RestoreReleased()); err != nil {
 		t.Fatal(err)
 	}
 	if log := a.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.Released() != log.EndOffset() || log.EndOffset() == 0 {
@@ -303,5 +303,15 @@ func TestDrainedWithoutMajority(t *testing.T) {
 	}
 	if err := a.close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestOpenStoppedRefusesSiteMember(t *testing.T) {
+	t.Parallel()
+	w := newMoveTest(t).newGateway()
+	_, stop := w.start()
+	stop()
+	if _, err := OpenStopped(w.config); !errors.Is(err, ErrOfSite) {
+		t.Errorf("got error %v, want %v", err, ErrOfSite)
 	}
 }

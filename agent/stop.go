@@ -99,7 +99,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 	drainErr := parts.stop(limits.part, "drain assignments", "drain")
 	ctx, cancel := context.WithTimeout(context.Background(), limits.site)
 	defer cancel()
-	a.cursors.WriteLast(ctx)
+	a.outbox.Cursors.WriteLast(ctx)
 	siteErr := parts.stop(limits.part, "site")
 	a.site.Leave(limits.site)
 	return errors.Join(drainErr, siteErr)
@@ -108,8 +108,11 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 // closeStore closes the journal, and so marks the stop as clean.
 func (a *Agent) closeStore(limit time.Duration) error {
 	return within(limit, "closing the journal", func() error {
-		a.gate.Close()
-		return errors.Join(a.store.Close(), a.quarantine.close())
+		if a.outbox == nil {
+			return a.store.Close()
+		}
+		a.outbox.SaveCounts()
+		return errors.Join(a.store.Close(), a.outbox.Close())
 	})
 }
 

@@ -1,10 +1,13 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
+	"io"
 	"log/slog"
 
 	"cistern/agent/config"
+	"cistern/bridge/export"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
 )
@@ -30,4 +33,30 @@ func RecoverSite(c config.Config, self quorum.Server) (r quorum.Report, err erro
 		return err
 	})
 	return r, err
+}
+
+// StoppedGateway is the data folder of a stopped gateway.
+type StoppedGateway struct {
+	export.Source
+	io.Closer
+}
+
+// ErrOfSite is the error for gateways with a site. Only the site knows which records are confirmed.
+var ErrOfSite = errors.New("this data folder belongs to a gateway of a site")
+
+// OpenStopped opens the data folder of a stopped gateway. After a power cut it recovers the journal.
+func OpenStopped(c config.Config) (*StoppedGateway, error) {
+	if _, err := segstore.Inspect(c.Gateway.Data); err != nil { // segstore.Open would make a new journal
+		return nil, err
+	}
+	a := New(c, "", slog.New(slog.DiscardHandler))
+	var err error
+	if a.store, err = segstore.Open(a.storeConfig()); err != nil {
+		return nil, err
+	}
+	if hasSite, err := a.dataFolder().HasSite(); err != nil || hasSite {
+		return nil, errors.Join(cmp.Or(err, ErrOfSite), a.store.Close())
+	}
+	err = a.openBootTimes()
+	return &StoppedGateway{a.newOutbox(), a.store}, err
 }

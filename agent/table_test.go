@@ -96,7 +96,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 	}
 	for _, q := range []export.Query{{From: export.Undrained}, {From: export.Undrained, Stream: stream}} {
 		exported := 0
-		err := (&recordTransfer{Agent: a}).Export(t.Context(), q, func(p *export.Piece) error {
+		err := a.outbox.Export(t.Context(), q, func(p *export.Piece) error {
 			if metadata.Origin(p.Partition.Stream) == stream {
 				exported++
 			}
@@ -130,7 +130,7 @@ func wantNoTable(t *testing.T, a *Agent) {
 			continue
 		}
 		for _, q := range []export.Query{{}, {Stream: name}, {Stream: metadata.Origin(name)}} {
-			_ = (&recordTransfer{Agent: a}).Export(context.Background(), q, func(p *export.Piece) error {
+			_ = a.outbox.Export(context.Background(), q, func(p *export.Piece) error {
 				if metadata.IsTable(p.Partition.Stream) {
 					t.Errorf("%s is exported", name)
 				}

@@ -23,11 +23,8 @@ const (
 // were set aside.
 func (a *Agent) watch(ctx context.Context) error {
 	for {
-		a.gate.Poll()
+		a.outbox.Poll()
 		a.flash.Measure()
-		if err := a.drainForeignStreams(); err != nil {
-			a.log.Warn("streams that were set aside can't be drained", "error", err)
-		}
 		d := a.Status()
 		a.board.Show(patternOf(d.Health))
 		a.reports.check(d)
@@ -50,7 +47,7 @@ func (a *Agent) checkWarnings(d *status.Document) {
 	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := zoneWarning(&a.config.Uplink)
 	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
-	h.Update(status.UplinkLosesLarge, a.uplinkMeter.network.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
+	h.Update(status.UplinkLosesLarge, a.outbox.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
 	a.warnings.Warn(h, d)
 	if sessions := a.sessionStore.Load(); sessions != nil {
 		problem := sessions.Problem()

@@ -28,7 +28,7 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	const partitions = 200
 	store := newStore(t, vfstest.NewPowerCut(), partitions)
 	drainer := drain.New(drain.Config{State: store.State()})
-	c := NewCursors(Config{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Remove: drainer.Remove,
+	c := NewCursors(CursorsConfig{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Remove: drainer.Remove,
 		Add: func(log drain.Log, tenure drain.Tenure) error { return drainer.Add(log, tenure) }})
 	image, now := metadata.NewImage(), time.Now()
 	all := func(d drainEpochs) map[metadata.PartitionID]drainEpochs {

@@ -1,5 +1,3 @@
-// Package centre connects the drain of a gateway with its site. It starts and stops the drains of the partitions that the
-// site assigns to this gateway, and keeps their cursors in the site's metadata. Begin with [Cursors].
 package centre
 
 import (
@@ -38,8 +36,8 @@ type Quorum interface {
 	Leader() (name string, self bool) // of raft; "" if none is known
 }
 
-// Config of Cursors.
-type Config struct {
+// CursorsConfig is the configuration of Cursors.
+type CursorsConfig struct {
 	Store    *segstore.Store
 	Replicas *replica.Manager
 	Quorum   Quorum
@@ -61,7 +59,7 @@ type Config struct {
 // the change of the former one. Put waits for the next write. Retention does not need these writes, since the replicas get
 // the drained offset with each fetch.
 type Cursors struct {
-	cfg    Config
+	cfg    CursorsConfig
 	ending sync.WaitGroup // drains that are being stopped
 	ended  chan struct{}  // gets a value when one has stopped
 
@@ -91,7 +89,7 @@ type draining struct {
 }
 
 // NewCursors returns the cursors of a gateway. Without Run it drains nothing.
-func NewCursors(cfg Config) *Cursors {
+func NewCursors(cfg CursorsConfig) *Cursors {
 	now := time.Now()
 	return &Cursors{cfg: cfg, ended: make(chan struct{}, 1), drains: map[metadata.PartitionID]*draining{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
 }

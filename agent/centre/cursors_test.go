@@ -112,7 +112,7 @@ func TestPositionIntervals(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := NewCursors(Config{})
+				c := NewCursors(CursorsConfig{})
 				p := metadata.PartitionID{Stream: "s"}
 				c.drains[p] = &draining{}
 				var writes []time.Duration

@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
 	"cistern/agent/status"
+	"cistern/agent/tail"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -280,7 +280,7 @@ func (d *dumper) describeBatch(out *frameJSON, p metadata.PartitionID, b []byte)
 			out.Problem = err.Error()
 			return
 		}
-		out.Records = append(out.Records, *agent.TailRecord(p, &r))
+		out.Records = append(out.Records, *tail.Record(p, &r))
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
+	"cistern/agent/centre"
 	"cistern/agent/config"
 	"cistern/agent/fleet"
 	"cistern/agent/login"
@@ -157,7 +157,7 @@ func (f *fleetCommand) client() (kafka.Config, error) {
 	if f.proxy != "" {
 		u.Proxy = config.Proxy{URL: f.proxy}
 	}
-	client, err := agent.KafkaClient(&u, "fleet")
+	client, err := centre.KafkaClient(&u, "fleet")
 	if err != nil {
 		return client, usageError("", "%w", err)
 	}

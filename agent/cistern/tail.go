@@ -54,7 +54,7 @@ func newTail() *cobra.Command {
 		if err := checkTail(&q, from); err != nil {
 			return err
 		}
-		return tail(c, client, q, asJSON)
+		return runTail(c, client, q, asJSON)
 	})
 	c.Flags().StringVar(&from, "from", "end", "where to begin: beginning or `end`")
 	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
@@ -77,7 +77,7 @@ func checkTail(q *status.TailQuery, from string) error {
 	return nil
 }
 
-func tail(c *cobra.Command, client *status.Client, q status.TailQuery, asJSON bool) error {
+func runTail(c *cobra.Command, client *status.Client, q status.TailQuery, asJSON bool) error {
 	out := bufio.NewWriter(c.OutOrStdout())
 	show := showRecord
 	if asJSON {

@@ -167,7 +167,7 @@ func (p *process) minInsync(id metadata.PartitionID) int {
 func (p *process) openDrain() {
 	sink, err := kafkasink.New(kafkasink.Config{Client: kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}, Logger: p.log})
 	p.must(err)
-	p.cursors = centre.NewCursors(centre.Config{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
+	p.cursors = centre.NewCursors(centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})

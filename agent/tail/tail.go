@@ -1,4 +1,5 @@
-package agent
+// Package tail reads committed records for `cistern tail`. It reads from the logs, so ingest never waits for it.
+package tail
 
 import (
 	"context"
@@ -16,30 +17,45 @@ import (
 	"cistern/segstore/batch"
 )
 
-const tailReadBytes = 64 << 10
+const readBytes = 64 << 10
 
-// tail reads committed records for one request.
+// Emit takes one record. An error ends the tail.
+type Emit = func(*status.TailRecord) error
+
+// Source has the records of a gateway.
+type Source struct {
+	Store *segstore.Store
+	// SiteStreams returns the streams of the site, or none if the gateway is no member of one. Log opens their partitions.
+	SiteStreams func() []metadata.StreamConfig
+	Log         func(metadata.PartitionID) (fanout.Log, error)
+	Quarantine  func(context.Context, status.TailQuery, Emit) error // the tail of metadata.QuarantineStream
+}
+
+// tail reads for one request.
 type tail struct {
 	filter string
-	emit   func(*status.TailRecord) error
-	left   int64 // records to emit; negative: no end
-	logs   []*tailLog
+	emit   Emit
+	logs   []*Range
 	buf    []byte
 	retry  <-chan time.Time // when to read again after an error; nil without one
 }
 
-// tailLog is the position of a tail in one partition.
-type tailLog struct {
-	fanout.Log
-	id   metadata.PartitionID
-	next int64
-	end  int64 // the tail stops there; -1 if it follows the log
+// Range has the records of a partition that are left to emit.
+type Range struct {
+	Log       fanout.Log
+	Partition metadata.PartitionID
+	Next      int64
+	End       int64 // the tail stops there; -1 if it follows the log
+}
 
-	annotate func(*status.TailRecord) // adds headers to a record; nil for none
+// Emit emits the records of the range that match an MQTT topic filter.
+func (l *Range) Emit(ctx context.Context, filter string, emit Emit) error {
+	t := &tail{filter: filter, emit: emit, logs: []*Range{l}}
+	return t.run(ctx, false, nil)
 }
 
 // isSiteLog reports whether records may come from other gateways. Then they can be read later after most errors.
-func (l *tailLog) isSiteLog() bool {
+func (l *Range) isSiteLog() bool {
 	_, isOwn := l.Log.(*segstore.Log)
 	return !isOwn
 }
@@ -47,22 +63,25 @@ func (l *tailLog) isSiteLog() bool {
 // errEnough ends a tail that has emitted the requested number of records.
 var errEnough = errors.New("enough")
 
-// tailRetry is the pause before records are read again that no gateway could send.
-const tailRetry = 5 * time.Second
+// retryPause is the pause before records are read again that no gateway could send.
+const retryPause = 5 * time.Second
 
-// Tail implements status.Gatherer. It reads from the logs, so ingest never waits for it. On a site it has the records of all
-// partitions, also of those without a replica here.
-func (a *Agent) Tail(ctx context.Context, q status.TailQuery, emit func(*status.TailRecord) error) error {
-	t := &tail{filter: q.Filter, emit: emit, left: q.Count}
-	if q.Count == 0 {
-		t.left = -1
-	}
-	var err error
+// Tail emits the records that q selects. On a site it has the records of all partitions, also of those without a replica here.
+func (s *Source) Tail(ctx context.Context, q status.TailQuery, emit Emit) error {
+	read, left := s.tailStreams, q.Count
 	if q.Stream == metadata.QuarantineStream {
-		err = t.tailQuarantine(ctx, a.quarantine, &q)
-	} else {
-		err = a.tailStreams(ctx, t, &q)
+		read = s.Quarantine
 	}
+	err := read(ctx, q, func(r *status.TailRecord) error {
+		if err := emit(r); err != nil {
+			return err
+		}
+		left--
+		if left == 0 { // never if q.Count is 0
+			return errEnough
+		}
+		return nil
+	})
 	if errors.Is(err, errEnough) {
 		return nil
 	}
@@ -70,22 +89,24 @@ func (a *Agent) Tail(ctx context.Context, q status.TailQuery, emit func(*status.
 }
 
 // tailStreams is Tail for the streams in the journal.
-func (a *Agent) tailStreams(ctx context.Context, t *tail, q *status.TailQuery) error {
-	logs, err := a.tailedLogs(q)
+func (s *Source) tailStreams(ctx context.Context, q status.TailQuery, emit Emit) error {
+	t := &tail{filter: q.Filter, emit: emit}
+	logs, err := s.tailedLogs(&q)
 	if err != nil {
 		return err
 	}
 	changed := make(chan struct{}, 1) // gets a signal when a partition has new records
 	for id, log := range logs {
-		l := &tailLog{Log: log, id: id, next: log.HighWatermark(), end: -1}
+		l := &Range{Log: log, Partition: id, Next: log.HighWatermark(), End: -1}
 		if !q.Follow {
-			l.end = l.next
+			l.End = l.Next
 		}
 		if q.Beginning {
-			l.next = log.StartOffset()
+			l.Next = log.StartOffset()
 		}
-		if own, ok := log.(*segstore.Log); ok && metadata.IsForeign(id.Stream) && q.Beginning && a.isForCentre(own) { // earlier records are at the centre, and may be in the site's log
-			l.next = own.Released()
+		c, _ := s.Store.Stream(id.Stream)
+		if own, ok := log.(*segstore.Log); ok && metadata.IsForeign(id.Stream) && q.Beginning && c.Drains() { // earlier records are at the centre, and may be in the site's log
+			l.Next = own.Released()
 		}
 		t.logs = append(t.logs, l)
 		signal, unwatch := log.Watch()
@@ -94,35 +115,32 @@ func (a *Agent) tailStreams(ctx context.Context, t *tail, q *status.TailQuery) e
 			go forwardSignals(ctx, signal, changed)
 		}
 	}
-	slices.SortFunc(t.logs, func(a, b *tailLog) int { return a.id.Compare(b.id) })
+	slices.SortFunc(t.logs, func(a, b *Range) int { return a.Partition.Compare(b.Partition) })
 	return t.run(ctx, q.Follow, changed)
 }
 
 // tailedLogs returns the logs of the partitions in q. It opens those of the site at the same time, since the first answer of
 // another gateway can take some time. A tail that follows the records goes on without the partitions that no gateway can read.
-func (a *Agent) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanout.Log, error) {
+func (s *Source) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanout.Log, error) {
 	logs := map[metadata.PartitionID]fanout.Log{}
-	for _, log := range a.store.Logs() {
+	for _, log := range s.Store.Logs() {
 		if isTailed(log.Partition().Stream, q) {
 			logs[log.Partition()] = log
 		}
-	}
-	if a.site == nil || a.site.IsOutside() {
-		return logs, nil
 	}
 	var (
 		mu      sync.Mutex
 		failed  error
 		opening sync.WaitGroup
 	)
-	for _, c := range a.site.Streams() {
+	for _, c := range s.SiteStreams() {
 		for n := range c.Partitions {
 			if !isTailed(c.Name, q) {
 				continue
 			}
 			opening.Go(func() {
 				id := metadata.PartitionID{Stream: c.Name, Partition: n}
-				log, err := a.findLog(id)
+				log, err := s.Log(id)
 				mu.Lock()
 				defer mu.Unlock()
 				if err == nil {
@@ -173,11 +191,11 @@ func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) er
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			before := l.next
+			before := l.Next
 			if err := t.readOnce(l); err != nil {
 				return err
 			}
-			progress = progress || l.next != before
+			progress = progress || l.Next != before
 		}
 		if progress {
 			continue
@@ -196,21 +214,21 @@ func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) er
 
 // readOnce reads once from a partition, and emits the records. It skips records that retention has deleted or flash has
 // lost.
-func (t *tail) readOnce(l *tailLog) error {
-	if l.end >= 0 && l.next >= l.end || l.next >= l.HighWatermark() {
+func (t *tail) readOnce(l *Range) error {
+	if l.End >= 0 && l.Next >= l.End || l.Next >= l.Log.HighWatermark() {
 		return nil
 	}
-	buf, err := l.Read(l.next, t.buf[:0], tailReadBytes)
+	buf, err := l.Log.Read(l.Next, t.buf[:0], readBytes)
 	var lost *segstore.CorruptError
 	switch {
 	case errors.Is(err, segstore.ErrOffsetOutOfRange):
-		l.next = max(l.next, l.StartOffset())
+		l.Next = max(l.Next, l.Log.StartOffset())
 		return nil
 	case errors.As(err, &lost):
-		l.next = lost.LastOffset + 1
+		l.Next = lost.LastOffset + 1
 		return nil
-	case err != nil && l.end < 0 && l.isSiteLog():
-		t.retry = time.After(tailRetry)
+	case err != nil && l.End < 0 && l.isSiteLog():
+		t.retry = time.After(retryPause)
 		return nil
 	case err != nil:
 		return err
@@ -230,7 +248,7 @@ func (t *tail) readOnce(l *tailLog) error {
 }
 
 // emitBatch emits the records of a batch that match the filter.
-func (t *tail) emitBatch(l *tailLog, b []byte) error {
+func (t *tail) emitBatch(l *Range, b []byte) error {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return err
@@ -239,31 +257,25 @@ func (t *tail) emitBatch(l *tailLog, b []byte) error {
 		if err != nil {
 			return err
 		}
-		if r.Offset < l.next {
+		if r.Offset < l.Next {
 			continue
 		}
-		rec := TailRecord(l.id, &r)
+		rec := Record(l.Partition, &r)
 		rec.Stream = metadata.Origin(rec.Stream)
 		isAll := t.filter == "#" // also refused messages with an invalid topic, and records of Kafka clients without one
 		if !isAll && (rec.Topic == "" || !packet.Match(t.filter, rec.Topic)) {
 			continue
 		}
-		if l.annotate != nil {
-			l.annotate(rec)
-		}
 		if err := t.emit(rec); err != nil {
 			return err
 		}
-		if t.left--; t.left == 0 {
-			return errEnough
-		}
 	}
-	l.next = h.NextOffset()
+	l.Next = h.NextOffset()
 	return nil
 }
 
-// TailRecord returns a stored record for output. It copies the record's bytes.
-func TailRecord(p metadata.PartitionID, r *batch.Record) *status.TailRecord {
+// Record returns a stored record for output. It copies the record's bytes.
+func Record(p metadata.PartitionID, r *batch.Record) *status.TailRecord {
 	out := &status.TailRecord{
 		Stream: p.Stream, Partition: p.Partition, Offset: r.Offset,
 		Time: time.UnixMilli(r.Timestamp).UTC(), Topic: message.TopicOf(r), Key: string(r.Key),

@@ -1,24 +1,27 @@
-package agent
+package export
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 
-	"cistern/bridge/export"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/forward"
+	"cistern/segstore/ingest"
 )
 
 // testChunk returns an exported chunk of n records from offset first on, three in a batch. Their values are their offsets.
-func testChunk(t *testing.T, first, n int64) export.Chunk {
+func testChunk(t *testing.T, first, n int64) Chunk {
 	t.Helper()
-	c := export.Chunk{Export: "0123456789abcdef", Origin: export.Origin{Site: "north", Gateway: "g1"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 2}}
+	c := Chunk{Export: "0123456789abcdef", Origin: Origin{Site: "north", Gateway: "g1"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 2}}
 	b := batch.NewBuilder(metadata.CodecZstd)
 	for o := first; o < first+n; o += 3 {
 		b.Reset()
@@ -40,10 +43,10 @@ func testChunk(t *testing.T, first, n int64) export.Chunk {
 }
 
 // storedByKey returns the values of a stream's records in order, by key. It also checks their headers and partitions.
-func storedByKey(t *testing.T, a *Agent, stream string) map[string][]string {
+func storedByKey(t *testing.T, a *Destination, stream string) map[string][]string {
 	t.Helper()
 	all := map[string][]string{}
-	for _, log := range a.store.Logs() {
+	for _, log := range a.Store.Logs() {
 		if log.Partition().Stream != stream {
 			continue
 		}
@@ -72,7 +75,7 @@ func storedByKey(t *testing.T, a *Agent, stream string) map[string][]string {
 }
 
 // wantRecords checks that the first n records are stored once and in order.
-func wantRecords(t *testing.T, a *Agent, name string, n int64) {
+func wantRecords(t *testing.T, a *Destination, name string, n int64) {
 	t.Helper()
 	got := storedByKey(t, a, "mqtt")
 	for d := range int64(5) {
@@ -86,10 +89,26 @@ func wantRecords(t *testing.T, a *Agent, name string, n int64) {
 	}
 }
 
-const threePartitions = "[[stream]]\nname = 'mqtt'\npartitions = 3\n"
+// newDestination returns a gateway with the stream mqtt, which has three partitions.
+func newDestination(t *testing.T) *Destination {
+	t.Helper()
+	store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &Destination{Store: store, Records: ingest.New(ingest.Config{Store: store, CheckLarge: func(int) error { return nil }})}
+	t.Cleanup(func() { d.Records.Close(); store.Close() })
+	d.Stream = func(name string) metadata.StreamConfig { c, _ := store.Stream(name); return c }
+	c := metadata.DefaultStreamConfig("mqtt")
+	c.Partitions = 3
+	if err := store.PutStream(c); err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
 
 // importChunk imports a chunk, and checks the number of new records.
-func (c *recordTransfer) importChunk(t *testing.T, chunk export.Chunk, records int64) {
+func (c *Destination) importChunk(t *testing.T, chunk Chunk, records int64) {
 	t.Helper()
 	if got, err := c.Import(t.Context(), chunk); err != nil || got.Records != records || got.Bytes != int64(len(chunk.Batches)) {
 		t.Fatalf("import: got %+v, %v; want %d new records", got, err, records)
@@ -97,16 +116,16 @@ func (c *recordTransfer) importChunk(t *testing.T, chunk export.Chunk, records i
 }
 
 func TestImportStoresRecordsOnce(t *testing.T) {
-	c := &recordTransfer{Agent: open(t, threePartitions)}
+	c := newDestination(t)
 	for first := int64(0); first < 60; first += 12 {
 		c.importChunk(t, testChunk(t, first, 12), 12)
 	}
-	wantRecords(t, c.Agent, "first import", 60)
+	wantRecords(t, c, "first import", 60)
 	// Chunks with records that are already stored.
 	c.importChunk(t, testChunk(t, 0, 12), 0)
 	c.importChunk(t, testChunk(t, 48, 12), 0)
 	c.importChunk(t, testChunk(t, 51, 12), 3)
-	wantRecords(t, c.Agent, "repeated chunks", 63)
+	wantRecords(t, c, "repeated chunks", 63)
 	// A batch that was cut short is imported with the next chunk.
 	cut := testChunk(t, 63, 6)
 	size := len(cut.Batches)
@@ -114,24 +133,24 @@ func TestImportStoresRecordsOnce(t *testing.T) {
 	if got, err := c.Import(t.Context(), cut); err != nil || got.Records != 3 || got.Next != 66 || got.Bytes >= int64(size) {
 		t.Errorf("import of a chunk that is cut short: got %+v, %v; want 3 records", got, err)
 	}
-	wantRecords(t, c.Agent, "chunk that is cut short", 66)
+	wantRecords(t, c, "chunk that is cut short", 66)
 	// Records before From, and drained ones, are left out.
 	next := testChunk(t, 66, 12)
-	next.From, next.Drained = 69, []export.Span{{FirstOffset: 70, LastOffset: 77}}
+	next.From, next.Drained = 69, []Span{{FirstOffset: 70, LastOffset: 77}}
 	c.importChunk(t, next, 1)
 }
 
 // interruptImport leaves the state of an interrupted import: it saves the note for the chunk whole, but imports only the
 // records of the chunk stored.
-func (c *recordTransfer) interruptImport(t *testing.T, whole, stored export.Chunk) {
+func (c *Destination) interruptImport(t *testing.T, whole, stored Chunk) {
 	t.Helper()
-	in, key := incoming{Chunk: stored, target: c.stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
+	in, key := incoming{Chunk: stored, stream: c.Stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
 	n, err := c.importNote(key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.Ends = c.ends(in.target)
-	if err := c.store.State().PutSync(key, n.encode()); err != nil {
+	n.Ends = c.ends(in.stream)
+	if err := c.Store.State().PutSync(key, n.encode()); err != nil {
 		t.Fatal(err)
 	}
 	if len(stored.Batches) > 0 {
@@ -147,7 +166,7 @@ func (c *recordTransfer) interruptImport(t *testing.T, whole, stored export.Chun
 // once and in order.
 func TestImportAfterCrash(t *testing.T) {
 	for stored := int64(0); stored <= 30; stored += 3 {
-		c := &recordTransfer{Agent: open(t, threePartitions)}
+		c := newDestination(t)
 		c.importChunk(t, testChunk(t, 0, 30), 30)
 		c.interruptImport(t, testChunk(t, 30, 30), testChunk(t, 30, stored))
 		// The new chunks have another size.
@@ -156,14 +175,14 @@ func TestImportAfterCrash(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		wantRecords(t, c.Agent, fmt.Sprintf("crash after %d records", stored), 75)
+		wantRecords(t, c, fmt.Sprintf("crash after %d records", stored), 75)
 	}
 }
 
 // TestImportFromTwoGatewaysWithSameName: the import from one gateway is interrupted by that from another one. Their
 // records have the same origin and offsets, but all are stored.
 func TestImportFromTwoGatewaysWithSameName(t *testing.T) {
-	c := &recordTransfer{Agent: open(t, threePartitions)}
+	c := newDestination(t)
 	first, second := testChunk(t, 0, 15), testChunk(t, 0, 15)
 	second.Export = "fedcba9876543210"
 	b := batch.NewBuilder(metadata.CodecZstd)
@@ -179,24 +198,24 @@ func TestImportFromTwoGatewaysWithSameName(t *testing.T) {
 }
 
 func TestImportNotesAreBounded(t *testing.T) {
-	c := &recordTransfer{Agent: open(t, threePartitions)}
+	c := newDestination(t)
 	first, other := testChunk(t, 0, 6), testChunk(t, 0, 6)
 	other.Partition.Partition++
 	c.importChunk(t, first, 6)
 	for i := 1; i < importNotesMax; i++ {
-		c.store.State().Put(fmt.Sprintf("%s%016x/mqtt/2", importKeys, i), []byte("a note"))
+		c.Store.State().Put(fmt.Sprintf("%s%016x/mqtt/2", importKeys, i), []byte("a note"))
 	}
 	c.importChunk(t, other, 6)
 	c.importChunk(t, first, 0)
 	c.importChunk(t, other, 0)
-	if n := len(c.store.State().Keys(importKeys)); n != 2 {
+	if n := len(c.Store.State().Keys(importKeys)); n != 2 {
 		t.Errorf("got %d notes, want 2", n)
 	}
 }
 
 // TestImportAfterCancel: a cancelled import still waits for its records, so the next one finds them.
 func TestImportAfterCancel(t *testing.T) {
-	c := &recordTransfer{Agent: open(t, threePartitions)}
+	c := newDestination(t)
 	for range 20 {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -207,13 +226,13 @@ func TestImportAfterCancel(t *testing.T) {
 	if _, err := c.Import(t.Context(), testChunk(t, 0, 30)); err != nil {
 		t.Fatal(err)
 	}
-	wantRecords(t, c.Agent, "cancelled imports", 30)
+	wantRecords(t, c, "cancelled imports", 30)
 }
 
 // TestImportParkedRecords: records that were parked at another gateway are stored once in their original stream.
 func TestImportParkedRecords(t *testing.T) {
-	c := &recordTransfer{Agent: open(t, threePartitions)}
-	parked := func(first, n int64) export.Chunk {
+	c := newDestination(t)
+	parked := func(first, n int64) Chunk {
 		chunk := testChunk(t, first, n)
 		chunk.Partition.Stream = forward.ParkedPrefix + "mqtt"
 		return chunk
@@ -223,7 +242,7 @@ func TestImportParkedRecords(t *testing.T) {
 	c.importChunk(t, parked(0, 12), 0)
 	c.interruptImport(t, parked(12, 12), parked(12, 6))
 	c.importChunk(t, parked(12, 12), 6)
-	for _, log := range c.store.Logs() {
+	for _, log := range c.Store.Logs() {
 		if log.Partition().Stream != "mqtt" {
 			t.Errorf("got a log of %s, want only mqtt", log.Partition())
 		}
@@ -231,29 +250,36 @@ func TestImportParkedRecords(t *testing.T) {
 }
 
 func TestImportRefusesInvalidChunks(t *testing.T) {
-	c := &recordTransfer{Agent: open(t, threePartitions)}
+	c := newDestination(t)
 	damaged, other, empty, reserved := testChunk(t, 0, 9), testChunk(t, 0, 9), testChunk(t, 0, 0), testChunk(t, 0, 9)
 	damaged.Batches[90] ^= 1
 	other.Partition.Stream = "other"
 	reserved.Partition.Stream = metadata.ReservedPrefix + "x"
 	short := testChunk(t, 0, 3)
 	short.Batches = short.Batches[:len(short.Batches)-1]
-	for want, chunk := range map[string]export.Chunk{
+	for want, chunk := range map[string]Chunk{
 		"checksum": damaged, "declare it in the configuration": other, "0 bytes": empty, `no stream "cistern.x"`: reserved, "cut short": short,
 	} {
 		if _, err := c.Import(t.Context(), chunk); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want %q", err, want)
 		}
 	}
-	wantRecords(t, c.Agent, "invalid chunks", 0)
+	wantRecords(t, c, "invalid chunks", 0)
 }
 
-func TestOpenStoppedRefusesSiteMember(t *testing.T) {
-	t.Parallel()
-	w := newMoveTest(t).newGateway()
-	_, stop := w.start()
-	stop()
-	if _, err := OpenStopped(w.config); !errors.Is(err, ErrOfSite) {
-		t.Errorf("got error %v, want %v", err, ErrOfSite)
+// A picture in an export does not stop its import into a stream that drains.
+func TestImportOfPicture(t *testing.T) {
+	b, picture := batch.NewBuilder(metadata.CodecNone), make([]byte, metadata.LargeBatchBytesMax-1000)
+	rand.Read(picture)
+	_, err := b.Append(&batch.Record{Key: []byte("plant/door"), Value: picture})
+	chunk := testChunk(t, 0, 0)
+	if err == nil {
+		chunk.Batches, err = b.AppendTo(nil, batch.NoProducer)
 	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newDestination(t)
+	c.importChunk(t, chunk, 1)
+	c.importChunk(t, testChunk(t, 1, 3), 3)
 }

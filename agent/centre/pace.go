@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"fmt"
@@ -11,17 +11,17 @@ import (
 	"cistern/segstore"
 )
 
-// paceKey is the key of the gate's memory in the store's State. It is not in the site's metadata, since each gateway has
+// paceKey is the key of the limiter's memory in the store's State. It is not in the site's metadata, since each gateway has
 // its own modem.
 const paceKey = "uplink/pace"
 
-// paceMemory stores the gate's counts, so that they survive a restart.
+// paceMemory stores the limiter's counts, so that they survive a restart.
 type paceMemory struct {
 	state *segstore.State
 	log   *slog.Logger
 }
 
-// load returns the stored counts. If they can't be decoded, the gate counts from 0.
+// load returns the stored counts. If they can't be decoded, the limiter counts from 0.
 func (k paceMemory) load() pace.Memory {
 	stored := k.state.Get(paceKey)
 	if stored == nil {

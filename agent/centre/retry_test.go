@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"
@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
@@ -35,13 +36,13 @@ type retrySetup struct {
 	network kfake.VirtualNetwork
 	client  *kgo.Client
 
-	mu     sync.Mutex
-	failAt int // the step at which power fails; 0 if it does not
-	steps  int
-	where  string // description of that step
-	data   string // copy of the data folder at that step; "" before it
-	agent  *Agent
-	stop   func()
+	mu      sync.Mutex
+	failAt  int // the step at which power fails; 0 if it does not
+	steps   int
+	where   string // description of that step
+	data    string // copy of the data folder at that step; "" before it
+	gateway *gateway
+	stop    func()
 
 	nextLimit int // size limit from the next start on; 0 if it does not change
 	isOffline atomic.Bool
@@ -76,28 +77,25 @@ func newRetrySetup(t *testing.T, failAt int) *retrySetup {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.client.Close)
-	p.open(newAgent(t, plantTOML))
+	p.open(newConfig(t, plantTOML))
 	return p
 }
 
-func (p *retrySetup) open(a *Agent) {
+func (p *retrySetup) open(c *config.Config) {
 	p.t.Helper()
-	a.uplinkMeter.dialer = p.dial
-	a.clocks.Sleep = func(time.Duration) {} // a store sleeps with a lock, which stops virtual time
-	if err := a.open(); err != nil {
-		p.t.Fatal(err)
-	}
+	a := openWith(p.t, c)
+	a.meter.dialer = p.dial
 	a.quarantine.cfg.FS = steppedFS{vfs.OS, p.step} // for a new quarantine: power fails only once
 	a.quarantine.cfg.SegmentBytes = 256 << 10       // the folder is copied often
-	p.agent = a
+	p.gateway = a
 }
 
 // start starts the gateway's drain.
 func (p *retrySetup) start() {
-	a := p.agent
+	a := p.gateway
 	ctx, cancel := context.WithCancel(context.Background())
 	var group sync.WaitGroup
-	group.Go(func() { a.drain.Run(ctx) })
+	group.Go(func() { a.Drain.Run(ctx) })
 	group.Go(func() { a.retryQuarantined(ctx) })
 	p.stop = func() {
 		cancel()
@@ -125,7 +123,7 @@ func (p *retrySetup) step(where string) error {
 	err := fs.ErrNotExist
 	for errors.Is(err, fs.ErrNotExist) { // the quarantine renames a spare segment meanwhile
 		p.data = p.t.TempDir()
-		err = os.CopyFS(p.data, os.DirFS(p.agent.config.Gateway.Data))
+		err = os.CopyFS(p.data, os.DirFS(p.gateway.config.Gateway.Data))
 	}
 	if err != nil {
 		p.t.Error(err)
@@ -148,9 +146,9 @@ func (p *retrySetup) restart() bool {
 	if p.nextLimit > 0 {
 		p.limit(p.nextLimit)
 	}
-	a := newAgent(p.t, plantTOML)
-	a.config.Gateway.Data = data
-	p.open(a)
+	c := newConfig(p.t, plantTOML)
+	c.Gateway.Data = data
+	p.open(c)
 	p.start()
 	return true
 }
@@ -161,7 +159,7 @@ func (p *retrySetup) waitUntil(condition string, isTrue func() bool) {
 	deadline := time.Now().Add(time.Hour)
 	for p.restart() || !isTrue() {
 		if time.Now().After(deadline) {
-			p.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", p.where, condition, p.agent.quarantine.status(nil), p.agent.drain.Status().Partitions)
+			p.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", p.where, condition, p.gateway.quarantine.status(nil), p.gateway.Drain.Status().Partitions)
 		}
 		time.Sleep(time.Second)
 	}
@@ -309,12 +307,12 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 		for i, size := range []int{10, 1000, 20, 3000, 30, 1100, 40} {
 			r := batch.Record{Key: []byte("device"), Value: noise(size), Timestamp: time.Now().Add(time.Duration(i-100) * time.Second).UnixMilli(),
 				Headers: []batch.RecordHeader{{Key: "n", Value: fmt.Append(nil, i)}}}
-			p.agent.append(t, id, r)
+			p.gateway.append(t, id, r)
 			want = append(want, fmt.Sprintf("device %d %d n=%d", size, r.Timestamp, i))
 		}
 		p.start()
 		p.waitUntil("all but the large ones are drained", func() bool {
-			drained, _ := p.agent.drain.Cursor(id)
+			drained, _ := p.gateway.Drain.Cursor(id)
 			return drained == int64(len(want))
 		})
 		if !isRaised {
@@ -344,11 +342,11 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 func (p *retrySetup) retry(refused int64) {
 	p.t.Helper()
 	p.waitUntil("records are sent again", func() bool {
-		_, err := p.agent.RetryDrain(context.Background(), status.RetryOrder{Partition: status.AllPartitions})
+		_, err := p.gateway.RetryDrain(context.Background(), status.RetryOrder{Partition: status.AllPartitions})
 		return err == nil
 	})
 	p.waitUntil(fmt.Sprintf("%d records are refused again", refused), func() bool {
-		s := p.agent.quarantine.status(nil)
+		s := p.gateway.quarantine.status(nil)
 		return s == nil && refused == 0 || s != nil && s.Records == refused && len(s.Retries) == 0
 	})
 }
@@ -358,7 +356,7 @@ func TestSkipEndsRetry(t *testing.T) {
 	for _, isPaused := range []bool{false, true} { // else the centre can't be reached
 		synctest.Test(t, func(t *testing.T) {
 			p := newRetrySetup(t, 0)
-			a, id := p.agent, metadata.PartitionID{Stream: "mqtt", Partition: 1}
+			a, id := p.gateway, metadata.PartitionID{Stream: "mqtt", Partition: 1}
 			halt := func(on bool) {
 				if !isPaused {
 					p.isOffline.Store(on)

@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/status"
+	"cistern/agent/tail"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/human"
@@ -101,13 +102,13 @@ func (q *quarantine) losses() []segstore.Loss {
 }
 
 // describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
-func (a *Agent) describeQuarantine(d *status.Document) {
-	here := a.quarantine.partitions()
+func (o *Outbox) describeQuarantine(d *status.Document) {
+	here := o.quarantine.partitions()
 	var running []drain.PartitionStatus
-	if a.drain != nil && len(here) > 0 {
-		running = a.drain.Status().Partitions
+	if o.Drain != nil && len(here) > 0 {
+		running = o.Drain.Status().Partitions
 	}
-	d.Quarantine = a.quarantine.status(running)
+	d.Quarantine = o.quarantine.status(running)
 	for i := range d.Streams {
 		s := &d.Streams[i]
 		for k := range s.Partitions {
@@ -123,8 +124,9 @@ func (a *Agent) describeQuarantine(d *status.Document) {
 // log to watch.
 const quarantinePoll = 500 * time.Millisecond
 
-// tailQuarantine is Tail for metadata.QuarantineStream.
-func (t *tail) tailQuarantine(ctx context.Context, from *quarantine, q *status.TailQuery) error {
+// TailQuarantine emits the quarantined records that q selects. It ignores q.Count.
+func (o *Outbox) TailQuarantine(ctx context.Context, q status.TailQuery, emit tail.Emit) error {
+	from := o.quarantine
 	if err := from.checkOpen(); err != nil {
 		return err
 	}
@@ -135,7 +137,7 @@ func (t *tail) tailQuarantine(ctx context.Context, from *quarantine, q *status.T
 			if isFirst && !q.Beginning {
 				next[s.records] = end
 			}
-			if err := t.emitSet(ctx, s, max(next[s.records], s.records.Released()), end); err != nil {
+			if err := s.emit(ctx, q.Filter, emit, max(next[s.records], s.records.Released()), end); err != nil {
 				return err
 			}
 			next[s.records] = end
@@ -149,8 +151,8 @@ func (t *tail) tailQuarantine(ctx context.Context, from *quarantine, q *status.T
 	}
 }
 
-// emitSet emits the records of a set from first to end-1. Each gets a header with its origin and the reason.
-func (t *tail) emitSet(ctx context.Context, s *refusedSet, first, end int64) error {
+// emit emits the records of a set from first to end-1. Each gets a header with its origin and the reason.
+func (s *refusedSet) emit(ctx context.Context, filter string, emit tail.Emit, first, end int64) error {
 	at := s.notes.EndOffset()
 	for ; first < end && at > 0; at-- { // back to the note of the first record
 		if n := s.note(at - 1); n != nil && n.Next <= first {
@@ -158,8 +160,8 @@ func (t *tail) emitSet(ctx context.Context, s *refusedSet, first, end int64) err
 		}
 	}
 	var n *refusalNote
-	l := &tailLog{Log: s.records, id: metadata.PartitionID{Stream: metadata.QuarantineStream, Partition: s.origin.Partition}, next: first, end: end}
-	l.annotate = func(r *status.TailRecord) {
+	records := tail.Range{Log: s.records, Partition: metadata.PartitionID{Stream: metadata.QuarantineStream, Partition: s.origin.Partition}, Next: first, End: end}
+	return records.Emit(ctx, filter, func(r *status.TailRecord) error {
 		for ; (n == nil || n.Next <= r.Offset) && at < s.notes.EndOffset(); at++ {
 			n = s.note(at)
 		}
@@ -168,7 +170,6 @@ func (t *tail) emitSet(ctx context.Context, s *refusedSet, first, end int64) err
 			reason = n.Reason + ": " + human.OneLine(n.Detail)
 		}
 		r.Headers = append(r.Headers, status.TailHeader{Key: message.HeaderRefused, Value: fmt.Sprintf("%s: %s", s.origin, reason)})
-	}
-	t.logs = []*tailLog{l}
-	return t.run(ctx, false, nil)
+		return emit(r)
+	})
 }

@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"
@@ -66,16 +66,19 @@ func (q *quarantine) wake() {
 	}
 }
 
+// retryInterval is the pause after which a retry goes on by itself, as when its partition was resumed.
+const retryInterval = 5 * time.Second
+
 // retryQuarantined sends quarantined records again when an operator has ordered it, until ctx ends.
-func (a *Agent) retryQuarantined(ctx context.Context) error {
-	tick := time.NewTicker(watchInterval)
+func (o *Outbox) retryQuarantined(ctx context.Context) error {
+	tick := time.NewTicker(retryInterval)
 	defer tick.Stop()
 	for {
-		a.advanceRetries()
+		o.advanceRetries()
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-a.quarantine.wakeUp:
+		case <-o.quarantine.wakeUp:
 		case <-tick.C:
 		}
 	}
@@ -87,70 +90,70 @@ func (q *quarantine) sentSets() []*refusedSet {
 }
 
 // advanceRetries calls advanceRetry for each set that is sent again.
-func (a *Agent) advanceRetries() {
-	a.quarantine.turn <- struct{}{}
-	defer func() { <-a.quarantine.turn }()
-	for _, s := range a.quarantine.sentSets() {
-		if err := a.advanceRetry(s); err != nil {
-			a.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
+func (o *Outbox) advanceRetries() {
+	o.quarantine.turn <- struct{}{}
+	defer func() { <-o.quarantine.turn }()
+	for _, s := range o.quarantine.sentSets() {
+		if err := o.advanceRetry(s); err != nil {
+			o.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
 		}
 	}
 }
 
 // advanceRetry adds a set to the drain, or deletes it if all of its records are sent. The set of a paused partition waits.
-func (a *Agent) advanceRetry(s *refusedSet) error {
-	q, state := a.quarantine, a.store.State()
+func (o *Outbox) advanceRetry(s *refusedSet) error {
+	q, state := o.quarantine, o.store.State()
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
-	if drain.IsPaused(a.drainState().Get(drain.StateKey(s.origin))) { // perhaps at another gateway
-		a.haltRetry(log)
+	if drain.IsPaused(o.drainState().Get(drain.StateKey(s.origin))) { // perhaps at another gateway
+		o.haltRetry(log)
 		return nil
 	}
 	if state.Get(key) == nil {
-		if err := state.PutSync(key, a.retryCursor(s, log.id)); err != nil {
+		if err := state.PutSync(key, o.retryCursor(s, log.id)); err != nil {
 			return err
 		}
 	}
-	if !a.drainsHere(log.id) {
-		if err := a.addDrain(log, drain.Tenure{Epoch: drain.EpochForeign}); err != nil {
+	if !o.drainsHere(log.id) {
+		if err := o.addDrain(log, drain.Tenure{Epoch: drain.EpochForeign}); err != nil {
 			return err
 		}
 	}
-	at, _ := a.drain.Cursor(log.id)
+	at, _ := o.Drain.Cursor(log.id)
 	log.SetCursor(at)
 	if max(at, log.StartOffset()) < log.EndOffset() {
 		return nil
 	}
-	<-a.drain.Remove(log.id)
+	<-o.Drain.Remove(log.id)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err := q.remove(s); err != nil {
 		return err
 	}
-	a.log.Info("quarantined records were sent again", "partition", s.origin, "records", log.EndOffset())
-	return a.dropRetryCursor(log)
+	o.log.Info("quarantined records were sent again", "partition", s.origin, "records", log.EndOffset())
+	return o.dropRetryCursor(log)
 }
 
 // haltRetry takes the log of a set out of the drain, until advanceRetry adds it again.
-func (a *Agent) haltRetry(log retryLog) {
-	if a.drain != nil {
-		<-a.drain.Remove(log.id)
+func (o *Outbox) haltRetry(log retryLog) {
+	if o.Drain != nil {
+		<-o.Drain.Remove(log.id)
 	}
-	if at, err := drain.DrainedOffset(a.store.State().Get(drain.StateKey(log.id)), log); err == nil { // else it has not begun
+	if at, err := drain.DrainedOffset(o.store.State().Get(drain.StateKey(log.id)), log); err == nil { // else it has not begun
 		log.SetCursor(at)
 	}
 }
 
 // dropRetryCursor deletes the cursor of a set that was deleted.
-func (a *Agent) dropRetryCursor(log retryLog) error {
+func (o *Outbox) dropRetryCursor(log retryLog) error {
 	key := drain.StateKey(log.id)
-	_, err := a.store.State().Drop(key, func(other string) bool { return other == key })
+	_, err := o.store.State().Drop(key, func(other string) bool { return other == key })
 	return err
 }
 
 // retryCursor returns the first cursor of a set, with the target of the partition's live flow. Copies of a card get the same
 // producer id only if they have the same records.
-func (a *Agent) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
+func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 	c := drain.NewCursor(0)
 	c.LogEpoch = drain.EpochForeign
 	if _, n := s.lastNote(); n != nil {
@@ -158,28 +161,28 @@ func (a *Agent) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
 		c.Producer = c.Seed
 	}
-	if live, err := drain.DecodeCursor(a.drainState().Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
+	if live, err := drain.DecodeCursor(o.drainState().Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
 		c.Target = live.Target
 	}
 	return drain.EncodeCursor(c)
 }
 
 // RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
-func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer status.RetryAnswer, err error) {
+func (o *Outbox) RetryDrain(ctx context.Context, order status.RetryOrder) (answer status.RetryAnswer, err error) {
 	var others []string
-	if a.site != nil && !o.Here {
-		others = a.site.WithQuarantine()
+	if o.site != nil && !order.Here {
+		others = o.site.WithQuarantine()
 	}
-	if a.drain == nil && len(others) == 0 {
+	if o.Drain == nil && len(others) == 0 {
 		return answer, status.ErrNoUplink
 	}
-	if a.drain != nil {
-		if answer, err = a.retryHere(o); err != nil {
+	if o.Drain != nil {
+		if answer, err = o.retryHere(order); err != nil {
 			return answer, err
 		}
 	}
-	o.Here = true
-	for _, r := range status.Ask(a.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, o) }) {
+	order.Here = true
+	for _, r := range status.Ask(o.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, order) }) {
 		answer.Done = append(answer.Done, r.Answer.Done...)
 		if r.Err != nil {
 			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
@@ -189,69 +192,69 @@ func (a *Agent) RetryDrain(ctx context.Context, o status.RetryOrder) (answer sta
 }
 
 // retryHere sends the records in this gateway's quarantine again.
-func (a *Agent) retryHere(o status.RetryOrder) (answer status.RetryAnswer, err error) {
-	if o.Stream == metadata.QuarantineStream {
-		o.Stream = ""
+func (o *Outbox) retryHere(order status.RetryOrder) (answer status.RetryAnswer, err error) {
+	if order.Stream == metadata.QuarantineStream {
+		order.Stream = ""
 	}
-	if err := a.quarantine.checkOpen(); err != nil {
+	if err := o.quarantine.checkOpen(); err != nil {
 		return answer, err
 	}
-	here := a.quarantine.partitions()
+	here := o.quarantine.partitions()
 	for p := range here {
-		if o.Stream != "" && o.Stream != p.Stream || o.Partition != status.AllPartitions && o.Partition != p.Partition {
+		if order.Stream != "" && order.Stream != p.Stream || order.Partition != status.AllPartitions && order.Partition != p.Partition {
 			delete(here, p)
 		}
 	}
 	if len(here) == 0 {
-		_, err := a.selected(o.Stream, o.Partition)
+		_, err := o.selected(order.Stream, order.Partition)
 		return answer, err
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
-		records, failed := a.quarantine.startRetry(p)
+		records, failed := o.quarantine.startRetry(p)
 		if failed != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
 			continue
 		}
 		answer.Done = append(answer.Done, status.Retry{Partition: p.String(), Records: records})
-		a.log.Info("sending quarantined records again, on an operator's order", "partition", p, "records", records)
+		o.log.Info("sending quarantined records again, on an operator's order", "partition", p, "records", records)
 	}
-	a.quarantine.wake()
-	a.drain.RetryNow()
+	o.quarantine.wake()
+	o.Drain.RetryNow()
 	return answer, err
 }
 
 // skipQuarantined is SkipDrain for metadata.QuarantineStream. It deletes all records, so their number stands for the offset.
 // That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
-func (a *Agent) skipQuarantined(o *status.SkipOrder) (status.SkipAnswer, error) {
-	q := a.quarantine
+func (o *Outbox) skipQuarantined(order *status.SkipOrder) (status.SkipAnswer, error) {
+	q := o.quarantine
 	if err := q.checkOpen(); err != nil {
 		return status.SkipAnswer{}, err
 	}
-	if o.Try {
+	if order.Try {
 		records, err := q.discard(0, true)
 		return status.SkipAnswer{Next: records, Records: records}, err
 	}
-	if o.To == status.SkipToEnd {
-		o.To = math.MaxInt64
+	if order.To == status.SkipToEnd {
+		order.To = math.MaxInt64
 	}
 	q.turn <- struct{}{}
 	defer func() { <-q.turn }()
 	sent := q.sentSets()
 	for _, s := range sent {
-		a.haltRetry(q.retryLog(s))
+		o.haltRetry(q.retryLog(s))
 	}
-	records, err := q.discard(o.To, false)
+	records, err := q.discard(order.To, false)
 	if records > 0 {
-		a.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", o.Why)
+		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", order.Why)
 	}
 	if err != nil {
 		return status.SkipAnswer{}, err
 	}
 	for _, s := range sent {
-		_ = a.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
+		_ = o.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
 	}
-	if a.drain != nil {
-		a.drain.RetryNow() // partitions may wait for room
+	if o.Drain != nil {
+		o.Drain.RetryNow() // partitions may wait for room
 	}
 	return status.SkipAnswer{Next: records, Records: records}, nil
 }

@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"
@@ -156,7 +156,7 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 	var j status.Warner
 	var h status.Health
 	nextWarning := func() (details string) {
-		time.Sleep(watchInterval)
+		time.Sleep(5 * time.Second)
 		j.Warn(&h, documentOf(g.Drainer.Status(), int64(bytes)))
 		for _, a := range h.Active() {
 			details += a.Detail

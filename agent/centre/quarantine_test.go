@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"errors"
@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"cistern/agent/status"
+	"cistern/agent/tail"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -53,11 +54,15 @@ func quarantineOn(t *testing.T, card vfs.FS, data string, segmentBytes int64) *q
 	return q
 }
 
+func tailOf(q *quarantine) *tail.Source {
+	return &tail.Source{Quarantine: (&Outbox{quarantine: q}).TailQuarantine}
+}
+
 // quarantined returns the records that a tail shows, as "key: origin and reason".
 func quarantined(t *testing.T, from *quarantine) (lines []string) {
 	t.Helper()
 	q := status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Beginning: true}
-	err := (&Agent{quarantine: from}).Tail(t.Context(), q, func(r *status.TailRecord) error {
+	err := tailOf(from).Tail(t.Context(), q, func(r *status.TailRecord) error {
 		lines = append(lines, r.Key+": "+r.RefusedReason())
 		return nil
 	})
@@ -178,19 +183,21 @@ func TestQuarantineStatus(t *testing.T) {
 // A quarantine that can't be opened, and files of a former version, are named in the warning. The gateway runs.
 func TestQuarantineProblems(t *testing.T) {
 	for file, want := range map[string]string{"quarantine/mqtt-3@1.batch": "a former version has left", metadata.QuarantineStream + "/segments": "can't be opened"} {
-		a := newAgent(t, "")
-		file = filepath.Join(a.config.Gateway.Data, file)
+		c := newConfig(t, "")
+		file = filepath.Join(c.Gateway.Data, file)
 		if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		a.openFor(t)
-		health := a.Status().Health
+		a := openWith(t, c)
+		var h status.Health
+		new(status.Warner).Warn(&h, a.status())
+		health := h.Active()
 		if !slices.ContainsFunc(health, func(w status.ActiveWarning) bool {
 			return w.Code == status.Quarantined && strings.Contains(w.Detail, want)
 		}) {
 			t.Errorf("with %s: got %+v, want a warning with %q", file, health, want)
 		}
-		if err := a.quarantine.Add(refusedRecord(t, 0, 1)); (err != nil) != (a.Status().Quarantine.Problem != "") {
+		if err := a.quarantine.Add(refusedRecord(t, 0, 1)); (err != nil) != (a.status().Quarantine.Problem != "") {
 			t.Errorf("with %s: adding a record returned %v", file, err)
 		}
 	}
@@ -205,7 +212,7 @@ func TestTailFollowsQuarantine(t *testing.T) {
 		ended := make(chan error)
 		go func() {
 			query := status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Follow: true, Count: 2}
-			ended <- (&Agent{quarantine: q}).Tail(t.Context(), query, func(r *status.TailRecord) error { got = append(got, r.Key); return nil })
+			ended <- tailOf(q).Tail(t.Context(), query, func(r *status.TailRecord) error { got = append(got, r.Key); return nil })
 		}()
 		for _, p := range []drain.Poison{refusedRecord(t, 1, 1), refusedRecord(t, 2, 1)} {
 			time.Sleep(time.Second)
@@ -223,8 +230,7 @@ func TestTailFollowsQuarantine(t *testing.T) {
 // The quarantine takes the largest record, and little flash, whatever the size of the journal's segments is now.
 func TestQuarantineSegments(t *testing.T) {
 	for _, size := range []string{"2MiB", "16MiB"} {
-		a := newAgent(t, fmt.Sprintf("[storage]\nsegment_bytes = %q", size))
-		a.openFor(t)
+		a := open(t, fmt.Sprintf("[storage]\nsegment_bytes = %q", size))
 		a.quarantine.mustAdd(t, refusedRecord(t, 0, 3_000_000))
 		if used := a.quarantine.store.Stats().UsedBytes; used > 2*segstore.SegmentBytesDefault {
 			t.Errorf("segments of %s: the quarantine takes %d bytes, want two segments of the default size at most", size, used)
@@ -234,18 +240,18 @@ func TestQuarantineSegments(t *testing.T) {
 
 // Commands don't take a quarantine that can't be opened for an empty one. They work as soon as the fault is corrected.
 func TestCommandsWithClosedQuarantine(t *testing.T) {
-	a := newAgent(t, "[uplink.kafka]\nbrokers = ['localhost:1']")
-	obstacle := filepath.Join(a.config.Gateway.Data, metadata.QuarantineStream, "segments")
+	c := newConfig(t, "[uplink.kafka]\nbrokers = ['localhost:1']")
+	obstacle := filepath.Join(c.Gateway.Data, metadata.QuarantineStream, "segments")
 	if err := errors.Join(os.Mkdir(filepath.Dir(obstacle), 0o700), os.WriteFile(obstacle, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	a.openFor(t)
+	a := openWith(t, c)
 	for _, isClosed := range []bool{true, false} {
 		_, retryErr := a.RetryDrain(t.Context(), status.RetryOrder{Partition: status.AllPartitions})
 		_, skipErr := a.SkipDrain(t.Context(), status.SkipOrder{Stream: metadata.QuarantineStream, Try: true})
-		tailErr := a.Tail(t.Context(), status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#"}, nil)
-		if (retryErr != nil) != isClosed || (skipErr != nil) != isClosed || (tailErr != nil) != isClosed || (a.Status().Quarantine != nil) != isClosed {
-			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", isClosed, retryErr, skipErr, tailErr, a.Status().Quarantine)
+		tailErr := a.TailQuarantine(t.Context(), status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#"}, nil)
+		if (retryErr != nil) != isClosed || (skipErr != nil) != isClosed || (tailErr != nil) != isClosed || (a.status().Quarantine != nil) != isClosed {
+			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", isClosed, retryErr, skipErr, tailErr, a.status().Quarantine)
 		}
 		if isClosed {
 			os.RemoveAll(filepath.Dir(obstacle))

@@ -1,4 +1,4 @@
-package agent
+package export
 
 import (
 	"cmp"
@@ -13,19 +13,28 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/export"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
-// An import stores each record of another gateway's export once. For each partition of an export it keeps an importNote
-// in the store's State. Before it appends a chunk, it saves the logs' end offsets there. If the gateway fails meanwhile,
-// the chunk is sent again. The import then leaves out the records that the logs already have behind these offsets.
+// Destination is the Importer of a gateway. It stores each record of another gateway's export once. For each partition of an
+// export it keeps an importNote in the store's State. Before it appends a chunk, it saves the logs' end offsets there. If the
+// gateway fails meanwhile, the chunk is sent again. The import then leaves out the records that the logs already have behind these
+// offsets.
 //
 // On a site the logs may be on other gateways. There the import appends all records of an interrupted chunk again.
 // Consumers can recognise them by message.HeaderImported.
+type Destination struct {
+	Store    *segstore.Store
+	Records  *ingest.Accumulator
+	Stream   func(name string) metadata.StreamConfig // zero if there is no such stream
+	IsOnSite bool
+
+	lastImport string // key of the importNote of the previous chunk; "" if that failed, or was interrupted before
+}
 
 const (
 	importKeys = "import/"
@@ -44,61 +53,61 @@ type importNote struct {
 
 // incoming is a chunk that is being imported.
 type incoming struct {
-	export.Chunk
-	target    metadata.StreamConfig
+	Chunk
+	stream    metadata.StreamConfig
 	isStored  map[[sha256.Size]byte]bool // whether the logs already have a record, by its identity; nil if not checked
 	hasStored bool                       // isStored is true for at least one record
 }
 
-// Import implements export.Importer. The status server calls it for one chunk at a time.
-func (c *recordTransfer) Import(ctx context.Context, chunk export.Chunk) (t export.ImportResult, err error) {
+// Import implements Importer. The status server calls it for one chunk at a time.
+func (d *Destination) Import(ctx context.Context, chunk Chunk) (t ImportResult, err error) {
 	name := metadata.Origin(chunk.Partition.Stream) // parked records, and streams that were set aside, go to the original stream
-	in := incoming{Chunk: chunk, target: c.stream(name)}
-	if in.target.Partitions == 0 || metadata.IsReserved(name) {
+	in := incoming{Chunk: chunk, stream: d.Stream(name)}
+	if in.stream.Partitions == 0 || metadata.IsReserved(name) {
 		return t, fmt.Errorf("there is no stream %q here: declare it in the configuration ([[stream]] name = %q) and restart the gateway", name, name)
 	}
 	key := importKeys + chunk.Export + "/" + chunk.Partition.String()
-	n, err := c.importNote(key)
+	n, err := d.importNote(key)
 	if err != nil {
 		return t, err
 	}
 	in.From = max(in.From, n.Next)
-	if c.lastImport == key || n.Ends == nil {
-		n.Ends = c.ends(in.target)
-	} else if err := c.findImported(ctx, &in, n.Ends); err != nil {
+	if d.lastImport == key || n.Ends == nil {
+		n.Ends = d.ends(in.stream)
+	} else if err := d.findImported(ctx, &in, n.Ends); err != nil {
 		return t, err
 	}
-	if err := c.store.State().PutSync(key, n.encode()); err != nil {
+	if err := d.Store.State().PutSync(key, n.encode()); err != nil {
 		return t, err
 	}
-	c.lastImport = ""
-	if t, err = c.appendChunk(ctx, &in); err != nil {
+	d.lastImport = ""
+	if t, err = d.appendChunk(ctx, &in); err != nil {
 		return t, fmt.Errorf("chunk of %s: %w", chunk.Partition, err)
 	}
 	if !in.hasStored { // otherwise the interrupted import may also have stored records of the next chunk
-		c.lastImport = key
+		d.lastImport = key
 	}
 	n.Next = max(n.Next, t.Next)
-	c.store.State().Put(key, n.encode()) // durable with the next chunk; before that, findImported finds these records
+	d.Store.State().Put(key, n.encode()) // durable with the next chunk; before that, findImported finds these records
 	return t, nil
 }
 
 // ends returns the end offsets of a stream's logs. It returns nil on a site, and if there are too many.
-func (c *recordTransfer) ends(s metadata.StreamConfig) map[int32]int64 {
-	if c.site != nil || s.Partitions > importEndsMax {
+func (d *Destination) ends(s metadata.StreamConfig) map[int32]int64 {
+	if d.IsOnSite || s.Partitions > importEndsMax {
 		return nil
 	}
 	ends := map[int32]int64{}
 	for p := range s.Partitions {
-		ends[p] = c.store.Log(metadata.PartitionID{Stream: s.Name, Partition: p}).EndOffset()
+		ends[p] = d.Store.Log(metadata.PartitionID{Stream: s.Name, Partition: p}).EndOffset()
 	}
 	return ends
 }
 
 // importNote returns the note with this key, or an empty one. If there are too many notes for a new one, it deletes
 // those of other exports.
-func (c *recordTransfer) importNote(key string) (n importNote, err error) {
-	state := c.store.State()
+func (d *Destination) importNote(key string) (n importNote, err error) {
+	state := d.Store.State()
 	if b := state.Get(key); b != nil {
 		return n, msgpack.Unmarshal(b, &n)
 	}
@@ -121,9 +130,9 @@ func (n *importNote) encode() []byte {
 // key stay in one partition. r is valid until do returns.
 func (in *incoming) each(do func(r *batch.Record, p metadata.PartitionID, from batch.RecordHeader) error) (size, next int64, err error) {
 	return eachRecord(in.Batches, func(r *batch.Record) error {
-		p := metadata.PartitionID{Stream: in.target.Name, Partition: in.Partition.Partition % in.target.Partitions}
+		p := metadata.PartitionID{Stream: in.stream.Name, Partition: in.Partition.Partition % in.stream.Partitions}
 		if r.Key != nil {
-			p.Partition = metadata.PartitionFor(r.Key, in.target.Partitions)
+			p.Partition = metadata.PartitionFor(r.Key, in.stream.Partitions)
 		}
 		from := fmt.Appendf(nil, "%s/%s/%d/%s", in.Origin.Site, in.Chunk.Partition, r.Offset, in.Origin.Gateway)
 		return do(r, p, batch.RecordHeader{Key: message.HeaderImported, Value: from})
@@ -163,7 +172,7 @@ func identity(r *batch.Record, from batch.RecordHeader) [sha256.Size]byte {
 }
 
 // findImported finds the records of a chunk that the logs already have behind ends.
-func (c *recordTransfer) findImported(ctx context.Context, in *incoming, ends map[int32]int64) error {
+func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[int32]int64) error {
 	in.isStored = map[[sha256.Size]byte]bool{}
 	_, _, err := in.each(func(r *batch.Record, _ metadata.PartitionID, from batch.RecordHeader) error {
 		if r.Offset >= in.From {
@@ -184,8 +193,8 @@ func (c *recordTransfer) findImported(ctx context.Context, in *incoming, ends ma
 		return nil
 	}
 	for p, end := range ends {
-		log := c.store.Log(metadata.PartitionID{Stream: in.target.Name, Partition: p})
-		err := export.Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, func(piece *export.Piece) error {
+		log := d.Store.Log(metadata.PartitionID{Stream: in.stream.Name, Partition: p})
+		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, func(piece *Piece) error {
 			if piece.Lost != "" {
 				return nil
 			}
@@ -201,12 +210,12 @@ func (c *recordTransfer) findImported(ctx context.Context, in *incoming, ends ma
 
 // appendChunk appends the new records of a chunk in order, and waits until all are confirmed. It waits even after ctx
 // has ended, since the next chunk is compared with the logs.
-func (c *recordTransfer) appendChunk(ctx context.Context, in *incoming) (t export.ImportResult, err error) {
+func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t ImportResult, err error) {
 	var open confirmations
 	ctx = ingest.Imported{Context: ctx}
 	t.Bytes, t.Next, err = in.each(func(r *batch.Record, p metadata.PartitionID, from batch.RecordHeader) error {
 		switch {
-		case export.Covers(in.Drained, r.Offset):
+		case Covers(in.Drained, r.Offset):
 			return nil
 		case r.Offset < in.From || len(in.isStored) > 0 && in.isStored[identity(r, from)]:
 			t.Before++
@@ -218,10 +227,10 @@ func (c *recordTransfer) appendChunk(ctx context.Context, in *incoming) (t expor
 		own := r.Headers
 		r.Headers = append(own[:len(own):len(own)], from)
 		open.Add(1)
-		err := c.ingest.Append(ctx, p, r, &open, 0)
+		err := d.Records.Append(ctx, p, r, &open, 0)
 		if errors.Is(err, ingest.ErrTooLarge) { // try without the additional header
 			r.Headers = own
-			err = c.ingest.Append(ctx, p, r, &open, 0)
+			err = d.Records.Append(ctx, p, r, &open, 0)
 		}
 		if err != nil {
 			open.Done()

@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"errors"
@@ -12,6 +12,8 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
+
+const threePartitions = "[[stream]]\nname = 'mqtt'\npartitions = 3\n"
 
 // withUplink configures an uplink that does not connect.
 const withUplink = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n" + threePartitions
@@ -34,7 +36,7 @@ func TestPauseOrders(t *testing.T) {
 			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.order, answer, err, test.done, test.want)
 		}
 		paused := 0
-		for _, p := range a.Status().Streams[0].Partitions {
+		for _, p := range a.status().Streams[0].Partitions {
 			if p.Paused {
 				paused++
 			}
@@ -66,7 +68,7 @@ func TestSkipOrders(t *testing.T) {
 	if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
-	if s := a.Status().Streams[0].Partitions[1]; s.Cursor != 3 || s.Skipped != 3 || s.Backlog.Records != 2 {
+	if s := a.status().Streams[0].Partitions[1]; s.Cursor != 3 || s.Skipped != 3 || s.Backlog.Records != 2 {
 		t.Errorf("status after 3 of 5 records were skipped: got %+v, want cursor 3 and 2 records in the backlog", s)
 	}
 	order.To = status.SkipToEnd
@@ -98,24 +100,15 @@ func TestOrdersWithoutUplink(t *testing.T) {
 	if _, err := a.SkipDrain(t.Context(), order); !errors.Is(err, status.ErrNoUplink) {
 		t.Errorf("skip: got %v, want %v", err, status.ErrNoUplink)
 	}
-	c := &recordTransfer{Agent: a}
-	move := export.MoveOrder{Store: c.origin().Store, Partition: p, To: 4}
-	if got, err := c.Move(t.Context(), move); err != nil || len(got.Skipped) != 1 || got.Skipped[0] != (drain.Range{From: 0, To: 4}) {
+	move := export.MoveOrder{Store: a.exportOrigin().Store, Partition: p, To: 4}
+	if got, err := a.Move(t.Context(), move); err != nil || len(got.Skipped) != 1 || got.Skipped[0] != (drain.Range{From: 0, To: 4}) {
 		t.Errorf("move: got %+v, %v; want offsets 0 to 4", got, err)
 	}
-	if b := a.Status().Streams[0].Backlog; b.Records != 1 {
+	if b := a.status().Streams[0].Backlog; b.Records != 1 {
 		t.Errorf("backlog: got %+v, want 1 record", b)
 	}
-	restarted := New(a.config, "test", a.log)
-	if err := a.close(); err != nil {
-		t.Fatal(err)
-	}
-	a.store, a.ingest = nil, nil
-	if err := errors.Join(restarted.open(), restarted.restoreDrained()); err != nil {
-		t.Fatal(err)
-	}
-	defer restarted.close()
-	if b := restarted.Status().Streams[0].Backlog; b.Records != 1 {
+	a.close()
+	if b := openWith(t, a.config).status().Streams[0].Backlog; b.Records != 1 {
 		t.Errorf("backlog after a restart: got %+v, want 1 record", b)
 	}
 }

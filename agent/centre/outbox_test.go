@@ -1,21 +1,98 @@
-package agent
+package centre
 
 import (
-	"io"
-	"net"
+	"errors"
 	"reflect"
+	"sync"
 	"testing"
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/bridge/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+	"cistern/segstore/ingest/ingesttest"
+	"cistern/segstore/vfs"
 )
 
-// TestUplinkParts: the settings of the uplink section reach the drain, the gate and the sink.
+// gateway is an Outbox with a journal, and without a site.
+type gateway struct {
+	*Outbox
+	records *ingest.Accumulator
+	close   func()
+}
+
+// newConfig returns the configuration of a gateway with a new data folder.
+func newConfig(t *testing.T, toml string) *config.Config {
+	t.Helper()
+	c, err := config.Parse("test", []byte(toml))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Gateway.Name, c.Gateway.Data = "g", t.TempDir()
+	return &c
+}
+
+// today is the time of all gateways, so that the day does not change during a test.
+var today = time.Now()
+
+func open(t *testing.T, toml string) *gateway { return openWith(t, newConfig(t, toml)) }
+
+// openWith opens a gateway until the end of the test. Its drain does not run.
+func openWith(t *testing.T, c *config.Config) *gateway {
+	t.Helper()
+	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Storage.SegmentBytes, FS: vfs.OS, Logger: sinktest.Logger(),
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}} // a store sleeps with a lock, which stops virtual time
+	store, err := segstore.Open(journal)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Outbox: New(Config{
+		Gateway: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
+		Stream: func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
+		Origin: func() string { return "test" }, Now: func() time.Time { return today },
+	})}
+	g.close = sync.OnceFunc(func() {
+		g.records.Close()
+		g.SaveCounts()
+		if err := errors.Join(store.Close(), g.Close()); err != nil && !errors.Is(err, errPower) {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(g.close)
+	for _, s := range c.Streams {
+		err = errors.Join(err, store.PutStream(s))
+	}
+	if err := errors.Join(err, g.Open(), g.RestoreReleased()); err != nil {
+		t.Fatal(err)
+	}
+	return g
+}
+
+// append appends a record, and waits until it is confirmed.
+func (g *gateway) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
+	t.Helper()
+	if err := ingesttest.Append(t.Context(), g.records, p, r); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (g *gateway) status() *status.Document {
+	d := new(status.Document)
+	g.Describe(d)
+	return d
+}
+
+// TestUplinkParts: the settings of the uplink section reach the drain, the limiter and the sink.
 func TestUplinkParts(t *testing.T) {
-	a := newAgent(t, `
+	a := open(t, `
 [[stream]]
 name = "mqtt"
 
@@ -35,8 +112,6 @@ rebatch = { bytes = "100KiB", linger = "2s" }
 brokers = ["127.0.0.1:1"]
 mode = "at_least_once"
 `)
-	a.today = oneDay()
-	a.openFor(t)
 	c := a.drainConfig()
 	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneOf("alarms") != "alarm" || c.LaneOf("mqtt") != "normal" {
 		t.Errorf("drain configuration: got %+v, want the settings of the uplink section", c)
@@ -45,9 +120,9 @@ mode = "at_least_once"
 		t.Errorf("the shaper merges up to %d bytes, want 100 KiB", reach)
 	}
 	for _, lane := range []string{"alarm", "normal"} {
-		a.gate.Ask(pace.Class{Lane: lane}, 10)
+		a.limiter.Ask(pace.Class{Lane: lane}, 10)
 	}
-	s := a.gate.Status()
+	s := a.limiter.Status()
 	want := pace.Status{
 		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, Unanswered: 20,
 		Classes: []pace.ClassStatus{{Lane: "alarm", Weight: 8, Unanswered: 10, Sent: 10}, {Lane: "normal", Weight: 1, Unanswered: 10, Sent: 10}},
@@ -61,19 +136,13 @@ mode = "at_least_once"
 	}
 }
 
-// oneDay returns a clock that stands still, so that the day does not change during a test.
-func oneDay() func() time.Time {
-	now := time.Now()
-	return func() time.Time { return now }
-}
-
-// TestUplinkDefaults: by default the order is strict, and the gate has no limits.
+// TestUplinkDefaults: by default the order is strict, and the limiter has no limits.
 func TestUplinkDefaults(t *testing.T) {
 	a := open(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']")
 	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Shaper.Reach() != 0 {
 		t.Errorf("drain configuration: got %+v, want strict order and no merged batches", c)
 	}
-	if s := a.gate.Status(); s.Limits() {
+	if s := a.limiter.Status(); s.Limits() {
 		t.Errorf("got limits %+v, want none", s)
 	}
 	k, err := a.kafkaConfig()
@@ -99,55 +168,11 @@ func TestModes(t *testing.T) {
 
 // TestPaceMemoryRestart: today's byte count survives a restart.
 func TestPaceMemoryRestart(t *testing.T) {
-	const toml = "[uplink]\ndaily_bytes = '1MiB'\nkafka.brokers = ['127.0.0.1:1']"
-	a, today := newAgent(t, toml), oneDay()
-	a.today = today
-	if err := a.open(); err != nil {
-		t.Fatal(err)
-	}
-	<-a.gate.Ask(pace.Class{}, 12_345).Granted()
-	if err := a.close(); err != nil {
-		t.Fatal(err)
-	}
-	restarted := newAgent(t, toml)
-	restarted.today = today
-	restarted.config.Gateway.Data = a.config.Gateway.Data
-	if err := restarted.open(); err != nil {
-		t.Fatal(err)
-	}
-	defer restarted.close()
-	if s := restarted.gate.Status(); s.BytesToday != 12_345 {
+	a := open(t, "[uplink]\ndaily_bytes = '1MiB'\nkafka.brokers = ['127.0.0.1:1']")
+	<-a.limiter.Ask(pace.Class{}, 12_345).Granted()
+	a.close()
+	if s := openWith(t, a.config).limiter.Status(); s.BytesToday != 12_345 {
 		t.Errorf("after the restart: got %d bytes, want 12345", s.BytesToday)
-	}
-}
-
-// TestConnMeter: sent and received bytes are counted.
-func TestConnMeter(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	go func() {
-		if c, err := l.Accept(); err == nil {
-			defer c.Close()
-			io.CopyN(c, c, 300)
-		}
-	}()
-	var m connMeter
-	c, err := m.dial(t.Context(), "tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	if _, err := c.Write(make([]byte, 400)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := io.ReadFull(c, make([]byte, 300)); err != nil {
-		t.Fatal(err)
-	}
-	if written, read := m.counts(); written != 400 || read != 300 {
-		t.Errorf("got %d bytes written, %d read; want 400, 300", written, read)
 	}
 }
 

@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -18,11 +19,11 @@ import (
 )
 
 // drainRecord runs the agent's drain until the end of the test, and appends a record.
-func (a *Agent) drainRecord(t *testing.T) {
+func (a *gateway) drainRecord(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- a.drain.Run(ctx) }()
+	go func() { done <- a.Drain.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -66,8 +67,7 @@ func TestUplinkSecretsMissing(t *testing.T) {
 		"[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\nuser = 'u'\npassword_file = '/nowhere'\n",
 		"[uplink.mqtt]\nurl = 'mqtts://127.0.0.1:1'\n[uplink.mqtt.tls]\nca_file = '/nowhere'\n",
 	} {
-		a := newAgent(t, "[[stream]]\nname = 'mqtt'\n"+toml)
-		if _, err := a.newSink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
+		if err := New(Config{Gateway: newConfig(t, toml), Logins: new(certs.Logins)}).CheckUplink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
 			t.Errorf("%s: got %v, want an error for /nowhere", toml, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"

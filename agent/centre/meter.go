@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"context"
@@ -45,7 +45,7 @@ func (c *meteredConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write counts the bytes before it sends them. The gate charges bytes twice if they are counted after their answer, which
+// Write counts the bytes before it sends them. The limiter charges bytes twice if they are counted after their answer, which
 // may arrive before Write returns.
 func (c *meteredConn) Write(b []byte) (int, error) {
 	c.meter.written.Add(int64(len(b)))

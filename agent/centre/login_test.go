@@ -1,4 +1,4 @@
-package agent
+package centre
 
 import (
 	"crypto/tls"
@@ -34,11 +34,11 @@ func startKafka(t *testing.T, opts ...kfake.Opt) *kfake.Cluster {
 }
 
 // awaitUplink waits until the uplink is down with text in its error, or until it is up if text is "".
-func (a *Agent) awaitUplink(t *testing.T, text string) {
+func (a *gateway) awaitUplink(t *testing.T, text string) {
 	t.Helper()
 	var u drain.Uplink
 	if !await.Until(func() bool {
-		u = a.drain.Status().Uplink
+		u = a.Drain.Status().Uplink
 		return text == "" && u.State == drain.UplinkUp || text != "" && u.State == drain.UplinkDown && strings.Contains(u.LastError, text)
 	}) {
 		t.Fatalf("the uplink is %s (%s), want %q", u.State, u.LastError, text)
@@ -85,7 +85,7 @@ func TestUplinkFilesAreReadAgain(t *testing.T) {
 			rewrite(t, password, "second")
 			a.awaitUplink(t, "")
 			os.Remove(password)
-			await.True(t, func() bool { return strings.Contains(fmt.Sprint(a.Status().Health), password) }, "a warning with the missing file")
+			await.True(t, func() bool { return strings.Contains(fmt.Sprint(a.cfg.Logins.Problems()), password) }, "a problem with the missing file")
 		})
 	}
 }
@@ -162,7 +162,7 @@ sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', pas
 	a.drainRecord(t)
 	a.awaitUplink(t, "401 Unauthorized invalid_client")
 	rewrite(t, secret, "a+b")
-	await.True(t, func() bool { return a.drain.Status().Uplink.Records == 1 }, "the record at the centre")
+	await.True(t, func() bool { return a.Drain.Status().Uplink.Records == 1 }, "the record at the centre")
 	if n := tokens.Load(); n != 1 {
 		t.Errorf("got %d tokens, want one for all connections", n)
 	}

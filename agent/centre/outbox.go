@@ -1,0 +1,345 @@
+package centre
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/bridge/certs"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
+	"cistern/bridge/drain/shape"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+)
+
+// Config of an Outbox.
+type Config struct {
+	Gateway    *config.Config
+	Store      *segstore.Store
+	Journal    segstore.Config                         // of Store; the quarantine's is made from it
+	Stream     func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
+	BootAt     func(boot string) (int64, bool)         // see shape.Config
+	Origin     func() string                           // see message.Origin
+	InstanceID string                                  // of this data folder on this computer
+	Logins     *certs.Logins
+	Now        func() time.Time // for the uplink's hours and daily bytes; nil: time.Now
+	Logger     *slog.Logger
+
+	// These are nil for a gateway on its own.
+	Site     Site
+	Replicas *replica.Manager
+	Quorum   Quorum
+}
+
+// Site is the site of a gateway. site.Site implements it, and has the documentation.
+type Site interface {
+	status.Gateways
+	Image() *metadata.Image
+	Streams() []metadata.StreamConfig
+	SettingsHere(metadata.StreamConfig) metadata.StreamConfig
+	IsOutside() bool
+	WithQuarantine() []string
+	CheckMajority() error
+	Propose(context.Context, metadata.Change) (metadata.Result, error)
+}
+
+// Outbox sends the records of a gateway to the centre. Without an uplink it only keeps their positions.
+type Outbox struct {
+	Drain   *drain.Drainer // nil without an uplink, and before Open
+	Cursors *Cursors       // nil without a site
+
+	cfg        Config
+	config     *config.Config
+	store      *segstore.Store
+	site       Site
+	log        *slog.Logger
+	sink       drain.Sink    // nil with Drain
+	limiter    *pace.Limiter // nil with Drain
+	meter      connMeter
+	quarantine *quarantine // nil before Open
+	ages       sync.Map    // metadata.PartitionID → age of its backlog
+}
+
+// New returns an Outbox. Before Open it can only export records, and check the uplink's configuration.
+func New(c Config) *Outbox {
+	o := &Outbox{cfg: c, config: c.Gateway, store: c.Store, site: c.Site, log: c.Logger}
+	if c.Site != nil {
+		o.Cursors = NewCursors(CursorsConfig{
+			Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Propose: c.Site.Propose, Settings: c.Site.SettingsHere, Logger: c.Logger,
+			Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
+			LiveFirst: c.Gateway.Uplink.Order == config.OrderLiveFirst,
+		})
+	}
+	return o
+}
+
+// Open opens the quarantine, and makes the drain if an uplink is configured. It does not connect yet. The caller has to call
+// Close, also after an error.
+func (o *Outbox) Open() error {
+	journal := o.cfg.Journal
+	journal.SegmentBytes = segstore.SegmentBytesDefault // it holds any batch; three of the largest would take 192 MiB for one record
+	o.quarantine = openQuarantine(journal)
+	if o.config.Uplink.Centre() == config.CentreNone {
+		return o.beginTenures()
+	}
+	sink, err := o.newSink()
+	if err != nil {
+		return err
+	}
+	o.sink, o.limiter = sink, o.newLimiter(sink)
+	c := o.drainConfig()
+	c.Sink, c.Quarantine = sink, o.quarantine
+	if o.site != nil {
+		c.CutOff = o.Cursors.IsCutOff
+	}
+	c.State = o.drainState()
+	o.Drain = drain.New(c)
+	o.advanceRetries() // before other logs can add to the quarantine: see removeUnpassed
+	if o.site != nil {
+		return o.drainForeignStreams() // the site assigns the other partitions later
+	}
+	for _, log := range o.store.Logs() {
+		if !o.isForCentre(log) {
+			continue
+		}
+		if err := o.AddLog(log); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Start calls start for each part of the outbox. Each runs until its context ends.
+func (o *Outbox) Start(start func(name string, run func(context.Context) error)) {
+	if o.Drain == nil {
+		return
+	}
+	start("drain", o.Drain.Run)
+	start("retries", o.retryQuarantined)
+	if o.site != nil {
+		start("drain assignments", o.Cursors.Run)
+	}
+}
+
+// Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and drains streams that were set aside.
+func (o *Outbox) Poll() {
+	o.limiter.Poll()
+	if err := o.drainForeignStreams(); err != nil {
+		o.log.Warn("streams that were set aside can't be drained", "error", err)
+	}
+}
+
+// SaveCounts saves the uplink's byte counts in the journal, before that is closed.
+func (o *Outbox) SaveCounts() { o.limiter.Close() }
+
+// Close closes the quarantine.
+func (o *Outbox) Close() error { return o.quarantine.close() }
+
+// AddLog begins to drain a new log of a gateway on its own. Without an uplink it only begins the log's tenure.
+func (o *Outbox) AddLog(log *segstore.Log) error {
+	if o.Drain != nil {
+		return o.addDrain(log, o.tenure(log))
+	}
+	_, err := storedDrainer(log, o.store.State(), o.tenure(log))
+	return err
+}
+
+// isOutside reports whether this gateway is configured for a site, but has not joined one yet.
+func (o *Outbox) isOutside() bool { return o.site != nil && o.site.IsOutside() }
+
+// checkMajority returns nil for a gateway on its own.
+func (o *Outbox) checkMajority() error {
+	if o.site == nil {
+		return nil
+	}
+	return o.site.CheckMajority()
+}
+
+// drainState returns the storage for the drain's cursors.
+func (o *Outbox) drainState() drain.State {
+	if o.site != nil {
+		return o.Cursors
+	}
+	return o.store.State()
+}
+
+// isForCentre reports whether a log's records go to the centre.
+func (o *Outbox) isForCentre(log *segstore.Log) bool {
+	c, _ := o.store.Stream(log.Partition().Stream)
+	return c.Drains()
+}
+
+// addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
+func (o *Outbox) addDrain(log drain.Log, tenure drain.Tenure) error {
+	if err := o.quarantine.removeUnpassed(log, o.drainState()); err != nil {
+		o.log.Warn("a quarantined record may be sent twice", "partition", log.Partition(), "error", err)
+	}
+	return o.Drain.Add(log, tenure)
+}
+
+// tenure returns the drain's tenure of a log without other replicas.
+func (o *Outbox) tenure(log *segstore.Log) drain.Tenure {
+	t := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", o.store.ID())}
+	if metadata.IsForeign(log.Partition().Stream) {
+		t.Epoch, t.Alone = drain.EpochForeign, false
+	}
+	return t
+}
+
+// beginTenures begins a tenure for each log of a gateway without a site and an uplink. An uplink may be configured after the
+// card was copied. Then all copies send the records that they share with the same producer ids.
+func (o *Outbox) beginTenures() error {
+	if o.site != nil {
+		return nil
+	}
+	for _, log := range o.store.Logs() {
+		if metadata.IsTable(log.Partition().Stream) {
+			continue
+		}
+		if err := o.AddLog(log); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// drainConfig returns the settings that do not depend on the kind of centre.
+func (o *Outbox) drainConfig() drain.Config {
+	c := drain.Config{
+		Limiter: o.limiter, Shaper: o.newShaper(), Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
+		LaneOf: func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		OnCursor: func(p metadata.PartitionID, offset int64) {
+			if metadata.IsRetry(p.Stream) {
+				o.quarantine.wake()
+				return
+			}
+			o.setCursor(o.store.Log(p), offset)
+		},
+	}
+	if o.site != nil {
+		c.Repairer = o.cfg.Replicas.Repairer()
+	}
+	if o.config.Uplink.Order == config.OrderLiveFirst {
+		c.Order = drain.OrderLiveFirst
+	}
+	return c
+}
+
+// setCursor sets the drained offset of a log from a cursor of the drain.
+func (o *Outbox) setCursor(log *segstore.Log, offset int64) {
+	if o.site == nil {
+		log.SetCursor(offset)
+		return
+	}
+	o.cfg.Replicas.SetCursor(log, offset)
+}
+
+// newLimiter returns the limiter that limits the uplink's rate, hours and daily bytes. It reads the sink's state for the
+// ramp-up after an outage.
+func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
+	u := &o.config.Uplink
+	memory := paceMemory{o.store.State(), o.log}
+	return pace.New(pace.Config{
+		BytesPerSecond: u.BytesPerSecond, Weights: u.Weights, LiveFirst: u.Order == config.OrderLiveFirst,
+		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: u.RampUp,
+		Load: memory.load, Save: memory.save, Wire: o.meter.counts, Now: o.cfg.Now,
+		Uplink: func() (time.Time, bool) {
+			s := sink.Uplink()
+			return s.Since, s.State == drain.UplinkUp
+		},
+	})
+}
+
+// newShaper returns the shaper that makes pieces of stored batches.
+func (o *Outbox) newShaper() *shape.Shaper {
+	c := shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}
+	if r := o.config.Uplink.Rebatch; r.Bytes > 0 {
+		c.Rebatch = &r
+	}
+	return shape.New(c)
+}
+
+// drainForeignStreams drains streams that were set aside. It removes a stream when retention has deleted all of its
+// records.
+func (o *Outbox) drainForeignStreams() error {
+	var errs []error
+	for _, c := range o.store.Streams() {
+		if metadata.IsForeign(c.Name) {
+			errs = append(errs, o.drainForeignStream(c))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (o *Outbox) drainForeignStream(c metadata.StreamConfig) error {
+	logs := make([]*segstore.Log, c.Partitions)
+	for n := range logs {
+		logs[n] = o.store.Log(metadata.PartitionID{Stream: c.Name, Partition: int32(n)})
+	}
+	isEmpty := !slices.ContainsFunc(logs, func(log *segstore.Log) bool { return log.StartOffset() < log.EndOffset() })
+	for _, log := range logs {
+		switch {
+		case o.Drain == nil:
+		case isEmpty:
+			<-o.Drain.Remove(log.Partition())
+		case !o.drainsHere(log.Partition()) && c.Drains():
+			if err := o.addDrain(log, o.tenure(log)); err != nil {
+				return err
+			}
+		}
+	}
+	if isEmpty {
+		return o.store.Remove(c.Name)
+	}
+	return nil
+}
+
+// RestoreReleased sets the drained offset of each log after a start, so that retention can delete drained and exported
+// records. It runs before the drain and the replicas, which own that offset afterwards.
+func (o *Outbox) RestoreReleased() error {
+	for _, log := range o.store.Logs() {
+		if !o.isForCentre(log) {
+			continue
+		}
+		if p := log.Partition(); o.site != nil && !o.isOutside() && !metadata.IsForeign(p.Stream) {
+			if err := RestoreDrained(o.store, log); err != nil {
+				return err
+			}
+			continue
+		}
+		d, err := storedDrainer(log, o.store.State(), drain.Tenure{Epoch: drain.EpochStored})
+		if err != nil {
+			return err
+		}
+		next, _ := d.Cursor(log.Partition())
+		log.Release(next)
+	}
+	if o.site != nil {
+		return nil
+	}
+	return o.store.SetWithoutSite()
+}
+
+// drainsHere reports whether this gateway drains a partition.
+func (o *Outbox) drainsHere(p metadata.PartitionID) bool {
+	if o.Drain == nil {
+		return false
+	}
+	_, ok := o.Drain.Cursor(p)
+	return ok
+}
+
+// storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.
+func storedDrainer(log *segstore.Log, state drain.State, tenure drain.Tenure) (*drain.Drainer, error) {
+	d := drain.New(drain.Config{State: state, Logger: slog.New(slog.DiscardHandler),
+		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetCursor(offset) }})
+	return d, d.Add(log, tenure)
+}

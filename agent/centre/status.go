@@ -1,0 +1,154 @@
+package centre
+
+import (
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
+func (o *Outbox) Describe(d *status.Document) {
+	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
+	d.Storage.Lost = append(d.Storage.Lost, o.quarantine.losses()...)
+	o.describeQuarantine(d)
+}
+
+// UplinkState returns drain.Uplink.State.
+func (o *Outbox) UplinkState() string {
+	if o.Drain == nil {
+		return drain.UplinkNone
+	}
+	return o.Drain.UplinkState()
+}
+
+// HasQuarantine reports whether this gateway has quarantined records.
+func (o *Outbox) HasQuarantine() bool { return len(o.quarantine.partitions()) > 0 }
+
+// LosesLarge reports whether large packets to the centre get no answer, although small ones do.
+func (o *Outbox) LosesLarge() bool { return o.meter.network.LosesLarge() }
+
+// uplinkStatus returns the status of the uplink, and of all streams.
+func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
+	out, drains := drain.Uplink{State: drain.UplinkNone}, map[metadata.PartitionID]drain.PartitionStatus{}
+	if o.Drain != nil {
+		s := o.Drain.Status()
+		out = s.Uplink
+		out.Kind = o.config.Uplink.Centre()
+		if out.State == drain.UplinkUp {
+			out.LastError = "" // of a former connection
+		}
+		for _, p := range s.Partitions {
+			drains[p.Partition] = p
+		}
+	}
+	streams := []status.Stream{}
+	for _, c := range o.streams() {
+		s := o.streamStatus(c, drains, now)
+		if metadata.IsForeign(c.Name) || o.isOutside() {
+			if s.Backlog.Records == 0 {
+				continue
+			}
+			s.Origin = metadata.Origin(c.Name)
+		}
+		streams = append(streams, s)
+	}
+	return out, streams
+}
+
+// streams returns the streams of the site, or of a gateway without one. After these it returns streams that were set
+// aside, or will be when this gateway joins its site.
+func (o *Outbox) streams() (all []metadata.StreamConfig) {
+	var foreign []metadata.StreamConfig
+	for _, c := range o.store.Streams() {
+		switch {
+		case metadata.IsForeign(c.Name), o.isOutside() && !metadata.IsReserved(c.Name):
+			foreign = append(foreign, c)
+		case o.site == nil && !metadata.IsReserved(c.Name):
+			all = append(all, c)
+		}
+	}
+	if o.site != nil {
+		all = o.site.Streams()
+	}
+	return append(all, foreign...)
+}
+
+func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]drain.PartitionStatus, now time.Time) status.Stream {
+	out := status.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: status.Backlog{OldestSeconds: -1}, Partitions: []status.Partition{}}
+	for n := range c.Partitions {
+		id := metadata.PartitionID{Stream: c.Name, Partition: n}
+		p := status.Partition{Partition: n, Backlog: status.Backlog{OldestSeconds: -1}, PartitionStatus: drain.PartitionStatus{Cursor: -1}}
+		if log := o.store.Log(id); log != nil {
+			if d, ok := drains[id]; ok {
+				p.PartitionStatus = d
+			}
+			p.StartOffset, p.HighWatermark, p.EndOffset = log.StartOffset(), log.HighWatermark(), log.EndOffset()
+			if o.isOutside() {
+				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
+			}
+			p.Dropped, p.DroppedSeconds = log.Dropped(), log.SinceDrop().Seconds()
+			p.Backlog = o.backlog(log, &p, now)
+		}
+		out.Backlog.Add(p.Backlog)
+		out.Dropped += p.Dropped
+		out.Quarantined += p.Quarantined
+		out.Partitions = append(out.Partitions, p)
+	}
+	return out
+}
+
+// backlog returns the records of a partition that are not at the centre yet.
+func (o *Outbox) backlog(log *segstore.Log, p *status.Partition, now time.Time) status.Backlog {
+	first := max(p.StartOffset, p.Cursor, log.Released())
+	b := status.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
+	if !o.isForCentre(log) {
+		b.Records = 0
+	}
+	if p.Cursor >= 0 { // records between two flows of the drain are at the centre
+		b.Records = min(b.Records, p.Lag)
+	}
+	if b.Records == 0 {
+		return b
+	}
+	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
+	if at := o.ageOf(log, first); !at.IsZero() {
+		b.OldestSeconds = max(0, now.Sub(at).Seconds())
+	}
+	return b
+}
+
+// age is the time of the record at an offset.
+type age struct {
+	offset int64
+	time   time.Time
+}
+
+// ageOf returns the time of the record at an offset, or zero if it can't be read. It reads the log only if the offset
+// has changed.
+func (o *Outbox) ageOf(log *segstore.Log, offset int64) time.Time {
+	if known, ok := o.ages.Load(log.Partition()); ok && known.(age).offset == offset {
+		return known.(age).time
+	}
+	first, _ := batchTimes(log, offset)
+	if !first.IsZero() {
+		o.ages.Store(log.Partition(), age{offset, first})
+	}
+	return first
+}
+
+// batchTimes returns the times of the first and the last record in the batch with an offset, or zero if it can't be read.
+func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
+	b, err := log.Read(offset, nil, 0)
+	if err != nil {
+		return first, last
+	}
+	h, err := batch.ParseHeader(b)
+	if err != nil {
+		return first, last
+	}
+	return time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC()
+}

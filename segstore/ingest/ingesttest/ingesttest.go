@@ -1,0 +1,29 @@
+// Package ingesttest appends single records for the tests of other packages.
+package ingesttest
+
+import (
+	"context"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+// Appender is an ingest.Accumulator, or stands before one.
+type Appender interface {
+	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
+}
+
+// Append appends a record, and waits until it is confirmed or refused.
+func Append(ctx context.Context, to Appender, p metadata.PartitionID, r batch.Record) error {
+	done := make(result, 1)
+	if err := to.Append(ctx, p, &r, done, 0); err != nil {
+		return err
+	}
+	return <-done
+}
+
+type result chan error
+
+func (r result) Complete(_ uint64, _ int64, err error) bool { r <- err; return false }
+func (r result) Flush()                                     {}
