@@ -11,6 +11,7 @@ import (
 )
 
 // attempt sends the records of a flow through one sender, until something fails. Then the flow begins the next attempt.
+// All fields belong to the flow's owner. The sender's goroutines only write to the channel results.
 type attempt struct {
 	*flow
 	sender       Sender

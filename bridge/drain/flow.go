@@ -9,36 +9,41 @@ import (
 	"cistern/gossip/retry"
 )
 
-// flow sends a range of a partition's records in order, under its own producer id. Its goroutine owns all
-// fields without a lock in their comment.
+// flow sends a range of a partition's records in order, under its own producer id.
+//
+// A flow has one owner at a time: the goroutine that creates it, then the one that calls run, and between two runs an order
+// within partition.withFlowsStopped. Only the owner calls the methods of the flow and of its attempt. It holds no lock then,
+// except for store. Other goroutines read only the constant fields and those under partition.mu.
 type flow struct {
+	// Constant once the partition is loaded.
 	*partition
 	kind Flow
-	from int64 // first offset
-	end  int64 // offset behind the last record
+	end  int64 // offset behind the last record; math.MaxInt64 for the live flow
 
+	// The owner's position. Invariant: a piece is sent only while durable is the cursor's identity, and storedInDoubt is
+	// set (see attempt.commit). So after a crash the stored cursor finds all batches that were in flight.
+	from          int64 // first offset
 	cursor        Cursor
 	durable       identity // the identity that PutSync last stored
 	storedInDoubt bool     // InDoubt of the stored cursor
-	opening       Opening
-	backoff       retry.Backoff
-	logged        string // the last reason in the log
+	sent          int64    // offset behind all records that this process has sent or found at the centre; -1: not known yet
+	skipFrom      int64    // Position at the last Skip
+	splitAt       int64    // first offset of the new live flow, see split
 
+	// The owner's plan for the next attempt.
+	opening         Opening
+	old             bool // the next records need a sender for old ones: see Opening.Old
+	backoff         retry.Backoff
 	refusedPosition int64 // Position of the last refused sequence number; -1: none since the last acknowledgement
 	suspects        Range // records of which the centre refuses at least one: see handleRefusal
 	refusedRun      refusedRun
-	splitAt         int64 // first offset of the new live flow, see split
+	lateUntil       time.Time // until then requests without an answer may still arrive
+	checkedAt       time.Time // time of the last check whether another gateway drains: see mustCheckCentre
+	logged          string    // the last reason in the log
 
-	skipFrom int64 // Position at the last Skip
-
-	checkedAt time.Time // time of the last check whether another gateway drains: see mustCheckCentre
-	sent      int64     // offset behind all records that this process has sent or found at the centre; -1: not known yet
-
-	old       bool      // the next records need a sender for old ones: see Opening.Old
-	lateUntil time.Time // until then requests without an answer may still arrive
-
-	view   flowView   // for the status; guarded by partition.mu
-	stored flowRecord // the flow in the partition's stored record; guarded by partition.mu
+	// partition.mu guards these copies for other goroutines. They lag behind cursor until the owner calls show and store.
+	view   flowView   // for the status
+	stored flowRecord // for the partition's stored record, which any of its flows may write
 }
 
 // flowView is the part of a flow that the status shows.
@@ -314,7 +319,8 @@ func (f *flow) saveSync(counted Tallies) error {
 	return err
 }
 
-// put changes the record, and makes it durable. If the write fails, it calls undo.
+// put changes the record, and makes it durable. If the write fails, it calls undo. Both change and undo run with p.saving
+// and p.mu held. The write holds only p.saving, so that the status does not wait for flash.
 func (p *partition) put(change func() (undo func())) error {
 	p.saving.Lock()
 	defer p.saving.Unlock()

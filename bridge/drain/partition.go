@@ -14,17 +14,22 @@ import (
 )
 
 // partition drains one log in one or more flows. It owns their stored record and their status.
+//
+// The order of its locks is admin or checking, then saving or notifying, then mu.
 type partition struct {
+	// Constant.
 	d      *Drainer
 	log    Log
 	id     metadata.PartitionID
 	tenure Tenure
 	logger *slog.Logger
-	cancel context.CancelFunc // nil: not started; guarded by Drainer.mu
-	ended  chan struct{}      // closed when run has returned
-	outer  context.Context    // the context of run, which an interruption does not end
-	more   chan struct{}      // gets a value when a range was added
+	ended  chan struct{} // closed when run has returned
+	more   chan struct{} // gets a value when a range was added
 
+	cancel context.CancelFunc // nil: not started; guarded by Drainer.mu
+	outer  context.Context    // the context of run, which an interruption does not end; run sets it before a flow starts
+
+	// These have their own locks.
 	limits limits
 	resent atomic.Int64 // batches sent again, since Run
 	meter  meter
@@ -32,11 +37,11 @@ type partition struct {
 	admin    chan struct{} // a lock for Pause and Skip
 	checking chan struct{} // a lock for checkDrained
 
-	// saving is held while the record is written, so that an older one never overwrites a newer one. It is
-	// locked before mu.
-	saving sync.Mutex
+	// saving is held while the record is written, so that an older one never overwrites a newer one.
+	saving    sync.Mutex
+	notifying sync.Mutex // held around OnCursor
 
-	mu        sync.Mutex
+	mu        sync.Mutex // guards the fields below, and view and stored of all flows
 	turn      *turn
 	hold      chan struct{} // not nil: no flow may run until it is closed
 	paused    bool
@@ -54,8 +59,6 @@ type partition struct {
 	notified  int64        // the offset of the last call of OnCursor
 	times     Times        // the record's
 	running   bool
-
-	notifying sync.Mutex // held around OnCursor
 }
 
 // turn is one run of the flows, until an interruption.

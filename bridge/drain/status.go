@@ -228,6 +228,7 @@ func (f *flow) publish() {
 	}
 }
 
+// show copies the cursor to the view.
 func (f *flow) show() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

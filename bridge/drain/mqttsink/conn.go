@@ -30,21 +30,29 @@ var (
 )
 
 // conn is one connection to the broker. All flows share it.
+//
+// The reader's goroutine runs read and the methods that handle packets. Another one runs watch. The goroutines of the queues,
+// or of Post, publish and await. Methods take their own locks, except write. The order is writing, then mu.
 type conn struct {
+	// Constant once the goroutines start.
 	sink *Sink
 	ctx  context.Context // until the connection ends
 	net  net.Conn
-	in   *packet.Reader
 	negotiated
-	window   *window
-	releases bool // PUBRELs are in the buffer; only used by read
+	window *window
+
+	// The reader owns these.
+	in       *packet.Reader
+	releases bool // PUBRELs are in the buffer
 
 	writing  sync.Mutex // guards the fields up to mu
 	out      *bufio.Writer
 	packet   []byte // buffer of the latest packet, for reuse
 	writeErr error  // of the first write that failed
 
-	mu             sync.Mutex         // guards the fields below
+	// mu guards the fields below. Invariant: a message is in flights from before it is written until its last answer, and
+	// messages are written in the order of their numbers, since publish holds writing too.
+	mu             sync.Mutex
 	flights        map[uint16]*flight // by packet identifier
 	bytes          int                // of all flights
 	lastID         uint16             // latest packet identifier
