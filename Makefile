@@ -159,10 +159,10 @@ test-container: ## the image for each platform: read-only, as an ordinary user, 
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
 
 e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
-	$(GO) test -tags e2e -count=1 -timeout 20m -v ./cross/e2e ./cross/site ./cross/clients/kafkatools
+	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
-	$(GO) test -tags e2e,verify -count=1 -timeout 60m -p 1 -skip TestUpgrade -v ./cross/e2e ./cross/site
+	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/site
 
 test-upgrade: ## the last release, this version, and back, with backlog and devices (root, a git clone with its tags)
 	$(GO) test -tags e2e,verify -count=1 -timeout 30m -run TestUpgrade -v ./cross/site

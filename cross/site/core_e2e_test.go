@@ -33,6 +33,7 @@ const slowInterval = 50 * time.Millisecond
 // Each of two gateways is killed in turn. The other one still confirms messages: it parks
 // their records until the first one is back.
 func TestPairSurvivesEitherCrash(t *testing.T) {
+	t.Parallel()
 	s := startWithLongTimeouts(t, 2, Stream(2, 1))
 	f := s.StartFleet(t.Context(), 8, slowInterval, devicesStay, s.Gateways...)
 	for _, g := range s.Gateways {
@@ -48,7 +49,10 @@ func TestPairSurvivesEitherCrash(t *testing.T) {
 
 // A follower restarts, and its leader is killed before the follower has learned the current high
 // watermark. The next leader must not truncate confirmed records.
-func TestFollowerThenLeaderCrashLosesNothing(t *testing.T) { killFollowerThenLeader(t, 2) }
+func TestFollowerThenLeaderCrashLosesNothing(t *testing.T) {
+	t.Parallel()
+	killFollowerThenLeader(t, 2)
+}
 
 func killFollowerThenLeader(t *testing.T, rounds int) {
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
@@ -72,7 +76,10 @@ func killFollowerThenLeader(t *testing.T, rounds int) {
 
 // All gateways are killed at the same time, under load, several times.
 // Their logs then end at different offsets.
-func TestSimultaneousCrashesLoseNothing(t *testing.T) { killAllRepeatedly(t, 2) }
+func TestSimultaneousCrashesLoseNothing(t *testing.T) {
+	t.Parallel()
+	killAllRepeatedly(t, 2)
+}
 
 func killAllRepeatedly(t *testing.T, rounds int) {
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
@@ -94,6 +101,7 @@ func killAllRepeatedly(t *testing.T, rounds int) {
 // The others elect new leaders. Records that the old leader could not confirm are truncated
 // or forwarded later.
 func TestLeaderCutOffLosesNothing(t *testing.T) {
+	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesStay, s.Gateways...)
 	awaitConfirmed(t, s, 100)

@@ -7,6 +7,7 @@ import "testing"
 // The site's key is changed under load, one gateway after the other. All replicas are in
 // sync before the next gateway gets the file. (15 s)
 func TestChangeKeyLosesNothing(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)

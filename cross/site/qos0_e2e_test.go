@@ -14,6 +14,7 @@ import (
 // Messages at QoS 0 wait for a new leader, and none is lost: see docs/devices.md. Each gateway is killed once, so one of them
 // is the leader. A subscriber at the third gateway gets only stored messages. (2 s)
 func TestQoS0SurvivesOtherGateways(t *testing.T) {
+	t.Parallel()
 	const count = 1000
 	s := startSite(t, 3, Stream(3, 2))
 	for _, g := range s.Gateways {

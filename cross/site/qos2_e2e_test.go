@@ -76,6 +76,7 @@ func (m *meter) deliver(payload string, isRepeated bool, isReceived *bool) bool 
 
 // A QoS 2 message is stored once, even if its gateway is killed during the handshake. (20 s)
 func TestQoS2MessagesAreStoredOnce(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	m := &meter{t: t, s: s}
 	r := newRand(31)

@@ -10,8 +10,9 @@ import (
 	"cistern/agent/status"
 )
 
-// Two tests of core_e2e_test.go with more repetitions.
+// Tests of core_e2e_test.go and alone_e2e_test.go with more repetitions.
 func TestRepeatedCrashes(t *testing.T) {
+	t.Run("alone", func(t *testing.T) { restartAlone(t, 102, time.Millisecond) })
 	t.Run("follower, then leader", func(t *testing.T) { killFollowerThenLeader(t, normalOrLong(5, 30)) })
 	t.Run("all at once", func(t *testing.T) { killAllRepeatedly(t, normalOrLong(10, 100)) })
 }

@@ -16,6 +16,7 @@ import (
 // confirmation, after a crash of the gateway that received them, and after a crash of all
 // gateways. (20 s)
 func TestRetainedMessagesSurviveCrashes(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
 	want := map[string]string{}
 	for n := range 12 {

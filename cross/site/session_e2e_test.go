@@ -79,6 +79,7 @@ func (v *sessionClient) count() int {
 // without a new SUBSCRIBE, and all its readings are stored. Its will is published only when
 // the device closes its connection without a DISCONNECT. (15 s)
 func TestSessionMovesToAnotherGateway(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	v := newSessionClient(t, s, "valve", s.Gateways...)
 	awaitToken(t, v.Subscribe("valve/set", 2, nil))
@@ -137,6 +138,7 @@ func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 // In a site of two with one gateway away, a new session is kept like a message. Its subscriber gets the messages that were
 // confirmed meanwhile, although its gateway is killed. (8 s)
 func TestSessionInSiteOfTwo(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 2, Stream(2, 1))
 	here, away := s.Gateways[0], s.Gateways[1]
 	away.Kill()

@@ -133,6 +133,19 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	return f
 }
 
+// checkCentre is finishAndCheck without the journals: for a gateway that is alone, or a stream that is not made by Stream.
+// It waits until all records are drained, and compares the centre with the ledger.
+func checkCentre(t *testing.T, s *Site, f *Fleet) {
+	t.Helper()
+	must(t, f.Stop())
+	s.Uplink.Restore(s.Centre.Address())
+	must(t, s.Gateways[0].AwaitDrained(await.Context(t), nil))
+	r, err := s.Centre.Compare(await.Context(t), s.Ledger, stream)
+	if err != nil || !r.Good() {
+		t.Errorf("got %+v, %v; want each confirmed record at the centre once and in order", r, err)
+	}
+}
+
 // awaitDrained waits until all records of the site are at the centre.
 func awaitDrained(t *testing.T, s *Site) {
 	t.Helper()

@@ -49,6 +49,7 @@ type Site struct {
 	siteTOML       string // for the end of every section [site]
 	uplinkTOML     string // for the uplink
 	alone          bool   // the gateway has no section [site]
+	data           string // the data folder of a gateway that is alone; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
 	joinEarlier    bool   // site.join has only gateways with a lower number
@@ -69,7 +70,7 @@ func start(ctx context.Context, p rig.Programs, n int, s *Site) (*Site, error) {
 			err = g.Start(ctx)
 		}
 	}
-	if err == nil {
+	if err == nil && !s.alone {
 		err = s.AwaitInSync(ctx)
 	}
 	if err != nil {
@@ -168,7 +169,7 @@ rebalance_after = %q
 	if name != s.noUplink {
 		uplink, toml = s.Uplink.Address(), s.uplinkTOML+toml
 	}
-	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, net.JoinHostPort(h.IP, mqttPort), g.dir, filepath.Join(g.dir, "data"), uplink, toml)
+	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, net.JoinHostPort(h.IP, mqttPort), g.dir, cmp.Or(s.data, filepath.Join(g.dir, "data")), uplink, toml)
 	if err != nil {
 		return nil, err
 	}

@@ -35,6 +35,7 @@ func evacuate(t *testing.T, s *Site, g *Gateway, flags ...string) {
 // killed, cut off and evacuated in turn. A third of the partitions have no replica at its
 // gateway. (60 s)
 func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
 	ctx := t.Context()
 	home := s.Gateways[0]
@@ -59,6 +60,7 @@ func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 // Subscribers continue their sessions at another gateway when their own is killed, cut off or
 // evacuated. They miss no message. (90 s)
 func TestSubscribersMoveWithTheirSessions(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
 	ctx := t.Context()
 	var subscribers []*Subscriber

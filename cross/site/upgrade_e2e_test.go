@@ -58,18 +58,10 @@ func TestUpgradeAndBack(t *testing.T) {
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")
 		must(t, os.WriteFile(users, nil, 0o600))
-		s := &Site{alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener}
-		closeAtEnd(t, s)
-		must(t, s.prepare(former))
-		g, err := s.Add(1, "")
+		s, err := start(t.Context(), former, 1, &Site{alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
 		must(t, err)
-		must(t, g.Start(t.Context()))
-		upgradeAndBack(t, s, "--file", users)
-		must(t, g.AwaitDrained(await.Context(t), nil))
-		r, err := s.Centre.Compare(await.Context(t), s.Ledger, stream)
-		if err != nil || !r.Good() {
-			t.Errorf("got %+v, %v; want each confirmed record at the centre once and in order", r, err)
-		}
+		closeAtEnd(t, s)
+		checkCentre(t, s, upgradeAndBack(t, s, "--file", users))
 	})
 	t.Run("site", func(t *testing.T) {
 		s, err := start(t.Context(), former, 3, &Site{toml: Stream(3, 2) + loginListener})

@@ -16,6 +16,7 @@ import (
 // Changes of users reach all gateways: one that was off, and one that restarts with an empty
 // card. They are possible while the leader of the table of users is down. (15 s)
 func TestUsersReachAllGateways(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	off := s.Gateways[2]

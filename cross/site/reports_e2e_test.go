@@ -1,6 +1,6 @@
 //go:build e2e
 
-package e2e
+package site
 
 import (
 	"encoding/json"
@@ -116,7 +116,17 @@ func (p *fleetPage) awaitState(gateway, state string) time.Duration {
 // `cistern fleet` shows three real sites and 500 simulated gateways. It notices a killed gateway, and one that
 // is silent. (30 s)
 func TestFleetAtTheCentre(t *testing.T) {
-	s := startSiteOfThree(t)
+	t.Parallel()
+	s, err := rig.StartMembers(t.Context(), programs, 3, "") // on loopback, where the test reaches the centre and the page
+	must(t, err)
+	t.Cleanup(func() {
+		for _, g := range s.Gateways {
+			if t.Failed() {
+				t.Logf("output of %s:\n%s", g.Name, g.Process().Output())
+			}
+		}
+		s.Close()
+	})
 	pumphouse := startAlone(t, s, "pumphouse")
 	startAlone(t, s, "harbour")
 	centre := s.Centre.Address()

@@ -1,33 +1,31 @@
 //go:build e2e
 
-package e2e
+package site
 
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"cistern/agent/settings"
 	"cistern/agent/status"
-	"cistern/cross/rig"
 	"cistern/gossip/await"
 )
 
 // settingsSite is a site of three gateways, with devices that publish to any of them.
 type settingsSite struct {
-	*rig.Site
+	*Site
 	*testing.T
 }
 
-func (s *settingsSite) client(g *rig.Gateway) *status.Client {
-	return status.NewClient(filepath.Join(filepath.Dir(g.Data), "s"))
+func (s *settingsSite) client(g *Gateway) *status.Client {
+	return status.NewClient(filepath.Join(g.dir, "s"))
 }
 
 // settings returns the site's settings, as a gateway sees them.
-func (s *settingsSite) settings(g *rig.Gateway) *settings.Site {
+func (s *settingsSite) settings(g *Gateway) *settings.Site {
 	site, err := status.GetSettings.Send(s.Context(), s.client(g))
 	if err != nil {
 		return &settings.Site{}
@@ -36,33 +34,33 @@ func (s *settingsSite) settings(g *rig.Gateway) *settings.Site {
 }
 
 // awaitRevision waits until a gateway has a confirmed revision in effect, and no trial.
-func (s *settingsSite) awaitRevision(revision int64, gateways ...*rig.Gateway) {
+func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
 	s.Helper()
 	for _, g := range gateways {
 		await.True(s, func() bool {
 			d, err := g.Status(s.Context())
 			return err == nil && d.Settings != nil && d.Settings.Revision == revision && !d.Settings.Trial
-		}, "%s to have revision %d", g.Name, revision)
+		}, "%s to have revision %d", g.Gateway.Name, revision)
 	}
 }
 
 // awaitReport waits until a gateway has reported a phase of a revision.
-func (s *settingsSite) awaitReport(g *rig.Gateway, revision int64, phase settings.Phase) {
+func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase settings.Phase) {
 	s.Helper()
 	await.True(s, func() bool {
-		r := s.settings(s.Gateways[0]).Reports[g.Name]
+		r := s.settings(s.Gateways[0]).Reports[g.Gateway.Name]
 		return r.Revision == revision && r.Phase == phase
-	}, "%s to be %s with revision %d", g.Name, phase, revision)
+	}, "%s to be %s with revision %d", g.Gateway.Name, phase, revision)
 }
 
 // TestSettings changes the settings of a site while devices publish. Good settings reach all gateways, also one that was off.
 // Others are taken back, also after a power cut, and if the operator is gone. No message is lost. (2 min)
 func TestSettings(t *testing.T) {
-	s := &settingsSite{startSiteOfThree(t), t}
+	t.Parallel()
+	s := &settingsSite{startSite(t, 3, ""), t}
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
-	l := rig.NewLedger()
-	f := rig.StartFleet(t.Context(), a.Address, l, 6, 20*time.Millisecond, func(d *rig.Device) { d.Brokers = []string{a.Address, b.Address, c.Address} })
-	awaitConfirmed(t, l, 100)
+	f := s.StartFleet(t.Context(), 6, interval, devicesMove, a, b, c)
+	awaitConfirmed(t, s.Site, 100)
 
 	out, err := a.Run("config", "set", "uplink.bytes_per_second=1MiB", "stream.mqtt.min_insync=2")
 	if err != nil || !strings.Contains(out, "revision 1 is in effect on 3 gateways") {
@@ -73,10 +71,9 @@ func TestSettings(t *testing.T) {
 	}
 	s.awaitRevision(1, a, b, c)
 	must(t, a.AwaitStatus(await.Context(t), func(d *status.Document) bool {
-		i := slices.IndexFunc(d.Streams, func(st status.Stream) bool { return st.Name == stream })
-		return i >= 0 && d.Streams[i].Partitions[0].MinInsync == 2 && len(d.Site.ConfigDiffs) == 0
+		return len(Partitions(d)) > 0 && Partitions(d)[0].MinInsync == 2 && len(d.Site.ConfigDiffs) == 0
 	}))
-	awaitConfirmed(t, l, 100)
+	awaitConfirmed(t, s.Site, 100)
 
 	// No gateway but the first starts with a listener that can't be opened.
 	lockout := filepath.Join(t.TempDir(), "lockout.toml")
@@ -85,7 +82,7 @@ func TestSettings(t *testing.T) {
 		t.Errorf("lockout: got %v, want the gateway that refuses the settings\n%s", err, out)
 	}
 	s.awaitRevision(1, a, b, c)
-	awaitConfirmed(t, l, 100)
+	awaitConfirmed(t, s.Site, 100)
 
 	// The devices can't find their gateways at other addresses.
 	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\nanonymous = true"), 0o600))
@@ -94,10 +91,10 @@ func TestSettings(t *testing.T) {
 	}
 	s.awaitRevision(1, a, b, c)
 	s.awaitReport(a, 3, settings.Refused)
-	if reason := s.settings(a).Reports[a.Name].Reason; !strings.Contains(reason, "no device has connected again") {
+	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected again") {
 		t.Errorf("the settings were taken back, and the reason is %q", reason)
 	}
-	awaitConfirmed(t, l, 100)
+	awaitConfirmed(t, s.Site, 100)
 
 	// The operator is gone, and the power of a gateway is cut during its trial.
 	now := s.settings(a)
@@ -119,8 +116,8 @@ func TestSettings(t *testing.T) {
 	must(t, c.Start(await.Context(t)))
 	s.awaitRevision(5, a, b, c)
 
-	awaitConfirmed(t, l, 100)
+	awaitConfirmed(t, s.Site, 100)
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))
-	checkCentre(t, s.Site, l)
+	checkCentre(t, s.Site, f)
 }

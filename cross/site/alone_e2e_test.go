@@ -1,0 +1,53 @@
+//go:build e2e
+
+package site
+
+import (
+	"syscall"
+	"testing"
+	"time"
+)
+
+// A gateway without a site is killed at random moments, and stopped by SIGTERM and SIGINT. Its uplink is cut again and again,
+// before the backlog is drained. After a stop the exit status is 0, and the store has no errors. (10 s)
+func TestGatewayAloneLosesNothing(t *testing.T) {
+	t.Parallel()
+	restartAlone(t, 24, 5*time.Millisecond)
+}
+
+func restartAlone(t *testing.T, rounds int, interval time.Duration) {
+	s := startSiteWith(t, 1, &Site{alone: true})
+	g, r := s.Gateways[0], newRand(0)
+	f := s.StartFleet(t.Context(), 4, interval, devicesStay, g)
+	stop := func(signal syscall.Signal) {
+		t.Helper()
+		must(t, g.Process().Stop(signal))
+		g.ended = true
+		if out, err := g.Run("check"); err != nil {
+			t.Errorf("cistern check: %v\n%s", err, out)
+		}
+	}
+	for i := range rounds {
+		s.Uplink.Cut()
+		awaitConfirmed(t, s, 50)
+		if i%10 == 4 {
+			g.Kill()
+			must(t, g.Start(t.Context()))
+		}
+		s.Uplink.Restore(s.Centre.Address())
+		awaitConfirmed(t, s, 1+r.Int64N(100))
+		time.Sleep(time.Duration(r.Int64N(int64(10 * time.Millisecond)))) // end at a random moment
+		switch i % 6 {
+		case 0:
+			continue
+		case 1:
+			stop(syscall.SIGINT)
+		case 5:
+			stop(syscall.SIGTERM)
+		default:
+			g.Kill()
+		}
+		must(t, g.Start(t.Context()))
+	}
+	checkCentre(t, s, f)
+}

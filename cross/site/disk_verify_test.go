@@ -1,0 +1,115 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/cross/rig"
+	"cistern/gossip/await"
+)
+
+// uncompressed is a stream that fills a disk quickly, and frees it as soon as its records are drained.
+const uncompressed = "[[stream]]\nname = \"mqtt\"\ncodec = \"none\"\nretention = \"1s\"\n"
+
+// startOnSmallDisk starts a gateway without a site on a disk of 96 MiB, and cuts its uplink.
+func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
+	t.Helper()
+	d, err := rig.NewDisk(96 << 20)
+	if err != nil {
+		t.Skip("no loop-mounted disk here: ", err)
+	}
+	t.Cleanup(d.Close)
+	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\nsegment_bytes = \"2MiB\"\n%s", maxBytes, toml)
+	s := startSiteWith(t, 1, &Site{alone: true, data: filepath.Join(d.Dir, "data"), toml: toml})
+	s.Uplink.Cut()
+	return s, d
+}
+
+// awaitRefusal waits until the gateway has confirmed nothing for 3 s, and checks that it reports a problem.
+func awaitRefusal(t *testing.T, s *Site) {
+	t.Helper()
+	last, since := s.Ledger.Tally().Confirmed, time.Now()
+	await.True(t, func() bool {
+		if n := s.Ledger.Tally().Confirmed; n != last {
+			last, since = n, time.Now()
+		}
+		return time.Since(since) > 3*time.Second
+	}, "the gateway to confirm no more messages")
+	d, err := s.Gateways[0].Status(t.Context())
+	must(t, err)
+	if status.Healthy(d.Health) {
+		t.Errorf("no message is confirmed, but the gateway reports that it is healthy: %+v", d.Health)
+	}
+}
+
+// When the store has reached storage.max_bytes, the gateway confirms no more messages and warns. It
+// continues when records are drained.
+func TestFullStoreLosesNothing(t *testing.T) {
+	s, _ := startOnSmallDisk(t, "32MiB", uncompressed)
+	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
+	awaitRefusal(t, s)
+	s.Uplink.Restore(s.Centre.Address())
+	awaitConfirmed(t, s, 1000)
+	checkCentre(t, s, f)
+}
+
+// Another program fills the file system. The gateway confirms no more messages, and continues when there
+// is space again.
+func TestFullFileSystemLosesNothing(t *testing.T) {
+	s, d := startOnSmallDisk(t, "64MiB", uncompressed)
+	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
+	awaitConfirmed(t, s, 1000)
+	foreign := filepath.Join(d.Dir, "foreign")
+	fillFileSystem(t, foreign)
+	awaitRefusal(t, s)
+
+	// The gateway must start even if it can't write anything.
+	s.Gateways[0].Kill()
+	startAll(t, s, s.Gateways...)
+	must(t, os.Remove(foreign))
+	s.Uplink.Restore(s.Centre.Address())
+	awaitConfirmed(t, s, 1000)
+	checkCentre(t, s, f)
+}
+
+// fillFileSystem writes a file until the file system is full.
+func fillFileSystem(t *testing.T, name string) {
+	t.Helper()
+	f, err := os.Create(name)
+	must(t, err)
+	defer f.Close()
+	for size := 1 << 20; size >= 512; size /= 2 {
+		block := make([]byte, size)
+		for err == nil {
+			_, err = f.Write(block)
+		}
+		if !errors.Is(err, syscall.ENOSPC) {
+			t.Fatal(err)
+		}
+		err = nil
+	}
+	must(t, f.Sync())
+}
+
+// The file system becomes read-only, as ext4 does after an I/O error. The gateway confirms no more
+// messages. After a repair and a restart it has all confirmed ones.
+func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
+	s, d := startOnSmallDisk(t, "64MiB", "")
+	f := s.StartFleet(t.Context(), 4, time.Millisecond, devicesStay, s.Gateways...)
+	awaitConfirmed(t, s, 1000)
+	must(t, d.Abort())
+	awaitRefusal(t, s)
+	s.Gateways[0].Kill()
+	must(t, d.Reattach())
+	startAll(t, s, s.Gateways...)
+	awaitConfirmed(t, s, 1000)
+	checkCentre(t, s, f)
+}
