@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -50,9 +51,7 @@ var sequenceRequests = []kmsg.Key{kmsg.Produce, kmsg.Metadata, kmsg.InitProducer
 func readRows(t *testing.T) (rows []row) {
 	t.Helper()
 	document, err := os.ReadFile("../../../docs/centre.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	_, document, _ = bytes.Cut(document, []byte("\n## Kafka\n"))
 	document, _, _ = bytes.Cut(document, []byte("\n## "))
 	for line := range strings.Lines(string(document)) {
@@ -120,23 +119,15 @@ func namesOf(holds func(*kerr.Error) bool) (names []string) {
 
 func TestDocumentedTestsExist(t *testing.T) {
 	document, err := os.ReadFile("../../../docs/centre.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	sinks, err := filepath.Glob("../*sink/*_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	realKafka, err := filepath.Glob("../../../cross/kafka/*_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var tests []byte
 	for _, name := range append(sinks, realKafka...) {
 		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		tests = append(tests, text...)
 	}
 	for _, name := range regexp.MustCompile("`(Test[A-Za-z0-9]+)").FindAllSubmatch(document, -1) {
@@ -178,7 +169,7 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 	fault := c.fake.Fault(r.faults(t, key, e, log)...)
 	g := c.gateway(s, log)
 	if r.goOn {
-		g.awaitDrained(log)
+		g.AwaitDrained(nil, log)
 	} else {
 		r.checkStopped(t, g, e, fault)
 	}
@@ -186,56 +177,49 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 		t.Error("the centre never returned the code")
 	}
 	fault.Remove()
-	log.fill(t, 1, 10)
-	g.drainer.RetryNow()
-	g.awaitDrained(log)
-	g.stop()
-
-	want := offsets(0, log.HighWatermark())
-	var kept []string
-	if r.quarantines() {
-		want = slices.DeleteFunc(want, func(o int64) bool { return o == refusedAt })
-		kept = []string{fmt.Sprintf("answers/0@%d-%d %s", refusedAt, refusedAt, e.Message)}
+	log.Fill(t, 1, 10)
+	g.Drainer.RetryNow()
+	g.finish(log)
+	c.expectTimes(log)
+	if !r.quarantines() {
+		c.expectAll(log)
+		g.expectQuarantined()
+		return
 	}
-	c.expect("answers", 0, log.id, want)
-	c.expectTimes("answers", log)
-	if got := g.quarantine.names(); !slices.Equal(got, kept) {
-		t.Errorf("quarantine holds %v, want %v", got, kept)
-	}
-	for name, p := range g.quarantine.kept {
-		if !slices.ContainsFunc(r.quotes, func(s string) bool { return strings.Contains(p.Detail, s) }) {
-			t.Errorf("reason in the quarantine for %s: got %s\nwant one of %q", name, p.Detail, r.quotes)
-		}
+	c.expectAll(log, refusedAt)
+	name := fmt.Sprintf("t/0@%d-%d %s", refusedAt, refusedAt, e.Message)
+	g.expectQuarantined(name)
+	if detail := g.Quarantine.Get(name).Detail; !slices.ContainsFunc(r.quotes, func(s string) bool { return strings.Contains(detail, s) }) {
+		t.Errorf("reason in the quarantine: got %s\nwant one of %q", detail, r.quotes)
 	}
 }
 
 func (r *row) quarantines() bool { return strings.Contains(r.line, "quarantined") }
 
 // prepare returns a centre, and the setup of a gateway that has crashed: it then makes most types of request.
-func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre, s setup, log *fakeLog) {
-	log = newLog("answers", 0).fill(t, 3, 10)
+func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre, s setup, log *sinktest.Log) {
+	log = sinktest.NewLog("t", 0)
+	log.Bytes = 64 // so that each codec makes a batch smaller
+	log.Fill(t, 3, 10)
 	if key == kmsg.CreateTopics {
 		s.sink.CreateTopics = true
 		c = fakeCentre(t)
 		if e == kerr.TopicAlreadyExists { // another gateway has created the topic
-			c.create("answers", 1)
+			c.create("t", 1)
 			c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Err: kerr.UnknownTopicOrPartition, Count: 3})
 		}
 	} else {
-		c = fakeCentre(t, kfake.SeedTopics(1, "answers"))
-		g := c.gateway(s, log)
-		g.awaitDrained(log)
-		s.state = g.state.afterCrash(unsyncedLost)
-		g.stop()
+		c = fakeCentre(t, kfake.SeedTopics(1, "t"))
+		s.state = c.drainAndCrash(s, log)
 	}
 	if strings.Contains(r.special, "old") {
-		log.appendAt(t, 10, metadata.CodecSnappy, time.Now().Add(-time.Hour).UnixMilli(), 0)
+		appendAt(t, log, 10, time.Now().Add(-time.Hour))
 	}
-	return c, s, log.fill(t, 3, 10)
+	return c, s, log.Fill(t, 3, 10)
 }
 
 // faults returns the faults of the centre for the row.
-func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *fakeLog) []kfake.Fault {
+func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Log) []kfake.Fault {
 	all := []kfake.Fault{{Keys: []kmsg.Key{key}, Err: e, Count: -1}}
 	arrived := strings.Contains(r.special, "has arrived")
 	if arrived { // a gateway without the right to look it up sends it again
@@ -254,9 +238,9 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *fakeLog) []
 		case err != nil:
 			return true
 		case arrived:
-			return hasValue(t, b, log.value(0))
+			return hasRecord(t, log, 0)(b)
 		case r.quarantines():
-			return hasValue(t, b, log.value(refusedAt))
+			return hasRecord(t, log, refusedAt)(b)
 		case strings.Contains(r.special, "old"):
 			return time.Since(time.UnixMilli(h.BaseTimestamp)) > time.Minute
 		}
@@ -275,7 +259,7 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 		want = append(want, e.Message)
 	}
 	if !await.Until(func() bool {
-		last = g.drainer.Status().Partitions[0]
+		last = g.Drainer.Status().Partitions[0]
 		return fault.Hits() > 0 && (atOnce && last.State == drain.StateStopped || later && last.State == drain.StateRetrying) &&
 			!slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(last.Reason, text) })
 	}) {
@@ -283,32 +267,20 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 	}
 }
 
-// hasValue reports whether a batch has a record with this value.
-func hasValue(t *testing.T, b []byte, value string) bool {
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
-		if err != nil {
-			t.Error(err)
-		}
-		if string(r.Value) == value {
-			return true
-		}
-	}
-	return false
-}
-
 // expectTimes checks that each record at the centre has its original time, as timestamp or in the header.
-func (c *testCentre) expectTimes(topic string, log *fakeLog) {
+func (c *testCentre) expectTimes(log *sinktest.Log) {
 	c.t.Helper()
 	want := map[string]int64{}
-	for _, b := range log.batches {
+	for rest := stored(c.t, log); len(rest) > 0; {
+		b, next, err := batch.Next(rest)
+		must(c.t, err)
 		for r, err := range batch.Records(b, batch.DecodedBytesMax) {
-			if err != nil {
-				c.t.Fatal(err)
-			}
+			must(c.t, err)
 			want[string(r.Value)] = r.Timestamp
 		}
+		rest = next
 	}
-	for _, r := range c.records(topic, log.id.Partition) {
+	for _, r := range c.records(log.ID.Stream, log.ID.Partition) {
 		got := r.Timestamp.UnixMilli()
 		for _, h := range r.Headers {
 			if h.Key == message.HeaderTime {
@@ -335,7 +307,7 @@ func TestNoAnswer(t *testing.T) {
 				r := row{}
 				c, s, log := r.prepare(t, key, nil)
 				if key == kmsg.InitProducerID {
-					c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.UnknownProducerID})
+					c.failProduce(kerr.UnknownProducerID, 1, nil)
 				}
 				var requests atomic.Int32
 				end := time.Now().Add(time.Hour)
@@ -349,17 +321,14 @@ func TestNoAnswer(t *testing.T) {
 				})
 				g := c.gateway(s, log)
 				time.Sleep(time.Hour)
-				log.fill(t, 1, 10)
-				g.awaitDrained(log)
-				g.stop()
+				log.Fill(t, 1, 10)
+				g.finish(log)
 				if requests.Load() == 0 {
 					t.Error("the gateway never sent the request")
 				}
-				c.expect("answers", 0, log.id, offsets(0, log.HighWatermark()))
-				c.expectTimes("answers", log)
-				if got := g.quarantine.names(); len(got) > 0 {
-					t.Errorf("quarantine holds %v, want nothing", got)
-				}
+				c.expectAll(log)
+				c.expectTimes(log)
+				g.expectQuarantined()
 			})
 		}
 	}
@@ -378,31 +347,26 @@ func TestRandomFaults(t *testing.T) {
 	for seed := range seeds {
 		run(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(uint64(seed), 0))
-			c := fakeCentre(t, kfake.SeedTopics(1, "answers"))
-			log := newLog("answers", 0).fill(t, 3, 10)
-			log.appendAt(t, 20, metadata.CodecSnappy, time.Now().AddDate(0, 0, -30).UnixMilli(), 0)
-			c.refuseRecord(t, kerr.InvalidRecord, log, refusedAt)
+			c, log := fakeTopic(t, 3)
+			appendAt(t, log, 20, time.Now().AddDate(0, 0, -30))
+			c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log, refusedAt))
 			g := c.gateway(setup{}, log)
 			for end := time.Now().Add(time.Hour); time.Now().Before(end); {
 				removeFault := c.addRandomFault(random)
 				time.Sleep(time.Duration(random.Int64N(int64(5 * time.Minute))))
-				log.fill(t, random.IntN(4), 10)
+				log.Fill(t, random.IntN(4), 10)
 				if random.IntN(4) == 0 {
-					crashed := g.state.afterCrash(random.IntN(2) == 0)
-					quarantine := g.quarantine
-					g.stop()
-					g = c.gateway(setup{state: crashed, quarantine: quarantine}, log)
+					crashed := g.State.Survive(random.IntN(2) == 0)
+					g.Stop()
+					g = c.gateway(setup{state: crashed, quarantine: g.Quarantine}, log)
 				}
 				removeFault()
 			}
-			g.drainer.RetryNow()
-			g.awaitDrained(log)
-			g.stop()
-			c.expect("answers", 0, log.id, slices.DeleteFunc(offsets(0, log.HighWatermark()), func(o int64) bool { return o == refusedAt }))
-			c.expectTimes("answers", log)
-			if got := g.quarantine.names(); !slices.Equal(got, []string{"answers/0@45-45 INVALID_RECORD"}) {
-				t.Errorf("quarantine holds %v, want the record at offset 45", got)
-			}
+			g.Drainer.RetryNow()
+			g.finish(log)
+			c.expectAll(log, refusedAt)
+			c.expectTimes(log)
+			g.expectQuarantined("t/0@45-45 INVALID_RECORD")
 		})
 	}
 }
@@ -418,7 +382,7 @@ func (c *testCentre) addRandomFault(random *rand.Rand) (remove func()) {
 		for key == kmsg.Produce && (produced[e.Code] == drain.Refused || e == kerr.DuplicateSequenceNumber) {
 			e = all[random.IntN(len(all))]
 		}
-		return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: e, Count: -1}).Remove
+		return c.fail(e, key).Remove
 	}
 	var isRemoved atomic.Bool
 	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {

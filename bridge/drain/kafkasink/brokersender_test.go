@@ -86,9 +86,7 @@ func TestFailedBatchHaltsSender(t *testing.T) {
 // A duplicate batch is stored, at an unknown offset.
 func TestFinishBatch(t *testing.T) {
 	sink, err := New(Config{Client: kafka.Config{Brokers: []string{"kafka1:9092"}}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, c := range []struct {
 		name         string
 		result       kafka.Produced

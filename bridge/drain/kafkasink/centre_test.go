@@ -4,17 +4,19 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
-	"log/slog"
+	"math"
+	"math/rand/v2"
 	"net"
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -23,7 +25,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/await"
-	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 // realCentre is the address (host:port) of a real cluster. Tests use it if they don't need the features of
@@ -32,8 +34,7 @@ var realCentre = os.Getenv("CENTRAL")
 
 // virtual runs a test in virtual time, in parallel with others. With a real cluster it runs in real time.
 //
-// A test in virtual time must not use zstd: its encoders are pooled and have channels, and synctest forbids
-// the use of a channel in two bubbles.
+// A test in virtual time must not use zstd: see sinktest.Log.
 func virtual(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	t.Parallel()
@@ -52,6 +53,37 @@ func run(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { virtual(t, test) })
 }
 
+// inEachMode runs a subtest for each mode of the sink.
+func inEachMode(t *testing.T, test func(*testing.T, Mode)) {
+	t.Parallel()
+	for _, mode := range modes {
+		run(t, mode.String(), func(t *testing.T) { test(t, mode) })
+	}
+}
+
+var modes = []Mode{ModeSequence, ModeAtLeastOnce}
+
+// releases has the versions of the cluster for the main tests.
+var releases = map[string][]kfake.Opt{"kafka 2.8": {kfake.MaxVersions(kversion.V2_8_0())}, "latest": latest()}
+
+// latest returns no options if there is a real cluster, so that newCentre uses it.
+func latest() []kfake.Opt {
+	if realCentre != "" {
+		return nil
+	}
+	return []kfake.Opt{kfake.MaxVersions(kversion.Stable())}
+}
+
+// isThorough enables runs that take long and seldom find a fault.
+var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // testCentre is the Kafka cluster of a test.
 type testCentre struct {
 	t        testing.TB
@@ -60,8 +92,7 @@ type testCentre struct {
 	fake     *kfake.Cluster // nil for a real cluster
 	opts     []kfake.Opt    // of fake
 	realTime bool           // gateways get long timeouts
-
-	dropsDuplicates bool // read drops duplicates
+	mode     Mode           // of gateways whose setup has none; with ModeAtLeastOnce read drops duplicates
 }
 
 // newCentre returns the real cluster if there is one, and otherwise kfake.
@@ -114,9 +145,7 @@ func fakeCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 func (c *testCentre) start() {
 	c.t.Helper()
 	fake, err := kfake.NewCluster(c.opts...)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	c.t.Cleanup(fake.Close)
 	c.fake, c.seeds = fake, fake.ListenAddrs()
 }
@@ -125,9 +154,7 @@ func (c *testCentre) start() {
 func (c *testCentre) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.seeds...), kgo.Dialer(c.dial), kgo.DisableClientMetrics())...)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	c.t.Cleanup(client.Close)
 	return client
 }
@@ -138,43 +165,105 @@ func (c *testCentre) create(topic string, partitions int32) {
 	c.t.Helper()
 	client := c.client()
 	defer client.Close()
-	if _, err := kadm.NewClient(client).CreateTopic(c.t.Context(), partitions, -1, nil, topic); err != nil {
-		c.t.Fatal(err)
-	}
+	_, err := kadm.NewClient(client).CreateTopic(c.t.Context(), partitions, -1, nil, topic)
+	must(c.t, err)
+}
+
+var names atomic.Int64
+
+// uniqueName returns a stream name that no other test or run uses.
+func uniqueName() string { return fmt.Sprintf("s-%d-%d", os.Getpid(), names.Add(1)) }
+
+// newLog returns a log with batches of ten records. The centre gets a topic of one partition for it.
+func (c *testCentre) newLog(batches int) *sinktest.Log {
+	log := sinktest.NewLog(uniqueName(), 0).Fill(c.t, batches, 10)
+	c.create(log.ID.Stream, 1)
+	return log
+}
+
+// fakeTopic returns a kfake cluster with the topic "t" of one partition, and a log for it with batches of ten records.
+func fakeTopic(t *testing.T, batches int, opts ...kfake.Opt) (*testCentre, *sinktest.Log) {
+	return fakeCentre(t, append(opts, kfake.SeedTopics(1, "t"))...), sinktest.NewLog("t", 0).Fill(t, batches, 10)
+}
+
+// appendAt appends a batch of count records with a timestamp.
+func appendAt(t testing.TB, log *sinktest.Log, count int, at time.Time) {
+	log.AppendRecords(t, count, func(r *batch.Record) { r.Timestamp = at.UnixMilli() })
+}
+
+// appendLarge appends a batch of one record, whose value can't be compressed.
+func appendLarge(t testing.TB, log *sinktest.Log, bytes int) {
+	log.AppendRecords(t, 1, func(r *batch.Record) {
+		r.Value = make([]byte, bytes)
+		rand.NewChaCha8([32]byte{byte(r.Offset)}).Read(r.Value)
+	})
+}
+
+// stored returns all batches of a log.
+func stored(t testing.TB, log *sinktest.Log) []byte {
+	b, err := log.Read(0, nil, math.MaxInt)
+	must(t, err)
+	return b
+}
+
+// fail makes the centre answer requests of these types with an error, until the fault is removed.
+func (c *testCentre) fail(e *kerr.Error, keys ...kmsg.Key) *kfake.FaultHandle {
+	return c.fake.Fault(kfake.Fault{Keys: keys, Err: e, Count: -1})
+}
+
+// failProduce makes the centre refuse count batches for which when returns true; -1: all of them.
+func (c *testCentre) failProduce(e *kerr.Error, count int, when func(b []byte) bool) *kfake.FaultHandle {
+	return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: e, Count: count, When: func(req kmsg.Request) bool {
+		return when == nil || when(req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records)
+	}})
+}
+
+// count counts the requests of some types.
+func (c *testCentre) count(keys ...kmsg.Key) *kfake.FaultHandle {
+	return c.fake.Fault(kfake.Fault{Keys: keys, Observe: true, Count: -1})
+}
+
+// control lets answer handle all requests of a type. The centre handles those for which it returns nil.
+func (c *testCentre) control(key kmsg.Key, answer func(kmsg.Request) kmsg.Response) {
+	c.fake.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		c.fake.KeepControl()
+		resp := answer(req)
+		return resp, nil, resp != nil
+	})
+}
+
+// produceResponse returns the response to a Produce request for one partition.
+func produceResponse(req kmsg.Request, answer kmsg.ProduceResponseTopicPartition) *kmsg.ProduceResponse {
+	resp, topic := req.ResponseKind().(*kmsg.ProduceResponse), req.(*kmsg.ProduceRequest).Topics[0]
+	resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{answer}}}
+	return resp
 }
 
 // alter changes a topic's setting.
 func (c *testCentre) alter(topic, key, value string) {
 	c.t.Helper()
 	change := []kadm.AlterConfig{{Name: key, Value: &value}}
-	if _, err := c.admin().AlterTopicConfigs(c.t.Context(), change, topic); err != nil {
-		c.t.Fatal(err)
-	}
+	_, err := c.admin().AlterTopicConfigs(c.t.Context(), change, topic)
+	must(c.t, err)
 }
 
 func (c *testCentre) remove(topic string) {
 	c.t.Helper()
 	client := c.client()
 	defer client.Close()
-	if _, err := kadm.NewClient(client).DeleteTopic(c.t.Context(), topic); err != nil {
-		c.t.Fatal(err)
-	}
+	_, err := kadm.NewClient(client).DeleteTopic(c.t.Context(), topic)
+	must(c.t, err)
 }
 
-// forMode returns c with the consumers that a mode needs.
-func (c *testCentre) forMode(m Mode) *testCentre {
-	n := *c
-	n.dropsDuplicates = m == ModeAtLeastOnce
-	return &n
-}
+func (c *testCentre) forMode(m Mode) *testCentre { c.mode = m; return c }
 
-// read returns the values of a partition at the centre, as a consumer sees them: see dropsDuplicates.
+// read returns the values of a partition at the centre, as a consumer of its mode sees them.
 func (c *testCentre) read(topic string, partition int32) []string {
 	c.t.Helper()
 	var values []string
 	seen := map[string]bool{}
 	for _, r := range c.records(topic, partition) {
-		if c.dropsDuplicates && seen[string(r.Value)] {
+		if c.mode == ModeAtLeastOnce && seen[string(r.Value)] {
 			continue
 		}
 		seen[string(r.Value)] = true
@@ -193,9 +282,7 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	defer client.Close()
 	admin := kadm.NewClient(client)
 	ends, err := admin.ListEndOffsets(ctx, topic)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	end, _ := ends.Lookup(topic, partition)
 	var records []*kgo.Record
 	for next := int64(0); next < end.Offset; {
@@ -211,99 +298,59 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	return records
 }
 
-// expect checks that a partition at the centre has exactly
-// the records of one log with these offsets, in order.
-func (c *testCentre) expect(topic string, partition int32, id metadata.PartitionID, offsets []int64) {
+// expect checks that a partition at the centre has exactly these values, in order.
+func (c *testCentre) expect(topic string, partition int32, want []string) {
 	c.t.Helper()
-	got := c.read(topic, partition)
-	want := make([]string, 0, len(offsets))
-	for _, o := range offsets {
-		want = append(want, value(id, o))
+	if got := c.read(topic, partition); !slices.Equal(got, want) {
+		different := len(slices.Compact(slices.Sorted(slices.Values(got))))
+		c.t.Errorf("%s/%d at the centre: got %d records, %d different ones; want %d in order", topic, partition, len(got), different, len(want))
 	}
-	if slices.Equal(got, want) {
-		return
-	}
-	count := map[string]int{}
-	for _, v := range got {
-		count[v]++
-	}
-	lost, duplicated := 0, 0
-	for _, v := range want {
-		if count[v] == 0 {
-			lost++
-		}
-		duplicated += max(0, count[v]-1)
-	}
-	c.t.Fatalf("%s/%d at the centre: got %d records, want %d: %d lost, %d duplicated", topic, partition, len(got), len(want), lost, duplicated)
 }
 
-// expectEach checks a partition at the centre that has the records
-// of several logs: each record once, and in order for each log.
-func (c *testCentre) expectEach(topic string, partition int32, when string, logs ...*fakeLog) {
+// expectAll checks that the partition of a log at the centre has its records once and in order, except those at some offsets.
+func (c *testCentre) expectAll(log *sinktest.Log, except ...int64) {
 	c.t.Helper()
-	got := c.read(topic, partition)
-	total := 0
+	c.expect(log.ID.Stream, log.ID.Partition, log.Values(except...))
+}
+
+// expectEach checks a partition at the centre that has the records of several logs: each record once, and in order for each log.
+func (c *testCentre) expectEach(partition int32, logs ...*sinktest.Log) {
+	c.t.Helper()
+	rest := c.read(logs[0].ID.Stream, partition)
 	for _, l := range logs {
-		own := slices.DeleteFunc(slices.Clone(got), func(v string) bool {
-			return !strings.Contains(v, fmt.Sprintf("%q", l.id))
-		})
-		total += len(own)
-		var want []string
-		for _, o := range offsets(0, l.HighWatermark()) {
-			want = append(want, value(l.id, o))
+		isOwn := func(v string) bool { return strings.HasPrefix(v, l.ID.String()+"@") }
+		own := slices.DeleteFunc(slices.Clone(rest), func(v string) bool { return !isOwn(v) })
+		if !slices.Equal(own, l.Values()) {
+			c.t.Errorf("%s has %d records at the centre, want %d in order", l.ID, len(own), l.HighWatermark())
 		}
-		if !slices.Equal(own, want) {
-			c.t.Fatalf("%s: %s has %d records at the centre, want %d in order", when, l.id, len(own), len(want))
-		}
+		rest = slices.DeleteFunc(rest, isOwn)
 	}
-	if total != len(got) {
-		c.t.Fatalf("%s: %d records at the centre are of no log", when, len(got)-total)
+	if len(rest) > 0 {
+		c.t.Errorf("%d records at the centre are of no log", len(rest))
 	}
-}
-
-// uniqueName returns a stream name that no other test or run uses.
-func uniqueName(prefix string) string {
-	return fmt.Sprintf("%s-%d-%d", prefix, os.Getpid(), names.Add(1))
-}
-
-// offsets returns the numbers in [from, to).
-func offsets(from, to int64) []int64 {
-	var all []int64
-	for ; from < to; from++ {
-		all = append(all, from)
-	}
-	return all
 }
 
 // gateway is a running drain with its sink.
 type gateway struct {
-	t          testing.TB
-	drainer    *drain.Drainer
-	sink       *Sink
-	state      *fakeState
-	quarantine *fakeQuarantine
-	cancel     context.CancelFunc
-	done       chan struct{}
+	*sinktest.Gateway
+	t    testing.TB
+	sink *Sink
 }
 
 // setup has the options of a gateway. The zero value has defaults.
 type setup struct {
-	sink       Config
-	state      *fakeState
-	quarantine *fakeQuarantine
-	logger     *slog.Logger
-	now        func() time.Time
-	buffer     int
-	order      drain.Order
-	tenure     drain.Tenure
+	sink       Config // its Logger and Now are those of the drain too
+	state      *sinktest.State
+	quarantine *sinktest.Quarantine
+	drain      drain.Config
+	alone      bool
 	wrap       func(net.Conn) net.Conn // wraps the sink's connections if not nil
 }
 
-func (c *testCentre) gateway(s setup, logs ...*fakeLog) *gateway {
+// gateway starts a gateway.
+func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	c.t.Helper()
-	if s.sink.Client.Brokers == nil {
-		s.sink.Client.Brokers = c.seeds
-	}
+	s.sink.Client.Brokers, s.sink.Client.ClientID = c.seeds, "cistern-test"
 	s.sink.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		nc, err := c.dial(ctx, network, address)
 		if err == nil && s.wrap != nil {
@@ -314,76 +361,53 @@ func (c *testCentre) gateway(s setup, logs ...*fakeLog) *gateway {
 	if c.realTime {
 		s.sink.Client.DialTimeout, s.sink.Client.RequestTimeout = await.Limit, await.Limit
 	}
-	s.sink.Client.ClientID = "cistern-test"
-	if s.logger == nil {
-		s.logger = slog.New(slog.NewTextHandler(logWriter(), nil))
-	}
-	s.sink.Logger, s.sink.Now = s.logger, s.now
-	g := &gateway{t: c.t, state: cmp.Or(s.state, newState()), quarantine: cmp.Or(s.quarantine, &fakeQuarantine{}), done: make(chan struct{})}
-	var err error
-	if g.sink, err = New(s.sink); err != nil {
-		c.t.Fatal(err)
-	}
-	g.drainer = drain.New(drain.Config{Sink: g.sink, State: g.state, Quarantine: g.quarantine,
-		BufferBytes: s.buffer, Order: s.order, Logger: s.logger, Now: s.now})
-	s.tenure.Epoch = logEpoch
-	for _, l := range logs {
-		if err := g.drainer.Add(l, s.tenure); err != nil {
-			c.t.Fatal(err)
-		}
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	g.cancel = cancel
-	go func() {
-		defer close(g.done)
-		g.drainer.Run(ctx)
-	}()
-	c.t.Cleanup(g.stop)
+	s.sink.Mode, s.sink.Site, s.sink.Logger = cmp.Or(s.sink.Mode, c.mode), "plant", cmp.Or(s.sink.Logger, sinktest.Logger())
+	s.drain.Logger, s.drain.Now = s.sink.Logger, s.sink.Now
+	sink, err := New(s.sink)
+	must(c.t, err)
+	return &gateway{sinktest.Start(c.t, sink, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Alone: s.alone}, logs...), c.t, sink}
+}
+
+// drain drains logs with a new gateway, and stops it.
+func (c *testCentre) drain(s setup, logs ...*sinktest.Log) *gateway {
+	c.t.Helper()
+	return c.gateway(s, logs...).finish(logs...)
+}
+
+// drainAndCrash drains a log with a new gateway, and returns its state without the writes that were not synced.
+func (c *testCentre) drainAndCrash(s setup, log *sinktest.Log) *sinktest.State {
+	c.t.Helper()
+	g := c.gateway(s, log)
+	defer g.Stop()
+	g.AwaitDrained(nil, log)
+	return g.State.Survive(false)
+}
+
+// finish waits until logs are drained, and stops the gateway.
+func (g *gateway) finish(logs ...*sinktest.Log) *gateway {
+	g.t.Helper()
+	g.AwaitDrained(nil, logs...)
+	g.Stop()
 	return g
 }
 
-func logWriter() io.Writer {
-	if testing.Verbose() && os.Getenv("DRAIN_LOG") != "" {
-		return os.Stderr
+// partition returns the status of the first partition.
+func (g *gateway) partition() drain.PartitionStatus { return g.Drainer.Status().Partitions[0] }
+
+func (g *gateway) awaitState(state string) drain.PartitionStatus {
+	g.t.Helper()
+	return g.Until("the partition is "+state, func(s drain.Status) bool { return s.Partitions[0].State == state }).Partitions[0]
+}
+
+func (g *gateway) awaitUplink(state string) drain.Uplink {
+	g.t.Helper()
+	return g.Until("the uplink is "+state, func(s drain.Status) bool { return s.Uplink.State == state }).Uplink
+}
+
+// expectQuarantined checks the names of all quarantined batches.
+func (g *gateway) expectQuarantined(want ...string) {
+	g.t.Helper()
+	if got := g.Quarantine.Names(); !slices.Equal(got, want) {
+		g.t.Errorf("quarantine holds %v, want %v", got, want)
 	}
-	return io.Discard
-}
-
-// awaitDrained waits until all records of logs are drained.
-func (g *gateway) awaitDrained(logs ...*fakeLog) {
-	g.t.Helper()
-	g.awaitDrainedOr(nil, logs...)
-}
-
-// awaitDrainedOr is awaitDrained, but also returns when stop is closed.
-func (g *gateway) awaitDrainedOr(stop <-chan struct{}, logs ...*fakeLog) {
-	g.t.Helper()
-	g.waitUntil("all records are drained", func(drain.Status) bool {
-		select {
-		case <-stop:
-			return true
-		default:
-			return !slices.ContainsFunc(logs, g.lags)
-		}
-	})
-}
-
-func (g *gateway) lags(l *fakeLog) bool {
-	at, _ := g.drainer.Cursor(l.id)
-	return at != l.HighWatermark()
-}
-
-// waitUntil waits until a condition holds for the drain's status.
-// The condition's name is used in the failure message.
-func (g *gateway) waitUntil(condition string, holds func(drain.Status) bool) (s drain.Status) {
-	g.t.Helper()
-	if !await.Until(func() bool { s = g.drainer.Status(); return holds(s) }) {
-		g.t.Fatalf("timeout while waiting until %s; status %+v", condition, s)
-	}
-	return s
-}
-
-func (g *gateway) stop() {
-	g.cancel()
-	await.Value(g.t, g.done, "the drainer to stop")
 }

@@ -15,7 +15,6 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
@@ -28,8 +27,7 @@ const (
 // It returns the number of refusals.
 func (c *testCentre) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
 	refusals := new(atomic.Int64)
-	c.fake.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
-		c.fake.KeepControl()
+	c.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
 		topic := r.(*kmsg.ProduceRequest).Topics[0]
 		answer := kmsg.ProduceResponseTopicPartition{}
 		now, index := time.Now().UnixMilli(), int32(0)
@@ -44,12 +42,10 @@ func (c *testCentre) limitTimes(before, after int64, isTerse bool) *atomic.Int64
 			index++
 		}
 		if answer.ErrorCode == 0 {
-			return nil, nil, false
+			return nil
 		}
 		refusals.Add(1)
-		resp := r.ResponseKind().(*kmsg.ProduceResponse)
-		resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{answer}}}
-		return resp, nil, true
+		return produceResponse(r, answer)
 	})
 	return refusals
 }
@@ -63,7 +59,6 @@ func TestWrongClock(t *testing.T) {
 		before, after int64
 		isTerse       bool // the broker does not report its time
 		hidesSettings bool
-		mode          Mode
 		records       int // of a batch; 0: 10
 	}{
 		"two hours":            {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs},
@@ -75,36 +70,35 @@ func TestWrongClock(t *testing.T) {
 		"time is not reported": {ahead: 10 * time.Hour, before: hourMs, after: 60_000, isTerse: true},
 	} {
 		run(t, name, func(t *testing.T) {
-			c := fakeCentre(t, kfake.SeedTopics(1, "clock"), kfake.MaxVersions(kversion.Stable())).forMode(tt.mode)
+			c, log := fakeTopic(t, 0, kfake.MaxVersions(kversion.Stable()))
 			refusals := c.limitTimes(tt.before, tt.after, tt.isTerse)
 			if tt.hidesSettings {
-				c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeConfigs}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+				c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs)
 			}
 			var ahead atomic.Int64
 			ahead.Store(int64(tt.ahead))
-			s := setupFor(tt.mode, nil)
-			s.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
-			log := newLog("clock", 0)
-			log.appendAt(t, max(tt.records, 10), metadata.CodecSnappy, s.now().UnixMilli(), 0)
-			g := c.gateway(s, log)
-			g.awaitDrained(log)
+			now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+			appendAt(t, log, max(tt.records, 10), now())
+			g := c.gateway(setup{sink: Config{Now: now}}, log)
+			g.AwaitDrained(nil, log)
 			if got := g.sink.Uplink().ClockAheadSeconds; got != int64(tt.ahead.Seconds()) {
 				t.Errorf("the clock is %d s ahead in the status, want %s", got, tt.ahead)
 			}
 
-			wrong := s.now().UnixMilli()
+			wrong := now()
 			ahead.Store(0)
-			log.appendAt(t, 10, metadata.CodecSnappy, wrong, 0)
-			log.append(t, 10, metadata.CodecSnappy)
-			g.awaitDrained(log)
+			appendAt(t, log, 10, wrong)
+			log.Fill(t, 1, 10)
+			g.AwaitDrained(nil, log)
 			if got := g.sink.Uplink().ClockAheadSeconds; got != 0 {
 				t.Errorf("the corrected clock is %d s ahead in the status, want 0", got)
 			}
-			g.stop()
-			c.expect("clock", 0, log.id, offsets(0, log.HighWatermark()))
-			c.expectTimes("clock", log)
-			if n := refusals.Load(); n > 20 || n > 2 && !tt.isTerse || len(g.quarantine.names()) > 0 {
-				t.Errorf("got %d refusals, want a few; quarantine holds %v, want nothing", n, g.quarantine.names())
+			g.Stop()
+			c.expectAll(log)
+			c.expectTimes(log)
+			g.expectQuarantined()
+			if n := refusals.Load(); n > 20 || n > 2 && !tt.isTerse {
+				t.Errorf("got %d refusals, want a few", n)
 			}
 		})
 	}
@@ -113,14 +107,13 @@ func TestWrongClock(t *testing.T) {
 // If no accepted time is found, records wait. The reason names the clock and the limit for times in the future.
 func TestWrongClockWithoutAcceptedTime(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "clock"))
+		c, log := fakeTopic(t, 0)
 		c.limitTimes(math.MaxInt64, hourMs, true)
 		now := func() time.Time { return time.Now().Add(years) }
-		log := newLog("clock", 0)
-		log.appendAt(t, 10, metadata.CodecSnappy, now().UnixMilli(), 0)
-		g := c.gateway(setup{now: now}, log)
+		appendAt(t, log, 10, now())
+		g := c.gateway(setup{sink: Config{Now: now}}, log)
 		time.Sleep(10 * time.Minute)
-		s := g.waitUntil("the reason", func(s drain.Status) bool {
+		s := g.Until("the reason", func(s drain.Status) bool {
 			return strings.Contains(s.Partitions[0].Reason, "clock") && strings.Contains(s.Partitions[0].Reason, "message.timestamp.after.max.ms")
 		})
 		if s.Partitions[0].Quarantined > 0 || s.Uplink.ClockAheadSeconds != 0 {
@@ -132,16 +125,12 @@ func TestWrongClockWithoutAcceptedTime(t *testing.T) {
 // A wrong clock is noticed although the topic takes all times: the centre reports when a post has arrived.
 func TestPostShowsWrongClock(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "posts"))
-		c.fake.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
-			resp := r.ResponseKind().(*kmsg.ProduceResponse)
-			resp.Topics = []kmsg.ProduceResponseTopic{{Topic: "posts", Partitions: []kmsg.ProduceResponseTopicPartition{{LogAppendTime: time.Now().UnixMilli()}}}}
-			return resp, nil, true
+		c, _ := fakeTopic(t, 0)
+		c.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
+			return produceResponse(r, kmsg.ProduceResponseTopicPartition{LogAppendTime: time.Now().UnixMilli()})
 		})
-		g := c.gateway(setup{now: func() time.Time { return time.Now().Add(years) }})
-		if err := g.sink.Post(t.Context(), "posts", "k", []byte("v")); err != nil {
-			t.Fatal(err)
-		}
+		g := c.gateway(setup{sink: Config{Now: func() time.Time { return time.Now().Add(years) }}})
+		must(t, g.sink.Post(t.Context(), "t", "k", []byte("v")))
 		if got := g.sink.Uplink().ClockAheadSeconds; got != int64(years.Seconds()) {
 			t.Errorf("the clock is %d s ahead in the status, want %s", got, years)
 		}

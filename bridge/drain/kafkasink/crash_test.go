@@ -1,220 +1,123 @@
 package kafkasink
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
-// isThorough enables runs that take long and seldom find a fault.
-var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
-
-var errCrashed = errors.New("crashed")
-
-// crasher crashes a gateway at a step: before or after a request or a write of state, or when a response
-// arrives. All later requests and writes fail.
-type crasher struct {
-	at   int           // the number of the step, from 1
-	once bool          // only this step fails, and all connections are closed
-	dead chan struct{} // closed at the step
-
-	mu    sync.Mutex
-	steps int
-	where string // the step in words
-	conns []net.Conn
+// crash starts a gateway that crashes at a step. It returns a function that waits for the crash, and the setup of the
+// next gateway: the same, with the state on flash, with or without the writes that were not synced.
+func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
+	first := s
+	first.state, first.wrap = sinktest.NewState(), crash.Wrap
+	first.state.Step = crash.Step
+	g := c.gateway(first, logs...)
+	return func(keepUnsynced bool) setup {
+		g.AwaitDrained(crash.Done, logs...)
+		g.Stop()
+		s.state, s.quarantine = g.State.Survive(keepUnsynced), g.Quarantine
+		return s
+	}
 }
 
-func newCrasher(at int) *crasher { return &crasher{at: at, dead: make(chan struct{})} }
-
-func (c *crasher) step(where string) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.steps++
-	if c.steps == c.at {
-		c.where = where
-		close(c.dead)
-		for _, nc := range c.conns {
-			nc.Close()
-		}
-	}
-	if c.steps == c.at || !c.once && c.steps > c.at {
-		return errCrashed
-	}
-	return nil
-}
-
-func (c *crasher) wrap(nc net.Conn) net.Conn {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.once && c.steps >= c.at {
-		nc.Close()
-	}
-	c.conns = append(c.conns, nc)
-	return &crashConn{nc, c}
-}
-
-type crashConn struct {
-	net.Conn
-	c *crasher
-}
-
-func (n *crashConn) Write(b []byte) (int, error) {
-	if err := n.c.step("before a request"); err != nil {
-		return 0, err
-	}
-	k, err := n.Conn.Write(b)
-	if err != nil {
-		return k, err
-	}
-	return k, n.c.step("after a request")
-}
-
-func (n *crashConn) Read(b []byte) (int, error) {
-	k, err := n.Conn.Read(b)
-	if err != nil {
-		return k, err
-	}
-	if err := n.c.step("response received"); err != nil {
-		return 0, err
-	}
-	return k, nil
-}
-
-// modes are the modes that most tests run in.
-var modes = []Mode{ModeSequence, ModeAtLeastOnce}
-
-// TestCrashAtEveryStep crashes a gateway at each step. A second one continues with the state on flash: with
-// or without the writes that were not synced.
+// TestCrashAtEveryStep crashes a gateway at each step. A second one continues. Two partitions drain to the same one at the centre.
 func TestCrashAtEveryStep(t *testing.T) {
 	t.Parallel()
 	for _, mode := range modes {
 		for name, opts := range releases {
 			for _, keepUnsynced := range []bool{false, true} {
-				if !isThorough && keepUnsynced == (name == "latest") {
-					continue // two of the four combinations are enough
-				}
-				if !isThorough && mode != ModeSequence && keepUnsynced {
-					continue
+				if !isThorough && (keepUnsynced == (name == "latest") || mode != ModeSequence && keepUnsynced) {
+					continue // three of the eight combinations are enough
 				}
 				run(t, fmt.Sprintf("%s, %s, unsynced writes kept %v", mode, name, keepUnsynced), func(t *testing.T) {
-					newCentre(t, opts...).forMode(mode).crashAtEveryStep(t, mode, keepUnsynced)
+					c := newCentre(t, opts...).forMode(mode)
+					sinktest.AtEveryStep(t, 40, 1, func(crash *sinktest.Crash) {
+						a := c.newLog(0).Fill(t, 6, 20)
+						b := sinktest.NewLog(a.ID.Stream, 1).Fill(t, 3, 5)
+						c.drain(c.crash(crash, setup{}, a, b)(keepUnsynced), a, b)
+						c.expectEach(0, a, b)
+					})
 				})
 			}
 		}
 	}
 }
 
-// TestCrashDuringRefusals crashes a gateway at each step while it splits batches: all are too large for the
-// topic, and one record is always refused.
+// TestCrashDuringRefusals crashes a gateway at each step while it splits a batch: it is too large for the topic, and one
+// record is always refused.
 func TestCrashDuringRefusals(t *testing.T) {
-	t.Parallel()
-	for _, mode := range modes {
+	inEachMode(t, func(t *testing.T, mode Mode) {
 		if !isThorough && mode != ModeSequence {
-			continue
-		}
-		run(t, mode.String(), func(t *testing.T) {
-			c := fakeCentre(t, kfake.BrokerConfigs(map[string]string{"message.max.bytes": "800"})).forMode(mode)
-			atEveryStep(t, 40, func(at int) bool { return c.crashDuringRefusals(t, mode, at) })
-		})
-	}
-}
-
-func (c *testCentre) crashDuringRefusals(t *testing.T, mode Mode, at int) bool {
-	stream := uniqueName("refused")
-	c.create(stream, 1)
-	log := newLog(stream, 0).fill(t, 1, 20)
-	defer c.refuseRecord(t, kerr.InvalidRecord, log, 7).Remove()
-	crash, state, q := newCrasher(at), newState(), &fakeQuarantine{}
-	state.step = crash.step
-	cfg := setup{state: state, wrap: crash.wrap, quarantine: q}
-	cfg.sink.Mode = mode
-	g := c.gateway(cfg, log)
-	g.awaitDrainedOr(crash.dead, log)
-	g.stop()
-	next := setup{state: state.afterCrash(at%2 == 0), quarantine: q}
-	next.sink.Mode = mode
-	second := c.gateway(next, log)
-	second.awaitDrained(log)
-	second.stop()
-	c.expect(stream, 0, log.id, slices.Concat(offsets(0, 7), offsets(8, 20)))
-	if got := q.names(); !slices.Equal(got, []string{log.id.String() + "@7-7 INVALID_RECORD"}) {
-		t.Errorf("crashed at step %d, %s: quarantine holds %v", at, crash.where, got)
-	}
-	select {
-	case <-crash.dead:
-		return true
-	default:
-		return false
-	}
-}
-
-func (c *testCentre) crashAtEveryStep(t *testing.T, mode Mode, keepUnsynced bool) {
-	atEveryStep(t, 40, func(at int) bool { return c.crashOnce(t, mode, at, keepUnsynced) })
-}
-
-// atEveryStep calls fault with 1, 2, 3 and so on, until fault returns false: the drain was done before this
-// step. There must be at least stepsMin steps.
-func atEveryStep(t *testing.T, stepsMin int, fault func(at int) bool) {
-	const parallel = 8
-	steps := 0
-	for hasMore := true; hasMore; steps += parallel {
-		var group sync.WaitGroup
-		reached := make([]bool, parallel)
-		for i := range parallel {
-			group.Go(func() { reached[i] = fault(steps + i + 1) })
-		}
-		group.Wait()
-		if t.Failed() {
 			return
 		}
-		hasMore = reached[parallel-1]
-	}
-	t.Logf("about %d steps", steps-parallel)
-	if steps < stepsMin {
-		t.Errorf("got %d steps, want at least %d", steps, stepsMin)
+		c := fakeCentre(t, kfake.BrokerConfigs(map[string]string{"message.max.bytes": "800"})).forMode(mode)
+		sinktest.AtEveryStep(t, 40, 1, func(crash *sinktest.Crash) {
+			log := c.newLog(0)
+			log.Codec, log.Bytes = metadata.CodecNone, 50
+			defer c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log.Fill(t, 1, 20), 7)).Remove()
+			c.drain(c.crash(crash, setup{}, log)(crash.At%2 == 0), log).expectQuarantined(log.ID.String() + "@7-7 INVALID_RECORD")
+			c.expectAll(log, 7)
+		})
+	})
+}
+
+// TestCrashWithTwoFlows crashes a gateway at every fifth step while it drains new records beside a backlog. The two
+// flows have separate connections. Together they send each record once.
+func TestCrashWithTwoFlows(t *testing.T) {
+	inEachMode(t, func(t *testing.T, mode Mode) {
+		c := newCentre(t).forMode(mode)
+		sinktest.AtEveryStep(t, 0, map[bool]int{false: 5, true: 1}[isThorough], func(crash *sinktest.Crash) {
+			log := c.newLog(0)
+			for range 20 {
+				appendAt(t, log, 10, time.Now().Add(-time.Hour))
+			}
+			awaitCrash := c.crash(crash, setup{drain: drain.Config{Order: drain.OrderLiveFirst}}, log)
+			log.Fill(t, 3, 10)
+			next := awaitCrash(crash.At%2 == 0)
+			c.drain(next, log.Fill(t, 3, 10))
+			c.expectAnyOrder(log.ID.Stream, log.Values())
+		})
+	})
+}
+
+// expectAnyOrder checks that the centre has these values once, in any order.
+func (c *testCentre) expectAnyOrder(topic string, want []string) {
+	c.t.Helper()
+	if got := c.read(topic, 0); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
+		c.t.Errorf("%s: the centre has %d records, want %d, each once", topic, len(got), len(want))
 	}
 }
 
-// crashOnce crashes a gateway at a step. It returns false if the drain was done before this step.
-func (c *testCentre) crashOnce(t *testing.T, mode Mode, at int, keepUnsynced bool) bool {
-	stream := uniqueName("crash")
-	c.create(stream, 1)
-	// Two partitions drain to the same one at the centre.
-	a, b := newLog(stream, 0).fill(t, 6, 20), newLog(stream, 1).fill(t, 3, 5)
-	crash := newCrasher(at)
-	state := newState()
-	state.step = crash.step
-	cfg := setup{state: state, wrap: crash.wrap}
-	cfg.sink.Mode = mode
-	g := c.gateway(cfg, a, b)
-	g.awaitDrainedOr(crash.dead, a, b)
-	g.stop()
-
-	next := setup{state: state.afterCrash(keepUnsynced)}
-	next.sink.Mode = mode
-	second := c.gateway(next, a, b)
-	second.awaitDrained(a, b)
-	second.stop()
-	c.expectEach(stream, 0, fmt.Sprintf("crashed at step %d, %s", at, crash.where), a, b)
-	select {
-	case <-crash.dead:
-		return true
-	default:
-		return false
-	}
+// TestCutAtEveryStep closes all connections at each step of a gateway, which keeps running.
+func TestCutAtEveryStep(t *testing.T) {
+	inEachMode(t, func(t *testing.T, mode Mode) {
+		c := newCentre(t).forMode(mode)
+		sinktest.AtEveryStep(t, 24, 1, func(cut *sinktest.Crash) {
+			cut.Once = true
+			log := c.newLog(8)
+			c.drain(setup{wrap: cut.Wrap}, log)
+			c.expectAll(log)
+		})
+	})
 }
 
 // Two gateways begin with copies of a card. Its log is partly drained. Records on both cards arrive once, and
@@ -222,168 +125,155 @@ func (c *testCentre) crashOnce(t *testing.T, mode Mode, at int, keepUnsynced boo
 func TestCopiedCard(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCentre(t)
-		stream := uniqueName("copied")
-		c.create(stream, 1)
-		first, s := newLog(stream, 0).fill(t, 3, 10), setup{state: newState(), tenure: drain.Tenure{Alone: true}}
-		g := c.gateway(s, first)
-		g.awaitDrained(first)
-		g.stop()
-		first.fill(t, 8, 10)
-		second := newLog(stream, 0).fill(t, 11, 10)
-		second.ownFrom = 110
-		states := []*fakeState{s.state.afterCrash(unsyncedKept), s.state.afterCrash(unsyncedKept)}
+		first := c.newLog(3)
+		state := c.drain(setup{alone: true}, first).State
+		first.Fill(t, 8, 10)
+		second := sinktest.NewLog(first.ID.Stream, 0).Fill(t, 11, 10)
+		s1, s2 := setup{alone: true, state: state.Survive(true)}, setup{alone: true, state: state.Survive(true)}
+		var own []string // of the second
 		for range 3 {
-			var both []*gateway
-			for i, l := range []*fakeLog{first, second} {
-				s.state = states[i]
-				both = append(both, c.gateway(s, l))
-				l.fill(t, 3, 10)
+			g1, g2 := c.gateway(s1, first), c.gateway(s2, second)
+			for range 3 {
+				first.Fill(t, 1, 10)
+				second.AppendRecords(t, 10, func(r *batch.Record) {
+					r.Value = append(r.Value, " of the copy"...)
+					own = append(own, string(r.Value))
+				})
 			}
-			both[0].awaitDrained(first)
-			both[1].awaitDrained(second)
-			both[0].stop()
-			both[1].stop()
+			g1.finish(first)
+			g2.finish(second)
 		}
-		want := map[string]int{}
-		for _, l := range []*fakeLog{first, second} {
-			for _, o := range offsets(0, l.HighWatermark()) {
-				want[l.value(o)] = 1
-			}
-		}
-		got := map[string]int{}
-		for _, v := range c.read(stream, 0) {
-			got[v]++
-		}
-		if !maps.Equal(got, want) {
-			t.Errorf("the centre has %d different records, want %d, each once", len(got), len(want))
-		}
+		c.expectAnyOrder(first.ID.Stream, append(first.Values(), own...))
 	})
 }
 
-// Two gateways drain the same log with the same state. Their connections are slow, and closed at random.
+// Two gateways drain the same log with the same state. Their connections are slow, and closed again and again.
 func TestTwoGatewaysDrainOneLog(t *testing.T) {
-	t.Parallel()
-	for _, mode := range modes {
-		run(t, mode.String(), func(t *testing.T) {
-			newCentre(t).forMode(mode).drainTwice(t, mode)
-		})
-	}
-}
-
-func (c *testCentre) drainTwice(t *testing.T, mode Mode) {
-	stream := uniqueName("two-gateways")
-	c.create(stream, 1)
-	log := newLog(stream, 0).fill(t, 1, 10)
-	state := newState()
-	one := setup{state: state}
-	one.sink.Mode = mode
-	first := c.gateway(one, log)
-	first.awaitDrained(log) // now the state has a producer id
-	first.stop()
-
-	stopCuts := make(chan struct{})
-	var group sync.WaitGroup
-	var gateways []*gateway
-	for i := range 2 {
-		n := &faultyNet{rng: rand.New(rand.NewPCG(1, uint64(i)))}
-		s := setup{state: state, wrap: n.wrap}
-		s.sink.Mode = mode
-		gateways = append(gateways, c.gateway(s, log))
-		group.Go(func() {
-			for {
-				select {
-				case <-stopCuts:
-					return
-				case <-time.After(30 * time.Millisecond):
-					n.closeConns()
-				}
+	inEachMode(t, func(t *testing.T, mode Mode) {
+		c := newCentre(t).forMode(mode)
+		log := c.newLog(1)
+		var network sinktest.Network
+		var mu sync.Mutex
+		random := rand.New(rand.NewPCG(1, 0))
+		delay := func() error { // of every fourth read or write
+			mu.Lock()
+			d := max(0, random.IntN(80)-60)
+			mu.Unlock()
+			time.Sleep(time.Duration(d) * time.Millisecond)
+			return nil
+		}
+		s := setup{state: c.drain(setup{}, log).State, wrap: func(nc net.Conn) net.Conn { // the state has a producer id
+			return &sinktest.Conn{Conn: network.Wrap(nc), BeforeWrite: func([]byte) error { return delay() }, AfterRead: delay}
+		}}
+		a, b := c.gateway(s, log), c.gateway(s, log)
+		for i := range 100 {
+			log.Fill(t, 1, 10)
+			time.Sleep(2 * time.Millisecond)
+			if i%15 == 14 {
+				network.Cut()
 			}
-		})
+		}
+		a.finish(log)
+		b.finish(log)
+		c.expectAll(log)
+	})
+}
+
+// pause stops a gateway at a request and lets it continue later, like SIGSTOP and SIGCONT. Until then, all
+// its reads and writes block.
+type pause struct {
+	key    kmsg.Key      // type of the request
+	nth    int32         // number of the request among those of its type, from 1
+	after  bool          // pause after the request is written, not before
+	seen   atomic.Int32  // requests of this type
+	begun  chan struct{} // closed when the pause begins
+	resume chan struct{} // closed by the test to end the pause
+}
+
+func (p *pause) wrap(nc net.Conn) net.Conn {
+	wait := func() error {
+		select {
+		case <-p.begun:
+			<-p.resume
+		default:
+		}
+		return nil
 	}
-	for range 100 {
-		log.append(t, 10, metadata.CodecSnappy)
-		time.Sleep(2 * time.Millisecond)
+	return &sinktest.Conn{Conn: nc, AfterWrite: wait, AfterRead: wait, BeforeWrite: func(b []byte) error {
+		wait()
+		if len(b) >= 6 && kmsg.Key(binary.BigEndian.Uint16(b[4:])) == p.key && p.seen.Add(1) == p.nth {
+			close(p.begun) // before the write, so that Read blocks before it returns the response
+			if !p.after {
+				wait()
+			}
+		}
+		return nil
+	}}
+}
+
+// TestZombie: a gateway is paused at a request. Another one drains all records. Then the first one continues.
+func TestZombie(t *testing.T) {
+	t.Parallel()
+	for mode, keys := range map[Mode][]kmsg.Key{ModeSequence: {kmsg.InitProducerID, kmsg.Produce}, ModeAtLeastOnce: {kmsg.Produce}} {
+		for _, key := range keys {
+			for i := range int32(4) {
+				p := &pause{key: key, nth: 1 + i/2, after: i%2 == 1}
+				run(t, fmt.Sprintf("%s, %s %d, sent %v", mode, key.Name(), p.nth, p.after), func(t *testing.T) {
+					p.begun, p.resume = make(chan struct{}), make(chan struct{})
+					c := newCentre(t).forMode(mode)
+					log := c.newLog(2)
+					state := c.drain(setup{}, log).State
+					zombie := c.gateway(setup{state: state, wrap: p.wrap}, log.Fill(t, 20, 10))
+					zombie.AwaitDrained(p.begun, log)
+					successor := c.gateway(setup{state: state.Survive(true)}, log)
+					successor.AwaitDrained(nil, log)
+					successor.AwaitDrained(nil, log.Fill(t, 3, 10))
+					close(p.resume)
+					zombie.finish(log)
+					successor.Stop()
+					c.expectAll(log)
+				})
+			}
+		}
 	}
-	close(stopCuts)
-	group.Wait()
-	for _, g := range gateways {
-		g.awaitDrained(log)
-		g.stop()
-	}
-	c.expect(stream, 0, log.id, offsets(0, log.HighWatermark()))
-}
-
-// faultyNet delays reads and writes at random, and closes all connections on demand.
-type faultyNet struct {
-	mu    sync.Mutex
-	rng   *rand.Rand
-	conns []net.Conn
-}
-
-func (n *faultyNet) wrap(nc net.Conn) net.Conn {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.conns = append(n.conns, nc)
-	return &faultyConn{nc, n}
-}
-
-func (n *faultyNet) closeConns() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, nc := range n.conns {
-		nc.Close()
-	}
-	n.conns = nil
-}
-
-func (n *faultyNet) delay() {
-	n.mu.Lock()
-	d := time.Duration(0)
-	if n.rng.IntN(4) == 0 {
-		d = time.Duration(n.rng.IntN(20)) * time.Millisecond
-	}
-	n.mu.Unlock()
-	time.Sleep(d)
-}
-
-type faultyConn struct {
-	net.Conn
-	n *faultyNet
-}
-
-func (c *faultyConn) Write(b []byte) (int, error) { c.n.delay(); return c.Conn.Write(b) }
-
-func (c *faultyConn) Read(b []byte) (int, error) {
-	k, err := c.Conn.Read(b)
-	c.n.delay()
-	return k, err
 }
 
 // TestBrokerRestart restarts the cluster while records arrive at the gateway.
 func TestBrokerRestart(t *testing.T) {
-	t.Parallel()
-	for _, mode := range modes {
-		run(t, mode.String(), func(t *testing.T) {
-			brokerRestart(t, mode)
-		})
-	}
+	inEachMode(t, func(t *testing.T, mode Mode) {
+		c := fakeCentre(t, kfake.DataDir(t.TempDir()), kfake.SyncWrites()).forMode(mode)
+		log := c.newLog(20)
+		g := c.gateway(setup{}, log)
+		g.AwaitDrained(nil, log)
+		for range 3 {
+			log.Fill(t, 20, 10)
+			c.fake.Close()
+			log.Fill(t, 20, 10)
+			g.awaitUplink(drain.UplinkDown)
+			c.start()
+			g.AwaitDrained(nil, log)
+		}
+		g.awaitUplink(drain.UplinkUp)
+		g.Stop()
+		c.expectAll(log)
+	})
 }
 
-func brokerRestart(t *testing.T, mode Mode) {
-	c := fakeCentre(t, kfake.DataDir(t.TempDir()), kfake.SyncWrites()).forMode(mode)
-	c.create("restart", 1)
-	log := newLog("restart", 0).fill(t, 20, 10)
-	g := c.gateway(setupFor(mode, nil), log)
-	g.awaitDrained(log)
-	for range 3 {
-		log.fill(t, 20, 10)
+// A gateway crashed with all batches in doubt, and then the cluster forgot its producer id. The broker would
+// accept any sequence number, so the gateway has to read its position from the records at the centre.
+func TestExpiredProducerID(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c := fakeCentre(t, kfake.DataDir(dir), kfake.SyncWrites())
+		log := c.newLog(30)
+		crashed := c.drainAndCrash(setup{}, log)
+		if cursor := cursorOf(t, crashed, log); cursor.Position != 0 || !cursor.InDoubt {
+			t.Fatalf("cursor after the crash: got %+v, want position 0 in doubt", cursor)
+		}
 		c.fake.Close()
-		log.fill(t, 20, 10)
-		g.waitUntil("the uplink is down", func(s drain.Status) bool { return s.Uplink.State == drain.UplinkDown })
+		must(t, errors.Join(os.RemoveAll(filepath.Join(dir, "pids.log")), os.RemoveAll(filepath.Join(dir, "seq_windows.json"))))
 		c.start()
-		g.awaitDrained(log)
-	}
-	g.waitUntil("the uplink is up", func(s drain.Status) bool { return s.Uplink.State == drain.UplinkUp })
-	g.stop()
-	c.expect("restart", 0, log.id, offsets(0, log.HighWatermark()))
+		c.drain(setup{state: crashed}, log.Fill(t, 10, 10))
+		c.expectAll(log)
+	})
 }

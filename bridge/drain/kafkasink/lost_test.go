@@ -14,91 +14,95 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
 )
 
-// editCursor changes the stored cursor of a log.
-func editCursor(t *testing.T, state *fakeState, log *fakeLog, change func(*drain.Cursor)) {
+// cursorOf decodes the stored cursor of a log's partition.
+func cursorOf(t *testing.T, s *sinktest.State, log *sinktest.Log) drain.Cursor {
 	t.Helper()
-	key, cursor := cursorOf(t, state, log)
-	change(&cursor)
-	if err := state.PutSync(key, drain.EncodeCursor(cursor)); err != nil {
-		t.Fatal(err)
+	c, err := drain.DecodeCursor(s.Get(drain.StateKey(log.ID)))
+	must(t, err)
+	return c
+}
+
+// editCursor changes the stored cursor of a log.
+func editCursor(t *testing.T, s *sinktest.State, log *sinktest.Log, change func(*drain.Cursor)) {
+	t.Helper()
+	c := cursorOf(t, s, log)
+	change(&c)
+	must(t, s.PutSync(drain.StateKey(log.ID), drain.EncodeCursor(c)))
+}
+
+// The centre has lost acknowledged records, and the gateway sends them again. The log there ends before them, or it is long
+// again, since another partition writes to it. Then the gateway detects the loss by a refused sequence number.
+func TestLostRecordsAreSentAgain(t *testing.T) {
+	for name, others := range map[string]int{"the log is short": 0, "behind other producers": 30} {
+		run(t, name, func(t *testing.T) {
+			// Without topic ids, the edited cursor is like that of a partition that lost the records 60 to 99.
+			c, log := fakeTopic(t, 6, kfake.MaxVersions(kversion.V2_7_0()))
+			state := c.drain(setup{}, log).State
+			editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.CentreOffset, c.InDoubt = 100, 100, others == 0 })
+			other := sinktest.NewLog("t", 1).Fill(t, others, 10)
+			c.drain(setup{state: state}, other)
+			var logged bytes.Buffer
+			g := c.gateway(setup{state: state, sink: Config{Logger: slog.New(slog.NewTextHandler(&logged, nil))}}, log.Fill(t, 6, 10))
+			g.Until("60 records are sent", func(s drain.Status) bool { return s.Uplink.Records >= 60 })
+			g.finish(log)
+			c.expectEach(0, log, other)
+			if !strings.Contains(logged.String(), "the centre lost records") {
+				t.Errorf("the log has no line about lost records: %s", logged.String())
+			}
+		})
 	}
 }
 
-// The centre has lost acknowledged records, but its log is long again, since another partition writes to it.
-// The gateway detects the loss by a refused sequence number, and sends the records again.
-func TestLostRecordsBehindOtherProducers(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "behind"), kfake.MaxVersions(kversion.V2_7_0()))
-		log, other := newLog("behind", 0).fill(t, 6, 10), newLog("behind", 1).fill(t, 30, 10)
-		state := newState()
-		g := c.gateway(setup{state: state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		log.fill(t, 6, 10)
-		// As if the centre had acknowledged records 60 to 99, and lost them.
-		editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.CentreOffset, c.InDoubt = 100, 100, false })
-		g = c.gateway(setup{state: state}, other)
-		g.awaitDrained(other)
-		g.stop()
-		var logged bytes.Buffer
-		g = c.gateway(setup{state: state, logger: slog.New(slog.NewTextHandler(&logged, nil))}, log)
-		g.waitUntil("60 records are sent", func(s drain.Status) bool { return s.Uplink.Records >= 60 })
-		g.awaitDrained(log)
-		g.stop()
-		c.expectEach("behind", 0, "lost records before those of another partition", log, other)
-		if !strings.Contains(logged.String(), "the centre lost records") {
-			t.Errorf("the log has no line about lost records: %s", logged.String())
-		}
-	})
+// A topic that was deleted and created again gets all records that the gateway still has. If it has fewer partitions, the
+// log gets another target.
+func TestRecreatedTopic(t *testing.T) {
+	for name, partition := range map[string]int32{"same partitions": 0, "fewer partitions": 1} {
+		run(t, name, func(t *testing.T) {
+			c, log := fakeCentre(t), sinktest.NewLog("t", partition).Fill(t, 3, 10)
+			c.create("t", 1+partition)
+			state := c.drain(setup{}, log).State
+			c.remove("t")
+			c.create("t", 1)
+			c.drain(setup{state: state}, log.Fill(t, 3, 10))
+			c.expect("t", 0, log.Values())
+		})
+	}
 }
 
 // A topic was deleted and created again during a drain. The gateway continued in the new topic, and crashed.
 // After the restart, it must not send these records again under another producer id.
 func TestRecreatedTopicInDoubt(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "recreated"))
-		log := newLog("recreated", 0).fill(t, 10, 10)
-		g := c.gateway(setup{}, log)
-		g.awaitDrained(log)
-		state := g.state
-		g.stop()
+		c, log := fakeTopic(t, 10)
+		state := c.drain(setup{}, log).State
 		editCursor(t, state, log, func(c *drain.Cursor) {
 			c.Position, c.CentreOffset, c.InDoubt = 30, 3000, true
 			c.Target.TopicID = [16]byte{1, 2, 3} // of the deleted topic
 		})
-		log.fill(t, 5, 10)
-		g = c.gateway(setup{state: state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.expect("recreated", 0, log.id, offsets(0, 150))
+		c.drain(setup{state: state}, log.Fill(t, 5, 10))
+		c.expectAll(log)
 	})
 }
 
 // While a topic was created again, the broker refused the first batches in flight, and stored later ones.
 func TestRecreatedTopicWithGap(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "gap"))
-		log := newLog("gap", 0).fill(t, 10, 10)
-		g := c.gateway(setup{}, log)
-		g.awaitDrained(log)
-		state := g.state
-		g.stop()
+		c, log := fakeTopic(t, 10)
+		state := c.drain(setup{}, log).State
 		refused := kadm.Offsets{}
-		refused.AddOffset("gap", 0, 30, -1)
-		if _, err := c.admin().DeleteRecords(t.Context(), refused); err != nil {
-			t.Fatal(err)
-		}
+		refused.AddOffset("t", 0, 30, -1)
+		_, err := c.admin().DeleteRecords(t.Context(), refused)
+		must(t, err)
 		editCursor(t, state, log, func(c *drain.Cursor) {
 			c.Position, c.InDoubt, c.Seed = 10, true, 1
 			c.Target.TopicID = [16]byte{1, 2, 3} // of the deleted topic
 		})
-		log.fill(t, 5, 10)
-		g = c.gateway(setup{state: state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.expect("gap", 0, log.id, slices.Concat(offsets(30, 100), offsets(0, 30), offsets(100, 150)))
+		c.drain(setup{state: state}, log.Fill(t, 5, 10))
+		all := log.Values()
+		c.expect("t", 0, slices.Concat(all[30:100], all[:30], all[100:]))
 	})
 }
 
@@ -106,106 +110,73 @@ func TestRecreatedTopicWithGap(t *testing.T) {
 // written to the new topic, so its end does not show that records are missing.
 func TestRecreatedTopicWhileIdle(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "idle"))
-		log, other := newLog("idle", 0).fill(t, 2, 10), newLog("idle", 1).fill(t, 30, 10)
+		c, log := fakeTopic(t, 2)
+		other := sinktest.NewLog("t", 1).Fill(t, 30, 10)
 		g := c.gateway(setup{}, log)
-		g.awaitDrained(log)
-		c.remove("idle")
+		g.AwaitDrained(nil, log)
+		c.remove("t")
 		time.Sleep(2 * MetadataMaxAge) // the gateway requests the metadata, and the topic is missing
-		c.create("idle", 1)
-		second := c.gateway(setup{}, other)
-		second.awaitDrained(other)
-		second.stop()
-		g.waitUntil("all records are sent again", func(s drain.Status) bool { return s.Uplink.Records >= 40 })
-		log.fill(t, 1, 10)
-		g.awaitDrained(log)
-		g.stop()
-		c.expectEach("idle", 0, "created again while idle", log, other)
+		c.create("t", 1)
+		c.drain(setup{}, other)
+		g.Until("all records are sent again", func(s drain.Status) bool { return s.Uplink.Records >= 40 })
+		g.finish(log.Fill(t, 1, 10))
+		c.expectEach(0, log, other)
+	})
+}
+
+// The uplink changes to another cluster, which gets the records from the cursor on. In an empty topic, brokers after
+// Kafka 4.2 accept only 0 as the first sequence number.
+func TestUplinkToAnotherCluster(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		first, log := fakeTopic(t, 5, kfake.ClusterID("first"))
+		second, _ := fakeTopic(t, 0, kfake.ClusterID("second"))
+		var logged bytes.Buffer
+		s := setup{state: first.drain(setup{}, log).State, sink: Config{Logger: slog.New(slog.NewTextHandler(&logged, nil))}}
+		if id := second.drain(s, log.Fill(t, 5, 10)).sink.Uplink().ClusterID; id != "second" {
+			t.Errorf("got cluster %q, want second", id)
+		}
+		if !strings.Contains(logged.String(), "cluster_before=first") {
+			t.Errorf("the log has no line about the new cluster: %s", logged.String())
+		}
+		first.expect("t", 0, log.Values()[:50])
+		second.expect("t", 0, log.Values()[50:])
 	})
 }
 
 // Two gateways have copies of a log, and their uplink changes to another cluster. One of them has an older
 // cursor. Still no record is stored twice in the new cluster.
 func TestCopiedLogsMoveToAnotherCluster(t *testing.T) {
-	for _, behind := range []int{0, 1} { // index of the gateway with the older cursor
-		run(t, fmt.Sprint(behind), func(t *testing.T) {
-			former := fakeCentre(t, kfake.ClusterID("former"), kfake.SeedTopics(1, "moved"))
-			c := fakeCentre(t, kfake.SeedTopics(1, "moved"), kfake.MaxVersions(kversion.V4_2_0()))
-			log := newLog("moved", 0).fill(t, 10, 10)
-			g := former.gateway(setup{}, log)
-			g.awaitDrained(log)
-			g.stop()
-			log.fill(t, 10, 10)
-			for i := range 2 {
-				state := g.state.afterCrash(unsyncedKept)
-				if i == behind {
-					editCursor(t, state, log, func(c *drain.Cursor) { c.Position = 50 })
-				}
-				g := c.gateway(setup{state: state}, log)
-				g.awaitDrained(log)
-				g.stop()
+	for _, positions := range [][]int64{{50, 100}, {100, 50}} {
+		run(t, fmt.Sprint(positions), func(t *testing.T) {
+			former, log := fakeTopic(t, 10, kfake.ClusterID("former"))
+			c, _ := fakeTopic(t, 0, kfake.MaxVersions(kversion.V4_2_0()))
+			card := former.drain(setup{}, log).State
+			log.Fill(t, 10, 10)
+			for _, position := range positions {
+				state := card.Survive(true)
+				editCursor(t, state, log, func(c *drain.Cursor) { c.Position = position })
+				c.drain(setup{state: state}, log)
 			}
-			first := []int64{50, 100}[behind]
-			c.expect("moved", 0, log.id, offsets(first, 200))
+			c.expect("t", 0, log.Values()[positions[0]:])
 		})
 	}
-}
-
-// In an empty topic, brokers after Kafka 4.2 accept only 0 as the first sequence number.
-func TestMoveToEmptyTopic(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		former := fakeCentre(t, kfake.ClusterID("former"), kfake.SeedTopics(1, "empty"))
-		c := fakeCentre(t, kfake.SeedTopics(1, "empty"))
-		log := newLog("empty", 0).fill(t, 10, 10)
-		g := former.gateway(setup{}, log)
-		g.awaitDrained(log)
-		g.stop()
-		log.fill(t, 10, 10)
-		g = c.gateway(setup{state: g.state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.expect("empty", 0, log.id, offsets(100, 200))
-	})
-}
-
-// The new topic has fewer partitions, so the log gets another target.
-func TestRecreatedTopicWithFewerPartitions(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t)
-		c.create("smaller", 2)
-		log := newLog("smaller", 1).fill(t, 3, 10)
-		g := c.gateway(setup{}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.remove("smaller")
-		c.create("smaller", 1)
-		log.fill(t, 3, 10)
-		g = c.gateway(setup{state: g.state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.expect("smaller", 0, log.id, offsets(0, 60))
-	})
 }
 
 // A gateway takes a drain over. Its metadata is from before the topic was created again, and the cursor from after that.
 func TestTakeoverWithStaleMetadata(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(2, "stale"))
-		log, other := newLog("stale", 0).fill(t, 3, 10), newLog("stale", 1).fill(t, 1, 1)
+		c := fakeCentre(t, kfake.SeedTopics(2, "t"))
+		log, other := sinktest.NewLog("t", 0).Fill(t, 3, 10), sinktest.NewLog("t", 1).Fill(t, 1, 1)
 		next := c.gateway(setup{}, other)
-		next.awaitDrained(other)
-		<-next.drainer.Remove(other.id)
-		c.remove("stale")
-		c.create("stale", 2)
-		first := c.gateway(setup{state: next.state}, log)
-		first.awaitDrained(log)
-		first.stop()
-		if err := next.drainer.Add(log.fill(t, 1, 10), drain.Tenure{Epoch: logEpoch}); err != nil {
-			t.Fatal(err)
-		}
-		next.awaitDrained(log)
-		c.expect("stale", 0, log.id, offsets(0, 40))
-		if _, cursor := cursorOf(t, next.state, log); cursor.Target.TopicID != c.fake.TopicInfo("stale").TopicID {
+		next.AwaitDrained(nil, other)
+		<-next.Drainer.Remove(other.ID)
+		c.remove("t")
+		c.create("t", 2)
+		c.drain(setup{state: next.State}, log)
+		must(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.Tenure{Epoch: sinktest.Epoch}))
+		next.AwaitDrained(nil, log)
+		c.expectAll(log)
+		if cursorOf(t, next.State, log).Target.TopicID != c.fake.TopicInfo("t").TopicID {
 			t.Error("the cursor has the id of the deleted topic")
 		}
 	})

@@ -31,22 +31,14 @@ func TestParseMode(t *testing.T) {
 func TestRecordIDs(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCentre(t).forMode(ModeAtLeastOnce)
-		stream := uniqueName("identified")
-		c.create(stream, 1)
-		log := newLog(stream, 0).fill(t, 20, 10)
-		g := c.gateway(setupFor(ModeAtLeastOnce, nil), log)
-		g.awaitDrained(log)
-		crashed := g.state.afterCrash(unsyncedLost)
-		g.stop()
-		log.fill(t, 5, 10)
-		g = c.gateway(setupFor(ModeAtLeastOnce, crashed), log)
-		g.awaitDrained(log)
-		g.stop()
-		c.expect(stream, 0, log.id, offsets(0, 250))
+		log := c.newLog(20)
+		crashed := c.drainAndCrash(setup{}, log)
+		c.drain(setup{state: crashed}, log.Fill(t, 5, 10))
+		c.expectAll(log)
 
 		ids := map[string]string{}
 		n := 0
-		for _, r := range c.records(stream, 0) {
+		for _, r := range c.records(log.ID.Stream, 0) {
 			id := ""
 			for _, h := range r.Headers {
 				if h.Key == message.HeaderID {
@@ -68,18 +60,6 @@ func TestRecordIDs(t *testing.T) {
 	})
 }
 
-// setupFor returns the setup of a gateway with this mode.
-func setupFor(mode Mode, state *fakeState) setup {
-	s := setup{state: state}
-	s.sink.Mode, s.sink.Site = mode, "plant"
-	return s
-}
-
-// count counts the requests of a type.
-func (c *testCentre) count(key kmsg.Key) *kfake.FaultHandle {
-	return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Observe: true, Count: -1})
-}
-
 // After a change of the mode, the drain continues at its position, also after a crash.
 func TestModeChanges(t *testing.T) {
 	t.Parallel()
@@ -90,22 +70,17 @@ func TestModeChanges(t *testing.T) {
 					continue // records in doubt are sent again
 				}
 				run(t, fmt.Sprintf("%s to %s, crashed %v", from, to, crashed), func(t *testing.T) {
-					c := fakeCentre(t, kfake.SeedTopics(1, "change"))
-					log := newLog("change", 0).fill(t, 30, 10)
-					g := c.gateway(setupFor(from, nil), log)
-					g.awaitDrained(log)
-					state := g.state
+					c, log := fakeTopic(t, 30)
+					s := setup{sink: Config{Mode: from}}
 					if crashed {
-						state = state.afterCrash(unsyncedLost)
+						s.state = c.drainAndCrash(s, log)
+					} else {
+						s.state = c.drain(s, log).State
 					}
-					g.stop()
-					for _, mode := range []Mode{to, from} {
-						log.fill(t, 5, 10)
-						g = c.gateway(setupFor(mode, state), log)
-						g.awaitDrained(log)
-						g.stop()
+					for _, s.sink.Mode = range []Mode{to, from} {
+						c.drain(s, log.Fill(t, 5, 10))
 					}
-					c.expect("change", 0, log.id, offsets(0, 400))
+					c.expectAll(log)
 				})
 			}
 		}
@@ -132,19 +107,15 @@ func TestOldBrokers(t *testing.T) {
 		run(t, fmt.Sprint(tt.configured, " at ", tt.release), func(t *testing.T) {
 			versions := kversion.FromString(tt.release)
 			versions.SetMaxKeyVersion(int16(kmsg.Produce), produceZstd-1) // see virtual
-			c := fakeCentre(t, kfake.SeedTopics(1, "old"), kfake.MaxVersions(versions))
-			log := newLog("old", 0).fill(t, 5, 10)
-			g := c.gateway(setupFor(tt.configured, nil), log)
-			g.awaitDrained(log)
-			u := g.drainer.Status().Uplink
-			g.stop()
+			c, log := fakeTopic(t, 5, kfake.MaxVersions(versions))
+			u := c.drain(setup{sink: Config{Mode: tt.configured}}, log).sink.Uplink()
 			if u.Mode != tt.want.String() || u.ModeWhy == "" || !strings.Contains(u.ModeWhy, u.TooOld) {
 				t.Errorf("got mode %q, reason %q; want %s, and a reason with %q", u.Mode, u.ModeWhy, tt.want, u.TooOld)
 			}
 			if !strings.Contains(u.TooOld, tt.lacks) || tt.lacks == "" && u.TooOld != "" {
 				t.Errorf("got too old: %q, want %q", u.TooOld, tt.lacks)
 			}
-			c.expect("old", 0, log.id, offsets(0, 50))
+			c.expectAll(log)
 		})
 	}
 }
@@ -159,18 +130,11 @@ func TestBrokersWithoutFetch(t *testing.T) {
 // If the batches in doubt of sequence mode can't be looked up, at_least_once mode continues all the same.
 func TestModeChangeWithoutLookup(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "doubt")).forMode(ModeAtLeastOnce)
-		log := newLog("doubt", 0).fill(t, 30, 10)
-		g := c.gateway(setupFor(ModeSequence, nil), log)
-		g.awaitDrained(log)
-		state := g.state.afterCrash(unsyncedLost)
-		g.stop()
-		fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeProducers, kmsg.Fetch}, Err: kerr.TopicAuthorizationFailed, Count: -1})
-		log.fill(t, 5, 10)
-		g = c.gateway(setupFor(ModeAtLeastOnce, state), log)
-		g.awaitDrained(log)
-		g.stop()
+		c, log := fakeTopic(t, 30)
+		crashed := c.drainAndCrash(setup{}, log)
+		fault := c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeProducers, kmsg.Fetch)
+		c.forMode(ModeAtLeastOnce).drain(setup{state: crashed}, log.Fill(t, 5, 10))
 		fault.Remove()
-		c.expect("doubt", 0, log.id, offsets(0, 350))
+		c.expectAll(log)
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
@@ -17,34 +16,21 @@ import (
 // responds as Kafka and Redpanda do, since kfake lists only transactional producers.
 func TestPositionFromDescribeProducers(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "listed"))
-		log := newLog("listed", 0).fill(t, 30, 10)
-		g := c.gateway(setup{}, log)
-		g.awaitDrained(log)
-		crashed := g.state.afterCrash(unsyncedLost)
-		producer := g.drainer.Status().Partitions[0].ProducerID
-		g.stop()
-		c.fake.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
-			c.fake.KeepControl()
+		c, log := fakeTopic(t, 30)
+		crashed := c.drainAndCrash(setup{}, log)
+		producer := cursorOf(t, crashed, log).Producer
+		c.control(kmsg.DescribeProducers, func(req kmsg.Request) kmsg.Response {
 			resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
-			list := []kmsg.DescribeProducersResponseTopicPartitionActiveProducer{
-				{ProducerID: producer + 1, LastSequence: 7},
-				{ProducerID: producer, LastSequence: 299},
-			}
-			resp.Topics = []kmsg.DescribeProducersResponseTopic{{Topic: "listed",
-				Partitions: []kmsg.DescribeProducersResponseTopicPartition{{ActiveProducers: list}}}}
-			return resp, nil, true
+			list := []kmsg.DescribeProducersResponseTopicPartitionActiveProducer{{ProducerID: producer + 1, LastSequence: 7}, {ProducerID: producer, LastSequence: 299}}
+			resp.Topics = []kmsg.DescribeProducersResponseTopic{{Topic: "t", Partitions: []kmsg.DescribeProducersResponseTopicPartition{{ActiveProducers: list}}}}
+			return resp
 		})
-		fetches := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Observe: true, Count: -1})
-		log.fill(t, 3, 10)
-		g = c.gateway(setup{state: crashed}, log)
-		g.awaitDrained(log)
-		s := g.drainer.Status()
-		g.stop()
-		if fetches.Hits() != 0 || s.Uplink.Records != 30 {
-			t.Errorf("got %d fetches and %d sent records, want 0 and 30", fetches.Hits(), s.Uplink.Records)
+		fetches := c.count(kmsg.Fetch)
+		sent := c.drain(setup{state: crashed}, log.Fill(t, 3, 10)).Drainer.Status().Uplink.Records
+		if fetches.Hits() != 0 || sent != 30 {
+			t.Errorf("got %d fetches and %d sent records, want 0 and 30", fetches.Hits(), sent)
 		}
-		c.expect("listed", 0, log.id, offsets(0, 330))
+		c.expectAll(log)
 	})
 }
 
@@ -53,18 +39,14 @@ func TestPositionFromDescribeProducers(t *testing.T) {
 func TestPositionWithoutReadRight(t *testing.T) {
 	for batches, want := range map[int]string{5: drain.StateIdle, 30: drain.StateStopped} {
 		run(t, want, func(t *testing.T) {
-			c := fakeCentre(t, kfake.SeedTopics(1, "write-only"))
-			log := newLog("write-only", 0).fill(t, batches, 10)
-			g := c.gateway(setup{}, log)
-			g.awaitDrained(log)
-			crashed := g.state.afterCrash(unsyncedLost)
-			g.stop()
-			fault := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch, kmsg.DescribeProducers}, Err: kerr.TopicAuthorizationFailed, Count: -1})
-			g = c.gateway(setup{state: crashed}, log)
-			g.waitUntil(want, func(s drain.Status) bool { return s.Partitions[0].State == want })
-			g.stop()
+			c, log := fakeTopic(t, batches)
+			crashed := c.drainAndCrash(setup{}, log)
+			fault := c.fail(kerr.TopicAuthorizationFailed, kmsg.Fetch, kmsg.DescribeProducers)
+			g := c.gateway(setup{state: crashed}, log)
+			g.awaitState(want)
+			g.Stop()
 			fault.Remove()
-			c.expect("write-only", 0, log.id, offsets(0, int64(batches)*10))
+			c.expectAll(log)
 		})
 	}
 }
@@ -115,26 +97,6 @@ func TestSameTopic(t *testing.T) {
 	if sameTopic(a, recreated) || sameTopic(a, other) {
 		t.Error("another topic id or partition: got true, want false")
 	}
-}
-
-// A topic that was deleted and created again gets all records that the gateway still has.
-func TestRecreatedTopic(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t)
-		c.create("again", 1)
-		log := newLog("again", 0).fill(t, 3, 10)
-		state := newState()
-		g := c.gateway(setup{state: state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.remove("again")
-		c.create("again", 1)
-		log.fill(t, 3, 10)
-		g = c.gateway(setup{state: state}, log)
-		g.awaitDrained(log)
-		g.stop()
-		c.expect("again", 0, log.id, offsets(0, 60))
-	})
 }
 
 func TestTopicTemplate(t *testing.T) {

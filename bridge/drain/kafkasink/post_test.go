@@ -10,21 +10,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/await"
-	"cistern/gossip/metadata"
 )
 
 // Values are posted to a compacted topic, which Post creates. A partition that can't be drained does not delay them.
 func TestPost(t *testing.T) {
 	c := tcpCentre(t)
-	topic := uniqueName("status")
-	paused := newLog(uniqueName("records"), 0).fill(t, 100, 10)
+	topic := uniqueName()
+	paused := sinktest.NewLog(uniqueName(), 0).Fill(t, 100, 10)
 	g := c.gateway(setup{sink: Config{CreateTopics: true, Topic: "other.{stream}"}}, paused)
 	ctx := await.Context(t)
 	for _, post := range [][2]string{{"plant/a", "1"}, {"plant/b", "2"}, {"plant/a", "3"}, {"plant/b", ""}} {
-		if err := g.sink.Post(ctx, topic, post[0], []byte(post[1])); err != nil {
-			t.Fatal(err)
-		}
+		must(t, g.sink.Post(ctx, topic, post[0], []byte(post[1])))
 	}
 	var got []string
 	for _, r := range c.records(topic, 0) {
@@ -41,9 +39,7 @@ func TestPost(t *testing.T) {
 		t.Errorf("got %q", all)
 	}
 	configs, err := c.admin().DescribeTopicConfigs(ctx, topic)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	settings := map[string]string{}
 	for _, s := range configs[0].Configs {
 		settings[s.Key] = s.MaybeValue()
@@ -53,7 +49,7 @@ func TestPost(t *testing.T) {
 			t.Errorf("setting %s: got %q, want %q", name, settings[name], value)
 		}
 	}
-	g.awaitDrained(paused)
+	g.AwaitDrained(nil, paused)
 }
 
 // A centre that takes no posts takes all records. The error has a command as its cure.
@@ -62,15 +58,11 @@ func TestPostRefused(t *testing.T) {
 	refuseProduce := func(e *kerr.Error) func(*testCentre) {
 		return func(c *testCentre) {
 			c.create(topic, 1)
-			c.fake.ControlKey(int16(kmsg.Produce), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.fake.KeepControl()
-				produce := req.(*kmsg.ProduceRequest)
-				if produce.Topics[0].Topic != topic {
-					return nil, nil, false
+			c.control(kmsg.Produce, func(req kmsg.Request) kmsg.Response {
+				if req.(*kmsg.ProduceRequest).Topics[0].Topic != topic {
+					return nil
 				}
-				resp := produce.ResponseKind().(*kmsg.ProduceResponse)
-				resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: e.Code}}}}
-				return resp, nil, true
+				return produceResponse(req, kmsg.ProduceResponseTopicPartition{ErrorCode: e.Code})
 			})
 		}
 	}
@@ -87,7 +79,7 @@ func TestPostRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := tcpCentre(t, kfake.SeedTopics(1, "records"))
 			test.prepare(c)
-			log := newLog("records", 0).fill(t, 20, 10)
+			log := sinktest.NewLog("records", 0).Fill(t, 20, 10)
 			g := c.gateway(setup{}, log)
 			for range 3 {
 				err := g.sink.Post(await.Context(t), topic, "plant/a", []byte("1"))
@@ -95,8 +87,8 @@ func TestPostRefused(t *testing.T) {
 					t.Errorf("got %v (kind %v), want kind %v and %q", err, drain.KindOf(err), test.kind, test.want)
 				}
 			}
-			log.append(t, 10, metadata.CodecNone)
-			g.awaitDrained(log)
+			log.Fill(t, 1, 10)
+			g.AwaitDrained(nil, log)
 			if u := g.sink.Uplink(); u.State != drain.UplinkUp || u.Ups != 1 {
 				t.Errorf("the uplink is %s for the %d. time", u.State, u.Ups)
 			}

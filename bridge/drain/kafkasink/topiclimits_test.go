@@ -6,25 +6,12 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
-
-// createWith creates a topic with one partition and these settings.
-func (c *testCentre) createWith(topic string, settings map[string]string) {
-	c.t.Helper()
-	values := map[string]*string{}
-	for key, value := range settings {
-		values[key] = &value
-	}
-	if _, err := c.admin().CreateTopic(c.t.Context(), 1, -1, values, topic); err != nil {
-		c.t.Fatal(err)
-	}
-}
 
 func TestTraitsFromTopicSettings(t *testing.T) {
 	const zstd = 7
@@ -46,18 +33,18 @@ func TestTraitsFromTopicSettings(t *testing.T) {
 			drain.Traits{BytesMax: 1048588, Codecs: []metadata.Codec{metadata.CodecGzip, metadata.CodecLZ4, metadata.CodecSnappy, metadata.CodecNone}}},
 	} {
 		run(t, c.name, func(t *testing.T) {
-			centre := fakeCentre(t)
-			centre.createWith("traits", c.settings)
-			if c.denied {
-				centre.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeConfigs}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+			centre, log := fakeTopic(t, 3)
+			for key, value := range c.settings {
+				centre.alter("t", key, value)
 			}
-			log := newLog("traits", 0).fill(t, 3, 10)
+			if c.denied {
+				centre.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs)
+			}
 			g := centre.gateway(setup{}, log)
-			g.awaitDrained(log)
-			if got := g.sink.topics.traits("traits", c.version); !reflect.DeepEqual(got, c.want) {
+			g.AwaitDrained(nil, log)
+			if got := g.sink.topics.traits("t", c.version); !reflect.DeepEqual(got, c.want) {
 				t.Errorf("got %+v, want %+v", got, c.want)
 			}
-			g.stop()
 		})
 	}
 }
@@ -81,23 +68,21 @@ func TestProduceShowsReplacedTimes(t *testing.T) {
 func TestChangedTopicSettingsAreRead(t *testing.T) {
 	for _, refused := range []bool{false, true} {
 		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a refusal"}[refused], func(t *testing.T) {
-			c := fakeCentre(t, kfake.SeedTopics(1, "changed"))
-			log := newLog("changed", 0).fill(t, 3, 10)
+			c, log := fakeTopic(t, 3)
 			g := c.gateway(setup{}, log)
-			g.awaitDrained(log)
-			c.alter("changed", "max.message.bytes", "20000")
+			g.AwaitDrained(nil, log)
+			c.alter("t", "max.message.bytes", "20000")
 			if refused {
 				time.Sleep(settingsAgeMin)
-				log.appendAt(t, 1, metadata.CodecNone, time.Now().UnixMilli(), 30_000)
+				appendLarge(t, log, 30_000)
 			} else {
 				time.Sleep(settingsAgeMax)
 			}
 			since := time.Now()
-			await.True(t, func() bool { return g.sink.topics.traits("changed", 9).BytesMax == 20000 }, "the new size limit")
+			await.True(t, func() bool { return g.sink.topics.traits("t", 9).BytesMax == 20000 }, "the new size limit")
 			if took := time.Since(since); took > ProbeInterval || refused && took > time.Second {
 				t.Errorf("the settings were read after %v", took)
 			}
-			g.stop()
 		})
 	}
 }

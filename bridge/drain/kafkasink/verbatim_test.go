@@ -5,47 +5,45 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
+	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
+// inAllCodecs returns a log with a large and a small batch in each codec.
+func inAllCodecs(t *testing.T) *sinktest.Log {
+	log := sinktest.NewLog(uniqueName(), 0)
+	for _, log.Codec = range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
+		log.Fill(t, 1, 50).Fill(t, 1, 1)
+	}
+	return log
+}
+
 // The records section of a batch is the same at the centre
 // and on flash, byte for byte. Only header fields differ.
 func TestRecordsAreSentUnchanged(t *testing.T) {
-	log := newLog(uniqueName("verbatim"), 0)
-	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
-		log.append(t, 50, codec)
-		log.append(t, 1, codec)
-	}
-	// This batch is larger than the drain's read buffer. An old one would be retimed for a real broker's retention.ms.
-	log.appendAt(t, 1, metadata.CodecNone, time.Now().UnixMilli(), 900_000)
+	log := inAllCodecs(t)
+	// This batch is larger than the drain's read buffer.
+	log.Codec = metadata.CodecNone
+	appendLarge(t, log, 900_000)
 	for name, opts := range releases {
 		run(t, name, func(t *testing.T) {
 			c := newCentre(t, opts...)
-			c.create(log.id.Stream, 1)
-			g := c.gateway(setup{}, log)
-			g.awaitDrained(log)
-			producer := g.drainer.Status().Partitions[0].ProducerID
-			g.stop()
-
-			stored := bytes.Join(log.batches, nil)
-			got := c.fetch(t, log.id.Stream, len(stored))
+			c.create(log.ID.Stream, 1)
+			producer := c.drain(setup{}, log).partition().ProducerID
+			stored := stored(t, log)
+			got := c.fetch(t, log.ID.Stream, len(stored))
 			if len(got) != len(stored) {
 				t.Fatalf("the centre has %d bytes, want %d", len(got), len(stored))
 			}
 			for len(stored) > 0 {
 				onFlash, restStored, err := batch.Next(stored)
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				atCentre, restGot, err := batch.Next(got)
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				stored, got = restStored, restGot
 				a, _ := batch.ParseHeader(onFlash)
 				b, err := batch.Verify(atCentre)
@@ -73,15 +71,11 @@ func (c *testCentre) fetch(t *testing.T, topic string, size int) []byte {
 	defer k.Close()
 	ctx := await.Context(t)
 	cluster, err := k.Metadata(ctx, topic)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var all []byte
 	for next := int64(0); len(all) < size; {
 		f, err := k.Fetch(ctx, cluster.Topics[topic].Partitions[0].Leader, topic, 0, next, kafka.FetchBytesMax)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		before := next
 		for rest := f.Batches; ; {
 			b, r, err := batch.Next(rest)
@@ -106,23 +100,18 @@ func TestKcat(t *testing.T) {
 		t.Skip("kcat is not installed")
 	}
 	c := tcpCentre(t)
-	stream := uniqueName("kcat")
+	log := inAllCodecs(t)
+	stream := log.ID.Stream
 	c.create(stream, 1)
-	log := newLog(stream, 0)
-	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
-		log.append(t, 20, codec)
-	}
-	g := c.gateway(setup{}, log)
-	g.awaitDrained(log)
-	g.stop()
+	c.drain(setup{}, log)
 	out, err := exec.CommandContext(await.Context(t), kcat, "-C", "-b", c.seeds[0], "-t", stream, "-p", "0", "-o", "beginning",
 		"-e", "-q", "-X", "check.crcs=true", "-X", "isolation.level=read_uncommitted", "-f", "%k %s\n").Output()
 	if err != nil {
 		t.Fatalf("kcat: %v", err)
 	}
 	var want strings.Builder
-	for _, o := range offsets(0, 80) {
-		want.WriteString(stream + " " + value(log.id, o) + "\n")
+	for _, value := range log.Values() {
+		want.WriteString(stream + " " + value + "\n")
 	}
 	if string(out) != want.String() {
 		t.Errorf("kcat read %d bytes, want %d:\n%.300s", len(out), want.Len(), out)

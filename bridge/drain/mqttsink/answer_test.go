@@ -60,11 +60,9 @@ func drainTenRecords(t *testing.T, b *broker) (o outcome) {
 	})
 	g.Stop()
 	o.quarantined = g.Quarantine.Names()
-	var want []string
-	for offset := range log.HighWatermark() {
-		if offset != refusedOffset || len(o.quarantined) == 0 {
-			want = append(want, string(log.Value(offset)))
-		}
+	want := log.Values()
+	if len(o.quarantined) > 0 {
+		want = log.Values(refusedOffset)
 	}
 	if got := withoutRepeats(b.values()); !slices.Equal(got, want) {
 		t.Errorf("the broker has %q, want %q", got, want)
@@ -145,7 +143,7 @@ func TestNoSubscriber(t *testing.T) {
 	b := newBroker(t)
 	b.reply = func(p *packet.Publish) reply { return puback(p, packet.NoMatchingSubscribers) }
 	log := sinktest.NewLog("s", 0).Fill(t, 10, 1)
-	g := sinktest.Start(t, sink(t, b.config()), sinktest.Setup{}, log)
+	g := start(t, b.config(), log)
 	g.AwaitDrained(nil, log)
 	got, want := g.Drainer.Status().Uplink.Drops, `it had no subscriber for 10 records, the last for topic "s"`
 	if got != want {
@@ -235,7 +233,7 @@ func TestProtocolVersion(t *testing.T) {
 				return old(0)
 			}
 			log := sinktest.NewLog("s", 0).Fill(t, 10, 1)
-			g := sinktest.Start(t, sink(t, b.config()), sinktest.Setup{}, log)
+			g := start(t, b.config(), log)
 			g.AwaitDrained(nil, log)
 			up := g.Drainer.Status().Uplink
 			if b.version != c.want || strings.Contains(up.Drops, "3.1.1") != (c.want == packet.V311) {
@@ -289,7 +287,7 @@ func TestBrokerLimits(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 5, 1)
 	log.AppendRecords(t, 1, func(r *batch.Record) { r.Value = make([]byte, 300) })
 	log.Fill(t, 5, 1)
-	g := sinktest.Start(t, sink(t, b.config()), sinktest.Setup{}, log)
+	g := start(t, b.config(), log)
 	g.Until("the status shows the reason", func(s drain.Status) bool { return strings.Contains(s.Uplink.LastError, "QoS 0 only") })
 	for n := 1; n <= 10; n++ {
 		b.awaitMessages(n)
@@ -299,5 +297,33 @@ func TestBrokerLimits(t *testing.T) {
 	g.AwaitDrained(nil, log)
 	if q := g.Quarantine.Names(); b.max > 3 || !slices.Equal(q, []string{"s/0@5-5 PACKET_TOO_LARGE"}) {
 		t.Errorf("%d messages were unanswered, want at most 3; quarantined: %v, want record 5", b.max, q)
+	}
+}
+
+// The broker denies one topic, while many records are in flight. All records for other topics arrive once and in order.
+func TestDeniedTopic(t *testing.T) {
+	log := sinktest.NewLog("s", 0)
+	log.Key = func(o int64) []byte { return fmt.Appendf(nil, "%s/%d", []string{"plant", "plant", "office"}[o%3], o) }
+	log.Fill(t, 300, 1)
+	b := newBroker(t)
+	b.reply = func(p *packet.Publish) reply {
+		if strings.HasPrefix(string(p.Topic), "office") {
+			return puback(p, packet.NotAuthorized)
+		}
+		return puback(p, packet.Success)
+	}
+	g := start(t, b.config(), log)
+	drainQuickly(g, log)
+	var denied []int64
+	var quarantined []string
+	for o := int64(2); o < 300; o += 3 {
+		denied, quarantined = append(denied, o), append(quarantined, fmt.Sprintf("s/0@%d-%d NOT_AUTHORIZED", o, o))
+	}
+	slices.Sort(quarantined)
+	if got, want := b.values(), log.Values(denied...); !slices.Equal(got, want) {
+		t.Errorf("the broker has %d records, want %d, once and in order", len(got), len(want))
+	}
+	if q := g.Quarantine.Names(); !slices.Equal(q, quarantined) {
+		t.Errorf("quarantined: got %v, want %v", q, quarantined)
 	}
 }

@@ -2,7 +2,6 @@ package mqttsink
 
 import (
 	"crypto/tls"
-	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -225,14 +224,4 @@ func (b *broker) config() Config {
 func (b *broker) awaitMessages(n int) {
 	b.t.Helper()
 	await.True(b.t, func() bool { _, published := b.messageCounts(); return published >= n }, "%d published messages", n)
-}
-
-// repeats returns the number of values that the broker has accepted more than once.
-func (b *broker) repeats() int {
-	count := map[string]int{}
-	for _, v := range b.values() {
-		count[v]++
-	}
-	maps.DeleteFunc(count, func(_ string, n int) bool { return n == 1 })
-	return len(count)
 }

@@ -2,16 +2,17 @@ package mqttsink
 
 import (
 	"crypto/tls"
-	"net"
+	"crypto/x509"
 	"runtime"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"cistern/bridge/certs/certstest"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
 )
 
 // The gateway keeps exactly Window messages unacknowledged, as long as records wait.
@@ -20,7 +21,7 @@ func TestWindow(t *testing.T) {
 	cfg := b.config()
 	cfg.Window = 7
 	l := sinktest.NewLog("s", 0).Fill(t, 1, 1)
-	g := sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, l)
+	g := start(t, cfg, l)
 	b.awaitMessages(1) // the first batch of an attempt is sent alone
 	b.ackOldest(1)
 	g.AwaitDrained(nil, l)
@@ -44,9 +45,9 @@ func TestWindow(t *testing.T) {
 func TestWindowOfBytes(t *testing.T) {
 	b := newBroker(t)
 	l := sinktest.NewLog("s", 0)
-	l.Bytes = 900_000
+	l.Bytes, l.Codec = 900_000, metadata.CodecZstd
 	l.Fill(t, 8, 1)
-	g := sinktest.Start(t, sink(t, b.config()), sinktest.Setup{}, l)
+	g := start(t, b.config(), l)
 	b.awaitMessages(1) // the first batch is sent alone
 	b.ackOldest(1)
 	b.awaitMessages(5)
@@ -66,7 +67,7 @@ func TestWindowOfBytes(t *testing.T) {
 func TestMemoryWithLargeBacklog(t *testing.T) {
 	b := newBroker(t)
 	l := sinktest.NewLog("s", 0)
-	l.Bytes = 10_000
+	l.Bytes, l.Codec = 10_000, metadata.CodecZstd
 	l.Fill(t, 100, 50) // 50 MB of values, which compress very well
 	heap := func() int64 {
 		var m runtime.MemStats
@@ -84,7 +85,7 @@ func TestMemoryWithLargeBacklog(t *testing.T) {
 			t.Errorf("%s: the heap has grown by %d kB, want at most %d", when, grown, 16<<10)
 		}
 	}
-	g := sinktest.Start(t, sink(t, b.config()), sinktest.Setup{}, l)
+	g := start(t, b.config(), l)
 	b.awaitMessages(50) // the first batch is sent alone
 	b.ackOldest(50)
 	b.awaitMessages(50 + windowSize)
@@ -167,45 +168,28 @@ func TestHostileBroker(t *testing.T) {
 		"many properties":  "\x20\xff\xff\x7f\x00\x00\xfb\xff\x7f",
 	} {
 		t.Run(name, func(t *testing.T) {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			var group sync.WaitGroup
-			group.Go(func() {
-				for {
-					conn, err := l.Accept()
-					if err != nil {
-						return
-					}
-					packet.NewReader(conn, 1000, nil).Next() // CONNECT
-					conn.Write([]byte(bytes))
-					time.AfterFunc(20*time.Millisecond, func() { conn.Close() })
-				}
-			})
-			defer group.Wait()
-			defer l.Close()
-			s := sink(t, Config{URL: "mqtt://" + l.Addr().String(), ClientID: "c", QoS: 1, Window: windowSize, Logger: sinktest.Logger()})
-			g := sinktest.Start(t, s, sinktest.Setup{}, sinktest.NewLog("s", 0).Fill(t, 1, 1))
+			b := newBroker(t)
+			b.connack = func(int, *packet.Connect) reply { return reply{packet: []byte(bytes), end: name == "long puback"} }
+			g := start(t, b.config(), sinktest.NewLog("s", 0).Fill(t, 1, 1))
 			g.Until("the status shows an error", func(s drain.Status) bool { return s.Uplink.LastError != "" })
-			g.Stop()
 		})
 	}
 }
 
 func TestTLS(t *testing.T) {
-	server, client, wrongCA := sinktest.TLS(t)
-	b := newBrokerTLS(t, server)
+	ca := certstest.New(t, "authority")
+	certFile, keyFile := ca.Issue("broker")
+	b := newBrokerTLS(t, &tls.Config{Certificates: []tls.Certificate{certstest.Load(t, certFile, keyFile)}})
 	b.acksAll = true
 	l := sinktest.NewLog("s", 0).Fill(t, 2, 4)
 	cfg := b.config()
 	cfg.URL = strings.Replace(cfg.URL, "mqtt:", "mqtts:", 1)
-	cfg.TLS = func() *tls.Config { return wrongCA }
-	g := sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, l)
+	cfg.TLS = func() *tls.Config { return &tls.Config{RootCAs: x509.NewCertPool()} }
+	g := start(t, cfg, l)
 	g.Until("the certificate is refused", func(s drain.Status) bool { return strings.Contains(s.Uplink.LastError, "unknown authority") })
 	g.Stop()
-	cfg.TLS = func() *tls.Config { return client }
-	g = sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, l)
+	cfg.TLS = func() *tls.Config { return &tls.Config{RootCAs: ca.Pool} }
+	g = start(t, cfg, l)
 	g.AwaitDrained(nil, l)
 }
 

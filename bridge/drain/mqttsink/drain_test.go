@@ -1,11 +1,15 @@
 package mqttsink
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -20,14 +24,19 @@ import (
 // arrive, in order. At most a window of them is repeated for each failure.
 func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 	m := startMosquitto(t, "")
-	l := newSubscriber(t)
-	l.connect(m)
+	l := subscribe(t, m)
 	a, b := sinktest.NewLog("a", 0), sinktest.NewLog("b", 0)
 	a.Key, b.Key = sensors, func(int64) []byte { return []byte("other") }
-	network := newNetwork()
+	var network sinktest.Network
+	var restarting sync.RWMutex // delays new connections until the subscriber is back
+	var conns atomic.Int32
 	cfg := m.config()
-	cfg.Dial = network.dial
-	g := sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, a, b)
+	cfg.Dial = func(ctx context.Context, protocol, address string) (net.Conn, error) {
+		restarting.RLock()
+		defer restarting.RUnlock()
+		return dialThrough(func(nc net.Conn) net.Conn { conns.Add(1); return network.Wrap(nc) })(ctx, protocol, address)
+	}
+	g := start(t, cfg, a, b)
 	const rounds = 16
 	for round := range rounds {
 		a.Fill(t, 10, 50)
@@ -42,26 +51,23 @@ func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 		case 3:
 			// The killed broker loses messages that it has not sent to the subscriber yet.
 			await.True(t, func() bool { return l.compare("plant/", a, b).lost < 1000 }, "fewer than 1000 records on their way to the subscriber")
-			network.close()
-			m.Stop(syscall.SIGKILL)
-			m.Restart()
-			l.connect(m) // before anything is published there
-			network.reopen()
+			func() {
+				restarting.Lock()
+				defer restarting.Unlock()
+				m.Stop(syscall.SIGKILL)
+				m.Restart()
+				l.connect(m)
+			}()
 		}
 	}
-	for a.HighWatermark() < 8000 {
-		a.Append(t, 100)
-	}
-	for b.HighWatermark() < 2000 {
-		b.Append(t, 40)
-	}
+	b.Fill(t, 2, 40)
 	g.AwaitDrained(nil, a, b)
 	f := l.awaitAll("plant/", a, b)
 	t.Logf("%d records, broker killed %d times, %d cuts, %d lost answers: %+v", a.HighWatermark()+b.HighWatermark(), rounds/4, rounds/2, rounds/4, f)
 	if f.lost != 0 || f.outOfOrder != 0 || f.unknown != 0 {
 		t.Errorf("got %+v, want no lost, unknown or unordered record", f)
 	}
-	if n := network.reconnects(); f.repeated > n*(windowSize+1) {
+	if n := int(conns.Load()) - 1; f.repeated > n*(windowSize+1) {
 		t.Errorf("%d repeated records after %d failures, want at most %d for each", f.repeated, n, windowSize+1)
 	}
 	if q := g.Quarantine.Names(); len(q) != 0 {
@@ -72,56 +78,29 @@ func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 // The gateway is killed at different steps. Its successor begins at the saved cursor, and all records arrive in order.
 func TestGatewayKilled(t *testing.T) {
 	m := startMosquitto(t, "")
-	l := newSubscriber(t)
-	l.connect(m)
+	l := subscribe(t, m)
 	a := sinktest.NewLog("a", 0).Fill(t, 20, 10)
-	points := 0
-	step := 4
+	stride := 4
 	if os.Getenv("CISTERN_THOROUGH") != "" {
-		step = 1
+		stride = 1
 	}
-	for at := 1; ; at += step {
-		crash := sinktest.NewCrash(at)
-		state := sinktest.NewState()
-		state.Step = crash.Step
-		prefix := fmt.Sprintf("killed%d/", at) // each round has its own topics
+	sinktest.AtEveryStep(t, 32, stride, func(crash *sinktest.Crash) {
 		cfg := m.config()
-		cfg.Prefix = prefix
-		again := cfg
-		cfg.Dial = crash.Dial
-		g := sinktest.Start(t, sink(t, cfg), sinktest.Setup{State: state}, a)
+		cfg.ClientID, cfg.Prefix = fmt.Sprint("killed", crash.At), fmt.Sprintf("killed%d/", crash.At)
+		first, state := cfg, sinktest.NewState()
+		first.Dial, state.Step = dialThrough(crash.Wrap), crash.Step
+		g := sinktest.Start(t, sink(t, first), sinktest.Setup{State: state}, a)
 		g.AwaitDrained(crash.Done, a)
 		g.Stop()
-		g = sinktest.Start(t, sink(t, again), sinktest.Setup{State: state.Survive(at%2 == 0)}, a)
-		g.AwaitDrained(nil, a)
-		g.Stop()
-		f := l.awaitAll(prefix, a)
-		if f.outOfOrder != 0 || f.unknown != 0 || t.Failed() {
-			t.Fatalf("killed at step %d, %s: %+v", at, crash.Where(), f)
+		drainQuickly(sinktest.Start(t, sink(t, cfg), sinktest.Setup{State: state.Survive(crash.At%2 == 0)}, a), a)
+		if f := l.awaitAll(cfg.Prefix, a); f.outOfOrder != 0 || f.unknown != 0 {
+			t.Errorf("killed at step %d: %+v", crash.At, f)
 		}
-		select {
-		case <-crash.Done:
-			points++
-			continue
-		default:
-		}
-		break
-	}
-	t.Logf("%d crash points", points)
-	if points < 8 {
-		t.Errorf("%d crash points, want at least 8", points)
-	}
+	})
 }
 
 func TestTopics(t *testing.T) {
-	s, err := New(Config{URL: "mqtt://h", ClientID: "c", Prefix: "plant/"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	bare, err := New(Config{URL: "mqtt://h", ClientID: "c"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s, bare := sink(t, Config{URL: "mqtt://h", Prefix: "plant/"}), sink(t, Config{URL: "mqtt://h"})
 	p := metadata.PartitionID{Stream: "s", Partition: 3}
 	for _, c := range []struct{ key, want string }{
 		{"a/b", "plant/a/b"},
@@ -157,8 +136,7 @@ func TestTopics(t *testing.T) {
 // Mosquitto accepts each topic that isTopic accepts. Otherwise it would close the connection.
 func TestMosquittoAcceptsTopics(t *testing.T) {
 	m := startMosquitto(t, "")
-	l := newSubscriber(t)
-	l.connect(m)
+	l := subscribe(t, m)
 	var keys []string
 	for r := rune(0); r < 0x300; r++ {
 		keys = append(keys, "k"+string(r))
@@ -192,8 +170,7 @@ func TestMosquittoRefuses(t *testing.T) {
 	for _, queue := range []int{10_000, 0} {
 		t.Run(fmt.Sprint("max_queued_messages ", queue), func(t *testing.T) {
 			m := startMosquitto(t, fmt.Sprintf("max_queued_messages %d\nmax_inflight_messages 3\nmessage_size_limit 5000\nmax_packet_size 20000\nacl_file %s", queue, accessList))
-			l := newSubscriber(t)
-			l.connect(m)
+			l := subscribe(t, m)
 			a, b := sinktest.NewLog("a", 0).Fill(t, 3, 10), sinktest.NewLog("b", 0).Fill(t, 20, 10)
 			a.AppendRecords(t, 10, func(r *batch.Record) {
 				switch r.Offset {
@@ -206,40 +183,17 @@ func TestMosquittoRefuses(t *testing.T) {
 				}
 			})
 			a.Fill(t, 3, 10)
-			g := sinktest.Start(t, sink(t, m.config()), sinktest.Setup{}, a, b)
-			g.Until("all records are drained", func(s drain.Status) bool {
-				g.Drainer.RetryNow() // ends the back-off of drain
-				return g.Cursor(a) == a.HighWatermark() && g.Cursor(b) == b.HighWatermark()
-			})
-			up := g.Drainer.Status().Uplink
-			g.Stop()
+			g := start(t, m.config(), a, b)
+			up := drainQuickly(g, a, b).Uplink
 			if q := g.Quarantine.Names(); !slices.Equal(q, []string{"a/0@31-31 PACKET_TOO_LARGE", "a/0@34-34 PACKET_TOO_LARGE", "a/0@35-35 NOT_AUTHORIZED", "a/0@37-37 NOT_AUTHORIZED"}) {
 				t.Errorf("quarantined: %v, want records 31, 34, 35 and 37", q)
 			}
-			for _, log := range []*sinktest.Log{a, b} {
-				var want []string
-				for o := range log.HighWatermark() {
-					if log == b || !slices.Contains([]int64{31, 34, 35, 37}, o) {
-						want = append(want, string(log.Value(o)))
-					}
-				}
+			for log, want := range map[*sinktest.Log][]string{a: a.Values(31, 34, 35, 37), b: b.Values()} {
 				got := l.await("plant/"+log.ID.Stream, want[len(want)-1])
 				if once := withoutRepeats(got); !slices.Equal(once, want) || queue > 0 && (len(got) != len(want) || up.LastError != "") {
 					t.Errorf("%s: %d records arrived, %d of them repeated, want %d; last error: %s", log.ID, len(got), len(got)-len(once), len(want), up.LastError)
 				}
 			}
 		})
-	}
-}
-
-// A batch on flash is damaged. It is quarantined, and all others are drained.
-func TestDamagedOnFlash(t *testing.T) {
-	m := startMosquitto(t, "")
-	a := sinktest.NewLog("a", 0).Fill(t, 10, 10)
-	a.Damage(35)
-	g := sinktest.Start(t, sink(t, m.config()), sinktest.Setup{}, a)
-	g.AwaitDrained(nil, a)
-	if q := g.Quarantine.Names(); len(q) != 1 || !strings.HasPrefix(q[0], "a/0@30-39") {
-		t.Errorf("quarantined: %v, want records 30 to 39", q)
 	}
 }

@@ -46,7 +46,7 @@ func TestMessageProperties(t *testing.T) {
 		c := records[r.Offset]
 		r.Key, r.Value, r.Headers, r.Timestamp = []byte(c.key), []byte(c.value), c.headers, timestamp
 	})
-	g := sinktest.Start(t, sink(t, b.config()), sinktest.Setup{}, log)
+	g := start(t, b.config(), log)
 	g.AwaitDrained(nil, log)
 	g.Stop()
 	for i, m := range b.accepted {

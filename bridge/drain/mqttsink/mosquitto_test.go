@@ -13,6 +13,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/await"
@@ -48,6 +49,32 @@ func sink(t testing.TB, cfg Config) *Sink {
 	return s
 }
 
+// start drains logs into a new sink.
+func start(t testing.TB, cfg Config, logs ...*sinktest.Log) *sinktest.Gateway {
+	t.Helper()
+	return sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, logs...)
+}
+
+// drainQuickly waits until logs are drained, and ends each back-off at once. Then it stops the gateway, and returns its last status.
+func drainQuickly(g *sinktest.Gateway, logs ...*sinktest.Log) drain.Status {
+	defer g.Stop()
+	return g.Until("all records are drained", func(drain.Status) bool {
+		g.Drainer.RetryNow()
+		return !slices.ContainsFunc(logs, func(l *sinktest.Log) bool { return g.Cursor(l) != l.HighWatermark() })
+	})
+}
+
+// dialThrough returns a Dialer whose connections are wrapped.
+func dialThrough(wrap func(net.Conn) net.Conn) Dialer {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		nc, err := new(net.Dialer).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return wrap(nc), nil
+	}
+}
+
 // subscriber receives and stores all messages. It uses QoS 0, so that the broker sends each message at once. With QoS 1
 // a killed broker would lose messages that wait for acknowledgements.
 type subscriber struct {
@@ -59,8 +86,11 @@ type subscriber struct {
 	values map[string][]string // values by topic, in the order of arrival
 }
 
-func newSubscriber(t testing.TB) *subscriber {
-	return &subscriber{t: t, values: map[string][]string{}}
+// subscribe returns a subscriber that is connected.
+func subscribe(t testing.TB, m mosquitto) *subscriber {
+	l := &subscriber{t: t, values: map[string][]string{}}
+	l.connect(m)
+	return l
 }
 
 // connect connects and subscribes. After a restart of the broker the test calls it again. It waits for the remaining
@@ -156,45 +186,6 @@ func (l *subscriber) await(topic, value string) (values []string) {
 		return slices.Contains(values, value)
 	}, "%q", value)
 	return values
-}
-
-// closableNetwork delays new connections while it is closed, and counts connections.
-type closableNetwork struct {
-	sinktest.Network
-	mu    sync.Mutex
-	open  chan struct{} // closed while connections are possible
-	conns int
-}
-
-func newNetwork() *closableNetwork {
-	g := &closableNetwork{open: make(chan struct{})}
-	close(g.open)
-	return g
-}
-
-func (g *closableNetwork) close() { g.mu.Lock(); defer g.mu.Unlock(); g.open = make(chan struct{}) }
-
-func (g *closableNetwork) reopen() { g.mu.Lock(); defer g.mu.Unlock(); close(g.open) }
-
-// reconnects returns the number of connections after the first.
-func (g *closableNetwork) reconnects() int { g.mu.Lock(); defer g.mu.Unlock(); return g.conns - 1 }
-
-func (g *closableNetwork) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	g.mu.Lock()
-	open := g.open
-	g.mu.Unlock()
-	select {
-	case <-open:
-		nc, err := g.Network.Dial(ctx, network, addr)
-		if err == nil {
-			g.mu.Lock()
-			g.conns++
-			g.mu.Unlock()
-		}
-		return nc, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 }
 
 // sensors returns the keys of five topics.

@@ -37,10 +37,7 @@ func TestPost(t *testing.T) {
 	}
 	c := b.config()
 	c.Prefix = "x/"
-	s, err := New(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := sink(t, c)
 	if err := s.Post(t.Context(), "cistern.status", "plant/a", []byte("1")); err == nil {
 		t.Error("a value was posted before Run")
 	}

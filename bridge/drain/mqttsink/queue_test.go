@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -77,7 +76,7 @@ func offsets(from, to int64) (all []int64) {
 // damaged batch, which are quarantined.
 func TestEachRecordOnce(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 20, 10)
-	log.Damage(155)
+	log.Damage(155, batch.HeaderLen+5)
 	c := &fakeCentre{}
 	cuts := int64(0)
 	c.refuse = func(offset int64) error {
@@ -93,17 +92,12 @@ func TestEachRecordOnce(t *testing.T) {
 		return nil
 	}
 	g := sinktest.Start(t, c, sinktest.Setup{}, log)
-	g.Until("all records are drained", func(drain.Status) bool {
-		g.Drainer.RetryNow() // ends the back-off of drain
-		return g.Cursor(log) == log.HighWatermark()
-	})
-	g.Stop()
+	drainQuickly(g, log)
 	want := slices.Concat(offsets(0, 42), offsets(43, 150), offsets(160, 200))
 	if !slices.Equal(c.got, want) {
 		t.Errorf("the centre got %v, want %v", c.got, want)
 	}
-	quarantined := g.Quarantine.Names()
-	if len(quarantined) != 2 || !strings.HasPrefix(quarantined[0], "s/0@150-159 ") || quarantined[1] != "s/0@42-42 TOO_LARGE" {
+	if quarantined := g.Quarantine.Names(); !slices.Equal(quarantined, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
 		t.Errorf("quarantined: %v, want records 150-159 and 42", quarantined)
 	}
 }
@@ -112,7 +106,7 @@ func TestEachRecordOnce(t *testing.T) {
 // of the failure yet, and its next batches would overtake the failed one.
 func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 4, 5)
-	log.Damage(5)
+	log.Damage(5, batch.HeaderLen+5)
 	c := &fakeCentre{}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
@@ -125,14 +119,7 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	results := make(chan string, 10)
 	send := func(offset int64, sequence int32) {
 		t.Helper()
-		run, err := log.Read(offset, nil, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		b, _, err := batch.Next(run)
-		if err != nil {
-			t.Fatal(err)
-		}
+		b, _ := log.Read(offset, nil, 0) // one batch
 		h, _ := batch.ParseHeader(b)
 		sender.Send(b, &h, sequence, func(_ int64, err error) {
 			results <- fmt.Sprintf("%d %v %v", offset, errors.Is(err, errWithdrawn), drain.KindOf(err))

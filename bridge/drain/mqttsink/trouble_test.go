@@ -108,7 +108,6 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 	b.reply = b.answer
 	logs := []*sinktest.Log{sinktest.NewLog("s", 0), sinktest.NewLog("s", 1)}
 	for _, l := range logs {
-		l.Plain = true
 		l.Key = func(o int64) []byte {
 			switch {
 			case o%50 == 17:

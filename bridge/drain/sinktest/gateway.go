@@ -3,7 +3,6 @@ package sinktest
 import (
 	"cmp"
 	"context"
-	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -13,13 +12,15 @@ import (
 	"cistern/gossip/await"
 )
 
-// epoch is the leader epoch of all records.
-const epoch = 1
+// Epoch is the leader epoch of all records.
+const Epoch = 1
 
 // Setup has the settings that tests vary. The zero value is valid.
 type Setup struct {
 	State      *State
 	Quarantine *Quarantine
+	Config     drain.Config // Start sets Sink, State and Quarantine
+	Alone      bool         // see drain.Tenure
 }
 
 // Gateway is one running drainer.
@@ -35,24 +36,21 @@ type Gateway struct {
 
 // Logger returns a logger that writes only if DRAIN_LOG is set.
 func Logger() *slog.Logger {
-	var w io.Writer = io.Discard
-	if os.Getenv("DRAIN_LOG") != "" {
-		w = os.Stderr
+	if os.Getenv("DRAIN_LOG") == "" {
+		return slog.New(slog.DiscardHandler)
 	}
-	return slog.New(slog.NewTextHandler(w, nil))
+	return slog.Default()
 }
 
 // Start drains logs into a sink until the test ends, or Stop.
 func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	t.Helper()
-	g := &Gateway{t: t, State: s.State, Quarantine: cmp.Or(s.Quarantine, &Quarantine{}), done: make(chan struct{})}
-	if g.State == nil {
-		g.State = NewState()
-	}
-	c := drain.Config{Sink: sink, State: g.State, Quarantine: g.Quarantine, Logger: Logger()}
+	g := &Gateway{t: t, State: cmp.Or(s.State, NewState()), Quarantine: cmp.Or(s.Quarantine, &Quarantine{}), done: make(chan struct{})}
+	c := s.Config
+	c.Sink, c.State, c.Quarantine, c.Logger = sink, g.State, g.Quarantine, cmp.Or(c.Logger, Logger())
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
-		if err := g.Drainer.Add(l, drain.Tenure{Epoch: epoch}); err != nil {
+		if err := g.Drainer.Add(l, drain.Tenure{Epoch: Epoch, Alone: s.Alone}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -60,7 +58,9 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	g.cancel = cancel
 	go func() {
 		defer close(g.done)
-		g.Drainer.Run(ctx)
+		if err := g.Drainer.Run(ctx); err != nil {
+			t.Error(err)
+		}
 	}()
 	t.Cleanup(g.Stop)
 	return g

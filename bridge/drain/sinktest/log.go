@@ -1,5 +1,5 @@
 // Package sinktest is for tests of a drain.Sink. It has a gateway that drains ([Start]), the log, the state
-// and the quarantine of this gateway, and a network with failures.
+// and the quarantine of this gateway, a network with failures, and a crash at each step ([AtEveryStep]).
 package sinktest
 
 import (
@@ -19,13 +19,11 @@ type Log struct {
 	ID metadata.PartitionID
 	// Key returns the key of a record. If it is nil, all have the name of the stream.
 	Key func(offset int64) []byte
-	// Headers are added to each record.
-	Headers []batch.RecordHeader
 	// Bytes is the minimum length of a value.
 	Bytes int
-	// Plain turns compression off. Tests in virtual time need that, since compressors are pooled across
-	// tests.
-	Plain bool
+	// Codec is that of the next batches. Tests in virtual time must not use zstd: its encoders are pooled and have
+	// channels, and synctest forbids the use of a channel in two bubbles.
+	Codec metadata.Codec
 
 	mu       sync.Mutex
 	batches  [][]byte
@@ -35,22 +33,22 @@ type Log struct {
 
 // NewLog returns an empty log.
 func NewLog(stream string, partition int32) *Log {
-	return &Log{ID: metadata.PartitionID{Stream: stream, Partition: partition}, watchers: map[chan struct{}]bool{}}
+	return &Log{ID: metadata.PartitionID{Stream: stream, Partition: partition}, Codec: metadata.CodecSnappy, watchers: map[chan struct{}]bool{}}
 }
 
 // Value returns the value of the record at an offset. It is unique.
 func (l *Log) Value(offset int64) []byte {
-	b := fmt.Appendf(nil, "%s@%d ", l.ID, offset)
-	for len(b) < l.Bytes {
-		b = append(b, byte('a'+len(b)%26))
-	}
-	return b
+	return fmt.Appendf(nil, "%-*s", l.Bytes, fmt.Sprint(l.ID, "@", offset))
 }
 
-// Append adds a batch of count records.
-func (l *Log) Append(t testing.TB, count int) {
-	t.Helper()
-	l.AppendRecords(t, count, func(r *batch.Record) {})
+// Values returns the values of all records, except those at some offsets.
+func (l *Log) Values(except ...int64) (all []string) {
+	for offset := range l.HighWatermark() {
+		if !slices.Contains(except, offset) {
+			all = append(all, string(l.Value(offset)))
+		}
+	}
+	return all
 }
 
 // AppendRecords adds a batch of count records, each changed by edit.
@@ -58,13 +56,9 @@ func (l *Log) AppendRecords(t testing.TB, count int, edit func(*batch.Record)) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	codec := metadata.CodecZstd
-	if l.Plain {
-		codec = metadata.CodecNone
-	}
-	builder := batch.NewBuilder(codec)
+	builder := batch.NewBuilder(l.Codec)
 	for i := range int64(count) {
-		r := batch.Record{Offset: l.end + i, Timestamp: time.Now().UnixMilli(), Key: []byte(l.ID.Stream), Value: l.Value(l.end + i), Headers: l.Headers}
+		r := batch.Record{Offset: l.end + i, Timestamp: time.Now().UnixMilli(), Key: []byte(l.ID.Stream), Value: l.Value(l.end + i)}
 		if l.Key != nil {
 			r.Key = l.Key(l.end + i)
 		}
@@ -74,11 +68,11 @@ func (l *Log) AppendRecords(t testing.TB, count int, edit func(*batch.Record)) {
 			t.Fatal(err)
 		}
 	}
-	b, err := builder.AppendTo(nil, batch.NoProducer)
+	b, err := builder.AppendTo(nil, batch.Producer{ID: 7, Epoch: 1, Sequence: int32(l.end)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	batch.Stamp(b, l.end, epoch)
+	batch.Stamp(b, l.end, Epoch)
 	l.batches = append(l.batches, slices.Clone(b))
 	l.end += int64(count)
 	for ch := range l.watchers {
@@ -93,18 +87,18 @@ func (l *Log) AppendRecords(t testing.TB, count int, edit func(*batch.Record)) {
 func (l *Log) Fill(t testing.TB, batches, count int) *Log {
 	t.Helper()
 	for range batches {
-		l.Append(t, count)
+		l.AppendRecords(t, count, func(*batch.Record) {})
 	}
 	return l
 }
 
-// Damage flips a bit in the batch that holds offset.
-func (l *Log) Damage(offset int64) {
+// Damage flips a bit in the byte at index of the batch that holds offset.
+func (l *Log) Damage(offset int64, index int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, b := range l.batches {
 		if h, _ := batch.ParseHeader(b); h.BaseOffset <= offset && offset <= h.LastOffset() {
-			b[len(b)-1] ^= 1
+			b[index] ^= 0x10
 		}
 	}
 }

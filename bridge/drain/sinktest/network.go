@@ -2,149 +2,79 @@ package sinktest
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// ErrCrashed is the error of all steps after the crash of a gateway.
-var ErrCrashed = errors.New("crashed")
-
-// Crash ends a gateway at its n-th step. The moments before and after a request, after an answer, and
-// before and after a write of state count as steps. Later steps have no effect.
-type Crash struct {
-	Done chan struct{} // closed at the crash
-
-	at    int
-	mu    sync.Mutex
-	steps int
-	where string
-	conns []net.Conn
+// Conn is a connection that calls functions around each Write, and after each Read. Their errors become that of
+// the call. Each may be nil.
+type Conn struct {
+	net.Conn
+	BeforeWrite           func(b []byte) error
+	AfterWrite, AfterRead func() error
 }
 
-// NewCrash returns a crash at the given step, counted from 1.
-func NewCrash(at int) *Crash { return &Crash{at: at, Done: make(chan struct{})} }
-
-// Step counts a step. It returns ErrCrashed from the crash on.
-func (c *Crash) Step(where string) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.steps++
-	if c.steps == c.at {
-		c.where = where
-		close(c.Done)
-		for _, nc := range c.conns {
-			nc.Close()
+func (c *Conn) Write(b []byte) (int, error) {
+	if c.BeforeWrite != nil {
+		if err := c.BeforeWrite(b); err != nil {
+			return 0, err
 		}
 	}
-	if c.steps >= c.at {
-		return ErrCrashed
-	}
-	return nil
-}
-
-// Where describes the step of the crash.
-func (c *Crash) Where() string { c.mu.Lock(); defer c.mu.Unlock(); return c.where }
-
-// Dial returns a connection that ends with the crash.
-func (c *Crash) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	nc, err := (&net.Dialer{}).DialContext(ctx, network, addr)
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.steps >= c.at {
-		nc.Close()
-		return nil, ErrCrashed
-	}
-	c.conns = append(c.conns, nc)
-	return &crashConn{nc, c}, nil
-}
-
-type crashConn struct {
-	net.Conn
-	c *Crash
-}
-
-func (n *crashConn) Write(b []byte) (int, error) {
-	if err := n.c.Step("before a request"); err != nil {
-		return 0, err
-	}
-	written, err := n.Conn.Write(b)
-	if err != nil {
-		return written, err
-	}
-	return written, n.c.Step("after a request")
-}
-
-func (n *crashConn) Read(b []byte) (int, error) {
-	read, err := n.Conn.Read(b)
-	if err != nil {
-		return read, err
-	}
-	if err := n.c.Step("after an answer"); err != nil {
-		return 0, err
-	}
-	return read, nil
-}
-
-// Network dials connections that tests can close, and whose answers they can drop.
-type Network struct {
-	mu    sync.Mutex
-	conns []*networkConn
-}
-
-// Dial connects.
-func (n *Network) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	nc, err := (&net.Dialer{}).DialContext(ctx, network, addr)
-	if err != nil {
-		return nil, err
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	c := &networkConn{Conn: nc}
-	n.conns = append(n.conns, c)
-	return c, nil
-}
-
-// LoseAnswer drops the next answer on each connection, and closes the connection.
-func (n *Network) LoseAnswer() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, c := range n.conns {
-		c.dropsNext.Store(true)
-	}
-}
-
-type networkConn struct {
-	net.Conn
-	dropsNext atomic.Bool // drops the next answer, and closes the connection
-}
-
-func (c *networkConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if err == nil && c.dropsNext.Load() {
-		c.Conn.Close()
-		return 0, net.ErrClosed
+	n, err := c.Conn.Write(b)
+	if err == nil && c.AfterWrite != nil {
+		err = c.AfterWrite()
 	}
 	return n, err
 }
 
-// Cut closes all connections. It reports whether there was one.
-func (n *Network) Cut() bool {
+func (c *Conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err == nil && c.AfterRead != nil {
+		if err := c.AfterRead(); err != nil {
+			return 0, err
+		}
+	}
+	return n, err
+}
+
+// Network has connections that tests can close, and whose answers they can drop.
+type Network struct {
+	mu    sync.Mutex
+	conns []net.Conn
+	lost  atomic.Int32 // number of calls of LoseAnswer
+}
+
+// Wrap adds a connection.
+func (n *Network) Wrap(nc net.Conn) net.Conn {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	found := len(n.conns) > 0
+	n.conns = append(n.conns, nc)
+	before := n.lost.Load()
+	return &Conn{Conn: nc, AfterRead: func() error {
+		if n.lost.Load() == before {
+			return nil
+		}
+		nc.Close()
+		return net.ErrClosed
+	}}
+}
+
+// LoseAnswer drops the next answer on each connection, and closes the connection.
+func (n *Network) LoseAnswer() { n.lost.Add(1) }
+
+// Cut closes all connections, those of TCP with a reset.
+func (n *Network) Cut() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	for _, nc := range n.conns {
-		nc.Conn.(*net.TCPConn).SetLinger(0)
+		if tcp, ok := nc.(*net.TCPConn); ok {
+			tcp.SetLinger(0)
+		}
 		nc.Close()
 	}
 	n.conns = nil
-	return found
 }
 
 // buffered is a connection with buffers in both directions.

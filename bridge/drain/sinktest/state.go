@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 
 	"cistern/bridge/drain"
@@ -13,7 +12,7 @@ import (
 // State is a drain.State in memory.
 type State struct {
 	// Step is called before and after each write. If it returns an error before, nothing is written.
-	Step func(string) error
+	Step func() error
 
 	mu      sync.Mutex
 	durable map[string][]byte
@@ -22,7 +21,7 @@ type State struct {
 
 // NewState returns an empty state.
 func NewState() *State {
-	return &State{durable: map[string][]byte{}, latest: map[string][]byte{}, Step: func(string) error { return nil }}
+	return &State{durable: map[string][]byte{}, latest: map[string][]byte{}, Step: func() error { return nil }}
 }
 
 // Get implements drain.State.
@@ -30,24 +29,24 @@ func (s *State) Get(key string) []byte { s.mu.Lock(); defer s.mu.Unlock(); retur
 
 // Put implements drain.State.
 func (s *State) Put(key string, value []byte) {
-	if s.Step("before Put") != nil {
+	if s.Step() != nil {
 		return
 	}
 	s.mu.Lock()
 	s.latest[key] = value
 	s.mu.Unlock()
-	s.Step("after Put")
+	s.Step()
 }
 
 // PutSync implements drain.State.
 func (s *State) PutSync(key string, value []byte) error {
-	if err := s.Step("before PutSync"); err != nil {
+	if err := s.Step(); err != nil {
 		return err
 	}
 	s.mu.Lock()
 	s.latest[key], s.durable[key] = value, value
 	s.mu.Unlock()
-	return s.Step("after PutSync")
+	return s.Step()
 }
 
 // Survive returns the state after a crash: the values of PutSync, and if keepPuts is set also those of Put.
@@ -65,7 +64,7 @@ func (s *State) Survive(keepPuts bool) *State {
 // Quarantine is a drain.Quarantine in memory.
 type Quarantine struct {
 	mu      sync.Mutex
-	batches map[string]string // errors by name: see Names
+	batches map[string]drain.Poison // by name: see Names
 }
 
 // Add implements drain.Quarantine.
@@ -73,9 +72,10 @@ func (q *Quarantine) Add(p drain.Poison) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.batches == nil {
-		q.batches = map[string]string{}
+		q.batches = map[string]drain.Poison{}
 	}
-	q.batches[fmt.Sprintf("%s@%d-%d %s", p.Partition, p.FirstOffset, p.LastOffset, p.Reason)] = p.Detail
+	p.Batch = slices.Clone(p.Batch)
+	q.batches[fmt.Sprintf("%s@%d-%d %s", p.Partition, p.FirstOffset, p.LastOffset, p.Reason)] = p
 	return nil
 }
 
@@ -86,9 +86,9 @@ func (q *Quarantine) Names() []string {
 	return slices.Sorted(maps.Keys(q.batches))
 }
 
-// Details returns the errors of all quarantined batches, as operators read them.
-func (q *Quarantine) Details() string {
+// Get returns the batch with one of Names.
+func (q *Quarantine) Get(name string) drain.Poison {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return strings.Join(slices.Collect(maps.Values(q.batches)), "\n")
+	return q.batches[name]
 }
