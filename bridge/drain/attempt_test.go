@@ -2,6 +2,7 @@ package drain
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -22,9 +23,7 @@ func TestWindow(t *testing.T) {
 		wantBases(t, "one more", b.sink.take(), 60)
 		five[1].done(-1, errors.New("later"))
 		wantBases(t, "while answers are due", b.sink.take())
-		five[2].done(-1, errors.New("later"))
-		five[3].done(-1, errors.New("later"))
-		five[4].done(-1, errors.New("later"))
+		fail(five[2:], errors.New("later"))
 		time.Sleep(BackoffMax) // the answer for 60 is still due
 		wantBases(t, "while an answer is due", b.sink.take())
 		if c, _ := b.Cursor(testPartition); c != 20 {
@@ -39,9 +38,7 @@ func TestRewind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
 		b.answer(b.sink.take())
-		for _, s := range b.sink.take() {
-			s.done(-1, errors.New("later"))
-		}
+		fail(b.sink.take(), errors.New("later"))
 		time.Sleep(BackoffMin)
 		again := b.sink.take()
 		wantBases(t, "after a failure", again, 10)
@@ -61,18 +58,13 @@ func TestSequenceWraps(t *testing.T) {
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
 		c.Position, c.AckedAt = pos, time.Now().UnixMilli()
-		state := &fakeState{values: map[string][]byte{StateKey(testPartition): EncodeCursor(c)}}
+		state := newFakeState(EncodeCursor(c))
 		b := startDrain(t, log, state)
-		want := []int32{1<<31 - 15, 1<<31 - 5, 5}
 		var got []int32
-		for range 2 {
-			sent := b.sink.take()
-			for _, s := range sent {
-				got = append(got, s.sequence)
-			}
-			b.answer(sent)
+		for _, s := range b.answerAll() {
+			got = append(got, s.sequence)
 		}
-		if len(got) != 3 || got[0] != want[0] || got[1] != want[1] || got[2] != want[2] {
+		if want := []int32{1<<31 - 15, 1<<31 - 5, 5}; !slices.Equal(got, want) {
 			t.Errorf("got sequence numbers %v, want %v", got, want)
 		}
 	})
@@ -117,28 +109,26 @@ func TestSaves(t *testing.T) {
 // TestStop: a stop waits for answers, up to StopGrace. Without all answers InDoubt stays set.
 func TestStop(t *testing.T) {
 	for name, answered := range map[string]bool{"clean": true, "unanswered": false} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				b := startDrain(t, newFakeLog(t, 0, 3), nil)
-				b.answer(b.sink.take())
-				last := b.sink.take()
-				stopped := make(chan time.Time)
-				start := time.Now()
-				go func() { b.stop(); stopped <- time.Now() }()
-				synctest.Wait()
-				want := Cursor{Position: 10, InDoubt: true}
-				if answered {
-					b.answer(last)
-					want = Cursor{Position: 30}
-				}
-				took := (<-stopped).Sub(start)
-				if c := b.state.cursor(t); c.Position != want.Position || c.InDoubt != want.InDoubt {
-					t.Errorf("saved cursor: got %+v, want %+v", c, want)
-				}
-				if answered && took != 0 || !answered && took != StopGrace {
-					t.Errorf("the stop took %v, want %v without an answer, otherwise 0", took, StopGrace)
-				}
-			})
+		runInBubble(t, name, func(t *testing.T) {
+			b := startDrain(t, newFakeLog(t, 0, 3), nil)
+			b.answer(b.sink.take())
+			last := b.sink.take()
+			stopped := make(chan time.Time)
+			start := time.Now()
+			go func() { b.stop(); stopped <- time.Now() }()
+			synctest.Wait()
+			want := Cursor{Position: 10, InDoubt: true}
+			if answered {
+				b.answer(last)
+				want = Cursor{Position: 30}
+			}
+			took := (<-stopped).Sub(start)
+			if c := b.state.cursor(t); c.Position != want.Position || c.InDoubt != want.InDoubt {
+				t.Errorf("saved cursor: got %+v, want %+v", c, want)
+			}
+			if answered && took != 0 || !answered && took != StopGrace {
+				t.Errorf("the stop took %v, want %v without an answer, otherwise 0", took, StopGrace)
+			}
 		})
 	}
 }
@@ -173,10 +163,7 @@ func TestHighWatermark(t *testing.T) {
 		if s := b.Status().Partitions[0]; s.State != StateIdle || s.Lag != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
-		log.mu.Lock()
-		log.hw = 30
-		log.notify()
-		log.mu.Unlock()
+		log.setHighWatermark(30)
 		wantBases(t, "when the high watermark has moved", b.sink.take(), 20)
 	})
 }
@@ -192,9 +179,7 @@ func TestNewLeader(t *testing.T) {
 		log.hw = 10
 		again := startDrain(t, log, b.state)
 		wantBases(t, "before the high watermark is known", again.sink.take())
-		log.mu.Lock()
-		log.hw = 30
-		log.mu.Unlock()
+		log.setHighWatermark(30)
 		log.grow(t, 1)
 		wantBases(t, "after", again.sink.take(), 30)
 	})
@@ -249,9 +234,7 @@ func TestLongOutage(t *testing.T) {
 		sent := b.sink.take()
 		gone := errors.New("uplink is gone")
 		b.sink.setError(gone)
-		for _, s := range sent {
-			s.done(-1, gone)
-		}
+		fail(sent, gone)
 		time.Sleep(SilenceMax + time.Hour)
 		synctest.Wait()
 		if last := b.sink.opened[len(b.sink.opened)-1]; !last.Relocate {
@@ -266,7 +249,7 @@ func TestTopicCreatedAgainBetweenFlows(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
 		r := newRecord(log.EndOffset())
 		r.Live.LogEpoch, r.Older = 0, []flowRecord{{End: log.EndOffset(), Cursor: NewCursor(0)}}
-		b := startDrain(t, log, &fakeState{values: map[string][]byte{StateKey(testPartition): r.encode()}})
+		b := startDrain(t, log, newFakeState(r.encode()))
 		sent := b.sink.take()
 		b.sink.loseAll()
 		b.answer(sent)
@@ -300,9 +283,7 @@ func TestRetryNow(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), nil)
 		synctest.Wait()
 		for range 3 {
-			for _, s := range b.sink.take() {
-				s.done(-1, &Error{Kind: Denied, Err: errors.New("no permission")})
-			}
+			fail(b.sink.take(), &Error{Kind: Denied, Err: errors.New("no permission")})
 			synctest.Wait()
 			if s := b.Status().Partitions[0]; s.State != StateStopped {
 				t.Fatalf("got state %q, want %q", s.State, StateStopped)
@@ -324,7 +305,7 @@ func TestAddRefuses(t *testing.T) {
 	older := newRecord(0)
 	older.Version = recordVersion - 1
 	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode(), "an older version": older.encode()} {
-		state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
+		state := newFakeState(stored)
 		d := New(Config{Sink: &fakeSink{}, State: state, Quarantine: noQuarantine{}})
 		if err := d.Add(newFakeLog(t, 0, 1), Tenure{}); err == nil || !strings.Contains(err.Error(), "s/0") {
 			t.Errorf("%s: got error %v, want one that names the partition", name, err)

@@ -18,38 +18,32 @@ func TestCutOff(t *testing.T) {
 		"cut off, no other gateway drains": {true, 0, false},
 		"cut off, another gateway drains":  {true, 900, true},
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log := newFakeLog(t, 0, 100)
-				var isCutOff atomic.Bool
-				b := startDrainWith(t, log, nil, Tenure{}, Config{CutOff: isCutOff.Load})
+		runInBubble(t, name, func(t *testing.T) {
+			log := newFakeLog(t, 0, 100)
+			var isCutOff atomic.Bool
+			b := startDrainWith(t, log, nil, Tenure{}, Config{CutOff: isCutOff.Load})
+			b.answer(b.sink.take())
+			isCutOff.Store(test.isCutOff)
+			b.sink.setPosition(test.other)
+			for range 2 {
 				b.answer(b.sink.take())
-				isCutOff.Store(test.isCutOff)
-				b.sink.mu.Lock()
-				b.sink.at = test.other
-				b.sink.mu.Unlock()
-				for range 2 {
-					b.answer(b.sink.take())
-				}
-				time.Sleep(CutOffPause)
-				sent := b.sink.take()
-				if stops := len(sent) == 0; stops != test.stops {
-					t.Fatalf("batches %v were sent, the drain should stop: %v", bases(sent), test.stops)
-				}
-				if !test.stops {
-					return
-				}
-				if at, _ := b.Cursor(testPartition); at != test.other {
-					t.Errorf("cursor: got %d, want %d", at, test.other)
-				}
-				b.sink.mu.Lock()
-				b.sink.at = test.other + 20 // the other gateway has sent more
-				b.sink.mu.Unlock()
-				time.Sleep(CutOffInterval)
-				wantBases(t, "while another gateway drains", b.sink.take())
-				time.Sleep(CutOffInterval)
-				wantBases(t, "when the other gateway has stopped", b.sink.take(), test.other+20)
-			})
+			}
+			time.Sleep(CutOffPause)
+			sent := b.sink.take()
+			if stops := len(sent) == 0; stops != test.stops {
+				t.Fatalf("batches %v were sent, the drain should stop: %v", bases(sent), test.stops)
+			}
+			if !test.stops {
+				return
+			}
+			if at, _ := b.Cursor(testPartition); at != test.other {
+				t.Errorf("cursor: got %d, want %d", at, test.other)
+			}
+			b.sink.setPosition(test.other + 20) // the other gateway has sent more
+			time.Sleep(CutOffInterval)
+			wantBases(t, "while another gateway drains", b.sink.take())
+			time.Sleep(CutOffInterval)
+			wantBases(t, "when the other gateway has stopped", b.sink.take(), test.other+20)
 		})
 	}
 }

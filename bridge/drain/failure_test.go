@@ -6,12 +6,12 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
@@ -224,30 +224,28 @@ func newLogOf(t *testing.T, batches, records, size int) *fakeLog {
 func TestTooLarge(t *testing.T) {
 	const limit = 20_000
 	for name, known := range map[string]int{"known": limit, "not known": 0} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log := newLogOf(t, 4, 1000, 100)
-				sizes := slices.Repeat([]int{100}, 1000)
-				sizes[500] = 3 * limit / 2
-				log.append(t, sizes...)
-				q := &fakeQuarantine{}
-				b := startDrainWith(t, log, nil, Tenure{}, Config{Quarantine: q, Sink: &fakeSink{traits: Traits{BytesMax: known}}})
-				d := b.deliver(t, func(piece []byte) error {
-					if len(piece) > limit {
-						return refusal(messageTooLarge)
-					}
-					return nil
-				})
-				if got := d.offsets(); !slices.Equal(got, numbers(0, 5000, 4500)) {
-					t.Errorf("%d records arrived, want 4999", len(got))
+		runInBubble(t, name, func(t *testing.T) {
+			log := newLogOf(t, 4, 1000, 100)
+			sizes := slices.Repeat([]int{100}, 1000)
+			sizes[500] = 3 * limit / 2
+			log.append(t, sizes...)
+			q := &fakeQuarantine{}
+			b := startDrainWith(t, log, nil, Tenure{}, Config{Quarantine: q, Sink: &fakeSink{traits: Traits{BytesMax: known}}})
+			d := b.deliver(t, func(piece []byte) error {
+				if len(piece) > limit {
+					return refusal(messageTooLarge)
 				}
-				if got := q.offsets(t); !slices.Equal(got, []int64{4500}) {
-					t.Errorf("quarantined: got records %v, want 4500", got)
-				}
-				if most := map[int]int{limit: 2, 0: 7}[known]; d.refused > most || d.largest < limit/2 {
-					t.Errorf("%d pieces were refused, want at most %d; the largest accepted one had %d bytes, want at least %d", d.refused, most, d.largest, limit/2)
-				}
+				return nil
 			})
+			if got := d.offsets(); !slices.Equal(got, numbers(0, 5000, 4500)) {
+				t.Errorf("%d records arrived, want 4999", len(got))
+			}
+			if got := q.offsets(t); !slices.Equal(got, []int64{4500}) {
+				t.Errorf("quarantined: got records %v, want 4500", got)
+			}
+			if most := map[int]int{limit: 2, 0: 7}[known]; d.refused > most || d.largest < limit/2 {
+				t.Errorf("%d pieces were refused, want at most %d; the largest accepted one had %d bytes, want at least %d", d.refused, most, d.largest, limit/2)
+			}
 		})
 	}
 }
@@ -348,29 +346,27 @@ func TestTimes(t *testing.T) {
 // TestUnsetClock: records that were stored before the clock was set are sent with corrected times, if these are known.
 func TestUnsetClock(t *testing.T) {
 	for name, known := range map[string]bool{"time of the boot known": true, "not known": false} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				booted := time.Now().UnixMilli()
-				time.Sleep(time.Hour)
-				builder := batch.NewBuilder(metadata.CodecNone)
-				builder.MarkClockUnset()
-				mark := batch.RecordHeader{Key: batch.HeaderClock, Value: batch.AppendClockMark(nil, "boot", 1000)}
-				if _, err := builder.Append(&batch.Record{Timestamp: 5, Value: []byte("v"), Headers: []batch.RecordHeader{mark}}); err != nil {
-					t.Fatal(err)
-				}
-				stored, err := builder.AppendTo(nil, batch.NoProducer)
-				if err != nil {
-					t.Fatal(err)
-				}
-				c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: 7 * 24 * time.Hour}}}}
-				c.Shaper = shape.New(shape.Config{BootAt: func(string) (int64, bool) { return booted, known }})
-				b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
-				d := b.deliver(t, func([]byte) error { return nil })
-				want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
-				if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
-					t.Errorf("got %+v, want one record with time %d", d.records, want)
-				}
-			})
+		runInBubble(t, name, func(t *testing.T) {
+			booted := time.Now().UnixMilli()
+			time.Sleep(time.Hour)
+			builder := batch.NewBuilder(metadata.CodecNone)
+			builder.MarkClockUnset()
+			mark := batch.RecordHeader{Key: batch.HeaderClock, Value: batch.AppendClockMark(nil, "boot", 1000)}
+			if _, err := builder.Append(&batch.Record{Timestamp: 5, Value: []byte("v"), Headers: []batch.RecordHeader{mark}}); err != nil {
+				t.Fatal(err)
+			}
+			stored, err := builder.AppendTo(nil, batch.NoProducer)
+			if err != nil {
+				t.Fatal(err)
+			}
+			c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: 7 * 24 * time.Hour}}}}
+			c.Shaper = shape.New(shape.Config{BootAt: func(string) (int64, bool) { return booted, known }})
+			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
+			d := b.deliver(t, func([]byte) error { return nil })
+			want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
+			if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
+				t.Errorf("got %+v, want one record with time %d", d.records, want)
+			}
 		})
 	}
 }
@@ -378,13 +374,8 @@ func TestUnsetClock(t *testing.T) {
 // TestTimeAtLimiter: a piece with new timestamps gets newer ones after it has waited at the limiter.
 func TestTimeAtLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		window, err := pace.ParseWindow("02:00-05:00")
-		if err != nil {
-			t.Fatal(err)
-		}
-		c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: time.Minute}}}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) }}
-		c.Limiter = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: c.Now, Uplink: func() (time.Time, bool) { return time.Now(), true }})
-		defer c.Limiter.Close()
+		c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: time.Minute}}}}
+		c.Limiter, c.Now = nightLimiter(t)
 		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, c)
 		time.Sleep(2 * time.Hour)
 		d := b.deliver(t, func(piece []byte) error {
@@ -424,26 +415,24 @@ func TestRefusedNewTime(t *testing.T) {
 // traits. If the traits name no other codec, the drain stops, and no record is lost.
 func TestRecode(t *testing.T) {
 	for name, codecs := range map[string][]metadata.Codec{"other codec known": {metadata.CodecNone}, "no codec known": nil} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log := &fakeLog{codec: metadata.CodecLZ4}
-				log.grow(t, 30)
-				b := startDrainWith(t, log, nil, Tenure{}, Config{})
-				d := b.deliver(t, func(piece []byte) error {
-					if h, _ := batch.ParseHeader(piece); h.Codec() != metadata.CodecNone {
-						b.sink.setTraits(Traits{Codecs: codecs})
-						return &Error{Kind: Recode, Err: errors.New("unknown codec")}
-					}
-					return nil
-				})
-				s := b.Status().Partitions[0]
-				if codecs != nil && (d.refused != 1 || !slices.Equal(d.offsets(), numbers(0, 300))) {
-					t.Errorf("%d refusals, want 1; %d records arrived, want 300", d.refused, len(d.records))
+		runInBubble(t, name, func(t *testing.T) {
+			log := &fakeLog{codec: metadata.CodecLZ4}
+			log.grow(t, 30)
+			b := startDrainWith(t, log, nil, Tenure{}, Config{})
+			d := b.deliver(t, func(piece []byte) error {
+				if h, _ := batch.ParseHeader(piece); h.Codec() != metadata.CodecNone {
+					b.sink.setTraits(Traits{Codecs: codecs})
+					return &Error{Kind: Recode, Err: errors.New("unknown codec")}
 				}
-				if codecs == nil && (s.Flows[0].FailedAt.IsZero() || s.Cursor > 0 || s.Quarantined > 0) {
-					t.Errorf("unexpected status %+v", s)
-				}
+				return nil
 			})
+			s := b.Status().Partitions[0]
+			if codecs != nil && (d.refused != 1 || !slices.Equal(d.offsets(), numbers(0, 300))) {
+				t.Errorf("%d refusals, want 1; %d records arrived, want 300", d.refused, len(d.records))
+			}
+			if codecs == nil && (s.Flows[0].FailedAt.IsZero() || s.Cursor > 0 || s.Quarantined > 0) {
+				t.Errorf("unexpected status %+v", s)
+			}
 		})
 	}
 }
@@ -456,9 +445,7 @@ func TestRefusedRun(t *testing.T) {
 		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, Config{Quarantine: q})
 		refuse := func() {
 			for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-				for _, s := range sent {
-					s.done(-1, refusal("INVALID_RECORD"))
-				}
+				fail(sent, refusal("INVALID_RECORD"))
 			}
 		}
 		for more := range 5 {
@@ -488,34 +475,32 @@ func TestRefusedForAnHour(t *testing.T) {
 		"some in a row":       {Range{0, 40}, false, 40, 40},
 		"many among the good": {Range{1, 900}, true, 899, 899},
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)
-				b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Tenure{}, Config{Quarantine: q})
-				refuse := func(piece []byte) error {
-					h, _ := batch.ParseHeader(piece)
-					if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
-						return nil
-					}
-					e := refusal("INVALID_RECORD")
-					if c.isNamed {
-						e.Records = c.bad
-					}
-					return e
+		runInBubble(t, name, func(t *testing.T) {
+			q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)
+			b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Tenure{}, Config{Quarantine: q})
+			refuse := func(piece []byte) error {
+				h, _ := batch.ParseHeader(piece)
+				if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
+					return nil
 				}
-				var all delivery
-				for time.Since(end) < 2*RefusedRetry {
-					d := b.deliver(t, refuse)
-					all.records, all.refused = append(all.records, d.records...), all.refused+d.refused
+				e := refusal("INVALID_RECORD")
+				if c.isNamed {
+					e.Records = c.bad
 				}
-				kept := q.offsets(t)
-				if len(kept) < c.least || len(kept) > c.most || all.refused >= 300 {
-					t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.refused)
-				}
-				if !slices.Equal(all.offsets(), numbers(0, 3000, kept...)) {
-					t.Errorf("%d records arrived, want the other %d in order", len(all.records), 3000-len(kept))
-				}
-			})
+				return e
+			}
+			var all delivery
+			for time.Since(end) < 2*RefusedRetry {
+				d := b.deliver(t, refuse)
+				all.records, all.refused = append(all.records, d.records...), all.refused+d.refused
+			}
+			kept := q.offsets(t)
+			if len(kept) < c.least || len(kept) > c.most || all.refused >= 300 {
+				t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.refused)
+			}
+			if !slices.Equal(all.offsets(), numbers(0, 3000, kept...)) {
+				t.Errorf("%d records arrived, want the other %d in order", len(all.records), 3000-len(kept))
+			}
 		})
 	}
 }
@@ -605,6 +590,22 @@ func TestShapedMemory(t *testing.T) {
 		}
 		if s := b.Status(); s.BufferBytes != 0 || s.Partitions[0].Cursor != 3000 {
 			t.Errorf("unexpected status %+v", s)
+		}
+	})
+}
+
+// TestFullQuarantine: a refused record that can't be quarantined is not given up. The partition stops with the reason.
+func TestFullQuarantine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrain(t, newFakeLog(t, 0, 3), nil) // with noQuarantine
+		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+			fail(sent, refusal("INVALID_RECORD"))
+		}
+		if s := b.Status().Partitions[0]; s.State != StateStopped || !strings.Contains(s.Reason, "expects no quarantined batch") {
+			t.Errorf("unexpected status %+v", s)
+		}
+		if d := b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(0, 30)) {
+			t.Errorf("got records %v, want all 30", d.offsets())
 		}
 	})
 }

@@ -1,17 +1,20 @@
 package drain
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/drain/pace"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 )
 
@@ -94,6 +97,8 @@ func (l *fakeLog) notify() {
 	}
 }
 
+func (l *fakeLog) setHighWatermark(hw int64) { l.mu.Lock(); defer l.mu.Unlock(); l.hw = hw; l.notify() }
+
 func (l *fakeLog) Partition() metadata.PartitionID { return testPartition }
 func (l *fakeLog) StartOffset() int64              { l.mu.Lock(); defer l.mu.Unlock(); return l.start }
 func (l *fakeLog) HighWatermark() int64            { l.mu.Lock(); defer l.mu.Unlock(); return l.hw }
@@ -135,6 +140,11 @@ type fakeState struct {
 
 	mu  sync.Mutex
 	err error // returned by PutSync
+}
+
+// newFakeState returns a state with the stored record of testPartition, which may be nil.
+func newFakeState(stored []byte) *fakeState {
+	return &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 }
 
 func (m *fakeState) setError(err error) { m.mu.Lock(); defer m.mu.Unlock(); m.err = err }
@@ -198,6 +208,9 @@ func (s *fakeSink) loseAll() { s.mu.Lock(); defer s.mu.Unlock(); s.lost++ }
 
 // reconnect simulates a short outage of the uplink.
 func (s *fakeSink) reconnect() { s.mu.Lock(); defer s.mu.Unlock(); s.ups = max(1, s.ups) + 1 }
+
+// setPosition sets the position that the next Open finds.
+func (s *fakeSink) setPosition(at int64) { s.mu.Lock(); defer s.mu.Unlock(); s.at = at }
 
 func (s *fakeSink) setError(err error) { s.mu.Lock(); defer s.mu.Unlock(); s.fail = err }
 
@@ -302,14 +315,18 @@ func startDrain(t *testing.T, log *fakeLog, state *fakeState) *testDrain {
 // startDrainWith is startDrain with a tenure and more settings.
 func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, tenure Tenure, c Config) *testDrain {
 	t.Helper()
-	if state == nil {
-		state = &fakeState{values: map[string][]byte{}}
-	}
+	b := startDrainOf(t, log, cmp.Or(state, newFakeState(nil)), tenure, c)
+	b.log = log
+	return b
+}
+
+func startDrainOf(t *testing.T, log Log, state *fakeState, tenure Tenure, c Config) *testDrain {
+	t.Helper()
 	sink, ok := c.Sink.(*fakeSink)
 	if !ok {
 		sink = &fakeSink{}
 	}
-	c.Sink, c.State, c.Logger = sink, state, slog.New(slog.NewTextHandler(io.Discard, nil))
+	c.Sink, c.State, c.Logger = sink, state, slog.New(slog.DiscardHandler)
 	if c.Quarantine == nil {
 		c.Quarantine = noQuarantine{}
 	}
@@ -322,7 +339,7 @@ func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, tenure Tenure,
 	go func() { defer close(done); d.Run(ctx) }()
 	stop := func() { cancel(); <-done }
 	t.Cleanup(stop)
-	return &testDrain{d, log, state, sink, stop}
+	return &testDrain{d, nil, state, sink, stop}
 }
 
 // answer acknowledges batches.
@@ -342,15 +359,42 @@ func bases(sent []*sentBatch) (all []int64) {
 
 func wantBases(t *testing.T, when string, sent []*sentBatch, want ...int64) {
 	t.Helper()
-	got := bases(sent)
-	if len(got) != len(want) {
+	if got := bases(sent); !slices.Equal(got, want) {
 		t.Fatalf("%s: batches %v were sent, want %v", when, got, want)
 	}
-	for i := range got {
-		if got[i] != want[i] {
-			t.Fatalf("%s: batches %v were sent, want %v", when, got, want)
-		}
+}
+
+// answerAll acknowledges batches until no more are sent, and returns them.
+func (b *testDrain) answerAll() (all []*sentBatch) {
+	for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+		all = append(all, sent...)
+		b.answer(sent)
 	}
+	return all
+}
+
+// fail answers batches with an error.
+func fail(sent []*sentBatch, err error) {
+	for _, s := range sent {
+		s.done(-1, err)
+	}
+}
+
+// runInBubble runs a subtest in virtual time.
+func runInBubble(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
+}
+
+// nightLimiter returns a limiter that opens in two hours of virtual time, and its clock.
+func nightLimiter(t *testing.T) (*pace.Limiter, func() time.Time) {
+	window, err := pace.ParseWindow("02:00-05:00")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) }
+	l := pace.New(pace.Config{Schedule: []pace.Window{window}, Now: now, Uplink: func() (time.Time, bool) { return time.Now(), true }})
+	t.Cleanup(l.Close)
+	return l, now
 }
 
 func (l *fakeLog) EndOffsetForEpoch(epoch int32) (int32, int64) {
@@ -364,3 +408,9 @@ func (l *fakeLog) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	}
 	return found, end
 }
+
+// The types of segstore implement the interfaces.
+var (
+	_ Log   = (*segstore.Log)(nil)
+	_ State = (*segstore.State)(nil)
+)

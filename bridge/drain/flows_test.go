@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -45,13 +46,10 @@ func TestLiveFirst(t *testing.T) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		b.answer(first)
-		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-			for _, s := range sent {
-				if s.flow != Backfill || s.id != 1 || s.sequence != int32(s.base) {
-					t.Fatalf("backlog, offset %d: got producer %d and sequence number %d, want 1 and the offset", s.base, s.id, s.sequence)
-				}
+		for _, s := range b.answerAll() {
+			if s.flow != Backfill || s.id != 1 || s.sequence != int32(s.base) {
+				t.Fatalf("backlog, offset %d: got producer %d and sequence number %d, want 1 and the offset", s.base, s.id, s.sequence)
 			}
-			b.answer(sent)
 		}
 		if c, _ := b.Cursor(testPartition); c != 220 || len(b.Status().Partitions[0].Flows) != 1 || len(b.state.record(t).Older) != 0 {
 			t.Errorf("drained to %d, want 220; status %+v", c, b.Status().Partitions[0])
@@ -62,16 +60,14 @@ func TestLiveFirst(t *testing.T) {
 // TestNoSplit: a flow is not split if its records are new, or in strict order.
 func TestNoSplit(t *testing.T) {
 	for name, c := range map[string]Config{"new records": liveFirst, "strict order": {}} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log := &fakeLog{fresh: name == "new records"}
-				log.grow(t, 3)
-				b := startDrainWith(t, log, nil, Tenure{}, c)
-				wantBases(t, "at first", ofFlow(Live, b.sink.take()), 0)
-				if n := len(b.Status().Partitions[0].Flows); n != 1 {
-					t.Errorf("%d flows, want 1", n)
-				}
-			})
+		runInBubble(t, name, func(t *testing.T) {
+			log := &fakeLog{fresh: name == "new records"}
+			log.grow(t, 3)
+			b := startDrainWith(t, log, nil, Tenure{}, c)
+			wantBases(t, "at first", ofFlow(Live, b.sink.take()), 0)
+			if n := len(b.Status().Partitions[0].Flows); n != 1 {
+				t.Errorf("%d flows, want 1", n)
+			}
 		})
 	}
 }
@@ -84,9 +80,7 @@ func TestFlowsMax(t *testing.T) {
 		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
 		for range 3 * FlowsMax {
 			log.grow(t, 1) // old records
-			for _, s := range ofFlow(Live, b.sink.take()) {
-				s.done(-1, errors.New("uplink is gone"))
-			}
+			fail(ofFlow(Live, b.sink.take()), errors.New("uplink is gone"))
 			time.Sleep(BackoffMax)
 		}
 		s := b.Status().Partitions[0]
@@ -96,14 +90,11 @@ func TestFlowsMax(t *testing.T) {
 		b.stop()
 		strict := startDrain(t, log, b.state)
 		want := int64(0)
-		for sent := strict.sink.take(); len(sent) > 0; sent = strict.sink.take() {
-			for _, s := range sent {
-				if s.base != want {
-					t.Fatalf("strict order: got offset %d, want %d", s.base, want)
-				}
-				want = s.next
+		for _, s := range strict.answerAll() {
+			if s.base != want {
+				t.Fatalf("strict order: got offset %d, want %d", s.base, want)
 			}
-			strict.answer(sent)
+			want = s.next
 		}
 		if want != log.hw {
 			t.Errorf("drained to %d, want %d", want, log.hw)
@@ -260,7 +251,11 @@ func TestSkipInDoubt(t *testing.T) {
 		b.sink.at = 40 // two of the batches in doubt had arrived
 		again.RetryNow()
 		wantBases(t, "while earlier requests may still arrive", again.sink.take())
+		again.state.setError(errors.New("fenced"))
 		time.Sleep(QuietTime + BackoffMax)
+		wantBases(t, "while the new producer id can't be stored", again.sink.take())
+		again.state.setError(nil)
+		time.Sleep(BackoffMax)
 		sent := again.sink.take()
 		wantBases(t, "when no earlier request can arrive any more", sent, 100)
 		if sent[0].sequence != 0 || sent[0].id == 1 {
@@ -314,16 +309,10 @@ func TestStatusText(t *testing.T) {
 // TestLimiterOutage: a limiter that was closed for hours leaves a backlog, like an outage of the uplink.
 func TestLimiterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		window, err := pace.ParseWindow("02:00-05:00")
-		if err != nil {
-			t.Fatal(err)
-		}
 		log := &fakeLog{fresh: true}
 		log.grow(t, 20)
 		c := liveFirst
-		c.Limiter = pace.New(pace.Config{Schedule: []pace.Window{window}, Now: func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) },
-			Uplink: func() (time.Time, bool) { return time.Now(), true }})
-		defer c.Limiter.Close()
+		c.Limiter, _ = nightLimiter(t)
 		b := startDrainWith(t, log, nil, Tenure{}, c)
 		time.Sleep(time.Hour)
 		wantBases(t, "outside the schedule", b.sink.take())
@@ -335,5 +324,55 @@ func TestLimiterOutage(t *testing.T) {
 		wantBases(t, "of the backlog", ofFlow(Backfill, sent), 0)
 		log.grow(t, 1)
 		wantBases(t, "of the live flow", ofFlow(Live, b.sink.take()), 200)
+	})
+}
+
+// TestMove: under OrderLiveFirst the records to move may be more than one range. Records that arrive before the flows have
+// stopped are not in the result.
+func TestMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 20)
+		log.fresh = true
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
+		old := b.sink.take()
+		log.grow(t, 5)
+		live := b.sink.take()
+		if unsent, err := b.Undrained(testPartition, 230); err != nil || !slices.Equal(unsent, []Range{{0, 200}, {200, 230}}) {
+			t.Errorf("before Move: got undrained ranges %v, %v", unsent, err)
+		}
+		moved := make(chan []Range)
+		go func() {
+			unsent, _, err := b.Move(context.Background(), testPartition, 230, "a test")
+			if err != nil {
+				t.Error(err)
+			}
+			moved <- unsent
+		}()
+		synctest.Wait()
+		b.answer(live)
+		b.answer(old)
+		if unsent, want := <-moved, []Range{{10, 200}, {210, 230}}; !slices.Equal(unsent, want) {
+			t.Errorf("Move: got ranges %v, want %v", unsent, want)
+		}
+		wantBases(t, "behind the moved records", b.answerAll(), 230, 240)
+		if unsent, _, err := b.Move(t.Context(), testPartition, 230, "again"); err != nil || unsent != nil {
+			t.Errorf("second Move: got ranges %v, %v; want none", unsent, err)
+		}
+	})
+}
+
+// TestLimiterOutageWithoutQuorum: committed records are sent after a limiter outage, even if later ones are never committed.
+func TestLimiterOutageWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &fakeLog{fresh: true}
+		log.grow(t, 1)
+		c := liveFirst
+		c.Limiter, _ = nightLimiter(t)
+		b := startDrainWith(t, log, nil, Tenure{}, c)
+		wantBases(t, "while the limiter is closed", b.sink.take())
+		log.grow(t, 1)
+		log.setHighWatermark(10) // the second batch is not committed
+		time.Sleep(2*time.Hour + time.Minute)
+		wantBases(t, "when the limiter is open", b.sink.take(), 0)
 	})
 }

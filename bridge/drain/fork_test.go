@@ -28,34 +28,32 @@ func TestShortLeader(t *testing.T) {
 		"shorter, then longer":     {short: []int{7, 1, 5}},
 		"the centre has the proof": {short: []int{8}, isLazy: true},
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				whole, sink := newFakeLog(t, 0, 0), &fakeSink{ownIDs: true}
-				state := &fakeState{values: map[string][]byte{}}
-				for ; whole.epoch < 3; whole.epoch++ {
-					b := startDrainWith(t, whole, state, Tenure{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
-					whole.grow(t, 3)
-					synctest.Wait()
-					before := maps.Clone(state.values)
-					b.drainAll()
-					b.stop()
-					if c.isLazy && whole.epoch == 2 {
-						state.values, sink.at = before, 90
-					}
+		runInBubble(t, name, func(t *testing.T) {
+			whole, sink := newFakeLog(t, 0, 0), &fakeSink{ownIDs: true}
+			state := newFakeState(nil)
+			for ; whole.epoch < 3; whole.epoch++ {
+				b := startDrainWith(t, whole, state, Tenure{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
+				whole.grow(t, 3)
+				synctest.Wait()
+				before := maps.Clone(state.values)
+				b.drainAll()
+				b.stop()
+				if c.isLazy && whole.epoch == 2 {
+					state.values, sink.at = before, 90
 				}
-				tenure := Tenure{Epoch: metadata.EpochGap, Seed: 9}
-				for _, batches := range c.short {
-					b := startDrainWith(t, whole.prefix(batches), state, tenure, Config{Sink: sink})
-					wantBases(t, "by a gateway with a short log", sink.take())
-					b.stop()
-					tenure.Epoch++
-				}
-				next := startDrainWith(t, whole, state, tenure, Config{Sink: sink})
-				wantBases(t, "by the gateway with all records", sink.take())
-				if s := next.Status().Partitions[0]; s.Cursor != 90 || s.Abandoned != 0 {
-					t.Errorf("got cursor %d and %d abandoned records, want 90 and 0", s.Cursor, s.Abandoned)
-				}
-			})
+			}
+			tenure := Tenure{Epoch: metadata.EpochGap, Seed: 9}
+			for _, batches := range c.short {
+				b := startDrainWith(t, whole.prefix(batches), state, tenure, Config{Sink: sink})
+				wantBases(t, "by a gateway with a short log", sink.take())
+				b.stop()
+				tenure.Epoch++
+			}
+			next := startDrainWith(t, whole, state, tenure, Config{Sink: sink})
+			wantBases(t, "by the gateway with all records", sink.take())
+			if s := next.Status().Partitions[0]; s.Cursor != 90 || s.Abandoned != 0 {
+				t.Errorf("got cursor %d and %d abandoned records, want 90 and 0", s.Cursor, s.Abandoned)
+			}
 		})
 	}
 }

@@ -1,9 +1,7 @@
 package drain
 
 import (
-	"context"
 	"errors"
-	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -75,73 +73,38 @@ func (r *damagedLog) setStates(state repair.State, notify bool) {
 }
 
 func startDamagedDrain(t *testing.T, r *damagedLog, m Repairer) *testDrain {
-	t.Helper()
-	sink := &fakeSink{}
-	state := &fakeState{values: map[string][]byte{}}
-	d := New(Config{Sink: sink, State: state, Quarantine: noQuarantine{}, Repairer: m, Logger: slog.New(slog.DiscardHandler)})
-	if err := d.Add(r, Tenure{}); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	go func() { defer close(done); d.Run(ctx) }()
-	stop := func() { cancel(); <-done }
-	t.Cleanup(stop)
-	return &testDrain{d, r.fakeLog, state, sink, stop}
-}
-
-// acknowledgeAll acknowledges all batches, and returns their base offsets.
-func (b *testDrain) acknowledgeAll() (all []int64) {
-	for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-		all = append(all, bases(sent)...)
-		b.answer(sent)
-	}
-	return all
-}
-
-func wantOffsets(t *testing.T, when string, got []int64, want ...int64) {
-	t.Helper()
-	if len(got) != len(want) {
-		t.Fatalf("%s: batches %v, want %v", when, got, want)
-	}
-	for i := range got {
-		if got[i] != want[i] {
-			t.Fatalf("%s: batches %v, want %v", when, got, want)
-		}
-	}
+	return startDrainOf(t, r, newFakeState(nil), Tenure{}, Config{Repairer: m})
 }
 
 // TestMend: the flow waits for records that flash lost, and goes on in order when they are restored. While it waits, it
 // holds no memory and does not read flash.
 func TestMend(t *testing.T) {
 	for name, notify := range map[string]bool{"notified": true, "polled": false} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				r := newDamagedLog(newFakeLog(t, 0, 6), repair.Underway, 20, 30)
-				b := startDamagedDrain(t, r, r)
-				wantOffsets(t, "before the lost records", b.acknowledgeAll(), 0, 10)
-				s := b.Status().Partitions[0]
-				if s.State != StateMending || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
-					t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, StateMending)
-				}
-				b.log.grow(t, 1) // new records are no reason to read again
-				synctest.Wait()
-				if used := b.Status().BufferBytes; used != 0 || r.reads != 1 {
-					t.Errorf("while it waits: %d bytes in use and %d reads, want 0 and 1", used, r.reads)
-				}
-				before := time.Now()
-				r.setStates(repair.Repaired, notify)
-				if !notify {
-					time.Sleep(MendInterval)
-				}
-				wantOffsets(t, "mended", b.acknowledgeAll(), 20, 30, 40, 50, 60)
-				if waited := time.Since(before); notify && waited > 0 {
-					t.Errorf("the flow went on after %s, want at once", waited)
-				}
-				if s := b.Status().Partitions[0]; s.State != StateIdle || s.Missed != 0 || s.Cursor != 70 {
-					t.Errorf("unexpected status %+v", s)
-				}
-			})
+		runInBubble(t, name, func(t *testing.T) {
+			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Underway, 20, 30)
+			b := startDamagedDrain(t, r, r)
+			wantBases(t, "before the lost records", b.answerAll(), 0, 10)
+			s := b.Status().Partitions[0]
+			if s.State != StateMending || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
+				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, StateMending)
+			}
+			r.grow(t, 1) // new records are no reason to read again
+			synctest.Wait()
+			if used := b.Status().BufferBytes; used != 0 || r.reads != 1 {
+				t.Errorf("while it waits: %d bytes in use and %d reads, want 0 and 1", used, r.reads)
+			}
+			before := time.Now()
+			r.setStates(repair.Repaired, notify)
+			if !notify {
+				time.Sleep(MendInterval)
+			}
+			wantBases(t, "mended", b.answerAll(), 20, 30, 40, 50, 60)
+			if waited := time.Since(before); notify && waited > 0 {
+				t.Errorf("the flow went on after %s, want at once", waited)
+			}
+			if s := b.Status().Partitions[0]; s.State != StateIdle || s.Missed != 0 || s.Cursor != 70 {
+				t.Errorf("unexpected status %+v", s)
+			}
 		})
 	}
 }
@@ -149,30 +112,28 @@ func TestMend(t *testing.T) {
 // TestMendNowhere: lost records that no replica has are a gap. So are all lost records without a Repairer.
 func TestMendNowhere(t *testing.T) {
 	for name, hasRepairer := range map[string]bool{"no replica has them": true, "no Repairer": false} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				r := newDamagedLog(newFakeLog(t, 0, 4), repair.Underway, 10)
-				var m Repairer
-				if hasRepairer {
-					m = r
-					defer func() {
-						if r.asked == 0 {
-							t.Error("Repair was not called")
-						}
-					}()
-				}
-				b := startDamagedDrain(t, r, m)
-				first := b.acknowledgeAll()
-				if hasRepairer {
-					wantOffsets(t, "at first", first, 0)
-					r.setStates(repair.Nowhere, true)
-					first = append(first, b.acknowledgeAll()...)
-				}
-				wantOffsets(t, "all", first, 0, 20, 30)
-				if s := b.Status().Partitions[0]; s.Missed != 10 {
-					t.Errorf("%d missed records, want 10", s.Missed)
-				}
-			})
+		runInBubble(t, name, func(t *testing.T) {
+			r := newDamagedLog(newFakeLog(t, 0, 4), repair.Underway, 10)
+			var m Repairer
+			if hasRepairer {
+				m = r
+				defer func() {
+					if r.asked == 0 {
+						t.Error("Repair was not called")
+					}
+				}()
+			}
+			b := startDamagedDrain(t, r, m)
+			first := b.answerAll()
+			if hasRepairer {
+				wantBases(t, "at first", first, 0)
+				r.setStates(repair.Nowhere, true)
+				first = append(first, b.answerAll()...)
+			}
+			wantBases(t, "all", first, 0, 20, 30)
+			if s := b.Status().Partitions[0]; s.Missed != 10 {
+				t.Errorf("%d missed records, want 10", s.Missed)
+			}
 		})
 	}
 }
@@ -182,7 +143,7 @@ func TestMendFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
 		b := startDamagedDrain(t, r, falseRepairer{r})
-		wantOffsets(t, "before", b.acknowledgeAll(), 0)
+		wantBases(t, "before", b.answerAll(), 0)
 		time.Sleep(10*MendInterval + MendInterval/2)
 		synctest.Wait()
 		if r.reads > 15 {
@@ -192,7 +153,7 @@ func TestMendFails(t *testing.T) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		r.setStates(repair.Repaired, true)
-		wantOffsets(t, "behind", b.acknowledgeAll(), 10, 20)
+		wantBases(t, "behind", b.answerAll(), 10, 20)
 	})
 }
 
@@ -207,19 +168,19 @@ func TestMendSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 8), repair.Underway, 20, 60)
 		b := startDamagedDrain(t, r, r)
-		wantOffsets(t, "before the lost records", b.acknowledgeAll(), 0, 10)
+		wantBases(t, "before the lost records", b.answerAll(), 0, 10)
 		if err := b.Pause(t.Context(), testPartition, true); err != nil {
 			t.Fatal(err)
 		}
 		if err := b.Pause(t.Context(), testPartition, false); err != nil {
 			t.Fatal(err)
 		}
-		wantOffsets(t, "after a pause", b.acknowledgeAll())
+		wantBases(t, "after a pause", b.answerAll())
 		s, err := b.Skip(t.Context(), testPartition, 30, "", false)
 		if err != nil || s.Records != 10 {
 			t.Fatalf("Skip: got %+v, %v; want 10 records", s, err)
 		}
-		wantOffsets(t, "skipped", b.acknowledgeAll(), 30, 40, 50)
+		wantBases(t, "skipped", b.answerAll(), 30, 40, 50)
 		if st := b.Status().Partitions[0]; st.State != StateMending || st.Skipped != 10 || st.Missed != 0 {
 			t.Errorf("unexpected status %+v", st)
 		}
@@ -231,7 +192,7 @@ func TestMendStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
 		b := startDamagedDrain(t, r, r)
-		wantOffsets(t, "before", b.acknowledgeAll(), 0)
+		wantBases(t, "before", b.answerAll(), 0)
 		before := time.Now()
 		b.stop()
 		if d := time.Since(before); d > 0 {

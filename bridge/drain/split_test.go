@@ -14,16 +14,14 @@ import (
 func TestCrashAtEveryWrite(t *testing.T) {
 	for _, after := range []bool{false, true} {
 		for _, lazyLost := range []bool{false, true} {
-			t.Run(fmt.Sprintf("crash after the write %v, unsynced writes lost %v", after, lazyLost), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					points := 0
-					for at := 1; crashAtWrite(t, at, after, lazyLost); at++ {
-						points++
-					}
-					if points < 8 {
-						t.Errorf("%d writes, want at least 8", points)
-					}
-				})
+			runInBubble(t, fmt.Sprintf("crash after the write %v, unsynced writes lost %v", after, lazyLost), func(t *testing.T) {
+				points := 0
+				for at := 1; crashAtWrite(t, at, after, lazyLost); at++ {
+					points++
+				}
+				if points < 8 {
+					t.Errorf("%d writes, want at least 8", points)
+				}
 			})
 		}
 	}

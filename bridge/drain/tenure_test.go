@@ -25,11 +25,8 @@ func (l *fakeLog) replaceEnd(t *testing.T, to int64, batches int) {
 // drainAll acknowledges all batches, and returns their producer ids by base offset.
 func (b *testDrain) drainAll() map[int64]int64 {
 	seen := map[int64]int64{}
-	for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-		for _, s := range sent {
-			seen[s.base] = s.id
-		}
-		b.answer(sent)
+	for _, s := range b.answerAll() {
+		seen[s.base] = s.id
 	}
 	return seen
 }
@@ -41,23 +38,21 @@ func TestTenures(t *testing.T) {
 		"single gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
 		"site":           {{Epoch: 0}, {Epoch: 1}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log := newFakeLog(t, 0, 6)
-				b := startDrainWith(t, log, nil, tenures[0], Config{})
-				b.answer(b.sink.take())
-				wantBases(t, "without an answer", b.sink.take(), 10, 20, 30, 40, 50)
-				b.stop()
-				again := startDrainWith(t, log, b.state, tenures[1], Config{Sink: b.sink})
-				log.epoch = 1
-				log.grow(t, 3)
-				seen := again.drainAll()
-				for o := int64(10); o < 90; o += 10 {
-					if id := seen[o]; o < 60 && id != 1 || o >= 60 && id != 2 {
-						t.Errorf("offset %d: unexpected producer %d", o, id)
-					}
+		runInBubble(t, name, func(t *testing.T) {
+			log := newFakeLog(t, 0, 6)
+			b := startDrainWith(t, log, nil, tenures[0], Config{})
+			b.answer(b.sink.take())
+			wantBases(t, "without an answer", b.sink.take(), 10, 20, 30, 40, 50)
+			b.stop()
+			again := startDrainWith(t, log, b.state, tenures[1], Config{Sink: b.sink})
+			log.epoch = 1
+			log.grow(t, 3)
+			seen := again.drainAll()
+			for o := int64(10); o < 90; o += 10 {
+				if id := seen[o]; o < 60 && id != 1 || o >= 60 && id != 2 {
+					t.Errorf("offset %d: unexpected producer %d", o, id)
 				}
-			})
+			}
 		})
 	}
 }
@@ -151,47 +146,45 @@ func TestForeign(t *testing.T) {
 		later           bool // the gateway leaves in the new era, with newer records
 	}{{name: "not drained"}, {name: "drained in part", drained: true}, {name: "not drained, new era", newEra: true},
 		{name: "records of two eras", newEra: true, later: true}, {name: "drained in part, records of two eras", drained: true, newEra: true, later: true}} {
-		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log := newFakeLog(t, 0, 0)
-				state := &fakeState{values: map[string][]byte{}}
-				sink := &fakeSink{}
-				if !c.drained {
-					sink.fail = errors.New("uplink is gone")
-				}
-				b := startDrainWith(t, log, state, Tenure{Seed: 7}, Config{Sink: sink})
+		runInBubble(t, c.name, func(t *testing.T) {
+			log := newFakeLog(t, 0, 0)
+			state := newFakeState(nil)
+			sink := &fakeSink{}
+			if !c.drained {
+				sink.fail = errors.New("uplink is gone")
+			}
+			b := startDrainWith(t, log, state, Tenure{Seed: 7}, Config{Sink: sink})
+			log.grow(t, 3)
+			if c.drained {
+				b.answer(sink.take())
+			}
+			kept := maps.Clone(state.values)
+			b.stop()
+			if c.newEra { // after a power cut
+				state.values = kept
+			}
+			for range 2 {
+				log.epoch++
 				log.grow(t, 3)
-				if c.drained {
-					b.answer(sink.take())
-				}
-				kept := maps.Clone(state.values)
-				b.stop()
-				if c.newEra { // after a power cut
-					state.values = kept
-				}
-				for range 2 {
-					log.epoch++
-					log.grow(t, 3)
-				}
-				leftState := &fakeState{values: maps.Clone(state.values)}
-				tenure := Tenure{Epoch: 2, Seed: 7}
-				if c.newEra {
-					log.epoch += metadata.EpochGap
-					tenure = Tenure{Epoch: log.epoch, Seed: 9}
-				}
-				if c.later { // records of two leaders, before the drain has begun a tenure
-					leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
-					log.grow(t, 3)
-					log.epoch++
-					log.grow(t, 3)
-					tenure.Epoch = log.epoch
-				}
-				site := startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}})
-				left := startDrainWith(t, log, leftState, Tenure{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
-				if a, b := site.drainAll(), left.drainAll(); !maps.Equal(a, b) || len(a) < 8 {
-					t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for at least 8 batches", a, b)
-				}
-			})
+			}
+			leftState := &fakeState{values: maps.Clone(state.values)}
+			tenure := Tenure{Epoch: 2, Seed: 7}
+			if c.newEra {
+				log.epoch += metadata.EpochGap
+				tenure = Tenure{Epoch: log.epoch, Seed: 9}
+			}
+			if c.later { // records of two leaders, before the drain has begun a tenure
+				leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
+				log.grow(t, 3)
+				log.epoch++
+				log.grow(t, 3)
+				tenure.Epoch = log.epoch
+			}
+			site := startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}})
+			left := startDrainWith(t, log, leftState, Tenure{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
+			if a, b := site.drainAll(), left.drainAll(); !maps.Equal(a, b) || len(a) < 8 {
+				t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for at least 8 batches", a, b)
+			}
 		})
 	}
 }
@@ -205,7 +198,7 @@ func TestForeignFirstTenure(t *testing.T) {
 		log.grow(t, 3)
 		saved := LearnSeed(nil, log.epoch, 7)
 		producersOf := func(stored []byte, tenure Tenure) map[int64]int64 {
-			state := &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
+			state := newFakeState(stored)
 			return startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
 		}
 		left := producersOf(saved, Tenure{Epoch: EpochForeign})
@@ -220,30 +213,28 @@ func TestForeignFirstTenure(t *testing.T) {
 // unless records were added before the first tenure.
 func TestCopiedBacklog(t *testing.T) {
 	for name, differ := range map[string]bool{"no records added": false, "records added": true} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var sent [2]map[int64]int64
-				for i := range sent {
-					log := newFakeLog(t, 0, 3)
-					if differ {
-						log.fresh = true
-						log.grow(t, 1)
-						time.Sleep(time.Second)
-					}
-					b := startDrainWith(t, log, nil, Tenure{Alone: true, Folder: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
+		runInBubble(t, name, func(t *testing.T) {
+			var sent [2]map[int64]int64
+			for i := range sent {
+				log := newFakeLog(t, 0, 3)
+				if differ {
+					log.fresh = true
 					log.grow(t, 1)
-					sent[i] = b.drainAll()
+					time.Sleep(time.Second)
 				}
-				for offset, id := range sent[0] {
-					isCommon := !differ && offset < 30
-					if isCommon != (sent[1][offset] == id) {
-						t.Errorf("offset %d: got producers %d and %d, want the same: %v", offset, id, sent[1][offset], isCommon)
-					}
+				b := startDrainWith(t, log, nil, Tenure{Alone: true, Folder: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
+				log.grow(t, 1)
+				sent[i] = b.drainAll()
+			}
+			for offset, id := range sent[0] {
+				isCommon := !differ && offset < 30
+				if isCommon != (sent[1][offset] == id) {
+					t.Errorf("offset %d: got producers %d and %d, want the same: %v", offset, id, sent[1][offset], isCommon)
 				}
-				if len(sent[0]) < 4 {
-					t.Errorf("%d batches were sent, want at least 4", len(sent[0]))
-				}
-			})
+			}
+			if len(sent[0]) < 4 {
+				t.Errorf("%d batches were sent, want at least 4", len(sent[0]))
+			}
 		})
 	}
 }
@@ -253,7 +244,7 @@ func TestCopiedBacklog(t *testing.T) {
 func TestResendOfManyTenures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const common = FlowsMax + 4
-		log, state := newFakeLog(t, 0, 0), &fakeState{values: map[string][]byte{}}
+		log, state := newFakeLog(t, 0, 0), newFakeState(nil)
 		sink := &fakeSink{ownIDs: true}
 		var copied *fakeState
 		for tenure := range common + 3 {
@@ -322,9 +313,7 @@ func TestForeignFirst(t *testing.T) {
 			}
 			sink.loseAll()
 			log.grow(t, 1) // so that the newest flow detects it first
-			for _, s := range sink.take() {
-				s.done(-1, errors.New("no such topic"))
-			}
+			fail(sink.take(), errors.New("no such topic"))
 			want = append(want, log.HighWatermark()-10)
 		}
 	})
@@ -411,7 +400,7 @@ func TestLostBeforeGap(t *testing.T) {
 func TestOfflineStarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 0)
-		state := &fakeState{values: map[string][]byte{}}
+		state := newFakeState(nil)
 		sink := &fakeSink{fail: errors.New("uplink is gone")}
 		for range 5 * FlowsMax {
 			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
