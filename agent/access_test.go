@@ -11,6 +11,7 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/session"
@@ -59,17 +60,17 @@ func TestAccessOnSite(t *testing.T) {
 	}
 	device := connect(0, "adam")
 	device.Publish("a", 1, false, "x").Wait()
-	await.True(t, func() bool { _, ok := b.sessionStore.Load().Publisher("plc"); return ok }, "the publisher at the other gateway")
+	await.True(t, func() bool { _, ok := b.sessions.Publisher("plc"); return ok }, "the publisher at the other gateway")
 	squatter := connect(1, "eve")
-	await.True(t, func() bool { _, ok := a.sessions.Get("plc"); return ok }, "the session at the other gateway")
+	await.True(t, func() bool { _, ok := a.tables.sessions.Get("plc"); return ok }, "the session at the other gateway")
 	device = connect(0, "adam")
 	awaitEnd(squatter, "the id was taken back")
 
-	if err := a.ForgetDevice(ctx, "plc"); err != nil {
+	if err := a.forgetDevice(ctx, status.DeviceOrder{Client: "plc"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "the id was freed")
-	if err := a.ForgetDevice(ctx, "plc"); !errors.Is(err, session.ErrUnknownClient) {
+	if err := a.forgetDevice(ctx, status.DeviceOrder{Client: "plc"}); !errors.Is(err, session.ErrUnknownClient) {
 		t.Errorf("the second time: got %v, want ErrUnknownClient", err)
 	}
 
@@ -78,7 +79,7 @@ func TestAccessOnSite(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "its user was removed")
-	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.mqttStatus().Problems, func(p mqtt.Problem) bool { return p.Kind == mqtt.AccessEnded }) {
-		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.mqttStatus().Problems)
+	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p mqtt.Problem) bool { return p.Kind == mqtt.AccessEnded }) {
+		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.Status().MQTT.Problems)
 	}
 }

@@ -202,6 +202,8 @@ func (a *Agent) openFor(t *testing.T) {
 	})
 }
 
+func (a *Agent) Status() *status.Document { return a.reporter.Status() }
+
 // append appends a record, and waits until it is confirmed.
 func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	t.Helper()

@@ -2,54 +2,19 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
+	"os"
 	"time"
 
-	"cistern/agent/config"
-	"cistern/agent/listen"
 	"cistern/agent/process"
-	"cistern/agent/settings"
-	"cistern/agent/status"
 	"cistern/firmware/board"
 	"cistern/firmware/watchdog"
-	"cistern/gossip/retry"
+	"cistern/gossip/atomicfile"
 )
 
 // offRetry is the interval between attempts to switch the computer off.
 const offRetry = 10 * time.Second
-
-// Run runs a gateway and watches its board. It returns nil after a clean stop when ctx ends, or the error of a part
-// that failed.
-//
-// After process.ErrRestart it executes the program again in the same process, so that the service manager keeps watching it.
-// Faults of the board are only warnings.
-func Run(ctx context.Context, c config.Config, folder *settings.Folder, version string, log *slog.Logger) error {
-	a := New(c, version, log)
-	if err := a.checkDataFolder(); err != nil {
-		return err
-	}
-	a.folder = folder
-	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
-	stopHeartbeat := a.heartbeat.Start(a.openWatchdog(), a.log)
-	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) })
-	stopHeartbeat()
-	a.board.Close()
-	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
-		log.Error("the gateway does not run with the site's new settings, and returns to the former ones", "revision", trial.Revision, "error", err)
-		if _, refuseErr := folder.Refuse(trial, err.Error()); refuseErr == nil {
-			err = process.ErrRestart
-		}
-	}
-	if !errors.Is(err, process.ErrRestart) {
-		return err
-	}
-	if ctx.Err() != nil { // a signal has ended ctx; the restarted program would not get it
-		return nil
-	}
-	return process.Restart()
-}
 
 // stopReasons are the events of the board that keep a gateway stopped.
 type stopReasons struct {
@@ -143,87 +108,6 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 	return process.ErrRestart
 }
 
-// inspectBoard updates the board's report at each interval until ctx ends.
-func (a *Agent) inspectBoard(ctx context.Context) error {
-	dataDisk, powerFail := a.dataDisk.Device, lastPowerFail(a.config.Gateway.Data)
-	journal, wasUnderVoltage := int64(0), false
-	for {
-		r, written := board.ReadReport("/"), a.store.Stats().BytesWritten
-		for i := range r.Disks {
-			own := int64(0)
-			if r.Disks[i].Device == dataDisk {
-				own = written - journal
-			}
-			a.countWear(&r.Disks[i], r, own)
-		}
-		journal = written
-		if r.Supply != nil {
-			wasUnderVoltage = wasUnderVoltage || r.Supply.UnderVoltage
-			r.Supply.UnderVoltageOnce = wasUnderVoltage
-		}
-		a.lastBoard.Store(&status.Board{Report: *r, DataOn: dataDisk, PowerFail: powerFail})
-		if retry.Sleep(ctx, a.config.Board.InspectInterval) != nil {
-			return nil
-		}
-	}
-}
-
-// countWear adds the bytes that were written to a disk since the last report; journal is the journal's share. The sum
-// is stored in the padding of the next commit, so it causes no additional write.
-func (a *Agent) countWear(d *board.Disk, r *board.Report, journal int64) {
-	if d.ID() == "" {
-		return
-	}
-	key, state := "wear/"+d.ID(), a.store.State()
-	var w board.Wear
-	_ = json.Unmarshal(state.Get(key), &w) // a new disk has no sum, and begins with 0
-	before := w.Bytes
-	w.Count(d, r, journal)
-	if text, err := json.Marshal(&w); err == nil && w.Bytes != before {
-		state.Put(key, text)
-	}
-}
-
-// describeBoard returns the board's status, or nil before the first report.
-func (a *Agent) describeBoard() *status.Board {
-	last := a.lastBoard.Load()
-	if last == nil {
-		return nil
-	}
-	b := *last
-	b.Problems = a.board.Problems()
-	if a.config.Board.LED != (board.LED{}) {
-		b.Pattern = a.board.Shown().String()
-	}
-	return &b
-}
-
-// warningPatterns are the LED's patterns for warnings. Warnings with severity Failing have board.Failing instead. The
-// LED does not show other warnings.
-var warningPatterns = map[status.Code]board.Pattern{
-	status.UplinkDown:      board.NoUplink,
-	status.GatewayDead:     board.Site,
-	status.RecordsParked:   board.Site,
-	status.UnderReplicated: board.Site,
-	status.GatewayFenced:   board.Site,
-	status.SiteConflict:    board.Site,
-	status.DiskNearlyFull:  board.Card,
-	status.CardFailing:     board.Card,
-}
-
-// patternOf returns the LED's pattern for the worst active warning.
-func patternOf(active []status.ActiveWarning) board.Pattern {
-	worst := board.OK
-	for _, w := range active {
-		p := warningPatterns[w.Code]
-		if w.Severity == status.Failing {
-			p = board.Failing
-		}
-		worst = max(worst, p)
-	}
-	return worst
-}
-
 // openWatchdog starts the configured hardware watchdog. It returns nil if none is configured, or if it
 // can't be opened.
 func (a *Agent) openWatchdog() *watchdog.Watchdog {
@@ -238,4 +122,17 @@ func (a *Agent) openWatchdog() *watchdog.Watchdog {
 	}
 	a.log.Info("hardware watchdog: running", "device", c.Watchdog, "timeout", w.Timeout().String(), "was_reset", w.WasReset())
 	return w
+}
+
+// poweroffEnv is the environment variable with the path of a file. When it exists, systemd switches the computer off: see
+// cross/deb/package/gpio.conf.
+const poweroffEnv = "CISTERN_POWEROFF"
+
+// findPoweroff returns a function that switches the computer off, or nil if the gateway may not.
+func findPoweroff() func(context.Context) error {
+	file := os.Getenv(poweroffEnv)
+	if file == "" {
+		return nil
+	}
+	return func(context.Context) error { return atomicfile.WriteBytes(file, nil) }
 }

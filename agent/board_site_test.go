@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/report"
 	"cistern/agent/status"
 	"cistern/firmware/board"
 	"cistern/gossip/await"
@@ -184,7 +185,7 @@ func (g *restartedGateway) stopFor(k board.EventKind) *status.PowerFail {
 	if _, leads, _ := g.metadata(); leads != 0 {
 		g.t.Errorf("after %s, g1 leads %d partitions, want none", k, leads)
 	}
-	p := lastPowerFail(g.config.Gateway.Data)
+	p := report.LastPowerFail(g.config.Gateway.Data)
 	if isPowerFail := k == board.PowerFailed; isPowerFail != (p != nil) || isPowerFail && (!p.Clean || !p.At.Equal(at)) {
 		g.t.Fatalf("saved power failure after %s: got %+v, want a clean one only after %s", k, p, board.PowerFailed)
 	}

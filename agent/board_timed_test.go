@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/report"
 	"cistern/agent/status"
 	"cistern/firmware/board"
 )
@@ -24,7 +25,7 @@ func TestTimedPowerFails(t *testing.T) {
 	useReleasedLimits(t, limits...)
 	g := startBoardGateway(t, "", nil)
 	g.failUnderLoad()
-	checkClean(t, "under load", lastPowerFail(g.config.Gateway.Data), powerFailStop.part+powerFailStop.commit+powerFailStop.store)
+	checkClean(t, "under load", report.LastPowerFail(g.config.Gateway.Data), powerFailStop.part+powerFailStop.commit+powerFailStop.store)
 }
 
 func TestTimedPowerFailsWithStalledDevice(t *testing.T) {

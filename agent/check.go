@@ -16,6 +16,7 @@ import (
 	"cistern/agent/listen"
 	"cistern/agent/login"
 	"cistern/agent/owner"
+	"cistern/agent/report"
 	"cistern/agent/site"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
@@ -42,10 +43,10 @@ func Check(c config.Config) (warnings []string, err error) {
 			warnings = append(warnings, problem.Error())
 		}
 	}
-	if warning := inputWarning(&c); warning != "" {
+	if warning := report.InputWarning(&c); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	if warning := zoneWarning(&c.Uplink); warning != "" {
+	if warning := report.ZoneWarning(&c.Uplink); warning != "" {
 		warnings = append(warnings, warning)
 	}
 	warnings = append(warnings, exposedFiles(&c)...)
@@ -117,14 +118,6 @@ func exposed(file, danger string, uid int) string {
 	return fmt.Sprintf("%s: %s can read it, and %s: %s", file, who, danger, cure)
 }
 
-// inputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.
-func inputWarning(c *config.Config) string {
-	if len(c.MQTT.Listeners)+len(c.MQTT.Sources) > 0 || c.IsSite() {
-		return ""
-	}
-	return "there is neither a listener nor an [[mqtt.source]]: no records come in"
-}
-
 // CheckStart checks whether the gateway can start on this computer: whether it can open the data folder, and listen on its
 // addresses. It writes nothing to flash. running reports whether the gateway already runs. errs are all errors that a
 // start would have.
@@ -184,7 +177,7 @@ func checkReadable(uid int, secrets []string) (errs []error) {
 
 // checkSocket returns an error if the folder of the status socket is missing.
 func (a *Agent) checkSocket() error {
-	if err := a.openStatus(); err != nil || a.config.Status.Socket == "" {
+	if _, err := newStatusServer(&a.config); err != nil || a.config.Status.Socket == "" {
 		return err
 	}
 	if _, err := os.Stat(filepath.Dir(a.config.Status.Socket)); err != nil {
@@ -198,4 +191,10 @@ type noAppender struct{}
 
 func (noAppender) Append(context.Context, metadata.PartitionID, *batch.Record, ingest.Completion, uint64) error {
 	return ingest.ErrUnavailable
+}
+
+// CheckSettings checks a configuration with settings of the site.
+func CheckSettings(c config.Config) error {
+	_, err := Check(c)
+	return err
 }

@@ -1,13 +1,75 @@
 package agent
 
 import (
+	"bytes"
+	"cmp"
 	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 
 	"cistern/agent/config"
+	"cistern/agent/listen"
 	"cistern/agent/process"
 	"cistern/agent/status"
+	"cistern/bridge/admission"
+	"cistern/gossip/atomicfile"
 	"cistern/segstore/vfs"
 )
+
+// nameFile is the file in the data folder with the gateway's name in its last container.
+const nameFile = "name"
+
+// Name returns the name of a gateway: the configured one, or the one in its data folder, or the host name.
+func Name(c *config.Gateway) string {
+	stored, _ := os.ReadFile(filepath.Join(c.Data, nameFile)) // only containers write it
+	host, _ := os.Hostname()
+	return cmp.Or(c.Name, string(bytes.TrimSpace(stored)), host)
+}
+
+// prepareContainer stores the gateway's name, because the next container has another host name. It warns of a missing
+// volume, and of addresses that others may not reach. These are only logged: they work in the host's network.
+func (a *Agent) prepareContainer() error {
+	if !process.InContainer() {
+		return nil
+	}
+	c := &a.config
+	if mounts, err := os.ReadFile("/proc/self/mounts"); err == nil && !isOnVolume(c.Gateway.Data, string(mounts)) {
+		a.health.Set(status.DataInContainer, "%s is on no volume", c.Gateway.Data)
+	}
+	for _, address := range listen.Addresses(&a.config) {
+		if address.Network == "tcp" && admission.IsLoopback(address.HostPort) {
+			a.log.Warn("in a container, a published port does not reach a loopback address: leave out the host, as in \":1883\"",
+				"key", address.Key, "address", address.HostPort)
+		}
+	}
+	if a.site != nil && c.Site.Advertise == "" {
+		a.log.Info("other gateways have to reach this container's own address; behind published ports, set advertise in [site]",
+			"address", a.site.Address)
+	}
+	path := filepath.Join(c.Gateway.Data, nameFile)
+	if stored, _ := os.ReadFile(path); string(stored) == c.Gateway.Name+"\n" {
+		return nil
+	}
+	if err := atomicfile.WriteBytes(path, []byte(c.Gateway.Name+"\n")); err != nil { // a gateway with full flash has to start
+		a.log.Warn("the gateway's name can't be stored, and may change with the container: set name in [gateway]", "error", err)
+	}
+	return nil
+}
+
+// isOnVolume reports whether dir is on another mount than the root. mounts is the text of /proc/self/mounts.
+func isOnVolume(dir, mounts string) bool {
+	dir, _ = filepath.Abs(dir)
+	if target, err := filepath.EvalSymlinks(dir); err == nil {
+		dir = target
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if strings.Contains(mounts, " "+strings.ReplaceAll(dir, " ", `\040`)+" ") {
+			return true
+		}
+	}
+	return false
+}
 
 // InMemory is vfs.InMemory. Tests replace it, since their folders are in memory if /tmp is.
 var InMemory = vfs.InMemory

@@ -43,7 +43,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 		key = status.ReportKey("default", c.Gateway.Name, a.instanceID)
 		delete(reader.latest, key)
 		reader.await("report of "+key, func(latest map[string]*status.Report) bool { return latest[key] != nil })
-		await.True(t, func() bool { return string(a.store.State().Get(postedFact)) == a.instanceID+key }, "the former key to be deleted")
+		await.True(t, func() bool { return string(a.store.State().Get("reports/key")) == a.instanceID+key }, "the former key to be deleted")
 		stop()
 		return key
 	}

@@ -3,19 +3,26 @@ package agent
 import (
 	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 
 	"cistern/agent/listen"
-	"cistern/agent/status"
 	"cistern/bridge/broker"
 	"cistern/bridge/broker/group"
 	"cistern/bridge/drain/shape"
-	"cistern/bridge/mqtt"
-	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"
 )
+
+// kafkaServer serves Kafka clients. It is zero without a site and a listener for them.
+type kafkaServer struct {
+	*broker.Server
+	groups   *group.Coordinator
+	alone    atomic.Pointer[metadata.Image] // a gateway on its own, described as a site
+	creating sync.Mutex                     // held while createOwnStream runs
+}
 
 // openKafka makes the server for Kafka clients. On a site each gateway has one, since it may coordinate the consumer groups
 // of clients at other gateways.
@@ -24,26 +31,26 @@ func (a *Agent) openKafka() error {
 		return nil
 	}
 	offsets := a.openTable(table.Config{Name: broker.OffsetsTable})
-	groups := group.Config{Table: offsets, Report: clientProblems{a}.Report, Logger: a.log}
+	groups := group.Config{Table: offsets, Report: a.mqtt.Report, Logger: a.log}
 	if a.users != nil {
 		groups.Users = a.users
 	}
-	a.groups = group.New(groups)
+	a.kafka.groups = group.New(groups)
 	standalone := replica.NewStandalone(a.store)
 	c := broker.Config{
 		Listener: a.config.Kafka,
 		Site:     a.config.Gateway.Site,
-		Image:    a.alone.Load,
+		Image:    a.kafka.alone.Load,
 		Self:     func() metadata.NodeID { return ownNode },
 		Leader:   standalone, Producers: standalone.Producers,
 		Logs:   a.findKafkaLog,
 		Shaper: shape.New(shape.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
-		Groups: a.groups, Offsets: offsets,
+		Groups: a.kafka.groups, Offsets: offsets,
 		CreateStream: a.createStream, Folder: a.config.Gateway.Data, Size: a.sizeOf,
 		Logger: a.log,
 	}
 	if a.site == nil {
-		a.alone.Store(a.describeAlone())
+		a.kafka.alone.Store(a.describeAlone())
 		c.IsIdle = a.store.IsIdle
 	} else {
 		c.Image, c.Dial, c.Leader = a.site.Image, a.site.Port.Dial, a.site.Forward
@@ -59,17 +66,17 @@ func (a *Agent) openKafka() error {
 	if a.access != nil {
 		c.Access = a.access
 	}
-	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, clientProblems{a}, a.sets[0], a.flash
-	a.kafka = broker.New(c)
+	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, &a.mqtt, a.metrics, a.flash
+	a.kafka.Server = broker.New(c)
 	return nil
 }
 
 // startGroups starts the coordinator of consumer groups, for clients of all gateways.
 func (a *Agent) startGroups(parts *supervisor) {
-	if a.kafka == nil {
+	if a.kafka.Server == nil {
 		return
 	}
-	parts.start("consumer groups", a.groups.Run)
+	parts.start("consumer groups", a.kafka.groups.Run)
 	if a.site != nil {
 		parts.start("forwarded requests", func(ctx context.Context) error {
 			return a.kafka.ServePeers(ctx, a.site.Port.Listener(broker.Protocol))
@@ -97,43 +104,6 @@ func (a *Agent) sizeOf(p metadata.PartitionID) (bytes int64, ok bool) {
 		return 0, false
 	}
 	return log.Bytes(), true
-}
-
-// createStream creates a stream for a Kafka client.
-func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig) error {
-	if a.site != nil {
-		_, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}})
-		return err
-	}
-	return a.createOwnStream(c)
-}
-
-// createOwnStream creates a stream on a gateway without a site, and begins to drain it. One call at a time does it.
-func (a *Agent) createOwnStream(c metadata.StreamConfig) error {
-	a.creating.Lock()
-	defer a.creating.Unlock()
-	partitions := c.Partitions
-	streams := a.store.Streams()
-	for _, s := range streams {
-		partitions += s.Partitions
-		if s.Name == c.Name {
-			return fmt.Errorf("stream %q exists: %w", c.Name, metadata.ErrNotAllowed)
-		}
-	}
-	if len(streams) >= metadata.StreamsMax || partitions > controller.PartitionsMax {
-		return fmt.Errorf("stream %q: a gateway has at most %d streams and %d partitions: %w", c.Name, metadata.StreamsMax, controller.PartitionsMax, metadata.ErrNotAllowed)
-	}
-	c.FirstTarget = a.config.FirstTarget(&c)
-	if err := a.store.PutStream(c); err != nil {
-		return err
-	}
-	a.alone.Store(a.describeAlone())
-	for i := range c.Partitions {
-		if err := a.outbox.AddLog(a.store.Log(metadata.PartitionID{Stream: c.Name, Partition: i})); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // findKafkaLog returns a partition's log for Kafka clients.
@@ -168,27 +138,4 @@ func (a *Agent) describeAlone() *metadata.Image {
 		image.Streams[c.Name] = stream
 	}
 	return image
-}
-
-// kafkaStatus returns the status of the server for Kafka clients, or nil without a listener for them.
-func (a *Agent) kafkaStatus() *status.Kafka {
-	if a.config.Kafka.Address == "" || a.kafka == nil {
-		return nil
-	}
-	return &status.Kafka{Address: a.config.Kafka.Address, Clients: a.kafka.Clients()}
-}
-
-// clientProblems adds the problems that other parts find to those of the MQTT server, such as those of Kafka clients.
-type clientProblems struct{ a *Agent }
-
-func (c clientProblems) Report(p mqtt.Problem) {
-	if server := c.a.mqtt.Load(); server != nil {
-		server.Report(p)
-	}
-}
-
-func (c clientProblems) Recovered(client, user, address string) {
-	if server := c.a.mqtt.Load(); server != nil {
-		server.Recovered(client, user, address)
-	}
 }

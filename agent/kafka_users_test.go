@@ -67,7 +67,7 @@ func TestKafkaUsers(t *testing.T) {
 	if _, err := kadm.NewClient(clientOf(t, a, wrong, kgo.RequestRetries(0))).ListTopics(await.Context(t)); err == nil {
 		t.Error("a client with a wrong password got the topics")
 	}
-	if problems := a.mqttStatus().Problems; len(problems) == 0 {
+	if problems := a.Status().MQTT.Problems; len(problems) == 0 {
 		t.Error("the status names no refused client")
 	}
 }

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"path/filepath"
+
 	"cistern/agent/config"
 	"cistern/agent/settings"
 	"cistern/agent/status"
@@ -8,6 +10,44 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/access"
 )
+
+// openUsers reads the users and access rules of MQTT and Kafka clients.
+func (a *Agent) openUsers() (err error) {
+	m := &a.config.MQTT
+	if m.ACLFile != "" {
+		a.access = access.Open(m.ACLFile)
+	}
+	if m.PasswordFile == "" && a.site == nil {
+		return nil
+	}
+	if a.users, err = users.NewVerifier(m.PasswordFile); err != nil {
+		return err
+	}
+	if a.site != nil {
+		a.users.Site, a.users.SaltKey = a.site.Users, a.site.SaltKey
+	}
+	a.users.Remember(filepath.Join(a.config.Gateway.Data, "passwords"))
+	return nil
+}
+
+// accessRevision implements mqtt.Config.Revision.
+func (a *Agent) accessRevision() (sum uint64) {
+	if a.users != nil {
+		sum += a.users.Revision()
+	}
+	if a.site != nil {
+		sum += a.site.Users.Revision()
+	}
+	if a.access != nil {
+		sum += a.access.Revision()
+	}
+	return sum
+}
+
+// isOpen reports whether everybody on the network can use a listener.
+func isOpen(anonymous, loopback bool, s *certs.Server) bool {
+	return anonymous && !loopback && (s.CAFile == "" || s.ClientCertificate == certs.Optional)
+}
 
 // ReadLogins reads the password file and the access rules of a configuration. The result has the rules for user.
 func ReadLogins(c *config.Config, user string) *status.Logins {

@@ -107,7 +107,7 @@ func startReading(t *testing.T, broker, more string) (*Agent, string) {
 
 func (a *Agent) awaitSource(t *testing.T, is func(*status.Source) bool) {
 	t.Helper()
-	await.True(t, func() bool { s := a.sourceStatus(); return len(s) > 0 && is(&s[0]) }, "the state of the source")
+	await.True(t, func() bool { return a.mqtt.Load() != nil && is(&a.sourceStatus()[0]) }, "the state of the source")
 }
 
 func (a *Agent) hasWarning(code status.Code) bool {

@@ -77,7 +77,7 @@ func fill(v reflect.Value) {
 func (a *Agent) metricsOf(t *testing.T, d *status.Document) string {
 	t.Helper()
 	var b bytes.Buffer
-	if err := status.WriteMetrics(&b, d, a.sets...); err != nil {
+	if err := status.WriteMetrics(&b, d, a.metrics); err != nil {
 		t.Fatal(err)
 	}
 	return b.String()

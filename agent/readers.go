@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"cistern/agent/config"
+	"cistern/agent/status"
 	"cistern/bridge/mqtt/source"
 )
 
@@ -20,16 +21,6 @@ type reader struct {
 	source atomic.Pointer[source.Source] // nil while another gateway reads
 }
 
-// openReaders makes a reader for each external broker.
-func (a *Agent) openReaders() error {
-	all, err := a.newReaders(a.ingest)
-	if err != nil {
-		return err
-	}
-	a.readers.Store(&all)
-	return nil
-}
-
 func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	for _, s := range a.config.MQTT.Sources {
 		login, err := a.logins.Open(s.TLS, s.PasswordFile)
@@ -39,7 +30,7 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 		r := &reader{config: s, make: func() (*source.Source, error) {
 			src, err := source.New(s, login, a.router(), to, a.log)
 			if m := &a.config.Uplink.MQTT; err == nil && a.config.Uplink.Centre() == config.CentreMQTT {
-				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: func() bool { return a.outbox.IsV311() }})
+				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: a.outbox.IsV311})
 			}
 			return src, err
 		}}
@@ -69,7 +60,7 @@ func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter st
 // readBrokers reads external brokers until ctx ends.
 func (a *Agent) readBrokers(ctx context.Context) error {
 	group, reading := errgroup.WithContext(ctx)
-	for _, r := range *a.readers.Load() {
+	for _, r := range a.readers {
 		group.Go(func() error {
 			if a.site == nil {
 				return r.read(reading)
@@ -101,4 +92,17 @@ func (r *reader) status() source.Status {
 		return s.Status()
 	}
 	return source.Status{URL: r.config.URL, Subscriptions: []source.Subscription{}}
+}
+
+// sourceStatus returns the status of external brokers.
+func (a *Agent) sourceStatus() []status.Source {
+	out := []status.Source{}
+	for _, r := range a.readers {
+		s := status.Source{Status: r.status()}
+		if a.site != nil {
+			s.Reader = a.site.Reader(r.config.URL)
+		}
+		out = append(out, s)
+	}
+	return out
 }

@@ -16,7 +16,7 @@ import (
 // refusedLog stores messages of devices that no other stream can take, in metadata.RefusedStream. The stream belongs to
 // this gateway, also on a site. It is made with its first record.
 type refusedLog struct {
-	a       *Agent
+	store   *segstore.Store
 	records *ingest.Accumulator
 
 	mu     sync.Mutex
@@ -46,7 +46,7 @@ func (l *refusedLog) make() error {
 	c.Lane = metadata.Lanes[len(metadata.Lanes)-1] // its segments have no records that must stay
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
 	c.RetentionTime, c.RetentionBytes = 90*24*time.Hour, refusedBytes
-	err := l.a.store.PutStream(c)
+	err := l.store.PutStream(c)
 	switch {
 	case err == nil:
 		l.isMade = true
@@ -59,7 +59,7 @@ func (l *refusedLog) make() error {
 
 // count returns the number of messages in the stream.
 func (l *refusedLog) count() int64 {
-	log := l.a.store.Log(refusedPartition)
+	log := l.store.Log(refusedPartition)
 	if log == nil {
 		return 0
 	}

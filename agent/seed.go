@@ -119,7 +119,7 @@ func (a *Agent) startSeed(ctx context.Context, parts *supervisor) {
 func (a *Agent) storeSeed(ctx context.Context, seed *Seed, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*seedWait)
 	defer cancel()
-	if err := a.lastValues.AwaitEnd(ctx); err != nil {
+	if err := a.tables.lastValues.AwaitEnd(ctx); err != nil {
 		return err
 	}
 	messages, router := seed.messages(), a.router()

@@ -115,7 +115,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 	deadline := time.Now().Add(await.Limit)
 	for more := 3; more > 0; g.n++ { // the last attempts take the room that the shortage has freed
 		greed.take(g)
-		if slices.ContainsFunc(a.mqttStatus().Problems, isShort) {
+		if slices.ContainsFunc(a.Status().MQTT.Problems, isShort) {
 			more--
 		} else if time.Now().After(deadline) {
 			t.Fatalf("no shortage of %s after %d attempts", greed.thing, g.n)
@@ -127,12 +127,12 @@ func testGreed(t *testing.T, greed greed, user string) {
 	if err := getJob(address); err != nil {
 		t.Error("a new member of a shared subscription:", err)
 	}
-	for _, p := range a.mqttStatus().Problems {
+	for _, p := range a.Status().MQTT.Problems {
 		if p.Kind == mqtt.ShareUsedUp && p.User != user {
 			t.Errorf("another holder has given way: %+v", p)
 		}
 	}
-	listed := slices.ContainsFunc(a.Devices(user).Devices, func(d status.Device) bool { return strings.Contains(d.Refused, greed.thing) })
+	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d status.Device) bool { return strings.Contains(d.Refused, greed.thing) })
 	if d := a.Status(); !has(d, status.ShareUsedUp) || !listed {
 		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, status.ShareUsedUp)
 	}
@@ -203,7 +203,7 @@ func passwordsOf(t *testing.T, names ...string) string {
 
 func (a *Agent) awaitMQTT(t *testing.T) (address string) {
 	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
-	return a.mqttStatus().Listeners[0].Address
+	return a.Status().MQTT.Listeners[0].Address
 }
 
 // greedy has the connections of the greedy client.

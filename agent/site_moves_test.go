@@ -295,7 +295,7 @@ func TestDrainedWithoutMajority(t *testing.T) {
 	g := w.newGateway()
 	g.runOnce(3)
 	a := New(g.config, "test", testLog(t))
-	if err := errors.Join(a.open(), a.outbox.RestoreReleased()); err != nil {
+	if err := a.open(); err != nil {
 		t.Fatal(err)
 	}
 	if log := a.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.Released() != log.EndOffset() || log.EndOffset() == 0 {

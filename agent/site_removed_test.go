@@ -64,3 +64,5 @@ func dial(address string) error {
 	}
 	return c.Close()
 }
+
+func isRemoved(w status.ActiveWarning) bool { return w.Code == status.GatewayRemoved }

@@ -2,17 +2,14 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
 	"cistern/agent/process"
+	"cistern/agent/report"
 	"cistern/agent/status"
 	"cistern/firmware/board"
-	"cistern/gossip/atomicfile"
 )
 
 // stopLimits are the time limits of a stop. A normal stop takes tens of milliseconds; only a part that hangs
@@ -46,11 +43,11 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	limits := &normalStop
 	if order.Kind == board.PowerFailed {
 		limits = &powerFailStop
+		a.reporter.Reports.SkipLast()
 	}
 	a.log.Info("stopping")
 	a.heartbeat.Expect(process.StopMax, "the stop")
 	a.board.Show(board.ShuttingDown)
-	a.reports.cut.Store(limits == &powerFailStop)
 	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "reports") // no more records come in
 	var errs []error
 	stopServers := func() error {
@@ -67,7 +64,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	if a.site != nil {
 		errs = append(errs, a.handOver(parts, limits))
 	}
-	errs = append(errs, parts.stop(limits.part, "updates", "settings", "journal check", "board", "watch", "retries", "drain", "clock", "tables", "forwarder", "peer server", "replicas", "journal"))
+	errs = append(errs, parts.stop(limits.part, "settings", "journal check", "board", "watch", "retries", "drain", "clock", "tables", "forwarder", "peer server", "replicas", "journal"))
 	closeErr := a.closeStore(limits.store)
 	took := time.Since(order.At)
 	if closeErr == nil {
@@ -77,8 +74,8 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	}
 	if order.Kind == board.PowerFailed {
 		a.log.Info("stopped for a power failure", "clean", closeErr == nil, "after", took.String())
-		errs = append(errs, within(limits.store, "saving "+powerFile, func() error {
-			return a.savePowerFail(&status.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
+		errs = append(errs, within(limits.store, "saving "+report.PowerFile, func() error {
+			return report.SavePowerFail(a.config.Gateway.Data, &status.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
 		}))
 	}
 	errs = append(errs, closeErr, parts.stop(normalStop.part))
@@ -128,24 +125,20 @@ func within(limit time.Duration, action string, f func() error) error {
 	}
 }
 
-// powerFile is the file for the last power failure. The journal is already closed when it is written.
-const powerFile = "power-fail.json"
-
-// savePowerFail saves the last power failure for the status.
-func (a *Agent) savePowerFail(p *status.PowerFail) error {
-	text, err := json.Marshal(p)
-	if err != nil {
-		return err
+// close closes the parts that open has made, the journal last.
+func (a *Agent) close() error {
+	if a.ingest != nil {
+		a.closeIngest()
 	}
-	return atomicfile.WriteBytes(filepath.Join(a.config.Gateway.Data, powerFile), text)
+	siteErr := a.site.Close()
+	if a.store == nil {
+		return siteErr
+	}
+	return errors.Join(siteErr, a.closeStore(normalStop.store))
 }
 
-// lastPowerFail returns the last power failure, or nil if there was none.
-func lastPowerFail(data string) *status.PowerFail {
-	p := new(status.PowerFail)
-	text, err := os.ReadFile(filepath.Join(data, powerFile))
-	if err != nil || json.Unmarshal(text, p) != nil {
-		return nil
-	}
-	return p
+// closeIngest commits the last records.
+func (a *Agent) closeIngest() {
+	a.ownIngest.Close()
+	a.ingest.Close()
 }

@@ -54,7 +54,7 @@ func TestUsersStayInSite(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := a.sessions.Put(await.Context(t), "press-7", []byte("its session")); err != nil {
+		if err := a.tables.sessions.Put(await.Context(t), "press-7", []byte("its session")); err != nil {
 			t.Fatal(err)
 		}
 		a.append(t, metadata.PartitionID{Stream: commands.Name}, batch.Record{Key: []byte("valve/set"), Value: []byte("open")})
@@ -90,7 +90,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 		t.Errorf("status of the stream: got %+v, want records but no backlog and no drainer", s)
 	}
 	seen := 0
-	err := a.Tail(t.Context(), status.TailQuery{Filter: "valve/#", Beginning: true}, func(*status.TailRecord) error { seen++; return nil })
+	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "valve/#", Beginning: true}, func(*status.TailRecord) error { seen++; return nil })
 	if err != nil || seen == 0 {
 		t.Errorf("tail: got %d commands, %v; want 1 or more", seen, err)
 	}
@@ -111,7 +111,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 // wantNoTable checks that a tail, the status and an export have no records of tables.
 func wantNoTable(t *testing.T, a *Agent) {
 	t.Helper()
-	err := a.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(r *status.TailRecord) error {
+	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(r *status.TailRecord) error {
 		if r.Key == "press-7" {
 			return errors.New("the tail has a user")
 		}

@@ -24,7 +24,7 @@ const twoPartitions = "[[stream]]\nname = 'mqtt'\npartitions = 2\n"
 // tailed returns the records of a tail that ends by itself.
 func tailed(t *testing.T, a *Agent, q status.TailQuery) (lines []string) {
 	t.Helper()
-	err := a.Tail(t.Context(), q, func(r *status.TailRecord) error {
+	err := a.status.Gatherer.Tail(t.Context(), q, func(r *status.TailRecord) error {
 		lines = append(lines, fmt.Sprintf("%d/%d %s=%s", r.Partition, r.Offset, r.Topic, *r.Value))
 		return nil
 	})
@@ -54,7 +54,7 @@ func TestTail(t *testing.T) {
 		}
 	}
 	emitErr := errors.New("the connection is closed")
-	err := a.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(*status.TailRecord) error { return emitErr })
+	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(*status.TailRecord) error { return emitErr })
 	if !errors.Is(err, emitErr) {
 		t.Errorf("got error %v, want %v", err, emitErr)
 	}
@@ -77,7 +77,7 @@ func TestTailFollows(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	got, done := make(chan string), make(chan error, 1)
 	go func() {
-		done <- a.Tail(ctx, status.TailQuery{Filter: "#", Beginning: true, Follow: true}, func(r *status.TailRecord) error {
+		done <- a.status.Gatherer.Tail(ctx, status.TailQuery{Filter: "#", Beginning: true, Follow: true}, func(r *status.TailRecord) error {
 			got <- *r.Value
 			return nil
 		})

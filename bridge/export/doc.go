@@ -22,5 +22,5 @@
 // An import appends the records to the gateway's streams. It does not drain the export
 // like a log that was set aside. Such a log has no replicas, clients on site can't read
 // it, and only the uplink of its own gateway drains it. The price is the search for
-// records of an interrupted import, in package agent.
+// records of an interrupted import, in Destination.
 package export

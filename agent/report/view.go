@@ -1,4 +1,4 @@
-package agent
+package report
 
 import (
 	"cmp"
@@ -11,40 +11,40 @@ import (
 	"cistern/agent/status"
 )
 
-var _ page.Source = (*reports)(nil)
+var _ page.Source = (*Reports)(nil)
 
-// interval returns the interval that reports announce.
-func (r *reports) interval() time.Duration { return cmp.Or(r.a.config.Status.Report, reportDefault) }
+// Interval returns the interval that reports announce.
+func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.Gateway.Status.Report, reportDefault) }
 
 // View implements page.Source: the gateways of the site, with their states from gossip and their present reports.
-func (r *reports) View(ctx context.Context) (fleet.View, error) {
+func (r *Reports) View(ctx context.Context) (fleet.View, error) {
 	r.collecting.Lock()
 	isOld := time.Since(r.collected) > reportAgeMax
 	r.collecting.Unlock()
 	if isOld {
-		r.collect(ctx, r.a.Status(), r.interval())
+		r.collect(ctx, r.status(), r.Interval())
 	}
 	v := r.fleet.View(time.Now(), r.correct)
-	v.Gateway = r.a.config.Gateway.Name
+	v.Gateway = r.cfg.Gateway.Gateway.Name
 	return v, nil
 }
 
 // History implements page.Source.
-func (r *reports) History(_ context.Context, site, stream string) (fleet.History, error) {
+func (r *Reports) History(_ context.Context, site, stream string) (fleet.History, error) {
 	return r.fleet.History(site, stream), nil
 }
 
 // correct returns the gateways of the site with their states from gossip. Without a site, it returns this gateway.
-func (r *reports) correct(reported []fleet.Gateway) (all []fleet.Gateway) {
-	members := []status.Member{{Name: r.a.config.Gateway.Name, Self: true}}
-	if s := r.a.site; s != nil {
+func (r *Reports) correct(reported []fleet.Gateway) (all []fleet.Gateway) {
+	members := []status.Member{{Name: r.cfg.Gateway.Gateway.Name, Self: true}}
+	if s := r.cfg.Site; s != nil {
 		members = s.Members()
 	}
 	for _, m := range members {
-		g := fleet.Gateway{Site: r.a.config.Gateway.Site, Name: m.Name, SeenSeconds: -1}
+		g := fleet.Gateway{Site: r.cfg.Gateway.Gateway.Site, Name: m.Name, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o fleet.Gateway) bool { return o.Site == g.Site && o.Name == g.Name }); i >= 0 {
 			g = reported[i]
-		} else if m.ID == 0 && !m.Self && r.a.site.Quorum.Site() != "" {
+		} else if m.ID == 0 && !m.Self && r.cfg.Site.ID() != "" {
 			continue // it was removed, and still runs
 		}
 		if m.State != status.MemberUnknown && !m.Since.IsZero() {

@@ -1,18 +1,21 @@
-package agent
+package report
 
 import (
 	"testing"
 	"time"
+
+	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/agent/clock"
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
+	"cistern/gossip/share"
 	"cistern/segstore"
 )
 
-func TestCheckWarnings(t *testing.T) {
+func TestWarningsOfGateway(t *testing.T) {
 	full := func(waiting int64) status.Document {
 		return status.Document{
 			Storage: status.Storage{Stats: segstore.Stats{UsedBytes: 90, MaxBytes: 100}},
@@ -42,19 +45,20 @@ func TestCheckWarnings(t *testing.T) {
 		"flash full":      {status.Document{Sources: []status.Source{{Status: source.Status{Connected: true, Error: "flash is full"}}}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := &Agent{config: config.Default(), health: &status.Health{}}
-			a.checkWarnings(&test.doc)
+			c := config.Default()
+			a := New(Config{Gateway: &c, Health: new(status.Health), Metrics: metrics.NewSet(), Flash: share.NewFlash(0, nil)})
+			a.warnOfGateway(&test.doc)
 			active := a.health.Active()
 			switch {
 			case test.want == "" && len(active) > 0, test.want != "" && (len(active) != 1 || active[0].Code != test.want):
 				t.Errorf("got %+v, want %q", active, test.want)
 			}
-			a.checkWarnings(&status.Document{})
+			a.warnOfGateway(&status.Document{})
 			if left := a.health.Active(); len(left) > 0 {
 				t.Errorf("afterwards: got warnings %+v, want none", left)
 			}
 			a.config.MQTT.Listeners = nil
-			a.checkWarnings(&status.Document{})
+			a.warnOfGateway(&status.Document{})
 			if active := a.health.Active(); len(active) != 1 || active[0].Code != status.SourceDown {
 				t.Errorf("without a listener and a source: got warnings %+v, want %s", active, status.SourceDown)
 			}

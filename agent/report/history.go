@@ -1,4 +1,4 @@
-package agent
+package report
 
 import (
 	"context"
@@ -22,28 +22,28 @@ var reportsWindow = 10 * time.Second
 var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
 
 // store stores reports in the stream. It never waits for flash.
-func (r *reports) store(ctx context.Context, now time.Time, all []report) {
+func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
 	c := metadata.DefaultStreamConfig(metadata.StatusStream)
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
 	c.RetentionTime, c.RetentionBytes, c.CommitWindow = reportsTime, reportsBytes, reportsWindow
-	err := r.a.store.PutStream(c)
+	err := r.cfg.Store.PutStream(c)
 	ctx, cancel := context.WithTimeout(ctx, storeMax)
 	defer cancel()
 	for _, one := range all {
 		record := batch.Record{Timestamp: now.UnixMilli(), Key: []byte(r.key(one.gateway)), Value: one.value}
 		if err == nil {
-			err = r.a.refused.records.Append(ctx, statusPartition, &record, nil, 0)
+			err = r.cfg.Records.Append(ctx, statusPartition, &record, nil, 0)
 		}
 	}
 	if err != nil {
 		r.unstored.Inc()
-		r.a.log.Debug("reports were not stored", "error", err)
+		r.cfg.Logger.Debug("reports were not stored", "error", err)
 	}
 }
 
 // loadHistory adds the stored reports of the last day to the fleet.
-func (r *reports) loadHistory(now time.Time) {
-	log := r.a.store.Log(statusPartition)
+func (r *Reports) loadHistory(now time.Time) {
+	log := r.cfg.Store.Log(statusPartition)
 	if log == nil {
 		return
 	}
@@ -70,7 +70,7 @@ func (r *reports) loadHistory(now time.Time) {
 }
 
 // addBatch adds the reports in a batch to the fleet.
-func (r *reports) addBatch(b []byte) {
+func (r *Reports) addBatch(b []byte) {
 	for record, err := range batch.Records(b, batch.DecodedBytesMax) {
 		if err != nil {
 			return

@@ -1,4 +1,4 @@
-package agent
+package trial
 
 import (
 	"bytes"
@@ -44,9 +44,9 @@ const (
 	settingsSettle = 3 * time.Second
 )
 
-// siteSettings runs the documents in the table of settings on this gateway; see package settings.
-type siteSettings struct {
-	a         *Agent
+// Settings runs the documents in the table of settings on this gateway; see package settings.
+type Settings struct {
+	gateway   Gateway
 	folder    *settings.Folder
 	table     *table.Table
 	operators operator.PublicKeys // none: everybody with the site's key may change settings
@@ -61,19 +61,15 @@ type siteSettings struct {
 	proposing sync.Mutex // one order at a time
 }
 
-// openSettings opens the table of settings, unless this agent runs without a folder for them, as in tests.
-func (a *Agent) openSettings() error {
-	if a.folder == nil {
-		return nil
-	}
-	s := &siteSettings{a: a, folder: a.folder, operators: a.config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
-	s.table = a.openTable(table.Config{Name: "settings", Choose: s.choose})
-	a.settings = s
-	return nil
+// OpenSettings opens the table of settings with open.
+func OpenSettings(g Gateway, folder *settings.Folder, open func(table.Config) *table.Table) *Settings {
+	s := &Settings{gateway: g, folder: folder, operators: g.Config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
+	s.table = open(table.Config{Name: "settings", Choose: s.choose})
+	return s
 }
 
 // choose implements table.Config.Choose. A document is only replaced by a newer one of an operator.
-func (s *siteSettings) choose(key string, old, new []byte) table.Choice {
+func (s *Settings) choose(key string, old, new []byte) table.Choice {
 	if key != keyConfirmed && key != keyProposed || bytes.Equal(old, new) {
 		return table.Replace
 	}
@@ -88,22 +84,22 @@ func (s *siteSettings) choose(key string, old, new []byte) table.Choice {
 }
 
 // siteID returns the ID of the site. It is "" for a gateway on its own, and before a gateway has joined.
-func (s *siteSettings) siteID() string {
-	if s.a.site == nil {
+func (s *Settings) siteID() string {
+	if s.gateway.Site == nil {
 		return ""
 	}
-	return s.a.site.Quorum.Site()
+	return s.gateway.Site.ID()
 }
 
 // site returns the content of the table. ok is false while this gateway does not know its site yet.
-func (s *siteSettings) site() (site *settings.Site, ok bool) {
-	site = &settings.Site{Reports: map[string]settings.Report{}, Alive: []string{s.a.config.Gateway.Name}}
-	if s.a.site != nil {
+func (s *Settings) site() (site *settings.Site, ok bool) {
+	site = &settings.Site{Reports: map[string]settings.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
+	if s.gateway.Site != nil {
 		if site.ID = s.siteID(); site.ID == "" {
 			return site, false
 		}
-		for _, name := range s.a.site.Alive() {
-			if s.isMember(name) && name != s.a.config.Gateway.Name {
+		for _, name := range s.gateway.Site.Alive() {
+			if s.isMember(name) && name != s.gateway.Config.Gateway.Name {
 				site.Alive = append(site.Alive, name)
 			}
 		}
@@ -127,16 +123,16 @@ func (s *siteSettings) site() (site *settings.Site, ok bool) {
 }
 
 // isMember returns false for gateways that were removed from the site. Their reports stay in the table.
-func (s *siteSettings) isMember(name string) bool {
-	if s.a.site == nil || name == s.a.config.Gateway.Name {
+func (s *Settings) isMember(name string) bool {
+	if s.gateway.Site == nil || name == s.gateway.Config.Gateway.Name {
 		return true
 	}
-	_, ok := s.a.site.Quorum.Image().Member(name)
+	_, ok := s.gateway.Site.Agreed().Member(name)
 	return ok
 }
 
 // document returns a document of the table. It is nil if the document is missing or invalid.
-func (s *siteSettings) document(key string) *settings.Document {
+func (s *Settings) document(key string) *settings.Document {
 	value, ok := s.table.Get(key)
 	if !ok {
 		return nil
@@ -149,16 +145,16 @@ func (s *siteSettings) document(key string) *settings.Document {
 }
 
 // verify returns an error if a document is not for this site, or not from one of its operators.
-func (s *siteSettings) verify(d *settings.Document) error {
+func (s *Settings) verify(d *settings.Document) error {
 	if d.Site != s.siteID() {
 		return errors.New("these settings are for another site")
 	}
 	return d.Verify(s.operators)
 }
 
-// run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
+// Run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
 // restart.
-func (s *siteSettings) run(ctx context.Context) error {
+func (s *Settings) Run(ctx context.Context) error {
 	changed := make(chan struct{}, 1)
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -178,7 +174,7 @@ func (s *siteSettings) run(ctx context.Context) error {
 			return err
 		}
 		if err != nil && ctx.Err() == nil {
-			s.a.log.Warn("the site's settings can't be applied", "error", err)
+			s.gateway.Logger.Warn("the site's settings can't be applied", "error", err)
 		}
 		wait := settingsInterval
 		if isIdle {
@@ -194,7 +190,7 @@ func (s *siteSettings) run(ctx context.Context) error {
 }
 
 // step takes the next step towards the settings of the site. isIdle means that the next step is due when the table changes.
-func (s *siteSettings) step(ctx context.Context) (isIdle bool, err error) {
+func (s *Settings) step(ctx context.Context) (isIdle bool, err error) {
 	site, isKnown := s.site()
 	state := s.folder.State()
 	if state.Trial != nil {
@@ -213,8 +209,8 @@ func (s *siteSettings) step(ctx context.Context) (isIdle bool, err error) {
 }
 
 // missing returns the reasons why this gateway does not work yet with the settings on trial, or "".
-func (s *siteSettings) missing() string {
-	t := s.a.trial()
+func (s *Settings) missing() string {
+	t := s.gateway.state()
 	if trial := s.folder.State().Trial; trial != nil && trial.Confirmed {
 		t.mayBeBehind = true // a gateway that was off for long needs time for the records that it has missed
 	}
@@ -226,13 +222,13 @@ func (s *siteSettings) missing() string {
 }
 
 // followTrial ends the trial of a document when it is confirmed, cancelled, or over.
-func (s *siteSettings) followTrial(site *settings.Site, state *settings.State) error {
+func (s *Settings) followTrial(site *settings.Site, state *settings.State) error {
 	trial, missing := state.Trial, s.missing()
 	switch {
 	case site.IsConfirmed(trial) && missing == "":
 		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(state.Current.Streams())), slices.Collect(maps.Keys(trial.Streams()))), time.Now()
 		s.altering.Store(true)
-		s.a.log.Info("the site's settings are confirmed", "revision", trial.Revision)
+		s.gateway.Logger.Info("the site's settings are confirmed", "revision", trial.Revision)
 		return s.folder.Accept(site.Confirmed)
 	case site.IsCancelled(trial):
 		return s.refuse(trial, cmp.Or(site.Cancelled.Reason, "the change was cancelled"))
@@ -245,8 +241,8 @@ func (s *siteSettings) followTrial(site *settings.Site, state *settings.State) e
 }
 
 // refuse returns to the former settings.
-func (s *siteSettings) refuse(d *settings.Document, reason string) error {
-	s.a.log.Warn("the site's new settings are taken back", "revision", d.Revision, "reason", reason)
+func (s *Settings) refuse(d *settings.Document, reason string) error {
+	s.gateway.Logger.Warn("the site's new settings are taken back", "revision", d.Revision, "reason", reason)
 	needsRestart, err := s.folder.Refuse(d, reason)
 	if err != nil {
 		return err
@@ -255,7 +251,7 @@ func (s *siteSettings) refuse(d *settings.Document, reason string) error {
 }
 
 // apply has the gateway read its configuration again, or restart.
-func (s *siteSettings) apply(needsRestart bool) error {
+func (s *Settings) apply(needsRestart bool) error {
 	if needsRestart {
 		return process.ErrRestart
 	}
@@ -268,16 +264,16 @@ func (s *siteSettings) apply(needsRestart bool) error {
 }
 
 // prepare checks a document, and begins its trial when it is this gateway's turn.
-func (s *siteSettings) prepare(ctx context.Context, site *settings.Site, d *settings.Document) error {
+func (s *Settings) prepare(ctx context.Context, site *settings.Site, d *settings.Document) error {
 	if s.checked == nil || s.checked.Revision != d.Revision || s.checked.Site != d.Site || s.checked.Confirmed != d.Confirmed {
 		if err := s.check(d); err != nil {
-			s.a.log.Warn("this gateway can't use the site's new settings", "revision", d.Revision, "error", err)
+			s.gateway.Logger.Warn("this gateway can't use the site's new settings", "revision", d.Revision, "error", err)
 			_, err = s.folder.Refuse(d, err.Error())
 			return err
 		}
 		s.checked = d
 	}
-	if !site.MayStart(s.a.config.Gateway.Name, d) {
+	if !site.MayStart(s.gateway.Config.Gateway.Name, d) {
 		return nil
 	}
 	if err := s.report(ctx, settings.Report{Revision: d.Revision, Phase: settings.Starting}); err != nil {
@@ -287,13 +283,13 @@ func (s *siteSettings) prepare(ctx context.Context, site *settings.Site, d *sett
 	if err != nil {
 		return err
 	}
-	s.a.log.Info("new settings of the site are on trial", "revision", d.Revision, "restart", needsRestart, "limit", d.Trial.String())
+	s.gateway.Logger.Info("new settings of the site are on trial", "revision", d.Revision, "restart", needsRestart, "limit", d.Trial.String())
 	s.began, s.settle = time.Now(), 0
 	return s.apply(needsRestart)
 }
 
 // report writes this gateway's report to the table, if it has changed.
-func (s *siteSettings) report(ctx context.Context, r settings.Report) error {
+func (s *Settings) report(ctx context.Context, r settings.Report) error {
 	if !s.table.Exists() {
 		return nil // no operator has ever used the site's settings
 	}
@@ -301,7 +297,7 @@ func (s *siteSettings) report(ctx context.Context, r settings.Report) error {
 	if err != nil {
 		return err
 	}
-	key := keyReport + s.a.config.Gateway.Name
+	key := keyReport + s.gateway.Config.Gateway.Name
 	if old, ok := s.table.Get(key); ok && string(old) == string(value) {
 		return nil
 	}
@@ -315,20 +311,20 @@ func (s *siteSettings) report(ctx context.Context, r settings.Report) error {
 
 // alterStreams gives the site the settings of streams that were confirmed. The leader of the table does it for all. The
 // others remember the streams for a while, since one of them may become the leader.
-func (s *siteSettings) alterStreams(ctx context.Context) {
+func (s *Settings) alterStreams(ctx context.Context) {
 	if len(s.altered) == 0 {
 		return
 	}
-	if s.a.site == nil || time.Since(s.accepted) > alterTimeout {
+	if s.gateway.Site == nil || time.Since(s.accepted) > alterTimeout {
 		s.altered = nil
 		return
 	}
 	if !s.table.Leads() {
 		return
 	}
-	changed, err := s.a.site.ApplyStreams(ctx, s.altered)
+	changed, err := s.gateway.Site.ApplyStreams(ctx, s.altered)
 	if err != nil {
-		s.a.log.Warn("the site does not have the new settings of its streams yet", "error", err)
+		s.gateway.Logger.Warn("the site does not have the new settings of its streams yet", "error", err)
 		if errors.Is(err, metadata.ErrNotAllowed) {
 			s.altered = nil
 		}
@@ -336,24 +332,24 @@ func (s *siteSettings) alterStreams(ctx context.Context) {
 	}
 	s.altered = nil
 	if len(changed) > 0 {
-		s.a.log.Info("the site has the new settings of its streams", "streams", changed)
+		s.gateway.Logger.Info("the site has the new settings of its streams", "streams", changed)
 	}
 }
 
-// isChanging reports whether the settings of the site's streams may still differ from those of this gateway: during a trial,
+// IsChanging reports whether the settings of the site's streams may still differ from those of this gateway: during a trial,
 // and until alterStreams has changed them. s may be nil.
-func (s *siteSettings) isChanging() bool {
+func (s *Settings) IsChanging() bool {
 	return s != nil && (s.folder.State().Trial != nil || s.altering.Load())
 }
 
 // check returns an error if this gateway or its site can't use a document.
-func (s *siteSettings) check(d *settings.Document) error {
+func (s *Settings) check(d *settings.Document) error {
 	next, err := s.folder.Validate(d)
 	if err != nil {
 		return err
 	}
 	for name, keys := range d.Streams() {
-		was := s.a.stream(name)
+		was := s.gateway.Stream(name)
 		if was.Partitions == 0 {
 			continue // a new stream
 		}
@@ -361,16 +357,16 @@ func (s *siteSettings) check(d *settings.Document) error {
 			return fmt.Errorf("stream.%s.partitions: is %d, but the stream has %d: %w", name, partitions, was.Partitions, config.ErrPartitionsFixed)
 		}
 		c, _ := next.Stream(name)
-		if _, isOwn := s.a.config.Stream(name); !isOwn {
+		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
 			if missing := missingKeys(keys, was, c); missing != "" {
 				return fmt.Errorf("a Kafka client has made the stream %s with settings that the change would reset: to keep them, also set %s", name, missing)
 			}
 		}
-		if s.a.site == nil {
+		if s.gateway.Site == nil {
 			continue
 		}
 		c.Partitions = was.Partitions
-		if err := s.a.site.CheckStream(c); err != nil {
+		if err := s.gateway.Site.CheckStream(c); err != nil {
 			return err
 		}
 	}
@@ -398,8 +394,8 @@ func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 	return strings.Join(missing, " ")
 }
 
-// describe returns the settings for the status; nil: no settings. s may be nil.
-func (s *siteSettings) describe() *status.SettingsState {
+// Describe returns the settings for the status; nil: no settings. s may be nil.
+func (s *Settings) Describe() *status.SettingsState {
 	if s == nil {
 		return nil
 	}
@@ -415,15 +411,16 @@ func (s *siteSettings) describe() *status.SettingsState {
 	return out
 }
 
-func (s *siteSettings) handleOrders(server *status.Server) {
-	status.GetSettings.Handle(server, s.Settings)
-	status.ProposeSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.Propose(ctx, &d) })
-	status.ConfirmSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.Confirm(ctx, &d) })
-	status.CancelSettings.Handle(server, s.Cancel)
+// HandleOrders lets a server carry out the orders for settings.
+func (s *Settings) HandleOrders(server *status.Server) {
+	status.GetSettings.Handle(server, s.get)
+	status.ProposeSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.propose(ctx, &d) })
+	status.ConfirmSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.confirm(ctx, &d) })
+	status.CancelSettings.Handle(server, s.cancel)
 }
 
-// Settings carries out status.GetSettings.
-func (s *siteSettings) Settings(context.Context) (*settings.Site, error) {
+// get carries out status.GetSettings.
+func (s *Settings) get(context.Context) (*settings.Site, error) {
 	site, ok := s.site()
 	if !ok {
 		return nil, errors.New("this gateway is not in touch with its site yet")
@@ -437,11 +434,11 @@ func (s *siteSettings) Settings(context.Context) (*settings.Site, error) {
 	return site, nil
 }
 
-// Propose carries out status.ProposeSettings.
-func (s *siteSettings) Propose(ctx context.Context, d *settings.Document) error {
+// propose carries out status.ProposeSettings.
+func (s *Settings) propose(ctx context.Context, d *settings.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
-	site, err := s.Settings(ctx)
+	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
@@ -456,7 +453,7 @@ func (s *siteSettings) Propose(ctx context.Context, d *settings.Document) error 
 }
 
 // isOnTrial reports whether a gateway runs a document that is not confirmed. The report of a gateway that is off may be old.
-func (s *siteSettings) isOnTrial(site *settings.Site, d *settings.Document) bool {
+func (s *Settings) isOnTrial(site *settings.Site, d *settings.Document) bool {
 	return slices.ContainsFunc(site.Alive, func(name string) bool {
 		r := site.Reports[name]
 		return r.Revision == d.Revision && (r.Phase == settings.Running || r.Phase == settings.Starting)
@@ -464,7 +461,7 @@ func (s *siteSettings) isOnTrial(site *settings.Site, d *settings.Document) bool
 }
 
 // put checks a document, and writes it to the table.
-func (s *siteSettings) put(ctx context.Context, key string, d *settings.Document) error {
+func (s *Settings) put(ctx context.Context, key string, d *settings.Document) error {
 	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
 	if err := errors.Join(d.Validate(), s.verify(d)); errors.Is(err, operator.ErrSignature) {
 		return fmt.Errorf("the settings are %w: name the file of an operator's key with --operator-key", err)
@@ -480,7 +477,7 @@ func (s *siteSettings) put(ctx context.Context, key string, d *settings.Document
 	if err != nil {
 		return err
 	}
-	if err := s.a.putOrder(ctx, s.table, key, value); err != nil {
+	if err := s.putOrder(ctx, key, value); err != nil {
 		return err
 	}
 	// Another gateway may have taken an order for the same revision. The table keeps the first one. If this gateway has an
@@ -491,13 +488,23 @@ func (s *siteSettings) put(ctx context.Context, key string, d *settings.Document
 	return nil
 }
 
+// putOrder writes an operator's change to the table. Without a majority of the site it fails at once.
+func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error {
+	if s.gateway.Site != nil {
+		if err := s.gateway.Site.CheckMajority(); err != nil {
+			return err
+		}
+	}
+	return s.table.Put(ctx, key, value)
+}
+
 var errOtherSettings = errors.New("another operator has changed the settings meanwhile")
 
-// Confirm carries out status.ConfirmSettings.
-func (s *siteSettings) Confirm(ctx context.Context, d *settings.Document) error {
+// confirm carries out status.ConfirmSettings.
+func (s *Settings) confirm(ctx context.Context, d *settings.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
-	site, err := s.Settings(ctx)
+	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
@@ -514,11 +521,11 @@ func (s *siteSettings) Confirm(ctx context.Context, d *settings.Document) error 
 	return s.put(ctx, keyConfirmed, d)
 }
 
-// Cancel carries out status.CancelSettings.
-func (s *siteSettings) Cancel(ctx context.Context, c settings.Cancellation) error {
+// cancel carries out status.CancelSettings.
+func (s *Settings) cancel(ctx context.Context, c settings.Cancellation) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
-	site, err := s.Settings(ctx)
+	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
@@ -529,17 +536,11 @@ func (s *siteSettings) Cancel(ctx context.Context, c settings.Cancellation) erro
 	if err != nil {
 		return err
 	}
-	return s.a.putOrder(ctx, s.table, keyCancelled, value)
+	return s.putOrder(ctx, keyCancelled, value)
 }
 
-// CheckSettings checks a configuration with settings of the site.
-func CheckSettings(c config.Config) error {
-	_, err := Check(c)
-	return err
-}
-
-// revision returns the revision of the confirmed settings, or 0 without any. s may be nil.
-func (s *siteSettings) revision() int64 {
+// Revision returns the revision of the confirmed settings, or 0 without any. s may be nil.
+func (s *Settings) Revision() int64 {
 	if s == nil {
 		return 0
 	}

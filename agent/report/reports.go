@@ -1,4 +1,4 @@
-package agent
+package report
 
 import (
 	"bytes"
@@ -37,18 +37,18 @@ const (
 	refusedPause = 10 * time.Minute
 )
 
-// reports makes the reports of this gateway, and collects those of the others of its site. Once in an interval it sends its
+// Reports makes the reports of this gateway, and collects those of the others of its site. Once in an interval it sends its
 // own to the centre. Once in fleet.HistoryStep it stores all of them in this gateway's stream metadata.StatusStream.
 //
 // A report goes to the centre directly, not through the journal. So it arrives before a backlog, and also if flash is
 // full or broken, or the site has no majority. It is lost if the uplink is down: only the latest one matters. If a
 // gateway has no uplink, the first gateway of its site that has one sends its reports.
-type reports struct {
-	a                *Agent
-	poster           drain.Poster     // nil without an uplink
+type Reports struct {
+	cfg              *Config
+	status           func() *status.Document
 	unsent, unstored *metrics.Counter // lost reports
 	wake             chan struct{}    // gets a value when a report is due before the interval ends
-	cut              atomic.Bool      // power failure: there is no time for a last report
+	isCut            atomic.Bool      // see SkipLast
 
 	signs string // result of signsOf at the last call of check; only check uses it
 
@@ -72,19 +72,19 @@ type report struct {
 	value   []byte
 }
 
-func newReports(a *Agent, set *metrics.Set) *reports {
+func newReports(c *Config, gather func() *status.Document) *Reports {
 	lost := func(reason string) *metrics.Counter {
-		return metric.Counter(set, "cistern_reports_lost_total", "Reports of gateways that were not sent to the centre, or not stored.", "reason", reason)
+		return metric.Counter(c.Metrics, "cistern_reports_lost_total", "Reports of gateways that were not sent to the centre, or not stored.", "reason", reason)
 	}
-	return &reports{
-		a: a, wake: make(chan struct{}, 1), unsent: lost("not sent"), unstored: lost("not stored"),
-		fleet: fleet.Fleet{Site: a.config.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
+	return &Reports{
+		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not sent"), unstored: lost("not stored"),
+		fleet: fleet.Fleet{Site: c.Gateway.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
 	}
 }
 
 // run makes reports until ctx ends.
-func (r *reports) run(ctx context.Context) error {
-	every := r.a.config.Status.Report
+func (r *Reports) run(ctx context.Context) error {
+	every := r.cfg.Gateway.Status.Report
 	if every == 0 {
 		<-ctx.Done()
 		return nil
@@ -95,7 +95,7 @@ func (r *reports) run(ctx context.Context) error {
 	for r.await(ctx, every) {
 		r.report(ctx, every)
 	}
-	if !r.cut.Load() {
+	if !r.isCut.Load() {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReportMax)
 		defer cancel()
 		r.report(last, 0)
@@ -103,8 +103,11 @@ func (r *reports) run(ctx context.Context) error {
 	return nil
 }
 
+// SkipLast leaves out the report before the stop. There is no time for it after a power failure.
+func (r *Reports) SkipLast() { r.isCut.Store(true) }
+
 // await waits until the next report is due. It returns false if ctx ends.
-func (r *reports) await(ctx context.Context, every time.Duration) bool {
+func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 	interval := time.NewTimer(every)
 	defer interval.Stop()
 	select {
@@ -125,7 +128,7 @@ func (r *reports) await(ctx context.Context, every time.Duration) bool {
 
 // check notes the warnings and the uplink's state. If a warning has begun or ended, the uplink has come up, or records wait
 // for the reason of a warning, the next report is due.
-func (r *reports) check(d *status.Document) {
+func (r *Reports) check(d *status.Document) {
 	signs := signsOf(d)
 	if signs == r.signs {
 		return
@@ -156,8 +159,8 @@ func signsOf(d *status.Document) string {
 
 // report collects the reports of the site, stores them once in fleet.HistoryStep, and sends them to the centre. next is the
 // time until the next one, 0 before a stop.
-func (r *reports) report(ctx context.Context, next time.Duration) {
-	d := r.a.Status()
+func (r *Reports) report(ctx context.Context, next time.Duration) {
+	d := r.status()
 	if d.Site != nil && d.Site.Quorum.Removed {
 		return
 	}
@@ -168,7 +171,7 @@ func (r *reports) report(ctx context.Context, next time.Duration) {
 		r.store(ctx, now, all)
 	}
 	r.noteMembers()
-	if r.poster == nil || d.Uplink.State != drain.UplinkUp || time.Since(r.refusedAt) < refusedPause {
+	if r.cfg.Poster == nil || d.Uplink.State != drain.UplinkUp || time.Since(r.refusedAt) < refusedPause {
 		return
 	}
 	for _, one := range all {
@@ -190,8 +193,8 @@ func (r *reports) report(ctx context.Context, next time.Duration) {
 			delete(r.removed, key)
 		}
 	}
-	if own := []byte(r.a.instanceID + status.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.a.store.State().Get(postedFact)) {
-		r.a.store.State().Put(postedFact, own)
+	if own := []byte(r.cfg.InstanceID + status.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.cfg.Store.State().Get(postedFact)) {
+		r.cfg.Store.State().Put(postedFact, own)
 	}
 }
 
@@ -200,13 +203,13 @@ const postedFact = "reports/key"
 
 // notePosted notes a report that the centre has under key, and the former key of its gateway for a tombstone. The key changes
 // with a name, and when the gateway joins or leaves a site.
-func (r *reports) notePosted(one report, key string) {
+func (r *Reports) notePosted(one report, key string) {
 	delete(r.removed, key)
-	if one.gateway != r.a.config.Gateway.Name {
+	if one.gateway != r.cfg.Gateway.Gateway.Name {
 		return
 	}
 	// A copied card has the key of its original, behind another instance ID.
-	if former, isOwn := strings.CutPrefix(string(r.a.store.State().Get(postedFact)), r.a.instanceID); isOwn && former != key {
+	if former, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedFact)), r.cfg.InstanceID); isOwn && former != key {
 		r.removed[former] = 1
 	}
 }
@@ -229,20 +232,20 @@ func sendsFor(d *status.Document, other report) bool {
 }
 
 // post sends a report to the centre, or a tombstone if value is nil. It returns false after a failure.
-func (r *reports) post(ctx context.Context, key string, value []byte) bool {
+func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, postMax)
 	defer cancel()
-	err := r.poster.Post(ctx, metadata.StatusStream, key, value)
+	err := r.cfg.Poster.Post(ctx, metadata.StatusStream, key, value)
 	if err == nil {
 		r.refusedAt = time.Time{}
-		r.a.health.Clear(status.ReportsRefused)
+		r.cfg.Health.Clear(status.ReportsRefused)
 		return true
 	}
 	r.unsent.Inc()
-	r.a.log.Debug("a report was not sent to the centre", "key", key, "error", err)
+	r.cfg.Logger.Debug("a report was not sent to the centre", "key", key, "error", err)
 	if drain.KindOf(err) != drain.Retry {
 		r.refusedAt = time.Now()
-		r.a.health.Set(status.ReportsRefused, "%s", err)
+		r.cfg.Health.Set(status.ReportsRefused, "%s", err)
 	}
 	return false
 }
@@ -251,15 +254,15 @@ func (r *reports) post(ctx context.Context, key string, value []byte) bool {
 const removedTombstones = 2
 
 // noteMembers notes the gateways that have left the site since the last call.
-func (r *reports) noteMembers() {
-	if r.a.site == nil {
+func (r *Reports) noteMembers() {
+	if r.cfg.Site == nil {
 		return
 	}
-	image := r.a.site.Quorum.Image()
-	if _, isMember := image.Member(r.a.config.Gateway.Name); !isMember {
+	image := r.cfg.Site.Agreed()
+	if _, isMember := image.Member(r.cfg.Gateway.Gateway.Name); !isMember {
 		return
 	}
-	keyOf := func(name string) string { return status.ReportKey(r.a.config.Gateway.Site, name, r.a.reportID()) }
+	keyOf := func(name string) string { return status.ReportKey(r.cfg.Gateway.Gateway.Site, name, r.cfg.reportID()) }
 	members := map[string]bool{}
 	for _, m := range image.Members {
 		members[m.Name] = true
@@ -275,13 +278,13 @@ func (r *reports) noteMembers() {
 }
 
 // key returns the key of a gateway on the site, which has no ID.
-func (r *reports) key(gateway string) string {
-	return status.ReportKey(r.a.config.Gateway.Site, gateway, "")
+func (r *Reports) key(gateway string) string {
+	return status.ReportKey(r.cfg.Gateway.Gateway.Site, gateway, "")
 }
 
 // collect makes the report of this gateway, and asks the others of the site for theirs. A gateway that does not answer in
 // time is left out. This gateway's report is the first.
-func (r *reports) collect(ctx context.Context, d *status.Document, next time.Duration) []report {
+func (r *Reports) collect(ctx context.Context, d *status.Document, next time.Duration) []report {
 	r.collecting.Lock()
 	defer r.collecting.Unlock()
 	own := status.NewReport(d, next)
@@ -300,30 +303,22 @@ func (r *reports) collect(ctx context.Context, d *status.Document, next time.Dur
 	return all
 }
 
-func (r *reports) collectOthers(ctx context.Context, site *status.Site) []report {
+func (r *Reports) collectOthers(ctx context.Context, site *status.Site) (all []report) {
 	ctx, cancel := context.WithTimeout(ctx, collectMax)
 	defer cancel()
-	all := make([]report, len(site.Members))
-	var asking sync.WaitGroup
-	for i, m := range site.Members {
-		if m.Self || m.State != status.MemberAlive {
-			continue
+	var others []string
+	for _, m := range site.Members {
+		if !m.Self && m.State == status.MemberAlive {
+			others = append(others, m.Name)
 		}
-		asking.Go(func() {
-			client, err := r.a.site.Client(m.Name)
-			if err != nil {
-				return
-			}
-			value, err := client.Report(ctx)
-			var known status.Report
-			if err != nil || json.Unmarshal(value, &known) != nil || known.Gateway != m.Name || slices.ContainsFunc(known.Warnings, isRemoved) {
-				return
-			}
-			all[i] = report{m.Name, known.ID, known.Uplink, value}
-		})
 	}
-	asking.Wait()
-	return slices.DeleteFunc(all, func(one report) bool { return one.value == nil })
+	for _, reply := range status.Ask(r.cfg.Site, others, func(c *status.Client) ([]byte, error) { return c.Report(ctx) }) {
+		var known status.Report
+		if reply.Err == nil && json.Unmarshal(reply.Answer, &known) == nil && known.Gateway == reply.Gateway && !slices.ContainsFunc(known.Warnings, isRemoved) {
+			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Answer})
+		}
+	}
+	return all
 }
 
 func isRemoved(w status.ActiveWarning) bool { return w.Code == status.GatewayRemoved }

@@ -1,4 +1,4 @@
-package agent
+package report
 
 import (
 	"fmt"
@@ -22,9 +22,9 @@ func zoneText(t time.Time) string {
 	return name + t.Format(", UTC-07:00")
 }
 
-// zoneWarning returns a warning if the uplink's limits use local time, and TZ names no known time zone. Go uses UTC then,
+// ZoneWarning returns a warning if the uplink's limits use local time, and TZ names no known time zone. Go uses UTC then,
 // without an error.
-func zoneWarning(u *config.Uplink) string {
+func ZoneWarning(u *config.Uplink) string {
 	name := strings.TrimPrefix(os.Getenv("TZ"), ":")
 	if len(u.Schedule) == 0 && u.DailyBytes == 0 || name == "UTC0" {
 		return ""

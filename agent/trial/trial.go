@@ -1,16 +1,42 @@
-package agent
+// Package trial decides whether a gateway works with a change: new settings of its site ([Settings]), or a new version
+// ([Updates]). A change that does not work within its time limit is taken back.
+package trial
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
+	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/gossip/metadata"
 )
 
-// trial is the state of a gateway during the trial of a new version.
-type trial struct {
+// Gateway is a gateway, as far as a trial concerns it.
+type Gateway struct {
+	Config      *config.Config
+	Health      *status.Health
+	Site        Site                                    // nil for a gateway on its own
+	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
+	IsListening func() bool                             // for devices
+	Logger      *slog.Logger
+}
+
+// Site is the site of a gateway. site.Site implements it, and has the documentation.
+type Site interface {
+	ID() string
+	Alive() []string
+	Agreed() *metadata.Image
+	Registration() (metadata.NodeID, uint64)
+	CheckMajority() error
+	CheckStream(metadata.StreamConfig) error
+	ApplyStreams(ctx context.Context, names []string) (changed []string, err error)
+}
+
+// state is the state of a gateway during a trial.
+type state struct {
 	isListening bool // for devices
 	hasSite     bool
 	site        *metadata.Image
@@ -23,17 +49,17 @@ type trial struct {
 // trialWarnings are the warnings that fail a trial. A full card does not, since the update may fix that.
 var trialWarnings = []status.Code{status.StoreLatched}
 
-func (a *Agent) trial() *trial {
-	t := &trial{isListening: a.mqtt.Load() != nil, active: a.health.Active()}
-	if s := a.site; s != nil {
+func (g *Gateway) state() *state {
+	t := &state{isListening: g.IsListening(), active: g.Health.Active()}
+	if s := g.Site; s != nil {
 		t.hasSite, t.site = true, s.Agreed() // in the metadata of its last stop this gateway is still in sync
 		t.node, t.incarnation = s.Registration()
 	}
 	return t
 }
 
-// missing returns the reasons why the new version can't be accepted yet.
-func (t *trial) missing() (missing []string) {
+// missing returns the reasons why the change can't be accepted yet.
+func (t *state) missing() (missing []string) {
 	if !t.isListening {
 		missing = append(missing, "it does not listen for devices yet")
 	}
@@ -48,7 +74,7 @@ func (t *trial) missing() (missing []string) {
 	return missing
 }
 
-func (t *trial) missingOfSite() []string {
+func (t *state) missingOfSite() []string {
 	m, ok := t.site.Members[t.node]
 	switch {
 	case t.incarnation == 0 || !ok || m.Incarnation != t.incarnation:
@@ -64,7 +90,7 @@ func (t *trial) missingOfSite() []string {
 
 // behind returns the partitions that are not in sync here. It leaves out replicas that are being added or
 // removed, and partitions without a leader: the old version would not have these in sync either.
-func (t *trial) behind() (names []string) {
+func (t *state) behind() (names []string) {
 	for stream, st := range t.site.Streams {
 		for i := range st.Partitions {
 			p := &st.Partitions[i]

@@ -1,7 +1,6 @@
-package agent
+package trial
 
 import (
-	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -12,7 +11,17 @@ import (
 	"cistern/agent/settings"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/table"
+	"cistern/segstore/table/tabletest"
 )
+
+// siteOfOne is a site whose only member is the gateway of the test.
+type siteOfOne struct{ Site }
+
+func (siteOfOne) ID() string              { return "a site" }
+func (siteOfOne) Alive() []string         { return nil }
+func (siteOfOne) Agreed() *metadata.Image { return metadata.NewImage() }
+func (siteOfOne) CheckMajority() error    { return nil }
 
 // TestOnlyOperatorsChangeSettings: a thief has the site's key, so its gateway can write to all tables. The others ignore
 // settings without an operator's signature, and older ones of an operator.
@@ -22,25 +31,16 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := newMoveTest(t).newGateway()
-	w.site.Operators = []string{key.Public().String()}
-	w.config.Site = w.site
-	a := New(w.config, "test", testLog(t))
-	useNone := func(config.Config) error { return errors.New("this test only reads the table") }
-	if a.folder, err = settings.Open(w.config.Gateway.Data, useNone); err != nil {
+	c := config.Default()
+	c.Gateway.Name, c.Site.Operators = "g", []string{key.Public().String()}
+	folder, err := settings.Open(t.TempDir(), func(config.Config) error { return errors.New("this test only reads the table") })
+	if err != nil {
 		t.Fatal(err)
 	}
-	if w.config, err = a.folder.Start(w.config); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- a.Run(ctx) }()
-	defer func() { cancel(); <-ended }()
-	await.True(t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
+	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 
 	document := func(revision int64, confirmed bool, text string, signed bool) *settings.Document {
-		d := &settings.Document{Site: a.site.Quorum.Site(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+		d := &settings.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
 		if signed {
 			d.Sign(key)
 		}
@@ -52,12 +52,12 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := a.settings.table.Put(await.Context(t), name, value); err != nil {
+		if err := s.table.Put(await.Context(t), name, value); err != nil {
 			t.Fatal(err)
 		}
 	}
 	confirmed := func() int64 {
-		site, err := a.settings.Settings(t.Context())
+		site, err := s.get(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 		return site.Confirmed.Revision
 	}
 
-	if err := a.settings.Propose(await.Context(t), document(1, false, "log.level = 'warn'", false)); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
+	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false)); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
 		t.Errorf("an order without a signature: got %v, want ErrSignature with its cure", err)
 	}
 	put(keyConfirmed, document(9, true, "log.level = 'warn'", false))
@@ -90,17 +90,17 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 
 	// Two operators have got revision 3 for their changes, from different gateways.
 	put(keyProposed, document(3, false, "log.level = 'warn'", true))
-	if err := a.settings.Confirm(await.Context(t), document(3, true, "log.level = 'error'", true)); !errors.Is(err, errOtherSettings) {
+	if err := s.confirm(await.Context(t), document(3, true, "log.level = 'error'", true)); !errors.Is(err, errOtherSettings) {
 		t.Errorf("confirmation of settings that were not on trial: got %v", err)
 	}
-	if err := a.settings.put(await.Context(t), keyConfirmed, document(2, true, "log.level = 'warn'", true)); !errors.Is(err, errOtherSettings) {
+	if err := s.put(await.Context(t), keyConfirmed, document(2, true, "log.level = 'warn'", true)); !errors.Is(err, errOtherSettings) {
 		t.Errorf("second document with the same revision: got %v", err)
 	}
 
-	if err := a.settings.table.Put(await.Context(t), keyReport+"removed", []byte(`{"revision": 1}`)); err != nil {
+	if err := s.table.Put(await.Context(t), keyReport+"removed", []byte(`{"revision": 1}`)); err != nil {
 		t.Fatal(err)
 	}
-	site, err := a.settings.Settings(t.Context())
+	site, err := s.get(t.Context())
 	if _, isListed := site.Reports["removed"]; err != nil || isListed {
 		t.Errorf("got the reports %v, %v, want none of a gateway that was removed from the site", site.Reports, err)
 	}

@@ -1,0 +1,129 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+
+	"cistern/agent/process"
+	"cistern/agent/status"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/session"
+	"cistern/gossip/metadata"
+	"cistern/gossip/share"
+)
+
+// newMQTT returns the MQTT server, and sets a.sessions.
+func (a *Agent) newMQTT() (server *mqtt.Server) {
+	m := &a.config.MQTT
+	c := mqtt.Config{
+		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
+		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
+		Flash: a.flash, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
+	}
+	c.Limits.MemoryBytes = process.DeviceMemory()
+	if a.site != nil {
+		c.WasAway, c.IsAvailable = a.site.WasAway, a.site.IsAvailable
+	}
+	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
+		c.Auth = a.users
+	}
+	if a.users != nil {
+		c.Accounts = a.users.Account
+	}
+	if a.access != nil {
+		c.Access = a.access
+	}
+	var open []string
+	for _, l := range m.Listeners {
+		if isOpen(l.Anonymous, l.Loopback(), &l.Server) {
+			open = append(open, l.Address)
+		}
+	}
+	if k := &a.config.Kafka; k.Address != "" && isOpen(k.Anonymous, k.Loopback(), &k.Server) {
+		open = append(open, k.Address)
+	}
+	for _, warning := range exposedFiles(&a.config) {
+		a.log.Warn(warning)
+	}
+	a.health.Update(status.AnonymousListener, len(open) > 0, "%s", strings.Join(open, ", "))
+	a.sessions = a.newSessions(&server)
+	c.Sessions = a.sessions
+	server = mqtt.New(c)
+	return server
+}
+
+// newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
+func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
+	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Flash: a.flash, Report: a.mqtt.reportShortage, Logger: a.log,
+		Publishers: a.tables.publishers, Expiry: a.config.MQTT.SessionExpiry,
+		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
+			(*server).PublishWill(client, o, w, done)
+		},
+		Live: func() map[metadata.PartitionID]int64 { return (*server).LivePositions() },
+	}
+	if a.site != nil {
+		c.Parked, c.MayPark = a.tables.parkedSessions, a.site.ConfirmsParked
+		c.IsAlive = func(gateway string) bool {
+			m, ok := a.site.Image().Member(gateway)
+			return ok && !m.Fenced
+		}
+	}
+	return session.New(c)
+}
+
+// forgetDevice carries out status.ForgetDevice.
+func (a *Agent) forgetDevice(ctx context.Context, o status.DeviceOrder) error {
+	server := a.mqtt.Load()
+	if server == nil {
+		return errors.New("this gateway does not serve devices yet: try again when `cistern status` shows it running")
+	}
+	if err := a.site.CheckMajority(); err != nil {
+		return err
+	}
+	if err := server.Forget(ctx, o.Client); err != nil {
+		return err
+	}
+	a.log.Info("mqtt: the operator has freed a client id", "client", o.Client)
+	return nil
+}
+
+// disconnectDevices has the devices connect to other gateways.
+func (a *Agent) disconnectDevices() {
+	if server := a.mqtt.Load(); server != nil {
+		server.DisconnectClients()
+	}
+}
+
+// mqttAddresses returns the MQTT addresses for the log.
+func (a *Agent) mqttAddresses() string {
+	var all []string
+	for _, addr := range a.mqtt.Load().Addrs() {
+		all = append(all, addr.String())
+	}
+	if len(all) == 0 {
+		return "no listener"
+	}
+	return strings.Join(all, " ")
+}
+
+// mqttServer has the MQTT server, or nil until devices can connect. The other parts add their problems to those of its devices,
+// such as those of Kafka clients.
+type mqttServer struct{ atomic.Pointer[mqtt.Server] }
+
+// Report is mqtt.Server.Report.
+func (m *mqttServer) Report(p mqtt.Problem) {
+	if server := m.Load(); server != nil {
+		server.Report(p)
+	}
+}
+
+// Recovered is mqtt.Server.Recovered.
+func (m *mqttServer) Recovered(client, user, address string) {
+	if server := m.Load(); server != nil {
+		server.Recovered(client, user, address)
+	}
+}
+
+func (m *mqttServer) reportShortage(s share.Shortage) { m.Report(mqtt.ShareProblem(s)) }

@@ -1,0 +1,88 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"cistern/agent/clock"
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/gossip/human"
+)
+
+// nearlyFull is the share of max_bytes from which on the backlog is a warning.
+const nearlyFull = 0.8
+
+// warn updates all warnings, and adds the active ones to the status. A warning is declared in status/warnings.go. Its
+// condition is in status/warn*.go if the document shows it, and here if it needs a part or the configuration.
+func (r *Reporter) warn(d *status.Document) {
+	h := r.health
+	r.warnOfGateway(d)
+	h.Update(status.UplinkLosesLarge, r.cfg.Outbox.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
+	if servers := r.cfg.Servers(); servers != nil {
+		problem := servers.Sessions.Problem()
+		h.Update(status.SessionsNotKept, problem != "", "%s", problem)
+	}
+	problem := r.cfg.Retained.Problem()
+	h.Update(status.RetainedNotKept, problem != "", "%s", problem)
+	status.WarnOfBoard(h, d)
+	if r.cfg.LastUpdate != nil {
+		status.WarnOfUpdate(h, r.cfg.LastUpdate())
+	}
+	status.WarnOfSettings(h, d.Settings)
+	status.WarnOfDevices(h, &d.MQTT)
+	d.Health = h.Active()
+}
+
+// warnOfGateway updates the warnings about flash, the clock, the drain, the site and the sources.
+func (r *Reporter) warnOfGateway(d *status.Document) {
+	h, s := r.health, &d.Storage
+	h.Update(status.StoreLatched, s.Latched, "%s", s.LatchCause)
+	isFull := s.Full || r.cfg.Flash.IsFull()
+	h.Update(status.DiskFullRefusing, isFull, "%s of %s", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(status.DiskNearlyFull, !isFull && backlogShare(d) > nearlyFull,
+		"records that are not drained take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
+	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	zone := ZoneWarning(&r.config.Uplink)
+	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
+	r.warnings.Warn(h, d)
+	noInput, loop := InputWarning(r.config), ""
+	for _, src := range d.Sources {
+		loop = cmp.Or(loop, src.Loop)
+		if !src.Connected && src.Error != "" {
+			noInput = src.Error
+		}
+		for _, s := range src.Subscriptions {
+			if s.Error != "" {
+				noInput = fmt.Sprintf("%s, topic %q: %s", src.URL, s.Filter, s.Error)
+			}
+		}
+	}
+	h.Update(status.SourceDown, noInput != "", "%s", noInput)
+	h.Update(status.SourceLoop, loop != "", "%s", loop)
+}
+
+// backlogShare estimates the share of max_bytes that undrained records take. Drained records can be deleted.
+func backlogShare(d *status.Document) float64 {
+	var stored, waiting int64
+	for _, s := range d.Streams {
+		for _, p := range s.Partitions {
+			stored += p.HighWatermark - p.StartOffset
+			waiting += p.Backlog.Records
+		}
+	}
+	if stored == 0 || d.Storage.MaxBytes == 0 {
+		return 0
+	}
+	return float64(waiting) / float64(stored) * float64(d.Storage.UsedBytes) / float64(d.Storage.MaxBytes)
+}
+
+// InputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.
+func InputWarning(c *config.Config) string {
+	if len(c.MQTT.Listeners)+len(c.MQTT.Sources) > 0 || c.IsSite() {
+		return ""
+	}
+	return "there is neither a listener nor an [[mqtt.source]]: no records come in"
+}

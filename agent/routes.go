@@ -1,0 +1,66 @@
+package agent
+
+import (
+	"reflect"
+	"slices"
+	"sync"
+
+	"cistern/bridge/mqtt"
+	"cistern/gossip/metadata"
+)
+
+// routing has the last Router, and the routes that it was made from.
+type routing struct {
+	mu         sync.Mutex
+	routes     []mqtt.Route
+	partitions []int32 // of the streams that the routes lead to
+	router     *mqtt.Router
+}
+
+// newRouter returns a Router for the current routes. Each connection keeps its Router, so newRouter makes another one
+// only when the routes or their partitions have changed.
+func (a *Agent) newRouter() (*mqtt.Router, error) {
+	last := &a.routing
+	last.mu.Lock()
+	defer last.mu.Unlock()
+	routes, partitions := a.routes(), []int32{}
+	for _, r := range routes {
+		partitions = append(partitions, a.partitions(r.Stream))
+	}
+	if last.router != nil && reflect.DeepEqual(routes, last.routes) && slices.Equal(partitions, last.partitions) {
+		return last.router, nil
+	}
+	router, err := mqtt.NewRouter(routes, a.partitions, a.config.Gateway.Site, a.clock.Mark)
+	if err == nil {
+		last.routes, last.partitions, last.router = routes, partitions, router
+	}
+	return last.router, err
+}
+
+// router returns newRouter's Router, or the last one if there is an error: the site may lack a stream for a moment.
+func (a *Agent) router() *mqtt.Router {
+	router, _ := a.newRouter()
+	return router
+}
+
+func (a *Agent) routes() []mqtt.Route {
+	var routes []mqtt.Route
+	for _, r := range a.config.MQTT.Routes {
+		r.Acks, r.OmitsTopic = a.stream(r.Stream).Acks, !a.config.MQTT.TopicHeader
+		if a.site != nil {
+			r.Partitions = a.site.PartitionsHere(r.Stream)
+		}
+		routes = append(routes, r)
+	}
+	if a.site == nil {
+		return routes
+	}
+	// Subscribers also get messages from streams that only other gateways have a route to. Messages that arrive here match
+	// an earlier route.
+	for _, c := range a.site.Streams() {
+		if !metadata.IsReserved(c.Name) && !slices.ContainsFunc(routes, func(r mqtt.Route) bool { return r.Stream == c.Name }) {
+			routes = append(routes, mqtt.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
+		}
+	}
+	return routes
+}

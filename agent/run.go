@@ -1,0 +1,201 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/listen"
+	"cistern/agent/process"
+	"cistern/agent/settings"
+	"cistern/firmware/board"
+	"cistern/gossip/retry"
+)
+
+// Run runs a gateway and watches its board. It returns nil after a clean stop when ctx ends, or the error of a part
+// that failed.
+//
+// After process.ErrRestart it executes the program again in the same process, so that the service manager keeps watching it.
+// Faults of the board are only warnings.
+func Run(ctx context.Context, c config.Config, folder *settings.Folder, version string, log *slog.Logger) error {
+	a := New(c, version, log)
+	if err := a.checkDataFolder(); err != nil {
+		return err
+	}
+	a.folder, a.poweroff = folder, findPoweroff()
+	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
+	stopHeartbeat := a.heartbeat.Start(a.openWatchdog(), a.log)
+	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) })
+	stopHeartbeat()
+	a.board.Close()
+	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
+		log.Error("the gateway does not run with the site's new settings, and returns to the former ones", "revision", trial.Revision, "error", err)
+		if _, refuseErr := folder.Refuse(trial, err.Error()); refuseErr == nil {
+			err = process.ErrRestart
+		}
+	}
+	if !errors.Is(err, process.ErrRestart) {
+		return err
+	}
+	if ctx.Err() != nil { // a signal has ended ctx; the restarted program would not get it
+		return nil
+	}
+	return process.Restart()
+}
+
+// Run runs the gateway until ctx ends or a part fails. It returns nil after a clean stop.
+func (a *Agent) Run(ctx context.Context) error {
+	a.started = time.Now()
+	process.LimitMemory(a.config.Gateway.MemoryLimit)
+	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
+		"data", a.config.Gateway.Data, "pid", os.Getpid())
+	a.heartbeat.Expect(process.OpenMax, "the start")
+	if err := a.open(); err != nil {
+		return errors.Join(err, a.close())
+	}
+	parts := newSupervisor(a.log)
+	a.heartbeat.Expect(process.StuckAfter, process.PartJournal, process.PartWatch)
+	a.start(parts)
+	if err := a.serve(ctx, parts); err != nil {
+		if ctx.Err() != nil {
+			err = nil // it was stopped while it waited for the site
+		}
+		return errors.Join(err, a.stop(parts, errors.Join(context.Cause(ctx), err)))
+	}
+	a.notifyManager("READY=1")
+	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
+		"mqtt", a.mqttAddresses(), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
+	if a.config.Gateway.MemoryLimit > 0 {
+		process.UnmapProgram()
+	}
+
+	var failure error
+	select {
+	case <-ctx.Done():
+	case failure = <-parts.failed:
+		if !errors.Is(failure, process.ErrRestart) {
+			a.log.Error("a part failed, stopping", "error", failure)
+		}
+	}
+	stopErr := a.stop(parts, errors.Join(context.Cause(ctx), failure))
+	a.log.Info("stopped", "clean", stopErr == nil && (failure == nil || errors.Is(failure, process.ErrRestart)))
+	return errors.Join(failure, stopErr)
+}
+
+// open makes all parts (open.go). Of these only the journal's committers run already.
+func (a *Agent) open() error {
+	for _, step := range []func() error{
+		a.openStore,
+		a.openSite,
+		a.prepareContainer,
+		a.openBootTimes,
+		a.openIngest,
+		a.openTables,
+		a.openTrials,
+		a.openUsers,
+		a.openKafka,
+		a.openOutbox,
+		a.openReporter,
+		a.openStatus,
+	} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// start starts all parts but the servers for operators and devices, which serve starts.
+func (a *Agent) start(parts *supervisor) {
+	parts.start("journal", a.store.Run)
+	if a.site != nil {
+		a.site.Start(parts.start)
+	}
+	parts.start("tables", a.tables.run)
+	parts.start("shares of flash", func(ctx context.Context) error { return a.flash.Run(ctx, a.store.Room) })
+	parts.start("retained messages", a.retained.Run)
+	a.startGroups(parts)
+	parts.start("clock", a.bootTimes.Run)
+	a.outbox.Start(parts.start)
+	if a.settings != nil {
+		parts.start("settings", a.settings.Run)
+	}
+	a.reporter.Start(parts.start)
+	parts.start("watch", a.watch)
+	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
+}
+
+// serve starts the status server, waits for the site, and starts the MQTT server and the readers of external
+// brokers. So operators can see the status while the gateway waits.
+func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
+	if err := a.status.Listen(); err != nil {
+		return listen.Explain(listen.KeyHTTP, err)
+	}
+	parts.start("status", a.status.Run)
+	a.log.Info("status: listening", "socket", a.status.Socket)
+	if addr := a.status.Addr(); addr != nil {
+		a.log.Info("status: listening", "http", addr.String())
+	}
+	if a.site != nil {
+		if err := a.awaitSite(ctx, parts); err != nil {
+			return err
+		}
+	}
+	if _, err := a.newRouter(); err != nil {
+		return err
+	}
+	a.startSeed(ctx, parts)
+	server := a.newMQTT()
+	var err error
+	if a.readers, err = a.newReaders(a.ingest); err != nil {
+		return err
+	}
+	if err := server.Listen(); err != nil {
+		return listen.Explain(listen.KeyMQTT, err)
+	}
+	if err := a.serveKafka(parts); err != nil {
+		return err
+	}
+	a.mqtt.Store(server)
+	if a.site != nil {
+		parts.start("users", a.site.Users.CountChanges)
+	}
+	parts.start("sessions", a.sessions.Run)
+	parts.start("mqtt", a.site.WhileMember(server.Run))
+	parts.start("external brokers", a.site.WhileMember(a.readBrokers))
+	return nil
+}
+
+// awaitSite waits until the site has the streams for devices' records. It returns an error if a part fails.
+func (a *Agent) awaitSite(ctx context.Context, parts *supervisor) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	ended := make(chan error, 1)
+	go func() { ended <- a.site.Await(ctx) }()
+	select {
+	case err := <-ended:
+		return err
+	case failure := <-parts.failed:
+		cancel(failure)
+		<-ended
+		return failure
+	}
+}
+
+const watchInterval = 5 * time.Second
+
+// watch polls the parts that have no goroutine for their periodic work, until ctx ends.
+func (a *Agent) watch(ctx context.Context) error {
+	for {
+		a.outbox.Poll()
+		a.flash.Measure()
+		a.reporter.Poll()
+		a.heartbeat.Progress(process.PartWatch)
+		if retry.Sleep(ctx, retry.UntilNext(watchInterval)) != nil {
+			return nil
+		}
+	}
+}

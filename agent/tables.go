@@ -1,0 +1,105 @@
+package agent
+
+import (
+	"context"
+	"sync"
+
+	"cistern/agent/site"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/retained"
+	"cistern/bridge/mqtt/session"
+	"cistern/gossip/metadata"
+	"cistern/segstore/table"
+)
+
+// tables are the tables of the MQTT server.
+type tables struct {
+	sessions       *table.Table
+	parkedSessions *table.Table // see session.Config.Parked; nil without a site
+	publishers     *table.Table // of client ids, see session.Registry
+	lastValues     *table.Table // of retained messages
+	shares         shares
+	all            []*table.Table // also those of other parts; they run as one part
+}
+
+// openTables opens all tables.
+func (a *Agent) openTables() (err error) {
+	a.tables.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
+	a.tables.publishers = a.openTable(table.Config{Name: "publishers", BytesMax: session.PublishersBytes})
+	if a.site != nil {
+		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
+		if err := a.site.OpenUsers(a.openTable); err != nil {
+			return err
+		}
+	}
+	a.openRetained()
+	a.tables.shares = shares{a.openTable(table.Config{Name: "shares", BytesMax: fanout.SiteBytesMax}), a.config.Gateway.Name, a.site}
+	return nil
+}
+
+const retainedTable = "retained"
+
+// openRetained opens the retained messages of the site's topics.
+func (a *Agent) openRetained() {
+	a.tables.lastValues = a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})
+	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.mqtt.reportShortage, Metrics: a.metrics, Logger: a.log, Table: a.tables.lastValues}
+	c.IsSplit = func(topic string) bool { return mqtt.IsSplit(a.config.MQTT.Routes, topic) }
+	if a.site != nil {
+		c.Leads = func(p metadata.PartitionID) bool {
+			_, leads := a.site.Replicas.Leads(p)
+			return leads
+		}
+	}
+	a.retained = retained.New(c)
+}
+
+// openTable opens a table of the site, or of a gateway without one. c has only the settings of this table. The table's
+// stream is made with the first value.
+func (a *Agent) openTable(c table.Config) *table.Table {
+	if a.site == nil {
+		return a.openOwnTable(c)
+	}
+	c.Records, c.Replicas, c.Make = a.ingest, a.site.Replicas, a.site.MakeTable
+	return a.addTable(c)
+}
+
+// openOwnTable opens a table that only this gateway has.
+func (a *Agent) openOwnTable(c table.Config) *table.Table {
+	c.Records = a.ownIngest
+	c.Make = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
+	return a.addTable(c)
+}
+
+func (a *Agent) addTable(c table.Config) *table.Table {
+	c.Store, c.Logger = a.store, a.log
+	t := table.New(c)
+	a.tables.all = append(a.tables.all, t)
+	return t
+}
+
+// run keeps the tables up to date until ctx ends.
+func (t *tables) run(ctx context.Context) error {
+	var running sync.WaitGroup
+	for _, one := range t.all {
+		running.Go(func() { _ = one.Run(ctx) }) // it fails only when ctx ends
+	}
+	<-ctx.Done()
+	running.Wait()
+	return nil
+}
+
+// shares is the table of shared subscriptions. It implements fanout.Site.
+type shares struct {
+	*table.Table
+	gateway string
+	site    *site.Site // nil for a gateway on its own
+}
+
+// Gateways implements fanout.Site.
+func (s shares) Gateways() (self string, alive []string) {
+	if s.site == nil {
+		return s.gateway, []string{s.gateway}
+	}
+	return s.gateway, s.site.Alive()
+}
