@@ -197,9 +197,8 @@ type crowd struct {
 	isCommon     bool   // all subscribers get the same messages
 	inProperties bool   // the bytes are in user properties
 	source       string // "live", "retained", "backlog", "repeated" or "shared"
+	subscribers  int
 }
-
-const crowdSize = 100
 
 func (k crowd) topic(subscriber int) string {
 	if k.isCommon {
@@ -224,7 +223,7 @@ func (k crowd) message(subscriber, n int) packet.Publish {
 
 func (k crowd) publish(g *gateway) {
 	pub := g.connect(packet.V5, "pub")
-	for i := range crowdSize {
+	for i := range k.subscribers {
 		for n := 0; n < k.count && (i == 0 || !k.isCommon); n++ {
 			p := k.message(i, n)
 			pub.write(p.AppendTo(nil, pub.v))
@@ -240,12 +239,9 @@ func (k crowd) publish(g *gateway) {
 
 // join connects the subscribers. They read nothing after their CONNACK or SUBACK.
 func (k crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
-	for i := range crowdSize {
+	for i := range k.subscribers {
 		c := g.dialOver(l, 0)
-		c.sendConnect(fmt.Sprint("slow-", i), func(p *packet.Connect) {
-			p.CleanStart = false
-			p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
-		})
+		c.sendConnect(fmt.Sprint("slow-", i), keepSession)
 		switch {
 		case k.source == "shared":
 			c.subscribe("$share/workers/"+k.topic(i), packet.Options(k.qos))
@@ -321,10 +317,14 @@ func (g *gateway) heapBesideLog() int {
 	return size
 }
 
-// Subscribers stop reading, with many times more bytes under way than there is memory. The server stays within its limit. 50
-// other devices publish and get small and large messages without delay. Later the slow subscribers get every byte.
+// Subscribers stop reading, with many times more bytes under way than there is memory. The server stays within its limit.
+// Other devices publish and get small and large messages without delay. Later the slow subscribers get every byte.
 func TestSlowSubscribersShareMemory(t *testing.T) {
-	const memoryBytes, connectionBytes = 2 << 20, 40 << 10 // the latter for both ends
+	const connectionBytes = 40 << 10 // for both ends
+	memoryBytes, subscribers := 2<<20, 100
+	if testing.Short() {
+		memoryBytes, subscribers = 1<<20, 12
+	}
 	listeners := transports(t)
 	for name, k := range map[string]crowd{
 		"the same messages":  {transport: "tcp", source: "live", qos: 0, count: 3, size: 200_000, isCommon: true},
@@ -338,15 +338,16 @@ func TestSlowSubscribersShareMemory(t *testing.T) {
 		"repeated":           {transport: "ws", source: "repeated", qos: 1, count: 1, size: 200_000},
 		"shared":             {transport: "tcp", source: "shared", qos: 1, count: 1, size: 200_000},
 	} {
+		k.subscribers = subscribers
 		t.Run(name, func(t *testing.T) {
 			runInBubble(t, func(g *gateway) {
 				before := g.heapBesideLog()
 				slow := k.stall(g, listeners[k.transport])
 				time.Sleep(time.Minute)
-				if grown, limit := g.heapBesideLog()-before, memoryBytes+crowdSize*connectionBytes; grown > limit {
+				if grown, limit := g.heapBesideLog()-before, memoryBytes+subscribers*connectionBytes; grown > limit {
 					t.Errorf("the heap has grown by %d bytes, want at most %d", grown, limit)
 				}
-				expectOthersUndisturbed(g)
+				expectOthersUndisturbed(g, subscribers/2)
 				for i, c := range slow {
 					k.expect(c, i)
 					c.cut()
@@ -360,11 +361,11 @@ func TestSlowSubscribersShareMemory(t *testing.T) {
 	}
 }
 
-// expectOthersUndisturbed checks that 50 devices get each other's messages, and that no time passes meanwhile.
-func expectOthersUndisturbed(g *gateway) {
+// expectOthersUndisturbed checks that devices get each other's messages, and that no time passes meanwhile.
+func expectOthersUndisturbed(g *gateway, devices int) {
 	began, desk := time.Now(), g.connect(packet.V311, "desk")
 	desk.subscribe("device/#", 1)
-	for i := range 50 {
+	for i := range devices {
 		c, payload := g.connect(packet.V311, fmt.Sprint("device-", i)), noise(i, []int{100, 10_000, 100_000}[i%3])
 		c.publish(fmt.Sprint("device/", i), byte(i%2), uint16(i%2), withPayload(payload))
 		if i%2 == 1 {

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/mqtt/packet"
 	"cistern/segstore/table"
 )
 
@@ -188,30 +189,30 @@ func TestSessionTooLarge(t *testing.T) {
 
 // Many sessions wait for a full table, or are too large for it. They take limited memory.
 func TestUnwrittenSessionsAreLimited(t *testing.T) {
-	for _, n := range []int{table.ValueBytesMax / 8, table.ValueBytesMax / 4} {
-		testUnwritten(t, manyIDs(n))
+	const filterBytes = table.ValueBytesMax * 15 / 16 // few large sessions, since each attempt to write one searches the table
+	for _, filters := range []int{1, 4} {
+		inGateway(t, 32<<10, func(t *testing.T, s *site) {
+			st := s.stores[0]
+			var devices []*device
+			for i := range unwrittenBytesMax/(filters*filterBytes) + 5 {
+				d := s.device(fmt.Sprint("device-", i), 3600)
+				d.connect(st)
+				devices = append(devices, d)
+			}
+			st.fill(t)
+			large := slices.Repeat([]packet.Subscription{subscription(strings.Repeat("x", filterBytes))}, filters)
+			for _, d := range devices {
+				d.mu.Lock()
+				d.state.Subscriptions = large
+				d.mu.Unlock()
+				d.leave(End{})
+			}
+			time.Sleep(5 * time.Second)
+			if n := st.unwritten(); n > unwrittenBytesMax || n < unwrittenBytesMax*9/10 {
+				t.Errorf("sessions take %d bytes of memory, want %d or a little less", n, unwrittenBytesMax)
+			}
+		})
 	}
-}
-
-func testUnwritten(t *testing.T, ids []uint16) {
-	inGateway(t, 64<<10, func(t *testing.T, s *site) {
-		st := s.stores[0]
-		var devices []*device
-		for i := range 250 {
-			d := s.device(fmt.Sprint("device-", i), 3600)
-			d.connect(st)
-			devices = append(devices, d)
-		}
-		st.fill(t)
-		for _, d := range devices {
-			d.setReceived(ids...)
-			d.leave(End{})
-		}
-		time.Sleep(5 * time.Second)
-		if n := st.unwritten(); n > unwrittenBytesMax || n < unwrittenBytesMax*9/10 {
-			t.Errorf("sessions take %d bytes of memory, want %d or a little less", n, unwrittenBytesMax)
-		}
-	})
 }
 
 // unwritten returns the size of the sessions in memory whose clients are away.
