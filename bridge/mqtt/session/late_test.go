@@ -11,56 +11,49 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A gateway is disconnected from the site, and its client connects to another one. When the first
-// gateway is connected again, it writes its old session. The newer one stays.
-func TestLateWriteIsIgnored(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		d := s.device("valve", 3600).withWill("gone", 0)
-		d.connect(s.stores[0])
-		d.subscribe("valve/set")
-		time.Sleep(time.Second)
-		s.Cut(s.stores[0].gateway)
-		s.Decide()
-		old := d.conn
-		d.setReceived(1)
-		old.end(End{Will: false}) // this can't be written now
-
-		if found := d.connect(s.stores[1]); !found.Interrupted {
-			t.Errorf("got %+v, want Interrupted", found)
-		}
-		d.setReceived(2)
-		d.leave(End{})
-		time.Sleep(time.Second)
-		s.Heal(s.stores[0].gateway)
-		s.Decide()
-		time.Sleep(time.Minute)
-		s.stores[1].crash()
-		wantSession(t, d.connect(s.stores[2]), 2)
-		time.Sleep(time.Second)
-		wantSession(t, d.connect(s.stores[0]), 2)
-	})
-}
-
-// While a gateway is disconnected from the site, its client connects to another one. Later, Save of
-// the first gateway fails.
-func TestSaveAtFormerGatewayFails(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		d := s.device("valve", 3600)
-		d.connect(s.stores[0])
-		time.Sleep(time.Second)
-		s.Cut(s.stores[0].gateway)
-		s.Decide()
-		d.connect(s.stores[1])
-		time.Sleep(time.Second)
-		s.Heal(s.stores[0].gateway)
-		s.Decide()
-		if err := s.stores[0].Save(t.Context(), d.ID, d.session); !errors.Is(err, errElsewhere) {
-			t.Errorf("the former gateway: got %v, want errElsewhere", err)
-		}
-		if err := s.stores[1].Save(t.Context(), d.ID, d.session); err != nil {
-			t.Errorf("the new gateway: %v", err)
-		}
-	})
+// While a gateway is disconnected from the site, its client connects to another one, and leaves. The old connection has ended
+// at the first gateway, or is still open there. Its session never replaces the newer one, and its will is not published.
+func TestFormerGatewayKeepsNewerSession(t *testing.T) {
+	for _, tc := range []struct{ hasWill, hasEnded, saves bool }{{true, true, false}, {true, false, false}, {false, false, false}, {false, false, true}} {
+		inSite(t, func(t *testing.T, s *site) {
+			former, old, next := s.stores[0], s.device("valve", 3600), s.device("valve", 3600) // one client, with two connections
+			if tc.hasWill {
+				old.withWill("gone", 0)
+			}
+			old.connect(former)
+			old.subscribe("valve/set")
+			time.Sleep(time.Second)
+			former.cut()
+			if tc.hasEnded {
+				old.setReceived(1)
+				old.leave(End{}) // this can't be written now
+			}
+			if found := next.connect(s.stores[1]); !found.Interrupted {
+				t.Errorf("%+v: got %+v, want Interrupted", tc, found)
+			}
+			next.setReceived(7)
+			if !tc.saves {
+				next.leave(End{})
+			}
+			time.Sleep(time.Second)
+			former.heal()
+			if tc.saves {
+				errOld, errNext := former.Save(t.Context(), old.ID, old.session), s.stores[1].Save(t.Context(), next.ID, next.session)
+				if !errors.Is(errOld, errElsewhere) || errNext != nil {
+					t.Errorf("Save returns %v and %v, want errElsewhere at the former gateway only", errOld, errNext)
+				}
+			}
+			time.Sleep(time.Minute)
+			s.stores[1].crash()
+			wantSession(t, next.connect(s.stores[2]), 7)
+			s.wantWills()
+			if !old.conn.hasEnded() {
+				t.Errorf("%+v: the old connection has not ended", tc)
+			}
+			time.Sleep(time.Second)
+			wantSession(t, next.connect(former), 7)
+		})
+	}
 }
 
 // Two clients stay connected to a gateway that the others have declared dead. When the gateway is
@@ -73,12 +66,10 @@ func TestClientsOfReturningGateway(t *testing.T) {
 		quiet.connect(s.stores[0])
 		quiet.subscribe("valve/set")
 		time.Sleep(time.Second)
-		s.Cut(s.stores[0].gateway)
-		s.Decide()
+		s.stores[0].cut()
 		time.Sleep(2 * ReturnTime)
 		s.wantWills("gone")
-		s.Heal(s.stores[0].gateway)
-		s.Decide()
+		s.stores[0].heal()
 		time.Sleep(time.Minute)
 		if !d.conn.hasEnded() || quiet.conn.hasEnded() {
 			t.Errorf("ended connections: with a will %v, without %v, want true and false", d.conn.hasEnded(), quiet.conn.hasEnded())
@@ -206,30 +197,12 @@ func TestTableBytes(t *testing.T) {
 	}
 }
 
-var errStore = errors.New("flash is full")
-
-// A will can't be stored for a minute. It is published later.
-func TestWillIsRetried(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		d := s.device("d", 0).withWill("d", 0)
-		d.connect(s.stores[0])
-		s.setError(errStore)
-		d.leave(End{Will: true})
-		time.Sleep(time.Minute)
-		s.wantWills()
-		s.setError(nil)
-		time.Sleep(time.Minute)
-		s.wantWills("d")
-	})
-}
-
 // Clients connect to a gateway that is disconnected from the site. When it is connected again, the
 // other gateways get their sessions.
 func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		st := s.stores[0]
-		s.Cut(st.gateway)
-		s.Decide()
+		st.cut()
 		first, second := s.device("first", 3600), s.device("second", 3600)
 		first.connect(st)
 		time.Sleep(time.Minute)
@@ -242,8 +215,7 @@ func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 		if st.Problem() == "" {
 			t.Error("no problem is reported")
 		}
-		s.Heal(st.gateway)
-		s.Decide()
+		st.heal()
 		time.Sleep(time.Minute)
 		if p := st.Problem(); p != "" {
 			t.Errorf("the problem is still %q", p)
@@ -285,36 +257,4 @@ func TestOnlyLastWillIsRetried(t *testing.T) {
 			t.Errorf("%d attempts after the end, want 0", n)
 		}
 	})
-}
-
-// While a gateway is disconnected from the site, its client connects to another one, and leaves.
-// The first gateway still has the old connection. Its session does not replace the newer one.
-func TestOldConnectionKeepsNewerSession(t *testing.T) {
-	for name, will := range map[string]*Will{"with a will": {}, "without": nil} {
-		t.Run(name, func(t *testing.T) {
-			inSite(t, func(t *testing.T, s *site) {
-				old, next := s.device("valve", 3600), s.device("valve", 3600) // one client, with two connections
-				if will != nil {
-					old.withWill("gone", 0)
-				}
-				old.connect(s.stores[0])
-				old.subscribe("valve/set")
-				time.Sleep(time.Second)
-				s.Cut(s.stores[0].gateway)
-				s.Decide()
-				next.connect(s.stores[1])
-				next.setReceived(7)
-				next.leave(End{})
-				time.Sleep(time.Second)
-				s.Heal(s.stores[0].gateway)
-				s.Decide()
-				time.Sleep(time.Minute)
-				wantSession(t, next.connect(s.stores[2]), 7)
-				s.wantWills()
-				if !old.conn.hasEnded() {
-					t.Error("the old connection has not ended")
-				}
-			})
-		})
-	}
 }

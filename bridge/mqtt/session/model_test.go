@@ -176,8 +176,7 @@ func (m *model) breakDown(st *store) {
 	case crashes:
 		st.crash()
 	case isCut:
-		m.Cut(st.gateway)
-		m.Decide()
+		st.cut()
 	}
 }
 

@@ -18,8 +18,7 @@ func TestParkedSessions(t *testing.T) {
 		ended.subscribe("a")
 		ended.leave(End{})
 		time.Sleep(time.Second)
-		s.Cut(st.gateway)
-		s.Decide()
+		st.cut()
 
 		d := s.device("valve", Forever)
 		d.connect(st)
@@ -41,8 +40,7 @@ func TestParkedSessions(t *testing.T) {
 		}
 		d.leave(End{})
 
-		s.Heal(st.gateway)
-		s.Decide()
+		st.heal()
 		time.Sleep(time.Minute)
 		if used, _ := st.c.Parked.Usage(); used > 0 {
 			t.Error("sessions are still parked")

@@ -75,22 +75,6 @@ func TestPositionsWithoutRoom(t *testing.T) {
 	}
 }
 
-// The table has no room for a client's will, and the will can't be stored at first. It is published
-// later.
-func TestWillWithoutRoom(t *testing.T) {
-	inGateway(t, 16<<10, func(t *testing.T, s *site) {
-		s.stores[0].fill(t)
-		d := s.device("d", 0).withWill("d", 0)
-		d.connect(s.stores[0])
-		s.setError(errStore)
-		d.leave(End{Will: true})
-		time.Sleep(time.Minute)
-		s.setError(nil)
-		time.Sleep(time.Minute)
-		s.wantWills("d")
-	})
-}
-
 // The table has refused a session, and has room again. The gateway writes the session when it
 // stops.
 func TestStopWritesRefusedSessions(t *testing.T) {

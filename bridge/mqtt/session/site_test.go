@@ -117,6 +117,10 @@ func (st *store) stopGateway() {
 	st.site.Decide()
 }
 
+// cut disconnects the gateway from the site, which declares it dead. heal connects it again.
+func (st *store) cut()  { st.site.Cut(st.gateway); st.site.Decide() }
+func (st *store) heal() { st.site.Heal(st.gateway); st.site.Decide() }
+
 // crash cuts the power of the gateway.
 func (st *store) crash() {
 	st.site.Cut(st.gateway) // so that the last writes of the Store are lost

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"errors"
 	"testing"
 	"time"
 )
@@ -117,35 +118,43 @@ func TestGatewayAlone(t *testing.T) {
 	})
 }
 
-// Storing a will fails after the client has connected again. The will is retried.
-func TestWillFailsLate(t *testing.T) {
-	inGateway(t, 0, func(t *testing.T, s *site) {
-		d := s.device("d", 0).withWill("first", 0)
-		d.connect(s.stores[0])
-		s.delay = 2 * time.Second
-		s.setError(errStore)
-		d.leave(End{Will: true})
-		time.Sleep(time.Second)
-		d.withWill("second", 0).connect(s.stores[0])
-		s.setError(nil)
-		time.Sleep(time.Minute)
-		s.wantWills("first")
-	})
-}
+var errStore = errors.New("flash is full")
 
-// Storing a retained will fails, and the client connects again. The will is not retried, since it
-// could replace the retained message that the client publishes now.
-func TestRetainedWillIsNotRetried(t *testing.T) {
-	inGateway(t, 0, func(t *testing.T, s *site) {
-		d := s.device("d", 0).withWill("first", 0)
-		d.Will.Message.Retain = true
-		d.connect(s.stores[0])
-		s.setError(errStore)
-		d.leave(End{Will: true})
-		time.Sleep(time.Second)
-		d.withWill("second", 0).connect(s.stores[0])
-		s.setError(nil)
-		time.Sleep(time.Minute)
-		s.wantWills()
-	})
+// A will can't be stored at first. It is published later, also if the table has no room for it, or if the failure is reported
+// after the client has connected again. A retained will is dropped then, since it could replace the client's new message.
+func TestWillIsRetried(t *testing.T) {
+	for name, tc := range map[string]struct {
+		gateways                    int
+		isFull, returns, isRetained bool
+		delay                       time.Duration
+		want                        []string
+	}{
+		"in a site":    {gateways: 3, want: []string{"first"}},
+		"without room": {gateways: 1, isFull: true, want: []string{"first"}},
+		"late failure": {gateways: 1, returns: true, delay: 2 * time.Second, want: []string{"first"}},
+		"retained":     {gateways: 1, returns: true, isRetained: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inGateways(t, tc.gateways, 16<<10, func(t *testing.T, s *site) {
+				if tc.isFull {
+					s.stores[0].fill(t)
+				}
+				d := s.device("d", 0).withWill("first", 0)
+				d.Will.Message.Retain, s.delay = tc.isRetained, tc.delay
+				d.connect(s.stores[0])
+				s.setError(errStore)
+				d.leave(End{Will: true})
+				if tc.returns {
+					time.Sleep(time.Second)
+					d.withWill("second", 0).connect(s.stores[0])
+				} else {
+					time.Sleep(time.Minute)
+				}
+				s.wantWills()
+				s.setError(nil)
+				time.Sleep(time.Minute)
+				s.wantWills(tc.want...)
+			})
+		})
+	}
 }
