@@ -98,6 +98,26 @@ func newFakeSite(partitions int) (*fakeSite, *Fanout) {
 	return site, New(Config{Logs: site.find, Memory: &budget{}, Missed: &metrics.Counter{}, Logger: slog.New(slog.DiscardHandler)})
 }
 
+func mustSubscribe(t *testing.T, r *Reader, s packet.Subscription, partitions []metadata.PartitionID) {
+	t.Helper()
+	if err := r.Subscribe(s, partitions); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// restore continues a session from its saved positions.
+func restore(t *testing.T, f *Fanout, b *inbox, saved map[metadata.PartitionID]int64, partitions []metadata.PartitionID, all ...packet.Subscription) *Reader {
+	t.Helper()
+	r := f.Join(b, "c", saved)
+	for _, s := range all {
+		if err := r.Restore(s, partitions); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.Restored()
+	return r
+}
+
 // A client subscribes while a partition can't be read. When it can be read again, the client gets
 // all its messages since the subscription, even if the client was away meanwhile.
 func TestAbsentPartitions(t *testing.T) {
@@ -111,9 +131,7 @@ func TestAbsentPartitions(t *testing.T) {
 		site.setAbsent(1, true)
 		b := &inbox{}
 		r := f.Join(b, "c", nil)
-		if err := r.Subscribe(all, site.partitions()); err != nil {
-			t.Fatal(err)
-		}
+		mustSubscribe(t, r, all, site.partitions())
 		site.commit("first")
 		b.wantPayloads(t, "partition 1 is absent", "first0")
 		if r.IsLive() {
@@ -122,11 +140,7 @@ func TestAbsentPartitions(t *testing.T) {
 		saved := r.Positions()
 		r.Leave()
 
-		r = f.Join(b, "c", saved)
-		if err := r.Restore(all, site.partitions()); err != nil {
-			t.Fatal(err)
-		}
-		r.Restored()
+		r = restore(t, f, b, saved, site.partitions(), all)
 		site.setAbsent(1, false)
 		b.wantPayloads(t, "partition 1 is found", "first1")
 		site.commit("second")
@@ -136,11 +150,7 @@ func TestAbsentPartitions(t *testing.T) {
 
 		site.commit("missed")
 		site.setAbsent(1, true)
-		r = f.Join(b, "c", saved)
-		if err := r.Restore(all, site.partitions()); err != nil {
-			t.Fatal(err)
-		}
-		r.Restored()
+		r = restore(t, f, b, saved, site.partitions(), all)
 		b.wantPayloads(t, "partition 1 is absent again", "missed0")
 		site.commit("third")
 		site.setAbsent(1, false)
@@ -158,9 +168,7 @@ func TestPartitionsChangeWhileAway(t *testing.T) {
 		all := packet.Subscription{Filter: "a/b", Options: 1}
 		b := &inbox{}
 		r := f.Join(b, "c", nil)
-		if err := r.Subscribe(all, site.partitions()); err != nil {
-			t.Fatal(err)
-		}
+		mustSubscribe(t, r, all, site.partitions())
 		site.commit("old")
 		b.wantPayloads(t, "at first", "old0")
 		saved := r.Positions()
@@ -169,11 +177,7 @@ func TestPartitionsChangeWhileAway(t *testing.T) {
 		site.commit("before")
 		site.logs = append(site.logs, newTestLog())
 		site.commit("after")
-		r = f.Join(b, "c", saved)
-		if err := r.Restore(all, site.partitions()[1:]); err != nil {
-			t.Fatal(err)
-		}
-		r.Restored()
+		r = restore(t, f, b, saved, site.partitions()[1:], all)
 		b.wantPayloads(t, "back again", "after0", "after1", "before0")
 		r.Leave()
 		f.Wait()
@@ -190,10 +194,7 @@ func TestSubscribeAgainWhileAbsent(t *testing.T) {
 			b := &inbox{}
 			r := f.Join(b, "c", nil)
 			subscribe := func(filter string) {
-				t.Helper()
-				if err := r.Subscribe(packet.Subscription{Filter: filter, Options: 1}, site.partitions()); err != nil {
-					t.Fatal(err)
-				}
+				mustSubscribe(t, r, packet.Subscription{Filter: filter, Options: 1}, site.partitions())
 			}
 			subscribe("a/b")
 			site.commit("first")
@@ -205,13 +206,7 @@ func TestSubscribeAgainWhileAbsent(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				all, saved := r.Subscriptions(), r.Positions()
 				r.Leave()
-				r = f.Join(b, "c", saved)
-				for _, s := range all {
-					if err := r.Restore(s, site.partitions()); err != nil {
-						t.Fatal(err)
-					}
-				}
-				r.Restored()
+				r = restore(t, f, b, saved, site.partitions(), all...)
 			}
 			site.setAbsent(0, false)
 			if n%4 < 2 { // before the search finds the partition
@@ -264,9 +259,7 @@ func TestOneSearchForAbsentPartitions(t *testing.T) {
 				r.Leave()
 			}
 			r = f.Join(&inbox{}, "c", nil)
-			if err := r.Subscribe(packet.Subscription{Filter: "#"}, partitions); err != nil {
-				t.Fatal(err)
-			}
+			mustSubscribe(t, r, packet.Subscription{Filter: "#"}, partitions)
 			time.Sleep(2 * time.Second)
 		}
 		calls.Store(0)
@@ -289,9 +282,7 @@ func TestAbsentPartitionIsLoggedEachMinute(t *testing.T) {
 		var all []*Reader
 		for range 10 {
 			r := f.Join(&inbox{}, "c", nil)
-			if err := r.Subscribe(packet.Subscription{Filter: "#"}, site.partitions()); err != nil {
-				t.Fatal(err)
-			}
+			mustSubscribe(t, r, packet.Subscription{Filter: "#"}, site.partitions())
 			all = append(all, r)
 		}
 		site.logs[1].change(func() { site.logs[1].isDown = true })

@@ -31,9 +31,7 @@ func TestEarlyAfterOutage(t *testing.T) {
 		site, f := newFakeSite(1)
 		b := &inbox{}
 		r := f.Join(b, "c", nil)
-		if err := r.Subscribe(packet.Subscription{Filter: "#"}, site.partitions()); err != nil {
-			t.Fatal(err)
-		}
+		mustSubscribe(t, r, packet.Subscription{Filter: "#"}, site.partitions())
 		before := f.c.Memory.(*budget).used
 		publish := func(payload []byte) *batch.Record {
 			x := &batch.Record{Key: []byte("a/b"), Value: payload, Headers: []batch.RecordHeader{{Key: "mqtt.qos", Value: []byte("0")}}, Timestamp: time.Now().UnixMilli()}
@@ -77,9 +75,7 @@ func TestEarlyInOrder(t *testing.T) {
 		subscribe := func() (*inbox, *Reader) {
 			b := &inbox{}
 			r := f.Join(b, "", nil)
-			if err := r.Subscribe(packet.Subscription{Filter: "#"}, site.partitions()); err != nil {
-				t.Fatal(err)
-			}
+			mustSubscribe(t, r, packet.Subscription{Filter: "#"}, site.partitions())
 			time.Sleep(2 * settleTime)
 			return b, r
 		}

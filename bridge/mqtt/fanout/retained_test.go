@@ -30,12 +30,10 @@ func TestRetainedTopicsAreBounded(t *testing.T) {
 			x.Observe(&message.Message{Topic: fmt.Sprintf("a/%d", n)})
 		}
 		log := newTestLog()
-		f := New(Config{Logs: func(metadata.PartitionID) (Log, error) { return log, nil }, Retained: x, Memory: noLimit{}, Logger: slog.New(slog.DiscardHandler)})
+		f := New(Config{Logs: func(metadata.PartitionID) (Log, error) { return log, nil }, Retained: x, Memory: &budget{}, Logger: slog.New(slog.DiscardHandler)})
 		r := f.Join(stalled{}, "", nil)
 		for _, filter := range []string{"#", "+/#", "a/#", "a/+", "+/+", "+/+/#"} {
-			if err := r.Subscribe(packet.Subscription{Filter: filter}, []metadata.PartitionID{{Stream: "s"}}); err != nil {
-				t.Fatal(err)
-			}
+			mustSubscribe(t, r, packet.Subscription{Filter: filter}, []metadata.PartitionID{{Stream: "s"}})
 		}
 		synctest.Wait()
 		topics := 0
@@ -53,14 +51,9 @@ func TestRetainedTopicsAreBounded(t *testing.T) {
 // There are very many topics with retained messages. For a client that takes none, only a part of
 // the topics is listed. A client that takes messages gets each of them once.
 func TestManyRetainedTopics(t *testing.T) {
-	testManyRetainedTopics(t, noLimit{}, topicsMax)
-	testManyRetainedTopics(t, noMemory{}, topicsMin)
+	testManyRetainedTopics(t, &budget{}, topicsMax)
+	testManyRetainedTopics(t, &budget{isFull: true}, topicsMin)
 }
-
-// noMemory is a packet.Budget that is used up.
-type noMemory struct{ noLimit }
-
-func (noMemory) Reserve(int) bool { return false }
 
 func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 	synctest.Test(t, func(t *testing.T) {
@@ -69,13 +62,11 @@ func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 		for n := range topics {
 			x.Observe(&message.Message{Topic: fmt.Sprintf("a/%d", n), Payload: fmt.Append(nil, n)})
 		}
-		f := New(Config{Retained: x, Memory: noLimit{}, Lists: lists, Logger: slog.New(slog.DiscardHandler)})
+		f := New(Config{Retained: x, Memory: &budget{}, Lists: lists, Logger: slog.New(slog.DiscardHandler)})
 		b := &inbox{}
 		refusing, reader := f.Join(stalled{}, "", nil), f.Join(b, "", nil)
 		for _, r := range []*Reader{refusing, reader} {
-			if err := r.Subscribe(packet.Subscription{Filter: "#"}, nil); err != nil {
-				t.Fatal(err)
-			}
+			mustSubscribe(t, r, packet.Subscription{Filter: "#"}, nil)
 		}
 		synctest.Wait()
 		if n := cap(refusing.retained[0].topics); n > 2*listed {
@@ -119,9 +110,7 @@ func TestSearchesTakeTurns(t *testing.T) {
 		subscribe := func(m *member, count int, filter string) *Reader {
 			r := f.Join(m, "", nil)
 			for n := range count {
-				if err := r.Subscribe(packet.Subscription{Filter: fmt.Sprintf(filter, n)}, site.partitions()); err != nil {
-					t.Fatal(err)
-				}
+				mustSubscribe(t, r, packet.Subscription{Filter: fmt.Sprintf(filter, n)}, site.partitions())
 			}
 			return r
 		}

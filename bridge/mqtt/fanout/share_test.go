@@ -36,6 +36,10 @@ type testTable struct {
 	alive   []string      // gateways
 }
 
+func newTestTable(alive ...string) *testTable {
+	return &testTable{values: map[string][]byte{}, changed: make(chan struct{}), alive: alive}
+}
+
 // testSite is a Site with a testTable, for one gateway.
 type testSite struct {
 	*testTable
@@ -176,6 +180,10 @@ type shareModel struct {
 	mayCrash bool // gateways may crash, and members may be slow; then records may be repeated
 }
 
+func newShareModel(t *testing.T, seed uint64) *shareModel {
+	return &shareModel{t: t, rng: rand.New(rand.NewPCG(seed, 3)), acked: map[string]int{}, logs: []*testLog{newTestLog(), newTestLog()}, table: newTestTable()}
+}
+
 func (m *shareModel) start(i int) *testGateway {
 	g := &testGateway{m: m, memory: &budget{}}
 	name := fmt.Sprint("gateway-", i)
@@ -303,11 +311,8 @@ func TestShared(t *testing.T) {
 					t.Logf("seed %d", seed)
 				}
 			}()
-			m := &shareModel{t: t, rng: rand.New(rand.NewPCG(seed, 3)), acked: map[string]int{}, mayCrash: seed%2 == 0,
-				table: &testTable{values: map[string][]byte{}, changed: make(chan struct{})}}
-			for range modelPartitions {
-				m.logs = append(m.logs, newTestLog())
-			}
+			m := newShareModel(t, seed)
+			m.mayCrash = seed%2 == 0
 			for i := range 1 + int(seed%3) {
 				m.gateways = append(m.gateways, m.start(i))
 			}
@@ -325,14 +330,12 @@ func TestShared(t *testing.T) {
 // A shared subscription has many members, connected and away. Its entry still fits into the table.
 func TestEntryWithManyMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &shareModel{t: t, logs: []*testLog{newTestLog()}, table: &testTable{values: map[string][]byte{}, changed: make(chan struct{})}}
+		m := newShareModel(t, 1)
 		g := m.start(0)
 		var all []*Reader
 		for n := range 1000 {
 			r := g.f.Join(&inbox{}, fmt.Sprintf("client-%050d", n), nil)
-			if err := r.Subscribe(packet.Subscription{Filter: "$share/group/#"}, modelPartitionIDs[:1]); err != nil {
-				t.Fatal(err)
-			}
+			mustSubscribe(t, r, packet.Subscription{Filter: "$share/group/#"}, modelPartitionIDs[:1])
 			all = append(all, r)
 		}
 		for _, r := range all[:500] {
@@ -359,8 +362,7 @@ func TestEntryWithManyMembers(t *testing.T) {
 // Each message is read again once, not all messages each time.
 func TestReturnedMessagesAreReadOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &shareModel{t: t, rng: rand.New(rand.NewPCG(1, 1)), acked: map[string]int{}, logs: []*testLog{newTestLog(), newTestLog()},
-			table: &testTable{values: map[string][]byte{}, changed: make(chan struct{})}}
+		m := newShareModel(t, 1)
 		g := m.start(0)
 		m.join(g)
 		m.join(g)
@@ -392,8 +394,7 @@ func TestReturnedMessagesAreReadOnce(t *testing.T) {
 // has acknowledged these.
 func TestUnacknowledgedIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &shareModel{t: t, rng: rand.New(rand.NewPCG(1, 1)), acked: map[string]int{}, logs: []*testLog{newTestLog(), newTestLog()},
-			table: &testTable{values: map[string][]byte{}, changed: make(chan struct{})}}
+		m := newShareModel(t, 1)
 		g := m.start(0)
 		m.join(g)
 		w := g.workers[0]
@@ -445,12 +446,10 @@ func joinSlowSite(t *testing.T) (*fakeSite, *slowSite, *Fanout, *Reader) {
 	site, f := newFakeSite(1)
 	site.commit("old")
 	site.setAbsent(0, true)
-	s := &slowSite{testSite: &testSite{&testTable{values: map[string][]byte{}, changed: make(chan struct{}), alive: []string{"g"}}, "g"}}
+	s := &slowSite{testSite: &testSite{newTestTable("g"), "g"}}
 	f.c.Site = s
 	r := f.Join(&inbox{}, "c", nil)
-	if err := r.Subscribe(packet.Subscription{Filter: "$share/group/#", Options: 1}, site.partitions()); err != nil {
-		t.Fatal(err)
-	}
+	mustSubscribe(t, r, packet.Subscription{Filter: "$share/group/#", Options: 1}, site.partitions())
 	return site, s, f, r
 }
 
@@ -510,7 +509,7 @@ func (m *member) GiveWay(string)        {}
 // The shared subscriptions of clients that are away count after a restart, too. They give way to those of another user.
 func TestSharesFromBeforeARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table := &testTable{values: map[string][]byte{}, changed: make(chan struct{}), alive: []string{"g"}}
+		table := newTestTable("g")
 		subscribe := func(user string) (granted int) {
 			site, f := newFakeSite(1)
 			f.c.Site = &testSite{table, "g"}

@@ -30,12 +30,27 @@ func inSite(t *testing.T, test func(t *testing.T, s *site)) {
 	})
 }
 
-// Devices set the retain flag on all readings. The table gets one write for each topic in an
-// interval, and none for unchanged topics.
-func TestFewWrites(t *testing.T) {
+// inGateway is inSite with one gateway, which leads all partitions.
+func inGateway(t *testing.T, test func(t *testing.T, s *site, g *gateway)) {
 	inSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
 		defer g.stop()
+		test(t, s, g)
+	})
+}
+
+// expect checks the payloads that a subscription to # gets, by topic.
+func (g *gateway) expect(t *testing.T, want map[string]string) {
+	t.Helper()
+	if got := g.retained("#"); !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// Devices set the retain flag on all readings. The table gets one write for each topic in an
+// interval, and none for unchanged topics.
+func TestFewWrites(t *testing.T) {
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		for n := range 1200 { // 20 minutes
 			s.publish(0, "changes", fmt.Sprint(n))
 			s.publish(1, "stays", "on")
@@ -50,18 +65,14 @@ func TestFewWrites(t *testing.T) {
 		if writes, _, _ := s.counts(); writes > before+3 {
 			t.Errorf("%d writes while no messages came, want at most 3", writes-before)
 		}
-		if got := g.retained("#"); !maps.Equal(got, map[string]string{"changes": "1199", "stays": "on"}) {
-			t.Errorf("got %v, want changes:1199 and stays:on", got)
-		}
+		g.expect(t, map[string]string{"changes": "1199", "stays": "on"})
 	})
 }
 
 // A gateway has many recent messages. While no position changes, it does not search the table for
 // all of them every second.
 func TestIdle(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		g := s.start("a")
-		defer g.stop()
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		time.Sleep(time.Second)
 		const topics = 1000
 		for n := range topics {
@@ -162,9 +173,7 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 
 // Routes by payload put the messages of one topic into several logs. The newest one counts, whichever log is read first.
 func TestSplitTopic(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		g := s.start("a")
-		defer g.stop()
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		for _, logs := range [][2]int32{{0, 1}, {1, 0}} {
 			for _, last := range []string{"", "picture"} {
 				s.publish(logs[0], "split", "picture")
@@ -196,9 +205,7 @@ func TestMatchDuringUpdate(t *testing.T) {
 
 // A large message stays when retention has deleted its record.
 func TestLargeMessage(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		g := s.start("a")
-		defer g.stop()
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		picture := strings.Repeat("x", 900_000)
 		s.publish(0, "camera", picture)
 		for range 2 { // before and after the update of the table
@@ -216,9 +223,7 @@ func TestLargeMessage(t *testing.T) {
 
 // Large messages for which the table has no room end with their records. They are named before, and counted then.
 func TestTooManyLargeMessages(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		g := s.start("a")
-		defer g.stop()
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		picture := strings.Repeat("x", 900_000)
 		fit := messagesBytesMax / len(picture)
 		for n := range fit + 1 {
@@ -278,24 +283,18 @@ func TestFloodBeforeTheFirstUpdate(t *testing.T) {
 		}
 		g := s.start("a")
 		defer g.stop()
-		if got := g.retained("#"); got["valve"] != "open" {
-			t.Errorf("got %v, want valve:open", got)
-		}
+		g.expect(t, map[string]string{"valve": "open"})
 	})
 }
 
 // A record whose topic is not a valid one has no retained message.
 func TestInvalidTopic(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		g := s.start("a")
-		defer g.stop()
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		for _, topic := range []string{"", "a/+", "a\xff", "a"} {
 			s.publish(0, topic, "x")
 		}
 		time.Sleep(2 * updateInterval)
-		if got := g.retained("#"); !maps.Equal(got, map[string]string{"a": "x"}) {
-			t.Errorf("got %v, want a:x", got)
-		}
+		g.expect(t, map[string]string{"a": "x"})
 	})
 }
 
@@ -317,9 +316,7 @@ func TestFullTable(t *testing.T) {
 		time.Sleep(2 * updateInterval)
 		s.publish(0, "3", "x")
 		time.Sleep(2 * updateInterval)
-		if got := g.retained("#"); !maps.Equal(got, map[string]string{"2": "x", "3": "x"}) {
-			t.Errorf("got %v, want 2:x and 3:x", got)
-		}
+		g.expect(t, map[string]string{"2": "x", "3": "x"})
 	})
 }
 
@@ -335,9 +332,7 @@ func TestGreedyPublisher(t *testing.T) {
 		"large messages": {"greedy", "%d/picture", 500_000},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inSite(t, func(t *testing.T, s *site) {
-				g := s.start("a")
-				defer g.stop()
+			inGateway(t, func(t *testing.T, s *site, g *gateway) {
 				publish := func(user, topic string, from, to, size int) {
 					s.holder.User = user
 					for n := from; n < to; n++ {
@@ -385,9 +380,7 @@ func TestRecentIsLimited(t *testing.T) {
 
 // A message expires after its interval, and is deleted from the table.
 func TestExpiry(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		g := s.start("a")
-		defer g.stop()
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		s.publish(0, "short", "x", func(p *packet.Publish) { p.Properties.SetNumber(packet.MessageExpiryInterval, 3600) })
 		s.publish(0, "long", "x")
 		for _, want := range []int{2, 2, 1} {
@@ -455,9 +448,7 @@ func TestValue(t *testing.T) {
 // only give way to later records.
 func TestSeed(t *testing.T) {
 	for replaces, before := range map[bool]string{false: "device", true: "seed"} {
-		inSite(t, func(t *testing.T, s *site) {
-			g := s.start("a")
-			defer g.stop()
+		inGateway(t, func(t *testing.T, s *site, g *gateway) {
 			s.publish(0, "in-table", "device")
 			time.Sleep(2 * updateInterval)
 			s.publish(0, "in-log", "device")
@@ -479,9 +470,7 @@ func TestSeed(t *testing.T) {
 			s.publish(0, "deleted", "")
 			want := map[string]string{"in-table": before, "in-log": before, "later": "device", "alone": "seed"}
 			for range 2 { // before and after an update of the table
-				if got := g.retained("#"); !maps.Equal(got, want) {
-					t.Errorf("replaces is %t: got %v, want %v", replaces, got, want)
-				}
+				g.expect(t, want)
 				time.Sleep(2 * updateInterval)
 			}
 		})

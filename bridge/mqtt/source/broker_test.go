@@ -1,15 +1,7 @@
 package source
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"fmt"
-	"math/big"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/certs"
+	"cistern/bridge/certs/certstest"
 	"cistern/gossip/await"
 	"cistern/segstore/ingest"
 )
@@ -36,9 +29,7 @@ func TestMosquittoMessagesAreStoredInOrder(t *testing.T) {
 	await.True(t, func() bool { st := s.Status(); return st.Committed == 1000 && st.InWindow == 0 }, "1000 acknowledged messages")
 	publish(t, p, "plant/state", 1001, 1001, true) // a new message with the retain flag is stored
 	await.True(t, func() bool { return s.Status().Committed == 1001 }, "the message with the retain flag")
-	if got := a.stored(); !slices.Equal(got, numbers(1, 1001)) {
-		t.Errorf("got %d records, want 1001 in order", len(got))
-	}
+	a.expectStored(t, numbers(1, 1001))
 }
 
 func TestMosquittoKeepsMessagesWhileSourceIsStopped(t *testing.T) {
@@ -55,9 +46,7 @@ func TestMosquittoKeepsMessagesWhileSourceIsStopped(t *testing.T) {
 	s = newTestSource(t, m.config(), a)
 	run(t, s)
 	await.True(t, func() bool { return s.Status().Committed >= 100 }, "the rest")
-	if got := a.stored(); !slices.Equal(got, numbers(1, 200)) {
-		t.Errorf("records after a clean stop: got %v, want 1 to 200 once each", got)
-	}
+	a.expectStored(t, numbers(1, 200))
 	await.True(t, func() bool { return s.Status().SessionPresent }, "the resumed session") // paho may deliver messages earlier
 }
 
@@ -140,27 +129,22 @@ func TestMosquittoPassword(t *testing.T) {
 }
 
 func TestMosquittoTLS(t *testing.T) {
-	dir := t.TempDir()
-	ca := newAuthority(t)
-	other := newAuthority(t)
-	ca.issue(t, dir, "broker", net.IPv4(127, 0, 0, 1))
-	ca.issue(t, dir, "gateway", nil)
-	write(t, filepath.Join(dir, "ca.pem"), ca.pem)
-	write(t, filepath.Join(dir, "other.pem"), other.pem)
-	m := startMosquitto(t, fmt.Sprintf("cafile %[1]s/ca.pem\ncertfile %[1]s/broker.pem\nkeyfile %[1]s/broker.key\nrequire_certificate true", dir))
-
+	ca, other := certstest.New(t, "authority"), certstest.New(t, "other authority")
+	cert, key := ca.Issue("broker")
+	m := startMosquitto(t, fmt.Sprintf("cafile %s\ncertfile %s\nkeyfile %s\nrequire_certificate true", ca.File, cert, key))
+	cert, key = ca.Issue("gateway")
 	good := m.config()
 	good.URL = "mqtts://" + m.Address
-	good.TLS = certs.Client{Enabled: true, CAFile: dir + "/ca.pem", CertFile: dir + "/gateway.pem", KeyFile: dir + "/gateway.key"}
+	good.TLS = certs.Client{Enabled: true, CAFile: ca.File, CertFile: cert, KeyFile: key}
 	for _, c := range []struct {
 		name   string
 		change func(*Config)
 		err    string // "" if the source connects
 	}{
 		{"own CA and client certificate", func(*Config) {}, ""},
-		{"server name from the configuration", func(c *Config) { c.TLS.ServerName = "broker" }, ""},
+		{"server name from the configuration", func(c *Config) { c.TLS.ServerName = "localhost" }, ""},
 		{"another server name", func(c *Config) { c.TLS.ServerName = "elsewhere" }, "not elsewhere"},
-		{"another CA", func(c *Config) { c.TLS.CAFile = dir + "/other.pem" }, "unknown authority"},
+		{"another CA", func(c *Config) { c.TLS.CAFile = other.File }, "unknown authority"},
 		{"the system's CAs", func(c *Config) { c.TLS.CAFile = "" }, "unknown authority"},
 		{"no client certificate", func(c *Config) { c.TLS.CertFile, c.TLS.KeyFile = "", "" }, "connect:"},
 	} {
@@ -179,60 +163,6 @@ func TestMosquittoTLS(t *testing.T) {
 			}
 		})
 	}
-}
-
-// authority is a certificate authority.
-type authority struct {
-	certificate *x509.Certificate
-	key         *ecdsa.PrivateKey
-	pem         []byte
-}
-
-func newAuthority(t *testing.T) *authority {
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test CA"},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
-	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	certificate, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &authority{certificate, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
-}
-
-// issue writes a certificate and its key to name.pem and name.key in dir.
-func (a *authority) issue(t *testing.T, dir, name string, ip net.IP) {
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}
-	if ip != nil {
-		template.IPAddresses = []net.IP{ip}
-	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.certificate, key.Public(), a.key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	private, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	write(t, filepath.Join(dir, name+".pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
-	write(t, filepath.Join(dir, name+".key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
 }
 
 func write(t *testing.T, path string, b []byte) {

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
@@ -113,6 +115,15 @@ func expect[T packets.ControlPacket](p *brokerConn) T {
 		p.t.Fatalf("packet from the source: got %v, want %T", packet, want)
 	}
 	return want
+}
+
+// expectAcks waits until the source is idle, and checks the packet ids of its PUBACKs since the last call.
+func (p *brokerConn) expectAcks(want ...uint16) {
+	p.t.Helper()
+	synctest.Wait()
+	if got := p.acks(); !slices.Equal(got, want) {
+		p.t.Fatalf("acknowledged: got %v, want %v", got, want)
+	}
 }
 
 // acks reads the packets that have arrived, and returns the packet ids of the PUBACKs.
@@ -224,6 +235,22 @@ func (a *fakeAppender) stored() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return append([]string(nil), a.records...)
+}
+
+func (a *fakeAppender) expectStored(t *testing.T, want []string) {
+	t.Helper()
+	if got := a.stored(); !slices.Equal(got, want) {
+		t.Errorf("records: got %.20q, want %.20q", got, want)
+	}
+}
+
+// expectError waits until the source is idle. It must have no connection, and an error with this text.
+func expectError(t *testing.T, s *Source, text string) {
+	t.Helper()
+	synctest.Wait()
+	if st := s.Status(); !strings.Contains(st.LastError, text) || !st.ConnectedSince.IsZero() {
+		t.Errorf("status: got %+v, want no connection and the error %q", st, text)
+	}
 }
 
 // fakeRouter routes all messages to one partition, except those with a topic below bad/.

@@ -2,7 +2,6 @@ package source
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -70,10 +69,7 @@ func TestMalformedPacketEndsConnection(t *testing.T) {
 				}
 				p = b.serve(true)
 				p.publish(1, 1)
-				synctest.Wait()
-				if got := p.acks(); !slices.Equal(got, ids(1, 1)) {
-					t.Errorf("acknowledged on the next connection: got %v, want 1", got)
-				}
+				p.expectAcks(ids(1, 1)...)
 			})
 		})
 	}

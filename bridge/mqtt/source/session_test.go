@@ -2,7 +2,6 @@ package source
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,9 +24,7 @@ func TestCleanStop(t *testing.T) {
 				a.commit(nil)
 			}()
 			stop()
-			if got := p.acks(); !slices.Equal(got, ids(1, 4)) {
-				t.Errorf("acknowledged: got %v, want 1 to 4", got)
-			}
+			p.expectAcks(ids(1, 4)...)
 		})
 	})
 	t.Run("does not acknowledge uncommitted messages", func(t *testing.T) {
@@ -44,10 +41,7 @@ func TestCleanStop(t *testing.T) {
 			}
 			expect[*packets.DisconnectPacket](p)
 			a.commit(nil)
-			synctest.Wait()
-			if got := p.acks(); got != nil {
-				t.Errorf("acknowledged: got %v, want nothing", got)
-			}
+			p.expectAcks()
 		})
 	})
 	t.Run("with a full window and a full gateway", func(t *testing.T) {
@@ -58,9 +52,7 @@ func TestCleanStop(t *testing.T) {
 			go p.publish(1, 30)
 			synctest.Wait()
 			stop()
-			if got := p.acks(); got != nil {
-				t.Errorf("acknowledged: got %v, want nothing", got)
-			}
+			p.expectAcks()
 		})
 	})
 	t.Run("before CONNACK", func(t *testing.T) {
@@ -121,10 +113,7 @@ func TestRefusedSubscriptions(t *testing.T) {
 		s, b, _ := start(t, config, &fakeAppender{})
 		p := b.accept(false)
 		p.awaitClose() // since SUBACK is missing
-		synctest.Wait()
-		if st := s.Status(); !strings.Contains(st.LastError, "subscribe: the broker did not answer") {
-			t.Errorf("status: got %+v, want an error about SUBSCRIBE", st)
-		}
+		expectError(t, s, "subscribe: the broker did not answer")
 	})
 }
 
@@ -139,10 +128,7 @@ func TestLostSessionIsCounted(t *testing.T) {
 			}
 			p.conn.Close()
 		}
-		synctest.Wait()
-		if st := s.Status(); !strings.Contains(st.LastError, "another client with the id") {
-			t.Errorf("status after a closed connection: got %+v, want advice about the client id", st)
-		}
+		expectError(t, s, "another client with the id")
 	})
 }
 

@@ -24,20 +24,13 @@ func TestAckAfterCommitInOrder(t *testing.T) {
 		p := b.serve(true)
 		p.publish(1, 5)
 		synctest.Wait()
-		if got := a.stored(); !slices.Equal(got, numbers(1, 5)) {
-			t.Fatalf("appended: got %v, want 1 to 5", got)
-		}
-		if got := p.acks(); got != nil {
-			t.Fatalf("acknowledged %v before the commit", got)
-		}
+		a.expectStored(t, numbers(1, 5))
+		p.expectAcks()
 		if st := s.Status(); st.InWindow != 5 || st.Received != 5 || st.Committed != 0 {
 			t.Errorf("status before the commit: got %+v, want 5 received, 0 committed", st)
 		}
 		a.commit(nil) // completes 5 first
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 5)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
+		p.expectAcks(ids(1, 5)...)
 		st := s.Status()
 		if st.InWindow != 0 || st.Committed != 5 || st.ConnectedSince.IsZero() || !st.SessionPresent || st.LastError != "" {
 			t.Errorf("status after the commit: got %+v, want 5 committed", st)
@@ -58,10 +51,7 @@ func TestResumedSession(t *testing.T) {
 		expect[*packets.SubscribePacket](p) // without SUBACK
 		synctest.Wait()
 		a.commit(nil)
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 3)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
+		p.expectAcks(ids(1, 3)...)
 	})
 }
 
@@ -86,10 +76,7 @@ func TestWindowLimitsMessages(t *testing.T) {
 		if err := <-sent; err != nil {
 			t.Fatal(err)
 		}
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 100)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
+		p.expectAcks(ids(1, 100)...)
 	})
 }
 
@@ -106,10 +93,7 @@ func TestWindowLimitsBytes(t *testing.T) {
 		a.commit(nil)
 		synctest.Wait()
 		a.commit(nil)
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 9)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
+		p.expectAcks(ids(1, 9)...)
 	})
 }
 
@@ -124,25 +108,14 @@ func TestFullWindowEndsConnection(t *testing.T) {
 		if took := time.Since(began); took < 9*time.Second || took > 12*time.Second {
 			t.Errorf("the connection ended after %s, want about 10 s", took)
 		}
-		synctest.Wait()
-		if st := s.Status(); !strings.Contains(st.LastError, "window") || !st.ConnectedSince.IsZero() {
-			t.Errorf("status: got %+v, want no connection and the reason", st)
-		}
+		expectError(t, s, "window")
 		a.set(func(a *fakeAppender) { a.manual = false })
 		a.commit(nil) // these messages can't be acknowledged on the next connection
 		p = b.serve(true)
-		synctest.Wait()
-		if got := p.acks(); got != nil {
-			t.Fatalf("acknowledged on the next connection: got %v, want nothing", got)
-		}
+		p.expectAcks()
 		p.publish(1, 11)
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 11)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
-		if got := a.stored(); !slices.Equal(got, append(numbers(1, 10), numbers(1, 11)...)) {
-			t.Errorf("records: got %v, want the first 10 twice", got)
-		}
+		p.expectAcks(ids(1, 11)...)
+		a.expectStored(t, append(numbers(1, 10), numbers(1, 11)...))
 	})
 }
 
@@ -162,10 +135,7 @@ func TestMissingPingrespEndsConnection(t *testing.T) {
 				if took := time.Since(began); took < defaultTiming.keepAlive || took > 2*defaultTiming.keepAlive {
 					t.Errorf("the connection ended after %s, want one to two keep alive intervals", took)
 				}
-				synctest.Wait()
-				if st := s.Status(); !strings.Contains(st.LastError, pahoconn.ErrSilent.Error()) {
-					t.Errorf("status: got %+v, want ErrSilent", st)
-				}
+				expectError(t, s, pahoconn.ErrSilent.Error())
 			})
 		})
 	}
@@ -184,9 +154,7 @@ func TestFullWindowDelaysPingresp(t *testing.T) {
 		synctest.Wait()
 		a.commit(nil)
 		time.Sleep(time.Minute)
-		if got := p.acks(); !slices.Equal(got, ids(1, 12)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
+		p.expectAcks(ids(1, 12)...)
 	})
 }
 
@@ -220,10 +188,7 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 				p := b.serve(true)
 				p.publish(1, 8) // less than the window, so the connection does not end
 				time.Sleep(3 * time.Hour)
-				synctest.Wait()
-				if got := p.acks(); got != nil {
-					t.Fatalf("acknowledged while refused: got %v, want nothing", got)
-				}
+				p.expectAcks()
 				st := s.Status()
 				if st.ConnectedSince.IsZero() || time.Since(st.ConnectedSince) < 2*time.Hour || !strings.Contains(st.Waiting, refused.Error()) {
 					t.Errorf("status while refused: got %+v, want a connection and the reason", st)
@@ -233,13 +198,8 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 				}
 				a.set(func(a *fakeAppender) { a.refuse = nil })
 				time.Sleep(3 * time.Second)
-				synctest.Wait()
-				if got := p.acks(); !slices.Equal(got, ids(1, 8)) {
-					t.Errorf("acknowledged: got %v, want all", got)
-				}
-				if got := a.stored(); !slices.Equal(got, numbers(1, 8)) {
-					t.Errorf("records: got %v, want 1 to 8", got)
-				}
+				p.expectAcks(ids(1, 8)...)
+				a.expectStored(t, numbers(1, 8))
 				if st := s.Status(); st.Waiting != "" || st.Committed != 8 {
 					t.Errorf("status afterwards: got %+v, want 8 committed", st)
 				}
@@ -256,21 +216,13 @@ func TestFailedCommitEndsConnection(t *testing.T) {
 		p.publish(1, 3)
 		synctest.Wait()
 		a.commit(errors.New("flash: input/output error"))
-		synctest.Wait()
-		if got := p.acks(); got != nil {
-			t.Errorf("acknowledged after a failed commit: got %v, want nothing", got)
-		}
+		p.expectAcks()
 		p.awaitClose()
-		if st := s.Status(); !strings.Contains(st.LastError, "input/output error") {
-			t.Errorf("status: got %+v, want the error of the commit", st)
-		}
+		expectError(t, s, "input/output error")
 		a.set(func(a *fakeAppender) { a.manual = false })
 		p = b.serve(true)
 		p.publish(1, 3)
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 3)) {
-			t.Errorf("acknowledged on the next connection: got %v, want 1 to 3", got)
-		}
+		p.expectAcks(ids(1, 3)...)
 	})
 }
 
@@ -293,13 +245,8 @@ func TestRetainedMessages(t *testing.T) {
 				p.publish(1, 1)
 				p.publish(2, 3, retained)
 				p.publish(4, 4)
-				synctest.Wait()
-				if got := p.acks(); !slices.Equal(got, ids(1, 4)) {
-					t.Errorf("acknowledged: got %v, want all", got)
-				}
-				if got := a.stored(); !slices.Equal(got, c.stored) {
-					t.Errorf("records: got %v, want %v", got, c.stored)
-				}
+				p.expectAcks(ids(1, 4)...)
+				a.expectStored(t, c.stored)
 				if got := s.Status().SkippedRetained; got != int64(4-len(c.stored)) {
 					t.Errorf("got %d skipped messages, want %d", got, 4-len(c.stored))
 				}
@@ -319,13 +266,8 @@ func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 		p.publish(4, 4, payload(large(pahoconn.PacketBytesMax+1))) // too large for pahoconn
 		p.publish(0, 0, payload(large(3*pahoconn.PacketBytesMax)), qos(0))
 		p.publish(5, 5)
-		synctest.Wait()
-		if got := p.acks(); !slices.Equal(got, ids(1, 5)) {
-			t.Errorf("acknowledged: got %v, want all", got)
-		}
-		if got := a.stored(); !slices.Equal(got, []string{"1", "5"}) {
-			t.Errorf("got %d records, want 1 and 5", len(got))
-		}
+		p.expectAcks(ids(1, 5)...)
+		a.expectStored(t, []string{"1", "5"})
 		// Two goroutines reject messages, so LastRejected may be any of the large ones.
 		if st := s.Status(); st.Rejected != 4 || st.Received != 6 || !strings.Contains(st.LastRejected, "large") || st.ConnectedSince.IsZero() {
 			t.Errorf("status: got %+v, want 4 rejected of 6", st)
