@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain/shape"
@@ -123,29 +124,61 @@ func newTestServer(t *testing.T) *testServer {
 		Shaper: shape.New(shape.Config{BootAt: func(string) (int64, bool) { return bootAt, true }}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
+	t.Cleanup(func() {
+		if err := store.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	s.stop = run(t, s.Server)
+	return s
+}
+
+// run runs a server until the end of the test, or until stop is called.
+func run(t *testing.T, s *Server) (stop func()) {
+	t.Helper()
 	if err := s.Listen(); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- s.Run(ctx) }()
-	s.stop = sync.OnceFunc(func() {
+	stop = sync.OnceFunc(func() {
 		cancel()
-		if err := errors.Join(<-done, store.Close()); err != nil {
+		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	})
-	t.Cleanup(s.stop)
-	return s
+	t.Cleanup(stop)
+	return stop
+}
+
+// newKafkaClient returns a client that is closed at the end of the test.
+func newKafkaClient(t *testing.T, address string, options ...kgo.Opt) *kgo.Client {
+	t.Helper()
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(address))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	return client
 }
 
 // append appends a batch of n records with a time, and values of size bytes. They are not committed yet.
 func (s *testServer) append(partition, n, size int, time int64) {
 	s.t.Helper()
-	b := batch.NewBuilder(metadata.CodecNone)
+	var records []batch.Record
 	for i := range n {
 		value := fmt.Appendf(nil, "%d/%d", partition, s.logs[partition].EndOffset()+int64(i))
-		if _, err := b.Append(&batch.Record{Timestamp: time, Value: append(value, make([]byte, max(0, size-len(value)))...)}); err != nil {
+		records = append(records, batch.Record{Timestamp: time, Value: append(value, make([]byte, max(0, size-len(value)))...)})
+	}
+	s.appendBatch(partition, batch.NewBuilder(metadata.CodecNone), records...)
+}
+
+// appendBatch adds records to b, and appends its batch.
+func (s *testServer) appendBatch(partition int, b *batch.Builder, records ...batch.Record) {
+	s.t.Helper()
+	for _, r := range records {
+		if _, err := b.Append(&r); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -239,8 +272,4 @@ func offsets(batches []byte) (first, next int64) {
 		next, batches = h.NextOffset(), rest
 	}
 	return first, next
-}
-
-func entry(s *testServer, encoded []byte) segstore.Entry {
-	return segstore.Entry{Log: s.logs[0].Log, Batch: encoded}
 }

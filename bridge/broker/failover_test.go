@@ -25,13 +25,8 @@ func newTestPair(t *testing.T) (old, next *testServer) {
 }
 
 func newTestConsumer(t *testing.T, s *testServer) *kgo.Client {
-	client, err := kgo.NewClient(kgo.SeedBrokers(s.Addr().String()), kgo.FetchMaxWait(100*time.Millisecond), kgo.MetadataMinAge(100*time.Millisecond),
+	return newKafkaClient(t, s.Addr().String(), kgo.FetchMaxWait(100*time.Millisecond), kgo.MetadataMinAge(100*time.Millisecond),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{testStream: {0: kgo.NewOffset().AtStart()}}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(client.Close)
-	return client
 }
 
 // readTo reads records until offset last, and returns their offsets.

@@ -26,12 +26,8 @@ func TestConsumer(t *testing.T) {
 		}
 		s.commit(i)
 	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(s.Addr().String()), kgo.ConsumeTopics(testStream),
+	client := newKafkaClient(t, s.Addr().String(), kgo.ConsumeTopics(testStream),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxPartitionBytes(20_000))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
 	next := [testPartitions]int64{}
 	read := func(until int) {
 		t.Helper()
@@ -222,18 +218,8 @@ func TestCorrectedTimes(t *testing.T) {
 	s := newTestServer(t)
 	b := batch.NewBuilder(metadata.CodecNone)
 	mark := batch.AppendClockMark(nil, "boot", 5000)
-	if _, err := b.Append(&batch.Record{Timestamp: 6000, Value: []byte("v"), Headers: []batch.RecordHeader{{Key: batch.HeaderClock, Value: mark}}}); err != nil {
-		t.Fatal(err)
-	}
 	b.MarkClockUnset()
-	encoded, err := b.AppendTo(nil, batch.NoProducer)
-	if err != nil {
-		t.Fatal(err)
-	}
-	encoded = slices.Clone(encoded)
-	if _, err := s.store.Commit(entry(s, encoded)); err != nil {
-		t.Fatal(err)
-	}
+	s.appendBatch(0, b, batch.Record{Timestamp: 6000, Value: []byte("v"), Headers: []batch.RecordHeader{{Key: batch.HeaderClock, Value: mark}}})
 	s.commit(0)
 	p := request[*kmsg.FetchResponse](t, s.connect(), fetchFrom(0, 0)).Topics[0].Partitions[0]
 	for r, err := range batch.Records(p.RecordBatches, 1<<20) {
@@ -290,20 +276,9 @@ func TestFetchResponseEncoding(t *testing.T) {
 func TestReplacedZstd(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
-	b := batch.NewBuilder(metadata.CodecZstd)
-	for range 3 {
-		if _, err := b.Append(&batch.Record{Timestamp: 5, Value: make([]byte, 1000)}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	encoded, err := b.AppendTo(nil, batch.NoProducer)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := batch.Record{Timestamp: 5, Value: make([]byte, 1000)}
 	for range 2 {
-		if _, err := s.store.Commit(entry(s, slices.Clone(encoded))); err != nil {
-			t.Fatal(err)
-		}
+		s.appendBatch(0, batch.NewBuilder(metadata.CodecZstd), r, r, r)
 	}
 	s.commit(0)
 	for version, codec := range map[int16]metadata.Codec{4: metadata.CodecGzip, 10: metadata.CodecZstd} {

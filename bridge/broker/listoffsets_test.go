@@ -6,7 +6,6 @@ import (
 	"net"
 	"testing"
 
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/await"
@@ -36,18 +35,8 @@ func TestOffsetsFromLeader(t *testing.T) {
 		},
 		Logger: slog.New(slog.DiscardHandler),
 	})
-	if err := other.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- other.Run(ctx) }()
-	defer func() { cancel(); <-ended }()
-	client, err := kgo.NewClient(kgo.SeedBrokers(other.Addr().String()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	run(t, other)
+	client := newKafkaClient(t, other.Addr().String())
 	req := kmsg.NewPtrListOffsetsRequest()
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Timestamp = 1500

@@ -90,23 +90,14 @@ func serve(t *testing.T, c Config) (*Server, string) {
 	c.Producers = func(metadata.PartitionID) ([]replica.ActiveProducer, bool) { return nil, true }
 	c.Logger = slog.New(slog.DiscardHandler)
 	s := New(c)
-	if err := s.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- s.Run(ctx) }()
-	t.Cleanup(func() { cancel(); <-ended })
+	run(t, s)
 	return s, s.Addr().String()
 }
 
 // topics returns the topics that a client sees.
 func topics(t *testing.T, address string, options ...kgo.Opt) ([]string, error) {
 	t.Helper()
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(address), kgo.RequestRetries(0))...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	client := newKafkaClient(t, address, append(options, kgo.RequestRetries(0))...)
 	defer client.Close()
 	list, err := kadm.NewClient(client).ListTopics(await.Context(t))
 	return list.Names(), err
@@ -231,12 +222,8 @@ func TestRights(t *testing.T) {
 		if names, err := topics(t, address, login); err != nil || !slices.Equal(names, want) {
 			t.Errorf("%s sees %v, %v; want %v", user, names, err, want)
 		}
-		client, err := kgo.NewClient(login, kgo.SeedBrokers(address))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer client.Close()
-		_, err = kadm.NewClient(client).CreateTopic(await.Context(t), 1, 1, nil, "new")
+		client := newKafkaClient(t, address, login)
+		_, err := kadm.NewClient(client).CreateTopic(await.Context(t), 1, 1, nil, "new")
 		if mayCreate := err == nil; mayCreate != (user == "root") {
 			t.Errorf("%s creates a topic: %v", user, err)
 		}

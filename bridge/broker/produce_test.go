@@ -2,10 +2,8 @@ package broker
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"math"
 	"math/rand/v2"
@@ -59,30 +57,16 @@ func newProduceGateway(t *testing.T, leader Leader) *produceGateway {
 		Listener: Listener{Address: "127.0.0.1:0"}, Image: func() *metadata.Image { return image }, Self: func() metadata.NodeID { return 1 },
 		Leader: leader, Logger: slog.New(slog.DiscardHandler),
 	})}
-	if err := g.Listen(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { _ = g.Run(ctx) })
-	t.Cleanup(func() {
-		cancel()
-		running.Wait()
-		store.Close()
-	})
+	t.Cleanup(func() { store.Close() })
+	run(t, g.Server)
 	return g
 }
 
 func (g *produceGateway) client(t *testing.T, options ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(g.Addr().String()), kgo.DefaultProduceTopic(produceStream), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	return newKafkaClient(t, g.Addr().String(), append([]kgo.Opt{
+		kgo.DefaultProduceTopic(produceStream), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.RetryBackoffFn(func(int) time.Duration { return time.Millisecond }), kgo.MetadataMinAge(10 * time.Millisecond),
 	}, options...)...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(client.Close)
-	return client
 }
 
 // values returns the values of all records in a partition.
@@ -211,22 +195,13 @@ func (l *fakeLeader) Deliver(batches []*replica.Append) {
 // request sends a request on a new connection, and returns the response. It is nil if the connection is closed instead.
 func (g *produceGateway) request(t *testing.T, req kmsg.Request) kmsg.Response {
 	t.Helper()
-	nc, err := net.Dial("tcp", g.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer nc.Close()
-	if _, err := nc.Write(kmsg.NewRequestFormatter().AppendRequest(nil, req, 1)); err != nil {
-		t.Fatal(err)
-	}
-	head := make([]byte, 8)
-	if _, err := io.ReadFull(nc, head); err != nil {
+	r := dialRaw(t, g.Addr().String())
+	r.send(req)
+	body := r.frame()
+	if body == nil {
 		return nil
 	}
-	body := make([]byte, binary.BigEndian.Uint32(head)-4)
-	if _, err := io.ReadFull(nc, body); err != nil {
-		t.Fatal(err)
-	}
+	body = body[4:] // the correlation id
 	if req.IsFlexible() {
 		body = body[1:] // no tags
 	}

@@ -45,12 +45,7 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 		{with(), kgo.SASL(scram.Auth{User: "scram", Pass: "x"}.AsSha512Mechanism())},
 		{with(), kgo.SASL(plain.Auth{User: "other", Pass: "x"}.AsMechanism())},
 	} {
-		client, err := kgo.NewClient(append(options, kgo.SeedBrokers(address))...)
-		if err == nil {
-			defer client.Close()
-			_, err = client.SeedBrokers()[0].Request(await.Context(t), kmsg.NewPtrApiVersionsRequest())
-		}
-		if err != nil {
+		if _, err := newKafkaClient(t, address, options...).SeedBrokers()[0].Request(await.Context(t), kmsg.NewPtrApiVersionsRequest()); err != nil {
 			t.Fatal(err)
 		}
 	}

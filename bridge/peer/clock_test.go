@@ -27,10 +27,8 @@ func TestDialBackoff(t *testing.T) {
 			},
 			OnReset: func(metadata.Member, error) { resets++ },
 		})
-		o := newAnswers(t)
 		for start := time.Now(); time.Since(start) < time.Minute; {
-			p.Produce(metadata.Member{ID: 1}, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1)})
-			if a := <-o.all; !errors.Is(a.Err, syscall.ECONNREFUSED) {
+			if a := produceOne(t, p, metadata.Member{ID: 1}, 1); !errors.Is(a.Err, syscall.ECONNREFUSED) {
 				t.Fatalf("got error %v, want ECONNREFUSED", a.Err)
 			}
 		}
@@ -51,10 +49,8 @@ func TestLateDial(t *testing.T) {
 			time.Sleep(dialLate + time.Second)
 			return dialPlain(ctx, addr, protocol)
 		}})
-		o := newAnswers(t)
 		for n, want := range []error{errDialLate, nil} {
-			p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, n)})
-			if a := <-o.all; !errors.Is(a.Err, want) {
+			if a := produceOne(t, p, to, n); !errors.Is(a.Err, want) {
 				t.Errorf("batch %d: got %v, want %v", n, a.Err, want)
 			}
 		}
@@ -75,10 +71,8 @@ func TestIdleConnection(t *testing.T) {
 			},
 			OnReset: func(_ metadata.Member, err error) { t.Errorf("OnReset was called: %v", err) },
 		})
-		o := newAnswers(t)
 		for i := range 3 {
-			p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, i)})
-			if a := <-o.all; a.Err != nil {
+			if a := produceOne(t, p, to, i); a.Err != nil {
 				t.Fatal(a.Err)
 			}
 			time.Sleep([]time.Duration{idleAfter / 2, 2 * idleAfter, 0}[i])
@@ -103,9 +97,7 @@ func TestAnswerTimeout(t *testing.T) {
 		if !errors.Is(err, kafka.ErrTimeout) || !errors.Is(err, replica.ErrUnreachable) {
 			t.Errorf("fetch: got %v, want a timeout", err)
 		}
-		o := newAnswers(t)
-		p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1)})
-		if a := <-o.all; !errors.Is(a.Err, kafka.ErrTimeout) || !errors.Is(a.Err, replica.ErrUnreachable) {
+		if a := produceOne(t, p, to, 1); !errors.Is(a.Err, kafka.ErrTimeout) || !errors.Is(a.Err, replica.ErrUnreachable) {
 			t.Errorf("produce: got %v, want a timeout", a.Err)
 		}
 		if d := time.Since(start); d < ProduceWait || d > 2*time.Minute {

@@ -76,9 +76,7 @@ func TestLongPoll(t *testing.T) {
 			fetched <- err
 		}()
 		<-waiting
-		o := newAnswers(t)
-		p.Produce(remote, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1)})
-		if a := o.next(1)[0]; a.Err != nil {
+		if a := produceOne(t, p, remote, 1); a.Err != nil {
 			t.Errorf("Produce during a long poll: %v", a.Err)
 		}
 		if _, err := p.Fetch(context.Background(), remote, &replica.FetchRequest{MaxBytes: 1}); err != nil {

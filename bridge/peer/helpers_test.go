@@ -200,6 +200,13 @@ func (o *answers) batch(stream string, partition int32, acks metadata.Acks, n in
 	}
 }
 
+// produceOne sends a batch with the content n, and returns it with its answer.
+func produceOne(t testing.TB, p *Peers, to metadata.Member, n int) *replica.Append {
+	o := &answers{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 2)}
+	p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, n)})
+	return <-o.all
+}
+
 // next waits for n answers.
 func (o *answers) next(n int) (got []*replica.Append) {
 	for range n {

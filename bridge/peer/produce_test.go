@@ -169,12 +169,10 @@ func TestLostConnection(t *testing.T) {
 		}
 		again, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
 		again.Incarnation = 2
-		p.Produce(again, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 77)})
-		if a := o.next(1)[0]; a.Err != nil || a.BaseOffset != 77 {
+		if a := produceOne(t, p, again, 77); a.Err != nil || a.BaseOffset != 77 {
 			t.Errorf("answer of the next incarnation: got offset %d, %v; want 77", a.BaseOffset, a.Err)
 		}
-		p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 78)}) // the caller still has the old incarnation
-		if a := o.next(1)[0]; a.Err != nil {
+		if a := produceOne(t, p, to, 78); a.Err != nil { // the caller still has the old incarnation
 			t.Errorf("Produce to the old incarnation: %v", a.Err)
 		}
 		for _, a := range kept { // late answers on a closed connection must do no harm
@@ -209,9 +207,7 @@ func TestAddressOfAnotherGateway(t *testing.T) {
 		local, remote := startTLS(t, &service{produce: confirm})
 		remote.Name = "other"
 		p := startPeers(t, Config{Dial: local})
-		o := newAnswers(t)
-		p.Produce(remote, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1)})
-		if a := o.next(1)[0]; !errors.Is(a.Err, errOther) || !errors.Is(a.Err, replica.ErrUnreachable) {
+		if a := produceOne(t, p, remote, 1); !errors.Is(a.Err, errOther) || !errors.Is(a.Err, replica.ErrUnreachable) {
 			t.Errorf("got error %v, want errOther", a.Err)
 		}
 	})
@@ -227,13 +223,12 @@ func TestBlockedGateway(t *testing.T) {
 		blocked := metadata.Member{ID: 9, Name: "blocked", Address: ln.address, Incarnation: 1}
 		other, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
 		p := startPeers(t, Config{})
-		waiting, o := newAnswers(t), newAnswers(t)
+		waiting := newAnswers(t)
 		for i := range QueueMax + 10 {
 			p.Produce(blocked, []*replica.Append{waiting.batch("s", 0, metadata.AcksAll, i)})
 		}
 		for i := range 100 {
-			p.Produce(other, []*replica.Append{o.batch("s", 0, metadata.AcksAll, i)})
-			if a := o.next(1)[0]; a.Err != nil {
+			if a := produceOne(t, p, other, i); a.Err != nil {
 				t.Fatal(a.Err)
 			}
 		}
