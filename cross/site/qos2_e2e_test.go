@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"strings"
 	"testing"
 	"time"
 
@@ -104,13 +103,11 @@ func TestQoS2MessagesAreStoredOnce(t *testing.T) {
 		must(t, s.AwaitInSync(t.Context()))
 	}
 	m.conn.Close()
-	out, err := s.Gateways[at].Run("tail", "meter/7", "--from", "beginning", "--follow=false")
-	must(t, err)
-	stored := map[string]int{}
-	for line := range strings.Lines(out) {
-		stored[line[strings.Index(line, "reading"):]]++
+	stored, records := storedPayloads(t, s.Gateways[at], "meter/7"), 0
+	for _, n := range stored {
+		records += n
 	}
-	if n := strings.Count(out, "\n"); n != sent || len(stored) != sent {
-		t.Errorf("got %d records with %d different payloads, want %d", n, len(stored), sent)
+	if records != sent || len(stored) != sent {
+		t.Errorf("got %d records with %d different payloads, want %d", records, len(stored), sent)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net"
 	"net/url"
 	"strings"
@@ -75,9 +74,9 @@ func (v *sessionClient) count() int {
 	return len(v.received)
 }
 
-// A device connects to another gateway when its own is killed. It receives all commands
-// without a new SUBSCRIBE, and all its readings are stored. Its will is published only when
-// the device closes its connection without a DISCONNECT. (15 s)
+// A paho device connects to another gateway when its own is killed, and receives a command without a new SUBSCRIBE. Its
+// will is published only when it closes its connection without a DISCONNECT. TestSubscribersMoveWithTheirSessions and
+// TestQoS2MessagesAreStoredOnce count the messages of such a move. (10 s)
 func TestSessionMovesToAnotherGateway(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
@@ -85,33 +84,9 @@ func TestSessionMovesToAnotherGateway(t *testing.T) {
 	awaitToken(t, v.Subscribe("valve/set", 2, nil))
 	control := newSessionClient(t, s, "control", s.Gateways[1])
 	awaitToken(t, control.Subscribe("gone/#", 1, nil))
-	const messages = 300
-	var readings []mqtt.Token
-	for n := range messages {
-		if n == messages/3 {
-			s.Gateways[0].Kill()
-		}
-		readings = append(readings, v.Publish("readings", 2, false, fmt.Sprint("reading ", n)))
-		awaitToken(t, control.Publish("valve/set", byte(1+n%2), false, fmt.Sprint("command ", n)))
-	}
-	for _, token := range readings { // tokens of a lost connection have an error, but paho sends these messages again
-		if !token.WaitTimeout(await.Limit) {
-			t.Fatal("a reading was not confirmed")
-		}
-	}
-	await.True(t, func() bool { return v.count() == messages }, "all commands")
-	var stored map[string]int
-	await.True(t, func() bool {
-		stored = storedPayloads(t, s.Gateways[1], "readings")
-		return len(stored) == messages
-	}, "all readings")
-	for n := range messages {
-		// A reading may be stored twice: paho sends some PUBLISHes again after their PUBREL.
-		// See TestQoS2MessagesAreStoredOnce for a client that does not.
-		if stored[fmt.Sprint("reading ", n)] == 0 {
-			t.Errorf("reading %d is not stored", n)
-		}
-	}
+	s.Gateways[0].Kill()
+	awaitToken(t, control.Publish("valve/set", 2, false, "open"))
+	await.True(t, func() bool { return v.count() == 1 }, "the command")
 	if control.count() > 0 {
 		t.Error("the will was published while the device was connected")
 	}
