@@ -61,9 +61,7 @@ func TestTooManyPendingConnections(t *testing.T) {
 			t.Error("a connection from another address was closed")
 		}
 		for i, address := range []string{"192.0.2.1", "192.0.2.2", "192.0.2.3"} {
-			if ack := g.dialFrom(address).sendConnect(fmt.Sprint("device-", i)); ack.Reason != packet.Success {
-				t.Errorf("a device at %s: got %s, want success", address, ack.Reason)
-			}
+			g.dialFrom(address).expectConnack(packet.Success, fmt.Sprint("device-", i))
 		}
 		if !silent[0].isClosed() || silent[len(silent)-1].isClosed() {
 			t.Error("the oldest connection was not closed, or the newest was")
@@ -86,20 +84,14 @@ func TestTooManyClients(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		for i := range 2 {
-			if ack := g.dialFrom("192.0.2.1").sendConnect(fmt.Sprint("few-", i), asUser("few")); ack.Reason != packet.Success {
-				t.Errorf("the user with few connections: got %s, want success", ack.Reason)
-			}
+			g.dialFrom("192.0.2.1").expectConnack(packet.Success, fmt.Sprint("few-", i), asUser("few"))
 			many[3-i].expectEnd(packet.QuotaExceeded)
 		}
 		many[0].ping()
 		for _, user := range []string{"many", "few"} { // both have two connections, which is all that is allowed
-			if ack := g.dialFrom("192.0.2.1").sendConnect("new", asUser(user)); ack.Reason != packet.QuotaExceeded {
-				t.Errorf("another client of %s: got %s, want %s", user, ack.Reason, packet.QuotaExceeded)
-			}
+			g.dialFrom("192.0.2.1").expectConnack(packet.QuotaExceeded, "new", asUser(user))
 		}
-		if ack := g.dialFrom("192.0.2.1").sendConnect("many-0", asUser("many")); ack.Reason != packet.Success {
-			t.Errorf("a client that connects again: got %s, want success", ack.Reason)
-		}
+		g.dialFrom("192.0.2.1").expectConnack(packet.Success, "many-0", asUser("many"))
 	})
 }
 
@@ -107,8 +99,7 @@ func TestTooManyClients(t *testing.T) {
 // still publish.
 func TestStalledMessagesFreeMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes, c.Auth = 1<<20, anyUser{} })
-		g.store.auto.Store(true)
+		g := autoCommit(start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes, c.Auth = 1<<20, anyUser{} }))
 		half := packet.Publish{QoS: 1, PacketID: 1, Topic: []byte("a"), Payload: make([]byte, 100<<10)}
 		stuck := func(user string, i int) *client {
 			c := g.dialFrom("192.0.2.1")
@@ -125,14 +116,10 @@ func TestStalledMessagesFreeMemory(t *testing.T) {
 		}
 		for i := range 5 {
 			c := g.dialFrom("192.0.2.2")
-			if ack := c.sendConnect(fmt.Sprint("new-", i), asUser("other")); ack.Reason != packet.Success {
-				t.Errorf("a new device: got %s, want success", ack.Reason)
-			}
-			c.publish("b", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, 20<<10) })
-			c.expectAck(packet.TypePuback)
+			c.expectConnack(packet.Success, fmt.Sprint("new-", i), asUser("other"))
+			c.publishAcked("b", 1, withPayload(make([]byte, 20<<10)))
 		}
-		old.publish("b", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, 2<<10) })
-		old.expectAck(packet.TypePuback)
+		old.publishAcked("b", 1, withPayload(make([]byte, 2<<10)))
 		all[0].expectEnd(packet.QuotaExceeded) // it was stalled for the longest time
 	})
 }
@@ -140,8 +127,7 @@ func TestStalledMessagesFreeMemory(t *testing.T) {
 // Busy clients get larger read buffers than their messages need. These must not take the memory that others need.
 func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes = 256 << 10 })
-		g.store.auto.Store(true)
+		g := autoCommit(start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes = 256 << 10 }))
 		const messages = 100
 		var burst []byte
 		for i := range messages {

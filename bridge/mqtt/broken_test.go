@@ -47,16 +47,11 @@ func TestTooLargeConnect(t *testing.T) {
 }
 
 func TestLargestPacket(t *testing.T) {
-	g := start(t)
-	g.store.auto.Store(true)
+	g := autoCommit(start(t))
 	c := g.connect(packet.V311, "dev")
-	c.publish("a", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax-10) })
-	c.expectAck(packet.TypePuback)
-	c.publish("a", 1, 2, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax-9) })
-	c.expectAck(packet.TypePuback) // it is refused, and confirmed, so that it is not repeated
-	if got := len(g.store.records("mqtt")); got != 1 {
-		t.Errorf("%d records, want 1", got)
-	}
+	c.publishAcked("a", 1, withPayload(make([]byte, PacketBytesMax-10)))
+	c.publishAcked("a", 2, withPayload(make([]byte, PacketBytesMax-9))) // it is refused, and confirmed, so that it is not repeated
+	g.expectRecords(1)
 }
 
 // If a client sends pings and never reads the answers, its connection is closed.
@@ -89,8 +84,7 @@ func TestPacketIDReuse(t *testing.T) {
 	for range 3 {
 		c.publish("a", 1, 1)
 	}
-	g.store.await(3)
-	g.store.commit(-1)
+	g.store.commitNext(3)
 	for range 3 {
 		c.expectAck(packet.TypePuback)
 	}
@@ -98,8 +92,7 @@ func TestPacketIDReuse(t *testing.T) {
 
 // A client sends QoS 2 messages, and no PUBREL. Its connection is closed when the memory for packet ids is used up.
 func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
-	g := start(t, func(c *setup) { c.Limits.MemoryBytes = 64 << 10 })
-	g.store.auto.Store(true)
+	g := autoCommit(start(t, func(c *setup) { c.Limits.MemoryBytes = 64 << 10 }))
 	c := g.connect(packet.V311, "dev")
 	go func() {
 		for id := range uint16(packet.IDsMax) {
@@ -129,8 +122,7 @@ func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
 
 // Clients send packets with random damage, and disconnect. The server still accepts other clients.
 func TestDamagedPackets(t *testing.T) {
-	g := start(t)
-	g.store.auto.Store(true)
+	g := autoCommit(start(t))
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 4))
 		v := versions[seed%2]

@@ -14,6 +14,7 @@ import (
 	"cistern/bridge/leaktest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
+	"cistern/segstore/batch"
 )
 
 // TestMain checks that all goroutines have ended after the tests. In a process with loadEnv, it runs the load generator of the
@@ -153,6 +154,14 @@ func (c *client) sendConnect(id string, change ...func(*packet.Connect)) packet.
 	return ack
 }
 
+// expectConnack sends a CONNECT, and checks the reason in the CONNACK.
+func (c *client) expectConnack(want packet.Reason, id string, change ...func(*packet.Connect)) {
+	c.t.Helper()
+	if got := c.sendConnect(id, change...).Reason; got != want {
+		c.t.Fatalf("client %s: CONNACK with %s, want %s", id, got, want)
+	}
+}
+
 func (c *client) check(err error) {
 	c.t.Helper()
 	if err != nil {
@@ -197,6 +206,19 @@ func (c *client) expectAck(t packet.Type) packet.Ack {
 	return p
 }
 
+// expectAckOf expects a success for the packet id.
+func (c *client) expectAckOf(t packet.Type, id uint16) {
+	c.t.Helper()
+	if ack := c.expectAck(t); ack.PacketID != id || ack.Reason != packet.Success {
+		c.t.Fatalf("got %s %+v, want success for packet id %d", t, ack, id)
+	}
+}
+
+func (c *client) sendAck(t packet.Type, id uint16) {
+	c.t.Helper()
+	c.write(packet.AppendAck(nil, c.v, t, id, packet.Success))
+}
+
 // expectDelivery returns the next PUBLISH, and does not acknowledge it. Its fields are valid until the next packet is read.
 func (c *client) expectDelivery() packet.Publish {
 	c.t.Helper()
@@ -216,9 +238,17 @@ func (c *client) expectPublish() packet.Publish {
 	p.Topic = append([]byte(nil), p.Topic...)
 	p.Payload = append([]byte(nil), p.Payload...)
 	if p.QoS == 1 {
-		c.write(packet.AppendAck(nil, c.v, packet.TypePuback, p.PacketID, packet.Success))
+		c.sendAck(packet.TypePuback, p.PacketID)
 	}
 	return p
+}
+
+// expectTopic is expectPublish, and checks the topic.
+func (c *client) expectTopic(want string) {
+	c.t.Helper()
+	if p := c.expectPublish(); string(p.Topic) != want {
+		c.t.Fatalf("got the topic %q, want %q", p.Topic, want)
+	}
 }
 
 // expectEnd checks that the server closes the connection. MQTT 5 clients must get a DISCONNECT with the reason want before.
@@ -232,6 +262,16 @@ func (c *client) expectEnd(want packet.Reason) {
 		}
 	}
 	c.expectClosed()
+}
+
+// expectEndAfter is expectEnd, which must take exactly this time. It is for synctest bubbles.
+func (c *client) expectEndAfter(want packet.Reason, after time.Duration) {
+	c.t.Helper()
+	began := time.Now()
+	c.expectEnd(want)
+	if took := time.Since(began); took != after {
+		c.t.Errorf("closed after %s, want %s", took, after)
+	}
 }
 
 func (c *client) expectClosed() {
@@ -260,13 +300,108 @@ func (c *client) publish(topic string, qos byte, id uint16, change ...func(*pack
 	c.write(p.AppendTo(nil, c.v))
 }
 
+// publishAcked publishes a message at QoS 1, and expects a PUBACK.
+func (c *client) publishAcked(topic string, id uint16, change ...func(*packet.Publish)) {
+	c.t.Helper()
+	c.publish(topic, 1, id, change...)
+	c.expectAck(packet.TypePuback)
+}
+
 // subscribe subscribes to a filter, and returns the reason in the SUBACK.
 func (c *client) subscribe(filter string, o packet.Options) packet.Reason {
 	c.t.Helper()
+	c.sendSubscribe(o, filter)
+	return packet.Reason(c.expectSuback(packet.TypeSuback).Reasons[0])
+}
+
+func (c *client) sendSubscribe(o packet.Options, filters ...string) {
+	c.t.Helper()
 	p := packet.Subscribe{PacketID: 1}
-	p.Add(filter, o)
+	for _, f := range filters {
+		p.Add(f, o)
+	}
 	c.write(p.AppendTo(nil, c.v))
-	var ack packet.Suback
-	c.check(ack.Decode(c.v, c.expect(packet.TypeSuback)))
-	return packet.Reason(ack.Reasons[0])
+}
+
+// unsubscribe returns the UNSUBACK.
+func (c *client) unsubscribe(filters ...string) packet.Suback {
+	c.t.Helper()
+	p := packet.Unsubscribe{PacketID: 1}
+	for _, f := range filters {
+		p.Add(f)
+	}
+	c.write(p.AppendTo(nil, c.v))
+	return c.expectSuback(packet.TypeUnsuback)
+}
+
+// expectSuback returns the next packet, which is a SUBACK or UNSUBACK.
+func (c *client) expectSuback(t packet.Type) (ack packet.Suback) {
+	c.t.Helper()
+	c.check(ack.Decode(c.v, c.expect(t)))
+	return ack
+}
+
+// keepSession requests a session that stays after the connection.
+func keepSession(p *packet.Connect) {
+	p.CleanStart = false
+	if p.Version == packet.V5 {
+		p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
+	}
+}
+
+// resume connects, and continues the session if there is one.
+func (g *gateway) resume(v packet.Version, id string, change ...func(*packet.Connect)) (c *client, isPresent bool) {
+	g.t.Helper()
+	c = g.dial(v)
+	ack := c.sendConnect(id, append([]func(*packet.Connect){keepSession}, change...)...)
+	if ack.Reason != packet.Success {
+		g.t.Fatalf("CONNACK: %s", ack.Reason)
+	}
+	return c, ack.SessionPresent
+}
+
+// leave sends a DISCONNECT, and returns when the server has closed the connection.
+func (c *client) leave(p packet.Disconnect) {
+	c.t.Helper()
+	c.write(p.AppendTo(nil, c.v))
+	for {
+		if _, _, err := c.next(); err != nil {
+			return
+		}
+	}
+}
+
+// autoCommit makes the store commit all records at once.
+func autoCommit(g *gateway) *gateway {
+	g.store.auto.Store(true)
+	return g
+}
+
+var versions = []packet.Version{packet.V311, packet.V5}
+
+// forVersions runs a test for each of versions.
+func forVersions(t *testing.T, test func(*testing.T, packet.Version)) {
+	for _, v := range versions {
+		t.Run(v.String(), func(t *testing.T) { test(t, v) })
+	}
+}
+
+// withNumber sets a property of a CONNECT.
+func withNumber(id packet.Property, n uint32) func(*packet.Connect) {
+	return func(p *packet.Connect) { p.Properties.SetNumber(id, n) }
+}
+
+func (g *gateway) awaitConnections(n int) {
+	g.t.Helper()
+	await.True(g.t, func() bool { return g.Connections() == n }, "%d connections", n)
+}
+
+// expectRecords returns the committed records of the stream mqtt. There must be n.
+func (g *gateway) expectRecords(n int) []batch.Record {
+	g.t.Helper()
+	all := g.store.records("mqtt")
+	if len(all) != n {
+		g.t.Fatalf("%d records, want %d", len(all), n)
+	}
+	return all
 }

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -15,16 +16,12 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
 )
 
 func TestConnackProperties(t *testing.T) {
 	g := start(t)
 	c := g.dial(packet.V5)
-	ack := c.sendConnect("", func(p *packet.Connect) {
-		p.CleanStart = false
-		p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
-	})
+	ack := c.sendConnect("", keepSession)
 	props := &ack.Properties
 	const missing = 999
 	for id, want := range map[packet.Property]uint32{
@@ -56,8 +53,8 @@ func TestRefusedConnects(t *testing.T) {
 		want   packet.Reason // 3.1.1: the return code
 	}{
 		{"3.1.1 empty id without clean session", packet.V311, func(p *packet.Connect) { p.ClientID, p.CleanStart = nil, false }, 2},
-		{"3.1.1 id too long", packet.V311, func(p *packet.Connect) { p.ClientID = make([]byte, 257); fill(p.ClientID) }, 2},
-		{"5.0 id too long", packet.V5, func(p *packet.Connect) { p.ClientID = make([]byte, 257); fill(p.ClientID) }, packet.ClientIdentifierNotValid},
+		{"3.1.1 id too long", packet.V311, func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), 257) }, 2},
+		{"5.0 id too long", packet.V5, func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), 257) }, packet.ClientIdentifierNotValid},
 		{"5.0 enhanced authentication", packet.V5, func(p *packet.Connect) { p.Properties.SetField(packet.AuthenticationMethod, []byte("GSSAPI")) }, packet.BadAuthenticationMethod},
 		{"5.0 malformed", packet.V5, func(p *packet.Connect) { p.ClientID = []byte{0xff} }, packet.MalformedPacket},
 		{"level 6", packet.V5, func(p *packet.Connect) { p.Version = 6 }, packet.UnsupportedProtocolVersion},
@@ -65,17 +62,9 @@ func TestRefusedConnects(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			g := start(t)
 			c := g.dial(tc.v)
-			if ack := c.sendConnect("dev", tc.change); ack.Reason != tc.want {
-				t.Errorf("CONNACK with %v, want %v", ack.Reason, tc.want)
-			}
+			c.expectConnack(tc.want, "dev", tc.change)
 			c.expectClosed()
 		})
-	}
-}
-
-func fill(b []byte) {
-	for i := range b {
-		b[i] = 'x'
 	}
 }
 
@@ -96,13 +85,14 @@ func (u fakeUsers) Authenticate(_ context.Context, _ netip.Addr, user string, pa
 	return ErrBadCredentials
 }
 
-func TestUsers(t *testing.T) {
-	login := func(user, password string) func(*packet.Connect) {
-		return func(p *packet.Connect) {
-			p.HasUserName, p.UserName = user != "", []byte(user)
-			p.HasPassword, p.Password = user != "", []byte(password)
-		}
+func withLogin(user, password string) func(*packet.Connect) {
+	return func(p *packet.Connect) {
+		p.HasUserName, p.UserName = user != "", []byte(user)
+		p.HasPassword, p.Password = user != "", []byte(password)
 	}
+}
+
+func TestUsers(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		auth      Authenticator
@@ -111,13 +101,13 @@ func TestUsers(t *testing.T) {
 		want      packet.Reason
 		want311   packet.Reason
 	}{
-		{"right password", fakeUsers{}, false, login("eve", "secret"), 0, 0},
-		{"wrong password", fakeUsers{}, false, login("eve", "guess"), packet.BadUserNameOrPassword, 4},
-		{"wrong password where anonymous is allowed", fakeUsers{}, true, login("eve", "guess"), packet.BadUserNameOrPassword, 4},
-		{"no user on loopback with users", fakeUsers{}, false, login("", ""), packet.NotAuthorized, 5},
-		{"no user where anonymous is allowed", fakeUsers{}, true, login("", ""), 0, 0},
-		{"any user without an Authenticator", nil, false, login("any", "thing"), 0, 0},
-		{"busy Authenticator", fakeUsers{busy: true}, false, login("eve", "secret"), packet.ServerBusy, 3},
+		{"right password", fakeUsers{}, false, withLogin("eve", "secret"), 0, 0},
+		{"wrong password", fakeUsers{}, false, withLogin("eve", "guess"), packet.BadUserNameOrPassword, 4},
+		{"wrong password where anonymous is allowed", fakeUsers{}, true, withLogin("eve", "guess"), packet.BadUserNameOrPassword, 4},
+		{"no user on loopback with users", fakeUsers{}, false, withLogin("", ""), packet.NotAuthorized, 5},
+		{"no user where anonymous is allowed", fakeUsers{}, true, withLogin("", ""), 0, 0},
+		{"any user without an Authenticator", nil, false, withLogin("any", "thing"), 0, 0},
+		{"busy Authenticator", fakeUsers{busy: true}, false, withLogin("eve", "secret"), packet.ServerBusy, 3},
 	} {
 		for i, v := range versions {
 			t.Run(fmt.Sprint(tc.name, " ", v), func(t *testing.T) {
@@ -134,58 +124,12 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-func TestTakeOver(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t)
-			old := g.connect(v, "dev")
-			old.publish("a", 1, 1)
-			g.store.await(1)
-			next := g.connect(v, "dev")
-			old.expectEnd(packet.SessionTakenOver)
-			g.store.commit(-1)
-			next.ping() // the ack for the old connection is not sent to this one
-		})
-	}
-}
-
-func TestTakeOverWhileWindowIsFull(t *testing.T) {
-	g := start(t, func(c *setup) { c.Limits.ReceiveMaximum = 1 })
-	old := g.connect(packet.V311, "dev")
-	old.publish("a", 1, 1)
-	old.publish("a", 1, 2) // serve waits for the window
-	g.store.await(1)
-	g.connect(packet.V311, "dev").ping()
-	old.expectClosed()
-}
-
-func TestConcurrentTakeOvers(t *testing.T) {
-	g := start(t)
-	done := make(chan bool)
-	for range 20 {
-		go func() {
-			nc, err := net.Dial("tcp", g.addr)
-			if err == nil {
-				defer nc.Close()
-				nc.Write((&packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte("same")}).AppendTo(nil))
-				packet.NewReader(nc, 100, nil).Next()
-			}
-			done <- err == nil
-		}()
-	}
-	for range 20 {
-		if !<-done {
-			t.Fatal("could not connect")
-		}
-	}
-	g.connect(packet.V311, "same").ping()
-}
-
-// If a CONNECT is not complete after ConnectTime, the connection is closed, also if bytes still arrive.
+// If a CONNECT is not complete after ConnectTime, the connection is closed, also if bytes still arrive. That is reported.
 func TestConnectDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const connectTime = 5 * time.Second
 		g := start(t, inMemory, func(c *setup) { c.Limits.ConnectTime = connectTime })
+		g.dial(packet.V311).nc.Close() // like a health check: not reported
 		silent, slow := g.dial(packet.V311), g.dial(packet.V311)
 		var sending sync.WaitGroup
 		sending.Go(func() { // one byte at a time
@@ -203,6 +147,7 @@ func TestConnectDeadline(t *testing.T) {
 			}
 		}
 		sending.Wait()
+		g.expectProblem(Problem{Kind: DevicesRefused, Count: 2, Reason: "it sends no CONNECT"})
 	})
 }
 
@@ -221,15 +166,11 @@ func TestKeepAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory)
 		for seconds, limit := range map[uint16]time.Duration{1: 1500 * time.Millisecond, 65535: 98302500 * time.Millisecond} {
-			c := g.connect(packet.V5, "dev", func(p *packet.Connect) { p.KeepAlive = seconds })
+			c := g.connect(packet.V5, "dev", withKeepAlive(seconds))
 			time.Sleep(limit - time.Second)
 			c.ping()
-			before := time.Now()
 			time.Sleep(limit - time.Second)
-			c.expectEnd(packet.KeepAliveTimeout)
-			if took := time.Since(before); took != limit {
-				t.Errorf("keep alive %d: closed after %s, want %s", seconds, took, limit)
-			}
+			c.expectEndAfter(packet.KeepAliveTimeout, time.Second)
 		}
 	})
 }
@@ -238,7 +179,7 @@ func TestKeepAlive(t *testing.T) {
 func TestKeepAliveWhileWindowIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Limits.ReceiveMaximum = 1 })
-		c := g.connect(packet.V311, "dev", func(p *packet.Connect) { p.KeepAlive = 1 })
+		c := g.connect(packet.V311, "dev", withKeepAlive(1))
 		c.publish("a", 1, 1)
 		c.publish("a", 1, 2)
 		g.store.await(1)
@@ -250,20 +191,6 @@ func TestKeepAliveWhileWindowIsFull(t *testing.T) {
 		c.expect(packet.TypePingresp)
 		g.store.commit(-1)
 		c.expectAck(packet.TypePuback)
-	})
-}
-
-func TestIncompletePacket(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const packetTime = time.Minute
-		g := start(t, inMemory, func(c *setup) { c.Limits.PacketTime = packetTime })
-		c := g.connect(packet.V5, "dev")
-		before := time.Now()
-		c.write([]byte{0x30, 0x7f, 0x00})
-		c.expectEnd(packet.MessageRateTooHigh)
-		if took := time.Since(before); took != packetTime {
-			t.Errorf("closed after %s, want %s", took, packetTime)
-		}
 	})
 }
 
@@ -296,9 +223,7 @@ func TestAcceptContinuesAfterErrors(t *testing.T) {
 	if got := s.count.acceptErrors.Get(); got != 5 {
 		t.Errorf("%d errors counted, want 5", got)
 	}
-	if got := g.wantProblem(); got.Kind != DevicesLimited || got.Count != 5 || !strings.Contains(got.Reason, "too many open files") {
-		t.Errorf("got %+v, want 5 times too many open files", got)
-	}
+	g.expectProblem(Problem{Kind: DevicesLimited, Count: 5, Reason: "... too many open files"})
 	c.nc.Close()
 	cancel()
 	<-done
@@ -319,41 +244,41 @@ func TestListenNamesUsedAddress(t *testing.T) {
 	}
 }
 
+// After a stop or DisconnectClients, a connection ends when its client has the acks, or after StopTime without commits. There
+// is no DISCONNECT, see mustReconnect. After DisconnectClients, the client continues its session at the same gateway.
 func TestStopWaitsForAcks(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t)
-			c := g.connect(v, "dev")
-			c.publish("a", 1, 1)
-			g.store.await(1)
-			stopped := make(chan struct{})
-			go func() { g.stop(); close(stopped) }()
-			await.True(t, g.stopping.Load, "the stop")
-			g.store.commit(-1)
-			if ack := c.expectAck(packet.TypePuback); ack.PacketID != 1 {
-				t.Errorf("got %+v, want packet id 1", ack)
-			}
-			c.expectEnd(packet.ServerShuttingDown)
-			c.nc.Close()
-			<-stopped
-		})
-	}
-}
-
-func TestStopWithoutCommits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const stopTime = 5 * time.Second
-		g := start(t, inMemory, func(c *setup) { c.Limits.StopTime = stopTime })
-		c := g.connect(packet.V5, "dev")
-		g.dial(packet.V5) // sends no CONNECT
-		c.publish("a", 1, 1)
-		g.store.await(1)
-		before := time.Now()
-		go g.stop()
-		c.expectEnd(packet.ServerShuttingDown)
-		if took := time.Since(before); took != stopTime {
-			t.Errorf("closed after %s, want %s", took, stopTime)
+	const stopTime = 5 * time.Second
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		for _, tc := range []struct{ stops, commits bool }{{true, true}, {true, false}, {false, true}, {false, false}} {
+			synctest.Test(t, func(t *testing.T) {
+				g := start(t, inMemory, func(c *setup) { c.Limits.ReceiveMaximum, c.Limits.StopTime = 1, stopTime })
+				c, _ := g.resume(v, "dev")
+				g.dial(v) // sends no CONNECT
+				c.publish("a", 1, 1)
+				c.publish("a", 1, 2) // waits for room in the window
+				synctest.Wait()
+				if tc.stops {
+					go g.stop()
+				} else {
+					g.DisconnectClients()
+				}
+				synctest.Wait()
+				wait := stopTime
+				if tc.commits {
+					g.store.commit(-1)
+					c.expectAckOf(packet.TypePuback, 1)
+					wait = 0
+				}
+				c.expectEndAfter(packet.ServerShuttingDown, wait)
+				g.store.commit(-1) // must not panic after the end of the connection
+				if !tc.stops {
+					c, isPresent := g.resume(v, "dev")
+					c.ping()
+					if !isPresent {
+						t.Errorf("%+v: no session present", tc)
+					}
+				}
+			})
 		}
-		g.store.commit(-1) // must not panic after the end of the connection
 	})
 }

@@ -17,9 +17,8 @@ import (
 // runInBubble runs a test with a gateway in a synctest bubble.
 func runInBubble(t *testing.T, test func(g *gateway), change ...func(*setup)) {
 	synctest.Test(t, func(t *testing.T) {
-		g := start(t, append([]func(*setup){inMemory, withRetained}, change...)...)
+		g := autoCommit(start(t, append([]func(*setup){inMemory, withRetained}, change...)...))
 		defer g.stop()
-		g.store.auto.Store(true)
 		test(g)
 	})
 }
@@ -44,12 +43,8 @@ func (c *client) send(topic, payload string, retain bool) {
 // subscribeAll subscribes to filters with a QoS. Messages that arrive before the SUBACK are returned by messages.
 func (c *client) subscribeAll(qos byte, filters ...string) {
 	c.t.Helper()
-	p := packet.Subscribe{PacketID: 9}
-	for _, f := range filters {
-		p.Add(f, packet.Options(qos))
-	}
 	synctest.Wait() // for messages that were sent before
-	c.write(p.AppendTo(nil, c.v))
+	c.sendSubscribe(packet.Options(qos), filters...)
 	c.collect(packet.TypeSuback)
 }
 
@@ -86,7 +81,7 @@ func (c *client) collect(until packet.Type) {
 		}
 		c.received = append(c.received, text)
 		if p.QoS == 1 {
-			c.write(packet.AppendAck(nil, c.v, packet.TypePuback, p.PacketID, packet.Success))
+			c.sendAck(packet.TypePuback, p.PacketID)
 		}
 	}
 }
@@ -141,8 +136,7 @@ func TestTasmota(t *testing.T) {
 		control := g.connect(packet.V311, "control")
 		control.subscribeAll(0, "tele/#")
 		control.subscribeAll(0, "stat/#")
-		control.publish("cmnd/plug/POWER", 1, 1, retain, func(p *packet.Publish) { p.Payload = []byte("ON") })
-		control.expectAck(packet.TypePuback)
+		control.publishAcked("cmnd/plug/POWER", 1, retain, withPayload([]byte("ON")))
 		plug := g.connect(packet.V311, "DVES_A1B2C3", withWill("tele/plug/LWT", "Offline", 1, true), withKeepAlive(30))
 		plug.send("tele/plug/LWT", "Online", true)
 		plug.send("cmnd/plug/POWER", "", false) // deletes nothing, since it is not retained
@@ -345,10 +339,8 @@ func TestMosquittoBridge(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		bridge := g.connect(packet.V311, "site.gateway", withWill(notice, "0", 1, true), withKeepAlive(60),
 			func(p *packet.Connect) { p.Bridge, p.CleanStart = true, false })
-		bridge.publish(notice, 1, 1, retain)
-		bridge.expectAck(packet.TypePuback)
-		bridge.publish("plant/a", 1, 2, retain)
-		bridge.expectAck(packet.TypePuback)
+		bridge.publishAcked(notice, 1, retain)
+		bridge.publishAcked("plant/a", 2, retain)
 		bridge.cut()
 		other := g.connect(packet.V311, "other")
 		other.subscribeAll(0, "#")

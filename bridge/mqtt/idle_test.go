@@ -30,8 +30,7 @@ func (g *gateway) idleCount() (n int) {
 
 // Silent connections have no goroutine, before and after the login. They are served again when bytes arrive.
 func TestIdleConnections(t *testing.T) {
-	g := start(t)
-	g.store.auto.Store(true)
+	g := autoCommit(start(t))
 	before := runtime.NumGoroutine()
 	const n = 50
 	var clients, silent []*client
@@ -43,8 +42,7 @@ func TestIdleConnections(t *testing.T) {
 	for range 3 {
 		for _, c := range clients {
 			c.ping()
-			c.publish("a", 1, 1)
-			c.expectAck(packet.TypePuback)
+			c.publishAcked("a", 1)
 		}
 	}
 	c := clients[0]
@@ -56,7 +54,7 @@ func TestIdleConnections(t *testing.T) {
 	c.write(packet.AppendPingreq(nil)[1:])
 	c.expect(packet.TypePingresp)
 	clients[1].nc.Close()
-	await.True(t, func() bool { return g.Connections() == 2*n-1 }, "the end of a connection")
+	g.awaitConnections(2*n - 1)
 	for _, c := range append(clients, silent...) {
 		c.nc.Close()
 	}
@@ -126,7 +124,5 @@ func TestLateHandshake(t *testing.T) {
 
 	dev, c = dialTLS()
 	g.serving.Go(c.serve)
-	if ack := dev.sendConnect("press-7"); ack.Reason != packet.Success {
-		t.Errorf("got %+v, want success", ack)
-	}
+	dev.expectConnack(packet.Success, "press-7")
 }

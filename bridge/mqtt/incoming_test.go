@@ -136,7 +136,7 @@ func (p *publisher) publishNew() {
 // send sends the PUBLISH of a message, or its PUBREL after the PUBREC.
 func (p *publisher) send(f *sentMessage, isRepeated bool) {
 	if f.isReceived {
-		p.write(packet.AppendAck(nil, p.v, packet.TypePubrel, f.id, packet.Success))
+		p.sendAck(packet.TypePubrel, f.id)
 		return
 	}
 	p.publish("plant/a", 2, f.id, func(m *packet.Publish) { m.Payload, m.Dup = f.payload, isRepeated && p.setsDup })
@@ -197,10 +197,7 @@ func runQoS2Client(t *testing.T, seed uint64) {
 	}
 	connect := func() {
 		p.client = g.dial(versions[seed%2])
-		p.sendConnect("press-7", func(c *packet.Connect) {
-			c.CleanStart = false
-			c.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
-		})
+		p.sendConnect("press-7", keepSession)
 		for i := range p.inFlight {
 			p.send(&p.inFlight[i], true)
 		}
@@ -276,7 +273,7 @@ func TestRepeatedPubrel(t *testing.T) {
 	for _, v := range versions {
 		for _, isNew := range []bool{true, false} {
 			c := start(t).connect(v, "dev", func(p *packet.Connect) { p.CleanStart = isNew })
-			c.write(packet.AppendAck(nil, v, packet.TypePubrel, 7, packet.Success))
+			c.sendAck(packet.TypePubrel, 7)
 			want := packet.Success
 			if isNew && v == packet.V5 {
 				want = packet.PacketIdentifierNotFound

@@ -56,8 +56,6 @@ func (r allOrNothing) IsEmpty() bool {
 	return isDenied == true
 }
 
-func leavesWill(p *packet.Connect) { p.HasWill, p.Will.Topic = true, []byte("valve/open") }
-
 // When a user or its password goes, its connections end without their wills. Other devices notice nothing.
 func TestConnectionEndsWithItsLogin(t *testing.T) {
 	for _, next := range []Account{{}, {IsRemoved: true}, {Password: 2}} {
@@ -65,14 +63,12 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := &directory{}
 				g := autoCommit(start(t, inMemory, d.use))
-				other, stolen := g.connect(v, "other", asUser("adam")), g.connect(v, "stolen", asUser("eve"), leavesWill)
+				other, stolen := g.connect(v, "other", asUser("adam")), g.connect(v, "stolen", asUser("eve"), withWill("valve/open", "", 0, false))
 				d.set("eve", next)
 				time.Sleep(LoginInterval)
 				stolen.expectEnd(packet.NotAuthorized)
 				other.ping()
-				if p := g.wantProblem(); p.Kind != AccessEnded || p.User != "eve" {
-					t.Errorf("%+v: got %+v, want the ended access of eve", next, p)
-				}
+				g.expectProblem(Problem{Kind: AccessEnded, User: "eve"})
 				if next.Password == 0 { // a will that has waited for its delay
 					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
 				}
@@ -108,9 +104,7 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	d.set("removed", Account{IsRemoved: true})
 	clients["removed"].expectEnd(packet.NotAuthorized)
 	again := dial("removed")
-	if ack := again.sendConnect("again"); ack.Reason != packet.NotAuthorized {
-		t.Errorf("the certificate of a removed user: got %s", ack.Reason)
-	}
+	again.expectConnack(packet.NotAuthorized, "again")
 	clients["other"].ping()
 }
 
@@ -120,7 +114,7 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &directory{}
 		g := autoCommit(start(t, inMemory, d.use))
-		window := func(p *packet.Connect) { p.Properties.SetNumber(packet.ReceiveMaximum, 2) }
+		window := withNumber(packet.ReceiveMaximum, 2)
 		c, _ := g.resume(packet.V5, "dev", asUser("eve"), window)
 		c.subscribe("x", 1)
 		for range 3 {
@@ -130,7 +124,7 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 		c.expectDelivery()
 		d.deny("eve", true)
 		time.Sleep(2 * LoginInterval)
-		c.write(packet.AppendAck(nil, packet.V5, packet.TypePuback, id, packet.Success))
+		c.sendAck(packet.TypePuback, id)
 		c.ping()
 		if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == SubscriptionsRefused && p.Client == "dev" }) {
 			t.Errorf("got %+v, want the subscription without a right", g.Problems())

@@ -1,8 +1,6 @@
 package mqtt
 
 import (
-	"context"
-	"errors"
 	"net"
 	"testing"
 	"time"
@@ -11,13 +9,6 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/await"
 )
-
-// movedSessions is a Store. All clients have connected to other gateways, so it saves no session.
-type movedSessions struct{ session.Memory }
-
-func (*movedSessions) Save(context.Context, string, func() *session.State) error {
-	return errors.New("the client is not connected here any more")
-}
 
 // A gateway has hung for longer than the keep alive, and the client has connected to another one. The gateway refuses QoS 2
 // messages that it reads now.
@@ -31,11 +22,11 @@ func TestOverdueMessages(t *testing.T) {
 		isAccepted bool
 		wasAway    bool
 	}{
-		{"in time", &movedSessions{}, 3600, time.Minute - 1, true, false},
-		{"late", &movedSessions{}, 3600, time.Minute, false, false},
-		{"after the gateway was away", &movedSessions{}, 3600, settleTime, false, true},
+		{"in time", &failingSessions{}, 3600, time.Minute - 1, true, false},
+		{"late", &failingSessions{}, 3600, time.Minute, false, false},
+		{"after the gateway was away", &failingSessions{}, 3600, settleTime, false, true},
 		{"late, but still connected here", &session.Memory{}, 3600, time.Minute, true, false},
-		{"late, without a session", &movedSessions{}, 0, time.Minute, true, false},
+		{"late, without a session", &failingSessions{}, 0, time.Minute, true, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			g := start(t, func(c *setup) { c.Sessions, c.WasAway = tc.sessions, func(time.Time) bool { return tc.wasAway } })
@@ -55,7 +46,7 @@ func TestOverdueMessages(t *testing.T) {
 // A ping is read late. The QoS 2 messages behind it count as late, too.
 func TestOverduePing(t *testing.T) {
 	g := start(t)
-	client := g.connect(packet.V311, "valve", func(p *packet.Connect) { p.KeepAlive = 60 })
+	client := g.connect(packet.V311, "valve", withKeepAlive(60))
 	g.mu.Lock()
 	c := g.clients["valve"]
 	g.mu.Unlock()

@@ -59,13 +59,6 @@ func TestClientIDBelongsToCertificate(t *testing.T) {
 
 // A session belongs to a user. No other user may continue it, whether the client is connected or not.
 func TestClientIDBelongsToUser(t *testing.T) {
-	asUser := func(user string) func(*packet.Connect) {
-		return func(p *packet.Connect) {
-			p.HasUserName, p.UserName = user != "", []byte(user)
-			p.CleanStart = false
-			p.Properties.SetNumber(packet.SessionExpiryInterval, session.Forever)
-		}
-	}
 	for _, tc := range []struct {
 		owner, next, client string
 		allowed             bool
@@ -87,16 +80,14 @@ func TestClientIDBelongsToUser(t *testing.T) {
 				c.Auth = users
 			})
 			owner := g.dial(packet.V5)
-			if ack := owner.sendConnect(tc.client, asUser(tc.owner)); ack.Reason != packet.Success {
-				t.Fatalf("%+v: the owner is refused: %s", tc, ack.Reason)
-			}
+			owner.expectConnack(packet.Success, tc.client, withLogin(tc.owner, ""), keepSession)
 			if isAway {
 				owner.write((&packet.Disconnect{}).AppendTo(nil, packet.V5))
 				owner.expectClosed()
 			}
 			users.Delete("gone")
 			next := g.dial(packet.V5)
-			ack := next.sendConnect(tc.client, asUser(tc.next))
+			ack := next.sendConnect(tc.client, withLogin(tc.next, ""), keepSession)
 			if allowed := ack.Reason == packet.Success; allowed != tc.allowed || allowed && !ack.SessionPresent {
 				t.Errorf("%+v, disconnected %v: got %s, session present %v", tc, isAway, ack.Reason, ack.SessionPresent)
 			}
@@ -140,13 +131,11 @@ func TestClientIDsCanNotBeSquatted(t *testing.T) {
 				id := fmt.Sprint("plc-", i)
 				if squatter == "eve" { // a user without rights can't have the id of a new device either
 					device := g.connect(packet.V311, id, asUser("adam"))
-					device.publish("adam/x", 1, 1)
-					device.expectAck(packet.TypePuback)
+					device.publishAcked("adam/x", 1)
 					device.leave(packet.Disconnect{})
 				}
 				c, _ := g.resume(packet.V311, id, asUser(squatter))
-				c.publish("adam/x", 1, 1) // it is refused
-				c.expectAck(packet.TypePuback)
+				c.publishAcked("adam/x", 1) // it is refused
 				if i%2 == 0 {
 					c.leave(packet.Disconnect{})
 				}
@@ -154,9 +143,7 @@ func TestClientIDsCanNotBeSquatted(t *testing.T) {
 				if isPresent {
 					t.Fatalf("%s has the session of %s", id, squatter)
 				}
-				if ack := g.dial(packet.V5).sendConnect(id, asUser(squatter)); ack.Reason != packet.ClientIdentifierNotValid {
-					t.Fatalf("%s takes %s again: got %s", squatter, id, ack.Reason)
-				}
+				g.dial(packet.V5).expectConnack(packet.ClientIdentifierNotValid, id, asUser(squatter))
 				device.ping()
 			}
 			if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == ClientIDShared && p.User == squatter }) {

@@ -24,12 +24,27 @@ func (g *gateway) wantProblem() Problem {
 	return all[0]
 }
 
-func TestRefusedDevicesAreReported(t *testing.T) {
-	login := func(user string) func(*packet.Connect) {
-		return func(p *packet.Connect) {
-			p.HasUserName, p.UserName, p.HasPassword = true, []byte(user), true
-		}
+// expectProblem compares the only problem with the fields of want that are set. A Reason that begins with "... " is a part of
+// the text.
+func (g *gateway) expectProblem(want Problem) {
+	g.t.Helper()
+	got := g.wantProblem()
+	part, isPart := strings.CutPrefix(want.Reason, "... ")
+	is := func(got, want string) bool { return want == "" || got == want }
+	if got.Kind != want.Kind || !is(got.Client, want.Client) || !is(got.User, want.User) || !is(got.Address, want.Address) || !is(got.Topic, want.Topic) ||
+		want.Count > 0 && got.Count != want.Count || !is(got.Reason, want.Reason) && !(isPart && strings.Contains(got.Reason, part)) {
+		g.t.Errorf("got %+v, want %+v", got, want)
 	}
+}
+
+func (g *gateway) expectNoProblem() {
+	g.t.Helper()
+	if got := g.Problems(); len(got) > 0 {
+		g.t.Fatalf("got %+v, want no problems", got)
+	}
+}
+
+func TestRefusedDevicesAreReported(t *testing.T) {
 	connect := func(id string, change ...func(*packet.Connect)) []byte {
 		p := packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte(id)}
 		for _, f := range change {
@@ -43,7 +58,7 @@ func TestRefusedDevicesAreReported(t *testing.T) {
 		client, user string
 		reason       string
 	}{
-		"wrong password":   {fakeUsers{}, connect("press-7", login("adam")), "press-7", "adam", "unknown user or wrong password"},
+		"wrong password":   {fakeUsers{}, connect("press-7", withLogin("adam", "")), "press-7", "adam", "unknown user or wrong password"},
 		"no user":          {fakeUsers{}, connect("press-7"), "press-7", "", "no user name"},
 		"unknown version":  {nil, []byte("\x10\x0d\x00\x04MQTT\x06\x02\x00\x00\x00\x01a"), "", "", "the client asked for MQTT level 6"},
 		"no clean session": {nil, connect("", func(p *packet.Connect) { p.CleanStart = false }), "", "", "an empty client id"},
@@ -64,29 +79,20 @@ func TestRefusedDevicesAreReported(t *testing.T) {
 // A device was refused, and then connects successfully. Its problem is removed.
 func TestConnectRemovesProblem(t *testing.T) {
 	g := start(t, func(c *setup) { c.Auth = fakeUsers{} })
-	login := func(password string) func(*packet.Connect) {
-		return func(p *packet.Connect) {
-			p.HasUserName, p.UserName, p.HasPassword, p.Password = true, []byte("eve"), true, []byte(password)
-		}
-	}
 	for range 3 {
-		g.dial(packet.V5).sendConnect("press-7", login("wrong"))
+		g.dial(packet.V5).sendConnect("press-7", withLogin("eve", "wrong"))
 	}
 	if got := g.wantProblem(); got.Count != 3 {
 		t.Errorf("count %d, want 3", got.Count)
 	}
-	g.connect(packet.V5, "press-7", login("secret"))
-	if got := g.Problems(); len(got) != 0 {
-		t.Errorf("after the connect: got %+v, want no problems", got)
-	}
+	g.connect(packet.V5, "press-7", withLogin("eve", "secret"))
+	g.expectNoProblem()
 	// Devices without a client id, or with a new one for each connection, are recognised by their user.
-	g.dial(packet.V5).sendConnect("", login("wrong"))
-	g.dial(packet.V5).sendConnect("js-4711", login("wrong"))
+	g.dial(packet.V5).sendConnect("", withLogin("eve", "wrong"))
+	g.dial(packet.V5).sendConnect("js-4711", withLogin("eve", "wrong"))
 	await.True(t, func() bool { return len(g.Problems()) == 2 }, "both problems")
-	g.connect(packet.V5, "js-4712", login("secret"))
-	if got := g.Problems(); len(got) != 0 {
-		t.Errorf("got %+v, want no problems", got)
-	}
+	g.connect(packet.V5, "js-4712", withLogin("eve", "secret"))
+	g.expectNoProblem()
 }
 
 // After a start all devices connect at once, and the server is busy. That is reported only after busyTime.
@@ -96,31 +102,14 @@ func TestBusyServerIsReported(t *testing.T) {
 		for range int(busyTime / (10 * time.Second)) {
 			g.dial(packet.V311).sendConnect("press-7", func(p *packet.Connect) { p.HasUserName = true })
 			synctest.Wait()
-			if got := g.Problems(); len(got) > 0 {
-				t.Fatalf("got %+v too soon", got)
-			}
+			g.expectNoProblem()
 			time.Sleep(10 * time.Second)
 		}
 		g.dial(packet.V311).sendConnect("press-7", func(p *packet.Connect) { p.HasUserName = true })
 		synctest.Wait()
-		if got := g.wantProblem(); got.Kind != DevicesRefused || got.Client != "press-7" || got.Reason != "too many logins" {
-			t.Errorf("got %+v, want %s of press-7: too many logins", got, DevicesRefused)
-		}
+		g.expectProblem(Problem{Kind: DevicesRefused, Client: "press-7", Reason: "too many logins"})
 		time.Sleep(uncertainExpiry + time.Second)
-		if got := g.Problems(); len(got) > 0 {
-			t.Errorf("after the end: got %+v, want no problems", got)
-		}
-	})
-}
-
-func TestMissingConnectIsReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory, func(c *setup) { c.Limits.ConnectTime = 5 * time.Second })
-		g.dial(packet.V311).nc.Close() // like a health check: not reported
-		g.dial(packet.V311).expectClosed()
-		if got := g.wantProblem(); got.Kind != DevicesRefused || got.Count != 1 || !strings.Contains(got.Reason, "no CONNECT") {
-			t.Errorf("got %+v, want %s once, for a missing CONNECT", got, DevicesRefused)
-		}
+		g.expectNoProblem()
 	})
 }
 
@@ -140,34 +129,26 @@ func TestRefusedMessagesAreReported(t *testing.T) {
 				c := g.connect(v, "logger", func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte("adam") })
 				p := packet.Publish{Topic: []byte(test.topic), QoS: 1, PacketID: 1, Payload: make([]byte, test.bytes)}
 				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed before
-				got := g.wantProblem()
-				if got.Kind != MessagesRefused || got.Client != "logger" || got.User != "adam" || got.Topic != test.topic || got.Count != 1 || !strings.Contains(got.Reason, test.reason) {
-					t.Errorf("got %+v, want %s of logger, topic %s, reason: ... %s", got, MessagesRefused, test.topic, test.reason)
-				}
+				g.expectProblem(Problem{Kind: MessagesRefused, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
 			})
 		}
 	}
 }
 
-// A device sends incomplete packets. This is reported only after repetitions, since a lost network causes it once.
-func TestIncompletePacketsAreReported(t *testing.T) {
-	for name, keepAlive := range map[string]uint16{"keep alive": 60, "no keep alive": 0} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				g := start(t, inMemory, func(c *setup) { c.Limits.PacketTime = time.Minute })
-				for range repetitionsMin {
-					if got := g.Problems(); len(got) != 0 {
-						t.Fatalf("got %+v too soon", got)
-					}
-					c := g.connect(packet.V311, "press-7", func(p *packet.Connect) { p.KeepAlive = keepAlive })
-					c.write([]byte{0x32, 0x7f, 0x00})
-					c.expectClosed()
-					synctest.Wait()
-				}
-				if got := g.wantProblem(); got.Kind != MessagesRefused || got.Client != "press-7" || got.Reason != incompletePacket {
-					t.Errorf("got %+v, want %s of press-7: %s", got, MessagesRefused, incompletePacket)
-				}
-			})
+// An incomplete packet ends its connection after PacketTime. This is reported only after repetitions, since a lost network
+// causes it once.
+func TestIncompletePackets(t *testing.T) {
+	for _, keepAlive := range []uint16{60, 0} {
+		synctest.Test(t, func(t *testing.T) {
+			g := start(t, inMemory, func(c *setup) { c.Limits.PacketTime = time.Minute })
+			for range repetitionsMin {
+				g.expectNoProblem()
+				c := g.connect(packet.V5, "press-7", withKeepAlive(keepAlive))
+				c.write([]byte{0x32, 0x7f, 0x00})
+				c.expectEndAfter(packet.MessageRateTooHigh, time.Minute)
+				synctest.Wait()
+			}
+			g.expectProblem(Problem{Kind: MessagesRefused, Client: "press-7", Reason: incompletePacket})
 		})
 	}
 }
@@ -179,15 +160,11 @@ func TestReachedLimitsAreReported(t *testing.T) {
 		g.connect(packet.V311, "b")
 		for range 3 {
 			c := g.dial(packet.V5)
-			if ack := c.sendConnect("c"); ack.Reason != packet.QuotaExceeded {
-				t.Errorf("CONNACK with %s, want %s", ack.Reason, packet.QuotaExceeded)
-			}
+			c.expectConnack(packet.QuotaExceeded, "c")
 			c.nc.Close()
-			await.True(t, func() bool { return g.Connections() == 2 }, "the end of the refused connection")
+			g.awaitConnections(2)
 		}
-		if got := g.wantProblem(); got.Kind != ShareUsedUp || got.Count != 3 || got.Address != "127.0.0.1" || got.Reason != "it has the most connections (connections_max = 2 in [mqtt])" {
-			t.Errorf("got %+v, want %s, count 3, with connections_max and the address", got, ShareUsedUp)
-		}
+		g.expectProblem(Problem{Kind: ShareUsedUp, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (connections_max = 2 in [mqtt])"})
 	})
 	t.Run("failures", func(t *testing.T) {
 		g := start(t, func(c *setup) { c.Limits.FailureRate, c.Limits.FailureBurst = 1, 1 })
@@ -196,9 +173,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			g.open().Close()
 			return len(g.Problems()) > 0
 		}, "the failure limit")
-		if got := g.wantProblem(); got.Kind != DevicesLimited || got.Address != "127.0.0.1" || got.Reason != "more than 1 connections a second fail" {
-			t.Errorf("got %+v, want %s of 127.0.0.1 for failed connections", got, DevicesLimited)
-		}
+		g.expectProblem(Problem{Kind: DevicesLimited, Address: "127.0.0.1", Reason: "more than 1 connections a second fail"})
 	})
 }
 
@@ -207,18 +182,14 @@ func TestSharedClientID(t *testing.T) {
 	g := start(t)
 	old := g.connect(packet.V5, "ESP8266Client")
 	for range repetitionsMin {
-		if got := g.Problems(); len(got) != 0 {
-			t.Fatalf("got %+v too soon", got)
-		}
+		g.expectNoProblem()
 		next := g.connect(packet.V5, "ESP8266Client")
 		old.expectEnd(packet.SessionTakenOver)
 		old.nc.Close()
 		old = next
-		g.awaitTakeOver()
+		g.awaitConnections(1)
 	}
-	if got := g.wantProblem(); got.Kind != ClientIDShared || got.Client != "ESP8266Client" || got.Count != repetitionsMin || got.Reason != "two devices at 127.0.0.1" {
-		t.Errorf("got %+v, want %s, count %d, for two devices at 127.0.0.1", got, ClientIDShared, repetitionsMin)
-	}
+	g.expectProblem(Problem{Kind: ClientIDShared, Client: "ESP8266Client", Count: repetitionsMin, Reason: "two devices at 127.0.0.1"})
 }
 
 // Two devices with the same client id are slow to close their ended connections. They are recognised by their addresses.
@@ -234,14 +205,7 @@ func TestSharedClientIDOfSlowDevices(t *testing.T) {
 		c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.RemainingLengthMax, nil), v: packet.V311}
 		c.sendConnect("ESP8266Client")
 	}
-	if got := g.wantProblem(); got.Kind != ClientIDShared || got.Reason != "devices at 127.0.0.1 and 127.0.0.2" {
-		t.Errorf("got %+v, want %s for devices at both addresses", got, ClientIDShared)
-	}
-}
-
-// awaitTakeOver waits until the connections that were taken over have ended.
-func (g *gateway) awaitTakeOver() {
-	await.True(g.t, func() bool { return g.Connections() == 1 }, "the end of the old connection")
+	g.expectProblem(Problem{Kind: ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2"})
 }
 
 // A device connects again while the server still has its old connection. This must not be reported as a shared client id.
@@ -260,7 +224,7 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 				lose(g.connect(packet.V311, "press-7"))
 			}
 			g.connect(packet.V311, "press-7")
-			g.awaitTakeOver()
+			g.awaitConnections(1)
 			g.problems.mu.Lock()
 			defer g.problems.mu.Unlock()
 			if len(g.problems.all) != 0 {

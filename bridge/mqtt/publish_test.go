@@ -15,37 +15,19 @@ import (
 	"cistern/segstore/ingest"
 )
 
-var versions = []packet.Version{packet.V311, packet.V5}
-
 func TestPubackOnlyAfterCommit(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t)
-			c := g.connect(v, "dev")
-			c.publish("plant/temp", 1, 7)
-			g.store.await(1)
-			c.ping() // no PUBACK arrives before the PINGRESP
-			g.store.commit(1)
-			if ack := c.expectAck(packet.TypePuback); ack.PacketID != 7 || ack.Reason != packet.Success {
-				t.Errorf("got %+v, want success for packet id 7", ack)
-			}
-			if got := g.store.records("mqtt"); len(got) != 1 || string(got[0].Key) != "plant/temp" || string(got[0].Value) != "x" {
-				t.Errorf("got %+v, want one record with the key plant/temp", got)
-			}
-		})
-	}
-}
-
-func TestQoS0IsAppendedWithoutAck(t *testing.T) {
-	g := start(t)
-	c := g.connect(packet.V311, "dev")
-	c.publish("a", 0, 0)
-	g.store.await(1)
-	g.store.commit(1)
-	c.ping()
-	if got := g.store.records("mqtt"); len(got) != 1 {
-		t.Errorf("%d records, want 1", len(got))
-	}
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := start(t)
+		c := g.connect(v, "dev")
+		c.publish("plant/temp", 1, 7)
+		g.store.await(1)
+		c.ping() // no PUBACK arrives before the PINGRESP
+		g.store.commit(1)
+		c.expectAckOf(packet.TypePuback, 7)
+		if got := g.store.records("mqtt"); len(got) != 1 || string(got[0].Key) != "plant/temp" || string(got[0].Value) != "x" {
+			t.Errorf("got %+v, want one record with the key plant/temp", got)
+		}
+	})
 }
 
 func TestDroppedQoS0IsCounted(t *testing.T) {
@@ -62,38 +44,29 @@ func TestDroppedQoS0IsCounted(t *testing.T) {
 }
 
 func TestQoS2(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t)
-			c := g.connect(v, "dev")
-			c.publish("a", 2, 5)
-			g.store.await(1)
-			c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // repeated before the commit
-			c.ping()
-			g.store.commit(-1)
-			if ack := c.expectAck(packet.TypePubrec); ack.PacketID != 5 {
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := start(t)
+		c := g.connect(v, "dev")
+		c.publish("a", 2, 5)
+		g.store.await(1)
+		c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // repeated before the commit
+		c.ping()
+		g.store.commit(-1)
+		c.expectAckOf(packet.TypePubrec, 5)
+		c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // PUBREC was lost
+		c.expectAck(packet.TypePubrec)
+		for range 2 { // the second PUBREL is sent since the PUBCOMP was lost
+			c.sendAck(packet.TypePubrel, 5)
+			if ack := c.expectAck(packet.TypePubcomp); ack.PacketID != 5 {
 				t.Errorf("got packet id %d, want 5", ack.PacketID)
 			}
-			c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // PUBREC was lost
-			c.expectAck(packet.TypePubrec)
-			for range 2 { // the second PUBREL is sent since the PUBCOMP was lost
-				c.write(packet.AppendAck(nil, v, packet.TypePubrel, 5, packet.Success))
-				if ack := c.expectAck(packet.TypePubcomp); ack.PacketID != 5 {
-					t.Errorf("got packet id %d, want 5", ack.PacketID)
-				}
-			}
-			if got := g.store.records("mqtt"); len(got) != 1 {
-				t.Errorf("%d records, want 1", len(got))
-			}
-			c.publish("a", 2, 5) // a new message with the same packet id
-			g.store.await(1)
-			g.store.commit(-1)
-			c.expectAck(packet.TypePubrec)
-			if got := g.store.records("mqtt"); len(got) != 2 {
-				t.Errorf("%d records, want 2", len(got))
-			}
-		})
-	}
+		}
+		g.expectRecords(1)
+		c.publish("a", 2, 5) // a new message with the same packet id
+		g.store.commitNext(1)
+		c.expectAck(packet.TypePubrec)
+		g.expectRecords(2)
+	})
 }
 
 func TestQoS1ResentBeforeCommitIsStoredOnce(t *testing.T) {
@@ -105,16 +78,14 @@ func TestQoS1ResentBeforeCommitIsStoredOnce(t *testing.T) {
 	g.store.commit(-1)
 	c.expectAck(packet.TypePuback)
 	c.ping() // no second PUBACK
-	if got := g.store.records("mqtt"); len(got) != 1 {
-		t.Errorf("%d records, want 1", len(got))
-	}
+	g.expectRecords(1)
 }
 
 func TestPubrelBeforePubrecIsRefused(t *testing.T) {
 	g := start(t)
 	c := g.connect(packet.V5, "dev")
 	c.publish("a", 2, 5)
-	c.write(packet.AppendAck(nil, c.v, packet.TypePubrel, 5, packet.Success))
+	c.sendAck(packet.TypePubrel, 5)
 	c.expectEnd(packet.ProtocolError)
 }
 
@@ -157,38 +128,34 @@ func TestAcksNone(t *testing.T) {
 	})
 	c := g.connect(packet.V311, "dev")
 	c.publish("a", 1, 3)
-	if ack := c.expectAck(packet.TypePuback); ack.PacketID != 3 {
-		t.Errorf("got packet id %d, want 3", ack.PacketID)
-	}
+	c.expectAckOf(packet.TypePuback, 3)
 	g.store.commit(-1)
 	c.ping() // no second PUBACK
 }
 
 // A client sends more messages than the Receive Maximum. The server reads the rest after the commit of the first ones.
 func TestReceiveMaximum(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t, func(c *setup) { c.Limits.ReceiveMaximum = 4 })
-			c := g.connect(v, "dev")
-			for id := range uint16(40) {
-				c.publish("a", 1, id+1)
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := start(t, func(c *setup) { c.Limits.ReceiveMaximum = 4 })
+		c := g.connect(v, "dev")
+		for id := range uint16(40) {
+			c.publish("a", 1, id+1)
+		}
+		for acked := 0; acked < 40; acked += 4 {
+			g.store.await(4)
+			select {
+			case <-g.store.arrived:
+				t.Fatal("more messages were read than the Receive Maximum")
+			default:
 			}
-			for acked := 0; acked < 40; acked += 4 {
-				g.store.await(4)
-				select {
-				case <-g.store.arrived:
-					t.Fatal("more messages were read than the Receive Maximum")
-				default:
-				}
-				g.store.commit(-1)
-				for i := range 4 {
-					if ack := c.expectAck(packet.TypePuback); int(ack.PacketID) != acked+i+1 {
-						t.Fatalf("got packet id %d, want %d", ack.PacketID, acked+i+1)
-					}
+			g.store.commit(-1)
+			for i := range 4 {
+				if ack := c.expectAck(packet.TypePuback); int(ack.PacketID) != acked+i+1 {
+					t.Fatalf("got packet id %d, want %d", ack.PacketID, acked+i+1)
 				}
 			}
-		})
-	}
+		}
+	})
 }
 
 // An MQTT 5 client exceeds the Receive Maximum. The standard requires the server to disconnect it, and the server does so
@@ -197,8 +164,7 @@ func TestReceiveMaximum(t *testing.T) {
 func TestReceiveMaximumExceeded(t *testing.T) {
 	for _, isNew := range []bool{true, false} {
 		t.Run(fmt.Sprint("clean start ", isNew), func(t *testing.T) {
-			g := start(t, func(c *setup) { c.Limits.ReceiveMaximum = 4 })
-			g.store.auto.Store(true)
+			g := autoCommit(start(t, func(c *setup) { c.Limits.ReceiveMaximum = 4 }))
 			c := g.connect(packet.V5, "dev", func(p *packet.Connect) { p.CleanStart = isNew })
 			const count = 10
 			for id := range uint16(count) {
@@ -217,24 +183,18 @@ func TestReceiveMaximumExceeded(t *testing.T) {
 			} else {
 				c.ping()
 			}
-			if got := len(g.store.records("mqtt")); got != count {
-				t.Errorf("%d records, want %d", got, count)
-			}
+			g.expectRecords(count)
 		})
 	}
 }
 
 func TestTopicAliases(t *testing.T) {
-	alias := func(n uint32) func(*packet.Publish) {
-		return func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, n) }
-	}
-	g := start(t)
-	g.store.auto.Store(true)
+	g := autoCommit(start(t))
 	c := g.connect(packet.V5, "dev")
-	c.publish("first", 1, 1, alias(3))
-	c.publish("", 1, 2, alias(3))
-	c.publish("second", 1, 3, alias(3))
-	c.publish("", 1, 4, alias(3))
+	c.publish("first", 1, 1, withAlias(3))
+	c.publish("", 1, 2, withAlias(3))
+	c.publish("second", 1, 3, withAlias(3))
+	c.publish("", 1, 4, withAlias(3))
 	for range 4 {
 		c.expectAck(packet.TypePuback)
 	}
@@ -245,11 +205,11 @@ func TestTopicAliases(t *testing.T) {
 	if got := strings.Join(keys, " "); got != "first first second second" {
 		t.Errorf("got the keys %s, want first first second second", got)
 	}
-	c.publish("", 1, 5, alias(4))
+	c.publish("", 1, 5, withAlias(4))
 	c.expectEnd(packet.ProtocolError)
 
 	c = g.connect(packet.V5, "dev")
-	c.publish("a", 1, 1, alias(topicAliasesMax+1))
+	c.publish("a", 1, 1, withAlias(topicAliasesMax+1))
 	c.expectEnd(packet.TopicAliasInvalid)
 }
 
@@ -271,12 +231,10 @@ func TestHeaders(t *testing.T) {
 	})
 	g.store.auto.Store(true)
 	c := g.connect(packet.V5, "dev")
-	c.publish("t", 1, 1)
-	c.expectAck(packet.TypePuback)
+	c.publishAcked("t", 1)
 	c.publish("t", 2, 2, func(p *packet.Publish) { p.Retain, p.Dup = true, true })
 	c.expectAck(packet.TypePubrec)
-	c.publish("keyed/x", 1, 3, func(p *packet.Publish) { p.Payload = nil })
-	c.expectAck(packet.TypePuback)
+	c.publishAcked("keyed/x", 3, withPayload(nil))
 	c.publish("t", 1, 4, func(p *packet.Publish) {
 		p.Payload = nil
 		p.Properties.SetField(packet.ContentType, []byte("text/plain"))

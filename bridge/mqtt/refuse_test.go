@@ -94,23 +94,17 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 							p.Dup, p.PacketID = false, 0
 						}
 					})
-					c.publish("plant/a", 1, 3)
-					c.expectAck(packet.TypePuback)
+					c.publishAcked("plant/a", 3)
 					if qos > 0 {
 						ack := c.expectAck([]packet.Type{0, packet.TypePuback, packet.TypePubrec}[qos])
 						if want := tc.code; ack.PacketID != 2 || v == packet.V5 && ack.Reason != want {
 							t.Errorf("got %+v, want %s", ack, want)
 						}
 					}
-					if ack := c.expectAck(packet.TypePuback); ack.PacketID != 3 {
-						t.Errorf("got packet id %d, want 3", ack.PacketID)
-					}
-					if got := len(g.store.records("mqtt")); got != 2 {
-						t.Errorf("%d records, want 2", got)
-					}
+					c.expectAckOf(packet.TypePuback, 3)
+					g.expectRecords(2)
 					if qos == 0 {
-						g.store.await(3)
-						g.store.commit(-1)
+						g.store.commitNext(3)
 					}
 					r := &g.wantRefused(t, 1)[0]
 					if why, client := message.RefusalOf(r); !strings.Contains(why, tc.reason) || client != "press-7" || string(r.Key) != tc.topic || header(r, "cistern.address") != "127.0.0.1" {
@@ -119,9 +113,7 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 					if len(r.Value) == 0 || header(r, "cistern.size") == "" {
 						t.Errorf("stored %d bytes with size %q, want some", len(r.Value), header(r, "cistern.size"))
 					}
-					if got := g.wantProblem(); got.Kind != MessagesRefused || got.Client != "press-7" || !strings.Contains(got.Reason, tc.reason) {
-						t.Errorf("got %+v, want %s of press-7: %s", got, MessagesRefused, tc.reason)
-					}
+					g.expectProblem(Problem{Kind: MessagesRefused, Client: "press-7", Reason: "... " + tc.reason})
 				})
 			}
 		}
@@ -143,8 +135,7 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 	} {
 		for _, dup := range []bool{true, false} {
 			t.Run(fmt.Sprint(tc.name, " DUP ", dup), func(t *testing.T) {
-				g := start(t, keepRefused)
-				g.store.auto.Store(true)
+				g := autoCommit(start(t, keepRefused))
 				closed := 1
 				if !dup {
 					closed = repeatsMax - 1
@@ -160,11 +151,10 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 				c := g.connect(tc.v, "dev")
 				c.publish("a", 1, 1, tc.send, func(p *packet.Publish) { p.Dup = dup })
 				c.publish("a", 1, 2)
-				for id := range uint16(2) {
-					if ack := c.expectAck(packet.TypePuback); ack.PacketID != id+1 {
-						t.Errorf("got packet id %d, want %d", ack.PacketID, id+1)
-					}
+				if ack := c.expectAck(packet.TypePuback); ack.PacketID != 1 {
+					t.Errorf("got packet id %d, want 1", ack.PacketID)
 				}
+				c.expectAckOf(packet.TypePuback, 2)
 				g.wantRefused(t, 1)
 			})
 		}
@@ -180,8 +170,7 @@ func TestRefusedMessagesAreLimited(t *testing.T) {
 			c := g.dialFrom(address)
 			c.sendConnect(address)
 			for range count {
-				c.publish("$x", 1, 1, func(p *packet.Publish) { p.Payload = make([]byte, refusedBytesMax/8) })
-				c.expectAck(packet.TypePuback)
+				c.publishAcked("$x", 1, withPayload(make([]byte, refusedBytesMax/8)))
 			}
 			return len(g.store.records(metadata.RefusedStream)) - before
 		}
@@ -193,32 +182,22 @@ func TestRefusedMessagesAreLimited(t *testing.T) {
 	})
 }
 
-// A too large PUBLISH sets a topic alias, and is refused. The alias is valid for later messages.
+// A too large PUBLISH uses a topic alias, or sets one. It is stored as refused, with its topic. Later messages can use the alias.
 func TestAliasOfTooLargePublish(t *testing.T) {
-	g := autoCommit(start(t, keepRefused))
-	c := g.connect(packet.V5, "dev")
-	withAlias := func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, 1) }
-	c.publish("small", 0, 0, withAlias)
-	c.publish("large", 1, 1, withAlias, func(p *packet.Publish) { p.Dup, p.Payload = true, make([]byte, PacketBytesMax) })
-	c.expectAck(packet.TypePuback)
-	c.publish("", 1, 2, withAlias)
-	c.expectAck(packet.TypePuback)
-	if all := g.store.records("mqtt"); len(all) != 2 || string(all[1].Key) != "large" {
-		t.Errorf("got %+v, want two records, the second with the key large", all)
+	for topic, want := range map[string]string{"": "small", "large": "large"} {
+		g := autoCommit(start(t, keepRefused))
+		c := g.connect(packet.V5, "dev")
+		c.publish("small", 0, 0, withAlias(1))
+		c.publishAcked(topic, 1, withAlias(1), withDup, withPayload(make([]byte, PacketBytesMax)))
+		c.publishAcked("", 2, withAlias(1))
+		if refused, later := g.wantRefused(t, 1)[0].Key, g.expectRecords(2)[1].Key; string(refused) != want || string(later) != want {
+			t.Errorf("got the keys %q and %q, want %q", refused, later, want)
+		}
 	}
 }
 
-// A too large PUBLISH has an alias instead of its topic. It is stored as refused, with the topic.
-func TestTooLargePublishWithAlias(t *testing.T) {
-	g := autoCommit(start(t, keepRefused))
-	c := g.connect(packet.V5, "dev")
-	withAlias := func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, 1) }
-	c.publish("a", 0, 0, withAlias)
-	c.publish("", 1, 1, withAlias, func(p *packet.Publish) { p.Dup, p.Payload = true, make([]byte, PacketBytesMax) })
-	c.expectAck(packet.TypePuback)
-	if r := g.wantRefused(t, 1); string(r[0].Key) != "a" {
-		t.Errorf("the key is %q, want a", r[0].Key)
-	}
+func withAlias(n uint32) func(*packet.Publish) {
+	return func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, n) }
 }
 
 // An alias is set again, to an invalid topic. A later message with the alias is refused, and not stored with the former topic.
@@ -226,17 +205,13 @@ func TestAliasOfInvalidTopic(t *testing.T) {
 	for _, topic := range []string{"a/#", "a\xff"} {
 		g := autoCommit(start(t, keepRefused))
 		c := g.connect(packet.V5, "dev")
-		withAlias := func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, 1) }
-		c.publish("former", 1, 1, withAlias)
-		c.publish(topic, 1, 2, withAlias, withDup)
-		c.publish("", 1, 3, withAlias)
-		c.expectAck(packet.TypePuback)
+		c.publish("former", 1, 1, withAlias(1))
+		c.publish(topic, 1, 2, withAlias(1), withDup)
+		c.publishAcked("", 3, withAlias(1))
 		c.expectAck(packet.TypePuback)
 		c.expectEnd(packet.ProtocolError)
 		g.wantRefused(t, 1)
-		if all := g.store.records("mqtt"); len(all) != 1 {
-			t.Errorf("topic %q: got %+v, want one record", topic, all)
-		}
+		g.expectRecords(1)
 	}
 }
 
@@ -266,8 +241,7 @@ func TestBrokenPublishesAreBounded(t *testing.T) {
 // A Mosquitto bridge publishes notices about itself for other brokers. They are confirmed, and not stored.
 func TestBridgeNotices(t *testing.T) {
 	const topic = "$SYS/broker/connection/plant.gateway/state"
-	g := start(t, keepRefused)
-	g.store.auto.Store(true)
+	g := autoCommit(start(t, keepRefused))
 	for _, v := range versions {
 		c := g.connect(v, "bridge", func(p *packet.Connect) {
 			p.HasWill, p.Will = true, packet.Will{Topic: []byte(topic), Payload: []byte("0"), Retain: true}
@@ -280,9 +254,7 @@ func TestBridgeNotices(t *testing.T) {
 	}
 	g.stop()
 	g.wantRefused(t, 0)
-	if all := g.Problems(); len(all) > 0 {
-		t.Errorf("got %+v, want no problems", all)
-	}
+	g.expectNoProblem()
 }
 
 func TestRefusedWillIsStored(t *testing.T) {
@@ -330,9 +302,7 @@ func TestPostponedMessages(t *testing.T) {
 						g.store.mu.Unlock()
 						c.publish("a", qos, 2) // must not be stored before the first one
 						c.publish("alarm", 1, 3)
-						if ack := c.expectAck(packet.TypePuback); ack.PacketID != 3 || ack.Reason != packet.Success {
-							t.Errorf("got %+v, want success for packet id 3", ack)
-						}
+						c.expectAckOf(packet.TypePuback, 3)
 						want := packet.ServerBusy
 						if refusal == ingest.ErrFull {
 							want = packet.QuotaExceeded
@@ -344,9 +314,7 @@ func TestPostponedMessages(t *testing.T) {
 						for range 2 {
 							c.expectAck([]packet.Type{0, packet.TypePuback, packet.TypePubrec}[qos])
 						}
-						if got := len(g.store.records("mqtt")); got != 2 {
-							t.Errorf("%d records, want 2", got)
-						}
+						g.expectRecords(2)
 						g.wantRefused(t, 0)
 						c.nc.Close()
 						g.stop()
@@ -359,25 +327,21 @@ func TestPostponedMessages(t *testing.T) {
 
 // A commit fails. Its record and the later ones are not confirmed.
 func TestFailedCommit(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t, keepRefused)
-			c := g.connect(v, "dev")
-			for id := range uint16(3) {
-				c.publish("a", 1, id+1)
-			}
-			g.store.await(3)
-			g.store.commit(1)
-			g.store.mu.Lock()
-			g.store.commitError = ingest.ErrUnavailable
-			g.store.mu.Unlock()
-			g.store.commit(-1)
-			if ack := c.expectAck(packet.TypePuback); ack.PacketID != 1 {
-				t.Errorf("got packet id %d, want 1", ack.PacketID)
-			}
-			c.expectEnd(packet.ServerBusy)
-		})
-	}
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := start(t, keepRefused)
+		c := g.connect(v, "dev")
+		for id := range uint16(3) {
+			c.publish("a", 1, id+1)
+		}
+		g.store.await(3)
+		g.store.commit(1)
+		g.store.mu.Lock()
+		g.store.commitError = ingest.ErrUnavailable
+		g.store.mu.Unlock()
+		g.store.commit(-1)
+		c.expectAckOf(packet.TypePuback, 1)
+		c.expectEnd(packet.ServerBusy)
+	})
 }
 
 // A client sends a message and then an invalid packet. It gets the ack before the connection is closed.

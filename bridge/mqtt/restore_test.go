@@ -14,7 +14,6 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -126,8 +125,7 @@ func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 		sub, _ := g.resume(packet.V311, "sub")
 		sub.subscribe("#", 1)
 		pub := g.connect(packet.V311, "pub")
-		pub.publish("old", 1, 1)
-		pub.expectAck(packet.TypePuback)
+		pub.publishAcked("old", 1)
 		sub.expectDelivery()
 		sub.nc.Close()
 		synctest.Wait()
@@ -156,10 +154,8 @@ func TestRetainedMessageKeepsPosition(t *testing.T) {
 		sub.subscribe("a", 1)
 		sub.leave(packet.Disconnect{})
 		pub := g.connect(packet.V311, "pub")
-		pub.publish("a", 1, 1)
-		pub.expectAck(packet.TypePuback)
-		pub.publish("lamp", 1, 2, retain)
-		pub.expectAck(packet.TypePuback)
+		pub.publishAcked("a", 1)
+		pub.publishAcked("lamp", 2, retain)
 		synctest.Wait()
 
 		isBroken.Store(true)
@@ -200,7 +196,7 @@ func TestNoMemoryForSession(t *testing.T) {
 	sub, _ = g.resume(packet.V311, "sub")
 	sub.expectClosed()
 	sub.nc.Close()
-	await.True(t, func() bool { return g.Connections() == 0 }, "the end of the connection")
+	g.awaitConnections(0)
 	if n := g.fanout.Subscriptions(); n != 0 {
 		t.Fatalf("%d subscriptions after the end of the connection, want 0", n)
 	}
@@ -221,7 +217,7 @@ func TestDisconnectBeforeUnfinishedDeliveries(t *testing.T) {
 	g.connect(packet.V311, "pub").publish("a", 1, 1)
 	sub.expectDelivery()
 	sub.nc.Close()
-	await.True(t, func() bool { return g.Connections() == 1 }, "the end of the connection")
+	g.awaitConnections(1)
 
 	sub = g.dial(packet.V311)
 	connect := packet.Connect{Version: packet.V311, ClientID: []byte("sub")}

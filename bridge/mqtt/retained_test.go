@@ -27,34 +27,30 @@ func retain(p *packet.Publish) { p.Retain = true }
 
 // A new subscription gets the last retained message of each topic, with the retain flag.
 func TestRetained(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t, withRetained)
-			g.store.auto.Store(true)
-			pub := g.connect(v, "pub")
-			publish := func(topic, payload string) {
-				t.Helper()
-				pub.publish(topic, 1, 1, retain, func(p *packet.Publish) { p.Payload = []byte(payload) })
-				pub.expectAck(packet.TypePuback)
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := autoCommit(start(t, withRetained))
+		pub := g.connect(v, "pub")
+		publish := func(topic, payload string) {
+			t.Helper()
+			pub.publishAcked(topic, 1, retain, withPayload([]byte(payload)))
+		}
+		publish("lamp/1", "off")
+		publish("lamp/1", "on")
+		publish("lamp/2", "on")
+		publish("lamp/2", "")
+		sub := g.connect(v, "sub")
+		want := func(payload string, retain bool) {
+			t.Helper()
+			if p := sub.expectPublish(); string(p.Topic) != "lamp/1" || string(p.Payload) != payload || p.Retain != retain || p.QoS != 1 {
+				t.Errorf("got %s %q, retain %v; want lamp/1 %q, %v", p.Topic, p.Payload, p.Retain, payload, retain)
 			}
-			publish("lamp/1", "off")
-			publish("lamp/1", "on")
-			publish("lamp/2", "on")
-			publish("lamp/2", "")
-			sub := g.connect(v, "sub")
-			want := func(payload string, retain bool) {
-				t.Helper()
-				if p := sub.expectPublish(); string(p.Topic) != "lamp/1" || string(p.Payload) != payload || p.Retain != retain || p.QoS != 1 {
-					t.Errorf("got %s %q, retain %v; want lamp/1 %q, %v", p.Topic, p.Payload, p.Retain, payload, retain)
-				}
-			}
-			sub.subscribe("lamp/+", 1)
-			want("on", true)
-			publish("lamp/1", "off")
-			want("off", false)
-			sub.subscribe("lamp/#", 1)
-			want("off", true)
-			sub.ping()
-		})
-	}
+		}
+		sub.subscribe("lamp/+", 1)
+		want("on", true)
+		publish("lamp/1", "off")
+		want("off", false)
+		sub.subscribe("lamp/#", 1)
+		want("off", true)
+		sub.ping()
+	})
 }

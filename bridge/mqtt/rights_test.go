@@ -33,30 +33,22 @@ func (r userRights) MaySubscribe(filter string) bool { return filter == "#" || r
 func TestAccessRules(t *testing.T) {
 	for _, v := range []packet.Version{packet.V311, packet.V5} {
 		for qos := range byte(3) {
-			g := start(t, keepRefused, func(c *setup) { c.Access = rules{} })
-			g.store.auto.Store(true)
+			g := autoCommit(start(t, keepRefused, func(c *setup) { c.Access = rules{} }))
 			adam, eve := g.connect(v, "a", asUser("adam")), g.connect(v, "e", asUser("eve"), func(p *packet.Connect) {
 				p.HasWill, p.Will.Topic, p.Will.Payload = true, []byte("adam/door"), []byte("open")
 			})
 			if got := adam.subscribe("eve/#", packet.Options(qos)); got != packet.NotAuthorized && (v == packet.V5 || got != packet.UnspecifiedError) {
 				t.Errorf("%s: got %s for a forbidden subscription, want a refusal", v, got)
 			}
-			if got := g.wantProblem(); got.Kind != SubscriptionsRefused || got.Client != "a" || got.Topic != "eve/#" {
-				t.Errorf("%s: got %+v, want a refused subscription of client a to eve/#", v, got)
-			}
+			g.expectProblem(Problem{Kind: SubscriptionsRefused, Client: "a", Topic: "eve/#"})
 			if got := adam.subscribe("#", packet.Options(qos)); got.Failed() {
 				t.Fatalf("%s: subscription to #: got %s, want success", v, got)
 			}
 			publish := func(c *client, topic string, id uint16, want packet.Reason) {
 				t.Helper()
 				c.publish(topic, qos, id)
-				switch qos {
-				case 1:
-					if got := c.expectAck(packet.TypePuback); got.Reason != want && v == packet.V5 {
-						t.Errorf("%s to %s: %s, want %s", v, topic, got.Reason, want)
-					}
-				case 2:
-					if got := c.expectAck(packet.TypePubrec); got.Reason != want && v == packet.V5 {
+				if qos > 0 {
+					if got := c.expectAck([]packet.Type{0, packet.TypePuback, packet.TypePubrec}[qos]); got.Reason != want && v == packet.V5 {
 						t.Errorf("%s to %s: %s, want %s", v, topic, got.Reason, want)
 					}
 				}
@@ -84,7 +76,6 @@ func TestAccessRules(t *testing.T) {
 func (g *gateway) publishAs(user string, change func(*packet.Publish)) {
 	g.t.Helper()
 	c := g.connect(packet.V5, "publisher", asUser(user))
-	c.publish("x", 1, 1, change)
-	c.expectAck(packet.TypePuback)
+	c.publishAcked("x", 1, change)
 	c.nc.Close()
 }

@@ -19,17 +19,23 @@ func fourPartitions(stream string) int32 {
 	return 4
 }
 
+func newTestRouter(t *testing.T, routes []Route) *Router {
+	t.Helper()
+	router, err := NewRouter(routes, fourPartitions, "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return router
+}
+
 func TestRoutes(t *testing.T) {
-	router, err := NewRouter([]Route{
+	router := newTestRouter(t, []Route{
 		{Filter: "spBv1.0/#", Stream: "sparkplug", Key: "{sparkplug}"},
 		{Filter: "cell/+/+/+/#", Stream: "cells", Key: "{2}/{4}"},
 		{Filter: "alarm/#", Stream: "alarms", Key: "all"},
 		{Filter: "dev/+/state", Stream: "state", Key: "{clientid}:{topic}"},
 		{Filter: "plant/#", Stream: "plant"},
-	}, fourPartitions, "", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	})
 	var cache destinations
 	for range 2 { // the second time, the destinations are in the cache
 		for _, tc := range []struct{ topic, stream, key string }{
@@ -55,14 +61,11 @@ func TestRoutes(t *testing.T) {
 }
 
 func TestRoutesByPayload(t *testing.T) {
-	router, err := NewRouter([]Route{
+	router := newTestRouter(t, []Route{
 		{Filter: "plant/#", Stream: "json", Payload: "json"},
 		{Filter: "plant/#", Stream: "text", Payload: "text"},
 		{Filter: "plant/camera", Stream: "rest"},
-	}, func(string) int32 { return 1 }, "", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	})
 	for payload, want := range map[string]string{
 		`{"c":71.3}`: "json", " 71.3\n": "json", "": "json", "ON": "text", "{\"c\":\r\n": "text", "71 °C": "text",
 		"a\x00b": "rest", "\x08\x01": "rest", "\"\xff\"": "rest",
@@ -77,10 +80,7 @@ func TestRoutesByPayload(t *testing.T) {
 }
 
 func TestDefaultRoute(t *testing.T) {
-	router, err := NewRouter(nil, fourPartitions, "", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	router := newTestRouter(t, nil)
 	if d := router.resolve("a/b", "c"); d.partition.Stream != "mqtt" || string(d.key) != "a/b" {
 		t.Errorf("got %+v, want stream mqtt, key a/b", d)
 	}
@@ -93,10 +93,7 @@ func TestDefaultRoute(t *testing.T) {
 // the cache.
 func TestPartitionsOfRoute(t *testing.T) {
 	for _, configured := range [][]int32{nil, {2}, {0, 3}} {
-		router, err := NewRouter([]Route{{Filter: "#", Stream: "mqtt", Partitions: configured}}, fourPartitions, "", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		router := newTestRouter(t, []Route{{Filter: "#", Stream: "mqtt", Partitions: configured}})
 		want := configured
 		if configured == nil {
 			want = []int32{0, 1, 2, 3}
@@ -122,10 +119,7 @@ func TestPartitionsOfRoute(t *testing.T) {
 func TestConnectionKeepsPartitions(t *testing.T) {
 	var current atomic.Pointer[Router]
 	use := func(p int32) {
-		router, err := NewRouter([]Route{{Filter: "#", Stream: "mqtt", Partitions: []int32{p}}}, fourPartitions, "", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		router := newTestRouter(t, []Route{{Filter: "#", Stream: "mqtt", Partitions: []int32{p}}})
 		current.Store(router)
 	}
 	use(1)
@@ -242,10 +236,7 @@ func describe(r *batch.Record) string {
 // A subscription to a single topic reads one partition if the key is the topic, and otherwise all.
 func TestSubscriptionReadsFewPartitions(t *testing.T) {
 	for key, want := range map[string]int{"": 1, "{topic}": 1, "{1}": 4} {
-		r, err := NewRouter([]Route{{Filter: "#", Stream: "s", Key: key}}, func(string) int32 { return 4 }, "", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		r := newTestRouter(t, []Route{{Filter: "#", Stream: "s", Key: key}})
 		got := r.partitions("a/b")
 		if len(got) != want || want == 1 && got[0] != r.resolve("a/b", "").partition {
 			t.Errorf("key %q: got %v, want %d partitions", key, got, want)

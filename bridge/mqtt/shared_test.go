@@ -5,48 +5,43 @@ import (
 	"testing"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
 )
 
 // Each message of a shared subscription goes to one client. If the client disconnects without an acknowledgement, the
 // message goes to another client.
 func TestSharedSubscription(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t)
-			g.store.auto.Store(true)
-			pub, first, second := g.connect(v, "pub"), g.connect(v, "first"), g.connect(v, "second")
-			for _, c := range []*client{first, second} {
-				if r := c.subscribe("$share/workers/job/+", 1); r != packet.GrantedQoS1 {
-					t.Fatalf("got %s, want QoS 1", r)
-				}
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := autoCommit(start(t))
+		pub, first, second := g.connect(v, "pub"), g.connect(v, "first"), g.connect(v, "second")
+		for _, c := range []*client{first, second} {
+			if r := c.subscribe("$share/workers/job/+", 1); r != packet.GrantedQoS1 {
+				t.Fatalf("got %s, want QoS 1", r)
 			}
-			for i := range 6 {
-				pub.publish("job/1", 1, uint16(i+1), func(p *packet.Publish) { p.Payload = []byte{byte('a' + i)} })
-				pub.expectAck(packet.TypePuback)
-			}
-			got := map[byte]int{}
-			for range 3 {
-				got[second.expectPublish().Payload[0]]++
-				got[first.expectDelivery().Payload[0]]++ // never acknowledged
-			}
-			if len(got) != 6 {
-				t.Fatalf("got %v, want 6 different messages", got)
-			}
-			first.nc.Close()
-			for range 3 {
-				got[second.expectPublish().Payload[0]]++
-			}
-			twice := 0
-			for _, n := range got {
-				twice += n - 1
-			}
-			if len(got) != 6 || twice != 3 {
-				t.Errorf("got %v, want 6 different messages, 3 of them twice", got)
-			}
-			second.ping()
-		})
-	}
+		}
+		for i := range 6 {
+			pub.publishAcked("job/1", uint16(i+1), func(p *packet.Publish) { p.Payload = []byte{byte('a' + i)} })
+		}
+		got := map[byte]int{}
+		for range 3 {
+			got[second.expectPublish().Payload[0]]++
+			got[first.expectDelivery().Payload[0]]++ // never acknowledged
+		}
+		if len(got) != 6 {
+			t.Fatalf("got %v, want 6 different messages", got)
+		}
+		first.nc.Close()
+		for range 3 {
+			got[second.expectPublish().Payload[0]]++
+		}
+		twice := 0
+		for _, n := range got {
+			twice += n - 1
+		}
+		if len(got) != 6 || twice != 3 {
+			t.Errorf("got %v, want 6 different messages, 3 of them twice", got)
+		}
+		second.ping()
+	})
 }
 
 func TestSharedFilters(t *testing.T) {
@@ -65,13 +60,12 @@ func TestSharedFilters(t *testing.T) {
 // Each client of a group gets messages with its own QoS. One client refuses a message. Another one disconnects during a QoS
 // 2 delivery. No other client gets these two messages.
 func TestSharedQoS(t *testing.T) {
-	g := start(t)
-	g.store.auto.Store(true)
+	g := autoCommit(start(t))
 	pub, low, high := g.connect(packet.V5, "pub"), g.connect(packet.V5, "low"), g.connect(packet.V5, "high")
 	low.subscribe("$share/g/a", 1)
 	high.subscribe("$share/g/a", 2)
 	publish := func(id uint16, payload string) {
-		pub.publish("a", 2, id, func(p *packet.Publish) { p.Payload = []byte(payload) })
+		pub.publish("a", 2, id, withPayload([]byte(payload)))
 		pub.expectAck(packet.TypePubrec)
 	}
 	publish(1, "first")
@@ -82,7 +76,7 @@ func TestSharedQoS(t *testing.T) {
 	}
 	low.write(packet.AppendAck(nil, packet.V5, packet.TypePuback, refused.PacketID, packet.UnspecifiedError))
 	high.nc.Close()
-	await.True(t, func() bool { return g.Connections() == 2 }, "the end of the connection")
+	g.awaitConnections(2)
 	publish(3, "third")
 	if p := low.expectPublish(); string(p.Payload) != "third" {
 		t.Errorf("got %s, want third", p.Payload)
@@ -92,14 +86,11 @@ func TestSharedQoS(t *testing.T) {
 
 // The access rules change between the choice of a client and the delivery. The message of a shared subscription is not lost.
 func TestSharedWhileRulesChange(t *testing.T) {
-	g := start(t, func(c *setup) { c.Access = &changingRules{} })
-	g.store.auto.Store(true)
+	g := autoCommit(start(t, func(c *setup) { c.Access = &changingRules{} }))
 	c := g.connect(packet.V5, "c")
 	c.subscribe("$share/g/#", 1)
 	c.publish("a", 0, 0)
-	if p := c.expectPublish(); string(p.Topic) != "a" {
-		t.Errorf("got %s, want a", p.Topic)
-	}
+	c.expectTopic("a")
 }
 
 // changingRules are access rules. They forbid the second check of a message, and allow all others.

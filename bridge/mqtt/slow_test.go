@@ -120,8 +120,7 @@ func TestSlowLink(t *testing.T) {
 				photo := noise(1, 890_000)
 				c := g.dialOver(l, 40_000/8)
 				c.sendConnect("camera", withKeepAlive(10))
-				c.publish("photo", 1, 1, withPayload(photo), retain)
-				c.expectAck(packet.TypePuback)
+				c.publishAcked("photo", 1, withPayload(photo), retain)
 				c.subscribe("photo", 1)
 				c.nc.SetReadDeadline(time.Time{})
 				h, body, err := c.in.Next()
@@ -167,11 +166,7 @@ func TestUploadPauses(t *testing.T) {
 		c.write(whole[:10_000])
 		time.Sleep(g.limits.WriteTime - time.Second)
 		c.write(whole[10_000:20_000])
-		stopped := time.Now()
-		c.expectEnd(packet.KeepAliveTimeout)
-		if took := time.Since(stopped); took != g.limits.WriteTime {
-			t.Errorf("closed after %s, want %s", took, g.limits.WriteTime)
-		}
+		c.expectEndAfter(packet.KeepAliveTimeout, g.limits.WriteTime)
 	}, defaultTimeouts)
 }
 
@@ -229,7 +224,7 @@ func (k crowd) publish(g *gateway) {
 			pub.write(p.AppendTo(nil, pub.v))
 			if p.QoS == 2 {
 				pub.expectAck(packet.TypePubrec)
-				pub.write(packet.AppendAck(nil, pub.v, packet.TypePubrel, 1, packet.Success))
+				pub.sendAck(packet.TypePubrel, 1)
 			}
 			pub.next()
 		}
@@ -293,7 +288,7 @@ func (k crowd) expect(c *client, subscriber int) {
 			c.t.Fatalf("message %d of subscriber %d differs", n, subscriber)
 		}
 		if k.qos == 1 {
-			c.write(packet.AppendAck(nil, c.v, packet.TypePuback, got.PacketID, packet.Success))
+			c.sendAck(packet.TypePuback, got.PacketID)
 		}
 		n++
 	}
@@ -390,8 +385,7 @@ func TestLargeMessageWhileLogIsUnreadable(t *testing.T) {
 			first, second, pub := g.connect(packet.V311, "first"), g.connect(packet.V311, "second"), g.connect(packet.V311, "pub")
 			for i, c := range []*client{first, second} {
 				c.subscribe(fmt.Sprint(i), 0)
-				pub.publish(fmt.Sprint(i), 1, 1, withPayload(noise(i, 200_000)))
-				pub.expectAck(packet.TypePuback)
+				pub.publishAcked(fmt.Sprint(i), 1, withPayload(noise(i, 200_000)))
 				synctest.Wait()
 			}
 			log := g.store.log(metadata.PartitionID{Stream: "mqtt"})

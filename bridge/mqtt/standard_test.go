@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,46 +12,9 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/await"
 )
 
 // Tests for statements of the standard. STANDARD.md has the statements for each test.
-
-// keepSession requests a session that stays after the connection.
-func keepSession(p *packet.Connect) {
-	p.CleanStart = false
-	if p.Version == packet.V5 {
-		p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
-	}
-}
-
-// resume connects, and continues the session if there is one.
-func (g *gateway) resume(v packet.Version, id string, change ...func(*packet.Connect)) (c *client, isPresent bool) {
-	g.t.Helper()
-	c = g.dial(v)
-	ack := c.sendConnect(id, append([]func(*packet.Connect){keepSession}, change...)...)
-	if ack.Reason != packet.Success {
-		g.t.Fatalf("CONNACK: %s", ack.Reason)
-	}
-	return c, ack.SessionPresent
-}
-
-// leave sends a DISCONNECT, and returns when the server has closed the connection.
-func (c *client) leave(p packet.Disconnect) {
-	c.t.Helper()
-	c.write(p.AppendTo(nil, c.v))
-	for {
-		if _, _, err := c.next(); err != nil {
-			return
-		}
-	}
-}
-
-// autoCommit makes the store commit all records at once.
-func autoCommit(g *gateway) *gateway {
-	g.store.auto.Store(true)
-	return g
-}
 
 func TestMQTT31(t *testing.T) {
 	g := autoCommit(start(t))
@@ -62,15 +26,7 @@ func TestMQTT31(t *testing.T) {
 		t.Error("Session Present in MQTT 3.1")
 	}
 	c.publish("cmd", 1, 7)
-	got := map[packet.Type]bool{}
-	for range 2 {
-		h, _, err := c.next()
-		c.check(err)
-		got[h.Type] = true
-	}
-	if !got[packet.TypePuback] || !got[packet.TypePublish] {
-		t.Errorf("got %v, want PUBACK and PUBLISH", got)
-	}
+	c.expectPubackAndDelivery()
 	c.write([]byte{0x6A, 2, 0, 9}) // PUBREL with DUP
 	c.expect(packet.TypePubcomp)
 
@@ -86,8 +42,7 @@ func TestBridge(t *testing.T) {
 			g := autoCommit(start(t))
 			bridge := g.connect(v, "bridge", func(p *packet.Connect) { p.Bridge = true })
 			bridge.subscribe("#", 1)
-			bridge.publish("a", 1, 1)
-			bridge.expect(packet.TypePuback)
+			bridge.publishAcked("a", 1)
 			g.connect(packet.V311, "device").publish("b", 0, 0, func(p *packet.Publish) { p.Retain = true })
 			if p := bridge.expectPublish(); string(p.Topic) != "b" || !p.Retain {
 				t.Errorf("got %s, retain %t; want b, true", p.Topic, p.Retain)
@@ -99,7 +54,7 @@ func TestBridge(t *testing.T) {
 func TestTopicAliasesTowardsClients(t *testing.T) {
 	g := autoCommit(start(t))
 	for _, maximum := range []uint32{0, 2} {
-		sub := g.connect(packet.V5, "sub", func(p *packet.Connect) { p.Properties.SetNumber(packet.TopicAliasMaximum, maximum) })
+		sub := g.connect(packet.V5, "sub", withNumber(packet.TopicAliasMaximum, maximum))
 		sub.subscribe("#", 0)
 		topics := map[uint32]string{} // by alias
 		isKnown := map[string]bool{}  // topics that have been sent before
@@ -135,15 +90,11 @@ func TestServerKeepAlive(t *testing.T) {
 			sent, used uint32 // in CONNACK, and for the timeout; 0 for none
 		}{{packet.V5, 0, 60, 60}, {packet.V5, 120, 60, 60}, {packet.V5, 30, 0, 30}, {packet.V311, 70, 0, 70}} {
 			c := g.dial(test.v)
-			ack := c.sendConnect("dev", func(p *packet.Connect) { p.KeepAlive = test.own })
+			ack := c.sendConnect("dev", withKeepAlive(test.own))
 			if sent := ack.Properties.Number(packet.ServerKeepAlive, 0); sent != test.sent {
 				t.Errorf("%s, keep alive %d: got Server Keep Alive %d, want %d", test.v, test.own, sent, test.sent)
 			}
-			before := time.Now()
-			c.expectEnd(packet.KeepAliveTimeout)
-			if took, want := time.Since(before), time.Duration(test.used)*1500*time.Millisecond; took != want {
-				t.Errorf("%s, keep alive %d: closed after %s, want %s", test.v, test.own, took, want)
-			}
+			c.expectEndAfter(packet.KeepAliveTimeout, time.Duration(test.used)*1500*time.Millisecond)
 		}
 	})
 }
@@ -231,58 +182,78 @@ func TestWills(t *testing.T) {
 }
 
 func TestMaximumPacketSizeOfClient(t *testing.T) {
-	size := func(n uint32) func(*packet.Connect) {
-		return func(p *packet.Connect) { p.Properties.SetNumber(packet.MaximumPacketSize, n) }
-	}
 	g := autoCommit(start(t))
-	long := func(p *packet.Connect) { p.ClientID = make([]byte, clientIDMax+1); fill(p.ClientID) }
+	long := func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), clientIDMax+1) }
 	if ack := g.dial(packet.V5).sendConnect("", long); len(ack.Properties.Field(packet.ReasonString)) == 0 {
 		t.Error("no Reason String for a refused client")
 	}
-	if ack := g.dial(packet.V5).sendConnect("", long, size(20)); ack.Properties.Has(packet.ReasonString) {
+	if ack := g.dial(packet.V5).sendConnect("", long, withNumber(packet.MaximumPacketSize, 20)); ack.Properties.Has(packet.ReasonString) {
 		t.Error("a Reason String for a client with a small Maximum Packet Size")
 	}
-	c := g.connect(packet.V5, "dev", size(40))
+	c := g.connect(packet.V5, "dev", withNumber(packet.MaximumPacketSize, 40))
 	c.subscribe("#", 2)
-	c.publish("large", 0, 0, func(p *packet.Publish) { p.Payload = make([]byte, 40) })
+	c.publish("large", 0, 0, withPayload(make([]byte, 40)))
 	c.publish("small", 0, 0)
-	if p := c.expectPublish(); string(p.Topic) != "small" {
-		t.Errorf("got %s, want small", p.Topic)
-	}
-	p := packet.Subscribe{PacketID: 1}
-	for i := range 50 {
-		p.Add(fmt.Sprint(i), 0)
-	}
-	c.write(p.AppendTo(nil, packet.V5))
+	c.expectTopic("small")
+	c.sendSubscribe(0, slices.Repeat([]string{"a"}, 50)...)
 	c.expectClosed() // its SUBACK would be too large
 }
 
-// failingSessions is a Store that can't save sessions.
-type failingSessions struct{ session.Memory }
+// failingSessions is a Store that can't save sessions. They are only in memory.
+type failingSessions struct {
+	session.Memory
+	hasNoRoom bool // sessions end with their connection
+}
+
+func (s *failingSessions) Open(ctx context.Context, c *session.Client) (*session.State, error) {
+	if s.hasNoRoom {
+		c.Expiry = 0
+	}
+	state, err := s.Memory.Open(ctx, c)
+	if state != nil {
+		state.IsUnsaved = true
+	}
+	return state, err
+}
 
 func (*failingSessions) Save(context.Context, string, func() *session.State) error {
 	return errors.New("no room")
 }
 
+// A subscription that can't be saved works, but gets an error: also the second time, and at the client's next connection.
 func TestUnsavedSubscription(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Sessions = &failingSessions{} }))
 	for _, problems := range []uint32{0, 1} {
-		c, _ := g.resume(packet.V5, fmt.Sprint("dev", problems), func(p *packet.Connect) { p.Properties.SetNumber(packet.RequestProblemInfo, problems) })
-		p := packet.Subscribe{PacketID: 1}
-		p.Add("a", 1)
-		c.write(p.AppendTo(nil, packet.V5))
-		var ack packet.Suback
-		c.check(ack.Decode(packet.V5, c.expect(packet.TypeSuback)))
-		if packet.Reason(ack.Reasons[0]) != packet.UnspecifiedError || ack.Properties.Has(packet.ReasonString) != (problems == 1) {
-			t.Errorf("problem information %d: got % x, %q", problems, ack.Reasons, ack.Properties.Field(packet.ReasonString))
+		c, _ := g.resume(packet.V5, "dev", withNumber(packet.RequestProblemInfo, problems))
+		for range 2 {
+			c.sendSubscribe(1, "a")
+			ack := c.expectSuback(packet.TypeSuback)
+			if packet.Reason(ack.Reasons[0]) != packet.UnspecifiedError || ack.Properties.Has(packet.ReasonString) != (problems == 1) {
+				t.Errorf("problem information %d: got % x, %q", problems, ack.Reasons, ack.Properties.Field(packet.ReasonString))
+			}
 		}
 		c.publish("a", 0, 0)
-		c.expectPublish()
-		if r := c.subscribe("a", 1); r != packet.UnspecifiedError {
-			t.Errorf("the second SUBSCRIBE: got %s, want %s", r, packet.UnspecifiedError)
-		}
+		c.expectTopic("a")
 		c.leave(packet.Disconnect{})
 	}
+}
+
+// Without room for its session, a client can connect. MQTT 5 reports that in the CONNACK, MQTT 3.1.1 in the SUBACK.
+func TestSessionWithoutRoom(t *testing.T) {
+	g := start(t, func(c *setup) { c.Sessions = &failingSessions{hasNoRoom: true} })
+	old, _ := g.resume(packet.V311, "old")
+	c := g.dial(packet.V5)
+	ack := c.sendConnect("valve", keepSession)
+	if expiry := ack.Properties.Number(packet.SessionExpiryInterval, 1); ack.Reason != packet.Success || expiry != 0 {
+		t.Errorf("got %s, session expiry %d; want success, 0", ack.Reason, expiry)
+	}
+	if r3, r5 := old.subscribe("a", 1), c.subscribe("a", 1); !r3.Failed() || r5.Failed() {
+		t.Errorf("got the SUBACKs %s and %s, want an error only in MQTT 3.1.1", r3, r5)
+	}
+	var p packet.Disconnect
+	p.Properties.SetNumber(packet.SessionExpiryInterval, 3600) // allowed, since CONNECT asked for a session
+	c.write(p.AppendTo(nil, packet.V5))
+	c.expectClosed()
 }
 
 // blockedSessions is a Store. Save sends to saving, and returns after the test has sent to saved.
@@ -302,9 +273,7 @@ func TestSubackAfterSave(t *testing.T) {
 		s := &blockedSessions{saving: make(chan struct{}), saved: make(chan struct{})}
 		g := start(t, inMemory, func(c *setup) { c.Sessions = s })
 		c, _ := g.resume(packet.V311, "dev")
-		p := packet.Subscribe{PacketID: 1}
-		p.Add("a", 1)
-		c.write(p.AppendTo(nil, packet.V311))
+		c.sendSubscribe(1, "a")
 		<-s.saving
 		synctest.Wait()
 		c.nc.SetReadDeadline(time.Now().Add(time.Second))
@@ -320,81 +289,77 @@ func TestSubackAfterSave(t *testing.T) {
 // A client connects again with unfinished deliveries. They are repeated in their order, with DUP and the same packet ids,
 // before new messages, and within the client's Receive Maximum.
 func TestUnfinishedDeliveriesAreRepeated(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := autoCommit(start(t))
-			c, _ := g.resume(v, "sub")
-			c.subscribe("#", 2)
-			pub := g.connect(packet.V311, "pub")
-			for id := range uint16(6) {
-				pub.publish(fmt.Sprint(id), 1+byte(id%2), id+1)
-				pub.next()
-			}
-			ids := make([]uint16, 6)
-			for i := range ids {
-				ids[i] = c.expectDelivery().PacketID
-			}
-			c.write(packet.AppendAck(nil, v, packet.TypePubrec, ids[1], packet.Success))
-			c.expect(packet.TypePubrel)
-			c.write(packet.AppendAck(nil, v, packet.TypePuback, ids[2], packet.Success))
-			c.ping()
-			c.nc.Close()
-			await.True(t, func() bool { return g.Connections() == 1 }, "the end of the first connection")
-			pub.publish("new", 1, 9)
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := autoCommit(start(t))
+		c, _ := g.resume(v, "sub")
+		c.subscribe("#", 2)
+		pub := g.connect(packet.V311, "pub")
+		for id := range uint16(6) {
+			pub.publish(fmt.Sprint(id), 1+byte(id%2), id+1)
 			pub.next()
+		}
+		ids := make([]uint16, 6)
+		for i := range ids {
+			ids[i] = c.expectDelivery().PacketID
+		}
+		c.sendAck(packet.TypePubrec, ids[1])
+		c.expect(packet.TypePubrel)
+		c.sendAck(packet.TypePuback, ids[2])
+		c.ping()
+		c.nc.Close()
+		g.awaitConnections(1)
+		pub.publish("new", 1, 9)
+		pub.next()
 
-			window := 5
-			if v == packet.V5 {
-				window = 2
+		window := 5
+		if v == packet.V5 {
+			window = 2
+		}
+		c, isPresent := g.resume(v, "sub", withNumber(packet.ReceiveMaximum, uint32(window)))
+		if !isPresent {
+			t.Fatal("no session present")
+		}
+		var open []packet.Publish
+		finish := func() {
+			p := open[0]
+			open = open[1:]
+			answer := packet.TypePuback
+			if p.QoS == 2 {
+				c.sendAck(packet.TypePubrec, p.PacketID)
+				answer = packet.TypePubcomp
 			}
-			c, isPresent := g.resume(v, "sub", func(p *packet.Connect) { p.Properties.SetNumber(packet.ReceiveMaximum, uint32(window)) })
-			if !isPresent {
-				t.Fatal("no session present")
+			c.sendAck(answer, p.PacketID)
+		}
+		// Delivery 1 continues with its PUBREL. Delivery 2 is finished. Message 6 is the new one.
+		for _, i := range []int{0, 1, 3, 4, 5, 6} {
+			if len(open) == window {
+				finish()
 			}
-			var open []packet.Publish
-			finish := func() {
-				p := open[0]
-				open = open[1:]
-				answer := packet.TypePuback
-				if p.QoS == 2 {
-					c.write(packet.AppendAck(nil, v, packet.TypePubrec, p.PacketID, packet.Success))
-					answer = packet.TypePubcomp
-				}
-				c.write(packet.AppendAck(nil, v, answer, p.PacketID, packet.Success))
+			h, body, err := c.next()
+			for ; h.Type == packet.TypePubrel && i != 1; h, body, err = c.next() {
 			}
-			// Delivery 1 continues with its PUBREL. Delivery 2 is finished. Message 6 is the new one.
-			for _, i := range []int{0, 1, 3, 4, 5, 6} {
-				if len(open) == window {
-					finish()
+			c.check(err)
+			if i == 1 {
+				if h.Type != packet.TypePubrel || body[1] != byte(ids[1]) {
+					t.Fatalf("got %s % x, want the PUBREL of %d", h.Type, body, ids[1])
 				}
-				h, body, err := c.next()
-				for ; h.Type == packet.TypePubrel && i != 1; h, body, err = c.next() {
-				}
-				c.check(err)
-				if i == 1 {
-					if h.Type != packet.TypePubrel || body[1] != byte(ids[1]) {
-						t.Fatalf("got %s % x, want the PUBREL of %d", h.Type, body, ids[1])
-					}
-					open = append(open, packet.Publish{QoS: 1, PacketID: ids[1]})
-					c.write(packet.AppendAck(nil, v, packet.TypePubcomp, ids[1], packet.Success))
-					open = open[:len(open)-1]
-					continue
-				}
-				var p packet.Publish
-				c.check(p.Decode(v, h.Flags, body))
-				if i == 6 {
-					if string(p.Topic) != "new" || p.Dup {
-						t.Errorf("got %s, DUP %t; want new, false", p.Topic, p.Dup)
-					}
-					break
-				}
-				if string(p.Topic) != fmt.Sprint(i) || !p.Dup || p.PacketID != ids[i] {
-					t.Errorf("got %s, DUP %t, packet id %d; want %d, %d", p.Topic, p.Dup, p.PacketID, i, ids[i])
-				}
-				open = append(open, packet.Publish{QoS: p.QoS, PacketID: p.PacketID})
+				c.sendAck(packet.TypePubcomp, ids[1])
+				continue
 			}
-		})
-	}
+			var p packet.Publish
+			c.check(p.Decode(v, h.Flags, body))
+			if i == 6 {
+				if string(p.Topic) != "new" || p.Dup {
+					t.Errorf("got %s, DUP %t; want new, false", p.Topic, p.Dup)
+				}
+				break
+			}
+			if string(p.Topic) != fmt.Sprint(i) || !p.Dup || p.PacketID != ids[i] {
+				t.Errorf("got %s, DUP %t, packet id %d; want %d, %d", p.Topic, p.Dup, p.PacketID, i, ids[i])
+			}
+			open = append(open, packet.Publish{QoS: p.QoS, PacketID: p.PacketID})
+		}
+	})
 }
 
 // A client acknowledges a QoS 2 delivery only at its next connection. The message is not repeated.
@@ -407,23 +372,21 @@ func TestLatePubrec(t *testing.T) {
 	pub.publish("b", 2, 2)
 	first, second := c.expectDelivery().PacketID, c.expectDelivery().PacketID
 	c.nc.Close()
-	await.True(t, func() bool { return g.Connections() == 1 }, "the end of the first connection")
+	g.awaitConnections(1)
 
-	c, _ = g.resume(packet.V5, "sub", func(p *packet.Connect) { p.Properties.SetNumber(packet.ReceiveMaximum, 1) })
+	c, _ = g.resume(packet.V5, "sub", withNumber(packet.ReceiveMaximum, 1))
 	c.expectDelivery()
-	c.write(packet.AppendAck(nil, packet.V5, packet.TypePubrec, second, packet.Success))
+	c.sendAck(packet.TypePubrec, second)
 	c.ping()
-	c.write(packet.AppendAck(nil, packet.V5, packet.TypePubrec, first, packet.Success))
+	c.sendAck(packet.TypePubrec, first)
 	c.expectAck(packet.TypePubrel)
-	c.write(packet.AppendAck(nil, packet.V5, packet.TypePubcomp, first, packet.Success))
-	if ack := c.expectAck(packet.TypePubrel); ack.PacketID != second || ack.Reason != packet.Success {
-		t.Errorf("got %+v, want success for packet id %d", ack, second)
-	}
+	c.sendAck(packet.TypePubcomp, first)
+	c.expectAckOf(packet.TypePubrel, second)
 }
 
 func TestAnswersToDeliveries(t *testing.T) {
 	g := autoCommit(start(t))
-	one := func(p *packet.Connect) { p.Properties.SetNumber(packet.ReceiveMaximum, 1) }
+	one := withNumber(packet.ReceiveMaximum, 1)
 	c := g.connect(packet.V5, "dev", one)
 	c.subscribe("#", 2)
 	pub := g.connect(packet.V311, "pub")
@@ -436,11 +399,11 @@ func TestAnswersToDeliveries(t *testing.T) {
 		t.Errorf("got %s, want b", p.Topic)
 	}
 	c.ping() // a full window does not delay other packets
-	c.write(packet.AppendAck(nil, packet.V5, packet.TypePubrec, 999, packet.Success))
+	c.sendAck(packet.TypePubrec, 999)
 	if ack := c.expectAck(packet.TypePubrel); ack.Reason != packet.PacketIdentifierNotFound {
 		t.Errorf("PUBREL for an unknown packet id: got %s, want %s", ack.Reason, packet.PacketIdentifierNotFound)
 	}
-	c.write(packet.AppendAck(nil, packet.V5, packet.TypePuback, p.PacketID, packet.Success))
+	c.sendAck(packet.TypePuback, p.PacketID)
 	c.expectEnd(packet.ProtocolError)
 }
 
@@ -450,12 +413,9 @@ func TestUnsubscribeFinishesDeliveries(t *testing.T) {
 	c.subscribe("a", 2)
 	g.connect(packet.V311, "pub").publish("a", 2, 1)
 	p := c.expectDelivery()
-	u := packet.Unsubscribe{PacketID: 5}
-	u.Add("a")
-	c.write(u.AppendTo(nil, packet.V311))
-	c.expect(packet.TypeUnsuback)
+	c.unsubscribe("a")
 	c.publish("a", 0, 0)
-	c.write(packet.AppendAck(nil, packet.V311, packet.TypePubrec, p.PacketID, packet.Success))
+	c.sendAck(packet.TypePubrec, p.PacketID)
 	c.expect(packet.TypePubrel)
 }
 
@@ -471,9 +431,7 @@ func TestTopicsAreNotChanged(t *testing.T) {
 	}
 	for _, topic := range []string{"\ufeffa", "a//b/", "/", "A", "e\u0301", " a "} {
 		c.publish(topic, 0, 0)
-		if p := c.expectPublish(); string(p.Topic) != topic {
-			t.Errorf("got %q, want %q", p.Topic, topic)
-		}
+		c.expectTopic(topic)
 	}
 }
 
@@ -483,9 +441,7 @@ func TestSubscribeAfterOwnRetainedMessage(t *testing.T) {
 		g := start(t, inMemory, withRetained)
 		c := g.connect(packet.V311, "dev")
 		c.publish("a", 0, 0, func(p *packet.Publish) { p.Retain = true })
-		p := packet.Subscribe{PacketID: 1}
-		p.Add("a", 0)
-		c.write(p.AppendTo(nil, packet.V311))
+		c.sendSubscribe(0, "a")
 		synctest.Wait()
 		g.store.commit(-1)
 		c.expect(packet.TypeSuback)
@@ -500,8 +456,7 @@ func TestRetainHandling(t *testing.T) {
 	g := autoCommit(start(t, withRetained))
 	c := g.connect(packet.V5, "dev")
 	for id, payload := range []string{"kept", "not retained"} {
-		c.publish("a", 1, uint16(id+1), func(p *packet.Publish) { p.Retain, p.Payload = payload == "kept", []byte(payload) })
-		c.expect(packet.TypePuback)
+		c.publishAcked("a", uint16(id+1), func(p *packet.Publish) { p.Retain, p.Payload = payload == "kept", []byte(payload) })
 	}
 	expect := func(o packet.Options, want bool) {
 		t.Helper()
@@ -518,10 +473,7 @@ func TestRetainHandling(t *testing.T) {
 	expect(ifNew, false) // replaces the subscription
 	expect(always, true)
 	expect(always, true)
-	u := packet.Unsubscribe{PacketID: 5}
-	u.Add("a")
-	c.write(u.AppendTo(nil, packet.V5))
-	c.expect(packet.TypeUnsuback)
+	c.unsubscribe("a")
 	expect(ifNew, true)
 }
 
@@ -542,8 +494,7 @@ func TestForwarding(t *testing.T) {
 			}
 		}
 		pub := g.connect(packet.V5, "pub")
-		pub.publish("a/b", 1, 1, func(p *packet.Publish) { p.Dup = true })
-		pub.expect(packet.TypePuback)
+		pub.publishAcked("a/b", 1, func(p *packet.Publish) { p.Dup = true })
 		p := c.expectPublish()
 		ids := p.Properties.Subscriptions()
 		slices.Sort(ids)
@@ -552,8 +503,7 @@ func TestForwarding(t *testing.T) {
 		}
 		c.leave(packet.Disconnect{})
 		for id, seconds := range []uint32{5, 20} {
-			pub.publish("b", 1, uint16(id+1), func(p *packet.Publish) { p.Properties.SetNumber(packet.MessageExpiryInterval, seconds) })
-			pub.expect(packet.TypePuback)
+			pub.publishAcked("b", uint16(id+1), func(p *packet.Publish) { p.Properties.SetNumber(packet.MessageExpiryInterval, seconds) })
 		}
 		time.Sleep(8 * time.Second)
 		c, _ = g.resume(packet.V5, "dev")
@@ -578,7 +528,7 @@ func TestExpiredMessageIsFinished(t *testing.T) {
 		if p := c.expectDelivery(); p.PacketID != id || !p.Dup {
 			t.Errorf("got packet id %d, DUP %t; want %d, true", p.PacketID, p.Dup, id)
 		}
-		c.write(packet.AppendAck(nil, packet.V5, packet.TypePubrec, id, packet.Success))
+		c.sendAck(packet.TypePubrec, id)
 		c.expect(packet.TypePubrel)
 	})
 }
@@ -616,38 +566,4 @@ func TestDisconnectReadAfterReconnect(t *testing.T) {
 	g.connect(packet.V311, "dev").ping()
 	g.store.commit(-1)
 	sub.ping()
-}
-
-// DisconnectClients closes a connection after the client has got its acks. The session stays.
-func TestDisconnectClients(t *testing.T) {
-	for _, v := range versions {
-		t.Run(v.String(), func(t *testing.T) {
-			g := start(t)
-			c, _ := g.resume(v, "dev")
-			c.publish("a", 1, 1)
-			g.store.await(1)
-			g.DisconnectClients()
-			g.store.commit(-1)
-			c.expect(packet.TypePuback)
-			c.expectClosed() // without a DISCONNECT, see mustReconnect
-			if c, isPresent := g.resume(v, "dev"); !isPresent {
-				t.Error("no session present")
-			} else {
-				c.ping() // the client can connect to this gateway again
-			}
-		})
-	}
-}
-
-// DisconnectClients closes a connection after StopTime, if the commits of its messages are missing.
-func TestDisconnectClientsWithoutCommits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory, func(c *setup) { c.Limits.ReceiveMaximum, c.Limits.StopTime = 1, time.Second })
-		c := g.connect(packet.V311, "dev")
-		c.publish("a", 1, 1)
-		c.publish("a", 1, 2) // waits for room in the window
-		synctest.Wait()
-		g.DisconnectClients()
-		c.expectClosed()
-	})
 }

@@ -95,6 +95,12 @@ func (s *store) commit(n int) {
 	s.finish(records)
 }
 
+// commitNext waits until n more records were appended, and commits all.
+func (s *store) commitNext(n int) {
+	s.await(n)
+	s.commit(-1)
+}
+
 // commitShuffled commits all records in a random order, in several commits.
 func (s *store) commitShuffled(rng *rand.Rand) {
 	s.mu.Lock()

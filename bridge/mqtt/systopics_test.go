@@ -12,9 +12,8 @@ import (
 // A new subscription gets all topics under $SYS as retained messages. Then it gets changed values every 15 seconds.
 func TestSystemTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory, withRetained, func(c *setup) { c.Version = "1.2.3" })
+		g := autoCommit(start(t, inMemory, withRetained, func(c *setup) { c.Version = "1.2.3" }))
 		defer g.stop()
-		g.store.auto.Store(true)
 		all, watch := g.connect(packet.V311, "all"), g.connect(packet.V5, "watch")
 		all.subscribe("#", 0)
 		all.subscribe("+/broker/uptime", 0)
@@ -40,15 +39,9 @@ func TestSystemTopics(t *testing.T) {
 		for range loadMinutes {
 			watch.expectPublish()
 		}
-		var u packet.Unsubscribe
-		u.PacketID = 2
-		u.Add("$SYS/#")
-		watch.write(u.AppendTo(nil, packet.V5))
-		watch.expect(packet.TypeUnsuback)
+		watch.unsubscribe("$SYS/#")
 		all.publish("a", 0, 0)
-		if p := all.expectPublish(); string(p.Topic) != "a" {
-			t.Errorf("got %s, want a", p.Topic)
-		}
+		all.expectTopic("a")
 		time.Sleep(sysInterval)
 		for range loadMinutes {
 			if p := watch.expectPublish(); p.Retain || string(p.Payload) == "0.00" {

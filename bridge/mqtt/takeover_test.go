@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,6 +14,19 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
+
+func TestTakeOver(t *testing.T) {
+	forVersions(t, func(t *testing.T, v packet.Version) {
+		g := start(t)
+		old := g.connect(v, "dev")
+		old.publish("a", 1, 1)
+		g.store.await(1)
+		next := g.connect(v, "dev")
+		old.expectEnd(packet.SessionTakenOver)
+		g.store.commit(-1)
+		next.ping() // the ack for the old connection is not sent to this one
+	})
+}
 
 // A client connects again while its old connection sends faster than the server reads. The old connection must end.
 func TestTakeOverFromFloodingClient(t *testing.T) {
@@ -102,27 +114,16 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 	})
 }
 
-// contested is a Store whose clients always connect to another gateway, too.
-type contested struct {
-	session.Memory
-	opened chan *session.Client
-}
-
-func (s *contested) Open(ctx context.Context, c *session.Client) (*session.State, error) {
-	s.opened <- c
-	return s.Memory.Open(ctx, c)
-}
-
 func TestSharedClientIDAtAnotherGatewayIsReported(t *testing.T) {
-	store := &contested{opened: make(chan *session.Client, 1)}
+	store := &lastClientSessions{Store: &session.Memory{}}
 	g := start(t, func(c *setup) { c.Sessions = store })
 	for range repetitionsMin {
 		c := g.connect(packet.V311, "dev")
-		(<-store.opened).TakenOver()
+		store.mu.Lock()
+		store.last.TakenOver()
+		store.mu.Unlock()
 		c.expectClosed()
 		c.nc.Close()
 	}
-	if p := g.wantProblem(); p.Kind != ClientIDShared || p.Client != "dev" {
-		t.Errorf("got %+v, want the shared client id dev", p)
-	}
+	g.expectProblem(Problem{Kind: ClientIDShared, Client: "dev"})
 }

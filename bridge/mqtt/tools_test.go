@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"bytes"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"os/exec"
@@ -10,37 +11,38 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/bridge/certs/certstest"
 	"cistern/gossip/await"
 )
 
 // Tests with paho and the tools of Mosquitto.
 
+// Paho sends messages of each QoS, and of the sizes at which a WebSocket frame changes its form. It uses gorilla/websocket.
 func TestPaho(t *testing.T) {
-	g := start(t)
-	g.store.auto.Store(true)
-	got := make(chan string, 100)
-	options := paho.NewClientOptions().AddBroker("tcp://" + g.addr).SetClientID("paho").SetAutoReconnect(false).
-		SetConnectTimeout(await.Limit).SetKeepAlive(0)
-	options.SetWill("gone", "x", 1, true)
-	c := paho.NewClient(options)
-	wait := func(token paho.Token) {
-		t.Helper()
-		await.Value(t, token.Done(), "the answer to paho")
-		if err := token.Error(); err != nil {
-			t.Fatal(err)
+	a := certstest.New(t, "authority")
+	for scheme, g := range map[string]*gateway{"tcp": start(t), "ws": start(t, overWebSocket), "wss": startTLS(t, a, overWebSocket)} {
+		got := make(chan string, 100)
+		c := paho.NewClient(paho.NewClientOptions().AddBroker(scheme+"://"+autoCommit(g).addr+"/any/path").SetClientID("paho").SetAutoReconnect(false).
+			SetConnectTimeout(await.Limit).SetKeepAlive(0).SetTLSConfig(&tls.Config{RootCAs: a.Pool}).SetWill("gone", "x", 1, true))
+		wait := func(token paho.Token) {
+			t.Helper()
+			await.Value(t, token.Done(), "the answer to paho")
+			if err := token.Error(); err != nil {
+				t.Fatal(scheme, err)
+			}
 		}
-	}
-	wait(c.Connect())
-	defer c.Disconnect(0)
-	wait(c.Subscribe("plant/+/temp", 1, func(_ paho.Client, m paho.Message) { got <- m.Topic() + " " + string(m.Payload()) }))
-	for qos := range byte(3) {
-		wait(c.Publish(fmt.Sprint("plant/", qos, "/temp"), qos, false, fmt.Sprint(qos)))
-		m := await.Value(t, got, "the message of QoS %d", qos)
-		if want := fmt.Sprintf("plant/%d/temp %d", qos, qos); m != want {
-			t.Errorf("got %q, want %q", m, want)
+		wait(c.Connect())
+		wait(c.Subscribe("plant/+/temp", 1, func(_ paho.Client, m paho.Message) { got <- m.Topic() + " " + string(m.Payload()) }))
+		for i, size := range []int{0, 1, 125, 126, 65_535, 65_536, 200_000} {
+			topic, payload := fmt.Sprint("plant/", i, "/temp"), string(noise(i, size))
+			wait(c.Publish(topic, byte(i%3), false, payload))
+			if m := await.Value(t, got, "the message of %d bytes", size); m != topic+" "+payload {
+				t.Errorf("%s: got %.20q, want %s with %d bytes", scheme, m, topic, size)
+			}
 		}
+		wait(c.Unsubscribe("plant/+/temp"))
+		c.Disconnect(0)
 	}
-	wait(c.Unsubscribe("plant/+/temp"))
 }
 
 func TestMosquittoClients(t *testing.T) {
@@ -51,8 +53,7 @@ func TestMosquittoClients(t *testing.T) {
 	}
 	for _, version := range []string{"mqttv311", "mqttv5"} {
 		t.Run(version, func(t *testing.T) {
-			g := start(t)
-			g.store.auto.Store(true)
+			g := autoCommit(start(t))
 			host, port, err := net.SplitHostPort(g.addr)
 			if err != nil {
 				t.Fatal(err)

@@ -39,13 +39,12 @@ func (c *client) secure(config *tls.Config) *client {
 
 func TestTLS(t *testing.T) {
 	a := certstest.New(t, "authority")
-	g := startTLS(t, a)
-	g.store.auto.Store(true)
+	g := autoCommit(startTLS(t, a))
 	c := g.dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool})
 	c.sendConnect("press-7")
 	c.subscribe("plant/#", 1)
 	for id := range uint16(50) {
-		c.publish("plant/a", 1, id+1, func(p *packet.Publish) { p.Payload = make([]byte, 1<<(id%15)) })
+		c.publish("plant/a", 1, id+1, withPayload(make([]byte, 1<<(id%15))))
 	}
 	for acks, messages := 0, 0; acks < 50 || messages < 50; {
 		switch h, body, err := c.next(); {
@@ -56,7 +55,7 @@ func TestTLS(t *testing.T) {
 		default:
 			var p packet.Publish
 			c.check(p.Decode(c.v, h.Flags, body))
-			c.write(packet.AppendAck(nil, c.v, packet.TypePuback, p.PacketID, packet.Success))
+			c.sendAck(packet.TypePuback, p.PacketID)
 			messages++
 		}
 	}
@@ -123,9 +122,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 			c := g.dial(packet.V5).secure(tc.config)
 			connect := packet.Connect{Version: packet.V5, CleanStart: true, ClientID: []byte("press-7")}
 			_, _ = c.nc.Write(connect.AppendTo(nil)) // fails if the handshake fails
-			if got := g.wantProblem(); got.Kind != DevicesRefused || got.Address != "127.0.0.1" || !strings.Contains(got.Reason, tc.reason) {
-				t.Errorf("got %+v, want %s: ... %s", got, DevicesRefused, tc.reason)
-			}
+			g.expectProblem(Problem{Kind: DevicesRefused, Address: "127.0.0.1", Reason: "... " + tc.reason})
 			c.nc.Close()
 		})
 	}
@@ -136,9 +133,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 		if err := c.secure(&tls.Config{}).nc.(*tls.Conn).Handshake(); err == nil {
 			t.Fatal("the client trusts an unknown authority")
 		}
-		if got := g.wantProblem(); got.Kind != DevicesRefused || !strings.Contains(got.Reason, "it refuses this listener's certificate") {
-			t.Errorf("got %+v, want %s: ... it refuses this listener's certificate", got, DevicesRefused)
-		}
+		g.expectProblem(Problem{Kind: DevicesRefused, Reason: "... it refuses this listener's certificate"})
 		c.nc.Close()
 	})
 	for sent, reason := range map[string]string{
@@ -177,9 +172,7 @@ func TestCertificateUser(t *testing.T) {
 			c.UserAsClientID = true
 		})
 		c := g.dial(packet.V5).secure(tc.config.Clone())
-		if ack := c.sendConnect("anything"); ack.Reason != tc.want {
-			t.Errorf("%s, %d certificates: got %s, want %s", tc.field, len(tc.config.Certificates), ack.Reason, tc.want)
-		}
+		c.expectConnack(tc.want, "anything")
 		if tc.want == packet.Success && (g.clients["press-7"] == nil || g.clients["press-7"].user != "press-7") {
 			t.Error("client id or user is not press-7")
 		}
@@ -206,9 +199,7 @@ func TestCertificateProblems(t *testing.T) {
 	if err := os.WriteFile(g.listeners[0].config.CertFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := g.wantProblem(); got.Kind != FileWrong || !strings.Contains(got.Reason, "stays in force") {
-		t.Errorf("got %+v, want a problem with the certificate file", got)
-	}
+	g.expectProblem(Problem{Kind: FileWrong, Reason: "... stays in force"})
 }
 
 // A device does not read. The server must be able to close the connection without waiting, since it holds a lock then.

@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"bytes"
-	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,46 +12,10 @@ import (
 	"strings"
 	"testing"
 
-	paho "github.com/eclipse/paho.mqtt.golang"
-
-	"cistern/bridge/certs/certstest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
 )
 
 func overWebSocket(c *setup) { c.Listeners[0].WebSocket = true }
-
-// TestPahoOverWebSocket uses paho, which has the WebSocket implementation gorilla/websocket.
-func TestPahoOverWebSocket(t *testing.T) {
-	a := certstest.New(t, "authority")
-	for _, scheme := range []string{"ws", "wss"} {
-		start := start
-		if scheme == "wss" {
-			start = func(t testing.TB, change ...func(*setup)) *gateway { return startTLS(t.(*testing.T), a, change...) }
-		}
-		g := start(t, overWebSocket)
-		g.store.auto.Store(true)
-		got := make(chan int, 10)
-		c := paho.NewClient(paho.NewClientOptions().AddBroker(scheme + "://" + g.addr + "/any/path").SetClientID("paho").SetAutoReconnect(false).
-			SetConnectTimeout(await.Limit).SetKeepAlive(0).SetTLSConfig(&tls.Config{RootCAs: a.Pool}))
-		wait := func(token paho.Token) {
-			t.Helper()
-			await.Value(t, token.Done(), "the answer to paho")
-			if err := token.Error(); err != nil {
-				t.Fatal(scheme, err)
-			}
-		}
-		wait(c.Connect())
-		wait(c.Subscribe("#", 1, func(_ paho.Client, m paho.Message) { got <- len(m.Payload()) }))
-		for _, size := range []int{0, 1, 125, 126, 65_535, 65_536, 200_000} {
-			wait(c.Publish("a", 1, false, make([]byte, size)))
-			if n := await.Value(t, got, "the message of %d bytes", size); n != size {
-				t.Errorf("%s: got %d bytes, want %d", scheme, n, size)
-			}
-		}
-		c.Disconnect(0)
-	}
-}
 
 // clientFrame returns a frame with a mask, as clients send it.
 func clientFrame(head byte, payload []byte) []byte {
