@@ -24,6 +24,7 @@ import (
 	"cistern/agent/status"
 	"cistern/firmware/board"
 	"cistern/gossip/await"
+	"cistern/gossip/retry"
 )
 
 // boardGateway is a gateway with a fake board. A restart makes a new agent, not a new process.
@@ -156,10 +157,7 @@ func (g *boardGateway) failUnderLoad() (confirmed []string, failedAt time.Time) 
 	for i := range devices {
 		publishers.Go(func() {
 			values[i] = publishUntilStop(g.T, address, fmt.Sprint("d", i), func() {
-				select {
-				case counted <- struct{}{}:
-				default:
-				}
+				retry.Wake(counted)
 			})
 		})
 	}

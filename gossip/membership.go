@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"cistern/gossip/retry"
 	"cistern/gossip/sitekey"
 )
 
@@ -154,7 +155,7 @@ func (m *Membership) Members() []Member {
 
 // Watch returns a channel that gets a value when Members or Conflicts have
 // changed, and a function that ends the watch.
-func (m *Membership) Watch() (<-chan struct{}, func()) { return m.roster.watch() }
+func (m *Membership) Watch() (<-chan struct{}, func()) { return m.roster.watchers.Watch() }
 
 // Conflicts returns the names that two gateways have recently claimed.
 func (m *Membership) Conflicts() []Conflict { return m.roster.listConflicts() }
@@ -198,10 +199,7 @@ func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	}
 	m.meta, m.encoded = meta, encoded
 	m.roster.alive(m.config.Name, m.Addr(), meta)
-	select {
-	case m.republish <- struct{}{}:
-	default:
-	}
+	retry.Wake(m.republish)
 	return nil
 }
 

@@ -97,7 +97,7 @@ func stateOf(t *testing.T, r *roster, name string) State {
 func TestRosterStates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // so that Since differs
 		r := newRoster(Member{Name: "a", State: Alive})
-		changed, stop := r.watch()
+		changed, stop := r.watchers.Watch()
 		steps := []struct {
 			event     string
 			do        func()

@@ -86,7 +86,7 @@ func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlis
 	if m.config.Busy == nil {
 		return
 	}
-	changed, unwatch := m.roster.watch()
+	changed, unwatch := m.roster.watchers.Watch()
 	defer unwatch()
 	tick := retry.NewTicker(heartbeatInterval)
 	defer tick.Stop()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 const (
@@ -28,12 +29,11 @@ type roster struct {
 	mu        sync.Mutex
 	members   map[string]*Member
 	conflicts map[string]Conflict
-	watchers  map[chan struct{}]struct{}
+	watchers  retry.Watchers
 }
 
 func newRoster(self Member) *roster {
-	return &roster{self: self.Name, members: map[string]*Member{self.Name: &self},
-		conflicts: map[string]Conflict{}, watchers: map[chan struct{}]struct{}{}}
+	return &roster{self: self.Name, members: map[string]*Member{self.Name: &self}, conflicts: map[string]Conflict{}}
 }
 
 // admits returns an error if a gateway would exceed the number of members.
@@ -67,7 +67,7 @@ func (r *roster) alive(name, addr string, meta Meta) {
 	m.Addr, m.Meta = addr, meta
 	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return c.Name != name && (c.Other == addr || c.Addr == addr) }) // it was renamed
 	r.move(m, Alive)
-	r.changed()
+	r.watchers.Wake()
 }
 
 // gone records that a member is dead, or has left if it had announced that.
@@ -85,7 +85,7 @@ func (r *roster) gone(name string) {
 	if m.State != to {
 		r.move(m, to)
 		r.forgetOldest()
-		r.changed()
+		r.watchers.Wake()
 	}
 }
 
@@ -98,10 +98,10 @@ func (r *roster) reached(name string, ok bool) {
 	case m == nil || name == r.self:
 	case ok && m.State == Suspect:
 		r.move(m, Alive)
-		r.changed()
+		r.watchers.Wake()
 	case !ok && m.State == Alive:
 		r.move(m, Suspect)
-		r.changed()
+		r.watchers.Wake()
 	}
 }
 
@@ -139,7 +139,7 @@ func (r *roster) addConflict(name, addr, other string) {
 		return
 	}
 	r.conflicts[key] = Conflict{Name: name, Addr: addr, Other: other, At: time.Now()}
-	r.changed()
+	r.watchers.Wake()
 }
 
 // listConflicts returns the conflicts of the last conflictFor.
@@ -177,27 +177,4 @@ func (r *roster) get(name string) (Member, bool) {
 		return *m, true
 	}
 	return Member{}, false
-}
-
-// watch returns a channel that gets a value after a change, and a function that ends
-// the watch. Several changes may arrive as one value.
-func (r *roster) watch() (<-chan struct{}, func()) {
-	c := make(chan struct{}, 1)
-	r.mu.Lock()
-	r.watchers[c] = struct{}{}
-	r.mu.Unlock()
-	return c, func() {
-		r.mu.Lock()
-		delete(r.watchers, c)
-		r.mu.Unlock()
-	}
-}
-
-func (r *roster) changed() {
-	for c := range r.watchers {
-		select {
-		case c <- struct{}{}:
-		default: // the watcher has not read the value of an earlier change
-		}
-	}
 }

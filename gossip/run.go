@@ -28,7 +28,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	defer cancel()
 	var parts, logger sync.WaitGroup
 	endLog := make(chan struct{})
-	changed, unwatch := m.roster.watch()
+	changed, unwatch := m.roster.watchers.Watch()
 	logger.Go(func() { m.logChanges(changed, endLog) })
 	defer logger.Wait()
 	defer close(endLog)
@@ -84,7 +84,7 @@ const (
 // memberlist adds pending changes to each probe. Otherwise memberlist sends them every GossipInterval. That is
 // long, to save CPU on an idle site.
 func (m *Membership) keepSpreading(ctx context.Context, list *memberlist.Memberlist) {
-	changed, unwatch := m.roster.watch()
+	changed, unwatch := m.roster.watchers.Watch()
 	defer unwatch()
 	for {
 		select {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/gossip/flushtime"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -162,12 +163,7 @@ func (l *lane) submit(g *Group) bool {
 }
 
 // wake wakes the lane's goroutine.
-func (l *lane) wake() {
-	select {
-	case l.signal <- struct{}{}:
-	default:
-	}
-}
+func (l *lane) wake() { retry.Wake(l.signal) }
 
 // isDue reports whether a queued group waits no longer for others, or the lane is stopping. It takes l.queueMu.
 func (l *lane) isDue() bool {

@@ -10,6 +10,7 @@ import (
 
 	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/segment"
 )
 
@@ -35,8 +36,8 @@ type Log struct {
 	cursor   int64 // see SetCursor; -1: not set
 	bytes    int64 // size of the log's batches in all segments
 	extents  []extent
-	flight   []inFlight // the batches that are being written, if the log is replicated
-	watchers map[chan struct{}]struct{}
+	flight   []inFlight     // the batches that are being written, if the log is replicated
+	watchers retry.Watchers // of the high watermark
 
 	dropped      int64  // number of records that were dropped before they were drained, since the log exists
 	droppedAt    int64  // age of the store when the last record was dropped
@@ -221,22 +222,10 @@ func (g *Log) FlushTime() time.Duration { return g.lane.flushes.Typical() }
 
 // Watch returns a channel that gets a value after the high watermark has moved, and a
 // function that ends the watch. One value may stand for several moves.
-func (g *Log) Watch() (<-chan struct{}, func()) {
-	ch := make(chan struct{}, 1)
-	return ch, g.Notify(ch)
-}
+func (g *Log) Watch() (<-chan struct{}, func()) { return g.watchers.Watch() }
 
 // Notify is like Watch for an existing channel. The channel needs a buffer for one value.
-func (g *Log) Notify(ch chan struct{}) (end func()) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.watchers[ch] = struct{}{}
-	return func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		delete(g.watchers, ch)
-	}
-}
+func (g *Log) Notify(ch chan struct{}) (end func()) { return g.watchers.Notify(ch) }
 
 // published is called by the lane when a batch or a truncation is on flash. The mutex is
 // held.
@@ -248,17 +237,7 @@ func (g *Log) published(end, bytes int64) {
 	}
 	if !g.replicated.Load() {
 		g.hw = end
-		g.notify()
-	}
-}
-
-// notify wakes the watchers of the high watermark. The mutex is held.
-func (g *Log) notify() {
-	for ch := range g.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
+		g.watchers.Wake()
 	}
 }
 

@@ -43,7 +43,7 @@ func (g *Log) SetHighWatermark(offset int64) {
 	defer g.mu.Unlock()
 	if offset = min(offset, g.end); offset > g.hw {
 		g.hw = offset
-		g.notify()
+		g.watchers.Wake()
 	}
 }
 

@@ -29,6 +29,6 @@ func (g *Log) requestRewrite(next int64) {
 	defer g.mu.Unlock()
 	if next > g.rewriteBelow {
 		g.rewriteBelow = next
-		g.notify()
+		g.watchers.Wake()
 	}
 }

@@ -271,12 +271,7 @@ func (s *Store) Run(ctx context.Context) error {
 }
 
 // wake makes Run begin its next round at once.
-func (s *Store) wake() {
-	select {
-	case s.reclaim <- struct{}{}:
-	default:
-	}
-}
+func (s *Store) wake() { retry.Wake(s.reclaim) }
 
 // Close commits the queued groups, saves the small facts and unlocks the
 // folder. Appends after it fail with ErrClosed.

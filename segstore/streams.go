@@ -149,7 +149,7 @@ func (s *Store) logOf(ref uint32, lane uint8) *Log {
 	if g := s.refs[ref]; g != nil {
 		return g
 	}
-	g := &Log{store: s, lane: s.lanes[lane], ref: ref, watchers: map[chan struct{}]struct{}{}, cursor: -1, lastEpoch: -1, refusedEpoch: -1}
+	g := &Log{store: s, lane: s.lanes[lane], ref: ref, cursor: -1, lastEpoch: -1, refusedEpoch: -1}
 	g.name.Store(&metadata.PartitionID{})
 	s.refs[ref] = g
 	s.nextRef = max(s.nextRef, ref+1)

@@ -111,10 +111,7 @@ func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 	c.ending.Go(func() {
 		<-ended
 		c.end(p)
-		select {
-		case c.ended <- struct{}{}:
-		default:
-		}
+		retry.Wake(c.ended)
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 )
 
@@ -59,12 +60,7 @@ func (q *quarantine) startRetry(p metadata.PartitionID) (records int64, err erro
 }
 
 // wake has retryQuarantined call advanceRetries now.
-func (q *quarantine) wake() {
-	select {
-	case q.wakeUp <- struct{}{}:
-	default:
-	}
-}
+func (q *quarantine) wake() { retry.Wake(q.wakeUp) }
 
 // retryInterval is the pause after which a retry goes on by itself, as when its partition was resumed.
 const retryInterval = 5 * time.Second

@@ -134,10 +134,7 @@ func (r *Reports) check(d *status.Document) {
 		return
 	}
 	r.signs = signs
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	retry.Wake(r.wake)
 }
 
 // signsOf returns the codes of the active warnings, whether records wait for the reason of one, and whether the uplink is up.

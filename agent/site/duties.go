@@ -46,10 +46,7 @@ func (s *Site) run(ctx context.Context) error {
 			s.apply(before, image)
 			before = image
 			if s.mustAnnounce(image) {
-				select {
-				case register <- struct{}{}:
-				default:
-				}
+				retry.Wake(register)
 			}
 		}
 		s.Gossip.UpdateMeta(s.gossipUpdate())

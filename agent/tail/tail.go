@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -176,10 +177,7 @@ func forwardSignals(ctx context.Context, from <-chan struct{}, to chan<- struct{
 			return
 		case <-from:
 		}
-		select {
-		case to <- struct{}{}:
-		default: // a signal is pending already
-		}
+		retry.Wake(to)
 	}
 }
 

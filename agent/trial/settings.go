@@ -23,6 +23,7 @@ import (
 	"cistern/agent/status"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/table"
 )
 
@@ -162,10 +163,7 @@ func (s *Settings) Run(ctx context.Context) error {
 	defer cancel()
 	watching.Go(func() {
 		for range s.table.Changes(ctx) {
-			select {
-			case changed <- struct{}{}:
-			default:
-			}
+			retry.Wake(changed)
 		}
 	})
 	for {

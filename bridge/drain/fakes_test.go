@@ -14,6 +14,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -90,10 +91,7 @@ func (l *fakeLog) add(t *testing.T, sizes ...int) {
 // notify sends a value to all channels of Watch. The caller holds l.mu.
 func (l *fakeLog) notify() {
 	for _, w := range l.watch {
-		select {
-		case w <- struct{}{}:
-		default:
-		}
+		retry.Wake(w)
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"math"
 	"slices"
+
+	"cistern/gossip/retry"
 )
 
 // rememberSent adds the records that were sent under the previous producer id or target to the drained ranges. before
@@ -195,9 +197,6 @@ func (p *partition) sendAgain(lost []flowRecord) error {
 		return err
 	}
 	p.keepFrom(later)
-	select {
-	case p.more <- struct{}{}:
-	default:
-	}
+	retry.Wake(p.more)
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica/repair"
@@ -82,10 +83,7 @@ func (j *siteLog) notify() {
 	defer j.mu.Unlock()
 	for _, v := range j.views {
 		for _, w := range v.moved {
-			select {
-			case w <- struct{}{}:
-			default:
-			}
+			retry.Wake(w)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -105,9 +106,6 @@ func (f *flow) split() error {
 	f.opening = Opening{}
 	f.backoff.Reset()
 	f.logger.Info("new records are drained beside a backlog", "first", f.cursor.Position, "next", at)
-	select {
-	case f.more <- struct{}{}:
-	default:
-	}
+	retry.Wake(f.more)
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"cistern/gossip/retry"
 )
 
 // UplinkState is the state of a Sink's connection to the centre. While it is connected, UplinkState also
@@ -98,12 +100,7 @@ func (s *UplinkState[T]) Answered() {
 }
 
 // RetryNow asks Sink.Run to check the centre now. Several calls may count as one.
-func (s *UplinkState[T]) RetryNow() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
 
 // Wake returns a channel that gets a value after RetryNow. Only Sink.Run reads it.
 func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -132,9 +133,6 @@ func (l *repeatingLog) append(now time.Time) error {
 	l.mu.Lock()
 	l.fresh = append(l.fresh, b)
 	l.mu.Unlock()
-	select {
-	case l.moved <- struct{}{}:
-	default:
-	}
+	retry.Wake(l.moved)
 	return nil
 }

@@ -22,6 +22,7 @@ import (
 	"cistern/cross/central"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -34,12 +35,12 @@ type backlog struct {
 	batches  [][]byte
 	start    int64
 	end      int64
-	watchers map[chan struct{}]bool
+	watchers retry.Watchers
 }
 
 // newBacklog returns an empty log whose first offset is start.
 func newBacklog(stream string, start int64) *backlog {
-	return &backlog{id: metadata.PartitionID{Stream: stream}, start: start, end: start, watchers: map[chan struct{}]bool{}}
+	return &backlog{id: metadata.PartitionID{Stream: stream}, start: start, end: start}
 }
 
 func (l *backlog) Partition() metadata.PartitionID { return l.id }
@@ -52,13 +53,7 @@ func (l *backlog) EndOffset() int64 { return l.HighWatermark() }
 
 func (l *backlog) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
 
-func (l *backlog) Watch() (<-chan struct{}, func()) {
-	ch := make(chan struct{}, 1)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.watchers[ch] = true
-	return ch, func() { l.mu.Lock(); defer l.mu.Unlock(); delete(l.watchers, ch) }
-}
+func (l *backlog) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
 func (l *backlog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	l.mu.Lock()
@@ -102,12 +97,7 @@ func (l *backlog) fillAged(t *testing.T, batches, count int, age time.Duration) 
 		batch.Stamp(b, l.end, 3)
 		l.batches, l.end = append(l.batches, b), l.end+int64(count)
 	}
-	for ch := range l.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
-	}
+	l.watchers.Wake()
 }
 
 // value returns the value of the record at an offset.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"periph.io/x/conn/v3/gpio"
+
+	"cistern/gossip/retry"
 )
 
 // Pattern is a blinking pattern of the status LED. It shows the gateway's state.
@@ -61,10 +63,7 @@ func (b *Board) Show(p Pattern) {
 		return
 	}
 	b.pattern = p
-	select {
-	case b.changed <- struct{}{}:
-	default: // play has not yet handled the previous change
-	}
+	retry.Wake(b.changed)
 }
 
 // Shown returns the current pattern.

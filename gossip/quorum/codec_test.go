@@ -12,9 +12,10 @@ import (
 
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
-func testMachine() *machine { return newMachine(nil, &watchers{}, slog.New(slog.DiscardHandler)) }
+func testMachine() *machine { return newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)) }
 
 func testImage() *metadata.Image {
 	img := metadata.NewImage()

@@ -11,6 +11,7 @@ import (
 
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // machine implements raft.FSM. It applies changes to the image and publishes each
@@ -20,13 +21,13 @@ type machine struct {
 	image   atomic.Pointer[metadata.Image]
 	behind  atomic.Pointer[string] // why no further changes can be applied here; nil: they can
 	site    atomic.Pointer[string] // the site's ID, durable; known before the log is applied
-	watch   *watchers
+	watch   *retry.Watchers
 	log     *slog.Logger
 	applied func(*raft.Log) // called after each change; may be nil
 	store   *store          // stores site; nil: site is not stored
 }
 
-func newMachine(s *store, w *watchers, log *slog.Logger) *machine {
+func newMachine(s *store, w *retry.Watchers, log *slog.Logger) *machine {
 	m := &machine{store: s, watch: w, log: log}
 	m.image.Store(metadata.NewImage())
 	return m
@@ -49,7 +50,7 @@ func (m *machine) Apply(l *raft.Log) any {
 		why := fmt.Sprintf("at change %d: %v", l.Index, err)
 		m.behind.Store(&why)
 		m.log.Error("this gateway can't apply further changes of the site's metadata", "index", l.Index, "error", err)
-		m.watch.wake()
+		m.watch.Wake()
 		return metadata.Refusal(metadata.ErrNotAllowed, why)
 	}
 	next, result := img, metadata.Result{}
@@ -85,7 +86,7 @@ func (m *machine) publish(img *metadata.Image) {
 			}
 		}
 	}
-	m.watch.wake()
+	m.watch.Wake()
 }
 
 // applyGuarded calls controller.Apply and turns a panic into an error. The error

@@ -101,10 +101,7 @@ func (h *heartbeats) noteLeader(r *raft.AppendEntriesRequest) {
 	}
 	h.leader = contact{time.Now(), r.Term}
 	h.last = raft.AppendEntriesRequest{RPCHeader: r.RPCHeader, Term: r.Term}
-	select {
-	case h.leaderSeen <- struct{}{}:
-	default:
-	}
+	retry.Wake(h.leaderSeen)
 }
 
 // noteClosed notes that a gateway has closed a connection. If it was the raft leader, its process has

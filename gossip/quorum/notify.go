@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"cistern/gossip/retry"
 )
 
 // notifier sends the raft leader's commit index to the followers at once. Raft itself
@@ -36,10 +38,7 @@ func (t *notifier) committed(l *raft.Log) {
 	t.mu.Lock()
 	t.last = entryID{l.Index, l.Term}
 	t.mu.Unlock()
-	select {
-	case t.event <- struct{}{}:
-	default:
-	}
+	retry.Wake(t.event)
 }
 
 // run starts notify for each follower after each commit, until ctx ends.

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Quorum is one gateway's member of the site's raft cluster. All methods may be
@@ -21,7 +22,7 @@ type Quorum struct {
 	c        Config
 	store    *store
 	machine  *machine
-	watch    watchers
+	watch    retry.Watchers
 	book     *addressBook
 	promise  promiseKeeper
 	restored restoreGuard
@@ -136,7 +137,7 @@ func (q *Quorum) end() error {
 	err = errors.Join(err, stopping.Error())
 	q.client.close()
 	q.tasks.wait()
-	q.watch.wake()
+	q.watch.Wake()
 	if q.hasDiverged() {
 		err = errors.Join(ErrDiverged, err, q.store.forget())
 	}
@@ -208,7 +209,7 @@ func (q *Quorum) follow(ctx context.Context) {
 	q.raft.RegisterObserver(o)
 	defer q.raft.DeregisterObserver(o)
 	for {
-		q.watch.wake()
+		q.watch.Wake()
 		select {
 		case <-events:
 		case <-ctx.Done():
@@ -291,7 +292,7 @@ func (q *Quorum) FlushStalls() bool { return q.store.flushes.Stalls() }
 
 // Watch returns a channel that gets a value after each new image or raft
 // leader, and a function that ends the watch.
-func (q *Quorum) Watch() (<-chan struct{}, func()) { return q.watch.watch() }
+func (q *Quorum) Watch() (<-chan struct{}, func()) { return q.watch.Watch() }
 
 // Leader returns the name of the raft leader, or "" if it is unknown, and
 // whether it is this gateway.

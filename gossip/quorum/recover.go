@@ -13,6 +13,7 @@ import (
 
 	"cistern/gossip/boltfile"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Report is the state of a site according to the flash of one gateway.
@@ -50,7 +51,7 @@ func Inspect(dir string) (Report, error) {
 
 // inspect replays the whole log, as raft.RecoverCluster does.
 func inspect(s *store) (Report, error) {
-	m := newMachine(nil, &watchers{}, slog.New(slog.DiscardHandler))
+	m := newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler))
 	if err := m.load(snapshots{s}); err != nil {
 		return Report{}, err
 	}
@@ -138,7 +139,7 @@ func Recover(dir string, self Server) (Report, error) {
 	}
 	self.Voter = true
 	before.NewSite = newSiteID()
-	m := &recovering{machine: newMachine(nil, &watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite}
+	m := &recovering{machine: newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite}
 	c := raftConfig(&Config{Name: self.Name, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
 	_, nowhere := raft.NewInmemTransport(raft.ServerAddress(self.Address))
 	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, nowhere, configurationOf([]Server{self}))

@@ -58,7 +58,7 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 				q.diverge(fmt.Errorf("%w: its leader knows neither this gateway nor entry %d of term %d", ErrDiverged, known.index, known.term))
 			case a.Removed:
 				q.removal.Store(&a)
-				q.watch.wake()
+				q.watch.Wake()
 			}
 		})
 	}

@@ -47,7 +47,7 @@ type site struct {
 
 	mu      sync.Mutex
 	members map[string]gossip.Member
-	events  watchers
+	events  retry.Watchers
 }
 
 type node struct {
@@ -113,7 +113,7 @@ func (s *site) set(name string, fn func(m *gossip.Member)) {
 	}
 	s.members[name] = m
 	s.mu.Unlock()
-	s.events.wake()
+	s.events.Wake()
 }
 
 // start starts new gateways.
@@ -159,7 +159,7 @@ func (n *node) run(c Config) {
 	s.set(name, func(m *gossip.Member) {
 		m.State, m.Meta = gossip.Alive, gossip.Meta{Address: n.addr, Expect: s.expect, Formed: q.Site(), RareHeartbeats: c.RareHeartbeats}
 	})
-	k := &Keeper{Quorum: q, Members: s.list, Changed: s.events.watch}
+	k := &Keeper{Quorum: q, Members: s.list, Changed: s.events.Watch}
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		n.err = q.Run(ctx)

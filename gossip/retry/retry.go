@@ -1,5 +1,5 @@
-// Package retry has the pauses between attempts and between regular checks. HungUp distinguishes closed
-// connections from other failures.
+// Package retry has the pauses between attempts and between regular checks, and the signals that end them early.
+// HungUp distinguishes closed connections from other failures.
 package retry
 
 import (

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 	"unicode"
+
+	"cistern/gossip/retry"
 )
 
 // Flash shares the room for records. A confirmed record can't give way, so Flash refuses before the limit is reached:
@@ -149,12 +151,7 @@ func (f *Flash) IsFull() bool {
 
 // Measure makes Run measure the room. Take calls it, too. The owner calls it every few seconds, since the room also changes
 // without Take.
-func (f *Flash) Measure() {
-	select {
-	case f.due <- struct{}{}:
-	default:
-	}
-}
+func (f *Flash) Measure() { retry.Wake(f.due) }
 
 // Run measures the room until ctx ends. room returns the free bytes, or any number above atMost. It may take long.
 func (f *Flash) Run(ctx context.Context, room func(ctx context.Context, atMost int64) int64) error {

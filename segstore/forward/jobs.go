@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"sync"
+
+	"cistern/gossip/retry"
 )
 
 // readers limits how many partitions read their parked logs at the same time. The others wait in a queue.
@@ -54,10 +56,7 @@ func (j *jobs) add(job func()) {
 	j.mu.Lock()
 	j.list = append(j.list, job)
 	j.mu.Unlock()
-	select {
-	case j.signal <- struct{}{}:
-	default:
-	}
+	retry.Wake(j.signal)
 }
 
 func (j *jobs) addRead(r *route) { j.add(func() { j.buf = r.readBack(j.buf) }) }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -137,7 +138,7 @@ func (u *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	u.bytes += size
 	u.records++
 	if u.records == 1 || u.records == u.delay.Expected() || u.bytes >= u.commitBytes {
-		u.wakeSealer()
+		retry.Wake(u.wake)
 	}
 	return nil
 }
@@ -205,7 +206,7 @@ func (u *collector) begin(p *partition, clock clockMark) error {
 	if p.late >= lateMax && p.config.Acks != metadata.AcksNone {
 		b.deferredUntil = time.Now().Add(deferMax)
 		u.deferred = append(u.deferred, b)
-		u.wakeSealer()
+		retry.Wake(u.wake)
 		return nil
 	}
 	u.enqueue(b, u.window(p))
@@ -217,7 +218,7 @@ func (u *collector) enqueue(b *waitingBatch, window time.Duration) {
 	deadline := time.Now().Add(window)
 	if len(u.waiting) == 0 || deadline.Before(u.deadline) {
 		u.deadline = deadline
-		u.wakeSealer()
+		retry.Wake(u.wake)
 	}
 	if bytes := b.partition.config.CommitBytes; len(u.waiting) == 0 || bytes < u.commitBytes {
 		u.commitBytes = bytes
@@ -244,13 +245,6 @@ func (u *collector) window(p *partition) time.Duration {
 	return p.config.CommitWindow
 }
 
-func (u *collector) wakeSealer() {
-	select {
-	case u.wake <- struct{}{}:
-	default:
-	}
-}
-
 func (u *collector) release(b *waitingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)
@@ -272,5 +266,5 @@ func (u *collector) stop() {
 	defer u.mu.Unlock()
 	u.stopped = true
 	u.notifyRoom()
-	u.wakeSealer()
+	retry.Wake(u.wake)
 }

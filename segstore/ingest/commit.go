@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"cistern/gossip/retry"
 	"cistern/segstore"
 )
 
@@ -140,7 +141,7 @@ func (u *collector) releaseGroup(g *group, took time.Duration) {
 	}
 	u.retire(g)
 	u.notifyRoom()
-	u.wakeSealer()
+	retry.Wake(u.wake)
 }
 
 // retire removes a group from the unfinished ones, and keeps its memory for another.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // On a site of several gateways the batches of a group go to different leaders, and each is
@@ -80,10 +81,7 @@ func (s *journalState) report(e event) {
 		s.events = append(s.events, e)
 	}
 	s.eventsMu.Unlock()
-	select {
-	case s.signal <- struct{}{}:
-	default:
-	}
+	retry.Wake(s.signal)
 }
 
 // submit builds the batches of a group and submits them to the journal.
@@ -166,17 +164,14 @@ func (u *collector) trackGroup(g *group) {
 		return
 	}
 	u.groups = append(u.groups, g)
-	select {
-	case u.signal <- struct{}{}: // the answering goroutine has to end the wait for this group in time
-	default:
-	}
+	retry.Wake(u.signal) // the answering goroutine has to end the wait for this group in time
 }
 
 // endGroup ends the wait for a group.
 func (u *collector) endGroup(g *group) {
 	clear(g.sent)
 	u.retire(g)
-	u.wakeSealer()
+	retry.Wake(u.wake)
 }
 
 // resume ends the deferral of a batch, if it has one. b may be nil.

@@ -54,10 +54,7 @@ func newFetcher(m *Manager, leader metadata.NodeID) *fetcher {
 
 // interrupt ends the current wait, also for an answer: the next request may have other partitions.
 func (f *fetcher) interrupt() {
-	select {
-	case f.wake <- struct{}{}:
-	default:
-	}
+	retry.Wake(f.wake)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.cancel != nil {

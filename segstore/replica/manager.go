@@ -79,7 +79,7 @@ type Manager struct {
 	locals      map[metadata.PartitionID]*local
 	fetchers    map[metadata.NodeID]*fetcher
 	running     context.Context // the context of Run; nil: not running
-	watchers    map[chan struct{}]struct{}
+	watchers    retry.Watchers
 	wg          sync.WaitGroup
 
 	isNeeded atomic.Bool  // a partition needs this gateway as its last in-sync replica
@@ -107,7 +107,6 @@ func NewManager(cfg Config) *Manager {
 		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, altersMax), stopped: make(chan struct{}),
 		self: metadata.NoNode, image: metadata.NewImage(),
 		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*local{}, fetchers: map[metadata.NodeID]*fetcher{},
-		watchers: map[chan struct{}]struct{}{},
 	}
 	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadFrom]{}
 	m.rounds = map[string]*rounds{}
@@ -227,7 +226,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 	if self == metadata.NoNode {
 		return nil
 	}
-	defer m.notifyWatchers()
+	defer m.watchers.Wake()
 	if image == m.applied {
 		return nil
 	}
@@ -274,28 +273,7 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 
 // Watch returns a channel that gets a value after each Apply, and a function
 // that ends the subscription.
-func (m *Manager) Watch() (<-chan struct{}, func()) {
-	ch := make(chan struct{}, 1)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.watchers[ch] = struct{}{}
-	return ch, func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.watchers, ch)
-	}
-}
-
-func (m *Manager) notifyWatchers() {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	for ch := range m.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
-	}
-}
+func (m *Manager) Watch() (<-chan struct{}, func()) { return m.watchers.Watch() }
 
 // updateStream gives the store the present settings of a stream that has replicas here.
 func (m *Manager) updateStream(s *metadata.StreamState) error {

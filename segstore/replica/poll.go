@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -59,10 +60,7 @@ func (p *poll) markDirty(id metadata.PartitionID) {
 		p.dirty = map[metadata.PartitionID]struct{}{}
 	}
 	p.dirty[id] = struct{}{}
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	retry.Wake(p.wake)
 }
 
 // takeDirty returns the partitions that have changed since the last call.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -211,10 +212,7 @@ func (t *Table) Create(ctx context.Context) error {
 	if err := t.c.Make(ctx, Stream(t.c.Name)); err != nil {
 		return fmt.Errorf("table %s can't be created: %w", t.c.Name, err)
 	}
-	select {
-	case t.created <- struct{}{}:
-	default:
-	}
+	retry.Wake(t.created)
 	return nil
 }
 

@@ -3,6 +3,8 @@ package table
 import (
 	"context"
 	"iter"
+
+	"cistern/gossip/retry"
 )
 
 // watcher collects the changed keys for one call of Changes. So a slow caller delays nothing, and needs no more
@@ -16,10 +18,7 @@ type watcher struct {
 func (t *Table) notify(key string) {
 	for w := range t.watchers {
 		w.keys[key] = struct{}{}
-		select {
-		case w.wake <- struct{}{}:
-		default:
-		}
+		retry.Wake(w.wake)
 	}
 }
 

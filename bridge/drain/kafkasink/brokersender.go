@@ -42,15 +42,7 @@ func (s *brokerSender) send(p *producerBatch) {
 		p.done(-1, err)
 		return
 	}
-	s.wakeUp()
-}
-
-// wakeUp makes the goroutine check the queue again.
-func (s *brokerSender) wakeUp() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	retry.Wake(s.wake)
 }
 
 // errHalted is the result of batches behind a failed one.
@@ -206,7 +198,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 			return
 		}
 		s.window.answered(size, sent)
-		s.wakeUp() // the window has room again
+		retry.Wake(s.wake) // the window has room again
 		s.sink.uplink.Answered()
 		for i, p := range batches {
 			p.finish(results[i])

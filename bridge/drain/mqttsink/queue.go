@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -99,10 +100,7 @@ func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 	q.next = (sequence + h.Count) & math.MaxInt32 // the highest sequence number is followed by 0
 	q.batches = append(q.batches, &queuedBatch{bytes: b, header: *h, sequence: sequence, done: done})
 	q.reportDone() // the centre may have all its records
-	select {
-	case q.more <- struct{}{}:
-	default:
-	}
+	retry.Wake(q.more)
 }
 
 // startQueue returns a new queue. Its goroutine calls publish while there are batches: see publisher.Publish.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -28,12 +29,12 @@ type Log struct {
 	mu       sync.Mutex
 	batches  [][]byte
 	end      int64
-	watchers map[chan struct{}]bool
+	watchers retry.Watchers
 }
 
 // NewLog returns an empty log.
 func NewLog(stream string, partition int32) *Log {
-	return &Log{ID: metadata.PartitionID{Stream: stream, Partition: partition}, Codec: metadata.CodecSnappy, watchers: map[chan struct{}]bool{}}
+	return &Log{ID: metadata.PartitionID{Stream: stream, Partition: partition}, Codec: metadata.CodecSnappy}
 }
 
 // Value returns the value of the record at an offset. It is unique.
@@ -75,12 +76,7 @@ func (l *Log) AppendRecords(t testing.TB, count int, edit func(*batch.Record)) {
 	batch.Stamp(b, l.end, Epoch)
 	l.batches = append(l.batches, slices.Clone(b))
 	l.end += int64(count)
-	for ch := range l.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
-	}
+	l.watchers.Wake()
 }
 
 // Fill appends batches of count records each.
@@ -119,13 +115,7 @@ func (l *Log) EndOffset() int64 { return l.HighWatermark() }
 func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
 
 // Watch returns a channel that gets a value after each Append.
-func (l *Log) Watch() (<-chan struct{}, func()) {
-	ch := make(chan struct{}, 1)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.watchers[ch] = true
-	return ch, func() { l.mu.Lock(); defer l.mu.Unlock(); delete(l.watchers, ch) }
-}
+func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
 // Read returns whole batches.
 func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {

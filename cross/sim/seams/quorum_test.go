@@ -125,10 +125,7 @@ func (p *process) receive(image *metadata.Image) {
 	}
 	p.image = image
 	for _, changed := range p.watchers {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
+		retry.Wake(changed)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 )
 
@@ -113,13 +114,12 @@ type Repairer struct {
 	losses   map[lossKey]*loss
 	silent   map[metadata.NodeID]time.Duration // gateways that did not answer, and until when they get no requests
 	logged   time.Duration                     // when a loss was logged last
-	watchers map[chan struct{}]struct{}
+	watchers retry.Watchers
 }
 
 // New returns a Repairer. It fetches records while Run runs.
 func New(cfg Config) *Repairer {
-	return &Repairer{cfg: cfg, wake: make(chan struct{}, 1), losses: map[lossKey]*loss{},
-		silent: map[metadata.NodeID]time.Duration{}, watchers: map[chan struct{}]struct{}{}}
+	return &Repairer{cfg: cfg, wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, silent: map[metadata.NodeID]time.Duration{}}
 }
 
 // Repair starts to fetch records that flash lost here from another replica, and returns their state. It
@@ -138,17 +138,7 @@ func (d *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 
 // WatchRepairs returns a channel that gets a value after records were repaired or found nowhere, and a
 // function that ends the subscription.
-func (d *Repairer) WatchRepairs() (<-chan struct{}, func()) {
-	ch := make(chan struct{}, 1)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.watchers[ch] = struct{}{}
-	return ch, func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		delete(d.watchers, ch)
-	}
-}
+func (d *Repairer) WatchRepairs() (<-chan struct{}, func()) { return d.watchers.Watch() }
 
 // Pending returns the ranges that are not restored yet.
 func (d *Repairer) Pending() (out []Status) {
@@ -188,7 +178,7 @@ func (d *Repairer) schedule(k lossKey, last int64) State {
 	if e == nil || e.due == never && (last > e.last || now-e.ended > resultKept || e.isConfirmedSince(hw)) {
 		e = &loss{lossKey: k, last: last, since: now, due: now, retry: retryMin, nowhere: k.first, hw: hw}
 		d.losses[k] = e
-		d.wakeUp()
+		retry.Wake(d.wake)
 	}
 	e.needed, e.last = now, max(e.last, last)
 	switch {
@@ -200,18 +190,11 @@ func (d *Repairer) schedule(k lossKey, last int64) State {
 		return Repaired
 	}
 	e.due = now // flash may have room again
-	d.wakeUp()
+	retry.Wake(d.wake)
 	if log != nil && log.IsInMemory(e.nowhere) {
 		return Repaired
 	}
 	return Underway
-}
-
-func (d *Repairer) wakeUp() {
-	select {
-	case d.wake <- struct{}{}:
-	default:
-	}
 }
 
 // MetadataChanged makes all waiting ranges due at once.
@@ -224,7 +207,7 @@ func (d *Repairer) MetadataChanged() {
 			e.due = 0
 		}
 	}
-	d.wakeUp()
+	retry.Wake(d.wake)
 }
 
 // Run fetches the ranges that are due, until ctx ends.
@@ -317,12 +300,7 @@ func (d *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	if got.err != nil && !d.delay(rest, got) && rest == e {
 		return // nothing has changed for watchers
 	}
-	for ch := range d.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
-	}
+	d.watchers.Wake()
 }
 
 // delay notes why a range is not restored, and when it is fetched again. readable is true if its records can

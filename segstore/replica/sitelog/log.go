@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -115,10 +116,7 @@ func (l *Log) watch(ch chan struct{}) (unwatch func()) {
 // notify wakes the watchers. mu is held.
 func (l *Log) notify() {
 	for ch := range l.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
+		retry.Wake(ch)
 	}
 }
 
