@@ -2,8 +2,6 @@ package agent
 
 import (
 	"errors"
-	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,6 +9,7 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/mqtt"
@@ -23,20 +22,16 @@ import (
 // disconnected at another gateway.
 func TestAccessOnSite(t *testing.T) {
 	t.Parallel()
-	var gateways [2]*Agent
 	var addresses [2]string
-	for i, c := range siteOfTwo(t) {
-		addresses[i] = net.JoinHostPort("127.0.0.1", fmt.Sprint(porttest.Number(t)))
+	gateways := runTwo(t, func(i int, c *config.Config) {
+		addresses[i] = porttest.Reserve(t)
 		c.MQTT.Listeners = []mqtt.Listener{{Address: addresses[i]}}
 		c.MQTT.PasswordFile = filepath.Join(t.TempDir(), "users") // so that the loopback address needs users
 		if err := os.WriteFile(c.MQTT.PasswordFile, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		gateways[i] = New(c, "test", testLog(t))
-		run(t, gateways[i])
-	}
+	})
 	a, b := gateways[0], gateways[1]
-	defer electFirst(t, a).removeG1(t)
 	await.True(t, func() bool { return a.mqtt.Load() != nil && b.mqtt.Load() != nil }, "the MQTT servers")
 	hash, _ := users.Hash("secret", true)
 	ctx := await.Context(t)

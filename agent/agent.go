@@ -114,10 +114,8 @@ func (a *Agent) newInstanceID() string {
 
 // origin implements message.Origin. Copies of a card share the store ID, but have other names.
 func (a *Agent) origin() string {
-	if a.site != nil {
-		if id := a.site.Quorum.Site(); id != "" {
-			return id
-		}
+	if id := a.site.ID(); id != "" {
+		return id
 	}
 	return fmt.Sprintf("%x/%s", a.store.ID(), a.config.Gateway.Name)
 }

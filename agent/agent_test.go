@@ -13,6 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"cistern/agent/config"
 	"cistern/agent/settings"
 	"cistern/agent/status"
@@ -241,4 +244,49 @@ func TestAgentFeedsManager(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
+}
+
+// awaitMQTT waits until devices can connect, and returns the addresses of the listeners.
+func (a *Agent) awaitMQTT(t *testing.T) string {
+	t.Helper()
+	await.True(t, func() bool { return a.mqtt.Load() != nil }, "devices to be able to connect")
+	return a.mqttAddresses()
+}
+
+// newCentre returns a Kafka cluster with the topic mqtt, which runs until the end of the test.
+func newCentre(t *testing.T, partitions int32, options ...kfake.Opt) *kfake.Cluster {
+	t.Helper()
+	centre, err := kfake.NewCluster(append(options, kfake.NumBrokers(1), kfake.SeedTopics(partitions, "mqtt"))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(centre.Close)
+	return centre
+}
+
+// newClient returns a Kafka client that knows one broker, and is closed at the end of the test.
+func newClient(t *testing.T, broker string, options ...kgo.Opt) *kgo.Client {
+	t.Helper()
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(broker))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	return client
+}
+
+// consume returns the first n records of the topic mqtt.
+func consume(t *testing.T, broker string, n int) (all []*kgo.Record) {
+	t.Helper()
+	client := newClient(t, broker, kgo.ConsumeTopics("mqtt"), kgo.FetchMaxWait(100*time.Millisecond))
+	defer client.Close()
+	ctx := await.Context(t)
+	for len(all) < n {
+		fetches := client.PollFetches(ctx)
+		if err := fetches.Err(); err != nil {
+			t.Fatalf("after %d of %d records: %v", len(all), n, err)
+		}
+		fetches.EachRecord(func(r *kgo.Record) { all = append(all, r) })
+	}
+	return all
 }

@@ -7,10 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
-	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +17,7 @@ import (
 	paho "github.com/eclipse/paho.mqtt.golang"
 
 	"cistern/agent/process"
+	"cistern/agent/report"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/firmware/board"
@@ -292,25 +290,6 @@ func TestButton(t *testing.T) {
 	}
 }
 
-// TestRestartProgram: the program is executed again in the same process.
-func TestRestartProgram(t *testing.T) {
-	const run = "CISTERN_TEST_RUN"
-	switch os.Getenv(run) {
-	case "":
-		c := exec.Command(os.Args[0], "-test.run=^TestRestartProgram$")
-		c.Env = append(os.Environ(), run+"=first")
-		out, err := c.CombinedOutput()
-		if want := "process " + strconv.Itoa(c.ProcessState.Pid()); err != nil || !strings.Contains(string(out), want) {
-			t.Errorf("%v, want %q: %s", err, want, out)
-		}
-	case "first":
-		t.Setenv(run, "second")
-		t.Fatal(process.Restart())
-	default:
-		fmt.Println("process", os.Getpid())
-	}
-}
-
 // TestMissingBoard: if parts of the board are missing there is a warning, and the gateway runs.
 func TestMissingBoard(t *testing.T) {
 	a := newAgent(t, `
@@ -342,4 +321,31 @@ led = { name = "nonexistent" }
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
+}
+
+// TestBoardStopHandsOver: after a power failure, or when the button is held, the gateway hands over its leaderships before
+// it stops. Without that the other one could not lead, since one of two gateways is no majority.
+func TestBoardStopHandsOver(t *testing.T) {
+	g := startSite(t)
+	defer g.g0.removeG1(t)
+	g.stopFor(board.ButtonHeld)
+	g.start(2)
+	g.stopFor(board.PowerFailed)
+	g.start(2)
+}
+
+// stopFor stops g1 for an event of its board, and returns the saved power failure.
+func (g *restartedGateway) stopFor(k board.EventKind) *status.PowerFail {
+	g.t.Helper()
+	at := time.Now()
+	g.cancel(stopOrder{board.Event{Kind: k, At: at}})
+	g.stop()
+	if _, leads, _ := g.metadata(); leads != 0 {
+		g.t.Errorf("after %s, g1 leads %d partitions, want none", k, leads)
+	}
+	p := report.LastPowerFail(g.config.Gateway.Data)
+	if isPowerFail := k == board.PowerFailed; isPowerFail != (p != nil) || isPowerFail && (!p.Clean || !p.At.Equal(at)) {
+		g.t.Fatalf("saved power failure after %s: got %+v, want a clean one only after %s", k, p, board.PowerFailed)
+	}
+	return p
 }

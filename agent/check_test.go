@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/gossip/await"
 	"cistern/gossip/porttest"
 )
 
@@ -36,7 +35,7 @@ func TestCheckStart(t *testing.T) {
 	const stream, quiet = "[[stream]]\nname = 'mqtt'\npartitions = %d\n", "mqtt.listener = []\n"
 	a := newAgent(t, fmt.Sprintf(stream, 3))
 	stop := run(t, a)
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "devices to be able to connect")
+	a.awaitMQTT(t)
 	own := fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'\n", a.mqtt.Load().Addrs()[0])
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -121,7 +120,7 @@ func TestRunWithoutListener(t *testing.T) {
 	a := newAgent(t, "")
 	a.config.MQTT.Listeners = nil
 	run(t, a)
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the agent to be ready")
+	a.awaitMQTT(t)
 	if d := a.Status(); len(d.MQTT.Listeners) != 0 {
 		t.Errorf("got listeners %v, want none", d.MQTT.Listeners)
 	}

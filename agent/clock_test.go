@@ -47,7 +47,7 @@ func (b *clockGateway) storedBoots() string { return string(b.agent.store.State(
 func (b *clockGateway) start() {
 	b.t.Helper()
 	b.startAgent()
-	await.True(b.t, func() bool { return b.agent.mqtt.Load() != nil }, "devices to be able to connect")
+	b.agent.awaitMQTT(b.t)
 }
 
 // startAgent starts the agent, and does not wait.
@@ -76,25 +76,6 @@ func (b *clockGateway) publish(first, n int) (from, to time.Time) {
 		}
 	}
 	return from, time.Now()
-}
-
-// consume returns the first n records of the cluster's topic.
-func consume(t *testing.T, cluster *kfake.Cluster, n int) (all []*kgo.Record) {
-	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("mqtt"), kgo.FetchMaxWait(100*time.Millisecond))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	ctx := await.Context(t)
-	for len(all) < n {
-		fetches := client.PollFetches(ctx)
-		if err := fetches.Err(); err != nil {
-			t.Fatalf("after %d of %d records: %v", len(all), n, err)
-		}
-		fetches.EachRecord(func(r *kgo.Record) { all = append(all, r) })
-	}
-	return all
 }
 
 // TestTimesAreCorrected: records from before the clock was set arrive at the centre in order, and with the right times.
@@ -129,14 +110,10 @@ func TestTimesAreCorrected(t *testing.T) {
 			await.True(t, func() bool { return b.agent.clock.IsTrusted() }, "the clock to be trusted")
 			b.publish(before, after)
 
-			cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(port), kfake.SeedTopics(1, "mqtt"))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer cluster.Close()
+			cluster := newCentre(t, 1, kfake.Ports(port))
 			b.agent.outbox.Drain.RetryNow()
 			var records []*kgo.Record
-			for _, r := range consume(t, cluster, before+after) {
+			for _, r := range consume(t, cluster.ListenAddrs()[0], before+after) {
 				if string(r.Value) != fmt.Sprint(len(records)) {
 					t.Fatalf("record %d: got value %q, want %[1]d", len(records), r.Value)
 				}
@@ -164,7 +141,7 @@ func TestSiteHasBootTimes(t *testing.T) {
 	}
 	defer electFirst(t, gateways[0].agent).removeG1(t)
 	for _, b := range gateways {
-		await.True(t, func() bool { return b.agent.mqtt.Load() != nil }, "devices to be able to connect")
+		b.agent.awaitMQTT(t)
 	}
 	gateways[0].publish(0, 3)
 	gateways[0].synced.Store(true)

@@ -1,5 +1,9 @@
 // Package agent runs one gateway in one process. It opens the parts that the configuration asks for, connects them,
-// watches them and stops them in order. Begin with Run in board.go, and go on with Agent.Run in agent.go.
+// serves devices and operators, and stops the parts in order. run.go is the table of contents, and open.go has the wiring.
+//
+// The parts with a question of their own are packages: site (is this gateway a member, and whose are its logs?), centre
+// (what goes up, and what was refused?), report (how is it?) and trial (does a change work?). They get functions and small
+// interfaces. None of them imports this package or another of the four.
 //
 // The parts start and stop in this order:
 //

@@ -30,7 +30,7 @@ func copyCard(t *testing.T, c config.Config) config.Config {
 // replaces nor deletes its report.
 func TestEachGatewayHasOneKey(t *testing.T) {
 	t.Parallel()
-	centre := reportCentre(t)
+	centre := newCentre(t, 1)
 	reader := readReports(t, centre)
 	reader.hasIDs = true
 	toml := fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nkafka.brokers = [%q]", centre.ListenAddrs()[0])

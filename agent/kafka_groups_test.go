@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net"
 	"slices"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/agent/config"
 	"cistern/gossip/await"
 	"cistern/gossip/porttest"
 )
@@ -113,8 +113,7 @@ func TestKafkaGroupMembers(t *testing.T) {
 	for name, balancer := range map[string]kgo.GroupBalancer{"eager": kgo.RangeBalancer(), "cooperative": kgo.CooperativeStickyBalancer()} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a := newAgent(t, fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
-			run(t, a)
+			a, _ := runWithKafka(t)
 			if _, err := adminClient(t, a).CreateTopic(await.Context(t), groupPartitions, 1, nil, "orders"); err != nil {
 				t.Fatal(err)
 			}
@@ -148,14 +147,9 @@ func TestKafkaGroupMembers(t *testing.T) {
 // TestKafkaGroupFailover: after a change of the coordinator, members keep their partitions, and commit.
 func TestKafkaGroupFailover(t *testing.T) {
 	t.Parallel()
-	var gateways [2]*Agent
-	for i, c := range siteOfTwo(t) {
-		c.Kafka.Address = fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
-		gateways[i] = New(c, "test", testLog(t))
-		run(t, gateways[i])
-	}
-	site := electFirst(t, gateways[0])
-	defer site.removeG1(t)
+	gateways := runTwo(t, func(i int, c *config.Config) {
+		c.Kafka.Address = porttest.Reserve(t)
+	})
 	ctx := await.Context(t)
 	if _, err := adminClient(t, gateways[0]).CreateTopic(ctx, groupPartitions, 2, nil, "orders"); err != nil {
 		t.Fatal(err)

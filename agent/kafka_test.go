@@ -13,11 +13,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/config"
 	"cistern/agent/site"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
 )
+
+// runWithKafka runs a gateway that serves Kafka clients.
+func runWithKafka(t *testing.T) (a *Agent, end func()) {
+	a = newAgent(t, fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
+	return a, run(t, a)
+}
 
 // adminClient returns a client for administration that knows one gateway.
 func adminClient(t *testing.T, a *Agent) *kadm.Client { return kadm.NewClient(clientOf(t, a)) }
@@ -25,20 +32,14 @@ func adminClient(t *testing.T, a *Agent) *kadm.Client { return kadm.NewClient(cl
 // clientOf returns a client that knows one gateway.
 func clientOf(t *testing.T, a *Agent, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the gateway to serve clients")
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(a.config.Kafka.Address))...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(client.Close)
-	return client
+	a.awaitMQTT(t)
+	return newClient(t, a.config.Kafka.Address, options...)
 }
 
 // TestKafkaTopics: a Kafka client creates a stream, which is still there after a restart.
 func TestKafkaTopics(t *testing.T) {
 	t.Parallel()
-	a := newAgent(t, fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
-	end := run(t, a)
+	a, end := runWithKafka(t)
 	client, ctx := adminClient(t, a), await.Context(t)
 	retention := "3600000"
 	if _, err := client.CreateTopic(ctx, 3, 1, map[string]*string{"retention.ms": &retention}, "orders"); err != nil {
@@ -74,8 +75,7 @@ func TestKafkaTopics(t *testing.T) {
 // TestKafkaCreatedOnce: of several clients that create a stream at the same time, one succeeds, and all see the stream then.
 func TestKafkaCreatedOnce(t *testing.T) {
 	t.Parallel()
-	a := newAgent(t, fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
-	run(t, a)
+	a, _ := runWithKafka(t)
 	client, ctx := adminClient(t, a), await.Context(t)
 	for round := range int32(10) {
 		name := fmt.Sprint("orders-", round)
@@ -102,8 +102,7 @@ func TestKafkaCreatedOnce(t *testing.T) {
 // TestKafkaProducers: DescribeProducers lists an idempotent producer with its last sequence number.
 func TestKafkaProducers(t *testing.T) {
 	t.Parallel()
-	a := newAgent(t, fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
-	run(t, a)
+	a, _ := runWithKafka(t)
 	client, ctx := clientOf(t, a, kgo.DefaultProduceTopic("mqtt")), await.Context(t)
 	for range 3 {
 		if err := client.ProduceSync(ctx, kgo.StringRecord("x")).FirstErr(); err != nil {
@@ -127,8 +126,7 @@ func TestKafkaProducers(t *testing.T) {
 // TestKafkaCommitUnknown: a commit for a partition that does not exist fails, and the rest of the request is done.
 func TestKafkaCommitUnknown(t *testing.T) {
 	t.Parallel()
-	a := newAgent(t, fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
-	run(t, a)
+	a, _ := runWithKafka(t)
 	client, ctx := adminClient(t, a), await.Context(t)
 	commit := kadm.Offsets{}
 	commit.AddOffset("mqtt", 0, 3, -1)
@@ -159,16 +157,11 @@ func TestKafkaGroupsOfSite(t *testing.T) {
 	for name, advertised := range map[string]bool{"gateways that clients can reach": true, "a gateway without an address": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var gateways [2]*Agent
-			for i, c := range siteOfTwo(t) {
+			gateways := runTwo(t, func(i int, c *config.Config) {
 				if advertised || i == 0 {
-					c.Kafka.Address = fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+					c.Kafka.Address = porttest.Reserve(t)
 				}
-				gateways[i] = New(c, "test", testLog(t))
-				run(t, gateways[i])
-			}
-			site := electFirst(t, gateways[0])
-			defer site.removeG1(t)
+			})
 			commitThroughEach(t, gateways[:])
 		})
 	}
@@ -178,7 +171,7 @@ func commitThroughEach(t *testing.T, gateways []*Agent) {
 	t.Helper()
 	ctx := await.Context(t)
 	for _, a := range gateways { // clients learn the addresses of all
-		await.True(t, func() bool { return a.mqtt.Load() != nil }, "each gateway to serve clients")
+		a.awaitMQTT(t)
 	}
 	offsetOf := func(a *Agent) int64 {
 		offsets, err := adminClient(t, a).FetchOffsets(ctx, "group")

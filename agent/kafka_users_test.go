@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"cistern/agent/config"
 	"cistern/agent/users"
 	"cistern/gossip/await"
 	"cistern/gossip/porttest"
@@ -84,16 +85,12 @@ func TestKafkaGroupOwner(t *testing.T) {
 	if err := errors.Join(err, os.WriteFile(rules, []byte(text), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	var gateways [2]*Agent
-	for i, c := range siteOfTwo(t) {
+	gateways := runTwo(t, func(i int, c *config.Config) {
 		c.MQTT.PasswordFile, c.MQTT.ACLFile = passwords, rules
 		if i == 0 {
-			c.Kafka.Address = fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+			c.Kafka.Address = porttest.Reserve(t)
 		}
-		gateways[i] = New(c, "test", testLog(t))
-		run(t, gateways[i])
-	}
-	defer electFirst(t, gateways[0]).removeG1(t)
+	})
 	ctx := await.Context(t)
 	as := func(user string) *kgo.Client {
 		return clientOf(t, gateways[0], kgo.SASL(plain.Auth{User: user, Pass: "generated"}.AsMechanism()))

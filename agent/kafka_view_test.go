@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/gossip/await"
@@ -18,11 +17,7 @@ import (
 func TestKafkaSameView(t *testing.T) {
 	t.Parallel()
 	const partitions, rounds = 3, 20
-	centre, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(partitions, "mqtt"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(centre.Close)
+	centre := newCentre(t, partitions)
 	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\npartitions = %d\n[uplink.kafka]\nbrokers = [%q]\n[kafka]\nlisten = '127.0.0.1:%d'",
 		partitions, centre.ListenAddrs()[0], porttest.Number(t)))
 	run(t, a)
@@ -51,22 +46,9 @@ func TestKafkaSameView(t *testing.T) {
 
 // readView returns the first n records of a cluster as text, by partition and without their offsets.
 func readView(t *testing.T, address string, n int) map[int32][]string {
-	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"), kgo.FetchMaxWait(100*time.Millisecond))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	view, ctx := map[int32][]string{}, await.Context(t)
-	for n > 0 {
-		fetches := client.PollFetches(ctx)
-		if err := fetches.Err(); err != nil {
-			t.Fatalf("%s: %d records are missing: %v", address, n, err)
-		}
-		fetches.EachRecord(func(r *kgo.Record) {
-			view[r.Partition] = append(view[r.Partition], fmt.Sprintf("%s %s %d %q", r.Key, r.Value, r.Timestamp.UnixMilli(), r.Headers))
-			n--
-		})
+	view := map[int32][]string{}
+	for _, r := range consume(t, address, n) {
+		view[r.Partition] = append(view[r.Partition], fmt.Sprintf("%s %s %d %q", r.Key, r.Value, r.Timestamp.UnixMilli(), r.Headers))
 	}
 	return view
 }

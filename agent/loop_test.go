@@ -156,7 +156,7 @@ func TestCentreIsAlsoSource(t *testing.T) {
 
 // A bridge of the uplink's broker brings the site's own records back with MQTT 5. They are not stored again.
 func TestBridgeBringsRecordsBack(t *testing.T) {
-	address := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+	address := porttest.Reserve(t)
 	broker := mosquittotest.Start(t, bridgeTo(address, "topic plant/# out 1\nbridge_protocol_version mqttv50"))
 	broker.Stop(syscall.SIGKILL) // until the gateway listens: a bridge waits for seconds after a failure
 	next := fakeManager(t)
@@ -182,7 +182,7 @@ func bridgeTo(address, more string) string {
 func TestBridgeOfSource(t *testing.T) {
 	for name, options := range map[string]string{"MQTT 3.1.1": "", "MQTT 5": "bridge_protocol_version mqttv50", "no notices": "notifications false"} {
 		t.Run(name, func(t *testing.T) {
-			address := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
+			address := porttest.Reserve(t)
 			broker := mosquittotest.Start(t, bridgeTo(address, "topic # both 1\n"+options))
 			a, _ := startReading(t, broker.Address, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'", address))
 			broker.Stop(syscall.SIGKILL) // its bridge may wait for seconds, since it came too early

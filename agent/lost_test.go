@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/twmb/franz-go/pkg/kfake"
-
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
@@ -25,7 +23,7 @@ func TestLostRecordWarning(t *testing.T) {
 	a := newAgent(t, "")
 	stop := run(t, a)
 	p := metadata.PartitionID{Stream: metadata.DefaultStream}
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the agent to be ready")
+	a.awaitMQTT(t)
 	for _, value := range []string{"good", "to be damaged"} {
 		a.append(t, p, batch.Record{Value: []byte(value)})
 	}
@@ -42,7 +40,7 @@ func TestLostRecordWarning(t *testing.T) {
 	stop()
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the agent to be ready")
+	a.awaitMQTT(t)
 	if d := a.Status(); !slices.ContainsFunc(d.Health, lost) {
 		t.Errorf("after a restart: got warnings %+v, want %s", d.Health, status.RecordsLost)
 	}
@@ -56,7 +54,7 @@ func TestDamagedJournal(t *testing.T) {
 	whole := newAgent(t, "")
 	whole.config.Storage.SegmentBytes = segstore.SegmentBytesMin
 	stop := run(t, whole)
-	await.True(t, func() bool { return whole.mqtt.Load() != nil }, "the agent to be ready")
+	whole.awaitMQTT(t)
 	for range records {
 		whole.append(t, p, batch.Record{Value: noise(4000)})
 	}
@@ -74,11 +72,7 @@ func TestDamagedJournal(t *testing.T) {
 		{"all files removed", records, func(files []string) error { return os.RemoveAll(filepath.Dir(files[0])) }},
 	} {
 		t.Run(damage.name, func(t *testing.T) {
-			cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "mqtt"))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer cluster.Close()
+			cluster := newCentre(t, 1)
 			a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\ntopic = '{stream}'\n", cluster.ListenAddrs()[0]))
 			a.config.Storage.SegmentBytes = segstore.SegmentBytesMin
 			if err := os.CopyFS(a.config.Gateway.Data, os.DirFS(whole.config.Gateway.Data)); err != nil {
@@ -97,7 +91,7 @@ func TestDamagedJournal(t *testing.T) {
 			}
 
 			run(t, a)
-			await.True(t, func() bool { return a.mqtt.Load() != nil }, "the agent to be ready")
+			a.awaitMQTT(t)
 			var d *status.Document
 			await.True(t, func() bool {
 				d = a.Status()

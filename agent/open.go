@@ -121,10 +121,7 @@ func (a *Agent) newOutbox() *centre.Outbox {
 
 func (a *Agent) openOutbox() error {
 	a.outbox = a.newOutbox()
-	if err := a.outbox.Open(); err != nil {
-		return err
-	}
-	return a.outbox.RestoreReleased()
+	return a.outbox.Open()
 }
 
 func (a *Agent) openReporter() error {

@@ -23,7 +23,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 		"[uplink.rebatch]\nbytes = '64KiB'\nlinger = '0s'": "mqtt.topic cistern.site",
 		"[mqtt]\ntopic_header = false":                     "cistern.site",
 	} {
-		centre := reportCentre(t)
+		centre := newCentre(t, 1)
 		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", settings, porttest.Number(t), centre.ListenAddrs()[0]))
 		end := run(t, a)
 		observe(t, a.awaitMQTT(t)).publish(reading, reading, reading)
@@ -31,7 +31,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 		if len(onSite) == 0 {
 			t.Fatal("no record on site")
 		}
-		for _, r := range append(consume(t, centre, 3), onSite...) {
+		for _, r := range append(consume(t, centre.ListenAddrs()[0], 3), onSite...) {
 			var names []string
 			for _, h := range r.Headers {
 				if h.Key != "cistern.time" && h.Key != "cistern.clock" { // they depend on the centre and on this machine
@@ -48,7 +48,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 
 // A picture among the readings goes to the stream "mqtt". Subscribers to its topic get both.
 func TestPictureAmongReadings(t *testing.T) {
-	centre := reportCentre(t)
+	centre := newCentre(t, 1)
 	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'readings'\n[[mqtt.route]]\nfilter = '#'\npayload = 'json'\nstream = 'readings'\n"+
 		"[uplink.kafka]\nbrokers = ['%s']", centre.ListenAddrs()[0]))
 	run(t, a)
@@ -61,7 +61,7 @@ func TestPictureAmongReadings(t *testing.T) {
 	if err := subscriber.leave(); err != nil {
 		t.Error(err)
 	}
-	if got := consume(t, centre, 1)[0].Value; string(got) != "a\x00b" {
+	if got := consume(t, centre.ListenAddrs()[0], 1)[0].Value; string(got) != "a\x00b" {
 		t.Errorf("the first record of the topic mqtt is %q, want the picture", got)
 	}
 }

@@ -39,12 +39,8 @@ func (r *reportReader) keyOf(recordKey string) string {
 
 func readReports(t *testing.T, centre *kfake.Cluster) *reportReader {
 	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(centre.ListenAddrs()...), kgo.ConsumeTopics(metadata.StatusStream), kgo.FetchMaxWait(100*time.Millisecond),
+	client := newClient(t, centre.ListenAddrs()[0], kgo.ConsumeTopics(metadata.StatusStream), kgo.FetchMaxWait(100*time.Millisecond),
 		kgo.MetadataMinAge(100*time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.UnknownTopicRetries(-1))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(client.Close)
 	return &reportReader{t: t, client: client, latest: map[string]*status.Report{}, keys: map[string]string{}}
 }
 
@@ -75,20 +71,10 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*sta
 	}
 }
 
-func reportCentre(t *testing.T) *kfake.Cluster {
-	t.Helper()
-	centre, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "mqtt"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(centre.Close)
-	return centre
-}
-
 // Reports reach the centre before a backlog, also while the uplink's schedule lets no records pass, and when flash is full.
 // The last one says that the gateway stops.
 func TestReportsPassRecords(t *testing.T) {
-	centre := reportCentre(t)
+	centre := newCentre(t, 1)
 	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[storage]\nmax_bytes = '16MiB'\n[uplink]\nschedule = ['00:00-00:01']\nkafka.brokers = [%q]", centre.ListenAddrs()[0]))
 	noon := time.Date(2026, 12, 1, 12, 0, 0, 0, time.Local)
 	a.today = func() time.Time { return noon }
@@ -118,7 +104,7 @@ func TestReportsPassRecords(t *testing.T) {
 // A gateway with an uplink also sends the reports of others of its site without one. When a gateway is removed from the
 // site, its report is removed at the centre. The view of each gateway has the state of both.
 func TestReportsOfSite(t *testing.T) {
-	centre := reportCentre(t)
+	centre := newCentre(t, 1)
 	configs := siteOfTwo(t)
 	configs[0].Uplink.Kafka.Brokers = centre.ListenAddrs()
 	configs[0].Status.Report, configs[1].Status.Report = 100*time.Millisecond, 100*time.Millisecond

@@ -201,11 +201,6 @@ func passwordsOf(t *testing.T, names ...string) string {
 	return path
 }
 
-func (a *Agent) awaitMQTT(t *testing.T) (address string) {
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
-	return a.Status().MQTT.Listeners[0].Address
-}
-
 // greedy has the connections of the greedy client.
 type greedy struct {
 	t             *testing.T

@@ -17,7 +17,6 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
 	"cistern/gossip/quorum"
-	"cistern/gossip/sitekey"
 	"cistern/segstore/batch"
 )
 
@@ -31,15 +30,7 @@ type moveTest struct {
 }
 
 func newMoveTest(t *testing.T) *moveTest {
-	key, err := sitekey.Generate()
-	if err != nil {
-		t.Fatal(err)
-	}
-	w := &moveTest{t: t, keyFile: filepath.Join(t.TempDir(), "site.key"), port: porttest.Number(t)}
-	if err := key.Save(w.keyFile); err != nil {
-		t.Fatal(err)
-	}
-	return w
+	return &moveTest{t: t, keyFile: newSiteKey(t), port: porttest.Number(t)}
 }
 
 // movingGateway is a data folder whose gateway is started several times: without a site, in different sites, and with
@@ -73,14 +64,7 @@ topic = '{stream}'
 	return g
 }
 
-func (w *moveTest) startCentre() {
-	w.t.Helper()
-	var err error
-	if w.centre, err = kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(w.port), kfake.SeedTopics(7, "mqtt")); err != nil {
-		w.t.Fatal(err)
-	}
-	w.t.Cleanup(w.centre.Close)
-}
+func (w *moveTest) startCentre() { w.centre = newCentre(w.t, 7, kfake.Ports(w.port)) }
 
 // runOnce starts the gateway, publishes n records, and stops it. If there is a centre, it waits until all are drained.
 func (w *movingGateway) runOnce(n int) {
@@ -107,7 +91,7 @@ func (w *moveTest) publish(a *Agent, n int) {
 func (w *moveTest) checkCentre() {
 	w.t.Helper()
 	counts := map[string]int{}
-	for _, r := range consume(w.t, w.centre, w.published) {
+	for _, r := range consume(w.t, w.centre.ListenAddrs()[0], w.published) {
 		counts[string(r.Value)]++
 	}
 	for n := 1; n <= w.published; n++ {

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -14,11 +13,7 @@ import (
 // usedPartitions returns the centre's partitions that have records. It also checks the number of records.
 func (w *moveTest) usedPartitions() (partitions []int32) {
 	w.t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(w.centre.ListenAddrs()...))
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	defer client.Close()
+	client := newClient(w.t, w.centre.ListenAddrs()[0])
 	ends, err := kadm.NewClient(client).ListEndOffsets(await.Context(w.t), "mqtt")
 	if err != nil {
 		w.t.Fatal(err)

@@ -1,46 +1,25 @@
 package agent
 
 import (
-	"fmt"
-	"path/filepath"
 	"slices"
 	"testing"
 
 	"cistern/agent/operator"
 	"cistern/agent/users"
 	"cistern/gossip/await"
-	"cistern/gossip/porttest"
-	"cistern/gossip/sitekey"
 )
 
 // The thief of a card can write anything to the site's table. Without an operator's key that adds no user, changes no
 // password, and restores no removed user.
 func TestUsersNeedSignature(t *testing.T) {
-	siteKey, err := sitekey.Generate()
-	if err != nil {
-		t.Fatal(err)
-	}
-	keyFile := filepath.Join(t.TempDir(), "site.key")
-	if err := siteKey.Save(keyFile); err != nil {
-		t.Fatal(err)
-	}
 	anna, err := operator.Generate("anna")
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := newAgent(t, fmt.Sprintf(`
-[gateway]
-name = 'g1'
-site = 'plant-7'
-[site]
-key_file = %q
-operators = [%q]
-gossip = '127.0.0.1:%d'
-listen = '127.0.0.1:0'
-bootstrap_expect = 1
-`, keyFile, anna.Public(), porttest.Number(t)))
-	run(t, a)
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the site to form")
+	g := newMoveTest(t).newGateway()
+	g.config.Gateway.Site, g.config.Site.Operators = "plant-7", []string{anna.Public().String()}
+	a, stop := g.start()
+	defer stop()
 	u := a.site.Users
 	hash, err := users.Hash("secret", true)
 	if err != nil {

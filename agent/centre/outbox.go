@@ -61,8 +61,8 @@ type Outbox struct {
 	store      *segstore.Store
 	site       Site
 	log        *slog.Logger
-	sink       drain.Sink    // nil with Drain
-	limiter    *pace.Limiter // nil with Drain
+	sink       drain.Sink    // nil without an uplink
+	limiter    *pace.Limiter // nil without an uplink
 	meter      connMeter
 	quarantine *quarantine // nil before Open
 	ages       sync.Map    // metadata.PartitionID → age of its backlog
@@ -81,27 +81,29 @@ func New(c Config) *Outbox {
 	return o
 }
 
-// Open opens the quarantine, and makes the drain if an uplink is configured. It does not connect yet. The caller has to call
-// Close, also after an error.
+// Open opens the quarantine, makes the drain if an uplink is configured, and releases the records that were drained before. It does
+// not connect yet. The caller has to call Close, also after an error.
 func (o *Outbox) Open() error {
 	journal := o.cfg.Journal
 	journal.SegmentBytes = segstore.SegmentBytesDefault // it holds any batch; three of the largest would take 192 MiB for one record
 	o.quarantine = openQuarantine(journal)
+	begin := o.openDrain
 	if o.config.Uplink.Centre() == config.CentreNone {
-		return o.beginTenures()
+		begin = o.beginTenures
 	}
+	if err := begin(); err != nil {
+		return err
+	}
+	return o.releaseDrained()
+}
+
+func (o *Outbox) openDrain() error {
 	sink, err := o.newSink()
 	if err != nil {
 		return err
 	}
 	o.sink, o.limiter = sink, o.newLimiter(sink)
-	c := o.drainConfig()
-	c.Sink, c.Quarantine = sink, o.quarantine
-	if o.site != nil {
-		c.CutOff = o.Cursors.IsCutOff
-	}
-	c.State = o.drainState()
-	o.Drain = drain.New(c)
+	o.Drain = drain.New(o.drainConfig())
 	o.advanceRetries() // before other logs can add to the quarantine: see removeUnpassed
 	if o.site != nil {
 		return o.drainForeignStreams() // the site assigns the other partitions later
@@ -211,10 +213,10 @@ func (o *Outbox) beginTenures() error {
 	return nil
 }
 
-// drainConfig returns the settings that do not depend on the kind of centre.
 func (o *Outbox) drainConfig() drain.Config {
 	c := drain.Config{
-		Limiter: o.limiter, Shaper: o.newShaper(), Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
+		Sink: o.sink, State: o.drainState(), Quarantine: o.quarantine, Limiter: o.limiter,
+		Shaper: o.newShaper(), Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		LaneOf: func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
@@ -225,7 +227,7 @@ func (o *Outbox) drainConfig() drain.Config {
 		},
 	}
 	if o.site != nil {
-		c.Repairer = o.cfg.Replicas.Repairer()
+		c.CutOff, c.Repairer = o.Cursors.IsCutOff, o.cfg.Replicas.Repairer()
 	}
 	if o.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst
@@ -242,7 +244,7 @@ func (o *Outbox) setCursor(log *segstore.Log, offset int64) {
 	o.cfg.Replicas.SetCursor(log, offset)
 }
 
-// newLimiter returns the limiter that limits the uplink's rate, hours and daily bytes. It reads the sink's state for the
+// newLimiter returns the limiter of the uplink's rate, hours and daily bytes. It reads the sink's state for the
 // ramp-up after an outage.
 func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 	u := &o.config.Uplink
@@ -302,9 +304,9 @@ func (o *Outbox) drainForeignStream(c metadata.StreamConfig) error {
 	return nil
 }
 
-// RestoreReleased sets the drained offset of each log after a start, so that retention can delete drained and exported
+// releaseDrained sets the drained offset of each log after a start, so that retention can delete drained and exported
 // records. It runs before the drain and the replicas, which own that offset afterwards.
-func (o *Outbox) RestoreReleased() error {
+func (o *Outbox) releaseDrained() error {
 	for _, log := range o.store.Logs() {
 		if !o.isForCentre(log) {
 			continue

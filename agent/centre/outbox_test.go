@@ -70,7 +70,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	for _, s := range c.Streams {
 		err = errors.Join(err, store.PutStream(s))
 	}
-	if err := errors.Join(err, g.Open(), g.RestoreReleased()); err != nil {
+	if err := errors.Join(err, g.Open()); err != nil {
 		t.Fatal(err)
 	}
 	return g

@@ -153,7 +153,7 @@ func (s *Site) mustRegister() bool {
 
 // noteRemoved notes that the site has removed this gateway.
 func (s *Site) noteRemoved() {
-	isNew, err := s.removal.remove(s.Quorum.Site(), s.Quorum.RemovedCleanly())
+	isNew, err := s.removal.remove(s.ID(), s.Quorum.RemovedCleanly())
 	if err != nil {
 		s.log.Warn("the removal from the site can't be stored", "error", err)
 	}
@@ -242,7 +242,7 @@ func (s *Site) register(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
 	}
-	if err := s.mendLost(); err != nil {
+	if err := s.repairLost(); err != nil {
 		return err
 	}
 	want.node, want.incarnation, want.at = result.Node, result.Incarnation, time.Now()
@@ -253,10 +253,10 @@ func (s *Site) register(ctx context.Context) error {
 	return s.Replicas.Registered(want.node, want.incarnation)
 }
 
-// mendLost is called after the registration has reported the partitions whose records flash has lost, and before this
+// repairLost is called after the registration has reported the partitions whose records flash has lost, and before this
 // gateway follows a leader. The replicas fetch these records from other gateways. If no other one was in sync, the
 // partition has no leader until an operator elects one.
-func (s *Site) mendLost() error {
+func (s *Site) repairLost() error {
 	if len(s.lost) == 0 {
 		return nil
 	}

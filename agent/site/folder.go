@@ -186,7 +186,7 @@ func (f *Folder) forgetFormerName() error {
 // claimLogs sets aside logs that don't belong to the site. Parked records of its streams stay: they are sent to the leaders
 // there.
 func (s *Site) claimLogs() (err error) {
-	state, id, name := s.store.State(), s.Quorum.Site(), s.name
+	state, id, name := s.store.State(), s.ID(), s.name
 	if s.owner, err = loadOwner(state); err != nil {
 		return err
 	}

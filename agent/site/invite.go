@@ -24,7 +24,7 @@ func (s *Site) invite(_ context.Context, o status.Invitation) (status.Invitation
 // offer implements invite.Host.Offer.
 func (s *Site) offer() (o *invite.Offer, err error) {
 	c := s.config
-	o = &invite.Offer{Site: c.Gateway.Site, SiteID: s.Quorum.Site(), Members: s.Members(), Gateways: map[string]string{}}
+	o = &invite.Offer{Site: c.Gateway.Site, SiteID: s.ID(), Members: s.Members(), Gateways: map[string]string{}}
 	for _, m := range s.Gossip.Members() {
 		if m.State.Present() {
 			o.Gateways[m.Name] = m.Addr

@@ -13,15 +13,15 @@ const segmentReserve = 1 << 20
 // CheckLarge returns an error if a gateway of the site can't take a batch. Each of them may get a replica.
 func (s *Site) CheckLarge(batchBytes int) error {
 	for _, m := range s.Quorum.Image().Members {
-		if err := s.checkLarge(m.Name, batchBytes); err != nil {
+		if err := s.checkSegmentsOf(m.Name, batchBytes); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkLarge returns an error if gossip shows that a gateway can't take a batch above metadata.ClientBatchBytesMax.
-func (s *Site) checkLarge(gateway string, batchBytes int) error {
+// checkSegmentsOf returns an error if gossip shows that a gateway can't take a batch above metadata.ClientBatchBytesMax.
+func (s *Site) checkSegmentsOf(gateway string, batchBytes int) error {
 	for _, m := range s.Gossip.Members() {
 		if m.Name == gateway {
 			return CheckSegment(gateway, m.Meta.SegmentBytes, batchBytes)

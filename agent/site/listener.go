@@ -40,10 +40,3 @@ func (c *peerConn) Read(b []byte) (int, error) {
 	}
 	return n, err
 }
-
-// peerClosed checks whether a gateway that has closed its connection is still alive.
-func (s *Site) peerClosed(name string) {
-	if m, ok := s.Quorum.Image().Member(name); ok && !m.Fenced {
-		s.checkPeer(m, nil)
-	}
-}

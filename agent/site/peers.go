@@ -80,3 +80,10 @@ func (s *Site) endedLevel(to metadata.Member) slog.Level {
 	s.ended[to.ID] = to.Incarnation
 	return slog.LevelWarn
 }
+
+// peerClosed checks whether a gateway that has closed its connection is still alive.
+func (s *Site) peerClosed(name string) {
+	if m, ok := s.Quorum.Image().Member(name); ok && !m.Fenced {
+		s.checkPeer(m, nil)
+	}
+}

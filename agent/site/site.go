@@ -141,7 +141,7 @@ func (s *Site) open() error {
 	if s.Gossip, err = gossip.New(gossip.Config{
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
 		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
-		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, Expect: s.expect(), Formed: s.Quorum.Site(), RareHeartbeats: s.allowsRareHeartbeats(),
+		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, Expect: s.expect(), Formed: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
 			SegmentBytes: s.config.Storage.SegmentBytes},
 	}); err != nil {
 		return listen.Explain(listen.KeyGossip, err)
@@ -190,7 +190,7 @@ func (s *Site) openQuorum(profile quorum.Profile) (err error) {
 		return err
 	}
 	s.lost = slices.DeleteFunc(replica.Unclean(s.store), func(p metadata.PartitionID) bool { return metadata.IsForeign(p.Stream) })
-	s.removal, err = newRemoval(s.store.State(), s.Quorum.Site())
+	s.removal, err = newRemoval(s.store.State(), s.ID())
 	return err
 }
 
@@ -211,7 +211,7 @@ func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != con
 
 // openReplicas makes the parts that replicate records.
 func (s *Site) openReplicas() {
-	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkLarge, Logger: s.log})
+	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.Replicas = replica.NewManager(replica.Config{
 		Store: s.store, Peers: s.peers, Controller: s.Quorum, MinInsync: controller.MinInsync, Settings: s.SettingsHere,
 		ReplicaLagMax: s.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Storage.ScrubEvery, Logger: s.log,

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/status"
 	"cistern/agent/users"
@@ -24,11 +23,7 @@ func TestUsersStayInSite(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
 	w.config.Status.Report = 0
-	var err error
-	if w.centre, err = kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(w.port), kfake.SeedTopics(3, "mqtt"), kfake.AllowAutoTopicCreation()); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(w.centre.Close)
+	w.centre = newCentre(t, 3, kfake.Ports(w.port), kfake.AllowAutoTopicCreation())
 	commands := metadata.DefaultStreamConfig("commands")
 	commands.SiteOnly = true
 	w.config.Streams = append(w.config.Streams, commands)
@@ -70,11 +65,7 @@ func TestUsersStayInSite(t *testing.T) {
 
 func wantTopics(t *testing.T, centre *kfake.Cluster, want ...string) {
 	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(centre.ListenAddrs()...))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	client := newClient(t, centre.ListenAddrs()[0])
 	topics, err := kadm.NewClient(client).ListTopics(t.Context())
 	if err != nil || !slices.Equal(topics.Names(), want) {
 		t.Errorf("topics at the centre: got %v, %v; want %v", topics.Names(), err, want)

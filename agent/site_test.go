@@ -10,27 +10,29 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/report"
 	"cistern/agent/status"
-	"cistern/firmware/board"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
 	"cistern/gossip/sitekey"
 )
 
+// newSiteKey returns the file of a new key.
+func newSiteKey(t *testing.T) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "site.key")
+	key, err := sitekey.Generate()
+	if err := errors.Join(err, key.Save(file)); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
 // siteOfTwo returns the configurations of two gateways that form a site. Their addresses stay the same after a restart,
 // since raft has a race when one changes. Timeouts are long, so that a busy computer causes no election.
 func siteOfTwo(t *testing.T) (configs [2]config.Config) {
 	t.Helper()
-	key, err := sitekey.Generate()
-	if err != nil {
-		t.Fatal(err)
-	}
-	keyFile := filepath.Join(t.TempDir(), "site.key")
-	if err := key.Save(keyFile); err != nil {
-		t.Fatal(err)
-	}
+	keyFile := newSiteKey(t)
 	ports := []int{porttest.Number(t), porttest.Number(t)}
 	for i := range configs {
 		configs[i] = newAgent(t, fmt.Sprintf(`
@@ -59,6 +61,19 @@ partitions = 4
 	return configs
 }
 
+// runTwo runs a site of two until the end of the test. change gets the configuration of each gateway.
+func runTwo(t *testing.T, change func(i int, c *config.Config)) (gateways [2]*Agent) {
+	t.Helper()
+	for i, c := range siteOfTwo(t) {
+		change(i, &c)
+		gateways[i] = New(c, "test", testLog(t))
+		run(t, gateways[i])
+	}
+	electFirst(t, gateways[0])
+	t.Cleanup(func() { gateways[0].removeG1(t) })
+	return gateways
+}
+
 // electFirst makes g0 the raft leader of a new site at once. Otherwise it would wait for the heartbeat timeout.
 func electFirst(t *testing.T, g0 *Agent) *Agent {
 	t.Helper()
@@ -78,9 +93,9 @@ func (a *Agent) removeG1(t *testing.T) { a.evacuateAndRemove(t, "g1") }
 // evacuateAndRemove removes a gateway from a site of two.
 func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 	t.Helper()
-	s := a.site
-	await.True(t, func() bool { // an order with an error may have been carried out
-		err := errors.Join(s.Evacuate(t.Context(), status.MemberOrder{Name: name, On: true}), s.RemoveMember(t.Context(), status.MemberOrder{Name: name}))
+	s, ctx := a.site, context.WithoutCancel(t.Context()) // it may run after the test
+	await.True(t, func() bool {                          // an order with an error may have been carried out
+		err := errors.Join(s.Evacuate(ctx, status.MemberOrder{Name: name, On: true}), s.RemoveMember(ctx, status.MemberOrder{Name: name}))
 		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)
@@ -144,7 +159,7 @@ func (g *restartedGateway) awaitRegistration(before uint64, leads int) {
 		m, led, inSync := g.metadata()
 		return m.Incarnation > before && led == leads && inSync == 4
 	}, "g1 to lead %d partitions with an incarnation after %d", leads, before)
-	await.True(g.t, func() bool { return g.mqtt.Load() != nil }, "devices to be able to connect")
+	g.awaitMQTT(g.t)
 }
 
 // metadata returns g1 in the site's metadata, and the numbers of its leaderships and in-sync replicas.
@@ -163,31 +178,4 @@ func (g *restartedGateway) metadata() (m metadata.Member, leads, inSync int) {
 		}
 	}
 	return m, leads, inSync
-}
-
-// TestBoardStopHandsOver: after a power failure, or when the button is held, the gateway hands over its leaderships before
-// it stops. Without that the other one could not lead, since one of two gateways is no majority.
-func TestBoardStopHandsOver(t *testing.T) {
-	g := startSite(t)
-	defer g.g0.removeG1(t)
-	g.stopFor(board.ButtonHeld)
-	g.start(2)
-	g.stopFor(board.PowerFailed)
-	g.start(2)
-}
-
-// stopFor stops g1 for an event of its board, and returns the saved power failure.
-func (g *restartedGateway) stopFor(k board.EventKind) *status.PowerFail {
-	g.t.Helper()
-	at := time.Now()
-	g.cancel(stopOrder{board.Event{Kind: k, At: at}})
-	g.stop()
-	if _, leads, _ := g.metadata(); leads != 0 {
-		g.t.Errorf("after %s, g1 leads %d partitions, want none", k, leads)
-	}
-	p := report.LastPowerFail(g.config.Gateway.Data)
-	if isPowerFail := k == board.PowerFailed; isPowerFail != (p != nil) || isPowerFail && (!p.Clean || !p.At.Equal(at)) {
-		g.t.Fatalf("saved power failure after %s: got %+v, want a clean one only after %s", k, p, board.PowerFailed)
-	}
-	return p
 }

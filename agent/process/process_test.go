@@ -1,0 +1,29 @@
+package process
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// TestRestartProgram: the program is executed again in the same process.
+func TestRestartProgram(t *testing.T) {
+	const run = "CISTERN_TEST_RUN"
+	switch os.Getenv(run) {
+	case "":
+		c := exec.Command(os.Args[0], "-test.run=^TestRestartProgram$")
+		c.Env = append(os.Environ(), run+"=first")
+		out, err := c.CombinedOutput()
+		if want := "process " + strconv.Itoa(c.ProcessState.Pid()); err != nil || !strings.Contains(string(out), want) {
+			t.Errorf("%v, want %q: %s", err, want, out)
+		}
+	case "first":
+		t.Setenv(run, "second")
+		t.Fatal(Restart())
+	default:
+		fmt.Println("process", os.Getpid())
+	}
+}
