@@ -69,7 +69,7 @@ test-arm: ## the core on emulated ARM processors (qemu-user-static)
 test-timed: ## tests that measure time, and a crash of the drain at every step, every answer of Kafka
 	$(GO) test -tags timed -count=1 -p 1 -timeout 30m -run '^TestTimed' -v $(addprefix ./,$(sort $(dir $(shell git ls-files '*_timed_test.go'))))
 	CISTERN_THOROUGH=1 $(GO) test -count=1 -timeout 30m -v ./bridge/drain/kafkasink ./bridge/drain/mqttsink
-	CISTERN_THOROUGH=1 $(GO) test -count=1 -run '^TestRetry$$' -v ./agent
+	CISTERN_THOROUGH=1 $(GO) test -count=1 -run '^TestRetry$$' -v ./agent/centre
 
 FUZZTIME ?= 5s
 # Go sometimes reports the end of -fuzztime as a failure, "context deadline exceeded": its two contexts end one after the other.

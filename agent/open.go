@@ -63,7 +63,7 @@ func (a *Agent) openSite() (err error) {
 		return nil
 	}
 	a.site, err = site.Open(site.Config{Folder: *a.dataFolder(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
-		OnChange:    func(before, image *metadata.Image) { a.outbox.Cursors.UpdateDrained(before, image) },
+		OnChange:    func(before, image *metadata.Image) { a.outbox.Cursors.UpdateReleased(before, image) },
 		OnEvacuated: a.disconnectDevices,
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), HasQuarantine: a.outbox.HasQuarantine()}

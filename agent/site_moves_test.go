@@ -271,7 +271,7 @@ func TestMemberRestoredFromImage(t *testing.T) {
 	w.checkCentre()
 }
 
-// TestDrainedWithoutMajority: a member that starts without a majority has the site's drained offset.
+// TestDrainedWithoutMajority: a member that starts without a majority has the site's released offset.
 func TestDrainedWithoutMajority(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
@@ -283,7 +283,7 @@ func TestDrainedWithoutMajority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if log := a.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.Released() != log.EndOffset() || log.EndOffset() == 0 {
-		t.Errorf("got drained offset %d, want the end offset %d", log.Released(), log.EndOffset())
+		t.Errorf("got released offset %d, want the end offset %d", log.Released(), log.EndOffset())
 	}
 	if err := a.close(); err != nil {
 		t.Error(err)

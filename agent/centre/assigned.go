@@ -115,7 +115,7 @@ func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 	})
 }
 
-// begin begins a drain at the site's cursor. That may be lower than the drained offset here, if the former drainer has found
+// begin begins a drain at the site's cursor. That may be lower than the released offset here, if the former drainer has found
 // that the centre lost records.
 func (c *Cursors) begin(log *segstore.Log, tenure drain.Tenure) {
 	p := log.Partition()
@@ -165,9 +165,9 @@ func (c *Cursors) canDrainForOthers() bool {
 	return self || leader != ""
 }
 
-// UpdateDrained sets the drained offset of each log from the site's cursors, if neither a drain here nor another replica
+// UpdateReleased sets the released offset of each log from the site's cursors, if neither a drain here nor another replica
 // provides it.
-func (c *Cursors) UpdateDrained(before, image *metadata.Image) {
+func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
 	for p, x := range image.Drains {
 		log := c.cfg.Store.Log(p)
 		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {

@@ -57,7 +57,7 @@ type CursorsConfig struct {
 //
 // PutSync proposes a change at once, with both epochs of the drainer: if two gateways drain a partition, the site refuses
 // the change of the former one. Put waits for the next write. Retention does not need these writes, since the replicas get
-// the drained offset with each fetch.
+// the released offset with each fetch.
 type Cursors struct {
 	cfg    CursorsConfig
 	ending sync.WaitGroup // drains that are being stopped

@@ -235,7 +235,7 @@ func (o *Outbox) drainConfig() drain.Config {
 	return c
 }
 
-// setCursor sets the drained offset of a log from a cursor of the drain.
+// setCursor sets the released offset of a log from a cursor of the drain.
 func (o *Outbox) setCursor(log *segstore.Log, offset int64) {
 	if o.site == nil {
 		log.SetCursor(offset)
@@ -304,7 +304,7 @@ func (o *Outbox) drainForeignStream(c metadata.StreamConfig) error {
 	return nil
 }
 
-// releaseDrained sets the drained offset of each log after a start, so that retention can delete drained and exported
+// releaseDrained sets the released offset of each log after a start, so that retention can delete drained and exported
 // records. It runs before the drain and the replicas, which own that offset afterwards.
 func (o *Outbox) releaseDrained() error {
 	for _, log := range o.store.Logs() {
@@ -312,7 +312,7 @@ func (o *Outbox) releaseDrained() error {
 			continue
 		}
 		if p := log.Partition(); o.site != nil && !o.isOutside() && !metadata.IsForeign(p.Stream) {
-			if err := RestoreDrained(o.store, log); err != nil {
+			if err := RestoreReleased(o.store, log); err != nil {
 				return err
 			}
 			continue

@@ -70,9 +70,9 @@ func isOfEarlierEra(d metadata.Drain, leaderEpoch int32) bool {
 	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
 }
 
-// RestoreDrained sets the drained offset of a site's log from the cursor that SaveCursors has saved. Call it before the
+// RestoreReleased sets the released offset of a site's log from the cursor that SaveCursors has saved. Call it before the
 // replicas run: they learn later offsets from the drainer.
-func RestoreDrained(store *segstore.Store, log *segstore.Log) error {
+func RestoreReleased(store *segstore.Store, log *segstore.Log) error {
 	saved := store.State().Get(drain.StateKey(log.Partition()))
 	if len(saved) == 0 {
 		return nil

@@ -14,8 +14,7 @@ import (
 // nearlyFull is the share of max_bytes from which on the backlog is a warning.
 const nearlyFull = 0.8
 
-// warn updates all warnings, and adds the active ones to the status. A warning is declared in status/warnings.go. Its
-// condition is in status/warn*.go if the document shows it, and here if it needs a part or the configuration.
+// warn updates all warnings, and adds the active ones to the status. Package status says how to add one.
 func (r *Reporter) warn(d *status.Document) {
 	h := r.health
 	r.warnOfGateway(d)

@@ -59,6 +59,18 @@ func TestImportsFollowArchitecture(t *testing.T) {
 	}
 }
 
+// The parts of the agent know each other only by their own interfaces. Go itself keeps them from importing the agent.
+func TestPartsOfAgentAreApart(t *testing.T) {
+	parts := []string{module + "/agent/site", module + "/agent/centre", module + "/agent/report", module + "/agent/trial"}
+	for _, p := range modulePackages(t) {
+		for _, imported := range p.Imports {
+			if slices.Contains(parts, p.ImportPath) && slices.Contains(parts, imported) {
+				t.Errorf("%s imports %s: declare an interface, and connect the two in agent/open.go", p.ImportPath, imported)
+			}
+		}
+	}
+}
+
 func TestMayImport(t *testing.T) {
 	for _, c := range []struct {
 		from, to string

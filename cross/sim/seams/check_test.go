@@ -27,7 +27,7 @@ func (s *site) checkDrained() {
 			_, isDrainer := p.replicas.Drains(id)
 			cursor, isRunning := p.drain.Cursor(id)
 			if log := p.store.Log(id); isDrainer && isRunning && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
-				s.t.Errorf("gateway %s, %s: the drained offset is %d, the drain's cursor %d", g.name, id, log.Released(), cursor)
+				s.t.Errorf("gateway %s, %s: the released offset is %d, the drain's cursor %d", g.name, id, log.Released(), cursor)
 			}
 		}
 	}

@@ -179,7 +179,7 @@ func (p *process) openDrain() {
 		case metadata.IsForeign(c.Name):
 			p.must(p.drain.Add(log, drain.Tenure{Epoch: drain.EpochForeign, Folder: p.storeID}))
 		default:
-			p.must(centre.RestoreDrained(p.store, log))
+			p.must(centre.RestoreReleased(p.store, log))
 		}
 	}
 }
@@ -211,7 +211,7 @@ func (p *process) follow(ctx context.Context) error {
 		if err := p.replicas.Apply(image); err != nil {
 			p.log.Warn("a replica can't be opened", "error", err)
 		}
-		p.cursors.UpdateDrained(before, image)
+		p.cursors.UpdateReleased(before, image)
 		if image != before {
 			_ = centre.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
 			saved = image
