@@ -54,12 +54,7 @@ func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
 	req.SessionID, req.SessionEpoch = r.Session.ID, r.Session.Epoch
 	req.MinBytes = 1
 	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
-	for i, f := range r.Partitions {
-		if i == 0 || f.Partition.Stream != r.Partitions[i-1].Partition.Stream {
-			t := kmsg.NewFetchRequestTopic()
-			t.Topic = f.Partition.Stream
-			req.Topics = append(req.Topics, t)
-		}
+	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.CurrentLeaderEpoch = f.Partition.Partition, f.LeaderEpoch
 		p.FetchOffset, p.LastFetchedEpoch, p.HighWatermark = f.Offset, f.LastEpoch, f.HighWatermark
@@ -68,10 +63,27 @@ func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
 		if f.HasSubscribers {
 			setOffset(&p.UnknownTags, subscribersTag, 1)
 		}
-		t := &req.Topics[len(req.Topics)-1]
-		t.Partitions = append(t.Partitions, p)
+		addToRequest(req, f.Partition.Stream, p)
 	}
 	return req
+}
+
+// addToRequest adds a partition to a Fetch request. Consecutive partitions of a stream share a topic.
+func addToRequest(req *kmsg.FetchRequest, stream string, p kmsg.FetchRequestTopicPartition) {
+	if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != stream {
+		req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: stream})
+	}
+	t := &req.Topics[len(req.Topics)-1]
+	t.Partitions = append(t.Partitions, p)
+}
+
+// addToAnswer is addToRequest for the answer.
+func addToAnswer(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseTopicPartition) {
+	if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != stream {
+		resp.Topics = append(resp.Topics, kmsg.FetchResponseTopic{Topic: stream})
+	}
+	t := &resp.Topics[len(resp.Topics)-1]
+	t.Partitions = append(t.Partitions, p)
 }
 
 // requestPartitions returns the partitions of a Fetch request.
@@ -136,13 +148,7 @@ func encodeFetchAnswer(a *replica.FetchAnswer) *kmsg.FetchResponse {
 	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
 		f := &a.Partitions[i]
-		if i == 0 || f.Partition.Stream != a.Partitions[i-1].Partition.Stream {
-			t := kmsg.NewFetchResponseTopic()
-			t.Topic = f.Partition.Stream
-			resp.Topics = append(resp.Topics, t)
-		}
-		t := &resp.Topics[len(resp.Topics)-1]
-		t.Partitions = append(t.Partitions, encodeFetchedPartition(f))
+		addToAnswer(resp, f.Partition.Stream, encodeFetchedPartition(f))
 	}
 	return resp
 }

@@ -26,17 +26,11 @@ func encodeReadRequest(r *replica.ReadRequest) *kmsg.FetchRequest {
 	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(r.Node), r.Session.ID, r.Session.Epoch
 	req.MinBytes = 1
 	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
-	for i, f := range r.Partitions {
-		if i == 0 || f.Partition.Stream != r.Partitions[i-1].Partition.Stream {
-			t := kmsg.NewFetchRequestTopic()
-			t.Topic = f.Partition.Stream
-			req.Topics = append(req.Topics, t)
-		}
+	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.FetchOffset, p.HighWatermark = f.Partition.Partition, f.Offset, f.HighWatermark
 		p.PartitionMaxBytes = int32(max(0, min(f.MaxBytes, FetchBytesMax)))
-		t := &req.Topics[len(req.Topics)-1]
-		t.Partitions = append(t.Partitions, p)
+		addToRequest(req, f.Partition.Stream, p)
 	}
 	return req
 }
@@ -62,17 +56,11 @@ func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
-		if i == 0 || x.Partition.Stream != a.Partitions[i-1].Partition.Stream {
-			t := kmsg.NewFetchResponseTopic()
-			t.Topic = x.Partition.Stream
-			resp.Topics = append(resp.Topics, t)
-		}
 		p := kmsg.NewFetchResponseTopicPartition()
 		p.Partition, p.ErrorCode, p.RecordBatches = x.Partition.Partition, errcode.Of(x.Err), x.Records
 		p.HighWatermark, p.LastStableOffset, p.LogStartOffset = x.HighWatermark, x.HighWatermark, x.LogStart
 		setOffset(&p.UnknownTags, resumeTag, x.Resume)
-		t := &resp.Topics[len(resp.Topics)-1]
-		t.Partitions = append(t.Partitions, p)
+		addToAnswer(resp, x.Partition.Stream, p)
 	}
 	return resp
 }

@@ -24,10 +24,7 @@ func encodeRecallRequest(r *replica.RecallRequest) *kmsg.FetchRequest {
 	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = r.Partition.Partition, r.Offset, req.MaxBytes
-	t := kmsg.NewFetchRequestTopic()
-	t.Topic = r.Partition.Stream
-	t.Partitions = append(t.Partitions, p)
-	req.Topics = append(req.Topics, t)
+	addToRequest(req, r.Partition.Stream, p)
 	return req
 }
 
