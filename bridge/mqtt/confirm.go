@@ -44,16 +44,14 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 	return true
 }
 
-// awaitWindow waits until the number of uncommitted messages is below the Receive Maximum. After an outage, some MQTT 5 clients
-// ignore the Receive Maximum and send their whole queue. They are not disconnected, since they would send everything again. mu
-// is held.
+// awaitWindow waits until fewer messages than the Receive Maximum are uncommitted. After an outage, some MQTT 5 clients ignore
+// that limit and send their whole queue. They stay connected, since they would send everything again. mu is held.
 func (c *conn) awaitWindow() error {
 	c.awaitAcks(func() bool { return c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil })
 	return c.checkStop()
 }
 
-// Complete implements ingest.Completion. It never blocks, since that would delay the acks of other clients. The Appender calls
-// it.
+// Complete implements ingest.Completion. The Appender calls it. It never blocks, since that would delay other clients' acks.
 func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	if err != nil {
 		c.logUnstored("", err)
@@ -92,8 +90,11 @@ func (c *conn) Flush() {
 	c.mu.Unlock()
 }
 
-// settle settles an entry from the serving goroutine.
-func (c *conn) settle(seq uint64, reason packet.Reason) {
+// settle settles the entry of a PUBLISH that waits for no commit. A QoS 0 message has no entry.
+func (c *conn) settle(p *packet.Publish, seq uint64, reason packet.Reason) {
+	if p.QoS == 0 {
+		return
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.acks.Settle(seq, reason)
@@ -114,8 +115,7 @@ func (c *conn) queueAcks() {
 	}
 }
 
-// confirm answers one PUBLISH. MQTT 3.1.1 has no reason codes, so a message that can never be stored is confirmed like others.
-// mu is held.
+// confirm answers one PUBLISH. MQTT 3.1.1 has no reason codes, so a refused message is confirmed like others. mu is held.
 func (c *conn) confirm(a Ack) {
 	if a.QoS == 2 {
 		c.incoming.confirm(a, c.version)

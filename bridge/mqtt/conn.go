@@ -27,8 +27,8 @@ import (
 // One goroutine at a time serves a conn: a worker in serve, or idle.run for a ping. An idle conn has none. A method runs on
 // this serving goroutine and without mu, unless its comment names another goroutine or says "mu is held".
 //
-// The order of locks is: Server.mu, loginMu or the fan-out; then mu; then the locks of idle, workers, writers and memory.
-// No goroutine waits for the network or for flash while it holds mu, since Complete must not block.
+// Server.mu, loginMu and the lock of the fan-out are taken before mu, never after it. No goroutine waits for the network or
+// for flash while it holds mu, since Complete must not block.
 type conn struct {
 	// Constant from newConn on.
 	s         *Server

@@ -298,8 +298,7 @@ func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 // aliasBytes is the largest size that a topic alias adds to a packet.
 const aliasBytes = 4
 
-// addAlias gives the topic of p an alias, unless the client has reached its Topic Alias Maximum. Aliases are never reassigned.
-// mu is held.
+// addAlias gives the topic of p an alias, up to the client's Topic Alias Maximum. Aliases are never reassigned. mu is held.
 func (c *conn) addAlias(p *packet.Publish, topic string) {
 	d := c.deliveries
 	if len(d.aliases) >= c.clientLimits.aliases || !c.s.memory.queues.Reserve(len(topic)) {

@@ -35,7 +35,7 @@ import (
 //	8  Server.forget      frees the place among the connections
 //	9  settleUnsettled    waits for the records of step 4
 //
-// A connection without a successful CONNECT has no session. For it, serve takes only steps 6 to 8.
+// A connection without a successful CONNECT has no session. For it, refuse sends the reason, and serve takes steps 6 to 8.
 
 // Errors that end serve, besides *packet.Error.
 var (
@@ -77,15 +77,13 @@ func (c *conn) killLocked(r packet.Reason, why string) {
 	c.net.Close()
 }
 
-// wake makes serve call checkStop, also if c is idle or waits for the network. The caller has set the reason to stop. Any
-// goroutine may call it.
+// wake makes serve call checkStop, also if c is idle or waits for the network. Any goroutine may call it to stop c.
 func (c *conn) wake() {
 	c.net.SetReadDeadline(time.Unix(1, 0))
 	c.s.idle.wake(c)
 }
 
-// stopWaiting wakes the goroutines that wait on changed, so that they check whether the server stops. Any goroutine may call
-// it.
+// stopWaiting makes the goroutines that wait on changed check whether the server stops. Any goroutine may call it.
 func (c *conn) stopWaiting() {
 	c.mu.Lock()
 	c.changed.Broadcast()
@@ -219,11 +217,10 @@ func (u *unreadBytes) Read(p []byte) (n int, err error) {
 
 // setEndReason sets the reason for the DISCONNECT from the error that ended serve.
 func (c *conn) setEndReason(err error) {
-	var wrong *packet.Error
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
-	case errors.As(err, &wrong):
+	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
+	case isBroken:
 		c.endLocked(wrong.Reason, wrong.Detail)
 	case errors.Is(err, errStopping):
 		c.endLocked(packet.ServerShuttingDown, "the gateway stops")

@@ -179,8 +179,7 @@ type largePacket struct {
 	at   int // its place in buffer.b
 }
 
-// newLargePacket returns the packet for m, or nil if there is no memory. The caller has to call largeCache.release. Any
-// goroutine may call it.
+// newLargePacket returns the packet for m, or nil without memory. The caller has to call largeCache.release. mu is held.
 func (c *conn) newLargePacket(m *message.Message, delivery fanout.Delivery) *largePacket {
 	l, content := c.s.large.acquire(m)
 	if l == nil {

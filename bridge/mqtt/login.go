@@ -107,8 +107,7 @@ func (s *Server) revision() (sum uint64) {
 	return sum
 }
 
-// checkLogin ends the connection if its login is no longer valid, and returns the reason. The client's will is dropped. Any
-// goroutine may call it.
+// checkLogin ends the connection without its will if the login is no longer valid, and returns why. Any goroutine may call it.
 func (c *conn) checkLogin() error {
 	c.loginMu.Lock()
 	defer c.loginMu.Unlock()

@@ -56,9 +56,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	}
 	if c.s.config.Origin.IsOwn(p) {
 		c.s.count.returned.Inc()
-		if p.QoS > 0 {
-			c.settle(seq, packet.Success)
-		}
+		c.settle(p, seq, packet.Success)
 		return nil
 	}
 	first := c.routed.find(p.Topic, c.router, c.client)
@@ -183,7 +181,7 @@ func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 	}
 	switch err := c.appendTo(c.ctx, d, p, done, seq); {
 	case err == nil && isConfirmed:
-		c.settle(seq, packet.Success)
+		c.settle(p, seq, packet.Success)
 	case err == nil: // Complete settles it
 	case isFinal(err):
 		c.refuseMessage(p, err, len(p.Payload), seq)

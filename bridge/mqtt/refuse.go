@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -77,12 +78,8 @@ func (c *conn) refuseLoop(p *packet.Subscribe) error {
 // isFinal reports whether a message can never be stored. Other errors are temporary, like full flash or too few in-sync
 // replicas.
 func isFinal(err error) bool {
-	for _, final := range []error{errUnrouted, errReserved, errNotice, errDenied, ingest.ErrTooLarge} {
-		if errors.Is(err, final) {
-			return true
-		}
-	}
-	return false
+	final := []error{errUnrouted, errReserved, errNotice, errDenied, ingest.ErrTooLarge}
+	return slices.ContainsFunc(final, func(f error) bool { return errors.Is(err, f) })
 }
 
 // refusalReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only some.
@@ -114,9 +111,7 @@ func postponeReason(err error) packet.Reason {
 func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64) {
 	reason := refusalReason(why)
 	if errors.Is(why, errNotice) {
-		if p.QoS > 0 {
-			c.settle(seq, reason)
-		}
+		c.settle(p, seq, reason)
 		return
 	}
 	c.s.count.refused.Inc()
@@ -126,9 +121,7 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 		p.Payload = p.Payload[:packet.CutBytes]
 	}
 	if !c.s.mayKeepRefused(c.holder, c.client, p) {
-		if p.QoS > 0 {
-			c.settle(seq, reason)
-		}
+		c.settle(p, seq, reason)
 		return
 	}
 	if p.QoS == 0 {
@@ -139,7 +132,7 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 	switch {
 	case err == nil: // refused.Complete confirms it
 	case errors.Is(err, ingest.ErrUnknownPartition): // there is no stream for refused messages
-		c.settle(seq, reason)
+		c.settle(p, seq, reason)
 	default:
 		c.postpone(&destination{topic: string(p.Topic), partition: refusedPartition}, seq, err)
 	}

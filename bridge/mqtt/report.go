@@ -100,8 +100,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	c.report(Problem{Kind: MessagesRefused, Topic: topic, Reason: reasonText(wrong)})
 }
 
-// logUnstored logs a message that can't be stored now. The reason, like full flash, has its own warning in the status. Any
-// goroutine may call it.
+// logUnstored logs a message that can't be stored now. The status has its own warning for the reason. Any goroutine may call it.
 func (c *conn) logUnstored(topic string, err error) {
 	c.s.limiter.Warn("mqtt: message not stored", "client", c.client, "topic", displayName(topic), "error", err)
 }

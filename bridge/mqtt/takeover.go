@@ -84,8 +84,7 @@ func (s *Server) releaseID(c *conn) {
 	s.mu.Unlock()
 }
 
-// idReleased returns a channel that is closed when c accepts no more messages. Few connections ever need one. Any goroutine may
-// call it.
+// idReleased returns a channel, made on demand, that is closed when c accepts no more messages. Any goroutine may call it.
 func (c *conn) idReleased() <-chan struct{} {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()

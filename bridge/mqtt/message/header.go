@@ -91,20 +91,6 @@ func header(r *batch.Record, name string) []byte {
 	return nil
 }
 
-// RefusalOf returns why the message of a record was refused, and its client. If it was not refused,
-// reason is "".
-func RefusalOf(r *batch.Record) (reason, client string) {
-	for i := range r.Headers {
-		switch r.Headers[i].Key {
-		case HeaderRefused:
-			reason = string(r.Headers[i].Value)
-		case HeaderClient:
-			client = string(r.Headers[i].Value)
-		}
-	}
-	return reason, client
-}
-
 // isReserved reports whether only Cistern may set a header. User properties of that name are
 // dropped.
 func isReserved(name string) bool {
