@@ -50,7 +50,7 @@
 //
 // [Limits] bounds the memory of each client. It also bounds the memory of all clients together for read buffers, delivery
 // queues, subscriptions and topic aliases. An idle connection has neither buffers nor a goroutine, and the poller of the Go
-// runtime does not know it: see tcp.go.
+// runtime does not know it: see tcp_linux.go.
 //
 // When all clients together reach a limit, the server closes a connection of the user that has the most. Connections
 // that have not logged in are counted by address: see admit.go.
