@@ -127,9 +127,6 @@ const formerSuffix = ".former"
 func (g *localGateway) installInFolder(files map[string][]byte) error {
 	folder, _ := filepath.Abs(filepath.Dir(g.file))
 	_, err := service.Stage(folder, files, func(c config.Config, _ string) error {
-		if _, err := agent.Check(c); err != nil {
-			return err
-		}
 		if _, errs := agent.CheckStart(c); len(errs) > 0 {
 			return startError(g.file, errs)
 		}

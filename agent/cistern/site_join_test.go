@@ -255,3 +255,14 @@ func TestJoinWarnsOfACertificateForOtherGateways(t *testing.T) {
 		}
 	}
 }
+
+func TestInstallErrorNamesFileInFolder(t *testing.T) {
+	g := &localGateway{file: filepath.Join(t.TempDir(), config.MainFile)}
+	err := g.installInFolder(map[string][]byte{
+		config.MainFile: []byte("[uplink.kafka]\nbrokers = ['127.0.0.1:9092']\ntls.ca_file = 'ca.pem'\n"),
+		"ca.pem":        []byte("no certificate"),
+	})
+	if err == nil || !strings.Contains(err.Error(), g.path("ca.pem")) {
+		t.Errorf("got error %v, want one that names %s", err, g.path("ca.pem"))
+	}
+}

@@ -53,9 +53,6 @@ func (s *Service) Read(name string) ([]byte, error) {
 // change, as Stage does. Errors are config.Errors, Obstacles, or those of agent.Check.
 func (s *Service) Try(change Change) (config.Config, error) {
 	return Stage(s.Folder, change.Files, func(c config.Config, staged string) error {
-		if _, err := agent.Check(c); err != nil {
-			return errors.New(strings.ReplaceAll(err.Error(), staged, s.Folder))
-		}
 		_, errs := s.check(c, staged)
 		errs = slices.DeleteFunc(errs, func(err error) bool {
 			return errors.Is(err, errLowPort) || change.Ignores != nil && change.Ignores(err)
@@ -67,8 +64,8 @@ func (s *Service) Try(change Change) (config.Config, error) {
 	})
 }
 
-// Stage returns the configuration that a folder would have with new files, and the error of try for it. The new files are
-// in the temporary folder staged while try runs. Their paths are not valid afterwards.
+// Stage returns the configuration that a folder would have with new files, and the error of agent.Check or else of try for it.
+// The new files are in the temporary folder staged while try runs. Their paths are not valid afterwards.
 func Stage(folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	staged, err := os.MkdirTemp("", "cistern-")
 	if err != nil {
@@ -87,6 +84,9 @@ func Stage(folder string, files map[string][]byte, try func(c config.Config, sta
 	c, err := config.LoadStaged(folder, staged)
 	if err != nil {
 		return c, err
+	}
+	if _, err := agent.Check(c); err != nil {
+		return c, errors.New(strings.ReplaceAll(err.Error(), staged, folder))
 	}
 	return c, try(c, staged)
 }
