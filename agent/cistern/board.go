@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -34,8 +33,7 @@ type hardware struct {
 }
 
 func newBoard() *cobra.Command {
-	var asJSON bool
-	c := &cobra.Command{
+	return withJSON(&cobra.Command{
 		Use:   "board",
 		Short: "list the LEDs, GPIO chips and disks of this machine",
 		Long:  boardHelp,
@@ -46,18 +44,13 @@ func newBoard() *cobra.Command {
 			if h.Chips, err = board.Chips(); err != nil {
 				h.Problem = err.Error()
 			}
-			if asJSON {
-				return writeJSON(c.OutOrStdout(), h)
-			}
-			return h.show(c.OutOrStdout())
+			return printResult(c, h, showHardware)
 		},
-	}
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	return c
+	})
 }
 
-// show prints a line for each disk, LED and GPIO chip.
-func (h *hardware) show(w io.Writer) error {
+// showHardware prints a line for each disk, LED and GPIO chip.
+func showHardware(b *strings.Builder, p colors, h *hardware) {
 	var t pairs
 	boardLines(&t, &status.Board{Report: *h.Report})
 	for i := range h.Disks {
@@ -72,10 +65,7 @@ func (h *hardware) show(w io.Writer) error {
 	if h.Problem != "" {
 		t.add("gpio", h.Problem)
 	}
-	var b strings.Builder
-	t.write(&b, newColors(w))
-	_, err := io.WriteString(w, b.String())
-	return err
+	t.write(b, p)
 }
 
 // boardLines adds a line for the board, with its last power failure, and one for the card that

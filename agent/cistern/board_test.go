@@ -51,7 +51,7 @@ func TestHardwareOutput(t *testing.T) {
 		Problem: "open /dev/gpiochip1: permission denied",
 	}
 	var b strings.Builder
-	must(t, h.show(&b))
+	showHardware(&b, colors{}, &h)
 	if want := `board    Raspberry Pi CM4
 card     mmcblk0 SD, 1.0G, 0B written since boot
 led      ACT, driven by mmc0

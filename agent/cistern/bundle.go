@@ -68,7 +68,7 @@ func newBundle() *cobra.Command {
 				os.Remove(path)
 				return err
 			}
-			return showBundle(c.OutOrStdout(), path, results)
+			return showBundle(c, path, results)
 		},
 	}
 	gateway.addClientFlags(c)
@@ -77,16 +77,14 @@ func newBundle() *cobra.Command {
 }
 
 // showBundle lists the parts of a bundle.
-func showBundle(out io.Writer, path string, results []bundle.Result) error {
+func showBundle(c *cobra.Command, path string, results []bundle.Result) error {
 	var b strings.Builder
 	var list pairs
 	for _, r := range results {
 		list.add(r.Name, r.Text)
 	}
-	list.write(&b, newColors(out))
-	fmt.Fprintf(&b, "\nIt has no passwords, keys or messages. You can look into it before you send it:\n%s\n", path)
-	_, err := io.WriteString(out, b.String())
-	return err
+	list.write(&b, newColors(c.OutOrStdout()))
+	return printf(c, "%s\nIt has no passwords, keys or messages. You can look into it before you send it:\n%s\n", &b, path)
 }
 
 // fileName returns a name without the characters that a file's name can't have.
@@ -188,9 +186,7 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(done, of in
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: timeout, Get: func(_ context.Context, w io.Writer) error { return get(w) }})
 	}
 	c, configErr := gateway.loadExisting()
-	if gateway.data != "" {
-		c.Gateway.Data = gateway.data
-	}
+	c.Gateway.Data = cmp.Or(gateway.data, c.Gateway.Data)
 	name = agent.Name(&c.Gateway)
 	if errors.Is(reason, context.DeadlineExceeded) {
 		reason = errors.New("the gateway runs, but does not answer")
@@ -220,5 +216,8 @@ func checkStore(w io.Writer, dir string, progress func(done, of int)) error {
 	if err != nil {
 		return err
 	}
-	return showCheck(w, &r)
+	var b strings.Builder
+	showCheck(&b, colors{}, &r)
+	_, err = io.WriteString(w, b.String())
+	return err
 }

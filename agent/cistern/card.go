@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -97,8 +96,7 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 		b.WriteString("    sudo sh /boot/firmware/cistern/setup\n")
 	}
 	writeLine(&b, "Eject the card, and boot the gateway from it. Until then, everybody who has the card can read these files.")
-	_, err = fmt.Fprint(c.OutOrStdout(), b.String())
-	return err
+	return printf(c, "%s", b.String())
 }
 
 // checkForCard is "config check --elsewhere" for a site's folder. It prints the warnings, and returns the results of
@@ -164,8 +162,7 @@ func newCardMachine() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			_, err = fmt.Fprintln(c.OutOrStdout(), conf.Machine.Variables(usesGPIO(&conf.Board.Config)))
-			return err
+			return printf(c, "%s\n", conf.Machine.Variables(usesGPIO(&conf.Board.Config)))
 		},
 	}
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -97,8 +96,7 @@ func newCardNew() *cobra.Command {
 			if err := makeSiteFolder(args[0], own.Public()); err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(c.OutOrStdout(), cardNewNext, args[0], ownPath)
-			return err
+			return printf(c, cardNewNext, args[0], ownPath)
 		},
 	}
 	flag.add(c)

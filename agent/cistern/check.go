@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -35,7 +34,6 @@ does not have.
 
 func newCheck() *cobra.Command {
 	var gateway gatewayFlags
-	var asJSON bool
 	c := &cobra.Command{
 		Use:   "check [DIR]",
 		Short: "read every record of a store, and list missing ones",
@@ -53,11 +51,7 @@ func newCheck() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			show := showCheck
-			if asJSON {
-				show = func(w io.Writer, r *segstore.VerifyReport) error { return writeJSON(w, r) }
-			}
-			if err := show(c.OutOrStdout(), &r); err != nil {
+			if err := printResult(c, &r, showCheck); err != nil {
 				return err
 			}
 			if len(r.Problems) > 0 {
@@ -67,7 +61,7 @@ func newCheck() *cobra.Command {
 		},
 	}
 	gateway.addFlags(c)
-	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
+	c.Flags().Bool("json", false, "print the result as JSON")
 	return c
 }
 
@@ -90,8 +84,7 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 	return n, dir, nil
 }
 
-func showCheck(w io.Writer, r *segstore.VerifyReport) error {
-	var b strings.Builder
+func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 	var t table
 	t.row("PARTITION", "START", "END", "RECORDS", "MISSING")
 	for _, name := range slices.Sorted(maps.Keys(r.Partitions)) {
@@ -99,10 +92,9 @@ func showCheck(w io.Writer, r *segstore.VerifyReport) error {
 		t.row(partitionTitle(name), human.Count(p.First), human.Count(p.Next), human.Count(p.Records), human.Count(p.Missing))
 	}
 	if len(r.Partitions) > 0 {
-		t.write(&b)
+		t.write(b)
 		b.WriteByte('\n')
 	}
-	p := newColors(w)
 	found := "no damage"
 	switch {
 	case len(r.Problems) > 0:
@@ -110,16 +102,16 @@ func showCheck(w io.Writer, r *segstore.VerifyReport) error {
 	case len(r.Mended) > 0:
 		found = "all damage is mended"
 	}
-	writeLine(&b, "%s, %s, %s, %s, %s: %s", human.Plural(r.Segments, "segment"), human.Plural(r.Commits, "commit"),
+	writeLine(b, "%s, %s, %s, %s, %s: %s", human.Plural(r.Segments, "segment"), human.Plural(r.Commits, "commit"),
 		human.Plural(r.Batches, "batch"), human.Plural(r.Records, "record"), human.Bytes(r.Bytes), found)
 	for _, problem := range r.Problems {
-		writeLine(&b, "%s", problem)
+		writeLine(b, "%s", problem)
 	}
 	if len(r.Mended) > 0 {
 		b.WriteString("mended, from another gateway:\n")
 	}
 	for _, mended := range r.Mended {
-		writeLine(&b, "%s", mended)
+		writeLine(b, "%s", mended)
 	}
 	if len(r.Lost) > 0 {
 		b.WriteString("lost earlier, and reported by the gateway:\n")
@@ -129,8 +121,6 @@ func showCheck(w io.Writer, r *segstore.VerifyReport) error {
 		if l.Unknown > 0 {
 			more = fmt.Sprintf(", and up to %s after them", human.Bytes(l.Unknown))
 		}
-		writeLine(&b, "%s: %s from offset %d on%s", partitionTitle(fmt.Sprintf("%s/%d", l.Stream, l.Partition)), human.Plural(l.Records, "record"), l.First, more)
+		writeLine(b, "%s: %s from offset %d on%s", partitionTitle(fmt.Sprintf("%s/%d", l.Stream, l.Partition)), human.Plural(l.Records, "record"), l.First, more)
 	}
-	_, err := io.WriteString(w, b.String())
-	return err
 }

@@ -96,7 +96,7 @@ func TestCheckAndDumpMarkParkedBatches(t *testing.T) {
 	dir := t.TempDir()
 	store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 32 << 20, SegmentBytes: 4 << 20})
 	must(t, err)
-	parked := metadata.DefaultStreamConfig(parkedPrefix + "mqtt")
+	parked := metadata.DefaultStreamConfig(metadata.ParkedPrefix + "mqtt")
 	must(t, store.PutStream(parked))
 	commitRecord(t, store, store.Log(metadata.PartitionID{Stream: parked.Name}), "one")
 	must(t, store.Close())

@@ -2,8 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -38,8 +36,7 @@ func newConfig() *cobra.Command {
 		Long:  configHelp,
 		Args:  subcommands,
 		RunE: func(c *cobra.Command, _ []string) error {
-			_, err := io.WriteString(c.OutOrStdout(), config.Sample)
-			return err
+			return printf(c, "%s", config.Sample)
 		},
 	}
 	c.AddCommand(newConfigCheck(), newConfigShow(), newConfigSet(), newConfigUnset(), newConfigEdit(), newConfigApply(), newConfigCancel())
@@ -69,7 +66,6 @@ func newConfigCancel() *cobra.Command {
 		if err := status.CancelSettings.Send(c.Context(), client, settings.Cancellation{Revision: site.Proposed.Revision}); err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), "revision %d is cancelled: the gateways return to their former settings\n", site.Proposed.Revision)
-		return err
+		return printf(c, "revision %d is cancelled: the gateways return to their former settings\n", site.Proposed.Revision)
 	})
 }

@@ -67,12 +67,7 @@ func editText(c *cobra.Command, path, text string) (string, error) {
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		return "", err
 	}
-	editor := "vi"
-	for _, name := range []string{"EDITOR", "VISUAL"} {
-		if value := os.Getenv(name); value != "" {
-			editor = value
-		}
-	}
+	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
 	e := exec.CommandContext(c.Context(), "sh", "-c", editor+` "$0"`, path) // the variable may have arguments
 	e.Stdin, e.Stdout, e.Stderr = c.InOrStdin(), c.OutOrStdout(), c.ErrOrStderr()
 	if err := e.Run(); err != nil {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -23,46 +22,31 @@ included.
 `
 
 func newConfigShow() *cobra.Command {
-	var asJSON bool
-	c := gatewayCommand(&cobra.Command{
+	return queryCommand(&cobra.Command{
 		Use:   "show",
 		Short: "print the settings of all gateways",
 		Long:  configShowHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		site, err := status.GetSettings.Send(c.Context(), client)
-		if err != nil {
-			return err
-		}
-		if asJSON {
-			return writeJSON(c.OutOrStdout(), site)
-		}
-		_, err = io.WriteString(c.OutOrStdout(), describeSettings(site))
-		return err
-	})
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	return c
+	}, status.GetSettings, showSettings)
 }
 
-// describeSettings returns the settings as TOML, with comments.
-func describeSettings(site *settings.Site) string {
-	var b strings.Builder
+// showSettings prints the settings as TOML, with comments.
+func showSettings(b *strings.Builder, _ colors, site *settings.Site) {
 	if site.Confirmed == nil {
 		b.WriteString("# There are no settings yet. `cistern config set KEY=VALUE` adds some.\n")
 	} else {
-		fmt.Fprintf(&b, "# revision %d\n", site.Confirmed.Revision)
+		fmt.Fprintf(b, "# revision %d\n", site.Confirmed.Revision)
 	}
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		r := site.Reports[name]
 		if site.Confirmed == nil && r.Revision == 0 || site.Confirmed != nil && r.Revision == site.Confirmed.Revision && r.Phase == settings.Running {
 			continue
 		}
-		fmt.Fprintf(&b, "# %s %s\n", name, describeReport(r))
+		fmt.Fprintf(b, "# %s %s\n", name, describeReport(r))
 	}
 	if site.Confirmed != nil {
 		b.WriteString("\n" + site.Confirmed.Text)
 	}
-	return b.String()
 }
 
 func describeReport(r settings.Report) string {

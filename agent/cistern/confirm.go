@@ -17,8 +17,8 @@ const answerMax = 1024
 
 // confirm asks the operator to type a word before a change that can't be undone. A y would be
 // typed without thinking.
-func confirm(c *cobra.Command, word string, yes bool) error {
-	if yes {
+func confirm(c *cobra.Command, word string) error {
+	if yes, _ := c.Flags().GetBool("yes"); yes {
 		return nil
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "Type %s to confirm: ", word)
@@ -40,6 +40,8 @@ func confirm(c *cobra.Command, word string, yes bool) error {
 	return withHint(errors.New("nothing was changed"), fmt.Sprintf("%q is not %s", printable(line), word))
 }
 
-func yesFlag(c *cobra.Command, yes *bool) {
-	c.Flags().BoolVar(yes, "yes", false, "don't ask for confirmation")
+// withYes adds the flag --yes to c, for confirm.
+func withYes(c *cobra.Command) *cobra.Command {
+	c.Flags().Bool("yes", false, "don't ask for confirmation")
+	return c
 }

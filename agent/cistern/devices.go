@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"strings"
@@ -32,7 +31,7 @@ of the site, so each of them lists it. --wide adds the user.
 `
 
 func newDevices() *cobra.Command {
-	var asJSON, wide bool
+	var wide bool
 	c := readCommand(&cobra.Command{
 		Use:   "devices [FILTER]",
 		Short: "list the MQTT clients: last seen, messages, refusals",
@@ -43,19 +42,11 @@ func newDevices() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		out := c.OutOrStdout()
-		if asJSON {
-			return writeJSON(out, list)
-		}
-		var b strings.Builder
-		showDevices(&b, list, wide)
-		_, err = io.WriteString(out, b.String())
-		return err
+		return printResult(c, list, func(b *strings.Builder, _ colors, list *status.DeviceList) { showDevices(b, list, wide) })
 	})
 	wideFlag(c, &wide)
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
 	c.AddCommand(newDevicesForget())
-	return c
+	return withJSON(c)
 }
 
 // clientMax is the number of characters of a client id in a table of 80 columns.
@@ -135,7 +126,6 @@ func newDevicesForget() *cobra.Command {
 		if err := status.ForgetDevice.Send(c.Context(), client, status.DeviceOrder{Client: args[0]}); err != nil {
 			return err
 		}
-		_, err := fmt.Fprintf(c.OutOrStdout(), "%s is forgotten\n", printable(args[0]))
-		return err
+		return printf(c, "%s is forgotten\n", printable(args[0]))
 	})
 }

@@ -52,7 +52,7 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 			return err
 		}
 		if len(a.Done) > 0 {
-			if _, err := fmt.Fprintf(c.OutOrStdout(), "%sd: %s\n", name, strings.Join(a.Done, ", ")); err != nil {
+			if err := printf(c, "%sd: %s\n", name, strings.Join(a.Done, ", ")); err != nil {
 				return err
 			}
 		}

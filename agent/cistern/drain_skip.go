@@ -29,7 +29,6 @@ Skip also deletes all records in this gateway's quarantine:
 
 func newDrainSkip() *cobra.Command {
 	var to string
-	var yes bool
 	o := status.SkipOrder{}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "skip STREAM/PARTITION --to OFFSET|end",
@@ -41,7 +40,7 @@ func newDrainSkip() *cobra.Command {
 			if to != "end" {
 				return usageError("add --to end", "quarantined records can only be deleted all at once")
 			}
-			return skipQuarantined(c, client, o, yes)
+			return skipQuarantined(c, client, o)
 		}
 		id, err := parsePartition(args[0])
 		if err != nil {
@@ -51,12 +50,11 @@ func newDrainSkip() *cobra.Command {
 		if o.To, err = parseSkipTo(to); err != nil {
 			return err
 		}
-		return skip(c, client, id, o, yes)
+		return skip(c, client, id, o)
 	})
 	c.Flags().StringVar(&to, "to", "", "skip the records below this `OFFSET`, or end")
 	c.Flags().StringVar(&o.Why, "why", "by the operator", "a `TEXT` for the log")
-	yesFlag(c, &yes)
-	return c
+	return withYes(c)
 }
 
 func parseSkipTo(s string) (int64, error) {
@@ -71,7 +69,7 @@ func parseSkipTo(s string) (int64, error) {
 }
 
 // skip shows the records that would be given up, asks for confirmation, and skips exactly these.
-func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.SkipOrder, yes bool) error {
+func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.SkipOrder) error {
 	preview := o
 	preview.Try = true
 	a, err := status.SkipDrain.Send(c.Context(), client, preview)
@@ -82,7 +80,7 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 		return withHint(fmt.Errorf("there is nothing to skip in %s: the drain is at offset %d", id, a.First), "`cistern drain --wide` shows the next offset of each partition")
 	}
 	writeLine(c.ErrOrStderr(), "%s: %s will never reach the centre from this gateway. They stay on flash until retention deletes them.", id, describeRange(&a))
-	if err := confirm(c, id.String(), yes); err != nil {
+	if err := confirm(c, id.String()); err != nil {
 		return err
 	}
 	o.To = a.Next // not more than was shown
@@ -90,12 +88,11 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(c.OutOrStdout(), "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
-	return err
+	return printf(c, "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
 }
 
 // skipQuarantined is skip for the quarantine.
-func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder, yes bool) error {
+func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder) error {
 	o.Stream, o.Try = metadata.QuarantineStream, true
 	a, err := status.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
@@ -103,7 +100,7 @@ func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder
 	}
 	if a.Records > 0 {
 		writeLine(c.ErrOrStderr(), "%s will be deleted, and never reach the centre.", human.Plural(a.Records, "quarantined record"))
-		if err := confirm(c, o.Stream, yes); err != nil {
+		if err := confirm(c, o.Stream); err != nil {
 			return err
 		}
 		o.To, o.Try = a.Next, false // not more than was shown

@@ -310,9 +310,7 @@ func (d *dumper) printBatchFile(file string) error {
 		if err != nil {
 			one, rest = b, nil // describeBatch sets the error
 		}
-		f := frameJSON{Type: "batch", Bytes: len(one)}
-		d.describeBatch(&f, p, one)
-		if err := d.printBatch(&f); err != nil {
+		if err := d.printBatch(p, one); err != nil {
 			return err
 		}
 		b = rest
@@ -358,9 +356,7 @@ func (d *dumper) printPatch(file string) error {
 		if err != nil {
 			return err
 		}
-		f := frameJSON{Type: "batch", Bytes: len(one)}
-		d.describeBatch(&f, metadata.PartitionID{}, one)
-		if err := d.printBatch(&f); err != nil {
+		if err := d.printBatch(metadata.PartitionID{}, one); err != nil {
 			return errors.Join(err, d.out.Flush())
 		}
 		rest = more
@@ -368,7 +364,9 @@ func (d *dumper) printPatch(file string) error {
 	return nil
 }
 
-func (d *dumper) printBatch(f *frameJSON) error {
+func (d *dumper) printBatch(p metadata.PartitionID, b []byte) error {
+	f := &frameJSON{Type: "batch", Bytes: len(b)}
+	d.describeBatch(f, p, b)
 	if d.json {
 		return json.NewEncoder(d.out).Encode(f)
 	}

@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -212,14 +213,11 @@ const pipeInterval = 10 * time.Second
 
 // repeat prints the view again and again, until ctx ends or the user presses q.
 func (f *fleetCommand) repeat(c *cobra.Command, r *fleet.Reader) error {
+	var follower sync.WaitGroup
+	defer follower.Wait()
 	ctx, cancel := context.WithCancel(c.Context())
 	defer cancel()
-	done := make(chan struct{})
-	go func() {
-		r.Follow(ctx)
-		close(done)
-	}()
-	defer func() { cancel(); <-done }()
+	follower.Go(func() { r.Follow(ctx) })
 
 	out, interval := c.OutOrStdout(), pipeInterval
 	screen := onTerminal(out) && !f.json
@@ -484,8 +482,7 @@ func siteRow(s *fleet.Site, columns []fleetColumn) []string {
 
 // worstFirst returns the gateways of each site. Sites with the worst gateways come first, as on the web page.
 func worstFirst(v *fleet.View) (groups [][]fleet.Gateway) {
-	for i := range v.Gateways {
-		g := v.Gateways[i]
+	for _, g := range v.Gateways {
 		if last := len(groups) - 1; last >= 0 && groups[last][0].Site == g.Site {
 			groups[last] = append(groups[last], g)
 		} else {

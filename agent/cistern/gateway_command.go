@@ -1,7 +1,6 @@
 package main
 
 import (
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -33,13 +32,23 @@ func readCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Cli
 	})
 }
 
+// queryCommand returns c as a command that prints the gateway's answer to a query, with show or as JSON.
+func queryCommand[T any](c *cobra.Command, q status.Query[T], show func(*strings.Builder, colors, T)) *cobra.Command {
+	return gatewayCommand(withJSON(c), func(c *cobra.Command, client *status.Client, _ []string) error {
+		answer, err := q.Send(c.Context(), client)
+		if err != nil {
+			return err
+		}
+		return printResult(c, answer, show)
+	})
+}
+
 // statusCommand returns c as a command that prints a part of the gateway's status. The function choose
 // returns the part. It is printed by show, or as JSON.
 func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *status.Document, part T, wide bool)) *cobra.Command {
-	var asJSON, wide bool
+	var wide bool
 	wideFlag(c, &wide)
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	return readCommand(c, func(c *cobra.Command, client *status.Client, args []string) error {
+	return readCommand(withJSON(c), func(c *cobra.Command, client *status.Client, args []string) error {
 		d, err := client.Status(c.Context())
 		if err != nil {
 			return err
@@ -48,13 +57,6 @@ func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []stri
 		if err != nil {
 			return err
 		}
-		out := c.OutOrStdout()
-		if asJSON {
-			return writeJSON(out, part)
-		}
-		var b strings.Builder
-		show(&b, newColors(out), d, part, wide)
-		_, err = io.WriteString(out, b.String())
-		return err
+		return printResult(c, part, func(b *strings.Builder, p colors, part T) { show(b, p, d, part, wide) })
 	})
 }

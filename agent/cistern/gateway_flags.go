@@ -40,13 +40,10 @@ func (f *gatewayFlags) load() (config.Config, error) {
 		f.config = config.MainFile
 	}
 	c, err := config.Load(f.config, cmp.Or(f.overlay, config.DefaultOverlay(f.config)))
-	if err != nil {
-		return c, err
-	}
-	if f.data != "" {
+	if err == nil && f.data != "" {
 		c.Gateway.Data = f.data
 	}
-	return c, nil
+	return c, err
 }
 
 // packagedConfig is the configuration of the installed package.
@@ -169,8 +166,7 @@ func (f *gatewayFlags) dialer() (*port.Dialer, error) {
 // siteAddress returns the address in --gateway, with the default port if it has none.
 func siteAddress(s string) (string, error) {
 	host, number, err := net.SplitHostPort(s)
-	var wrong *net.AddrError
-	if errors.As(err, &wrong) && (wrong.Err == "missing port in address" || wrong.Err == "too many colons in address") {
+	if wrong, ok := errors.AsType[*net.AddrError](err); ok && (wrong.Err == "missing port in address" || wrong.Err == "too many colons in address") {
 		host, number, err = strings.Trim(s, "[]"), config.SitePort, nil // without a port, or a bare IPv6 address
 	}
 	if err != nil || host == "" || number == "" || strings.ContainsAny(s, "/ ") {

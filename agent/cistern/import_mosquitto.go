@@ -94,8 +94,7 @@ func printImport(c *cobra.Command, file string) error {
 	if o.Data != "" {
 		_ = writeLine(c.ErrOrStderr(), "The service may not be able to read Mosquitto's files. `sudo cistern import-mosquitto --install` copies them, and the retained messages.")
 	}
-	_, err = fmt.Fprint(c.OutOrStdout(), r.Text)
-	return err
+	return printf(c, "%s", r.Text)
 }
 
 // withService calls change with the package's service, as root and one command at a time. A terminal that is closed does not

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -103,8 +102,7 @@ func newOperator() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), operatorNext, path, k.Public())
-		return err
+		return printf(c, operatorNext, path, k.Public())
 	}), newOperatorCommand("show", "print your public key", func(c *cobra.Command, f *operatorFlag) error {
 		k, err := f.load()
 		if err == nil && k == nil {
@@ -113,8 +111,7 @@ func newOperator() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintln(c.OutOrStdout(), k.Public())
-		return err
+		return printf(c, "%s\n", k.Public())
 	}))
 	return c
 }

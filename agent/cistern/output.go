@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -148,8 +149,7 @@ func wrap(text string, width int) []string {
 
 // printable escapes control characters, so that text from a device can't change the terminal.
 func printable(s string) string {
-	clean := func(r rune) bool { return r != utf8.RuneError && (unicode.IsPrint(r) || r == '\t') }
-	if strings.IndexFunc(s, func(r rune) bool { return !clean(r) }) < 0 {
+	if !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) && r != '\t' }) {
 		return s
 	}
 	q := strconv.Quote(s)
@@ -160,6 +160,28 @@ func wideFlag(c *cobra.Command, wide *bool) {
 	c.Flags().BoolVar(wide, "wide", false, "print more columns, in lines of any length")
 }
 
+// printf prints a result of a command. Unlike writeLine it does not wrap.
+func printf(c *cobra.Command, format string, args ...any) error {
+	_, err := fmt.Fprintf(c.OutOrStdout(), format, args...)
+	return err
+}
+
+// withJSON adds the flag --json to c, for printResult.
+func withJSON(c *cobra.Command) *cobra.Command {
+	c.Flags().Bool("json", false, "print everything as JSON")
+	return c
+}
+
+// printResult prints a result with show, or as JSON if c has the flag --json.
+func printResult[T any](c *cobra.Command, result T, show func(*strings.Builder, colors, T)) error {
+	if asJSON, _ := c.Flags().GetBool("json"); asJSON {
+		return writeJSON(c.OutOrStdout(), result)
+	}
+	var b strings.Builder
+	show(&b, newColors(c.OutOrStdout()), result)
+	return printf(c, "%s", &b)
+}
+
 func writeJSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
@@ -167,9 +189,4 @@ func writeJSON(w io.Writer, v any) error {
 }
 
 // orDash returns s, or "-" if it is empty.
-func orDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
-}
+func orDash(s string) string { return cmp.Or(s, "-") }

@@ -37,10 +37,8 @@ func (p *partitionJSON) title(wide bool) string {
 
 func allPartitions(d *status.Document) []partitionJSON {
 	all := []partitionJSON{}
-	for _, s := range d.Streams {
-		for _, p := range s.Partitions {
-			all = append(all, partitionJSON{s.Name, p, s.SiteOnly, s.Origin, p.StateText, d.Site == nil || p.Role != "", d.Drains(&p)})
-		}
+	for s, p := range d.Partitions() {
+		all = append(all, partitionJSON{s.Name, *p, s.SiteOnly, s.Origin, p.StateText, d.Site == nil || p.Role != "", d.Drains(p)})
 	}
 	return all
 }
@@ -159,7 +157,7 @@ func unreportedReason(d *status.Document, p *partitionJSON) string {
 // partitionTitle returns the name of a partition for people. Logs of parked batches, and those of
 // an earlier site, are marked: they have offsets of their own.
 func partitionTitle(name string) string {
-	if of, parked := strings.CutPrefix(name, parkedPrefix); parked {
+	if of, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
 		return of + " (parked)"
 	}
 	if metadata.IsForeign(name) { // written before the gateway changed its site
@@ -167,10 +165,6 @@ func partitionTitle(name string) string {
 	}
 	return name
 }
-
-// parkedPrefix begins the names of streams with parked batches, which wait for the leader of their
-// partition.
-const parkedPrefix = metadata.ReservedPrefix + "parked."
 
 func rateText(perSecond float64) string {
 	if perSecond > 0 && perSecond < 10 {

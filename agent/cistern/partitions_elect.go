@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -29,7 +30,6 @@ Without a partition, the command is for all that have no leader.
 
 func newElect() *cobra.Command {
 	var o status.ElectOrder
-	var yes bool
 	c := gatewayCommand(&cobra.Command{
 		Use:   "elect [STREAM/PARTITION]",
 		Short: "make another gateway the leader of a partition",
@@ -37,36 +37,33 @@ func newElect() *cobra.Command {
 		Args:  arguments(0, 1, "at most one STREAM/PARTITION"),
 	}, func(c *cobra.Command, client *status.Client, args []string) error {
 		if len(args) == 0 {
-			return electAll(c, client, o, yes)
+			return electAll(c, client, o)
 		}
 		id, err := parsePartition(args[0])
 		if err != nil {
 			return err
 		}
-		return elect(c, client, id, o, yes)
+		return elect(c, client, id, o)
 	})
 	c.Flags().StringVar(&o.To, "leader", "", "the `NAME` of the new leader")
 	c.Flags().BoolVar(&o.Unclean, "unclean", false, "elect a gateway that lacks some records")
-	yesFlag(c, &yes)
-	return c
+	return withYes(c)
 }
 
 // electAll calls elect for each partition without a leader.
-func electAll(c *cobra.Command, client *status.Client, o status.ElectOrder, yes bool) error {
+func electAll(c *cobra.Command, client *status.Client, o status.ElectOrder) error {
 	d, err := client.Status(c.Context())
 	if err != nil {
 		return err
 	}
 	n := 0
-	for _, s := range d.Streams {
-		for _, p := range s.Partitions {
-			if d.Site == nil || p.Leader != "" || metadata.IsOfGateway(s.Name) {
-				continue
-			}
-			n++
-			if err := elect(c, client, metadata.PartitionID{Stream: s.Name, Partition: p.Partition}, o, yes); err != nil {
-				return err
-			}
+	for s, p := range d.Partitions() {
+		if d.Site == nil || p.Leader != "" || metadata.IsOfGateway(s.Name) {
+			continue
+		}
+		n++
+		if err := elect(c, client, s.ID(p), o); err != nil {
+			return err
 		}
 	}
 	if n == 0 {
@@ -77,7 +74,7 @@ func electAll(c *cobra.Command, client *status.Client, o status.ElectOrder, yes 
 
 // elect orders an election. Before an unclean one it shows the records that would be given up, and
 // asks for confirmation. If no record would be lost, it orders a clean election.
-func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.ElectOrder, yes bool) error {
+func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.ElectOrder) error {
 	o.Stream, o.Partition = id.Stream, id.Partition
 	if o.Unclean {
 		preview := o
@@ -89,12 +86,9 @@ func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o s
 		if a.GivenUp == "" {
 			o.Unclean = false
 		} else {
-			leader := a.Leader
-			if leader == "" {
-				leader = "the best remaining gateway"
-			}
+			leader := cmp.Or(a.Leader, "the best remaining gateway")
 			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, printable(a.GivenUp))
-			if err := confirm(c, id.String(), yes); err != nil {
+			if err := confirm(c, id.String()); err != nil {
 				return err
 			}
 			o.To = a.Leader // another leader might lack other records than were shown
@@ -108,6 +102,5 @@ func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o s
 	if a.GivenUp != "" {
 		line += "; given up: " + printable(a.GivenUp)
 	}
-	_, err = fmt.Fprintln(c.OutOrStdout(), line)
-	return err
+	return printf(c, "%s\n", line)
 }

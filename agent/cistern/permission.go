@@ -43,12 +43,10 @@ func deniedOwner(err error) (path, name string) {
 
 // deniedPath returns the path of the file or socket in an error, or "".
 func deniedPath(err error) string {
-	var file *fs.PathError
-	if errors.As(err, &file) {
+	if file, ok := errors.AsType[*fs.PathError](err); ok {
 		return file.Path
 	}
-	var op *net.OpError
-	if errors.As(err, &op) {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		if socket, ok := op.Addr.(*net.UnixAddr); ok {
 			return socket.Name
 		}

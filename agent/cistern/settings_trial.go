@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ import (
 // settingsCommand returns c as a command that changes the site's settings.
 func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.Draft, now *settings.Document, args []string) error) *cobra.Command {
 	var within time.Duration
-	var unchecked, yes bool
+	var unchecked bool
 	var gateway gatewayFlags
 	gateway.addClientFlags(c)
 	c.RunE = func(c *cobra.Command, args []string) error {
@@ -39,11 +40,8 @@ func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.D
 		if err != nil {
 			return err
 		}
-		now := site.Confirmed
-		if now == nil {
-			now = new(settings.Document)
-		}
-		if err := confirmForeign(c, now, key, yes); err != nil {
+		now := cmp.Or(site.Confirmed, new(settings.Document))
+		if err := confirmForeign(c, now, key); err != nil {
 			return err
 		}
 		draft, err := settings.Edit(now)
@@ -62,8 +60,7 @@ func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.D
 			return err
 		}
 		if next.HasSameSettings(now) {
-			_, err := fmt.Fprintln(c.OutOrStdout(), "nothing to change: the site has these settings already")
-			return err
+			return printf(c, "nothing to change: the site has these settings already\n")
 		}
 		t := &settingsTrial{client: client, key: key, document: next, progress: newProgress(c), printed: map[string]string{}}
 		if !unchecked {
@@ -72,14 +69,13 @@ func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.D
 		return t.run(c.Context())
 	}
 	c.Flags().DurationVar(&within, "within", settings.TrialDefault, "the longest `TIME` of the trial")
-	yesFlag(c, &yes)
 	c.Flags().BoolVar(&unchecked, "unchecked", false, "confirm though no device or centre is connected")
-	return c
+	return withYes(c)
 }
 
 // confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
 // them. A stolen gateway may have sent false ones.
-func confirmForeign(c *cobra.Command, now *settings.Document, key *operator.Key, yes bool) error {
+func confirmForeign(c *cobra.Command, now *settings.Document, key *operator.Key) error {
 	if key == nil || now.HasSameSettings(new(settings.Document)) || now.Verify(operator.PublicKeys{key.Public()}) == nil {
 		return nil
 	}
@@ -91,7 +87,7 @@ func confirmForeign(c *cobra.Command, now *settings.Document, key *operator.Key,
 	for _, name := range slices.Sorted(maps.Keys(now.Files)) {
 		fmt.Fprintf(w, "    file %s, SHA-256 %s\n", printable(name), printable(now.Files[name].SHA256))
 	}
-	return confirm(c, "sign", yes)
+	return confirm(c, "sign")
 }
 
 // settingsTrial follows the trial of a document, and confirms it.
@@ -189,15 +185,11 @@ func (t *settingsTrial) confirm(ctx context.Context) error {
 			if t.isInEffect(site) {
 				return nil
 			}
-			missing := site.Missing(revision)
-			switch {
-			case len(missing) > 0:
+			if missing := site.Missing(revision); len(missing) > 0 {
 				reason = notInTime(site, missing)
-			default:
-				if reason = t.before.missing(t.countConnected(ctx, site)); reason != "" {
-					t.printWait(reason)
-					break
-				}
+			} else if reason = t.before.missing(t.countConnected(ctx, site)); reason != "" {
+				t.printWait(reason)
+			} else {
 				reason = "the site has not stored the confirmation"
 				if err := t.sendConfirmation(ctx); err != nil {
 					note(err)

@@ -96,7 +96,7 @@ func TestConfirmForeign(t *testing.T) {
 	must(t, err)
 	other, err := operator.Generate("ben")
 	must(t, err)
-	if err := confirmForeign(&cobra.Command{}, new(settings.Document), own, false); err != nil {
+	if err := confirmForeign(&cobra.Command{}, new(settings.Document), own); err != nil {
 		t.Errorf("no settings yet: %v", err)
 	}
 	for name, test := range map[string]struct {
@@ -123,7 +123,7 @@ func TestConfirmForeign(t *testing.T) {
 		c.SetContext(t.Context())
 		c.SetIn(strings.NewReader(test.answer))
 		c.SetErr(&out)
-		if err := confirmForeign(c, d, test.key, false); (err != nil) != test.wantErr {
+		if err := confirmForeign(c, d, test.key); (err != nil) != test.wantErr {
 			t.Errorf("%s: got error %v, want one: %t", name, err, test.wantErr)
 		}
 		isShown := strings.Contains(out.String(), `brokers = ['thief\x1b[2K']`) && strings.Contains(out.String(), "file users, SHA-256 ")

@@ -48,14 +48,16 @@ func newSite() *cobra.Command {
 		Short: "list the gateways of a site, and manage them",
 		Long:  siteHelp,
 		Args:  subcommands,
-	}, func(d *status.Document, _ []string) (*status.Site, error) {
-		if d.Site == nil {
-			return nil, status.ErrNoSite
-		}
-		return d.Site, nil
-	}, showSite)
+	}, chooseSite, showSite)
 	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply(), newSiteUpdate(), newSiteRecover(), newSiteForget())
 	return c
+}
+
+func chooseSite(d *status.Document, _ []string) (*status.Site, error) {
+	if d.Site == nil {
+		return nil, status.ErrNoSite
+	}
+	return d.Site, nil
 }
 
 func showSite(b *strings.Builder, p colors, d *status.Document, s *status.Site, wide bool) {
@@ -122,12 +124,7 @@ func memberNotes(m *status.Member, all bool) []string {
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.
 func quorumLine(s *status.Site) string {
-	alive, voters := 0, s.VotersInTouch()
-	for _, m := range s.Members {
-		if m.State == status.MemberAlive {
-			alive++
-		}
-	}
+	alive, voters := len(s.Alive()), s.VotersInTouch()
 	line := fmt.Sprintf("%d of %s alive", alive, human.Plural(len(s.Members), "gateway"))
 	switch {
 	case !s.Formed:

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -38,7 +37,6 @@ func newSiteApply() *cobra.Command {
 		if len(applied.Streams) > 0 {
 			line = "changed: " + strings.Join(applied.Streams, ", ")
 		}
-		_, err = fmt.Fprintln(c.OutOrStdout(), line)
-		return err
+		return printf(c, "%s\n", line)
 	})
 }

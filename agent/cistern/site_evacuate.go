@@ -45,14 +45,12 @@ func newSiteEvacuate() *cobra.Command {
 			return err
 		}
 		if undo {
-			_, err := fmt.Fprintf(c.OutOrStdout(), "%s may lead again\n", args[0])
-			return err
+			return printf(c, "%s may lead again\n", args[0])
 		}
 		if err := waitEvacuated(c.Context(), client, args[0], ledBy(args[0])); err != nil {
 			return err
 		}
-		_, err := fmt.Fprintf(c.OutOrStdout(), "%s leads no partition now and can be stopped\n", args[0])
-		return err
+		return printf(c, "%s leads no partition now and can be stopped\n", args[0])
 	})
 	c.Flags().BoolVar(&undo, "undo", false, "let it lead again")
 	return c
@@ -74,15 +72,12 @@ func leadsForOthers(d *status.Document, name string) (n int) {
 	if d.Site == nil {
 		return 0
 	}
-	for _, st := range d.Streams {
-		for i := range st.Partitions {
-			p := &st.Partitions[i]
-			if p.Leader == name && slices.ContainsFunc(p.ISR, func(other string) bool {
-				m := d.Site.Member(other)
-				return other != name && m != nil && !m.Fenced && !m.Evacuated
-			}) {
-				n++
-			}
+	for _, p := range d.Partitions() {
+		if p.Leader == name && slices.ContainsFunc(p.ISR, func(other string) bool {
+			m := d.Site.Member(other)
+			return other != name && m != nil && !m.Fenced && !m.Evacuated
+		}) {
+			n++
 		}
 	}
 	return n

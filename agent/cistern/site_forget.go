@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
@@ -26,7 +24,6 @@ that bring these records into the new site.
 
 func newSiteForget() *cobra.Command {
 	var gateway gatewayFlags
-	var yes bool
 	c := &cobra.Command{
 		Use:   "forget",
 		Short: "remove this gateway's membership in its site",
@@ -39,19 +36,17 @@ func newSiteForget() *cobra.Command {
 			}
 			writeLine(c.OutOrStdout(), "%s will leave the site %s (id %s) and join the next one it finds. If that is another site, %s",
 				s.config.Gateway.Name, s.config.Gateway.Site, orDash(s.Site), recordsNotice(&s.config))
-			if err := confirm(c, s.config.Gateway.Name, yes); err != nil {
+			if err := confirm(c, s.config.Gateway.Name); err != nil {
 				return err
 			}
 			if err := agent.ForgetSite(s.config); err != nil {
 				return err
 			}
-			_, err = fmt.Fprintln(c.OutOrStdout(), "Done. Start the gateway.")
-			return err
+			return printf(c, "Done. Start the gateway.\n")
 		},
 	}
 	gateway.addFlags(c)
-	yesFlag(c, &yes)
-	return c
+	return withYes(c)
 }
 
 // recordsNotice returns the end of a sentence about a gateway that joins another site. It names the way in which

@@ -181,13 +181,12 @@ func (f *siteInit) print(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	if err := k.Save(f.keyFile); err != nil {
-		if errors.Is(err, fs.ErrExist) {
-			return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key")
-		}
+	if err := k.Save(f.keyFile); errors.Is(err, fs.ErrExist) {
+		return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key")
+	} else if err != nil {
 		return err
 	}
-	if _, err := fmt.Fprint(c.OutOrStdout(), f.text(false)); err != nil {
+	if err := printf(c, "%s", f.text(false)); err != nil {
 		return err
 	}
 	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, f.keyFile, k.Fingerprint(), filepath.Base(f.keyFile), f.gateways)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
@@ -45,7 +44,6 @@ func printInvitation(c *cobra.Command, client *status.Client, valid time.Duratio
 		return err
 	}
 	duration := strings.Replace(strings.Replace(valid.String(), "m0s", "m", 1), "h0m", "h", 1)
-	_, err = fmt.Fprintf(c.OutOrStdout(), "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
+	return printf(c, "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
 		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", invitation.Code, duration)
-	return err
 }

@@ -225,16 +225,14 @@ func hasSettings(d *status.Document, revision int64) bool {
 // countInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,
 // which every gateway has.
 func countInSync(d *status.Document) (has, lacks int) {
-	for _, s := range d.Streams {
-		for _, p := range s.Partitions {
-			switch {
-			case s.Origin != "":
-			case !slices.Contains(p.Replicas, d.Gateway.Name):
-			case !slices.Contains(p.ISR, d.Gateway.Name):
-				lacks++
-			case !metadata.IsReserved(s.Name):
-				has++
-			}
+	for s, p := range d.Partitions() {
+		switch {
+		case s.Origin != "":
+		case !slices.Contains(p.Replicas, d.Gateway.Name):
+		case !slices.Contains(p.ISR, d.Gateway.Name):
+			lacks++
+		case !metadata.IsReserved(s.Name):
+			has++
 		}
 	}
 	return has, lacks
@@ -345,11 +343,7 @@ func (j *joining) withoutHost(text []byte) (_ []byte, err error) {
 	// A listener on one address must not get all addresses: it may have no users.
 	host, _, _ := net.SplitHostPort(j.host.Address)
 	c, _ := config.Parse(config.MainFile, text) // install reports errors
-	addresses := []string{c.Kafka.Address, c.Status.HTTP}
-	for _, l := range c.MQTT.Listeners {
-		addresses = append(addresses, l.Address)
-	}
-	for _, address := range addresses {
+	for _, address := range append([]string{c.Kafka.Address, c.Status.HTTP}, c.MQTT.Addresses()...) {
 		if h, port, err := net.SplitHostPort(address); err == nil && h == host && !net.ParseIP(h).IsLoopback() {
 			text = replaceString(text, address, net.JoinHostPort(j.own, port))
 		}

@@ -41,12 +41,7 @@ func newSiteKey() *cobra.Command {
 		Short: "list the keys that gateways accept, and change them",
 		Long:  siteKeyHelp,
 		Args:  subcommands,
-	}, func(d *status.Document, _ []string) (*status.Site, error) {
-		if d.Site == nil {
-			return nil, status.ErrNoSite
-		}
-		return d.Site, nil
-	}, showKeys)
+	}, chooseSite, showKeys)
 	c.AddCommand(
 		newKeyOrder("add", "add a new key to a key file, before the old ones", func(path string) (string, error) {
 			k, err := sitekey.Add(path)
@@ -75,8 +70,7 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 			if err != nil {
 				return err
 			}
-			_, err = fmt.Fprint(c.OutOrStdout(), next)
-			return err
+			return printf(c, "%s", next)
 		},
 	}
 	c.Flags().StringVar(&path, "key", path, "the key `FILE`")

@@ -82,7 +82,7 @@ func errNoSite(c *config.Config) error {
 
 func newSiteRecover() *cobra.Command {
 	var gateway gatewayFlags
-	var yes, dry bool
+	var dry bool
 	c := &cobra.Command{
 		Use:   "recover",
 		Short: "restart a site that lost most of its voters",
@@ -104,7 +104,7 @@ func newSiteRecover() *cobra.Command {
 			if dry {
 				return nil
 			}
-			if err := confirm(c, s.config.Gateway.Site, yes); err != nil {
+			if err := confirm(c, s.config.Gateway.Site); err != nil {
 				return err
 			}
 			done, err := agent.RecoverSite(s.config, self)
@@ -116,26 +116,23 @@ func newSiteRecover() *cobra.Command {
 	}
 	gateway.addFlags(c)
 	c.Flags().BoolVar(&dry, "dry-run", false, "show the effect, and change nothing")
-	yesFlag(c, &yes)
-	return c
+	return withYes(c)
 }
 
 // self returns this gateway as a voter, with the address that the site has for it.
 func (s *stoppedMember) self() (quorum.Server, error) {
 	name := s.config.Gateway.Name
+	var names []string
 	for _, x := range s.Servers {
 		if x.Name == name {
 			return x, nil
 		}
+		names = append(names, x.Name)
 	}
 	for _, m := range s.Members {
 		if m.Name == name {
 			return quorum.Server{Name: name, Address: m.Address}, nil
 		}
-	}
-	var names []string
-	for _, x := range s.Servers {
-		names = append(names, x.Name)
 	}
 	return quorum.Server{}, withHint(fmt.Errorf("the site has no gateway %q", name),
 		"it has "+strings.Join(names, ", ")+"; name this gateway's configuration with --config. If this gateway was still joining, recover "+
@@ -162,8 +159,7 @@ func (s *stoppedMember) plan(self quorum.Server) string {
 	fmt.Fprintf(&b, "\nPartitions in sync here, which stay available: %d of %d.\n", total-len(lost), total)
 	if len(lost) > 0 {
 		b.WriteString("The others wait until one of these gateways is back:\n\n")
-		var t table
-		t.left = []int{1}
+		t := table{left: []int{1}}
 		for _, id := range lost {
 			t.row("    "+id.String(), strings.Join(inSync(s.Image, id), ", "))
 		}

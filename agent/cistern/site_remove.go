@@ -35,8 +35,7 @@ func newSiteRemove() *cobra.Command {
 		if err := status.RemoveMember.Send(c.Context(), client, status.MemberOrder{Name: args[0]}); err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), "%s is removed; other gateways replace its replicas\n", args[0])
-		return err
+		return printf(c, "%s is removed; other gateways replace its replicas\n", args[0])
 	})
 }
 
@@ -52,9 +51,6 @@ func findMember(ctx context.Context, client *status.Client, name string) (*statu
 	if m := d.Site.Member(name); m != nil {
 		return m, nil
 	}
-	var names []string
-	for _, m := range d.Site.Members {
-		names = append(names, m.Name)
-	}
+	names := d.Site.Names(func(*status.Member) bool { return true })
 	return nil, withHint(fmt.Errorf("the site has no gateway %q", name), "it has "+strings.Join(names, ", "))
 }

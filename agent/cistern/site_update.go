@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 	"strings"
@@ -69,7 +68,9 @@ func newSiteUpdate() *cobra.Command {
 			if err := r.plan(c.Context(), client, dialer.Dial, planWaitMax); err != nil {
 				return err
 			}
-			if err := r.show(c.OutOrStdout()); err != nil {
+			var order strings.Builder
+			r.show(&order)
+			if err := printf(c, "%s", &order); err != nil {
 				return err
 			}
 			if r.blocker != "" {
@@ -198,8 +199,7 @@ func (r *rollout) inspect(ctx context.Context, t *target, state string) error {
 }
 
 // show prints the order of the rollout.
-func (r *rollout) show(out io.Writer) error {
-	var b strings.Builder
+func (r *rollout) show(b *strings.Builder) {
 	lines := table{left: []int{1, 2, 3, 4}}
 	lines.row("", "GATEWAY", "ZONE", "VERSION", "")
 	count := 0
@@ -214,9 +214,7 @@ func (r *rollout) show(out io.Writer) error {
 		}
 		lines.row(number, t.name, orDash(printable(t.zone)), orDash(printable(t.version)), note)
 	}
-	lines.write(&b)
-	_, err := io.WriteString(out, b.String())
-	return err
+	lines.write(b)
 }
 
 // findBlocker returns the reason why no gateway of a site may be stopped now, or "". Every one of
@@ -246,15 +244,12 @@ func findBlocker(d *status.Document, names []string) string {
 			return m.Name + " is fenced"
 		}
 	}
-	for _, st := range d.Streams {
-		for i := range st.Partitions {
-			p := &st.Partitions[i]
-			switch {
-			case p.Leader == "":
-				return fmt.Sprintf("%s/%d has no leader", st.Name, p.Partition)
-			case len(p.ISR) < len(p.Replicas):
-				return fmt.Sprintf("%s/%d has %d of %s in sync", st.Name, p.Partition, len(p.ISR), human.Plural(len(p.Replicas), "replica"))
-			}
+	for s, p := range d.Partitions() {
+		switch {
+		case p.Leader == "":
+			return fmt.Sprintf("%s has no leader", s.ID(p))
+		case len(p.ISR) < len(p.Replicas):
+			return fmt.Sprintf("%s has %d of %s in sync", s.ID(p), len(p.ISR), human.Plural(len(p.Replicas), "replica"))
 		}
 	}
 	return ""
@@ -346,18 +341,20 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 // evacuate moves the leadership of partitions from target i to other gateways.
 func (r *rollout) evacuate(ctx context.Context, i int) error {
 	t := r.targets[i]
-	return r.callOther(ctx, i, func(client *status.Client) error {
-		if err := status.Evacuate.Send(ctx, client, status.MemberOrder{Name: t.name, On: true}); err != nil {
-			return fmt.Errorf("%s can't hand over its partitions: %w", t.name, err)
-		}
-		count := func(d *status.Document) int { return leadsForOthers(d, t.name) }
-		if err := waitEvacuated(ctx, client, t.name, count); err != nil {
-			// The hint of waitEvacuated does not apply: the rollout ends the evacuation.
-			return withHint(errors.New(err.Error()), "the package was not installed; `cistern partitions` shows the replicas that are behind")
-		}
-		r.progress.printLine("%s: leads no partition that another gateway could lead", t.name)
-		return nil
-	})
+	client, _, err := r.findOther(ctx, i)
+	if err != nil {
+		return err
+	}
+	if err := status.Evacuate.Send(ctx, client, status.MemberOrder{Name: t.name, On: true}); err != nil {
+		return fmt.Errorf("%s can't hand over its partitions: %w", t.name, err)
+	}
+	count := func(d *status.Document) int { return leadsForOthers(d, t.name) }
+	if err := waitEvacuated(ctx, client, t.name, count); err != nil {
+		// The hint of waitEvacuated does not apply: the rollout ends the evacuation.
+		return withHint(errors.New(err.Error()), "the package was not installed; `cistern partitions` shows the replicas that are behind")
+	}
+	r.progress.printLine("%s: leads no partition that another gateway could lead", t.name)
+	return nil
 }
 
 // undoEvacuation lets target i lead again, also after Ctrl-C. A gateway may be unreachable, or the
@@ -381,22 +378,22 @@ func (r *rollout) undoEvacuation(called context.Context, i int) error {
 	}
 }
 
-// callOther calls do with the client of a gateway that answers. Target i is used only if it is the only
+// findOther returns a gateway that answers, and its status. Target i is used only if it is the only
 // one. The last targets are tried first: they are updated late, so the gateway that the command is
 // connected to is used until its own update.
-func (r *rollout) callOther(ctx context.Context, i int, do func(*status.Client) error) error {
+func (r *rollout) findOther(ctx context.Context, i int) (*status.Client, *status.Document, error) {
 	var failed error
 	for k := len(r.targets) - 1; k >= 0; k-- {
 		if k == i && len(r.targets) > 1 {
 			continue
 		}
-		_, err := r.targets[k].client.Status(ctx)
+		d, err := r.targets[k].client.Status(ctx)
 		if err == nil {
-			return do(r.targets[k].client)
+			return r.targets[k].client, d, nil
 		}
 		failed = errors.Join(failed, fmt.Errorf("%s: %w", r.targets[k].name, err))
 	}
-	return failed
+	return nil, nil, failed
 }
 
 // awaitSync waits until all gateways are alive, every replica is in sync, and no gateway but target i
@@ -411,19 +408,10 @@ func (r *rollout) awaitSync(called context.Context, i int) error {
 	printed := ""
 	for {
 		blocker := ""
-		err := r.callOther(ctx, i, func(client *status.Client) error {
-			d, err := client.Status(ctx)
-			if err != nil {
-				return err
-			}
-			blocker = findBlocker(d, names)
-			if blocker == "" {
-				blocker = r.findOtherEvacuation(d, i)
-			}
-			return nil
-		})
-		if err != nil {
+		if _, d, err := r.findOther(ctx, i); err != nil {
 			blocker = err.Error()
+		} else if blocker = findBlocker(d, names); blocker == "" {
+			blocker = r.findOtherEvacuation(d, i)
 		}
 		if blocker == "" {
 			return nil
@@ -473,8 +461,7 @@ func (r *rollout) failure(at int, err error) error {
 		summary += "; not updated: " + strings.Join(remaining, ", ")
 	}
 	hint := "gateways of both versions work together; run the same command again to continue, or run it with the old file and --downgrade VERSION to go back"
-	var f *exitError
-	if errors.As(err, &f) && f.hint != "" {
+	if f, ok := errors.AsType[*exitError](err); ok && f.hint != "" {
 		hint = f.hint + "\nhint: " + hint
 	}
 	return withHint(fmt.Errorf("%w\n%s", err, summary), hint)

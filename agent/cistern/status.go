@@ -166,10 +166,7 @@ func budgetLine(s *status.Storage) string {
 }
 
 func mqttLine(m *status.MQTT) string {
-	var addresses []string
-	for _, l := range m.Listeners {
-		addresses = append(addresses, l.Address)
-	}
+	addresses := m.Addresses()
 	if len(addresses) == 0 {
 		return "no open listener"
 	}

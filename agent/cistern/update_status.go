@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -19,27 +18,15 @@ const updateStatusHelp = `Status shows the installed version, and the result of 
 `
 
 func newUpdateStatus() *cobra.Command {
-	var asJSON bool
-	c := gatewayCommand(&cobra.Command{
+	return queryCommand(&cobra.Command{
 		Use:   "status",
 		Short: "show the installed version, and the last update",
 		Long:  updateStatusHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		s, err := status.GetUpdateState.Send(c.Context(), client)
-		if err != nil {
-			return err
-		}
-		if asJSON {
-			return writeJSON(c.OutOrStdout(), s)
-		}
-		return showUpdateState(c.OutOrStdout(), s)
-	})
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	return c
+	}, status.GetUpdateState, showUpdateState)
 }
 
-func showUpdateState(w io.Writer, s *status.UpdateState) error {
+func showUpdateState(b *strings.Builder, p colors, s *status.UpdateState) {
 	last := "none"
 	switch u := s.Last; u.Result {
 	case "":
@@ -48,13 +35,10 @@ func showUpdateState(w io.Writer, s *status.UpdateState) error {
 	default:
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}
-	var b strings.Builder
 	var t pairs
-	fmt.Fprintf(&b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
+	fmt.Fprintf(b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
 	t.add("update", printable(last))
-	t.write(&b, newColors(w))
-	_, err := io.WriteString(w, b.String())
-	return err
+	t.write(b, p)
 }
 
 func trialLine(s *status.UpdateState) string {

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-
 	"github.com/spf13/cobra"
 )
 
@@ -63,8 +61,7 @@ func newUserRemove() *cobra.Command {
 			if err := list.remove(c.Context(), c.OutOrStdout(), args[0]); err != nil {
 				return err
 			}
-			_, err := fmt.Fprintf(c.OutOrStdout(), "%s is removed\n", args[0])
-			return err
+			return printf(c, "%s is removed\n", args[0])
 		},
 	}
 	list.addFlags(c)

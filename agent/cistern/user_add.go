@@ -54,7 +54,7 @@ func newUserAdd() *cobra.Command {
 			var override strings.Builder
 			err = list.put(c.Context(), &override, args[0], password, generate)
 			if generate && (err == nil || errors.Is(err, errOverridden)) { // the site has the password
-				if _, err := fmt.Fprintln(c.OutOrStdout(), password); err != nil {
+				if err := printf(c, "%s\n", password); err != nil {
 					return err
 				}
 			}

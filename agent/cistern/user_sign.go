@@ -31,20 +31,18 @@ with a stolen card. To sign them, name them:
 
 func newUserSign() *cobra.Command {
 	var list userStore
-	var yes bool
 	c := &cobra.Command{
 		Use:   "sign [NAME...]",
 		Short: "sign the users of a site",
 		Long:  userSignHelp,
-		RunE:  func(c *cobra.Command, args []string) error { return list.sign(c, args, yes) },
+		RunE:  func(c *cobra.Command, args []string) error { return list.sign(c, args) },
 	}
 	list.site.addClientFlags(c)
-	yesFlag(c, &yes)
-	return c
+	return withYes(c)
 }
 
 // sign signs the users with these names, or all that can log in.
-func (l *userStore) sign(c *cobra.Command, names []string, yes bool) error {
+func (l *userStore) sign(c *cobra.Command, names []string) error {
 	client, err := l.client()
 	if err != nil {
 		return err
@@ -65,7 +63,7 @@ func (l *userStore) sign(c *cobra.Command, names []string, yes bool) error {
 	}
 	unsigned, ignored := unsignedUsers(site, k, names)
 	if len(unsigned) > 0 && len(names) == 0 {
-		if err := confirmUsers(c, site.Site, unsigned, yes); err != nil {
+		if err := confirmUsers(c, site.Site, unsigned); err != nil {
 			return err
 		}
 	}
@@ -81,8 +79,7 @@ func (l *userStore) sign(c *cobra.Command, names []string, yes bool) error {
 	if len(ignored) > 0 {
 		fmt.Fprintf(c.OutOrStdout(), "not signed, since they can't log in now: %s\n", strings.Join(ignored, ", "))
 	}
-	_, err = fmt.Fprintf(c.OutOrStdout(), "%s signed\n", human.Plural(len(unsigned), "user"))
-	return err
+	return printf(c, "%s signed\n", human.Plural(len(unsigned), "user"))
 }
 
 // unsignedUsers returns the users that lack the operator's signature: those with these names, or else all. Without names,
@@ -103,7 +100,7 @@ func unsignedUsers(site *status.SiteUsers, k *operator.Key, names []string) (uns
 }
 
 // confirmUsers shows users and asks whether to sign them. A stolen gateway may have added its own.
-func confirmUsers(c *cobra.Command, site string, unsigned []status.SiteUser, yes bool) error {
+func confirmUsers(c *cobra.Command, site string, unsigned []status.SiteUser) error {
 	w := c.ErrOrStderr()
 	fmt.Fprintf(w, "These users of site %s lack your signature:\n", printable(site))
 	for _, u := range unsigned {
@@ -116,5 +113,5 @@ func confirmUsers(c *cobra.Command, site string, unsigned []status.SiteUser, yes
 		}
 		fmt.Fprintf(w, "    %s%s\n", printable(u.Name), state)
 	}
-	return confirm(c, "sign", yes)
+	return confirm(c, "sign")
 }

@@ -101,12 +101,12 @@ func TestTablesFitTheScreen(t *testing.T) {
 		"partitions": text(func(b *strings.Builder) { showReplicas(b, colors{}, d, allPartitions(d), false) }),
 		"drain":      text(func(b *strings.Builder) { showDrain(b, colors{}, d, false) }),
 		"fleet":      text(func(b *strings.Builder) { showFleet(b, colors{}, busyFleet(d), false) }),
-		"board":      (&hardware{Report: &report}).show,
-		"check": func(w io.Writer) error {
-			return showCheck(w, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
-				Partitions: map[string]segstore.PartitionReport{parkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
-		},
-		"site update": (&rollout{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show,
+		"board":      text(func(b *strings.Builder) { showHardware(b, colors{}, &hardware{Report: &report}) }),
+		"check": text(func(b *strings.Builder) {
+			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
+				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
+		}),
+		"site update": text((&rollout{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show),
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer

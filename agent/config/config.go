@@ -69,6 +69,14 @@ type MQTT struct {
 	Sources        []source.Config `toml:"source"`
 }
 
+// Addresses returns the addresses of the listeners.
+func (m *MQTT) Addresses() (all []string) {
+	for _, l := range m.Listeners {
+		all = append(all, l.Address)
+	}
+	return all
+}
+
 // Status has the addresses of the status server, and the interval of reports to the centre.
 type Status struct {
 	Socket string        `toml:"socket"` // "" for cistern.sock in the data folder

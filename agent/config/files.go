@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -21,7 +22,7 @@ type namedFile struct {
 func (c *Config) files() (all []namedFile) {
 	values := c.values()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		if v := values[key]; strings.HasSuffix(key, "_file") && v.String() != "" {
+		if v := values[key]; IsFileKey(key) && v.String() != "" {
 			all = append(all, namedFile{v.Addr().Interface().(*string), key})
 		}
 	}
@@ -142,10 +143,7 @@ func validateSocket(path string) error {
 
 // SocketPath returns the path of the status socket, which the commands use.
 func (c *Config) SocketPath() (string, error) {
-	path := c.Status.Socket
-	if path == "" {
-		path = filepath.Join(c.Gateway.Data, "cistern.sock")
-	}
+	path := cmp.Or(c.Status.Socket, filepath.Join(c.Gateway.Data, "cistern.sock"))
 	if err := validateSocket(path); err != nil {
 		return "", fmt.Errorf("status socket: %w; set socket in [status] to a shorter path", err)
 	}

@@ -142,8 +142,7 @@ func (d *document) parse(in *input) (values map[string]any) {
 	if strings.Contains(e.Problem, "already") {
 		e.Hint = "write all keys of a table in one place, each once"
 	}
-	var syntax *toml.DecodeError
-	if errors.As(err, &syntax) {
+	if syntax, ok := errors.AsType[*toml.DecodeError](err); ok {
 		e.Line, e.Column = syntax.Position()
 		e.explainCharacter(strings.Split(string(in.text), "\n")[e.Line-1])
 	}

@@ -21,12 +21,10 @@ const settingsName = "the site's settings"
 func (c *Config) WithSettings(settings string) (Config, error) {
 	next, err := load(c.from.file, c.from.overlay, settings)
 	next.Gateway.Data = c.Gateway.Data // the flag --data may have set it
-	var all Errors
-	if errors.As(err, &all) {
-		for _, e := range all {
-			if e.File == settings || e.File == "" {
-				e.File, e.Line, e.Column = settingsName, 0, 0
-			}
+	all, _ := errors.AsType[Errors](err)
+	for _, e := range all {
+		if e.File == settings || e.File == "" {
+			e.File, e.Line, e.Column = settingsName, 0, 0
 		}
 	}
 	return next, err

@@ -1,9 +1,6 @@
 package config
 
 import (
-	"errors"
-	"fmt"
-	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -11,7 +8,6 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
-	"cistern/gossip/textfile"
 )
 
 // Uplink configures the drain to the centre, which is a Kafka cluster or an MQTT broker. Without one the
@@ -115,14 +111,11 @@ type CentralMQTT struct {
 // LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.
 // So the file of a gateway can be used on a machine that lacks the files and addresses in them.
 func LoadKafka(file string) (Uplink, error) {
-	text, err := textfile.Read(file, fileBytesMax)
-	if errors.Is(err, fs.ErrNotExist) {
-		return Uplink{}, fmt.Errorf("%w: %s", ErrNoFile, file)
-	}
+	inputs, err := readInputs(file)
 	if err != nil {
-		return Uplink{}, fmt.Errorf("can't read the configuration: %w", err)
+		return Uplink{}, err
 	}
-	c, d := read(input{file, text})
+	c, d := read(inputs...)
 	c.resolve(d)
 	c.validateFiles(d)
 	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool {

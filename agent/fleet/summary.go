@@ -7,7 +7,6 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
-	"cistern/gossip/human"
 )
 
 // summarize answers whether all messages are safe and on their way, in the words of `cistern status`.
@@ -69,14 +68,7 @@ func (v *View) progress() string {
 		s, _ := slices.BinarySearchFunc(v.Sites, g.Site, func(s Site, name string) int { return cmp.Compare(s.Name, name) })
 		isDraining = isDraining && v.Sites[s].Rates.Drained > 0 // another gateway of the site may drain it
 	}
-	left := fmt.Sprintf("%s, the oldest from %s ago", human.Plural(backlog.Records, "record"), human.Seconds(backlog.OldestSeconds))
-	switch {
-	case backlog.Records == 0:
-		return " and at the centre"
-	case isDraining:
-		return " and on their way to the centre: " + left
-	}
-	return ", but not at the centre yet: " + left
+	return status.ProgressText(backlog, isDraining)
 }
 
 // siteOnly returns the exception for streams that never go to the centre, or "" without any.

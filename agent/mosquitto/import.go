@@ -135,13 +135,12 @@ func printable(r rune) rune {
 
 // use marks all lines of a key as used. It returns the last one, which is valid for Mosquitto.
 func (w *writer) use(from options, key string) (option, bool) {
-	o, ok := from.find(key)
 	for _, same := range from {
 		if same.key == key {
 			w.used[same] = true
 		}
 	}
-	return o, ok
+	return from.find(key)
 }
 
 // noteRest adds notes about all unused lines.
@@ -207,8 +206,8 @@ func (w *writer) writeGeneral() {
 	w.printf("\n[mqtt]\n")
 	w.use(w.general, "per_listener_settings")
 	all := slices.Concat(append([]options{w.general}, w.listeners...)...)
-	w.hasUsers = w.writeSharedFile(all, "password_file", "password_file")
-	w.writeSharedFile(all, "acl_file", "acl_file")
+	w.hasUsers = w.writeSharedFile(all, "password_file")
+	w.writeSharedFile(all, "acl_file")
 	if o, ok := w.use(all, "use_username_as_clientid"); ok && all.isTrue(o.key) {
 		w.printf("user_as_client_id = true\n")
 	}
@@ -269,7 +268,7 @@ func (w *writer) writeConnections() {
 
 // writeSharedFile writes a key that names a file for all listeners. In Mosquitto each listener can
 // have its own file.
-func (w *writer) writeSharedFile(all options, key, gatewayKey string) (written bool) {
+func (w *writer) writeSharedFile(all options, key string) (written bool) {
 	first := slices.IndexFunc(all, func(o option) bool { return o.key == key })
 	if first < 0 {
 		return false
@@ -283,7 +282,7 @@ func (w *writer) writeSharedFile(all options, key, gatewayKey string) (written b
 			w.addNote(o, "all listeners share one file: append this one to %s, and check for names that are in both", all[first].value)
 		}
 	}
-	return w.writeFile(options{all[first]}, key, gatewayKey)
+	return w.writeFile(options{all[first]}, key, key)
 }
 
 // writeNumber writes the number in a line as gatewayKey, within the limits of that key. It skips 0,
@@ -343,7 +342,7 @@ func (w *writer) writeListener(l options) {
 	switch {
 	case !isComplete:
 		w.writeLoopback(l[0], address, "a certificate is missing")
-	case isOpen || w.hasUsers || clientsHaveOne || isLoopback(host):
+	case isOpen || w.hasUsers || clientsHaveOne || host == "localhost" || net.ParseIP(host).IsLoopback():
 		w.printf("address = %s\n", quote(address))
 	default:
 		w.writeLoopback(l[0], address, "there are no users: add them with `cistern user add NAME --file FILE`, and name that file with password_file in [mqtt]")
@@ -364,10 +363,6 @@ func (w *writer) writeLoopback(o option, address, problem string) {
 	w.addNote(o, "%s. This listener uses 127.0.0.1 for now; change its address to %s after that", problem, quote(address))
 	w.notes[len(w.notes)-1].Blocks = true
 	w.printf("address = %s\n", quote("127.0.0.1:"+port))
-}
-
-func isLoopback(host string) bool {
-	return host == "localhost" || net.ParseIP(host) != nil && net.ParseIP(host).IsLoopback()
 }
 
 // writeEncryption writes the TLS keys of a listener. isComplete is false if one of the
@@ -427,18 +422,8 @@ func (w *writer) commentOut(from int) {
 
 // writeLog writes the level of the log.
 func (w *writer) writeLog() {
-	level := "info"
-	for _, o := range w.general {
-		if o.key != "log_type" {
-			continue
-		}
-		w.used[o] = true
-		switch o.value {
-		case "debug", "all":
-			level = "debug"
-		}
-	}
-	if level != "info" {
-		w.printf("\n[log]\nlevel = %s\n", quote(level))
+	w.use(w.general, "log_type")
+	if slices.ContainsFunc(w.general, func(o option) bool { return o.key == "log_type" && (o.value == "debug" || o.value == "all") }) {
+		w.printf("\n[log]\nlevel = \"debug\"\n")
 	}
 }

@@ -24,14 +24,12 @@ type options []option
 
 // find returns the last line of a key.
 func (o options) find(key string) (option, bool) {
-	i := len(o) - 1
-	for i >= 0 && o[i].key != key {
-		i--
+	for _, line := range slices.Backward(o) {
+		if line.key == key {
+			return line, true
+		}
 	}
-	if i < 0 {
-		return option{}, false
-	}
-	return o[i], true
+	return option{}, false
 }
 
 // value returns the value in the last line of a key, or "" without such a line.
@@ -101,16 +99,15 @@ func (c *conf) read(path string, isIncluded bool) error {
 		if i := strings.IndexAny(line, " \t"); i > 0 {
 			o.key, o.value = line[:i], strings.TrimSpace(line[i:])
 		}
-		if o.value == "" {
+		switch {
+		case o.value == "":
 			c.empty = append(c.empty, o)
-			continue
-		}
-		if o.key != "include_dir" || isIncluded {
+		case o.key != "include_dir" || isIncluded:
 			c.add(o)
-			continue
-		}
-		if err := c.include(o); err != nil {
-			return err
+		default:
+			if err := c.include(o); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

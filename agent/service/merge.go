@@ -2,6 +2,7 @@ package service
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -109,9 +110,7 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range c.MQTT.Listeners {
-		m.Listeners = append(m.Listeners, l.Address)
-	}
+	m.Listeners = c.MQTT.Addresses()
 	for _, source := range c.MQTT.Sources {
 		m.Sources = append(m.Sources, source.ClientID)
 	}
@@ -162,10 +161,7 @@ func (i *imported) isLocal(broker string) bool {
 	if err != nil {
 		return false
 	}
-	host, port := u.Hostname(), u.Port()
-	if port == "" {
-		port = map[string]string{"mqtt": "1883", "mqtts": "8883"}[u.Scheme]
-	}
+	host, port := u.Hostname(), cmp.Or(u.Port(), map[string]string{"mqtt": "1883", "mqtts": "8883"}[u.Scheme])
 	name, _ := os.Hostname()
 	own, _ := net.InterfaceAddrs()
 	isOwn := slices.Contains([]string{"localhost", name, name + ".local"}, host) || net.ParseIP(host).IsLoopback() ||

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/status"
 	"cistern/agent/update"
 	"cistern/gossip/atomicfile"
+	"cistern/gossip/retry"
 )
 
 // Unit is the name of the service.
@@ -226,10 +227,8 @@ func (s *Service) await(ctx context.Context, patience time.Duration) error {
 				answered = time.Now()
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, pollInterval) != nil {
 			return context.Cause(ctx)
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -181,11 +181,7 @@ func (t *takeover) plan() error {
 	if t.config, err = t.s.Try(change); err != nil || t.change == nil {
 		return err
 	}
-	var addresses []string
-	for _, l := range t.config.MQTT.Listeners {
-		addresses = append(addresses, l.Address)
-	}
-	return t.checkListeners(addresses, "remove the listeners from "+filepath.Join(t.s.Folder, config.OverlayFile))
+	return t.checkListeners(t.config.MQTT.Addresses(), "remove the listeners from "+filepath.Join(t.s.Folder, config.OverlayFile))
 }
 
 // checkListeners returns an error unless the gateway has all imported listeners.
@@ -407,10 +403,7 @@ func (t *takeover) startGateway(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var addresses []string
-	for _, l := range d.MQTT.Listeners {
-		addresses = append(addresses, l.Address)
-	}
+	addresses := d.MQTT.Addresses()
 	t.done("The gateway runs, and listens on %s.", cmp.Or(strings.Join(addresses, ", "), "no address"))
 	if exists(t.seedPath()) {
 		t.step("See `journalctl -u cistern`: the gateway could not store the retained messages yet, and keeps trying.")

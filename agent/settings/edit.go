@@ -27,10 +27,8 @@ var ErrNotSet = errors.New("is not in the site's settings")
 
 // Edit returns a draft with the text and files of a document.
 func Edit(d *Document) (*Draft, error) {
-	draft := &Draft{values: map[string]any{}, files: maps.Clone(d.Files)}
-	if draft.files == nil {
-		draft.files = map[string]File{}
-	}
+	draft := &Draft{values: map[string]any{}, files: map[string]File{}}
+	maps.Copy(draft.files, d.Files)
 	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
 }
 

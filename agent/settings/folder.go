@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -195,12 +196,7 @@ func (f *Folder) Reload(c config.Config) (config.Config, error) {
 }
 
 // InEffect returns the document that the gateway runs, or nil.
-func (s State) InEffect() *Document {
-	if s.Trial != nil {
-		return s.Trial
-	}
-	return s.Current
-}
+func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
 
 // install writes the files of the document in effect, and returns c with it. Files that have not changed are not
 // written again: the gateway would read them again.

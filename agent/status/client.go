@@ -190,8 +190,7 @@ func (c *Client) send(ctx context.Context, method, path string, body []byte) (io
 // do sends r and returns the body of the response, or the error that the response reports.
 func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 	resp, err := c.http.Do(r)
-	var outer *url.Error
-	if errors.As(err, &outer) {
+	if outer, ok := errors.AsType[*url.Error](err); ok {
 		err = outer.Err // the text of outer has a URL with a made-up host
 	}
 	dial, isDial := errors.AsType[*net.OpError](err)

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"iter"
 	"time"
 
 	"cistern/agent/settings"
@@ -8,6 +9,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/gossip/invariant"
+	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
 
@@ -92,6 +94,25 @@ type Partition struct {
 	SecondsLeft *float64 `json:"seconds_left,omitempty"` // until the backlog is drained, at the present rate; nil if that is unknown
 }
 
+// Partitions yields each partition with its stream.
+func (d *Document) Partitions() iter.Seq2[*Stream, *Partition] {
+	return func(yield func(*Stream, *Partition) bool) {
+		for i := range d.Streams {
+			s := &d.Streams[i]
+			for j := range s.Partitions {
+				if !yield(s, &s.Partitions[j]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// ID returns the name of one of the stream's partitions.
+func (s *Stream) ID(p *Partition) metadata.PartitionID {
+	return metadata.PartitionID{Stream: s.Name, Partition: p.Partition}
+}
+
 // Drains reports whether this gateway drains the partition. The cursor alone does not show
 // it: a gateway keeps its cursor after another one has taken the drain over.
 func (d *Document) Drains(p *Partition) bool {
@@ -126,6 +147,14 @@ type MQTT struct {
 	RefusedKept     int64          `json:"refused_kept"` // messages in this gateway's stream cistern.refused
 	ConnectsRefused int64          `json:"connects_refused"`
 	Problems        []mqtt.Problem `json:"troubles,omitempty"` // devices and messages that are refused now, with the reason
+}
+
+// Addresses returns the addresses of the listeners.
+func (m *MQTT) Addresses() (all []string) {
+	for _, l := range m.Listeners {
+		all = append(all, l.Address)
+	}
+	return all
 }
 
 // Kafka describes the server for Kafka clients.

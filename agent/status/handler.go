@@ -48,15 +48,13 @@ func (s *Server) handler(clients audience) http.Handler {
 		return s.requireKnownHost(mux)
 	case loggedIn:
 		mux.Handle("/", s.pageHandler(clients))
-	case dataOwner:
+	case dataOwner, keyHolder:
 		s.handleDetails(mux, clients)
 		s.handleBundle(mux)
 		s.handleOrders(mux, clients)
-	case keyHolder:
-		s.handleDetails(mux, clients)
-		s.handleBundle(mux)
-		s.handleOrders(mux, clients)
-		return s.requireOperator(mux)
+		if clients == keyHolder {
+			return s.requireOperator(mux)
+		}
 	default:
 		return s.requireKnownHost(http.MaxBytesHandler(mux, 0))
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 )
@@ -129,12 +130,7 @@ func (h *Health) Active() []ActiveWarning {
 
 // Healthy reports whether no warning has the severity Failing.
 func Healthy(active []ActiveWarning) bool {
-	for _, a := range active {
-		if a.Severity == Failing {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(active, func(a ActiveWarning) bool { return a.Severity == Failing })
 }
 
 func (h *Health) now() time.Time {

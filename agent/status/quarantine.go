@@ -103,14 +103,6 @@ func (a *Quarantine) String() string {
 }
 
 // GatewaysWithQuarantine returns the names of the other gateways that have records in their quarantine.
-func (s *Site) GatewaysWithQuarantine() (names []string) {
-	if s == nil {
-		return nil
-	}
-	for _, m := range s.Members {
-		if m.HasQuarantine && !m.Self && m.State == MemberAlive {
-			names = append(names, m.Name)
-		}
-	}
-	return names
+func (s *Site) GatewaysWithQuarantine() []string {
+	return s.othersAlive(func(m *Member) bool { return m.HasQuarantine })
 }

@@ -106,16 +106,8 @@ func NewReport(d *Document, next time.Duration) *Report {
 		Rates: Rates{roundRate(d.MQTT.ReceivedPerSecond), roundRate(d.Uplink.RecordsPerSecond), roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.addStreams(d)
-	if d.Site != nil {
-		for _, m := range d.Site.Members {
-			switch {
-			case m.State == MemberLeft:
-				r.Left = append(r.Left, m.Name)
-			case m.IsDead():
-				r.Away = append(r.Away, m.Name)
-			}
-		}
-	}
+	r.Left = d.Site.Names(func(m *Member) bool { return m.State == MemberLeft })
+	r.Away = d.Site.Names((*Member).IsDead)
 	r.addBoard(d.Board)
 	r.Warnings = slices.Clone(d.Health[:min(len(d.Health), ReportWarningsMax)])
 	r.MoreWarnings = len(d.Health) - len(r.Warnings)
@@ -198,7 +190,7 @@ func (d *Document) answersFor(p *Partition, stops bool) bool {
 	}
 	inTouch := func(name string) bool {
 		m := d.Site.Member(name)
-		return m != nil && m.isInTouch() && !(m.Self && stops)
+		return m != nil && (m.Self || m.isPresent()) && !(m.Self && stops)
 	}
 	if inTouch(p.Leader) {
 		return false
@@ -210,11 +202,6 @@ func (d *Document) answersFor(p *Partition, stops bool) bool {
 	return p.Replicas[first] == d.Gateway.Name
 }
 
-// isInTouch reports whether gossip reaches the member.
-func (m *Member) isInTouch() bool {
-	return m.Self || m.State == MemberAlive || m.State == MemberSuspect
-}
-
 // addBoard adds the wear of the journal's card, and the highest temperature.
 func (r *Report) addBoard(b *Board) {
 	if b == nil {
@@ -222,13 +209,11 @@ func (r *Report) addBoard(b *Board) {
 	}
 	for i := range b.Disks {
 		if used := b.Disks[i].LifeUsed(); b.Disks[i].Device == b.DataOn && used > 0 {
-			percent := float64(used)
-			r.CardLifeUsed = &percent
+			r.CardLifeUsed = new(float64(used))
 		}
 	}
 	if len(b.Temperatures) > 0 {
-		celsius := b.Hottest()
-		r.Celsius = &celsius
+		r.Celsius = new(b.Hottest())
 	}
 }
 

@@ -186,12 +186,7 @@ func (s *Server) stop(srv *http.Server) {
 	}
 }
 
-func (s *Server) logger() *slog.Logger {
-	if s.Log == nil {
-		return slog.New(slog.NewTextHandler(io.Discard, nil))
-	}
-	return s.Log
-}
+func (s *Server) logger() *slog.Logger { return cmp.Or(s.Log, slog.New(slog.DiscardHandler)) }
 
 // listenUnix opens a socket to which only this user can connect. It replaces the
 // socket file of an agent that was killed.

@@ -213,16 +213,31 @@ func (d *Document) ParkedTotal() Parked {
 }
 
 // Dead returns the names of the gateways that gossip can't reach. Those that were stopped or removed are not dead.
-func (s *Site) Dead() (names []string) {
+func (s *Site) Dead() []string {
 	if s == nil || s.Quorum.Removed { // then the members are out of date
 		return nil
 	}
-	for i := range s.Members {
-		if s.Members[i].IsDead() {
-			names = append(names, s.Members[i].Name)
+	return s.Names((*Member).IsDead)
+}
+
+// Names returns the names of the members that match. s may be nil.
+func (s *Site) Names(matches func(*Member) bool) (names []string) {
+	for i := 0; s != nil && i < len(s.Members); i++ {
+		if m := &s.Members[i]; matches(m) {
+			names = append(names, m.Name)
 		}
 	}
 	return names
+}
+
+// Alive returns the names of the gateways that are alive.
+func (s *Site) Alive() []string {
+	return s.Names(func(m *Member) bool { return m.State == MemberAlive })
+}
+
+// othersAlive returns the names of the other gateways that are alive and match.
+func (s *Site) othersAlive(matches func(*Member) bool) []string {
+	return s.Names(func(m *Member) bool { return m.State == MemberAlive && !m.Self && matches(m) })
 }
 
 // Member returns the member with that name, or nil if the site has no such member.

@@ -20,16 +20,12 @@ type Summary struct {
 // partition. So the commands and the web page show the same.
 func (d *Document) Complete() {
 	d.Summary.Text, d.Summary.IsWell = summary(d)
-	for i := range d.Streams {
-		s := &d.Streams[i]
-		for j := range s.Partitions {
-			p := &s.Partitions[j]
-			rate := p.RecordsPerSecond // a mean, which stays above zero for a while after the drain has stopped
-			if d.IsHalted(p) {
-				rate = 0
-			}
-			p.StateText, p.SecondsLeft = partitionState(d, s, p), TimeLeft(p.Backlog.Records, rate)
+	for s, p := range d.Partitions() {
+		rate := p.RecordsPerSecond // a mean, which stays above zero for a while after the drain has stopped
+		if d.IsHalted(p) {
+			rate = 0
 		}
+		p.StateText, p.SecondsLeft = partitionState(d, s, p), TimeLeft(p.Backlog.Records, rate)
 	}
 }
 
@@ -119,28 +115,30 @@ func storedSummary(d *Document) (text string, isWell bool) {
 	if problem := firstTitle(d, DelayCodes); problem != "" && backlog.Records+parked.Records+parked.Held > 0 {
 		return text + ", but some can't reach the centre now: " + problem + ".", false
 	}
+	if d.Uplink.State == drain.UplinkNone && (d.Site == nil || !d.Site.HasUplink()) {
+		return text + " on this gateway. There is no uplink to the centre.", true
+	}
+	return text + ProgressText(backlog, isDraining(d)) + exceptions(d) + ".", true
+}
+
+// ProgressText follows SafeText. It says whether the backlog is on its way to the centre.
+func ProgressText(backlog Backlog, isDraining bool) string {
 	left := fmt.Sprintf("%s, the oldest from %s ago", human.Plural(backlog.Records, "record"), human.Seconds(backlog.OldestSeconds))
 	switch {
-	case d.Uplink.State == drain.UplinkNone && (d.Site == nil || !d.Site.HasUplink()):
-		return text + " on this gateway. There is no uplink to the centre.", true
 	case backlog.Records == 0:
-		text += " and at the centre"
-	case isDraining(d):
-		text += " and on their way to the centre: " + left
-	default:
-		text += ", but not at the centre yet: " + left
+		return " and at the centre"
+	case isDraining:
+		return " and on their way to the centre: " + left
 	}
-	return text + exceptions(d) + ".", true
+	return ", but not at the centre yet: " + left
 }
 
 // isDraining reports whether this gateway drains all partitions with a backlog. Those that other
 // gateways drain count as not draining.
 func isDraining(d *Document) bool {
-	for _, s := range d.Streams {
-		for i := range s.Partitions {
-			if p := &s.Partitions[i]; p.Backlog.Records > 0 && p.State != drain.StateDraining {
-				return false
-			}
+	for _, p := range d.Partitions() {
+		if p.Backlog.Records > 0 && p.State != drain.StateDraining {
+			return false
 		}
 	}
 	return true

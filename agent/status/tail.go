@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
@@ -60,8 +61,7 @@ func (r *TailRecord) SetValue(b []byte) {
 	switch {
 	case b == nil:
 	case utf8.Valid(b):
-		s := string(b)
-		r.Value = &s
+		r.Value = new(string(b))
 	default:
 		r.ValueBase64 = append([]byte(nil), b...)
 	}
@@ -82,10 +82,7 @@ func (q TailQuery) encode() string {
 }
 
 func parseTailQuery(v url.Values) (TailQuery, error) {
-	q := TailQuery{Filter: v.Get("filter"), Stream: v.Get("stream"), Follow: true}
-	if q.Filter == "" {
-		q.Filter = "#"
-	}
+	q := TailQuery{Filter: cmp.Or(v.Get("filter"), "#"), Stream: v.Get("stream"), Follow: true}
 	if !packet.ValidFilter(q.Filter) {
 		return q, fmt.Errorf("%w: %q is not a topic filter: + stands for one level, # for all the rest, each alone between slashes", errQuery, q.Filter)
 	}

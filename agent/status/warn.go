@@ -75,13 +75,8 @@ func joinNames(names []string) string {
 
 // WarnOfSettings sets and clears the warnings about the site's settings. s may be nil.
 func WarnOfSettings(h *Health, s *SettingsState) {
-	if s == nil {
-		s = new(SettingsState)
-	}
-	r := s.Refused
-	if r == nil {
-		r = new(settings.Refusal)
-	}
+	s = cmp.Or(s, new(SettingsState))
+	r := cmp.Or(s.Refused, new(settings.Refusal))
 	h.Update(SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsOnTrial, s.Trial, "revision %d", s.Revision)

@@ -49,7 +49,9 @@ func (c *Warner) warnOfDrain(h *Health, d *Document) {
 	h.Update(CentreDrops, u.Drops != "", "%s", u.Drops)
 	stopped := c.stoppedHere(d, now)
 	c.drainStopped.Store(len(stopped) > 0)
-	stopped = append(stopped, d.Site.stoppedElsewhere()...)
+	for _, name := range d.Site.othersAlive(func(m *Member) bool { return m.DrainStopped }) {
+		stopped = append(stopped, fmt.Sprintf("records that %s drains: `cistern status` there shows the reason", name))
+	}
 	h.Update(DrainStopped, len(stopped) > 0, "%s", strings.Join(stopped, "; "))
 	warnOfQuarantine(h, d)
 	warnOfTimes(h, d)
@@ -59,19 +61,6 @@ func (c *Warner) warnOfDrain(h *Health, d *Document) {
 
 // Stopped reports whether this gateway's drain had stopped for a partition in the last document.
 func (c *Warner) Stopped() bool { return c.drainStopped.Load() }
-
-// stoppedElsewhere lists the other gateways that report a stopped drain.
-func (s *Site) stoppedElsewhere() (all []string) {
-	if s == nil {
-		return nil
-	}
-	for _, m := range s.Members {
-		if m.DrainStopped && !m.Self && m.State == MemberAlive {
-			all = append(all, fmt.Sprintf("records that %s drains: `cistern status` there shows the reason", m.Name))
-		}
-	}
-	return all
-}
 
 // uplinkError returns the reason why the centre can't be reached, and the section of the
 // configuration that has its address.
@@ -92,24 +81,21 @@ func (c *Warner) stoppedHere(d *Document, now time.Time) []string {
 	maybeSlow := d.BacklogTotal().Bytes > slowBytes
 	stalls := map[string]stall{}
 	var stopped human.Groups
-	for _, s := range d.Streams {
-		for i := range s.Partitions {
-			p := &s.Partitions[i]
-			name := fmt.Sprintf("%s/%d", s.Name, p.Partition)
-			for _, f := range p.Flows {
-				if !hasWork(&f, p.HighWatermark) {
-					continue
-				}
-				key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
-				flow, isKnown := c.stalls[key]
-				if !isKnown || outage {
-					flow = stall{since: now}
-				}
-				flow.update(&f, now, up, maybeSlow)
-				stalls[key] = flow
-				if flow.stopped {
-					stopped.Add(name, cmp.Or(f.Reason, "the centre does not answer the requests that come before the first record; if it has a quota for this gateway, raise it"))
-				}
+	for s, p := range d.Partitions() {
+		name := s.ID(p).String()
+		for _, f := range p.Flows {
+			if !hasWork(&f, p.HighWatermark) {
+				continue
+			}
+			key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
+			flow, isKnown := c.stalls[key]
+			if !isKnown || outage {
+				flow = stall{since: now}
+			}
+			flow.update(&f, now, up, maybeSlow)
+			stalls[key] = flow
+			if flow.stopped {
+				stopped.Add(name, cmp.Or(f.Reason, "the centre does not answer the requests that come before the first record; if it has a quota for this gateway, raise it"))
 			}
 		}
 	}
@@ -159,18 +145,13 @@ func (s *stall) hasFailed(f *drain.FlowStatus, now time.Time, maybeSlow bool) bo
 // schedule holds back.
 func warnOfPacing(h *Health, d *Document) {
 	var paused []string
-	for _, s := range d.Streams {
-		for i := range s.Partitions {
-			if p := &s.Partitions[i]; p.Paused {
-				paused = append(paused, fmt.Sprintf("%s/%d", s.Name, p.Partition))
-			}
+	for s, p := range d.Partitions() {
+		if p.Paused {
+			paused = append(paused, s.ID(p).String())
 		}
 	}
 	h.Update(DrainPaused, len(paused) > 0, "%s", joinNames(paused))
-	p := d.Uplink.Pacing
-	if p == nil {
-		p = &pace.Status{Open: true}
-	}
+	p := cmp.Or(d.Uplink.Pacing, &pace.Status{Open: true})
 	backlog := d.BacklogTotal()
 	h.Update(BudgetSpent, p.IsSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
 	old := time.Duration(backlog.OldestSeconds * float64(time.Second))

@@ -19,7 +19,7 @@ func warnOfSite(h *Health, d *Document) {
 	h.Update(GatewayUnregistered, unregistered != "", "%s", unregistered)
 	behind := s.whyBehind()
 	h.Update(GatewayBehind, behind != "", "%s", behind)
-	h.Update(SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.alive()), "gateway")+" in touch"))
+	h.Update(SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" in touch"))
 	noMajority := s.NoMajority()
 	h.Update(SiteNoQuorum, noMajority != "", "%s", noMajority)
 	dead := s.Dead()
@@ -83,27 +83,24 @@ func warnOfPartitions(h *Health, d *Document) (unclean int64) {
 	if d.Site.ReplicaError != "" {
 		stopped = append(stopped, d.Site.ReplicaError)
 	}
-	for _, s := range d.Streams {
+	for s, p := range d.Partitions() {
 		if d.Site.Quorum.Removed { // its metadata is out of date
 			break
 		}
-		for i := range s.Partitions {
-			p := &s.Partitions[i]
-			name := fmt.Sprintf("%s/%d", s.Name, p.Partition)
-			unclean += int64(p.Unclean)
-			addLacking(&lacking, name, &p.Replication, d.Gateway.Name)
-			if p.Stopped != "" {
-				stopped = append(stopped, name+": "+p.Stopped)
-			}
-			if s := p.Starved; s != nil {
-				starved = append(starved, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
-			}
-			if p.Leader == "" && p.Awaits != "" {
-				name += " waits for " + p.Awaits
-			}
-			if p.Leader == "" {
-				leaderless = append(leaderless, name)
-			}
+		name := s.ID(p).String()
+		unclean += int64(p.Unclean)
+		addLacking(&lacking, name, &p.Replication, d.Gateway.Name)
+		if p.Stopped != "" {
+			stopped = append(stopped, name+": "+p.Stopped)
+		}
+		if s := p.Starved; s != nil {
+			starved = append(starved, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
+		}
+		if p.Leader == "" && p.Awaits != "" {
+			name += " waits for " + p.Awaits
+		}
+		if p.Leader == "" {
+			leaderless = append(leaderless, name)
 		}
 	}
 	for gateway, partitions := range lacking.All() {
@@ -156,16 +153,11 @@ func (s *Site) isMajorityInTouch() bool { return 2*s.VotersInTouch() > len(s.Quo
 
 // inTouch names the gateways that are alive, and those of them that can't vote any more.
 func (s *Site) inTouch() string {
-	var withoutVote []string
-	for _, m := range s.Members {
-		if m.State == MemberAlive && m.Formed != s.ID {
-			withoutVote = append(withoutVote, m.Name)
-		}
-	}
+	withoutVote := s.Names(func(m *Member) bool { return m.State == MemberAlive && m.Formed != s.ID })
 	if len(withoutVote) == 0 {
-		return joinNames(s.alive())
+		return joinNames(s.Alive())
 	}
-	return fmt.Sprintf("%s (without a vote, since their data about the site is lost: %s)", joinNames(s.alive()), joinNames(withoutVote))
+	return fmt.Sprintf("%s (without a vote, since their data about the site is lost: %s)", joinNames(s.Alive()), joinNames(withoutVote))
 }
 
 // knowsVoters returns false shortly after the start of this gateway, while raft or gossip has not found all voters yet.
@@ -197,20 +189,9 @@ func (s *Site) whyBehind() string {
 	case s.Failure != "":
 		return "the metadata can't be written, make room on the card or replace it: " + s.Failure
 	case s.hasNoQuorum() && s.isMajorityInTouch() && self != nil:
-		return fmt.Sprintf("%s are in touch by gossip, but not by TCP: allow TCP to %s and back, and check advertise in [site]", joinNames(s.alive()), self.Address)
+		return fmt.Sprintf("%s are in touch by gossip, but not by TCP: allow TCP to %s and back, and check advertise in [site]", joinNames(s.Alive()), self.Address)
 	}
 	return ""
-}
-
-// alive returns the names of the gateways that are alive.
-func (s *Site) alive() []string {
-	var names []string
-	for _, m := range s.Members {
-		if m.State == MemberAlive {
-			names = append(names, m.Name)
-		}
-	}
-	return names
 }
 
 // whyUnregistered returns the reason why this gateway is not registered. If it is registered, the
@@ -222,12 +203,7 @@ func (s *Site) whyUnregistered() string {
 	if s.WaitsFor != "" || s.Quorum.Removed {
 		return s.WaitsFor
 	}
-	var others []string
-	for _, m := range s.Members {
-		if m.ID == 0 && m.State == MemberAlive && !m.Self {
-			others = append(others, m.Name)
-		}
-	}
+	others := s.othersAlive(func(m *Member) bool { return m.ID == 0 })
 	if len(others) == 0 {
 		return ""
 	}

@@ -26,18 +26,15 @@ var raised = map[string]string{
 // once, any limit when the oldest undrained record has reached half of it.
 func warnOfTimes(h *Health, d *Document) {
 	var short, near human.Groups
-	for _, s := range d.Streams {
-		for i := range s.Partitions {
-			p := &s.Partitions[i]
-			t := &p.Times
-			oldest := time.Duration(p.Backlog.OldestSeconds * float64(time.Second))
-			switch topic := topicOf(p.Target); {
-			case t.Setting == "": // the topic's settings are not known
-			case t.AgeMax > 0 && oldest >= t.AgeMax/2:
-				near.Add(fmt.Sprintf("%s/%d, oldest %s", s.Name, p.Partition, human.Age(oldest)), limitText(topic, t, &d.Uplink))
-			case t.Replaced, t.AgeMax > 0 && t.AgeMax < timeLimitLong:
-				short.Add(s.Name, limitText(topic, t, &d.Uplink))
-			}
+	for s, p := range d.Partitions() {
+		t := &p.Times
+		oldest := time.Duration(p.Backlog.OldestSeconds * float64(time.Second))
+		switch topic := topicOf(p.Target); {
+		case t.Setting == "": // the topic's settings are not known
+		case t.AgeMax > 0 && oldest >= t.AgeMax/2:
+			near.Add(fmt.Sprintf("%s/%d, oldest %s", s.Name, p.Partition, human.Age(oldest)), limitText(topic, t, &d.Uplink))
+		case t.Replaced, t.AgeMax > 0 && t.AgeMax < timeLimitLong:
+			short.Add(s.Name, limitText(topic, t, &d.Uplink))
 		}
 	}
 	for code, of := range map[Code]*human.Groups{TimeLimitNear: &near, TimesNotKept: &short} {

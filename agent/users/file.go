@@ -123,10 +123,7 @@ func (f *File) Problem() error {
 
 // Names returns all users, sorted.
 func (f *File) Names() []string {
-	names := make([]string, 0, len(f.users))
-	for n := range f.users {
-		names = append(names, n)
-	}
+	names := slices.AppendSeq(make([]string, 0, len(f.users)), maps.Keys(f.users))
 	slices.Sort(names)
 	return names
 }

@@ -74,9 +74,7 @@ func newHash(password string, iterations int) (hash, error) {
 		return hash{}, fmt.Errorf("the password has %d bytes; allowed are %d to %d", n, passwordMin, passwordMax)
 	}
 	salt := make([]byte, saltBytes)
-	if _, err := rand.Read(salt); err != nil {
-		return hash{}, err
-	}
+	rand.Read(salt)
 	h := pbkdf2Hash(iterations, salt)
 	h.sum = h.key([]byte(password))
 	e := base64.StdEncoding

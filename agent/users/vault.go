@@ -219,16 +219,14 @@ func (v *vault) prove(h hash, password []byte) []byte {
 	return m.Sum(nil)[:16]
 }
 
-func sealOf(key []byte) (seal [16]byte) {
+func sealOf(key []byte) [16]byte {
 	sum := sha256.Sum256(append([]byte("seal"), key...))
-	copy(seal[:], sum[:])
-	return seal
+	return [16]byte(sum[:])
 }
 
-func idOf(h hash) (id [8]byte) {
+func idOf(h hash) [8]byte {
 	sum := sha256.Sum256([]byte(h.text))
-	copy(id[:], sum[:])
-	return id
+	return [8]byte(sum[:])
 }
 
 // pad returns the bytes that encrypt a user's part of the key. Computing them is as slow as a

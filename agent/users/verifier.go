@@ -45,9 +45,7 @@ type Verifier struct {
 // NewVerifier reads a password file, which has to exist. path is "" for only the site's users.
 func NewVerifier(path string) (*Verifier, error) {
 	v := &Verifier{path: path, checks: newAttemptQueue(), file: &File{}, watch: textfile.NewWatch(path)}
-	if _, err := rand.Read(v.key[:]); err != nil {
-		return nil, err
-	}
+	rand.Read(v.key[:])
 	return v, v.refresh()
 }
 
