@@ -5,12 +5,13 @@ import (
 	"log/slog"
 	"strings"
 	"time"
+
+	"cistern/gossip/retry"
 )
 
 const (
-	linesMax = 64          // queued lines of memberlist's log
-	kindsMax = 64          // kinds of lines with a rate limit; see due
-	kindFor  = time.Minute // between two lines of one kind
+	linesMax = 64 // queued lines of memberlist's log
+	kindsMax = 64 // kinds of lines with a rate limit; see due
 )
 
 // lines receives memberlist's log. memberlist often logs while it holds its lock, so
@@ -18,11 +19,11 @@ const (
 type lines struct {
 	log   *slog.Logger
 	queue chan string
-	kinds map[string]time.Time // when a line of each kind was last logged; used by the goroutine of Membership.logChanges only
+	kinds retry.LogLimit
 }
 
 func newLines(log *slog.Logger) *lines {
-	return &lines{log: log, queue: make(chan string, linesMax), kinds: map[string]time.Time{}}
+	return &lines{log: log, queue: make(chan string, linesMax), kinds: retry.LogLimit{KindsMax: kindsMax}}
 }
 
 // Write implements io.Writer. memberlist writes one line per call.
@@ -59,15 +60,7 @@ func (l *lines) logLine(line string) {
 // kind of a line is its text before the first colon.
 func (l *lines) due(text string) bool {
 	kind, _, _ := strings.Cut(text, ":")
-	now := time.Now()
-	if last, ok := l.kinds[kind]; ok && now.Sub(last) < kindFor {
-		return false
-	}
-	if len(l.kinds) >= kindsMax {
-		clear(l.kinds)
-	}
-	l.kinds[kind] = now
-	return true
+	return l.kinds.Allows(kind)
 }
 
 // logChanges logs changes of members and memberlist's lines until end is closed. It also

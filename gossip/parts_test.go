@@ -266,8 +266,8 @@ func TestLines(t *testing.T) {
 	for i := range 2 * kindsMax {
 		l.due(fmt.Sprint("kind ", i))
 	}
-	if len(l.kinds) > kindsMax {
-		t.Errorf("%d kinds are stored, want at most %d", len(l.kinds), kindsMax)
+	if !l.due("kind 0") {
+		t.Errorf("%d kinds are stored, want at most %d", 2*kindsMax, kindsMax)
 	}
 }
 

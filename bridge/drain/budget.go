@@ -3,6 +3,8 @@ package drain
 import (
 	"slices"
 	"sync"
+
+	"cistern/gossip/retry"
 )
 
 // budget limits the memory of all read buffers. Tickets are granted in the order of requests, so that
@@ -80,14 +82,7 @@ func (b *budget) grantUpTo(queue *[]*ticket, most int) {
 }
 
 // isGranted reports whether the owner may use the bytes.
-func (t *ticket) isGranted() bool {
-	select {
-	case <-t.granted:
-		return true
-	default:
-		return false
-	}
-}
+func (t *ticket) isGranted() bool { return retry.IsReady(t.granted) }
 
 // keep reduces a granted ticket to n bytes.
 func (t *ticket) keep(n int) {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
+	"cistern/gossip/retry"
 )
 
 // passRequest is a flow's request to the limiter for its next piece.
@@ -21,14 +22,7 @@ func (g *passRequest) granted() <-chan struct{} {
 	return g.pass.Granted()
 }
 
-func (g *passRequest) open() bool {
-	select {
-	case <-g.pass.Granted():
-		return true
-	default:
-		return false
-	}
-}
+func (g *passRequest) open() bool { return retry.IsReady(g.pass.Granted()) }
 
 // use returns the pass for the piece that leaves now. The next piece needs another one.
 func (g *passRequest) use() *pace.Pass {

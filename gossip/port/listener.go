@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net"
 	"sync"
+
+	"cistern/gossip/retry"
 )
 
 // errFull means that a protocol has reached ConnectionsMax or PendingMax.
@@ -45,10 +47,8 @@ func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
 
 // Accept waits for the next connection: a *tls.Conn whose handshake is complete.
 func (l *listener) Accept() (net.Conn, error) {
-	select {
-	case <-l.done: // checked first, since the queue may still have connections
+	if retry.IsReady(l.done) { // checked first, since the queue may still have connections
 		return nil, l.errClosed()
-	default:
 	}
 	select {
 	case t := <-l.queue:

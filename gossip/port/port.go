@@ -64,7 +64,7 @@ type Port struct {
 	dialer  Dialer
 	ln      *net.TCPListener
 	pending pendingConns
-	recent  logLimiter
+	recent  retry.LogLimit
 	stats   stats
 	links   links
 

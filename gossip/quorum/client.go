@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // client sends requests to other gateways. Each gateway has one connection, which carries many requests at once.
@@ -145,7 +146,7 @@ func (c *client) close() {
 	c.mu.Lock()
 	c.closed = true
 	for _, p := range c.peers {
-		if p.isReady() && p.conn != nil {
+		if retry.IsReady(p.ready) && p.conn != nil {
 			p.conn.Close()
 		}
 	}
@@ -153,18 +154,9 @@ func (c *client) close() {
 	c.wg.Wait()
 }
 
-func (p *peerConn) isReady() bool {
-	select {
-	case <-p.ready:
-		return true
-	default:
-		return false
-	}
-}
-
 // stale reports whether a new connection is needed. If so, it closes this one.
 func (p *peerConn) stale(addr string) bool {
-	if !p.isReady() {
+	if !retry.IsReady(p.ready) {
 		return false
 	}
 	p.mu.Lock()

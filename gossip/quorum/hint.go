@@ -6,6 +6,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Hint returns the image as if every entry in this gateway's log were committed.
@@ -43,12 +44,7 @@ func (q *Quorum) Hint() *metadata.Image {
 
 // Close closes the file of a Quorum that never ran. Run closes it by itself.
 func (q *Quorum) Close() error {
-	select {
-	case <-q.stopped:
-		return nil
-	default:
-	}
-	if _, ran := q.running(); ran {
+	if retry.IsReady(q.stopped) || retry.IsReady(q.started) {
 		return nil
 	}
 	return q.store.close()

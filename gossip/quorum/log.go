@@ -4,26 +4,21 @@ import (
 	"context"
 	"io"
 	"log/slog"
-	"sync"
-	"time"
+
+	"cistern/gossip/retry"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// logRepeat is the least time between two equal messages of raft. A gateway that
-// is away for a week must not fill the flash with failed heartbeats.
-const logRepeat = time.Minute
-
 // raftLog writes the raft library's messages to the log.
 type raftLog struct {
-	to   *slog.Logger
-	mu   sync.Mutex
-	last map[string]time.Time // by message; raft's are a fixed set
+	to     *slog.Logger
+	recent retry.LogLimit // by message: a gateway that is away for a week must not fill the flash with failed heartbeats
 }
 
 func newRaftLog(to *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&raftLog{to: to, last: map[string]time.Time{}})
+	l.RegisterSink(&raftLog{to: to})
 	return l
 }
 
@@ -37,21 +32,10 @@ func (l *raftLog) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	case hclog.Warn:
 		to = slog.LevelInfo
 	}
-	if to > slog.LevelDebug && !l.due(msg) {
+	if to > slog.LevelDebug && !l.recent.Allows(msg) {
 		to = slog.LevelDebug
 	}
 	if l.to.Enabled(context.Background(), to) {
 		l.to.Log(context.Background(), to, "raft: "+msg, args...)
 	}
-}
-
-func (l *raftLog) due(msg string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := time.Now()
-	if at, ok := l.last[msg]; ok && now.Sub(at) < logRepeat {
-		return false
-	}
-	l.last[msg] = now
-	return true
 }

@@ -267,12 +267,10 @@ func (q *Quorum) settle(limit time.Time) {
 
 // running returns raft, and false before Run has started it.
 func (q *Quorum) running() (*raft.Raft, bool) {
-	select {
-	case <-q.started:
-		return q.raft, true
-	default:
+	if !retry.IsReady(q.started) {
 		return nil, false
 	}
+	return q.raft, true
 }
 
 // Image returns the site's metadata as of the last change applied on this gateway.

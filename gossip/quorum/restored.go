@@ -227,14 +227,7 @@ func (q *Quorum) hasPassed(term uint64) bool {
 	return ok && r.CurrentTerm() > term
 }
 
-func (q *Quorum) hasDiverged() bool {
-	select {
-	case <-q.restored.diverged:
-		return true
-	default:
-		return false
-	}
-}
+func (q *Quorum) hasDiverged() bool { return retry.IsReady(q.restored.diverged) }
 
 // leadsTooEarly reports whether raft leads in a term in which this gateway may have led before. That happens to an only
 // voter: it requests no vote, so mayStand is not asked.

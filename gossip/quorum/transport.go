@@ -6,6 +6,8 @@ import (
 	"io"
 	"sync"
 
+	"cistern/gossip/retry"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -151,10 +153,8 @@ func (t *transport) Consumer() <-chan raft.RPC { return t.in }
 
 // Close implements raft.WithClose.
 func (t *transport) Close() error {
-	select {
-	case <-t.done:
+	if retry.IsReady(t.done) {
 		return nil
-	default:
 	}
 	close(t.done)
 	err := t.NetworkTransport.Close()

@@ -11,6 +11,16 @@ func Wake(ch chan<- struct{}) {
 	}
 }
 
+// IsReady reports whether ch is closed or has a value, and takes that value. It never blocks.
+func IsReady(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}
+
 // Watchers notifies goroutines of changes. The zero value has no watchers. Its methods may be called with any
 // mutex held.
 type Watchers struct {

@@ -215,14 +215,14 @@ func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	f.setCancel(cancel)
-	if f.woken() { // metadata changed after the request was built
+	if retry.IsReady(f.wake) { // metadata changed after the request was built
 		return true, nil
 	}
 	answer, err := f.m.cfg.Peers.Fetch(ctx, to, r)
 	f.setCancel(nil)
 	switch {
 	case err == nil:
-	case f.woken():
+	case retry.IsReady(f.wake):
 		return true, nil
 	default:
 		return false, err
@@ -238,15 +238,6 @@ func (f *fetcher) setCancel(cancel context.CancelFunc) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.cancel = cancel
-}
-
-func (f *fetcher) woken() bool {
-	select {
-	case <-f.wake:
-		return true
-	default:
-		return false
-	}
 }
 
 // pendingFetch is one partition's part of an answer while the journal writes it.

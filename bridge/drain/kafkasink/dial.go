@@ -3,9 +3,12 @@ package kafkasink
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/gossip/retry"
 )
 
 // dial is a connection attempt, shared by all senders to a broker. broker and err are set when done is closed.
@@ -103,18 +106,11 @@ func (s *Sink) removeDial(key connKey, d *dial) {
 // closeConns closes all connections for Produce requests.
 func (s *Sink) closeConns() {
 	s.mu.Lock()
-	dials := make([]*dial, 0, len(s.dials))
-	for _, d := range s.dials {
-		dials = append(dials, d)
-	}
+	dials := slices.Collect(maps.Values(s.dials))
 	s.mu.Unlock()
 	for _, d := range dials {
-		select {
-		case <-d.done:
-			if d.broker != nil {
-				d.broker.conn.Close()
-			}
-		default: // still dialing, with the new metadata
+		if retry.IsReady(d.done) && d.broker != nil { // a dial that has not ended uses the new metadata
+			d.broker.conn.Close()
 		}
 	}
 }

@@ -59,12 +59,7 @@ func (r *Logs) Open(id metadata.PartitionID) (*Log, error) {
 
 func (l *Log) isKnown() bool {
 	l.HighWatermark()
-	select {
-	case <-l.known:
-		return true
-	default:
-		return false
-	}
+	return retry.IsReady(l.known)
 }
 
 // useStaleReplica takes the high watermark of a replica here that is not in sync, since no other gateway answers.
@@ -81,9 +76,7 @@ func (l *Log) useStaleReplica() bool {
 // setBounds sets the log's start and high watermark. mu is held.
 func (l *Log) setBounds(start, hw int64) {
 	l.start, l.hw = start, max(l.hw, hw)
-	select {
-	case <-l.known:
-	default:
+	if !retry.IsReady(l.known) {
 		close(l.known)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -293,9 +294,7 @@ func (l *Log) next() replica.ReadFrom {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f := replica.ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, prefetchLogMax-len(l.prefetched))}
-	select {
-	case <-l.known:
-	default:
+	if !retry.IsReady(l.known) {
 		f.HighWatermark, f.MaxBytes = -1, 0 // request the bounds at once
 	}
 	return f
