@@ -1,6 +1,7 @@
 package segstore
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"sort"
@@ -32,11 +33,7 @@ func (g *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 		case err != nil:
 			return 0, 0, false, err
 		}
-		next := at
-		for rest := buf; len(rest) > 0; {
-			h, _ := batch.ParseHeader(rest) // readers return whole batches
-			next, rest = h.NextOffset(), rest[h.Size():]
-		}
+		next := cmp.Or(batch.EndOffset(buf), at)
 		if g.IsInMemory(at) {
 			return at, next - 1, true, nil
 		}

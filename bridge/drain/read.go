@@ -2,6 +2,7 @@ package drain
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -25,10 +26,8 @@ func (s *attempt) nextStored() (h batch.Header, ok bool, err error) {
 		}
 	}
 	s.d.cfg.Shaper.Correct(s.chunk.rest)
-	if _, _, err = batch.Next(s.chunk.rest); err == nil {
-		if h, err = batch.ParseHeader(s.chunk.rest); err == nil {
-			err = h.CheckProduced()
-		}
+	if h, _, _, err = batch.Cut(s.chunk.rest); err == nil {
+		err = h.CheckProduced()
 	}
 	if err != nil && len(s.flights) == 0 {
 		err = s.quarantineBatch(err)
@@ -67,7 +66,7 @@ func (s *attempt) read() (bool, error) {
 		}
 		if err == nil && len(buf) > 0 {
 			s.chunk = newChunk(buf, s.ticket, &s.d.pool)
-			s.chunk.next, s.chunk.end = offsetBehind(s.chunk.buf, s.next), hw
+			s.chunk.next, s.chunk.end = cmp.Or(batch.EndOffset(s.chunk.buf), s.next), hw
 			s.ticket, s.mending.lost = nil, nil
 			return true, nil
 		}
@@ -101,23 +100,6 @@ func (s *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 		}
 	}
 	return buf, false
-}
-
-// offsetBehind returns the offset behind the last batch of buf, or next if the batches can't be parsed.
-func offsetBehind(buf []byte, next int64) int64 {
-	for rest := buf; len(rest) > 0; {
-		b, r, err := batch.Next(rest)
-		if err != nil {
-			break
-		}
-		if len(r) == 0 {
-			if h, err := batch.ParseHeader(b); err == nil {
-				next = h.NextOffset()
-			}
-		}
-		rest = r
-	}
-	return next
 }
 
 // handleReadError returns nil if the log is to be read again.

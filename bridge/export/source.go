@@ -106,11 +106,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, gi
 // add appends the batches in read to p, up to offset to. It leaves out records that p already has.
 func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper) error {
 	for len(read) > 0 {
-		one, rest, err := batch.Next(read)
-		if err != nil {
-			return err
-		}
-		h, err := batch.ParseHeader(one)
+		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)
 		if err != nil || from >= next {
 			return err

@@ -183,18 +183,38 @@ func (h *Header) parseWhole(b []byte) error {
 	return nil
 }
 
-// Next splits off the first of the batches in b. ErrTruncated means that b ends
-// inside the batch, which is normal at the end of a Fetch answer.
-func Next(b []byte) (encoded, rest []byte, err error) {
-	var h Header
+// Cut splits off the first of the batches in b, and returns it with its header. ErrTruncated means
+// that b ends inside the batch, which is normal at the end of a Fetch answer.
+func Cut(b []byte) (h Header, encoded, rest []byte, err error) {
 	if err := h.parse(b); err != nil {
-		return nil, b, err
+		return Header{}, nil, b, err
 	}
 	size := h.Size()
 	if len(b) < size {
-		return nil, b, fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(b), size)
+		return Header{}, nil, b, fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(b), size)
 	}
-	return b[:size:size], b[size:], nil
+	return h, b[:size:size], b[size:], nil
+}
+
+// Next is Cut without the header.
+func Next(b []byte) (encoded, rest []byte, err error) {
+	_, encoded, rest, err = Cut(b)
+	return encoded, rest, err
+}
+
+// EndOffset returns the offset behind the last of the batches in b. It is 0 if b is empty, or does not consist
+// of whole batches.
+func EndOffset(b []byte) int64 {
+	var h Header
+	for ; len(b) > 0; b = b[h.Size():] {
+		if h.parse(b) != nil || h.Size() > len(b) {
+			return 0
+		}
+		if h.Size() == len(b) {
+			return h.NextOffset()
+		}
+	}
+	return 0
 }
 
 // Stamp writes base offset and leader epoch into b, a whole batch, in place.

@@ -35,15 +35,11 @@ func (q *Queue) ReadBack(now time.Time, batches []byte, err error) *Effects {
 // addReadBack adds batches of the parked log to the window.
 func (q *Queue) addReadBack(batches []byte) error {
 	for len(batches) > 0 {
-		encoded, rest, err := batch.Next(batches)
+		h, encoded, rest, err := batch.Cut(batches)
 		if err != nil {
 			return fmt.Errorf("%s: parked log: %w", q.partition, err)
 		}
 		batches = rest
-		h, err := batch.ParseHeader(encoded)
-		if err != nil {
-			return fmt.Errorf("%s: parked log: %w", q.partition, err)
-		}
 		if h.NextOffset() > q.end {
 			break // Parked has not been called for this batch yet
 		}

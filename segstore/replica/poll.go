@@ -163,16 +163,11 @@ func (l *local) read(offset int64, sizeMax int) ([]byte, error) {
 	if err != nil || len(records) == 0 || len(records) >= sizeMax {
 		return records, err
 	}
-	var h batch.Header
-	for rest := records; len(rest) > 0; rest = rest[h.Size():] {
-		if h, err = batch.ParseHeader(rest); err != nil || h.Size() > len(rest) {
-			return records, nil // the follower reports the malformed batch
-		}
-	}
-	if h.NextOffset() >= l.log.PlacedOffset() {
+	next := batch.EndOffset(records)
+	if next == 0 || next >= l.log.PlacedOffset() {
 		return records, nil
 	}
-	if more, err := l.log.ReadPlaced(h.NextOffset(), records, sizeMax-len(records)); err == nil {
+	if more, err := l.log.ReadPlaced(next, records, sizeMax-len(records)); err == nil {
 		return more, nil
 	}
 	return records, nil

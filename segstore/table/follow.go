@@ -207,11 +207,7 @@ func (t *Table) read(v *values, b []byte) error {
 	defer t.mu.Unlock()
 	defer t.notifyChange()
 	for len(b) > 0 {
-		encoded, rest, err := batch.Next(b)
-		if err != nil {
-			return err
-		}
-		h, err := batch.ParseHeader(encoded)
+		h, encoded, rest, err := batch.Cut(b)
 		if err != nil {
 			return err
 		}

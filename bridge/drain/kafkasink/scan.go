@@ -221,19 +221,14 @@ func (p centrePartition) scanRange(ctx context.Context, c *drain.Cursor, from, e
 		}
 		next := from
 		for rest := f.Batches; len(rest) > 0; {
-			b, r, err := batch.Next(rest)
+			h, _, r, err := batch.Cut(rest)
 			if errors.Is(err, batch.ErrTruncated) {
 				break
 			}
 			if err != nil {
 				return none, fmt.Errorf("searching %s for our batches at offset %d: %w", p.to, next, err)
 			}
-			rest = r
-			h, err := batch.ParseHeader(b)
-			if err != nil {
-				return none, fmt.Errorf("searching %s for our batches at offset %d: %w", p.to, next, err)
-			}
-			next = max(next, h.NextOffset())
+			rest, next = r, max(next, h.NextOffset())
 			if h.BaseOffset < end && h.Producer.ID == c.Producer && h.Producer.Epoch == c.ProducerEpoch && h.Count > 0 {
 				offset := c.OffsetOf(h.Producer.Sequence)
 				if ours.first < 0 {

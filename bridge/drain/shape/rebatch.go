@@ -58,11 +58,7 @@ func (s *Shaper) span(run []byte, recordsMax int32) (n int, closed bool) {
 	var first batch.Header
 	next, records, size := int64(0), int32(0), batch.HeaderLen
 	for len(run) > 0 {
-		b, rest, err := batch.Next(run)
-		if err != nil {
-			return max(n, 1), true
-		}
-		h, err := batch.ParseHeader(b)
+		h, b, rest, err := batch.Cut(run)
 		if err != nil || h.CheckProduced() != nil {
 			return max(n, 1), true
 		}

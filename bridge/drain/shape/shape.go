@@ -154,11 +154,7 @@ func (e *DamageError) Unwrap() error { return e.Err }
 // of the first one must be valid. A new batch is built in scratch. A stored batch that needs no change is not checked,
 // so the centre detects a damage. If a batch has to be decompressed and is damaged, Next returns a *DamageError.
 func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
-	b, _, err := batch.Next(run)
-	if err != nil {
-		return Piece{}, err
-	}
-	h, err := batch.ParseHeader(b)
+	h, b, _, err := batch.Cut(run)
 	if err != nil {
 		return Piece{}, err
 	}

@@ -329,7 +329,7 @@ func (l *Log) handleResult(x *replica.ReadResult, offset int64) {
 	if l.isHere {
 		return
 	}
-	if end := endOffset(x.Records); end > offset {
+	if end := batch.EndOffset(x.Records); end > offset {
 		if l.prefetchedEnd != offset {
 			l.prefetched = nil
 		}
@@ -337,18 +337,6 @@ func (l *Log) handleResult(x *replica.ReadResult, offset int64) {
 	}
 	l.setBounds(x.LogStart, x.HighWatermark)
 	l.notify()
-}
-
-// endOffset returns the offset behind the last of some batches, 0 without batches.
-func endOffset(batches []byte) (end int64) {
-	for len(batches) > 0 {
-		h, err := batch.ParseHeader(batches)
-		if err != nil || h.Size() > len(batches) {
-			return 0
-		}
-		end, batches = h.NextOffset(), batches[h.Size():]
-	}
-	return end
 }
 
 // readRemote reads records from the first gateway that has them.
