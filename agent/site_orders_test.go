@@ -86,8 +86,8 @@ func TestParkAfter(t *testing.T) {
 		{"park_after = '2s'", 2 * time.Second},
 	} {
 		now, newNumber := time.Now(), func() int64 { return 1 }
-		policy := forward.Policy{ParkAfter: newAgent(t, "[site]\nkey_file = 'k'\n"+test.toml).config.Site.ParkAfter}
-		q := forward.NewQueue(metadata.PartitionID{Stream: "mqtt"}, policy, newNumber, func(metadata.Acks) bool { return true }, 0, 0, forward.Remap{}, now)
+		parkAfter := newAgent(t, "[site]\nkey_file = 'k'\n"+test.toml).config.Site.ParkAfter
+		q := forward.NewQueue(metadata.PartitionID{Stream: "mqtt"}, parkAfter, newNumber, func(metadata.Acks) bool { return true }, 0, 0, forward.Remap{}, now)
 		b := batch.NewBuilder(metadata.CodecNone)
 		b.Append(new(batch.Record))
 		one, _ := b.AppendTo(nil, batch.NoProducer)

@@ -220,7 +220,7 @@ func (s *Site) openReplicas() {
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	s.Forward = forward.New(forward.Config{
 		Store: s.store, Leader: s.Replicas, Image: s.Image, Changed: s.Replicas.Watch, MinInsync: s.minInsync, Logger: s.log,
-		Policy: forward.Policy{ParkAfter: s.config.Site.ParkAfter},
+		ParkAfter: s.config.Site.ParkAfter,
 	})
 }
 

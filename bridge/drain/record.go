@@ -193,7 +193,7 @@ func (r *record) check() error {
 	return r.Live.check()
 }
 
-// DecodeCursor reads the live flow's cursor from a stored record, for tests of sinks.
+// DecodeCursor reads the live flow's cursor from a stored record.
 func DecodeCursor(stored []byte) (Cursor, error) {
 	r, err := decodeRecord(stored)
 	return r.Live.Cursor, err

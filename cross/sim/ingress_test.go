@@ -30,10 +30,10 @@ func (s *Simulation) clockTime() time.Time { return time.Unix(1e6, 0).Add(s.now)
 
 func (in *ingress) open(g *gateway) {
 	p := &g.card.parked
-	policy := forward.Policy{ParkAfter: g.s.ParkAfter}
+	parkAfter := g.s.ParkAfter
 	newID := func() int64 { g.s.producers++; return 1<<62 | g.s.producers }
 	*in = ingress{g: g, leader: metadata.NoNode,
-		queue: forward.NewQueue(partition, policy, newID, func(metadata.Acks) bool { return g.s.MinInsync == 1 }, p.pos, p.end, p.remap, g.s.clockTime())}
+		queue: forward.NewQueue(partition, parkAfter, newID, func(metadata.Acks) bool { return g.s.MinInsync == 1 }, p.pos, p.end, p.remap, g.s.clockTime())}
 	g.s.trace("%s has parked %d to %d, remap %+v", g.name, p.pos, p.end, p.remap)
 	in.apply(in.queue.Tick(g.s.clockTime()))
 }

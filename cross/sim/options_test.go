@@ -28,7 +28,7 @@ type Options struct {
 	Detect        time.Duration // until a failure is detected
 	Produce       time.Duration // between batches of a gateway, average
 	LagMax        time.Duration // replica_lag_max
-	ParkAfter     time.Duration // see forward.Policy
+	ParkAfter     time.Duration // see forward.Config
 	Replace       time.Duration // until replicas of a failed gateway move to others; if 0, never
 	Unclean       bool          // the operator makes unclean elections for a partition without a leader
 	LyingCard     bool          // the first gateway's card confirms flushes that it has not made

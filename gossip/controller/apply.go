@@ -2,7 +2,6 @@ package controller
 
 import (
 	"fmt"
-	"reflect"
 
 	"cistern/gossip/metadata"
 )
@@ -21,7 +20,7 @@ func Apply(img *metadata.Image, index uint64, c metadata.Change) (*metadata.Imag
 }
 
 func (d *draft) apply(c *metadata.Change) metadata.Result {
-	if n := countKinds(c); n != 1 {
+	if n := c.Kinds(); n != 1 {
 		return refuse(metadata.ErrInvalid, "the change has %d kinds instead of one; is this gateway's version too old for it?", n)
 	}
 	switch {
@@ -61,18 +60,6 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 		return d.resume(c.Resume)
 	}
 	return refuse(metadata.ErrInvalid, "this version does not know this kind of change")
-}
-
-// countKinds returns the number of pointers in c that are not nil: a change has one for each kind. It uses
-// reflection, so that it also counts fields that are added to Change later.
-func countKinds(c *metadata.Change) int {
-	v, n := reflect.ValueOf(c).Elem(), 0
-	for i := range v.NumField() {
-		if f := v.Field(i); f.Kind() == reflect.Pointer && !f.IsNil() {
-			n++
-		}
-	}
-	return n
 }
 
 // SiteMax limits the length of the site's random ID.

@@ -1,6 +1,9 @@
 package metadata
 
-import "errors"
+import (
+	"errors"
+	"reflect"
+)
 
 // Change is a change of the site's metadata, an entry of the raft log. Exactly one
 // of its pointers is set. It is encoded as msgpack, so fields are added and never
@@ -25,6 +28,17 @@ type Change struct {
 	PutClock       *PutClock       `msgpack:"clock,omitempty"`
 	BeginEra       *BeginEra       `msgpack:"era,omitempty"`
 	Resume         *Resume         `msgpack:"resume,omitempty"`
+}
+
+// Kinds returns the number of kinds that are set. A valid change has one.
+func (c *Change) Kinds() (n int) {
+	v := reflect.ValueOf(c).Elem()
+	for i := range v.NumField() {
+		if f := v.Field(i); f.Kind() == reflect.Pointer && !f.IsNil() {
+			n++
+		}
+	}
+	return n
 }
 
 // Form gives a new site its random ID. Only the first one has an effect.

@@ -28,7 +28,7 @@ var errNewer = errors.New("written by a newer version of Cistern; update this ga
 
 // encodeChange returns a change as it goes into the log.
 func encodeChange(c metadata.Change) ([]byte, error) {
-	if !hasKind(c) {
+	if c.Kinds() != 1 {
 		return nil, fmt.Errorf("a change needs exactly one kind: %w", metadata.ErrInvalid)
 	}
 	b, err := encode(changeVersion, &c)
@@ -44,23 +44,10 @@ func decodeChange(b []byte) (c metadata.Change, err error) {
 	if err := decode(b, changeVersion, &c); err != nil {
 		return metadata.Change{}, fmt.Errorf("change: %w", err)
 	}
-	if !hasKind(c) {
+	if c.Kinds() != 1 {
 		return c, fmt.Errorf("change of an unknown kind: %w", errNewer)
 	}
 	return c, nil
-}
-
-// hasKind reports whether exactly one kind is set.
-func hasKind(c metadata.Change) bool {
-	n := 0
-	for _, set := range []bool{c.Form != nil, c.Register != nil, c.Fence != nil, c.Evacuate != nil, c.RemoveMember != nil,
-		c.PutStream != nil, c.DeleteStream != nil, c.AlterPartition != nil, c.Elect != nil, c.Reassign != nil,
-		c.PutDrain != nil, c.AssignSource != nil, c.AssignDrain != nil, c.PutDrains != nil, c.PutClock != nil, c.BeginEra != nil, c.Resume != nil} {
-		if set {
-			n++
-		}
-	}
-	return n == 1
 }
 
 // imageRecord is an image as encoded in a snapshot. It has sorted lists instead

@@ -116,17 +116,6 @@ func TestChangeNeedsOneKind(t *testing.T) {
 	if _, err := encodeChange(big); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("too large: got %v, want %v", err, ErrTooLarge)
 	}
-	// hasKind has to know all fields of metadata.Change.
-	v := reflect.ValueOf(&metadata.Change{}).Elem()
-	for i := range v.NumField() {
-		if f := v.Field(i); f.Kind() == reflect.Pointer {
-			f.Set(reflect.New(f.Type().Elem()))
-			if !hasKind(v.Interface().(metadata.Change)) {
-				t.Errorf("hasKind does not know %s", v.Type().Field(i).Name)
-			}
-			f.SetZero()
-		}
-	}
 }
 
 func FuzzFrames(f *testing.F) {

@@ -83,7 +83,7 @@ func formAndCopy(t *testing.T, names []string) (cuts []map[string]string) {
 				continue // nothing was written yet
 			}
 			copyTo := filepath.Join(cards[name], FileName)
-			if err := stores[name].view(func(tx *bolt.Tx) error { return tx.CopyFile(copyTo, 0o600) }); err != nil {
+			if err := stores[name].db.View(func(tx *bolt.Tx) error { return tx.CopyFile(copyTo, 0o600) }); err != nil {
 				t.Error(err)
 			}
 		}

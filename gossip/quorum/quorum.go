@@ -169,7 +169,7 @@ func (q *Quorum) start() error {
 	if err != nil {
 		return err
 	}
-	r, err := raft.NewRaft(raftConfig(&q.c), q.machine, monotonic{cache}, q.store, snapshots{q.store}, q.trans)
+	r, err := raft.NewRaft(raftConfig(&q.c), q.machine, cache, q.store, snapshots{q.store}, q.trans)
 	if err != nil {
 		return fmt.Errorf("start raft: %w", errors.Join(err, q.trans.Close()))
 	}
@@ -177,12 +177,6 @@ func (q *Quorum) start() error {
 	q.trans.start()
 	return nil
 }
-
-// monotonic adds IsMonotonic to raft's log cache. The store below the cache has it.
-type monotonic struct{ *raft.LogCache }
-
-// IsMonotonic implements raft.MonotonicLogStore.
-func (monotonic) IsMonotonic() bool { return true }
 
 func raftConfig(c *Config) *raft.Config {
 	r := raft.DefaultConfig()

@@ -64,7 +64,7 @@ func decodeEntry(index uint64, v []byte, l *raft.Log) error {
 
 // verify reads the whole file and checks every checksum.
 func (s *store) verify() error {
-	return s.view(func(tx *bolt.Tx) error {
+	return s.db.View(func(tx *bolt.Tx) error {
 		snapshot, err := verifySnapshots(tx)
 		if err != nil {
 			return err

@@ -32,7 +32,7 @@ func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, c ra
 
 // List implements raft.SnapshotStore: newest first.
 func (s snapshots) List() (list []*raft.SnapshotMeta, err error) {
-	err = s.view(func(tx *bolt.Tx) error {
+	err = s.db.View(func(tx *bolt.Tx) error {
 		c := tx.Bucket(bucketSnapshots).Cursor()
 		for k, v := c.Last(); k != nil; k, v = c.Prev() {
 			r, err := decodeSnapshotRecord(k, v)
@@ -48,7 +48,7 @@ func (s snapshots) List() (list []*raft.SnapshotMeta, err error) {
 
 // Open implements raft.SnapshotStore.
 func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, err error) {
-	err = s.view(func(tx *bolt.Tx) error {
+	err = s.db.View(func(tx *bolt.Tx) error {
 		var key []byte
 		if _, err := fmt.Sscanf(id, "%x", &key); err != nil {
 			return fmt.Errorf("snapshot %q: %w", id, err)

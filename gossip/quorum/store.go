@@ -67,10 +67,6 @@ func openStore(dir string) (*store, error) {
 	return s, nil
 }
 
-func (s *store) view(fn func(tx *bolt.Tx) error) error {
-	return s.db.View(fn)
-}
-
 func (s *store) update(fn func(tx *bolt.Tx) error) error {
 	err := s.flushes.Measure(func() error {
 		if s.pause != nil {
@@ -102,7 +98,7 @@ func (s *store) FirstIndex() (uint64, error) { return s.edge((*bolt.Cursor).Firs
 func (s *store) LastIndex() (uint64, error) { return s.edge((*bolt.Cursor).Last) }
 
 func (s *store) edge(move func(*bolt.Cursor) (k, v []byte)) (index uint64, err error) {
-	err = s.view(func(tx *bolt.Tx) error {
+	err = s.db.View(func(tx *bolt.Tx) error {
 		if k, _ := move(tx.Bucket(bucketLog).Cursor()); len(k) == 8 {
 			index = binary.BigEndian.Uint64(k)
 		}
@@ -113,7 +109,7 @@ func (s *store) edge(move func(*bolt.Cursor) (k, v []byte)) (index uint64, err e
 
 // GetLog implements raft.LogStore.
 func (s *store) GetLog(index uint64, l *raft.Log) error {
-	return s.view(func(tx *bolt.Tx) error {
+	return s.db.View(func(tx *bolt.Tx) error {
 		v := tx.Bucket(bucketLog).Get(logKey(index))
 		if v == nil {
 			return raft.ErrLogNotFound
@@ -206,7 +202,7 @@ func (s *store) Set(key, value []byte) error {
 
 // Get implements raft.StableStore. It returns nil if there is no value.
 func (s *store) Get(key []byte) (value []byte, err error) {
-	err = s.view(func(tx *bolt.Tx) error {
+	err = s.db.View(func(tx *bolt.Tx) error {
 		v := tx.Bucket(bucketStable).Get(key)
 		if v == nil {
 			return nil
@@ -264,7 +260,7 @@ func (s *store) GetUint64(key []byte) (uint64, error) {
 
 // isNew reports whether this gateway never had a log entry and never voted. Then it may use any term.
 func (s *store) isNew() (yes bool, err error) {
-	err = s.view(func(tx *bolt.Tx) error {
+	err = s.db.View(func(tx *bolt.Tx) error {
 		entry, _ := tx.Bucket(bucketLog).Cursor().First()
 		snapshot, _ := tx.Bucket(bucketSnapshots).Cursor().First()
 		stable := tx.Bucket(bucketStable)

@@ -114,7 +114,7 @@ func isGap(err error) bool {
 
 // backOff delays the next attempt, longer after each error.
 func (q *Queue) backOff(now time.Time) {
-	q.backoff = min(max(2*q.backoff, q.policy.BackoffMin), q.policy.BackoffMax)
+	q.backoff = min(max(2*q.backoff, BackoffMin), BackoffMax)
 	q.retryAt = now.Add(q.backoff)
 }
 

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -36,7 +37,9 @@ type Config struct {
 	// MinInsync returns how many replicas need a record before it is confirmed with
 	// acks=all. If this is 1, parked records are confirmed.
 	MinInsync func(metadata.PartitionID) int
-	Policy    Policy
+	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
+	// wait that long for a confirmation. 0 or less stands for ParkAfterDefault ("auto" in a configuration file is -1).
+	ParkAfter time.Duration
 	Logger    *slog.Logger
 }
 
@@ -64,7 +67,6 @@ var _ ingest.Journal = (*Forwarder)(nil)
 
 // New returns a Forwarder with the batches that earlier processes have parked. Run sends them.
 func New(cfg Config) *Forwarder {
-	cfg.Policy.setDefaults()
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -20,7 +20,7 @@ func (q *Queue) park(now time.Time) {
 		return
 	}
 	atOnce := q.pos < q.end && q.cause != nil
-	if !atOnce && now.Before((*waiting)[0].since.Add(q.policy.ParkAfter)) {
+	if !atOnce && now.Before((*waiting)[0].since.Add(q.parkAfter)) {
 		return
 	}
 	if !slices.ContainsFunc(q.waiting(), func(it *Item) bool { return q.confirmsParked(it.Acks) }) {
@@ -99,7 +99,7 @@ func (q *Queue) refuse(now time.Time) {
 	}
 	for waiting := q.oldest(); len(*waiting) > 0; waiting = q.oldest() {
 		it := (*waiting)[0]
-		if now.Before(it.since.Add(q.policy.RefuseAfter)) {
+		if now.Before(it.since.Add(RefuseAfter)) {
 			return
 		}
 		q.answer(it, -1, q.parkErr)

@@ -84,7 +84,7 @@ func TestRefusedBatchInDoubt(t *testing.T) {
 	m.reply(m.inFlight()[0], replica.ErrFull)
 	_ = m.leader.take(old.Batch) // the former leader takes it, and the answer is lost
 	m.reply(old, replica.ErrUnreachable)
-	m.sleep(BackoffMinDefault)
+	m.sleep(BackoffMin)
 	next := slices.Clone(m.inFlight())
 	if len(next) == 0 || producerOf(next[0]).Sequence == 0 {
 		t.Fatalf("%d batches sent, want some with higher sequence numbers", len(next))
@@ -213,7 +213,7 @@ func TestWaitInMemory(t *testing.T) {
 func TestBackoff(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	for want := BackoffMinDefault; want < ParkAfterDefault/2; want *= 2 {
+	for want := BackoffMin; want < ParkAfterDefault/2; want *= 2 {
 		m.reply(m.inFlight()[0], replica.ErrNoLeader)
 		m.sleep(want - 1)
 		if len(m.inFlight()) != 0 {
@@ -258,11 +258,11 @@ func TestLostParkedBatch(t *testing.T) {
 		for _, a := range slices.Clone(m.inFlight()) {
 			m.reply(a, replica.ErrNoLeader)
 		}
-		m.sleep(BackoffMaxDefault)
+		m.sleep(BackoffMax)
 	}
 	m.park()
 	for m.reading < 0 {
-		m.sleep(BackoffMaxDefault)
+		m.sleep(BackoffMax)
 	}
 	m.reading = -1
 	first, _ := batch.ParseHeader(m.parked[0])
@@ -286,14 +286,14 @@ func TestFlashIsFull(t *testing.T) {
 	if m.q.CheckWritable(m.now) == nil || len(m.answered) != 0 {
 		t.Fatalf("CheckWritable: %v, answers %v; want an error, no answers", m.q.CheckWritable(m.now), m.answered)
 	}
-	for at := m.now; m.now.Sub(at) < RefuseAfterDefault; m.sleep(parkRetry) {
+	for at := m.now; m.now.Sub(at) < RefuseAfter; m.sleep(parkRetry) {
 		if m.parking != nil {
 			m.parking = nil
 			m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
 		}
 	}
 	if m.answered[1] != segstore.ErrFull {
-		t.Errorf("answers after %s: %v, want ErrFull for record 1", RefuseAfterDefault, m.answered)
+		t.Errorf("answers after %s: %v, want ErrFull for record 1", RefuseAfter, m.answered)
 	}
 	m.submit()
 	m.finish()

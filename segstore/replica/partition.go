@@ -64,7 +64,6 @@ type Partition struct {
 	electAfter   time.Duration
 	unsure       bool // the log may lack confirmed records since the process began: see hasMore
 	hw           int64
-	missing      int64
 	broken       string
 	producers    *Producers
 
@@ -84,7 +83,6 @@ func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partit
 	}
 	p := &Partition{id: id, log: log, opt: o, epoch: -1, resigned: -1, unsure: true, producers: NewProducers(),
 		incarnations: map[metadata.NodeID]uint64{}}
-	p.missing = max(0, hw-log.EndOffset())
 	p.hw = min(max(hw, log.StartOffset()), log.EndOffset())
 	return p
 }

@@ -243,8 +243,8 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 	site.storeHighWatermark(B)
 	site.gateways[B].log.cut(1)
 	site.start(B)
-	if n := site.gateways[B].Missing(); n != 2 || site.gateways[B].HighWatermark() != 1 {
-		t.Fatalf("%d records are missing and the high watermark is %d, want 2 and 1", n, site.gateways[B].HighWatermark())
+	if hw := site.gateways[B].HighWatermark(); hw != 1 {
+		t.Fatalf("the high watermark is %d, want 1", hw)
 	}
 	site.notify(A, B)
 	site.answer(A, B, site.request(B))

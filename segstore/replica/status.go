@@ -66,11 +66,6 @@ func (p *Partition) Leader() metadata.NodeID {
 	return p.state.Leader
 }
 
-// Missing returns how many offsets below the stored high watermark were missing when the log was
-// opened. If there are any, flash lost confirmed records, and the gateway has to register as
-// unclean.
-func (p *Partition) Missing() int64 { return p.missing }
-
 // Producers returns a copy of the table of producers up to the high watermark, to be stored. Later
 // batches may still be cut off and replaced before the next copy is stored. After a restart they
 // are read from the log.
