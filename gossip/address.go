@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -36,10 +37,7 @@ func bindAddr(s string) (netip.AddrPort, error) {
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	if host == "" {
-		host = "0.0.0.0"
-	}
-	ip, err := netip.ParseAddr(host)
+	ip, err := netip.ParseAddr(cmp.Or(host, "0.0.0.0"))
 	if err != nil {
 		return netip.AddrPort{}, fmt.Errorf("address %s: %q is not an IP address", s, host)
 	}
@@ -58,18 +56,19 @@ func advertised(s string) (netip.Addr, error) {
 }
 
 // IsLocal reports whether this machine has an address.
-func IsLocal(addr netip.Addr) bool { return localAddrs()[addr] }
+func IsLocal(addr netip.Addr) bool {
+	addrs, _ := net.InterfaceAddrs()
+	return hasAddr(addrs, addr)
+}
 
-// localAddrs returns every address of this machine.
-func localAddrs() map[netip.Addr]bool {
-	found := map[netip.Addr]bool{}
-	addrs, _ := net.InterfaceAddrs() // after an error only the bound address counts as local
+// hasAddr reports whether addr is one of the addresses of an interface.
+func hasAddr(addrs []net.Addr, addr netip.Addr) bool {
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok {
-			if ip, ok := netip.AddrFromSlice(n.IP); ok {
-				found[ip.Unmap()] = true
+			if ip, ok := netip.AddrFromSlice(n.IP); ok && ip.Unmap() == addr {
+				return true
 			}
 		}
 	}
-	return found
+	return false
 }

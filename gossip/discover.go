@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -51,16 +52,8 @@ func (n *neighbors) add(addr netip.AddrPort) {
 func (n *neighbors) list() []netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	var list []netip.AddrPort
-	for addr, at := range n.seen {
-		if time.Since(at) > neighborFor {
-			delete(n.seen, addr)
-			continue
-		}
-		list = append(list, addr)
-	}
-	slices.SortFunc(list, netip.AddrPort.Compare)
-	return list
+	maps.DeleteFunc(n.seen, func(_ netip.AddrPort, at time.Time) bool { return time.Since(at) > neighborFor })
+	return slices.SortedFunc(maps.Keys(n.seen), netip.AddrPort.Compare)
 }
 
 // keepDiscovering announces this gateway by mDNS and searches for others of its

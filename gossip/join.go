@@ -98,8 +98,7 @@ func (j *joiner) joinPresent() {
 	if time.Since(j.began) > youngFor {
 		return
 	}
-	present := slices.DeleteFunc(j.m.roster.list(), func(x Member) bool { return !x.State.Present() || x.Name == j.m.config.Name })
-	if len(present) > 0 {
+	if present := j.m.others(); len(present) > 0 {
 		_, _ = j.list.Join([]string{present[rand.IntN(len(present))].Addr}) // the next round tries again
 	}
 }
@@ -166,12 +165,7 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 
 // isNameTaken reports whether another gateway has the name of this one.
 func (j *joiner) isNameTaken() bool {
-	for _, c := range j.m.roster.listConflicts() {
-		if c.Name == j.m.config.Name {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(j.m.roster.listConflicts(), func(c Conflict) bool { return c.Name == j.m.config.Name })
 }
 
 // resolve returns the IP addresses of a configured address. A host name is resolved
@@ -179,10 +173,7 @@ func (j *joiner) isNameTaken() bool {
 // otherwise.
 func (j *joiner) resolve(ctx context.Context, s string, present map[netip.AddrPort]bool) []netip.AddrPort {
 	last := j.resolved[s]
-	useful := false
-	for _, addr := range last.addrs {
-		useful = useful || present[addr] || j.m.isSelf(addr)
-	}
+	useful := slices.ContainsFunc(last.addrs, func(addr netip.AddrPort) bool { return present[addr] || j.m.isSelf(addr) })
 	if useful && time.Since(last.at) < j.m.config.Profile.PushPullInterval {
 		return last.addrs
 	}
@@ -226,5 +217,5 @@ func (m *Membership) isSelf(addr netip.AddrPort) bool {
 	if addr.Port() != m.transport.port() {
 		return false
 	}
-	return addr.Addr() == m.bind.Addr() || m.bind.Addr().IsUnspecified() && localAddrs()[addr.Addr()]
+	return addr.Addr() == m.bind.Addr() || m.bind.Addr().IsUnspecified() && IsLocal(addr.Addr())
 }

@@ -3,6 +3,7 @@ package gossip
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"strings"
 	"time"
 
@@ -97,11 +98,7 @@ func (m *Membership) logStates(logged map[string]State) {
 		logged[x.Name] = x.State
 		m.logState(x, before, known)
 	}
-	for name := range logged { // removed from the roster
-		if !present[name] {
-			delete(logged, name)
-		}
-	}
+	maps.DeleteFunc(logged, func(name string, _ State) bool { return !present[name] }) // removed from the roster
 }
 
 func (m *Membership) logState(x Member, before State, known bool) {

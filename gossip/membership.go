@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log"
@@ -96,9 +97,7 @@ func (m *Membership) prepare() (err error) {
 	if c.Profile == (Profile{}) {
 		_, c.Profile = ProfileOf(c.Bind)
 	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
-	}
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.network == nil {
 		c.network = kernelNetwork{}
 	}

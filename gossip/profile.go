@@ -97,21 +97,10 @@ func isWireless(sysfs string, i *net.Interface) bool {
 
 // interfaceOf returns the interface that has the address, nil if none has.
 func interfaceOf(addr netip.Addr) *net.Interface {
-	all, err := net.Interfaces()
-	if err != nil {
-		return nil
-	}
+	all, _ := net.Interfaces()
 	for _, i := range all {
-		addrs, err := i.Addrs()
-		if err != nil {
-			continue
-		}
-		for _, a := range addrs {
-			if n, ok := a.(*net.IPNet); ok {
-				if ip, ok := netip.AddrFromSlice(n.IP); ok && ip.Unmap() == addr.WithZone("") {
-					return &i
-				}
-			}
+		if addrs, _ := i.Addrs(); hasAddr(addrs, addr.WithZone("")) {
+			return &i
 		}
 	}
 	return nil

@@ -72,10 +72,8 @@ func (m *Membership) pauseProbes() {
 	if ended != nil {
 		pause = restPause
 	}
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(pause):
 	case <-ended:
 	case <-m.transport.ctx.Done():
 	}

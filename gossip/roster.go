@@ -146,14 +146,8 @@ func (r *roster) addConflict(name, addr, other string) {
 func (r *roster) listConflicts() []Conflict {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var list []Conflict
-	for key, c := range r.conflicts {
-		if time.Since(c.At) > conflictFor {
-			delete(r.conflicts, key)
-			continue
-		}
-		list = append(list, c)
-	}
+	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return time.Since(c.At) > conflictFor })
+	list := slices.Collect(maps.Values(r.conflicts))
 	slices.SortFunc(list, func(a, b Conflict) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Other, b.Other)) })
 	return list
 }

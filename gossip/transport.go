@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -72,10 +74,7 @@ func (t *transport) Shutdown() error {
 	t.cancel()
 	err := errors.Join(t.tcp.Close(), t.udp.Close())
 	t.mu.Lock()
-	open := make([]*limitedConn, 0, len(t.inbound))
-	for s := range t.inbound {
-		open = append(open, s)
-	}
+	open := slices.Collect(maps.Keys(t.inbound))
 	t.mu.Unlock()
 	for _, s := range open {
 		s.Close()

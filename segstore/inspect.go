@@ -151,11 +151,7 @@ func (n *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged fun
 	if n.slots[i].spare {
 		return nil
 	}
-	return n.walk(n.slots[i], fn, damaged)
-}
-
-func (n *Inspector) walk(f slotInfo, fn func(segment.Commit) error, damaged func(*segment.Damage)) error {
-	seqEnd := uint64(0)
+	f, seqEnd := n.slots[i], uint64(0)
 	if f.sealed {
 		seqEnd = f.last + 1
 	}

@@ -1,6 +1,7 @@
 package segstore
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"encoding/binary"
@@ -362,7 +363,10 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	for w := range openWorkers {
 		wg.Go(func() {
 			for i := w; i < len(out) && errs[w] == nil; i += openWorkers {
-				errs[w] = s.readSlotHead(&out[i])
+				errs[w] = readSlot(s.fs, s.pool.path(out[i].slot), func(file vfs.File, size int64) error {
+					out[i].size = size
+					return s.readSlotHead(&out[i], file)
+				})
 			}
 		})
 	}
@@ -376,15 +380,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	return out, errors.Join(errs...)
 }
 
-func (s *Store) readSlotHead(f *slotInfo) error {
-	file, err := s.fs.OpenRead(s.pool.path(f.slot))
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	if f.size, err = file.Size(); err != nil {
-		return err
-	}
+func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 	if f.size < 2*segment.PageSize {
 		f.damaged = fmt.Errorf("the file has only %d bytes", f.size)
 		return nil
@@ -464,11 +460,4 @@ func neverWritten(f vfs.File, size int64) bool {
 	return true
 }
 
-func allZero(b []byte) bool {
-	for _, c := range b {
-		if c != 0 {
-			return false
-		}
-	}
-	return true
-}
+func allZero(b []byte) bool { return bytes.Count(b, []byte{0}) == len(b) }

@@ -135,8 +135,7 @@ const neighboursMax = 64
 func (g *Log) epochNear(offset int64, next func(*CorruptError) int64) int32 {
 	for range neighboursMax {
 		b, err := g.readTo(g.synced, offset, nil, 1)
-		c := (*CorruptError)(nil)
-		if errors.As(err, &c) {
+		if c, ok := errors.AsType[*CorruptError](err); ok {
 			offset = next(c)
 			continue
 		}

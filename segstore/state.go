@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -184,10 +185,7 @@ func (s *State) set(key string, value []byte) (stateEntry, error) {
 func (s *State) all() ([]stateEntry, uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := make([]stateEntry, 0, len(s.entries))
-	for _, e := range s.entries {
-		out = append(out, e)
-	}
+	out := slices.AppendSeq(make([]stateEntry, 0, len(s.entries)), maps.Values(s.entries))
 	slices.SortFunc(out, func(a, b stateEntry) int { return strings.Compare(a.Key, b.Key) })
 	return out, s.version
 }

@@ -1,13 +1,15 @@
 package segstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"path/filepath"
-	"sort"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -136,19 +138,13 @@ func (c *Config) setDefaults() error {
 	if c.Dir == "" {
 		return errors.New("store: no folder was named")
 	}
-	if c.SegmentBytes == 0 {
-		c.SegmentBytes = SegmentBytesDefault
-	}
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, SegmentBytesDefault)
 	if c.SegmentBytes < SegmentBytesMin || c.SegmentBytes > SegmentBytesMax || c.SegmentBytes%segment.PageSize != 0 {
 		return fmt.Errorf("store: segment_bytes is %d, allowed are multiples of %d from %d to %d",
 			c.SegmentBytes, segment.PageSize, SegmentBytesMin, SegmentBytesMax)
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.FS == nil {
-		c.FS = vfs.OS
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.FS = cmp.Or(c.FS, vfs.OS)
 	if c.Clock.Wall == nil {
 		c.Clock.Wall = time.Now
 	}
@@ -218,27 +214,14 @@ func (s *Store) Stream(name string) (metadata.StreamConfig, bool) {
 func (s *Store) Streams() []metadata.StreamConfig {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	out := make([]metadata.StreamConfig, 0, len(s.streams))
-	for _, c := range s.streams {
-		out = append(out, c)
-	}
-	sort.Slice(out, func(i, j int) bool { return out[i].Name < out[j].Name })
-	return out
+	return slices.SortedFunc(maps.Values(s.streams), func(a, b metadata.StreamConfig) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // Logs returns the logs of all partitions, by stream and partition.
 func (s *Store) Logs() []*Log {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	out := make([]*Log, 0, len(s.logs))
-	for _, g := range s.logs {
-		out = append(out, g)
-	}
-	sort.Slice(out, func(i, j int) bool {
-		a, b := out[i].Partition(), out[j].Partition()
-		return a.Stream < b.Stream || a.Stream == b.Stream && a.Partition < b.Partition
-	})
-	return out
+	return slices.SortedFunc(maps.Values(s.logs), func(a, b *Log) int { return a.Partition().Compare(b.Partition()) })
 }
 
 // Run zeroes spare segments, applies retention and repairs latched lanes, until ctx

@@ -292,13 +292,11 @@ func (f *flow) planRetry(err error) time.Duration {
 }
 
 func (f *flow) pause(ctx context.Context, retryNow <-chan struct{}, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
 	case <-ctx.Done():
 	case <-retryNow:
 		f.backoff.Reset()
-	case <-t.C:
+	case <-time.After(d):
 	}
 }
 

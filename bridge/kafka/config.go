@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -46,12 +47,8 @@ type Config struct {
 
 func (c *Config) withDefaults() Config {
 	d := *c
-	if d.DialTimeout == 0 {
-		d.DialTimeout = DialTimeoutDefault
-	}
-	if d.RequestTimeout == 0 {
-		d.RequestTimeout = RequestTimeoutDefault
-	}
+	d.DialTimeout = cmp.Or(d.DialTimeout, DialTimeoutDefault)
+	d.RequestTimeout = cmp.Or(d.RequestTimeout, RequestTimeoutDefault)
 	if d.Dial == nil {
 		d.Dial = (&net.Dialer{}).DialContext
 	}

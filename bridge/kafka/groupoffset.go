@@ -34,9 +34,7 @@ func (c *Client) Commit(ctx context.Context, o GroupOffset) error {
 	req.Group, req.Generation = o.Group, -1
 	p := kmsg.NewOffsetCommitRequestTopicPartition()
 	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = o.Partition, o.Offset, -1, &o.Metadata
-	rt := kmsg.NewOffsetCommitRequestTopic()
-	rt.Topic, rt.Partitions = o.Topic, append(rt.Partitions, p)
-	req.Topics = append(req.Topics, rt)
+	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: o.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.OffsetCommitResponse](ctx, c, o.Node, req)
 	if err != nil {
 		return fmt.Errorf("offset of group %q: %w", o.Group, err)
@@ -57,9 +55,7 @@ func (c *Client) Committed(ctx context.Context, node int32, group, topic string,
 	o := GroupOffset{Group: group, Node: node, Topic: topic, Partition: partition, Offset: -1}
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group = group
-	t := kmsg.NewOffsetFetchRequestTopic()
-	t.Topic, t.Partitions = topic, []int32{partition}
-	req.Topics = append(req.Topics, t)
+	req.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{partition}}}
 	resp, err := request[*kmsg.OffsetFetchResponse](ctx, c, node, req)
 	if err != nil {
 		return o, fmt.Errorf("offset of group %q: %w", group, err)

@@ -52,9 +52,7 @@ func (c *Client) Metadata(ctx context.Context, topics ...string) (*Cluster, erro
 	req.AllowAutoTopicCreation = false
 	req.Topics = []kmsg.MetadataRequestTopic{} // empty: no topics; nil would be all
 	for _, name := range topics {
-		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = kmsg.StringPtr(name)
-		req.Topics = append(req.Topics, t)
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
 	resp, err := requestAny[*kmsg.MetadataResponse](ctx, c, req)
 	if err != nil {

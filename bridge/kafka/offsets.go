@@ -35,9 +35,7 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 	req.ReplicaID = replica
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Partition, p.Timestamp = partition, timestamp
-	t := kmsg.NewListOffsetsRequestTopic()
-	t.Topic, t.Partitions = topic, append(t.Partitions, p)
-	req.Topics = append(req.Topics, t)
+	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.ListOffsetsResponse](ctx, c, leader, req)
 	if err != nil {
 		return 0, fmt.Errorf("offsets of %s/%d: %w", topic, partition, err)
@@ -74,9 +72,7 @@ func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partitio
 	req.SessionEpoch = -1 // no fetch session
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, req.MaxBytes
-	t := kmsg.NewFetchRequestTopic()
-	t.Topic, t.Partitions = topic, append(t.Partitions, p)
-	req.Topics = append(req.Topics, t)
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.FetchResponse](ctx, c, leader, req)
 	if err != nil {
 		return Fetched{}, fmt.Errorf("fetching %s/%d from offset %d: %w", topic, partition, offset, err)

@@ -78,10 +78,8 @@ func (c *Conn) Produce(batches []Batch, extra time.Duration, done func([]Produce
 		if writeBy.IsZero() || !b.WriteBy.IsZero() && b.WriteBy.Before(writeBy) {
 			writeBy = b.WriteBy
 		}
-		p := kmsg.NewProduceRequestTopicPartition()
-		p.Partition, p.Records = b.Partition, b.Bytes
 		t := topicOf(req, b.Topic)
-		t.Partitions = append(t.Partitions, p)
+		t.Partitions = append(t.Partitions, kmsg.ProduceRequestTopicPartition{Partition: b.Partition, Records: b.Bytes})
 	}
 	return c.start(req, extra, writeBy, func(resp kmsg.Response, err error) {
 		if err != nil {
@@ -133,9 +131,7 @@ func topicOf(req *kmsg.ProduceRequest, name string) *kmsg.ProduceRequestTopic {
 			return &req.Topics[i]
 		}
 	}
-	t := kmsg.NewProduceRequestTopic()
-	t.Topic = name
-	req.Topics = append(req.Topics, t)
+	req.Topics = append(req.Topics, kmsg.ProduceRequestTopic{Topic: name})
 	return &req.Topics[len(req.Topics)-1]
 }
 

@@ -38,9 +38,7 @@ type ProducerState struct {
 // expired. The user needs the right READ on the topic.
 func (c *Client) Producers(ctx context.Context, leader int32, topic string, partition int32) ([]ProducerState, error) {
 	req := kmsg.NewPtrDescribeProducersRequest()
-	t := kmsg.NewDescribeProducersRequestTopic()
-	t.Topic, t.Partitions = topic, []int32{partition}
-	req.Topics = append(req.Topics, t)
+	req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: []int32{partition}}}
 	resp, err := request[*kmsg.DescribeProducersResponse](ctx, c, leader, req)
 	if err != nil {
 		return nil, fmt.Errorf("producers of %s/%d: %w", topic, partition, err)

@@ -159,9 +159,7 @@ func (s *Server) apiVersions(version int16) *kmsg.ApiVersionsResponse {
 		resp.Version, resp.ErrorCode = 0, codeUnsupportedVersion
 	}
 	offer := func(key kmsg.Key, v VersionRange) {
-		k := kmsg.NewApiVersionsResponseApiKey()
-		k.ApiKey, k.MinVersion, k.MaxVersion = int16(key), v.Min, v.Max
-		resp.ApiKeys = append(resp.ApiKeys, k)
+		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(key), MinVersion: v.Min, MaxVersion: v.Max})
 	}
 	offer(kmsg.ApiVersions, apiVersionsRange)
 	for key, r := range s.routes {

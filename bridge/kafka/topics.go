@@ -43,9 +43,7 @@ func (c *Client) createTopic(ctx context.Context, name string, partitions int32,
 	t := kmsg.NewCreateTopicsRequestTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor = name, partitions, -1
 	for setting, value := range settings {
-		config := kmsg.NewCreateTopicsRequestTopicConfig()
-		config.Name, config.Value = setting, &value
-		t.Configs = append(t.Configs, config)
+		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: setting, Value: &value})
 	}
 	req.Topics = append(req.Topics, t)
 	resp, err := requestController[*kmsg.CreateTopicsResponse](ctx, c, req)

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"slices"
 
 	"cistern/gossip/metadata"
@@ -128,14 +129,10 @@ func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, 
 func (pl *placement) byLoad(fullestFirst bool) []metadata.Member {
 	out := slices.Clone(pl.members)
 	slices.SortStableFunc(out, func(a, b metadata.Member) int {
-		x, y := uint64(pl.replicas[a.ID])*weight(&b), uint64(pl.replicas[b.ID])*weight(&a)
-		switch {
-		case x == y:
-			return 0
-		case (x < y) != fullestFirst:
-			return -1
+		if fullestFirst {
+			a, b = b, a
 		}
-		return 1
+		return cmp.Compare(uint64(pl.replicas[a.ID])*weight(&b), uint64(pl.replicas[b.ID])*weight(&a))
 	})
 	return out
 }

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -26,13 +27,7 @@ func ValidateImage(img *metadata.Image) error {
 	if len(img.Members) > metadata.MembersMax || len(img.Streams) > metadata.StreamsMax || countPartitions(img) > PartitionsMax || len(img.Sources) > SourcesMax {
 		return fmt.Errorf("%d members, %d streams, %d partitions, %d sources: too many", len(img.Members), len(img.Streams), countPartitions(img), len(img.Sources))
 	}
-	if err := checkDrains(img); err != nil {
-		return err
-	}
-	if err := checkClocks(img); err != nil {
-		return err
-	}
-	if err := checkSources(img); err != nil {
+	if err := cmp.Or(checkDrains(img), checkClocks(img), checkSources(img)); err != nil {
 		return err
 	}
 	for name, s := range img.Streams {

@@ -120,15 +120,12 @@ func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState,
 // listSome lists the first few partitions, for an error message.
 func listSome(ids []metadata.PartitionID) string {
 	const shown = 5
-	var b strings.Builder
-	for i, id := range ids[:min(len(ids), shown)] {
-		if i > 0 {
-			b.WriteString(", ")
-		}
-		b.WriteString(id.String())
+	var names []string
+	for _, id := range ids[:min(len(ids), shown)] {
+		names = append(names, id.String())
 	}
 	if len(ids) > shown {
-		b.WriteString(" and others")
+		return strings.Join(names, ", ") + " and others"
 	}
-	return b.String()
+	return strings.Join(names, ", ")
 }

@@ -3,6 +3,7 @@ package controller
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"unicode"
 	"unicode/utf8"
 
@@ -153,11 +154,8 @@ func checkText(field, s string, limit int, required bool) error {
 		return fmt.Errorf("%s has %d bytes, at most %d are allowed", field, len(s), limit)
 	case !utf8.ValidString(s):
 		return fmt.Errorf("%s %q is not UTF-8", field, s)
-	}
-	for _, c := range s {
-		if !unicode.IsPrint(c) {
-			return fmt.Errorf("%s %q has characters that can't be printed", field, s)
-		}
+	case strings.ContainsFunc(s, func(c rune) bool { return !unicode.IsPrint(c) }):
+		return fmt.Errorf("%s %q has characters that can't be printed", field, s)
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ package metadata
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -216,7 +217,7 @@ func (c StreamConfig) Validate() error {
 	switch {
 	case c.Partitions < 1 || c.Partitions > PartitionsMax:
 		return fmt.Errorf("stream %q: partitions is %d, allowed are 1 to %d", c.Name, c.Partitions, PartitionsMax)
-	case !isLane(c.Lane):
+	case !slices.Contains(Lanes, c.Lane):
 		return fmt.Errorf("stream %q: lane is %q, allowed are %s", c.Name, c.Lane, strings.Join(Lanes, ", "))
 	case c.FirstTarget < 0:
 		return fmt.Errorf("stream %q: first target is %d, it can't be negative", c.Name, c.FirstTarget)
@@ -238,15 +239,6 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: min_insync is %d, allowed are 0 (the default) to the number of replicas", c.Name, c.MinInsync)
 	}
 	return nil
-}
-
-func isLane(name string) bool {
-	for _, l := range Lanes {
-		if l == name {
-			return true
-		}
-	}
-	return false
 }
 
 // ValidateStreamName returns an error unless Kafka allows the name for a topic. It

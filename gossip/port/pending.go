@@ -2,6 +2,7 @@ package port
 
 import (
 	"net/netip"
+	"slices"
 	"sync"
 )
 
@@ -26,23 +27,15 @@ func (g *pendingConns) add(c *conn) (evicted *conn) {
 		count[w.host]++
 		most = max(most, count[w.host])
 	}
-	for i, w := range g.waiting {
-		if count[w.host] == most {
-			g.waiting = append(g.waiting[:i], g.waiting[i+1:]...)
-			return w
-		}
-	}
-	return nil // not reached
+	i := slices.IndexFunc(g.waiting, func(w *conn) bool { return count[w.host] == most })
+	evicted = g.waiting[i]
+	g.waiting = slices.Delete(g.waiting, i, i+1)
+	return evicted
 }
 
 // remove removes c, unless it was evicted.
 func (g *pendingConns) remove(c *conn) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for i, w := range g.waiting {
-		if w == c {
-			g.waiting = append(g.waiting[:i], g.waiting[i+1:]...)
-			return
-		}
-	}
+	g.waiting = slices.DeleteFunc(g.waiting, func(w *conn) bool { return w == c })
 }

@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -120,15 +121,11 @@ func (c *Config) validate() error {
 	case c.Port == nil:
 		return errors.New("quorum: no port")
 	}
-	if c.Profile == (Profile{}) {
-		c.Profile = Wired()
-	}
+	c.Profile = cmp.Or(c.Profile, Wired())
 	if c.PeerName == nil {
 		c.PeerName = port.PeerName
 	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
-	}
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,12 +56,8 @@ type Keeper struct {
 // Run works until ctx ends.
 func (k *Keeper) Run(ctx context.Context) error {
 	k.unregistered, k.unreached, k.uplinks = map[string]time.Time{}, map[string]time.Time{}, uplinks{}
-	if k.Policy == (controller.Policy{}) {
-		k.Policy = controller.DefaultPolicy()
-	}
-	if k.Logger == nil {
-		k.Logger = k.Quorum.c.Logger
-	}
+	k.Policy = cmp.Or(k.Policy, controller.DefaultPolicy())
+	k.Logger = cmp.Or(k.Logger, k.Quorum.c.Logger)
 	select {
 	case <-k.Quorum.started:
 	case <-ctx.Done():

@@ -112,10 +112,8 @@ const (
 
 // pause waits. It returns false if this gateway stops meanwhile.
 func (t *notifier) pause(d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 		return true
 	case <-t.q.stopped:
 		return false

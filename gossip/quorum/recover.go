@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -92,10 +93,7 @@ func inspect(s *store) (Report, error) {
 	}
 	r.Image = m.image.Load()
 	r.Site = r.Image.Site
-	for _, x := range r.Image.Members {
-		r.Members = append(r.Members, x)
-	}
-	slices.SortFunc(r.Members, func(a, b metadata.Member) int { return strings.Compare(a.Name, b.Name) })
+	r.Members = slices.SortedFunc(maps.Values(r.Image.Members), func(a, b metadata.Member) int { return strings.Compare(a.Name, b.Name) })
 	return r, nil
 }
 

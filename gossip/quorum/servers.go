@@ -126,11 +126,7 @@ type view struct {
 // steps returns the possible next changes, the most important first. keepServers
 // makes one of them at a time.
 func (v *view) steps() []step {
-	var list []step
-	list = append(list, v.removals()...)
-	list = append(list, v.moves()...)
-	list = append(list, v.additions()...)
-	return append(list, v.voterChanges()...)
+	return slices.Concat(v.removals(), v.moves(), v.additions(), v.voterChanges())
 }
 
 func (v *view) member(name string) (gossip.Member, bool) {

@@ -1,6 +1,10 @@
 package quorum
 
-import "github.com/hashicorp/raft"
+import (
+	"slices"
+
+	"github.com/hashicorp/raft"
+)
 
 // Status is the state of the quorum, as `cistern status --json` shows it.
 type Status struct {
@@ -29,13 +33,9 @@ func (q *Quorum) Status() Status {
 	s.Leader, _ = q.Leader()
 	s.HasQuorum = s.Leader != "" // a leader steps down if no majority answers within its lease
 	s.Term = r.CurrentTerm()
-	for _, x := range q.Servers() {
-		if x.Voter {
-			s.Voters = append(s.Voters, x.Name)
-		}
-		if x.Voter && x.Name == q.c.Name {
-			s.Self = "voter"
-		}
+	s.Voters = append(s.Voters, votersOf(q.Servers())...)
+	if slices.Contains(s.Voters, q.c.Name) {
+		s.Self = "voter"
 	}
 	if r.State() == raft.Leader {
 		s.Self = "leader"

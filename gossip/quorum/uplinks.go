@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"maps"
 	"time"
 
 	"cistern/gossip"
@@ -39,11 +40,7 @@ func (u uplinks) update(now time.Time, members []gossip.Member) {
 			u[m.Name] = uplink{state, now}
 		}
 	}
-	for name := range u {
-		if !here[name] {
-			delete(u, name)
-		}
-	}
+	maps.DeleteFunc(u, func(name string, _ uplink) bool { return !here[name] })
 }
 
 // of returns the state of a gateway's uplink, and how long it has lasted.

@@ -145,8 +145,7 @@ func PeerKey(s tls.ConnectionState) ed25519.PublicKey {
 
 // Explain returns ErrKeysDiffer if err is the failure of a handshake between different site keys, otherwise err.
 func Explain(err error) error {
-	var unknown x509.UnknownAuthorityError
-	if errors.As(err, &unknown) || refusedByPeer(err) {
+	if _, isUnknown := errors.AsType[x509.UnknownAuthorityError](err); isUnknown || refusedByPeer(err) {
 		return ErrKeysDiffer
 	}
 	return err

@@ -1,12 +1,15 @@
 package forward
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -67,9 +70,7 @@ var _ ingest.Journal = (*Forwarder)(nil)
 
 // New returns a Forwarder with the batches that earlier processes have parked. Run sends them.
 func New(cfg Config) *Forwarder {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Forwarder{cfg: cfg, log: cfg.Logger, routes: map[metadata.PartitionID]*route{}}
 	f.outbox.deliver = cfg.Leader.Deliver
 	f.jobs.init()
@@ -110,11 +111,7 @@ func (f *Forwarder) stop() {
 func (f *Forwarder) all() []*route {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	out := make([]*route, 0, len(f.routes))
-	for _, r := range f.routes {
-		out = append(out, r)
-	}
-	return out
+	return slices.Collect(maps.Values(f.routes))
 }
 
 // changed passes the partitions' new metadata to the routes.

@@ -1,7 +1,6 @@
 package forward
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -35,9 +34,7 @@ func (f *Forwarder) Status() Status {
 			s.Partitions = append(s.Partitions, p)
 		}
 	}
-	slices.SortFunc(s.Partitions, func(a, b PartitionStatus) int {
-		return cmp.Or(cmp.Compare(a.Partition.Stream, b.Partition.Stream), cmp.Compare(a.Partition.Partition, b.Partition.Partition))
-	})
+	slices.SortFunc(s.Partitions, func(a, b PartitionStatus) int { return a.Partition.Compare(b.Partition) })
 	return s
 }
 

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,12 +71,8 @@ type partition struct {
 
 // New returns an Accumulator, which runs until Close.
 func New(cfg Config) *Accumulator {
-	if cfg.PendingBytesMax == 0 {
-		cfg.PendingBytesMax = PendingBytesDefault
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.PendingBytesMax = cmp.Or(cfg.PendingBytesMax, PendingBytesDefault)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Accumulator{
 		cfg:        cfg,
 		partitions: map[metadata.PartitionID]*partition{},

@@ -130,12 +130,7 @@ func (u *collector) batchDone(g *group) {
 	}
 	now := time.Now()
 	u.delay.Ended(g.records+u.records, now.Sub(g.submitted), now)
-	for i, x := range u.groups {
-		if x == g {
-			u.groups = append(u.groups[:i], u.groups[i+1:]...)
-			break
-		}
-	}
+	u.groups = slices.DeleteFunc(u.groups, func(x *group) bool { return x == g })
 	u.endGroup(g)
 }
 

@@ -1,8 +1,6 @@
 package replica
 
 import (
-	"errors"
-
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -12,10 +10,7 @@ import (
 // batch. Batches are compared by producer and sequence. No Manager may use the store.
 func Batches(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.Header) bool, err error) {
 	l, known := &local{id: id, log: store.Log(id)}, NewProducers()
-	has = func(h *batch.Header) bool {
-		var duplicate *DuplicateError
-		return errors.As(known.check(h), &duplicate)
-	}
+	has = func(h *batch.Header) bool { return isDuplicate(known.check(h)) }
 	if l.log == nil {
 		return has, nil
 	}

@@ -87,13 +87,11 @@ func (f *fetcher) run(ctx context.Context) {
 
 // sleep waits for d, or until metadata changes: then another gateway may lead.
 func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
 	case <-ctx.Done():
 	case <-f.wake:
 		clear(f.refused)
-	case <-t.C:
+	case <-time.After(d):
 	}
 }
 

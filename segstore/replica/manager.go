@@ -94,12 +94,8 @@ var _ Service = (*Manager)(nil)
 
 // NewManager returns a manager without partitions. They come with Apply.
 func NewManager(cfg Config) *Manager {
-	if cfg.ReplicaLagMax == 0 {
-		cfg.ReplicaLagMax = ReplicaLagMaxDefault
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.ReplicaLagMax = cmp.Or(cfg.ReplicaLagMax, ReplicaLagMaxDefault)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Settings == nil {
 		cfg.Settings = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
 	}
@@ -175,11 +171,7 @@ func (m *Manager) isRunning() bool {
 func (m *Manager) all() []*local {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	out := make([]*local, 0, len(m.locals))
-	for _, l := range m.locals {
-		out = append(out, l)
-	}
-	return out
+	return slices.AppendSeq(make([]*local, 0, len(m.locals)), maps.Values(m.locals))
 }
 
 // Registered sets this gateway's node id and incarnation, as the controller gave them. Before that
@@ -254,9 +246,7 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 		for n := range s.Partitions {
 			id := metadata.PartitionID{Stream: name, Partition: int32(n)}
 			changed, err := m.applyPartition(id, s, image)
-			if err != nil && failure == nil {
-				failure = err
-			}
+			failure = cmp.Or(failure, err)
 			moved = moved || changed
 		}
 	}

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -78,9 +79,7 @@ type Partition struct {
 
 // NewPartition returns the protocol for a log and its stored high watermark.
 func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partition {
-	if o.ReplicaLagMax == 0 {
-		o.ReplicaLagMax = ReplicaLagMaxDefault
-	}
+	o.ReplicaLagMax = cmp.Or(o.ReplicaLagMax, ReplicaLagMaxDefault)
 	p := &Partition{id: id, log: log, opt: o, epoch: -1, resigned: -1, unsure: true, producers: NewProducers(),
 		incarnations: map[metadata.NodeID]uint64{}}
 	p.hw = min(max(hw, log.StartOffset()), log.EndOffset())

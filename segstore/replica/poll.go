@@ -164,7 +164,7 @@ func (l *local) read(offset int64, sizeMax int) ([]byte, error) {
 		return records, err
 	}
 	next := batch.EndOffset(records)
-	if next == 0 || next >= l.log.PlacedOffset() {
+	if next == 0 || next >= l.log.PlacedOffset() { // 0: the follower reports the malformed batch
 		return records, nil
 	}
 	if more, err := l.log.ReadPlaced(next, records, sizeMax-len(records)); err == nil {
@@ -175,8 +175,8 @@ func (l *local) read(offset int64, sizeMax int) ([]byte, error) {
 
 // readRefusal returns the error to send if a log can't be read.
 func readRefusal(err error) error {
-	switch e := (*segstore.CorruptError)(nil); {
-	case errors.As(err, &e):
+	switch _, isLost := errors.AsType[*segstore.CorruptError](err); {
+	case isLost:
 		return ErrCorrupt
 	case errors.Is(err, segstore.ErrOffsetOutOfRange):
 		return ErrOffsetOutOfRange

@@ -230,11 +230,7 @@ func (t *Producers) byRecency(clients bool) []int64 {
 		}
 	}
 	slices.SortFunc(ids, func(a, b int64) int {
-		switch x, y := t.byID[a].lastEnd(), t.byID[b].lastEnd(); {
-		case x != y && x > y, x == y && a < b:
-			return -1
-		}
-		return 1
+		return cmp.Or(cmp.Compare(t.byID[b].lastEnd(), t.byID[a].lastEnd()), cmp.Compare(a, b))
 	})
 	return ids
 }

@@ -107,8 +107,7 @@ func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync b
 // *segstore.CorruptError means that none has them.
 func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	out, err := log.ReadPaced(offset, buf, sizeMax)
-	lost := (*segstore.CorruptError)(nil)
-	if errors.As(err, &lost) && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
+	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
 		return out, fmt.Errorf("flash lost records here, and they are not restored yet: %v", err) // %v: it is no CorruptError
 	}
 	return out, err

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -61,11 +62,7 @@ func FooterMax(partitions, batches int) int64 {
 // AppendTo appends the footer to dst, with padding before it to whole pages. Write it so
 // that it ends at the end of the file.
 func (f Footer) AppendTo(dst []byte) []byte {
-	ids := make([]uint32, 0, len(f.Index))
-	for id := range f.Index {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
+	ids := slices.Sorted(maps.Keys(f.Index))
 
 	var refs, summary []byte
 	summary = binary.AppendUvarint(summary, uint64(len(ids)))

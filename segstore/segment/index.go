@@ -72,10 +72,7 @@ func (x Index) Restart(p uint32, offset int64) {
 // there is none, it returns 0.
 func (e *PartitionIndex) Find(offset int64) int {
 	i := sort.Search(len(e.Refs), func(i int) bool { return e.Refs[i].Offset > offset })
-	if i == 0 {
-		return 0
-	}
-	return i - 1
+	return max(i-1, 0)
 }
 
 // Counts returns the numbers of partitions and batches, for FooterMax.

@@ -56,7 +56,7 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 			pos, seq = c.Next(), seq+1
 			continue
 		}
-		if isIO(err) {
+		if _, isIO := errors.AsType[ioError](err); isIO {
 			return pos, err
 		}
 		at, next, ioErr := s.findAfter(pos+PageSize, seq)
@@ -81,11 +81,6 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 type ioError struct{ error }
 
 func (e ioError) Unwrap() error { return e.error }
-
-func isIO(err error) bool {
-	var e ioError
-	return errors.As(err, &e)
-}
 
 type scanner struct {
 	r     io.ReaderAt

@@ -109,9 +109,7 @@ type Table struct {
 func New(c Config) *Table {
 	c.BytesMax = cmp.Or(c.BytesMax, BytesMax)
 	c.ValueBytesMax = cmp.Or(c.ValueBytesMax, ValueBytesMax)
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	t := &Table{c: c, id: metadata.PartitionID{Stream: metadata.TablePrefix + c.Name}, values: &values{}, changed: make(chan struct{}),
 		watchers: map[*watcher]struct{}{}, creating: make(chan struct{}, 1), created: make(chan struct{}, 1)}
 	if t.follow() {

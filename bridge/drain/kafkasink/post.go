@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -27,53 +26,25 @@ var postSettings = map[string]string{
 	"segment.bytes":          "16777216",
 }
 
-// posts has the topics that Post has used. They are not in Sink.topics: problems with them must not end the senders of
-// records.
-type posts struct {
-	mu     sync.Mutex
-	topics map[string]kafka.Topic
-}
-
-func (p *posts) get(name string) (kafka.Topic, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	topic, known := p.topics[name]
-	return topic, known
-}
-
-func (p *posts) set(topic kafka.Topic) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.topics == nil {
-		p.topics = map[string]kafka.Topic{}
-	}
-	p.topics[topic.Name] = topic
-}
-
-func (p *posts) forget(name string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.topics, name)
-}
-
 // Post implements drain.Poster. The topic should be compacted, and is created like that. Post needs no producer id, since
 // the value may arrive twice.
 func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error {
 	err := s.post(ctx, topic, key, value)
 	if err != nil {
-		s.posts.forget(topic) // a partition may have another leader
+		s.posts.Delete(topic) // a partition may have another leader
 	}
 	return classifyProduce(s.advise(err, requestInfo{topic: topic, mode: ModeAtLeastOnce}))
 }
 
 func (s *Sink) post(ctx context.Context, name, key string, value []byte) error {
-	topic, known := s.posts.get(name)
+	stored, _ := s.posts.Load(name)
+	topic, known := stored.(kafka.Topic)
 	if !known {
 		var err error
 		if topic, err = s.openPosts(ctx, name); err != nil {
 			return err
 		}
-		s.posts.set(topic)
+		s.posts.Store(topic.Name, topic)
 	}
 	partition := metadata.PartitionFor([]byte(key), int32(len(topic.Partitions)))
 	if len(value) == 0 {

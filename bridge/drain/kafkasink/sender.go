@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/lease"
@@ -84,7 +85,8 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 
 // Traits implements drain.Sender.
 func (s *sender) Traits() drain.Traits {
-	t := s.traits()
+	t := s.sink.topics.traits(s.to.Topic, s.broker.conn.Version(kmsg.Produce))
+	t.ClockAhead, _ = s.sink.clock.ahead()
 	t.Remembers = s.remembers
 	if s.old {
 		t.Window = 1 // a broker that has forgotten the producer stores a batch behind a refused one

@@ -1,6 +1,7 @@
 package kafkasink
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -58,8 +59,11 @@ type Sink struct {
 	uplink uplink
 	topics topics
 	old    oldRecords // state of the leases for old records
-	posts  posts
 	clock  centreClock
+
+	// posts has the kafka.Topic of each name that Post has used. They are not in topics: problems with them must not end
+	// the senders of records.
+	posts sync.Map
 
 	mu      sync.Mutex
 	running context.Context // the context of Run, nil if Run is not running
@@ -70,21 +74,13 @@ type Sink struct {
 
 // New returns a sink. Nothing is dialed before Run.
 func New(cfg Config) (*Sink, error) {
-	if cfg.Topic == "" {
-		cfg.Topic = "{stream}"
-	}
+	cfg.Topic = cmp.Or(cfg.Topic, "{stream}")
 	if err := checkTemplate(cfg.Topic, cfg.Site); err != nil {
 		return nil, err
 	}
-	if cfg.RequestBytes == 0 {
-		cfg.RequestBytes = RequestBytesDefault
-	}
-	if cfg.Client.RequestTimeout == 0 {
-		cfg.Client.RequestTimeout = kafka.RequestTimeoutDefault
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.Default()
-	}
+	cfg.RequestBytes = cmp.Or(cfg.RequestBytes, RequestBytesDefault)
+	cfg.Client.RequestTimeout = cmp.Or(cfg.Client.RequestTimeout, kafka.RequestTimeoutDefault)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
@@ -123,12 +122,8 @@ func (t *topics) refuseCodec(name string, refused metadata.Codec) bool {
 // mayRefuseCodec reports whether err may come from an unsupported codec. Azure Event Hubs, for example,
 // answers UNSUPPORTED_FOR_MESSAGE_FORMAT.
 func mayRefuseCodec(err error) bool {
-	for _, e := range []*kerr.Error{kerr.UnsupportedCompressionType, kerr.UnsupportedForMessageFormat, kerr.UnsupportedVersion, kerr.InvalidRequest} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
+	return errors.Is(err, kerr.UnsupportedCompressionType) || errors.Is(err, kerr.UnsupportedForMessageFormat) ||
+		errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, kerr.InvalidRequest)
 }
 
 // rereadSettings makes the next metadata request read the topic's settings, at most every settingsAgeMin.
@@ -178,11 +173,4 @@ func (s *Sink) readSettings(ctx context.Context, cluster *kafka.Cluster) {
 			limits.config, limits.isReported = config, true
 		}
 	}
-}
-
-// traits returns the limits of the sender's topic.
-func (s *sender) traits() drain.Traits {
-	t := s.sink.topics.traits(s.to.Topic, s.broker.conn.Version(kmsg.Produce))
-	t.ClockAhead, _ = s.sink.clock.ahead()
-	return t
 }

@@ -37,11 +37,7 @@ func isText(s string) bool {
 	if len(s) > packet.StringBytesMax || !utf8.ValidString(s) {
 		return false
 	}
-	for _, r := range s {
-		switch {
-		case r < ' ', 0x7f <= r && r <= 0x9f, 0xfdd0 <= r && r <= 0xfdef, r&0xfffe == 0xfffe:
-			return false
-		}
-	}
-	return true
+	return !strings.ContainsFunc(s, func(r rune) bool {
+		return r < ' ' || 0x7f <= r && r <= 0x9f || 0xfdd0 <= r && r <= 0xfdef || r&0xfffe == 0xfffe
+	})
 }

@@ -1,6 +1,7 @@
 package pace
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"time"
 )
@@ -77,9 +78,7 @@ func (r *ramp) delays(now time.Time) bool { return now.Before(r.startAt) }
 
 // advance doubles the rate for each RampStep that has passed. The ramp-up ends at limit.
 func (r *ramp) advance(now time.Time, limit int64) {
-	if limit == 0 {
-		limit = RampEnd
-	}
+	limit = cmp.Or(limit, RampEnd)
 	for r.rate > 0 && !now.Before(r.next) {
 		r.rate, r.next = 2*r.rate, r.next.Add(RampStep)
 		if r.rate >= limit {

@@ -2,6 +2,7 @@ package pace
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -82,12 +83,7 @@ func (s schedule) at(now time.Time) (open bool, until time.Time) {
 
 func (s schedule) contains(t time.Time) bool {
 	m := Minute(t.Hour()*60 + t.Minute())
-	for _, w := range s {
-		if w.contains(m) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(s, func(w Window) bool { return w.contains(m) })
 }
 
 // onDay returns the time of day m, days after the day of now, in the zone of now.

@@ -1,6 +1,7 @@
 package shape
 
 import (
+	"cmp"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -32,12 +33,8 @@ const (
 // checked returns a copy within the limits.
 func (r *Rebatch) checked() *Rebatch {
 	c := *r
-	if c.Bytes == 0 {
-		c.Bytes = BytesDefault
-	}
-	if c.Level == 0 {
-		c.Level = LevelDefault
-	}
+	c.Bytes = cmp.Or(c.Bytes, BytesDefault)
+	c.Level = cmp.Or(c.Level, LevelDefault)
 	c.Bytes = min(max(c.Bytes, BytesMin), metadata.BatchBytesMax)
 	return &c
 }
@@ -52,9 +49,7 @@ func (s *Shaper) span(run []byte, recordsMax int32) (n int, closed bool) {
 	if r == nil {
 		return 1, true
 	}
-	if recordsMax == 0 {
-		recordsMax = RecordsMax
-	}
+	recordsMax = cmp.Or(recordsMax, RecordsMax)
 	var first batch.Header
 	next, records, size := int64(0), int32(0), batch.HeaderLen
 	for len(run) > 0 {

@@ -17,6 +17,7 @@
 package shape
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -63,9 +64,7 @@ func New(c Config) *Shaper {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	s := &Shaper{cfg: c, clocks: clocks{byID: map[batch.ClockID]clock{}}}
 	s.workers.init(c.Rebatch)
 	return s

@@ -45,11 +45,9 @@ func (r *Logs) Open(id metadata.PartitionID) (*Log, error) {
 		return l, err
 	}
 	r.Update()
-	expired := time.NewTimer(openWait - time.Since(l.created))
-	defer expired.Stop()
 	select {
 	case <-l.known:
-	case <-expired.C:
+	case <-time.After(openWait - time.Since(l.created)):
 		if !l.useStaleReplica() {
 			return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, replica.ErrUnreachable)
 		}
