@@ -60,16 +60,16 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 // round tries the addresses of all missing gateways at the same time. fresh reports
 // whether one of them was not among the failures of the last round.
 func (j *joiner) round(ctx context.Context) (fresh bool) {
-	targets := j.missing(ctx)
-	errs := make([]error, len(targets))
+	addrs := j.missing(ctx)
+	errs := make([]error, len(addrs))
 	var tries sync.WaitGroup
-	for i, addr := range targets {
+	for i, addr := range addrs {
 		tries.Go(func() { _, errs[i] = j.list.Join([]string{addr.String()}) })
 	}
 	tries.Wait()
 	j.joinPresent()
 	failing, otherKeys := map[netip.AddrPort]string{}, []string{}
-	for i, addr := range targets {
+	for i, addr := range addrs {
 		before, tried := j.failing[addr]
 		fresh = fresh || !tried
 		if errs[i] == nil {
@@ -126,7 +126,7 @@ func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error,
 // missing returns the addresses of gateways that are not present: configured, remembered,
 // found by mDNS, or known from before they died.
 func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
-	var targets []netip.AddrPort
+	var addrs []netip.AddrPort
 	present, dead := map[netip.AddrPort]bool{}, map[netip.AddrPort]bool{}
 	nameTaken := j.isNameTaken()
 	for _, x := range j.m.roster.list() {
@@ -140,20 +140,20 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 			present[addr] = true
 		} else if x.State != Left {
 			dead[addr] = true
-			targets = append(targets, addr)
+			addrs = append(addrs, addr)
 		}
 	}
-	targets = append(targets, j.m.neighbors.list()...)
+	addrs = append(addrs, j.m.neighbors.list()...)
 	addresses := j.m.config.Join
 	if j.m.config.Remembered != nil {
 		addresses = slices.Concat(addresses, j.m.config.Remembered())
 	}
 	for _, s := range addresses {
-		targets = append(targets, j.resolve(ctx, s, present)...)
+		addrs = append(addrs, j.resolve(ctx, s, present)...)
 	}
 	seen := map[netip.AddrPort]bool{}
-	kept := targets[:0]
-	for _, addr := range targets {
+	kept := addrs[:0]
+	for _, addr := range addrs {
 		settled := !dead[addr] && time.Since(j.settled[addr]) < j.m.config.Profile.PushPullInterval
 		if !seen[addr] && !present[addr] && !settled && !j.m.isSelf(addr) && len(kept) < joinMax {
 			seen[addr] = true

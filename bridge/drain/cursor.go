@@ -175,9 +175,9 @@ func (c *Cursor) identity() identity {
 // reached returns the offset behind the last record that is acknowledged or skipped.
 func (c *Cursor) reached() int64 { return max(c.Position, c.Skip) }
 
-// check returns an error if the cursor is invalid. Base may be above Position before the flow was opened: Begin
+// validate returns an error if the cursor is invalid. Base may be above Position before the flow was opened: Begin
 // corrects it.
-func (c *Cursor) check() error {
+func (c *Cursor) validate() error {
 	if c.Position < 0 || c.Base > c.Position && c.IsOpened() || c.Producer < 0 || c.Skip < 0 || c.LogEpoch < -1 {
 		return fmt.Errorf("stored cursor is invalid: %+v", *c)
 	}

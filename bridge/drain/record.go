@@ -171,18 +171,18 @@ func decodeRecord(b []byte) (record, error) {
 		return record{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
 	r.unpack()
-	return r, r.check()
+	return r, r.validate()
 }
 
-// check returns an error if the record is invalid. Flows must be in the order of their offsets, and must not
+// validate returns an error if the record is invalid. Flows must be in the order of their offsets, and must not
 // overlap.
-func (r *record) check() error {
+func (r *record) validate() error {
 	if len(r.Older) > FlowsMax || len(r.Drained) > DrainedMax {
 		return fmt.Errorf("stored cursor is invalid: it has %d ranges and %d drained ones, the limits are %d and %d", len(r.Older), len(r.Drained), FlowsMax, DrainedMax)
 	}
 	behind := int64(0)
 	for _, f := range r.Older {
-		if err := f.check(); err != nil {
+		if err := f.validate(); err != nil {
 			return err
 		}
 		if f.From < behind || f.From > f.End || f.reached() > f.End {
@@ -190,7 +190,7 @@ func (r *record) check() error {
 		}
 		behind = f.End
 	}
-	return r.Live.check()
+	return r.Live.validate()
 }
 
 // DecodeCursor reads the live flow's cursor from a stored record.

@@ -135,7 +135,7 @@ func readManifest(fsys vfs.FS, dir string) (*Manifest, error) {
 	m := new(Manifest)
 	err = json.NewDecoder(io.NewSectionReader(f, 0, manifestBytesMax)).Decode(m)
 	if err == nil {
-		err = m.check()
+		err = m.validate()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", filepath.Join(dir, ManifestName), err)
@@ -143,9 +143,9 @@ func readManifest(fsys vfs.FS, dir string) (*Manifest, error) {
 	return m, nil
 }
 
-// check returns an error for a manifest of an unknown format, or with files outside of the export's
+// validate returns an error for a manifest of an unknown format, or with files outside of the export's
 // folder. The importing gateway checks the records.
-func (m *Manifest) check() error {
+func (m *Manifest) validate() error {
 	switch {
 	case m.Version != manifestVersion:
 		return fmt.Errorf("version %d, this program knows %d: it was written by a newer one", m.Version, manifestVersion)

@@ -54,14 +54,14 @@ type Content struct {
 	Downgrade bool              // install the package also if the gateway has a newer one
 }
 
-// Write adds c to a card. target is the mounted FAT partition, or an image file of the whole card. It replaces the folder of an
+// Write adds c to a card. place is the mounted FAT partition, or an image file of the whole card. It replaces the folder of an
 // earlier Write. hasBooted reports whether the card seems to have booted without the trigger: cloud-init may then ignore it.
-func Write(target string, c Content) (hasBooted bool, err error) {
+func Write(place string, c Content) (hasBooted bool, err error) {
 	files, err := c.read()
 	if err != nil {
 		return false, err
 	}
-	d, err := openDrive(target)
+	d, err := openDrive(place)
 	if err == nil {
 		hasBooted, err = inspect(d)
 	}
@@ -69,7 +69,7 @@ func Write(target string, c Content) (hasBooted bool, err error) {
 		err = write(d, files)
 	}
 	if err != nil {
-		return false, fmt.Errorf("%s: %w", target, err)
+		return false, fmt.Errorf("%s: %w", place, err)
 	}
 	return hasBooted, nil
 }

@@ -17,17 +17,17 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// eachTarget runs a test with a mounted drive and with an image file. Both have these files.
-func eachTarget(t *testing.T, files map[string]string, test func(t *testing.T, target string, d drive)) {
-	for name, makeTarget := range map[string]func(*testing.T) string{"drive": (*testing.T).TempDir, "image": newImage} {
+// eachDrive runs a test with a mounted drive and with an image file. Both have these files.
+func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, place string, d drive)) {
+	for name, makeDrive := range map[string]func(*testing.T) string{"drive": (*testing.T).TempDir, "image": newImage} {
 		t.Run(name, func(t *testing.T) {
-			target := makeTarget(t)
-			d, err := openDrive(target)
+			place := makeDrive(t)
+			d, err := openDrive(place)
 			must(t, err)
 			for name, text := range files {
 				must(t, d.write(name, []byte(text)))
 			}
-			test(t, target, d)
+			test(t, place, d)
 		})
 	}
 }
@@ -60,9 +60,9 @@ func site(t *testing.T, names ...string) Content {
 
 // A second Write leaves nothing of the first. Neither changes the files of Raspberry Pi Imager.
 func TestWrite(t *testing.T) {
-	eachTarget(t, map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}, func(t *testing.T, target string, d drive) {
+	eachDrive(t, map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}, func(t *testing.T, place string, d drive) {
 		for _, c := range []Content{site(t, "cistern.toml", "old.key"), site(t, "cistern.toml", "tls/Hall 1.pem", "USERS")} {
-			if hasBooted, err := Write(target, c); err != nil || hasBooted {
+			if hasBooted, err := Write(place, c); err != nil || hasBooted {
 				t.Fatalf("got %t, %v, want a new card", hasBooted, err)
 			}
 		}
@@ -91,8 +91,8 @@ func TestWriteRefuses(t *testing.T) {
 		"not ASCII":       {map[string]string{"meta-data": ""}, []string{"schlüssel"}, "can't be a name"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachTarget(t, test.drive, func(t *testing.T, target string, d drive) {
-				_, err := Write(target, site(t, append(test.files, "site.key")...))
+			eachDrive(t, test.drive, func(t *testing.T, place string, d drive) {
+				_, err := Write(place, site(t, append(test.files, "site.key")...))
 				if err == nil || !strings.Contains(err.Error(), test.want) {
 					t.Errorf("got %v, want %q", err, test.want)
 				}
@@ -105,9 +105,9 @@ func TestWriteRefuses(t *testing.T) {
 }
 
 func TestBootedCard(t *testing.T) {
-	eachTarget(t, map[string]string{"meta-data": "", "cmdline.txt": "rootwait\n"}, func(t *testing.T, target string, _ drive) {
+	eachDrive(t, map[string]string{"meta-data": "", "cmdline.txt": "rootwait\n"}, func(t *testing.T, place string, _ drive) {
 		for _, want := range []bool{true, false} { // the second time it has the trigger
-			if hasBooted, err := Write(target, Content{}); err != nil || hasBooted != want {
+			if hasBooted, err := Write(place, Content{}); err != nil || hasBooted != want {
 				t.Errorf("got %t, %v, want %t", hasBooted, err, want)
 			}
 		}

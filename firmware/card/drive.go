@@ -23,17 +23,17 @@ type drive interface {
 	removeAll(name string) error
 }
 
-func openDrive(target string) (drive, error) {
-	info, err := os.Stat(target)
+func openDrive(place string) (drive, error) {
+	info, err := os.Stat(place)
 	switch {
 	case err != nil:
 		return nil, errors.Unwrap(err) // without the path
 	case info.IsDir():
-		return mounted(target), nil
+		return mounted(place), nil
 	case !info.Mode().IsRegular():
 		return nil, errors.New(`this is a device: mount its partition "bootfs", and name that folder`)
 	}
-	return openImage(target)
+	return openImage(place)
 }
 
 // mounted is the folder at which a partition is mounted.

@@ -61,19 +61,19 @@ func (d *draft) clocks() map[string]metadata.Clock {
 // elects a leader if possible.
 //
 // Only put raises the epochs. It raises each at most once per change, and none if the
-// state is the same. With newTerm, the leader epoch rises even if the leader stays.
-func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newTerm bool) {
+// state is the same. With newLeaderEpoch, the leader epoch rises even if the leader stays.
+func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLeaderEpoch bool) {
 	old := d.old.Partition(id)
 	next = d.withLeader(completeReassignment(d.old.Streams[id.Stream].Config, next))
 	if len(next.ISR) > 0 {
 		next.LastISR, next.LastLost, next.LastLogs = nil, false, metadata.Logs{}
 	}
-	if !newTerm && equalState(old, &next) {
+	if !newLeaderEpoch && equalState(old, &next) {
 		return
 	}
 	step := max(1, d.eraStep)
 	next.LeaderEpoch = old.LeaderEpoch
-	if newTerm || next.Leader != old.Leader {
+	if newLeaderEpoch || next.Leader != old.Leader {
 		next.LeaderEpoch += step
 	}
 	next.PartitionEpoch = old.PartitionEpoch + step

@@ -24,8 +24,8 @@ func (s *site) wantDrainer(t *testing.T, want metadata.NodeID, epoch int32) {
 func TestAssignDrain(t *testing.T) {
 	s := newSiteOfThree(t)
 	put := func(cursor string) metadata.Change {
-		_, term, epoch := s.img.Drainer(s0)
-		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: term, Epoch: epoch, Cursor: []byte(cursor)}}
+		_, leaderEpoch, epoch := s.img.Drainer(s0)
+		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: leaderEpoch, Epoch: epoch, Cursor: []byte(cursor)}}
 	}
 	s.wantDrainer(t, 1, 0)
 	s.do(put("leader"))
@@ -70,8 +70,8 @@ func TestAssignDrain(t *testing.T) {
 func TestPutDrainOutOfOrder(t *testing.T) {
 	s := newSiteOfThree(t)
 	put := func(seq int64, cursor string) metadata.Change {
-		_, term, epoch := s.img.Drainer(s0)
-		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: term, Epoch: epoch, Seq: seq, Cursor: []byte(cursor)}}
+		_, leaderEpoch, epoch := s.img.Drainer(s0)
+		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: leaderEpoch, Epoch: epoch, Seq: seq, Cursor: []byte(cursor)}}
 	}
 	s.do(put(2, "two"))
 	s.do(put(2, "two"))

@@ -102,7 +102,7 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 		return fmt.Errorf("there is no leader, although %d may lead", candidate)
 	case len(without(p.Adding, p.Replicas...)) > 0 || len(without(p.Removing, p.Replicas...)) > 0 || len(within(p.Adding, p.Removing)) > 0:
 		return fmt.Errorf("the added and removed replicas overlap, or are no replicas")
-	case len(target(p)) == 0 || len(target(p)) > replicasMax(id.Stream) || p.Settled() < 1:
+	case len(finalReplicas(p)) == 0 || len(finalReplicas(p)) > replicasMax(id.Stream) || p.Settled() < 1:
 		return fmt.Errorf("too few or too many replicas after the reassignment")
 	}
 	return nil
@@ -141,35 +141,35 @@ func ValidateStep(before, after *metadata.Image) error {
 
 // checkDrainer returns an error if two gateways drain a partition in the same epochs.
 func checkDrainer(before, after *metadata.Image, id metadata.PartitionID) error {
-	was, term, epoch := before.Drainer(id)
-	is, nextTerm, next := after.Drainer(id)
+	was, leaderEpoch, epoch := before.Drainer(id)
+	is, nextLeaderEpoch, next := after.Drainer(id)
 	switch {
 	case next < epoch || next > epoch+1:
 		return fmt.Errorf("%s: the drain epoch went from %d to %d", id, epoch, next)
-	case was != is && term == nextTerm && epoch == next:
-		return fmt.Errorf("%s: the drainer changed from %d to %d in the same epochs %d and %d", id, was, is, term, epoch)
+	case was != is && leaderEpoch == nextLeaderEpoch && epoch == next:
+		return fmt.Errorf("%s: the drainer changed from %d to %d in the same epochs %d and %d", id, was, is, leaderEpoch, epoch)
 	}
 	return nil
 }
 
 func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
-	term, version := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
+	leaderRise, partitionRise := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
 	step := int32(1)
 	if isNewEra {
-		step = min(max(version, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
+		step = min(max(partitionRise, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
 	}
-	switch changed := !equalState(b, a) || term != 0; {
-	case term != 0 && term != step || version != 0 && version != step:
+	switch changed := !equalState(b, a) || leaderRise != 0; {
+	case leaderRise != 0 && leaderRise != step || partitionRise != 0 && partitionRise != step:
 		return fmt.Errorf("an epoch fell, or rose by more than one step")
-	case changed != (version == step):
+	case changed != (partitionRise == step):
 		return fmt.Errorf("the partition epoch has to rise with each change, and only then")
-	case a.Leader != b.Leader && term == 0:
+	case a.Leader != b.Leader && leaderRise == 0:
 		return fmt.Errorf("a new leader in the same epoch")
-	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && (term == 0 || len(a.ISR) != 1):
+	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && (leaderRise == 0 || len(a.ISR) != 1):
 		return fmt.Errorf("an unclean election has to begin a leader epoch with one replica in sync")
 	case a.Unclean == b.Unclean && b.Leader != metadata.NoNode && len(a.ISR) > 0 && len(b.Removing) == 0 && !slices.ContainsFunc(a.ISR, b.InISR):
 		return fmt.Errorf("no member of the old ISR is in the new one")
-	case b.Leader == metadata.NoNode && len(without(a.ISR, b.ISR...)) > 0 && (term == 0 || len(a.ISR) != 1):
+	case b.Leader == metadata.NoNode && len(without(a.ISR, b.ISR...)) > 0 && (leaderRise == 0 || len(a.ISR) != 1):
 		return fmt.Errorf("a partition without a leader has to continue in a new leader epoch, with one replica in sync")
 	}
 	return nil

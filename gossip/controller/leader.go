@@ -41,10 +41,10 @@ func completeReassignment(c metadata.StreamConfig, p metadata.PartitionState) me
 	if len(p.Adding)+len(p.Removing) == 0 || len(without(p.Adding, p.ISR...)) > 0 {
 		return p
 	}
-	target, stay := without(p.Replicas, p.Removing...), without(p.ISR, p.Removing...)
-	if need := min(len(p.ISR), MinInsync(c, max(len(target), p.Settled())), len(target)); len(stay) == 0 || len(stay) < need {
+	final, stay := finalReplicas(&p), without(p.ISR, p.Removing...)
+	if need := min(len(p.ISR), MinInsync(c, max(len(final), p.Settled())), len(final)); len(stay) == 0 || len(stay) < need {
 		return p
 	}
-	p.Replicas, p.ISR, p.Adding, p.Removing = target, stay, nil, nil
+	p.Replicas, p.ISR, p.Adding, p.Removing = final, stay, nil, nil
 	return p
 }

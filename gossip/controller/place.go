@@ -36,7 +36,7 @@ func newPlacement(img *metadata.Image, candidates []metadata.Member, added int) 
 		pl.zone[n] = m.Zone
 	}
 	each(img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
-		t := target(p)
+		t := finalReplicas(p)
 		for _, n := range t {
 			pl.replicas[n]++
 		}
@@ -59,8 +59,10 @@ func (pl *placement) shares() (total, weights uint64) {
 	return total, weights
 }
 
-// target returns the replicas of p after its reassignment.
-func target(p *metadata.PartitionState) []metadata.NodeID { return without(p.Replicas, p.Removing...) }
+// finalReplicas returns the replicas of p after its reassignment.
+func finalReplicas(p *metadata.PartitionState) []metadata.NodeID {
+	return without(p.Replicas, p.Removing...)
+}
 
 // pick returns up to n gateways for further replicas of a partition. keep are the gateways
 // that already have one.

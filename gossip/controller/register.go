@@ -53,15 +53,15 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	d.members()[m.ID] = m
 
 	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		next, newTerm := *p, false
+		next, newLeaderEpoch := *p, false
 		switch {
 		case otherCard, newIncarnation && r.Unclean:
 			next = leaveISR(next, &old, otherCard)
 		case newIncarnation && p.Leader == m.ID:
 			// The restart may have lost records that were not synced. A follower may still have them.
-			next.Leader, newTerm = nextLeader(d.img, p), true
+			next.Leader, newLeaderEpoch = nextLeader(d.img, p), true
 		}
-		d.put(id, next, newTerm)
+		d.put(id, next, newLeaderEpoch)
 	})
 	return metadata.Result{Node: m.ID, Incarnation: m.Incarnation}
 }

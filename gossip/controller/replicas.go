@@ -26,7 +26,7 @@ func (d *decider) replicas() {
 		if metadata.IsTable(id.Stream) {
 			pl = tables
 		}
-		now := target(p)
+		now := finalReplicas(p)
 		next := d.wantedReplicas(pl, id, p, now, budget-repaired)
 		if !slices.Equal(next, now) && d.reassign(id, p, next) {
 			repaired += len(without(next, p.Replicas...))
@@ -89,7 +89,7 @@ func wantedCount(c metadata.StreamConfig, have []metadata.NodeID, candidates []m
 // depend on it.
 func (d *decider) missing(candidates []metadata.Member) (n int) {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		have := target(p)
+		have := finalReplicas(p)
 		n += max(0, wantedCount(d.img.Streams[id.Stream].Config, have, candidates)-len(have))
 		for _, r := range have {
 			if d.isGone(r) {

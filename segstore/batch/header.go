@@ -129,12 +129,12 @@ func (h *Header) parse(b []byte) error {
 	h.Producer.Epoch = int16(be.Uint16(b[posProducerEpoch:]))
 	h.Producer.Sequence = int32(be.Uint32(b[posSequence:]))
 	h.Count = int32(be.Uint32(b[posCount:]))
-	return h.check()
+	return h.validate()
 }
 
-// check refuses impossible values, so that callers can calculate with the fields
+// validate refuses impossible values, so that callers can calculate with the fields
 // without overflow.
-func (h *Header) check() error {
+func (h *Header) validate() error {
 	switch {
 	case h.Magic != magicV2:
 		return fmt.Errorf("%w: magic is %d", ErrMagic, h.Magic)

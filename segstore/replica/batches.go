@@ -10,7 +10,7 @@ import (
 // batch. Batches are compared by producer and sequence. No Manager may use the store.
 func Batches(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.Header) bool, err error) {
 	l, known := &local{id: id, log: store.Log(id)}, NewProducers()
-	has = func(h *batch.Header) bool { return isDuplicate(known.check(h)) }
+	has = func(h *batch.Header) bool { return isDuplicate(known.checkSequence(h)) }
 	if l.log == nil {
 		return has, nil
 	}

@@ -34,13 +34,13 @@ func TestClientEpochs(t *testing.T) {
 		{"next epoch", 2, 0, false, nil},
 		{"next epoch with a gap", 2, 10, false, ErrUnknownProducer},
 	} {
-		err := p.check(header(ClientProducerID("mes", id, c.epoch), c.sequence, 10))
+		err := p.checkSequence(header(ClientProducerID("mes", id, c.epoch), c.sequence, 10))
 		if _, duplicate := errors.AsType[*DuplicateError](err); duplicate != c.duplicate || !duplicate && !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v, duplicate %v", c.name, err, c.want, c.duplicate)
 		}
 	}
 	p.Rollback(20) // the new epoch's batch was not written
-	if err := p.check(header(ClientProducerID("mes", id, 0), 20, 10)); err != nil {
+	if err := p.checkSequence(header(ClientProducerID("mes", id, 0), 20, 10)); err != nil {
 		t.Errorf("next batch of the former epoch after a rollback: %v, want no error", err)
 	}
 }
@@ -104,7 +104,7 @@ func TestClientIDOfAnotherUser(t *testing.T) {
 			p.Observe(header(ClientProducerID("press-7", sent, epoch), 1, 1), p.End())
 		}
 	}
-	if err := p.check(header(own, 1, 1)); err != nil {
+	if err := p.checkSequence(header(own, 1, 1)); err != nil {
 		t.Errorf("the owner's next batch: %v, want no error", err)
 	}
 	if got, epoch := clientOf(ClientProducerID("mes", id, 3)); got != id || epoch != 3 {
@@ -128,7 +128,7 @@ func TestGreedyUserEvictsOwnProducers(t *testing.T) {
 		t.Fatalf("%d producers, error %v, want %d", len(p.byID), err, ClientProducersMax)
 	}
 	for i, id := range others {
-		if h := header(id, 0, 1); !isDuplicate(p.check(h)) || !isDuplicate(stored.check(h)) {
+		if h := header(id, 0, 1); !isDuplicate(p.checkSequence(h)) || !isDuplicate(stored.checkSequence(h)) {
 			t.Fatalf("the repeated batch of device %d would be stored again", i)
 		}
 	}

@@ -77,7 +77,7 @@ func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P],
 		}
 		s.markDirty(p.partition())
 	}
-	c := collector[P, A]{session: s, check: check}
+	c := pendingAnswer[P, A]{session: s, check: check}
 	c.await(ctx, m.stopped, min(maxWait, FetchWaitMax))
 	answers = c.finish()
 	if at == NoFetchSession || ctx.Err() != nil {
@@ -130,8 +130,8 @@ const watermarkDelay = 20 * time.Millisecond
 // checkFunc returns the answer for one partition. isExpired means that the request's MaxWait is over.
 type checkFunc[P position, A any] func(p P, isExpired bool) (A, urgency)
 
-// collector collects the answer to one request.
-type collector[P position, A any] struct {
+// pendingAnswer collects the answer to one request.
+type pendingAnswer[P position, A any] struct {
 	*session[P]
 	check     checkFunc[P, A]
 	urgent    []A
@@ -140,7 +140,7 @@ type collector[P position, A any] struct {
 }
 
 // await checks changed partitions until the answer is urgent, or watermarkDelay or maxWait is over.
-func (c *collector[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
+func (c *pendingAnswer[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
 	if c.checkDirty(); len(c.urgent) > 0 {
 		return
 	}
@@ -168,7 +168,7 @@ func (c *collector[P, A]) await(ctx context.Context, stopped <-chan struct{}, ma
 }
 
 // checkDirty checks the changed partitions. Their order is random, so all get their share of the answer's bytes.
-func (c *collector[P, A]) checkDirty() {
+func (c *pendingAnswer[P, A]) checkDirty() {
 	for id := range c.takeDirty() {
 		if p, ok := c.positions[id]; ok {
 			c.add(p, false)
@@ -176,13 +176,13 @@ func (c *collector[P, A]) checkDirty() {
 	}
 }
 
-func (c *collector[P, A]) checkAll() {
+func (c *pendingAnswer[P, A]) checkAll() {
 	for _, p := range c.positions {
 		c.add(p, true)
 	}
 }
 
-func (c *collector[P, A]) add(p P, isExpired bool) {
+func (c *pendingAnswer[P, A]) add(p P, isExpired bool) {
 	id := p.partition()
 	switch answer, u := c.check(p, isExpired); u {
 	case postponed:
@@ -200,7 +200,7 @@ func (c *collector[P, A]) add(p P, isExpired bool) {
 }
 
 // finish returns the answers, and takes their partitions out of the session.
-func (c *collector[P, A]) finish() []A {
+func (c *pendingAnswer[P, A]) finish() []A {
 	for _, id := range c.postponed {
 		c.markDirty(id)
 	}

@@ -72,9 +72,9 @@ func NewProducers() *Producers { return &Producers{byID: map[int64]*producer{}} 
 // from there on.
 func (t *Producers) End() int64 { return t.end }
 
-// check returns an error if a batch must not be appended: a *DuplicateError, a gap in the sequence
+// checkSequence returns an error if a batch must not be appended: a *DuplicateError, a gap in the sequence
 // or an unknown producer. Batches without a producer pass.
-func (t *Producers) check(h *batch.Header) error {
+func (t *Producers) checkSequence(h *batch.Header) error {
 	if h.Producer.ID < 0 {
 		return nil
 	}

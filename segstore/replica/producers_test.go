@@ -38,7 +38,7 @@ func TestProducersDetectDuplicates(t *testing.T) {
 		{"new producer", header(8, 0, 1), nil, 0, 0},
 		{"no producer", header(-1, -1, 1), nil, 0, 0},
 	} {
-		err := p.check(c.h)
+		err := p.checkSequence(c.h)
 		var dup *DuplicateError
 		switch {
 		case errors.As(err, &dup):
@@ -54,17 +54,17 @@ func TestProducersDetectDuplicates(t *testing.T) {
 func TestProducerSequencesWrap(t *testing.T) {
 	p := NewProducers()
 	p.Observe(header(7, math.MaxInt32-4, 10), 0) // ends with sequence 4
-	if err := p.check(header(7, 5, 1)); err != nil {
+	if err := p.checkSequence(header(7, 5, 1)); err != nil {
 		t.Errorf("next batch: %v", err)
 	}
 	var dup *DuplicateError
-	if err := p.check(header(7, math.MaxInt32-4, 10)); !errors.As(err, &dup) || dup.Base != 0 {
+	if err := p.checkSequence(header(7, math.MaxInt32-4, 10)); !errors.As(err, &dup) || dup.Base != 0 {
 		t.Errorf("repeated batch: %v, want a duplicate at offset 0", err)
 	}
-	if err := p.check(header(7, 4, 1)); !errors.As(err, &dup) {
+	if err := p.checkSequence(header(7, 4, 1)); !errors.As(err, &dup) {
 		t.Errorf("last record of the batch: %v, want a duplicate", err)
 	}
-	if err := p.check(header(7, math.MaxInt32-4, 11)); !errors.Is(err, ErrOutOfOrderSequence) {
+	if err := p.checkSequence(header(7, math.MaxInt32-4, 11)); !errors.Is(err, ErrOutOfOrderSequence) {
 		t.Errorf("known and new records: %v, want ErrOutOfOrderSequence", err)
 	}
 }
@@ -83,7 +83,7 @@ func TestProducersRollback(t *testing.T) {
 		p.Rollback(cut)
 		for id := range int64(6) {
 			for s := range int32(14) {
-				got, exp := p.check(header(id, s, 2)), want.check(header(id, s, 2))
+				got, exp := p.checkSequence(header(id, s, 2)), want.checkSequence(header(id, s, 2))
 				if (got == nil) != (exp == nil) {
 					t.Fatalf("cut at %d, producer %d, sequence %d: %v, want %v", cut, id, s, got, exp)
 				}
@@ -107,7 +107,7 @@ func TestProducersRollbackBeyondTheWindow(t *testing.T) {
 		t.Error("IsIncomplete is false after the rollback")
 	}
 	for s := range int32(4) {
-		if err := p.check(header(7, s, 1)); !errors.Is(err, ErrNoLeader) {
+		if err := p.checkSequence(header(7, s, 1)); !errors.Is(err, ErrNoLeader) {
 			t.Fatalf("sequence %d: %v, want ErrNoLeader", s, err)
 		}
 	}
@@ -184,7 +184,7 @@ func FuzzDecodeProducers(f *testing.F) {
 		}
 		p.Rollback(p.End() / 2)
 		for id := range p.byID {
-			p.check(header(id, 3, 2))
+			p.checkSequence(header(id, 3, 2))
 			p.Observe(header(id, 3, 2), p.End())
 		}
 		if _, err := DecodeProducers(p.Encode()); err != nil {
@@ -219,10 +219,10 @@ func TestStoredProducersAfterTruncation(t *testing.T) {
 		known.Observe(&h, h.BaseOffset)
 	}
 	var dup *DuplicateError
-	if err := known.check(header(8, 0, 1)); !errors.As(err, &dup) {
+	if err := known.checkSequence(header(8, 0, 1)); !errors.As(err, &dup) {
 		t.Errorf("repeated batch of producer 8: %v, want a duplicate", err)
 	}
-	if err := known.check(header(7, 0, 1)); err != nil {
+	if err := known.checkSequence(header(7, 0, 1)); err != nil {
 		t.Errorf("retry of a truncated batch of producer 7: %v, want no error", err)
 	}
 }
@@ -321,7 +321,7 @@ func TestProducersInsertIgnoresOldBatches(t *testing.T) {
 	}
 	p.Rollback(3)
 	p.Insert(header(7, 1, 1), 1)
-	if err := p.check(header(7, 2, 1)); !errors.Is(err, ErrNoLeader) {
+	if err := p.checkSequence(header(7, 2, 1)); !errors.Is(err, ErrNoLeader) {
 		t.Errorf("repeated batch: %v, want ErrNoLeader", err)
 	}
 }

@@ -102,7 +102,7 @@ func (l *standaloneLog) admit(h *batch.Header, base int64) (epoch int32, err err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.producers.check(h); err != nil {
+	if err := l.producers.checkSequence(h); err != nil {
 		return 0, err
 	}
 	l.producers.Observe(h, base)
