@@ -166,14 +166,10 @@ const errUnclean = syscall.Errno(117)
 // isFlashDamage reports whether an error means that flash is damaged. Errors of
 // this process, such as too many open files, and freed segments don't count.
 func isFlashDamage(err error) bool {
-	for _, damage := range []error{segment.ErrChecksum, segment.ErrNotWritten, io.EOF,
-		syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ} {
-		if errors.Is(err, damage) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(flashDamages, func(damage error) bool { return errors.Is(err, damage) })
 }
+
+var flashDamages = []error{segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
 
 // One read from the device has at most readSpanMax bytes. At most slackMax of these, or half, belong to other
 // partitions.

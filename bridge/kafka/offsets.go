@@ -61,7 +61,6 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 type Fetched struct {
 	Batches       []byte // the last one may be incomplete
 	HighWatermark int64
-	LogStart      int64
 }
 
 // Fetch returns batches from offset up to the high watermark, at most bytesMax bytes. A first batch that is
@@ -88,7 +87,7 @@ func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partitio
 			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, partition, offset); err != nil {
 				return Fetched{}, err
 			}
-			return Fetched{Batches: p.RecordBatches, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset}, nil
+			return Fetched{Batches: p.RecordBatches, HighWatermark: p.HighWatermark}, nil
 		}
 	}
 	return Fetched{}, missing("Fetch", topic, partition)

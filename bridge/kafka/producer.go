@@ -51,18 +51,14 @@ func (c *Client) Producers(ctx context.Context, leader int32, topic string, part
 			if err := codeError(p.ErrorCode, "producers of %s/%d", topic, partition); err != nil {
 				return nil, err
 			}
-			return readProducers(p.ActiveProducers), nil
+			states := make([]ProducerState, len(p.ActiveProducers))
+			for i, a := range p.ActiveProducers {
+				states[i] = ProducerState{ID: a.ProducerID, Epoch: a.ProducerEpoch, LastSequence: a.LastSequence}
+			}
+			return states, nil
 		}
 	}
 	return nil, missing("DescribeProducers", topic, partition)
-}
-
-func readProducers(active []kmsg.DescribeProducersResponseTopicPartitionActiveProducer) []ProducerState {
-	states := make([]ProducerState, 0, len(active))
-	for _, a := range active {
-		states = append(states, ProducerState{ID: a.ProducerID, Epoch: a.ProducerEpoch, LastSequence: a.LastSequence})
-	}
-	return states
 }
 
 // ProducerExpiration returns the time after a producer's last record at which a broker forgets the producer.

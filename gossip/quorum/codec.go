@@ -2,7 +2,6 @@ package quorum
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -93,12 +92,10 @@ func encodeImage(m *metadata.Image) ([]byte, error) {
 	for _, name := range slices.Sorted(maps.Keys(m.Streams)) {
 		r.Streams = append(r.Streams, m.Streams[name])
 	}
-	for p, d := range m.Drains {
+	for _, p := range slices.SortedFunc(maps.Keys(m.Drains), metadata.PartitionID.Compare) {
+		d := m.Drains[p]
 		r.Drains = append(r.Drains, drainRecord{p.Stream, p.Partition, d.LeaderEpoch, d.Cursor, d.Node, d.Epoch, d.Seq})
 	}
-	slices.SortFunc(r.Drains, func(a, b drainRecord) int {
-		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Partition, b.Partition))
-	})
 	for _, name := range slices.Sorted(maps.Keys(m.Sources)) {
 		r.Sources = append(r.Sources, sourceRecord{name, m.Sources[name]})
 	}

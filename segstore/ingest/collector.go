@@ -39,6 +39,8 @@ type collector struct {
 	freeGroups  []*group
 	clocks      clocks
 
+	flushes []Completion // their Flush has to be called; only the finisher or the answering goroutine uses it
+
 	wake chan struct{} // wakes the sealer
 	done chan *group   // from the journal to the finisher; closed when the sealer has ended
 
@@ -69,7 +71,6 @@ type group struct {
 	segstore.Group
 	batches []*waitingBatch
 	bytes   int
-	flush   []Completion // to flush when all records are answered
 
 	records   int
 	submitted time.Time
@@ -88,7 +89,7 @@ const (
 
 func newCollector(a *Accumulator) *collector {
 	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, room: make(chan struct{}), wake: make(chan struct{}, 1), done: make(chan *group, outstandingMax)}
-	u.journalState.init()
+	u.unanswered, u.signal = map[*sent]struct{}{}, make(chan struct{}, 1)
 	return u
 }
 

@@ -107,22 +107,18 @@ func (u *collector) finish() {
 	for g := range u.done {
 		took := time.Since(g.submitted)
 		for i, b := range g.batches {
-			u.complete(g, b, &g.Entries[i])
+			u.complete(b, &g.Entries[i])
 		}
-		for i, c := range g.flush {
-			c.Flush()
-			g.flush[i] = nil
-		}
-		g.flush = g.flush[:0]
+		u.flush()
 		u.releaseGroup(g, took)
 	}
 }
 
-func (u *collector) complete(g *group, b *waitingBatch, e *segstore.Entry) {
+func (u *collector) complete(b *waitingBatch, e *segstore.Entry) {
 	err := cause(e.Err)
 	for i, w := range b.waiters {
 		if w.c != nil && w.c.Complete(w.seq, e.BaseOffset+int64(i), err) {
-			g.flush = append(g.flush, w.c)
+			u.flushes = append(u.flushes, w.c)
 		}
 	}
 	if err != nil && !errors.Is(err, ErrFull) {

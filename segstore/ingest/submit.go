@@ -46,8 +46,6 @@ type journalState struct {
 	spare    []event       // the buffer for the next events
 	closed   bool          // the answering goroutine has ended
 	signal   chan struct{} // wakes the answering goroutine
-
-	flushes []Completion // their Flush has to be called; only the answering goroutine uses it
 }
 
 // event is the journal's answer to a batch. With acks = 0 another event comes before it, when the
@@ -68,10 +66,6 @@ type sent struct {
 	group     *group // the group that waits for this batch; nil if none does
 	bytes     int    // pending against the memory limit
 	draws     []*draw
-}
-
-func (s *journalState) init() {
-	s.unanswered, s.signal = map[*sent]struct{}{}, make(chan struct{}, 1)
 }
 
 // report adds an event. The journal calls it from any goroutine.
