@@ -104,7 +104,7 @@ func (u *collector) flush() {
 	u.flushes = u.flushes[:0]
 }
 
-// releaseBatch releases the memory of an answered batch.
+// releaseBatch releases the memory of an answered batch. mu is held.
 func (u *collector) releaseBatch(s *sent) {
 	if _, ok := u.unanswered[s]; !ok {
 		return // failUnanswered has answered it meanwhile
@@ -123,7 +123,7 @@ func (u *collector) releaseBatch(s *sent) {
 	u.recycle(s)
 }
 
-// batchDone notes that a group waits for one batch less.
+// batchDone notes that a group waits for one batch less. mu is held.
 func (u *collector) batchDone(g *group) {
 	if g.pending--; g.pending > 0 {
 		return
@@ -135,7 +135,7 @@ func (u *collector) batchDone(g *group) {
 }
 
 // endLateGroups ends the wait for groups that were submitted more than groupWaitMax ago. Their
-// unanswered batches are late from then on. It returns the time until the next check.
+// unanswered batches are late from then on. It returns the time until the next check. mu is held.
 func (u *collector) endLateGroups(now time.Time) time.Duration {
 	for len(u.groups) > 0 {
 		g := u.groups[0]
@@ -154,6 +154,7 @@ func (u *collector) endLateGroups(now time.Time) time.Duration {
 	return idleWait
 }
 
+// recycle keeps the memory of an answered batch for another. mu is held.
 func (u *collector) recycle(s *sent) {
 	if cap(s.Data) > batchDataKeep {
 		s.Data = nil

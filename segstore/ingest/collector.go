@@ -22,6 +22,10 @@ import (
 type collector struct {
 	acc *Accumulator
 
+	// mu guards the fields of this block, and config, open and late of the collector's partitions. It is never held while a
+	// batch is compressed or a Completion is called. bytes and records are the sums over waiting, and held is at least
+	// bytes. The open batch of a partition is in waiting or in deferred. A batch that collect has taken belongs to its
+	// group until release. outstanding is outstandingMax at most, so a send to done never blocks.
 	mu          sync.Mutex
 	waiting     []*waitingBatch      // open and full batches, in order of their first record
 	deadline    time.Time            // the earliest end of a commit window of the waiting batches
@@ -144,7 +148,7 @@ func (u *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	return nil
 }
 
-// awaitRoom waits until there is room for another record of p. The caller holds the mutex;
+// awaitRoom waits until there is room for another record of p. mu is held;
 // awaitRoom releases it while it waits.
 func (u *collector) awaitRoom(ctx context.Context, p *partition) error {
 	var tooLong <-chan time.Time
@@ -176,7 +180,7 @@ func (u *collector) awaitRoom(ctx context.Context, p *partition) error {
 }
 
 // limit returns how many bytes may be in memory when a record of p is added. Partitions with late
-// batches may fill only half of the memory. The other half is reserved for other partitions.
+// batches may fill only half of the memory. The other half is reserved for other partitions. mu is held.
 func (u *collector) limit(p *partition) int {
 	if p.late > 0 {
 		return u.acc.pendingMax() / 2
@@ -184,7 +188,7 @@ func (u *collector) limit(p *partition) int {
 	return u.acc.pendingMax()
 }
 
-// begin opens a new batch for p, for records with this clock mark.
+// begin opens a new batch for p, for records with this clock mark. mu is held.
 func (u *collector) begin(p *partition, clock clockMark) error {
 	if err := u.acc.refreshConfig(p); err != nil {
 		return err
@@ -214,7 +218,7 @@ func (u *collector) begin(p *partition, clock clockMark) error {
 	return nil
 }
 
-// enqueue adds a batch to those of the next group.
+// enqueue adds a batch to those of the next group. mu is held.
 func (u *collector) enqueue(b *waitingBatch, window time.Duration) {
 	deadline := time.Now().Add(window)
 	if len(u.waiting) == 0 || deadline.Before(u.deadline) {
@@ -229,7 +233,7 @@ func (u *collector) enqueue(b *waitingBatch, window time.Duration) {
 	u.records += len(b.waiters)
 }
 
-// undo removes the batch that begin opened, if the record was too large for it.
+// undo removes the batch that begin opened, if the record was too large for it. mu is held.
 func (u *collector) undo(p *partition) {
 	if p.open.builder.Count() == 0 {
 		u.resume(p.open)
@@ -239,6 +243,7 @@ func (u *collector) undo(p *partition) {
 	}
 }
 
+// window returns the commit window of a new batch of p. mu is held.
 func (u *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow == metadata.WindowAuto {
 		return u.acc.cfg.Budget.window(p.config.CommitLatencyMax)
@@ -246,6 +251,7 @@ func (u *collector) window(p *partition) time.Duration {
 	return p.config.CommitWindow
 }
 
+// release keeps the memory of a batch for another. mu is held.
 func (u *collector) release(b *waitingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)

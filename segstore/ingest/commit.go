@@ -62,7 +62,7 @@ func (u *collector) due() (g *group, wait time.Duration, stop bool) {
 	return u.collect(), 0, false
 }
 
-// collect moves waiting batches into a group, in order, up to its limit.
+// collect moves waiting batches into a group, in order, up to its limit. mu is held.
 func (u *collector) collect() *group {
 	var g *group
 	if n := len(u.freeGroups); n > 0 {
@@ -140,7 +140,7 @@ func (u *collector) releaseGroup(g *group, took time.Duration) {
 	retry.Wake(u.wake)
 }
 
-// retire removes a group from the unfinished ones, and keeps its memory for another.
+// retire removes a group from the unfinished ones, and keeps its memory for another. mu is held.
 func (u *collector) retire(g *group) {
 	u.outstanding--
 	clear(g.batches)
@@ -150,7 +150,7 @@ func (u *collector) retire(g *group) {
 	}
 }
 
-// notifyRoom wakes the appends that wait for room.
+// notifyRoom wakes the appends that wait for room. mu is held.
 func (u *collector) notifyRoom() {
 	if u.blocked > 0 {
 		close(u.room)

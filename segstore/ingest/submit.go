@@ -126,6 +126,7 @@ func (u *collector) takeBatches(g *group) {
 	}
 }
 
+// newSent returns an unused sent. mu is held.
 func (u *collector) newSent() *sent {
 	if n := len(u.freeSent); n > 0 {
 		s := u.freeSent[n-1]
@@ -161,14 +162,14 @@ func (u *collector) trackGroup(g *group) {
 	retry.Wake(u.signal) // the answering goroutine has to end the wait for this group in time
 }
 
-// endGroup ends the wait for a group.
+// endGroup ends the wait for a group. mu is held.
 func (u *collector) endGroup(g *group) {
 	clear(g.sent)
 	u.retire(g)
 	retry.Wake(u.wake)
 }
 
-// resume ends the deferral of a batch, if it has one. b may be nil.
+// resume ends the deferral of a batch, if it has one. b may be nil. mu is held.
 func (u *collector) resume(b *waitingBatch) {
 	if b == nil || b.deferredUntil.IsZero() {
 		return
@@ -179,7 +180,7 @@ func (u *collector) resume(b *waitingBatch) {
 	u.enqueue(b, 0)
 }
 
-// resumeDue ends the deferrals that are over. It returns the time until the next one is.
+// resumeDue ends the deferrals that are over. It returns the time until the next one is. mu is held.
 func (u *collector) resumeDue() time.Duration {
 	for len(u.deferred) > 0 {
 		if wait := time.Until(u.deferred[0].deferredUntil); wait > 0 && !u.stopped {
