@@ -1,5 +1,5 @@
 // Package retry has the pauses between attempts and between regular checks, and the signals that end them early.
-// HungUp distinguishes closed connections from other failures.
+// HungUp distinguishes closed connections from other failures. LogLimit keeps repeated failures from filling the log.
 package retry
 
 import (
