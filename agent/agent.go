@@ -32,44 +32,44 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Agent runs one gateway. Run may be called once.
+// Agent runs one gateway. It runs once.
 type Agent struct {
-	config    config.Config
-	folder    *settings.Folder // with the site's settings; nil in tests
-	version   string
-	log       *slog.Logger
-	recent    *bundle.Log // the latest lines of log
-	started   time.Time
-	clock     *clock.Clock
-	today     func() time.Time // for the uplink's hours; nil except in tests
-	health    *status.Health
-	metrics   *metrics.Set
-	logins    certs.Logins
-	board     *board.Board
-	poweroff  func(context.Context) error // switches the computer off; nil if the gateway may not
-	heartbeat process.Heartbeat
+	config         config.Config
+	settingsFolder *settings.Folder // nil in tests
+	version        string
+	log            *slog.Logger
+	recent         *bundle.Log // the latest lines of log
+	started        time.Time
+	clock          *clock.Clock
+	today          func() time.Time // for the uplink's hours; nil except in tests
+	health         *status.Health
+	metrics        *metrics.Set
+	logins         certs.Logins
+	board          *board.Board
+	poweroff       func(context.Context) error // switches the computer off; nil if the gateway may not
+	heartbeat      process.Heartbeat
 
 	// The parts, in the order in which open makes them.
-	store      *segstore.Store
-	flash      *share.Flash
-	instanceID string     // see newInstanceID
-	dataDisk   board.Disk // at the start
-	site       *site.Site // nil for a gateway on its own
-	bootTimes  *clock.BootTimes
-	budget     *ingest.Budget      // nil without a write budget
-	ingest     *ingest.Accumulator // for the streams of the site, or of a gateway on its own
-	ownIngest  *ingest.Accumulator // for streams that only this gateway has
-	refused    *refusedLog
-	tables     tables
-	retained   *retained.Index
-	settings   *trial.Settings // nil without folder
-	updates    *trial.Updates  // nil if the gateway does not run from the Debian package
-	users      *users.Verifier // of MQTT and Kafka clients; nil without a password file and a site
-	access     *access.File    // nil if every client may use every topic
-	kafka      kafkaServer
-	outbox     *centre.Outbox
-	reporter   *report.Reporter
-	status     *status.Server
+	store       *segstore.Store
+	flashShares *share.Flash
+	instanceID  string     // see newInstanceID
+	dataDisk    board.Disk // at the start
+	site        *site.Site // nil for a gateway on its own
+	bootTimes   *clock.BootTimes
+	budget      *ingest.Budget      // nil without a write budget
+	ingest      *ingest.Accumulator // for the streams of the site, or of a gateway on its own
+	ownIngest   *ingest.Accumulator // for streams that only this gateway has
+	refused     *refusedLog
+	tables      tables
+	retained    *retained.Index
+	settings    *trial.Settings // nil without settingsFolder
+	updates     *trial.Updates  // nil if the gateway does not run from the Debian package
+	users       *users.Verifier // of MQTT and Kafka clients; nil without a password file and a site
+	access      *access.File    // nil if every client may use every topic
+	kafka       kafkaServer
+	outbox      *centre.Outbox
+	reporter    *report.Reporter
+	status      *status.Server
 
 	// serve makes these, mqtt last. Other goroutines read them only when mqtt has a server.
 	routing  routing

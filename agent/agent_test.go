@@ -57,7 +57,7 @@ func testLog(t *testing.T) *slog.Logger {
 func run(t *testing.T, a *Agent) (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- a.Run(ctx) }()
+	go func() { ended <- a.run(ctx) }()
 	end = sync.OnceFunc(func() {
 		cancel()
 		if err := <-ended; err != nil {
@@ -100,7 +100,7 @@ func TestRunAndStop(t *testing.T) {
 	a := newAgent(t, "")
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- a.Run(ctx) }()
+	go func() { done <- a.run(ctx) }()
 	if got := next(); got != "READY=1" {
 		t.Fatalf("the first message to the service manager is %q, want READY=1", got)
 	}
@@ -117,7 +117,7 @@ func TestRunAndStop(t *testing.T) {
 	}
 
 	other := New(a.config, "test", a.log)
-	if err := other.Run(ctx); !errors.Is(err, ErrInUse) {
+	if err := other.run(ctx); !errors.Is(err, ErrInUse) {
 		t.Errorf("a second agent with the same data folder: got %v, want %v", err, ErrInUse)
 	}
 
@@ -155,7 +155,7 @@ func TestStartFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a := newAgent(t, "")
 			test.change(&a.config)
-			if err := a.Run(t.Context()); err == nil || !strings.Contains(err.Error(), test.want) {
+			if err := a.run(t.Context()); err == nil || !strings.Contains(err.Error(), test.want) {
 				t.Errorf("got error %v, want %s", err, test.want)
 			}
 			restarted := newAgent(t, "")

@@ -50,7 +50,7 @@ func (a *Agent) runWithBoard(ctx context.Context) error {
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	ended := make(chan error, 1)
-	go func() { ended <- a.Run(running) }()
+	go func() { ended <- a.run(running) }()
 	var reasons stopReasons
 	for {
 		select {
@@ -128,11 +128,10 @@ func (a *Agent) openWatchdog() *watchdog.Watchdog {
 // cross/deb/package/gpio.conf.
 const poweroffEnv = "CISTERN_POWEROFF"
 
-// findPoweroff returns a function that switches the computer off, or nil if the gateway may not.
-func findPoweroff() func(context.Context) error {
-	file := os.Getenv(poweroffEnv)
-	if file == "" {
-		return nil
+// findPoweroff sets a.poweroff if the gateway may switch the computer off.
+func (a *Agent) findPoweroff() error {
+	if file := os.Getenv(poweroffEnv); file != "" {
+		a.poweroff = func(context.Context) error { return atomicfile.WriteBytes(file, nil) }
 	}
-	return func(context.Context) error { return atomicfile.WriteBytes(file, nil) }
+	return nil
 }

@@ -7,8 +7,8 @@
 //
 // The parts start and stop in this order:
 //
-//	start   journal ▶ site ▶ drain ▶ status ▶ MQTT server ▶ external brokers
-//	stop    external brokers ▶ MQTT server ▶ ingest ▶ drain ▶ journal ▶ site
+//	start   journal ▶ site ▶ tables ▶ drain ▶ reports ▶ status ▶ Kafka and MQTT servers ▶ external brokers
+//	stop    external brokers ▶ servers ▶ last commit ▶ drain ▶ leaderships ▶ tables ▶ replicas ▶ journal ▶ quorum
 //
 // So no part calls one that has stopped. The MQTT server takes no more messages, and waits until the journal has
 // committed the last ones. The drain waits for the centre's answers, and saves its cursors in the journal.
@@ -27,6 +27,6 @@
 //
 // # Goroutines
 //
-// The supervisor runs each part in a goroutine until the part's context ends. If a part ends earlier, Agent.Run stops
+// The supervisor runs each part in a goroutine until the part's context ends. If a part ends earlier, the agent stops
 // all others and returns its error.
 package agent

@@ -66,7 +66,7 @@ func (a *Agent) openKafka() error {
 	if a.access != nil {
 		c.Access = a.access
 	}
-	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, &a.mqtt, a.metrics, a.flash
+	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, &a.mqtt, a.metrics, a.flashShares
 	a.kafka.Server = broker.New(c)
 	return nil
 }

@@ -20,7 +20,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c := mqtt.Config{
 		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
-		Flash: a.flash, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
+		Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
 	}
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.site != nil {
@@ -56,7 +56,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
-	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Flash: a.flash, Report: a.mqtt.reportShortage, Logger: a.log,
+	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Flash: a.flashShares, Report: a.mqtt.reportShortage, Logger: a.log,
 		Publishers: a.tables.publishers, Expiry: a.config.MQTT.SessionExpiry,
 		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
 			(*server).PublishWill(client, o, w, done)

@@ -39,7 +39,7 @@ func (a *Agent) openStore() error {
 	if err != nil {
 		return err
 	}
-	a.store, a.flash = store, share.NewFlash(store.Stats().MaxBytes, a.mqtt.reportShortage)
+	a.store, a.flashShares = store, share.NewFlash(store.Stats().MaxBytes, a.mqtt.reportShortage)
 	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskOf(a.config.Gateway.Data)
 	if err := a.putStreams(); err != nil {
 		return err
@@ -102,8 +102,8 @@ func (a *Agent) openTrials() error {
 	if a.site != nil {
 		g.Site = a.site
 	}
-	if a.folder != nil {
-		a.settings = trial.OpenSettings(g, a.folder, a.openTable)
+	if a.settingsFolder != nil {
+		a.settings = trial.OpenSettings(g, a.settingsFolder, a.openTable)
 	}
 	a.updates = trial.NewUpdates(g)
 	return nil
@@ -111,7 +111,7 @@ func (a *Agent) openTrials() error {
 
 // newOutbox returns the outbox of this gateway. It opens nothing yet.
 func (a *Agent) newOutbox() *centre.Outbox {
-	c := centre.Config{Gateway: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
+	c := centre.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
 		Origin: a.origin, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
@@ -126,8 +126,8 @@ func (a *Agent) openOutbox() error {
 
 func (a *Agent) openReporter() error {
 	c := report.Config{
-		Gateway: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
-		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flash, Budget: a.budget,
+		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
+		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flashShares, Budget: a.budget,
 		Outbox: a.outbox, Poster: a.outbox.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
 		Servers: func() *report.Servers {
 			server := a.mqtt.Load()

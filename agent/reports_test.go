@@ -111,7 +111,7 @@ func TestReportsOfSite(t *testing.T) {
 	g0 := New(configs[0], "test", testLog(t))
 	run(t, g0)
 	g1 := &restartedGateway{t: t}
-	g1.run(configs[1])
+	g1.runWith(configs[1])
 	g1.g0 = electFirst(t, g0)
 	g1.awaitRegistration(0, 2)
 	reader := readReports(t, centre)

@@ -25,10 +25,10 @@ func Run(ctx context.Context, c config.Config, folder *settings.Folder, version 
 	if err := a.checkDataFolder(); err != nil {
 		return err
 	}
-	a.folder, a.poweroff = folder, findPoweroff()
+	a.settingsFolder = folder
 	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
 	stopHeartbeat := a.heartbeat.Start(a.openWatchdog(), a.log)
-	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) })
+	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // it calls a.run
 	stopHeartbeat()
 	a.board.Close()
 	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
@@ -46,8 +46,8 @@ func Run(ctx context.Context, c config.Config, folder *settings.Folder, version 
 	return process.Restart()
 }
 
-// Run runs the gateway until ctx ends or a part fails. It returns nil after a clean stop.
-func (a *Agent) Run(ctx context.Context) error {
+// run runs the gateway until ctx ends or a part fails. It returns nil after a clean stop.
+func (a *Agent) run(ctx context.Context) error {
 	a.started = time.Now()
 	process.LimitMemory(a.config.Gateway.MemoryLimit)
 	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
@@ -85,7 +85,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	return errors.Join(failure, stopErr)
 }
 
-// open makes all parts (open.go). Of these only the journal's committers run already.
+// open makes all parts, each from those before it. A part that needs a later one gets a function, and calls it only when it
+// runs. Only the journal's committers run already.
 func (a *Agent) open() error {
 	for _, step := range []func() error{
 		a.openStore,
@@ -100,6 +101,7 @@ func (a *Agent) open() error {
 		a.openOutbox,
 		a.openReporter,
 		a.openStatus,
+		a.findPoweroff,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -115,7 +117,7 @@ func (a *Agent) start(parts *supervisor) {
 		a.site.Start(parts.start)
 	}
 	parts.start("tables", a.tables.run)
-	parts.start("shares of flash", func(ctx context.Context) error { return a.flash.Run(ctx, a.store.Room) })
+	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.store.Room) })
 	parts.start("retained messages", a.retained.Run)
 	a.startGroups(parts)
 	parts.start("clock", a.bootTimes.Run)
@@ -164,7 +166,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		parts.start("users", a.site.Users.CountChanges)
 	}
 	parts.start("sessions", a.sessions.Run)
-	parts.start("mqtt", a.site.WhileMember(server.Run))
+	parts.start("mqtt", a.site.WhileMember(server.Run)) // without a site it always runs
 	parts.start("external brokers", a.site.WhileMember(a.readBrokers))
 	return nil
 }
@@ -191,7 +193,7 @@ const watchInterval = 5 * time.Second
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.outbox.Poll()
-		a.flash.Measure()
+		a.flashShares.Measure()
 		a.reporter.Poll()
 		a.heartbeat.Progress(process.PartWatch)
 		if retry.Sleep(ctx, retry.UntilNext(watchInterval)) != nil {

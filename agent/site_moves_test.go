@@ -108,7 +108,7 @@ func (w *movingGateway) start() (a *Agent, stop func()) {
 		a = New(w.config, "test", testLog(w.t))
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan error, 1)
-		go func() { ended <- a.Run(ctx) }()
+		go func() { ended <- a.run(ctx) }()
 		await.True(w.t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
 		if len(ended) == 0 {
 			return a, func() {

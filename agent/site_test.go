@@ -122,17 +122,17 @@ func startSite(t *testing.T, change ...func(*config.Config)) *restartedGateway {
 	g0 := New(configs[0], "test", testLog(t))
 	run(t, g0)
 	g := &restartedGateway{t: t}
-	g.run(configs[1])
+	g.runWith(configs[1])
 	g.g0 = electFirst(t, g0)
 	g.awaitRegistration(0, 2)
 	return g
 }
 
-func (g *restartedGateway) run(c config.Config) {
+func (g *restartedGateway) runWith(c config.Config) {
 	g.Agent = New(c, "test", testLog(g.t))
 	ctx, cancel := context.WithCancelCause(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- g.Run(ctx) }()
+	go func() { ended <- g.run(ctx) }()
 	g.cancel = cancel
 	g.stop = sync.OnceFunc(func() {
 		cancel(nil)
@@ -147,7 +147,7 @@ func (g *restartedGateway) run(c config.Config) {
 func (g *restartedGateway) start(leads int) {
 	g.t.Helper()
 	before, _, _ := g.metadata()
-	g.run(g.config)
+	g.runWith(g.config)
 	g.awaitRegistration(before.Incarnation, leads)
 }
 

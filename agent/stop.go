@@ -87,7 +87,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 
 // restartsAfter reports whether the program starts again after a stop with this cause.
 func (a *Agent) restartsAfter(cause error) bool {
-	isTrialOver := a.folder != nil && a.folder.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
+	isTrialOver := a.settingsFolder != nil && a.settingsFolder.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
 	return isTrialOver || errors.Is(cause, process.ErrRestart)
 }
 

@@ -23,7 +23,7 @@ type tables struct {
 	all            []*table.Table // also those of other parts; they run as one part
 }
 
-// openTables opens all tables.
+// openTables opens the tables of the MQTT server, and the site's users.
 func (a *Agent) openTables() (err error) {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
 	a.tables.publishers = a.openTable(table.Config{Name: "publishers", BytesMax: session.PublishersBytes})

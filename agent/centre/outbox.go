@@ -22,7 +22,7 @@ import (
 
 // Config of an Outbox.
 type Config struct {
-	Gateway    *config.Config
+	File       *config.Config // the gateway's configuration
 	Store      *segstore.Store
 	Journal    segstore.Config                         // of Store; the quarantine's is made from it
 	Stream     func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
@@ -70,12 +70,12 @@ type Outbox struct {
 
 // New returns an Outbox. Before Open it can only export records, and check the uplink's configuration.
 func New(c Config) *Outbox {
-	o := &Outbox{cfg: c, config: c.Gateway, store: c.Store, site: c.Site, log: c.Logger}
+	o := &Outbox{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger}
 	if c.Site != nil {
 		o.Cursors = NewCursors(CursorsConfig{
 			Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Propose: c.Site.Propose, Settings: c.Site.SettingsHere, Logger: c.Logger,
 			Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
-			LiveFirst: c.Gateway.Uplink.Order == config.OrderLiveFirst,
+			LiveFirst: c.File.Uplink.Order == config.OrderLiveFirst,
 		})
 	}
 	return o

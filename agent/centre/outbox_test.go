@@ -55,7 +55,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 		t.Fatal(err)
 	}
 	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Outbox: New(Config{
-		Gateway: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
+		File: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
 		Stream: func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
 		Origin: func() string { return "test" }, Now: func() time.Time { return today },
 	})}

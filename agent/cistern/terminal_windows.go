@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// echo_unix.go documents these functions.
+// terminal_unix.go documents these functions.
 
 // isTerminal also turns on the escape sequences of a console for output.
 func isTerminal(f *os.File) bool {

@@ -33,7 +33,7 @@ import (
 
 // Config of a Reporter.
 type Config struct {
-	Gateway    *config.Config
+	File       *config.Config // the gateway's configuration
 	Version    string
 	InstanceID string    // of this data folder on this computer
 	Started    time.Time // of the process
@@ -103,7 +103,7 @@ type Reporter struct {
 
 // New returns a Reporter.
 func New(c Config) *Reporter {
-	r := &Reporter{cfg: c, config: c.Gateway, store: c.Store, health: c.Health}
+	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health}
 	r.Reports = newReports(&r.cfg, r.Status)
 	return r
 }

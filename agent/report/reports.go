@@ -78,13 +78,13 @@ func newReports(c *Config, gather func() *status.Document) *Reports {
 	}
 	return &Reports{
 		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not sent"), unstored: lost("not stored"),
-		fleet: fleet.Fleet{Site: c.Gateway.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
+		fleet: fleet.Fleet{Site: c.File.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
 	}
 }
 
 // run makes reports until ctx ends.
 func (r *Reports) run(ctx context.Context) error {
-	every := r.cfg.Gateway.Status.Report
+	every := r.cfg.File.Status.Report
 	if every == 0 {
 		<-ctx.Done()
 		return nil
@@ -202,7 +202,7 @@ const postedFact = "reports/key"
 // with a name, and when the gateway joins or leaves a site.
 func (r *Reports) notePosted(one report, key string) {
 	delete(r.removed, key)
-	if one.gateway != r.cfg.Gateway.Gateway.Name {
+	if one.gateway != r.cfg.File.Gateway.Name {
 		return
 	}
 	// A copied card has the key of its original, behind another instance ID.
@@ -256,10 +256,10 @@ func (r *Reports) noteMembers() {
 		return
 	}
 	image := r.cfg.Site.Agreed()
-	if _, isMember := image.Member(r.cfg.Gateway.Gateway.Name); !isMember {
+	if _, isMember := image.Member(r.cfg.File.Gateway.Name); !isMember {
 		return
 	}
-	keyOf := func(name string) string { return status.ReportKey(r.cfg.Gateway.Gateway.Site, name, r.cfg.reportID()) }
+	keyOf := func(name string) string { return status.ReportKey(r.cfg.File.Gateway.Site, name, r.cfg.reportID()) }
 	members := map[string]bool{}
 	for _, m := range image.Members {
 		members[m.Name] = true
@@ -276,7 +276,7 @@ func (r *Reports) noteMembers() {
 
 // key returns the key of a gateway on the site, which has no ID.
 func (r *Reports) key(gateway string) string {
-	return status.ReportKey(r.cfg.Gateway.Gateway.Site, gateway, "")
+	return status.ReportKey(r.cfg.File.Gateway.Site, gateway, "")
 }
 
 // collect makes the report of this gateway, and asks the others of the site for theirs. A gateway that does not answer in

@@ -31,7 +31,7 @@ func newReporter(t *testing.T) *Reporter {
 	}
 	records := ingest.New(ingest.Config{Store: store})
 	t.Cleanup(func() { records.Close(); store.Close() })
-	return New(Config{Gateway: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
+	return New(Config{File: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
 }
 
 // TestSendsFor: the first gateway with an uplink sends the reports of gateways without one.
@@ -65,7 +65,7 @@ func TestSendsFor(t *testing.T) {
 // reportsPerMinute at most.
 func TestReportIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := New(Config{Gateway: new(config.Config), Metrics: metrics.NewSet()}).Reports
+		r := New(Config{File: new(config.Config), Metrics: metrics.NewSet()}).Reports
 		start := time.Now()
 		due := func(want time.Duration) {
 			t.Helper()

@@ -14,7 +14,7 @@ import (
 var _ page.Source = (*Reports)(nil)
 
 // Interval returns the interval that reports announce.
-func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.Gateway.Status.Report, reportDefault) }
+func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.File.Status.Report, reportDefault) }
 
 // View implements page.Source: the gateways of the site, with their states from gossip and their present reports.
 func (r *Reports) View(ctx context.Context) (fleet.View, error) {
@@ -25,7 +25,7 @@ func (r *Reports) View(ctx context.Context) (fleet.View, error) {
 		r.collect(ctx, r.status(), r.Interval())
 	}
 	v := r.fleet.View(time.Now(), r.correct)
-	v.Gateway = r.cfg.Gateway.Gateway.Name
+	v.Gateway = r.cfg.File.Gateway.Name
 	return v, nil
 }
 
@@ -36,12 +36,12 @@ func (r *Reports) History(_ context.Context, site, stream string) (fleet.History
 
 // correct returns the gateways of the site with their states from gossip. Without a site, it returns this gateway.
 func (r *Reports) correct(reported []fleet.Gateway) (all []fleet.Gateway) {
-	members := []status.Member{{Name: r.cfg.Gateway.Gateway.Name, Self: true}}
+	members := []status.Member{{Name: r.cfg.File.Gateway.Name, Self: true}}
 	if s := r.cfg.Site; s != nil {
 		members = s.Members()
 	}
 	for _, m := range members {
-		g := fleet.Gateway{Site: r.cfg.Gateway.Gateway.Site, Name: m.Name, SeenSeconds: -1}
+		g := fleet.Gateway{Site: r.cfg.File.Gateway.Site, Name: m.Name, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o fleet.Gateway) bool { return o.Site == g.Site && o.Name == g.Name }); i >= 0 {
 			g = reported[i]
 		} else if m.ID == 0 && !m.Self && r.cfg.Site.ID() != "" {

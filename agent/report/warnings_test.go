@@ -46,7 +46,7 @@ func TestWarningsOfGateway(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()
-			a := New(Config{Gateway: &c, Health: new(status.Health), Metrics: metrics.NewSet(), Flash: share.NewFlash(0, nil)})
+			a := New(Config{File: &c, Health: new(status.Health), Metrics: metrics.NewSet(), Flash: share.NewFlash(0, nil)})
 			a.warnOfGateway(&test.doc)
 			active := a.health.Active()
 			switch {

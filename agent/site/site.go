@@ -29,7 +29,7 @@ import (
 	"cistern/segstore/replica/sitelog"
 )
 
-// Config of a Site. The functions are first called after Start.
+// Config of a Site. Its own functions are first called after Start.
 type Config struct {
 	Folder
 	Version        string

@@ -6,7 +6,7 @@
 // code, severity, title and advice; Health holds those that are active.
 //
 // A new warning needs a definition in warnings.go, and a call of [Health.Update] with its condition in
-// a file warn_*.go, or in report/warnings.go if the Document does not show it. Then
+// a file warn*.go, or in report/warnings.go if it needs a part or the configuration. Then
 // `go test ./agent -run TestWarningRules -update` writes its alert rule.
 //
 // Server serves HTTP on a unix socket that only the owner of the data folder can
