@@ -1,6 +1,9 @@
 package retry
 
-import "sync"
+import (
+	"context"
+	"sync"
+)
 
 // Wake ends the pause of the goroutine that receives from ch. It never blocks. The channel buffers one
 // value, so several calls may arrive as one.
@@ -56,5 +59,15 @@ func (w *Watchers) Wake() {
 	defer w.mu.Unlock()
 	for ch := range w.set {
 		Wake(ch)
+	}
+}
+
+// Await waits for a value from ch, or until ch is closed. If ctx ends before, it returns the error of ctx.
+func Await[T any](ctx context.Context, ch <-chan T) error {
+	select {
+	case <-ch:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }
