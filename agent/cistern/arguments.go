@@ -69,3 +69,10 @@ func parseOffset(s string) (int64, error) {
 	n, err := strconv.ParseUint(strings.ReplaceAll(s, ",", ""), 10, 63)
 	return int64(n), err
 }
+
+// commandGroup returns a command that only has subcommands. Without one it prints its help.
+func commandGroup(use, short, long string, commands ...*cobra.Command) *cobra.Command {
+	c := &cobra.Command{Use: use, Short: short, Long: long, Args: subcommands, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c.AddCommand(commands...)
+	return c
+}

@@ -59,7 +59,7 @@ func newDrain() *cobra.Command {
 	c.Flags().BoolVar(&v.watch, "watch", false, "repeat the output every second")
 	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until the backlog is empty, then exit")
 	c.Flags().BoolVar(&v.json, "json", false, "print JSON, one line each time")
-	c.AddCommand(newDrainPause(), newDrainResume(), newDrainSkip(), newDrainRetry())
+	c.AddCommand(pauseCommand("pause", drainPauseHelp, true), pauseCommand("resume", drainResumeHelp, false), newDrainSkip(), newDrainRetry())
 	return c
 }
 

@@ -32,10 +32,6 @@ partition.
     $ cistern drain resume mqtt/3
 `
 
-func newDrainPause() *cobra.Command { return pauseCommand("pause", drainPauseHelp, true) }
-
-func newDrainResume() *cobra.Command { return pauseCommand("resume", drainResumeHelp, false) }
-
 func pauseCommand(name, help string, on bool) *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   name + " [STREAM[/PARTITION]]",

@@ -90,13 +90,7 @@ func (f *operatorFlag) loadOrMake() (k *operator.Key, path string, err error) {
 }
 
 func newOperator() *cobra.Command {
-	c := &cobra.Command{
-		Use:   "operator",
-		Short: "make the key with which you operate gateways",
-		Long:  operatorHelp,
-		Args:  subcommands,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
-	}
+	c := commandGroup("operator", "make the key with which you operate gateways", operatorHelp)
 	c.AddCommand(newOperatorCommand("init", "make your operator's key", func(c *cobra.Command, f *operatorFlag) error {
 		k, path, err := f.loadOrMake()
 		if err != nil {

@@ -34,18 +34,24 @@ type upload struct {
 	size int64  // of the file, in bytes
 
 	mu      sync.Mutex
+	sent    int64 // bytes
 	ended   bool
 	last    time.Time // of the last line on a terminal
 	quarter int64     // of the file, as printed last without a terminal
 }
 
-// update prints the progress after n bytes. Without a terminal it prints a line for each quarter.
-func (u *upload) update(n int64) {
+// Write counts bytes that were sent, and prints the progress.
+func (u *upload) Write(b []byte) (int, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.ended {
-		return
+	if u.sent += int64(len(b)); !u.ended {
+		u.print(u.sent)
 	}
+	return len(b), nil
+}
+
+// print prints the progress after n bytes. Without a terminal it prints a line for each quarter.
+func (u *upload) print(n int64) {
 	if !u.terminal {
 		if q := 4 * n / u.size; q > u.quarter {
 			u.quarter = q

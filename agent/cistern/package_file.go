@@ -81,27 +81,12 @@ func (u *updateFile) String() string {
 	return fmt.Sprintf("%s: version %s for %s, %s", u.path, u.Version, u.Architecture, human.Bytes(u.size))
 }
 
-// send uploads the file to a gateway. It calls onProgress with the number of bytes that were sent so far.
-func (u *updateFile) send(ctx context.Context, client *status.Client, onProgress func(int64)) error {
+// send uploads the file to a gateway. It also writes the bytes that were sent to meter.
+func (u *updateFile) send(ctx context.Context, client *status.Client, meter io.Writer) error {
 	f, err := os.Open(u.path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return client.SendUpdate(ctx, &countingReader{r: f, onRead: onProgress}, u.size, u.signature, u.downgrade)
-}
-
-// countingReader calls onRead after each read, with the number of bytes read so far.
-type countingReader struct {
-	r      io.Reader
-	n      int64
-	onRead func(int64)
-}
-
-// Read implements io.Reader.
-func (c *countingReader) Read(b []byte) (int, error) {
-	n, err := c.r.Read(b)
-	c.n += int64(n)
-	c.onRead(c.n)
-	return n, err
+	return client.SendUpdate(ctx, io.TeeReader(f, meter), u.size, u.signature, u.downgrade)
 }

@@ -29,14 +29,7 @@ the key once, and copy update.pub to /etc/cistern on each gateway. A folder from
 `
 
 func newUpdate() *cobra.Command {
-	c := &cobra.Command{
-		Use:   "update",
-		Short: "install another version on a gateway, on trial",
-		Long:  updateHelp,
-		Args:  subcommands,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
-	}
-	c.AddCommand(newUpdateApply(), newUpdateStatus(), newUpdateKeygen(), newUpdateSign())
+	c := commandGroup("update", "install another version on a gateway, on trial", updateHelp, newUpdateApply(), newUpdateStatus(), newUpdateKeygen(), newUpdateSign())
 	c.AddCommand(installerCommands()...)
 	return c
 }

@@ -89,7 +89,7 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 	}
 	u.progress.printLine("%s runs version %s", u.name, printable(s.Version))
 	meter := &upload{progress: u.progress, name: u.name, size: u.file.size}
-	err := u.file.send(ctx, u.client, meter.update)
+	err := u.file.send(ctx, u.client, meter)
 	meter.end()
 	if err != nil {
 		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(s.Version))

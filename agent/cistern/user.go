@@ -29,15 +29,8 @@ unchanged.
 `
 
 func newUser() *cobra.Command {
-	c := &cobra.Command{
-		Use:   "user",
-		Short: "add and remove the users that devices log in with",
-		Long:  userHelp,
-		Args:  subcommands,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
-	}
+	c := commandGroup("user", "add and remove the users that devices log in with", userHelp, newUserAdd(), newUserList(), newUserRemove(), newUserSign())
 	c.FParseErrWhitelist.UnknownFlags = true // so that a misspelled subcommand is the error, not its flags
-	c.AddCommand(newUserAdd(), newUserList(), newUserRemove(), newUserSign())
 	return c
 }
 
