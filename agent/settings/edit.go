@@ -39,7 +39,7 @@ func (d *Draft) Replace(text, dir string) error {
 	if err := toml.Unmarshal([]byte(text), &next.values); err != nil {
 		return syntaxError(err)
 	}
-	if err := next.addFiles(next.values, dir, d.files); err != nil {
+	if err := next.addFiles(dir, d.files); err != nil {
 		return err
 	}
 	*d = *next
@@ -185,32 +185,16 @@ func parseValue(text string) any {
 }
 
 // addFiles reads the files that the values name, and replaces their paths by names. A file that is not in dir may be in known.
-func (d *Draft) addFiles(v any, dir string, known map[string]File) error {
-	switch v := v.(type) {
-	case []any:
-		for _, entry := range v {
-			if err := d.addFiles(entry, dir, known); err != nil {
-				return err
-			}
+func (d *Draft) addFiles(dir string, known map[string]File) error {
+	for _, k := range fileKeys(d.values) {
+		name, err := d.addFileIn(dir, k.path)
+		if f, isKnown := known[k.path]; errors.Is(err, os.ErrNotExist) && isKnown {
+			name, err = d.nameFile(k.path, f), nil
 		}
-	case map[string]any:
-		for key, value := range v {
-			path, isText := value.(string)
-			if !isText || path == "" || !config.IsFileKey(key) {
-				if err := d.addFiles(value, dir, known); err != nil {
-					return err
-				}
-				continue
-			}
-			name, err := d.addFileIn(dir, path)
-			if f, isKnown := known[path]; errors.Is(err, os.ErrNotExist) && isKnown {
-				name, err = d.nameFile(path, f), nil
-			}
-			if err != nil {
-				return fmt.Errorf("%s: %w", key, err)
-			}
-			v[key] = name
+		if err != nil {
+			return fmt.Errorf("%s: %w", k.key, err)
 		}
+		k.table[k.key] = name
 	}
 	return nil
 }
@@ -248,8 +232,10 @@ func (d *Draft) nameFile(base string, f File) string {
 
 // dropUnused removes the files that no key names.
 func (d *Draft) dropUnused() {
-	used := filesIn(d.values)
-	maps.DeleteFunc(d.files, func(name string, _ File) bool { return !slices.Contains(used, name) })
+	used := fileKeys(d.values)
+	maps.DeleteFunc(d.files, func(name string, _ File) bool {
+		return !slices.ContainsFunc(used, func(k fileKey) bool { return k.path == name })
+	})
 }
 
 // Document returns the draft as the next revision of a site's settings. It has only the files that are in use.
@@ -259,22 +245,28 @@ func (d *Draft) Document(site string, revision int64, trial time.Duration) (*Doc
 	return &Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, err
 }
 
-// filesIn returns the names of the files in the values.
-func filesIn(v any) (names []string) {
+// fileKey is a key that names a file.
+type fileKey struct {
+	table     map[string]any
+	key, path string
+}
+
+// fileKeys returns the keys that name a file, in the values at any depth.
+func fileKeys(v any) (all []fileKey) {
 	switch v := v.(type) {
 	case []any:
 		for _, entry := range v {
-			names = append(names, filesIn(entry)...)
+			all = append(all, fileKeys(entry)...)
 		}
 	case map[string]any:
 		for key, value := range v {
-			if name, isText := value.(string); isText && config.IsFileKey(key) {
-				names = append(names, name)
+			if path, _ := value.(string); path != "" && config.IsFileKey(key) {
+				all = append(all, fileKey{v, key, path})
 			}
-			names = append(names, filesIn(value)...)
+			all = append(all, fileKeys(value)...)
 		}
 	}
-	return names
+	return all
 }
 
 // Streams returns the keys that the document sets, for each of its streams. The document may be nil.
