@@ -33,34 +33,31 @@ does not have.
 `
 
 func newCheck() *cobra.Command {
-	var gateway gatewayFlags
-	c := &cobra.Command{
+	c := localCommand(&cobra.Command{
 		Use:   "check [DIR]",
 		Short: "read every record of a store, and list missing ones",
 		Long:  checkHelp,
 		Args:  arguments(0, 1, "one DIR at most"),
-		RunE: func(c *cobra.Command, args []string) error {
-			n, _, err := gateway.openStore(args)
-			if err != nil {
-				return err
-			}
-			r, err := n.Verify(showProgress(c.ErrOrStderr()))
-			if errors.Is(err, segstore.ErrInUse) {
-				return withHint(errors.New("a gateway is running on this store"), "stop it first; `cistern status` and `cistern dump` also work while it runs")
-			}
-			if err != nil {
-				return err
-			}
-			if err := printResult(c, &r, showCheck); err != nil {
-				return err
-			}
-			if len(r.Problems) > 0 {
-				return &exitError{errors.New("the store is damaged"), "", exitDamaged}
-			}
-			return nil
-		},
-	}
-	gateway.addFlags(c)
+	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+		n, _, err := gateway.openStore(args)
+		if err != nil {
+			return err
+		}
+		r, err := n.Verify(showProgress(c.ErrOrStderr()))
+		if errors.Is(err, segstore.ErrInUse) {
+			return withHint(errors.New("a gateway is running on this store"), "stop it first; `cistern status` and `cistern dump` also work while it runs")
+		}
+		if err != nil {
+			return err
+		}
+		if err := printResult(c, &r, showCheck); err != nil {
+			return err
+		}
+		if len(r.Problems) > 0 {
+			return &exitError{errors.New("the store is damaged"), "", exitDamaged}
+		}
+		return nil
+	})
 	c.Flags().Bool("json", false, "print the result as JSON")
 	return c
 }

@@ -14,6 +14,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/gossip/human"
+	"cistern/gossip/retry"
 )
 
 const drainHelp = `Drain shows how the running gateway sends its records to the centre: the backlog
@@ -88,10 +89,8 @@ func (v *drainView) run(c *cobra.Command, client *status.Client, _ []string) err
 		if v.untilEmpty && localBacklog(d).Records == 0 {
 			return checkOtherDrainers(d)
 		}
-		select {
-		case <-c.Context().Done():
+		if retry.Await(c.Context(), tick.C) != nil {
 			return v.interrupted()
-		case <-tick.C:
 		}
 	}
 }

@@ -61,22 +61,19 @@ type dumper struct {
 }
 
 func newDump() *cobra.Command {
-	var gateway gatewayFlags
 	var d dumper
-	c := &cobra.Command{
+	c := localCommand(&cobra.Command{
 		Use:   "dump [SEGMENT|PATCH|DIR]",
 		Short: "print the contents of journal files",
 		Long:  dumpHelp,
 		Args:  arguments(0, 1, "one SEGMENT, PATCH or DIR at most"),
-		RunE: func(c *cobra.Command, args []string) error {
-			d.out, d.colors = bufio.NewWriter(c.OutOrStdout()), newColors(c.OutOrStdout())
-			if err := d.run(&gateway, args); err != nil {
-				return err
-			}
-			return d.out.Flush()
-		},
-	}
-	gateway.addFlags(c)
+	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+		d.out, d.colors = bufio.NewWriter(c.OutOrStdout()), newColors(c.OutOrStdout())
+		if err := d.run(gateway, args); err != nil {
+			return err
+		}
+		return d.out.Flush()
+	})
 	c.Flags().BoolVar(&d.records, "records", false, "print every record")
 	c.Flags().BoolVar(&d.json, "json", false, "print JSON: an array of segments, or a line per commit")
 	return c
@@ -270,8 +267,7 @@ func (d *dumper) describeBatch(out *frameJSON, p metadata.PartitionID, b []byte)
 		out.Problem = err.Error()
 		return
 	}
-	last := h.LastOffset()
-	out.FirstOffset, out.LastOffset, out.LeaderEpoch, out.Codec = &h.BaseOffset, &last, &h.LeaderEpoch, h.Codec().String()
+	out.FirstOffset, out.LastOffset, out.LeaderEpoch, out.Codec = &h.BaseOffset, new(h.LastOffset()), &h.LeaderEpoch, h.Codec().String()
 	if !d.records {
 		return
 	}

@@ -60,3 +60,11 @@ func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []stri
 		return printResult(c, part, func(b *strings.Builder, p colors, part T) { show(b, p, d, part, wide) })
 	})
 }
+
+// localCommand completes a command that uses the files of a gateway on this machine. It adds the flags that name the gateway.
+func localCommand(c *cobra.Command, run func(c *cobra.Command, gateway *gatewayFlags, args []string) error) *cobra.Command {
+	var gateway gatewayFlags
+	gateway.addFlags(c)
+	c.RunE = func(c *cobra.Command, args []string) error { return run(c, &gateway, args) }
+	return c
+}

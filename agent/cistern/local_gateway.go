@@ -69,12 +69,7 @@ func (g *localGateway) path(name string) string { return filepath.Join(filepath.
 
 // read returns a file of the gateway's folder, or nil if it can't be read. It follows no link that leads out of the folder.
 func (g *localGateway) read(name string) []byte {
-	folder, err := os.OpenRoot(filepath.Dir(g.file))
-	if err != nil {
-		return nil
-	}
-	defer folder.Close()
-	content, _ := folder.ReadFile(name)
+	content, _ := service.ReadFile(filepath.Dir(g.file), name)
 	return content
 }
 

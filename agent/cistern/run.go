@@ -52,47 +52,43 @@ service ends with status 78 if it leaves a port to another program.
 `
 
 func newRun() *cobra.Command {
-	var gateway gatewayFlags
-	c := &cobra.Command{
+	return localCommand(&cobra.Command{
 		Use:        "run",
 		Short:      "start the gateway",
 		SuggestFor: []string{"start"},
 		Long:       runHelp,
 		Args:       arguments(0, 0, "no arguments"),
-		RunE: func(c *cobra.Command, _ []string) (err error) {
-			defer func() { err = endService(err) }()
-			if runtime.GOOS != "linux" {
-				return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
-			}
-			hangups := hangup.Catch()
-			conf, err := gateway.load()
-			if err != nil {
-				return err
-			}
-			if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
-				return err
-			}
-			folder, err := settings.Open(conf.Gateway.Data, agent.CheckSettings)
-			if errors.Is(err, settings.ErrInUse) {
-				err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
-			}
-			if err == nil {
-				conf, err = folder.Start(conf)
-			}
-			if folder != nil && err != nil {
-				return usageError("correct the gateway's own file; or remove "+folder.Path()+": the gateway then gets the site's settings from the others when it has started", "%w", err)
-			}
-			if err != nil {
-				return explainStart(err, &gateway)
-			}
-			log, level := newLog(c.ErrOrStderr(), conf.Log)
-			r := &reloader{hangups: hangups, gateway: &gateway, folder: folder, running: conf, level: level, log: log}
-			go r.run()
-			return explainStart(agent.Run(c.Context(), conf, folder, fullVersion(), log), &gateway)
-		},
-	}
-	gateway.addFlags(c)
-	return c
+	}, func(c *cobra.Command, gateway *gatewayFlags, _ []string) (err error) {
+		defer func() { err = endService(err) }()
+		if runtime.GOOS != "linux" {
+			return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
+		}
+		hangups := hangup.Catch()
+		conf, err := gateway.load()
+		if err != nil {
+			return err
+		}
+		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
+			return err
+		}
+		folder, err := settings.Open(conf.Gateway.Data, agent.CheckSettings)
+		if errors.Is(err, settings.ErrInUse) {
+			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
+		}
+		if err == nil {
+			conf, err = folder.Start(conf)
+		}
+		if folder != nil && err != nil {
+			return usageError("correct the gateway's own file; or remove "+folder.Path()+": the gateway then gets the site's settings from the others when it has started", "%w", err)
+		}
+		if err != nil {
+			return explainStart(err, gateway)
+		}
+		log, level := newLog(c.ErrOrStderr(), conf.Log)
+		r := &reloader{hangups: hangups, gateway: gateway, folder: folder, running: conf, level: level, log: log}
+		go r.run()
+		return explainStart(agent.Run(c.Context(), conf, folder, fullVersion(), log), gateway)
+	})
 }
 
 // explainStart adds a hint to the error of a gateway that can't start.

@@ -23,30 +23,26 @@ that bring these records into the new site.
 `
 
 func newSiteForget() *cobra.Command {
-	var gateway gatewayFlags
-	c := &cobra.Command{
+	return withYes(localCommand(&cobra.Command{
 		Use:   "forget",
 		Short: "remove this gateway's membership in its site",
 		Long:  siteForgetHelp,
 		Args:  arguments(0, 0, "no arguments"),
-		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := gateway.stoppedMember()
-			if err != nil {
-				return err
-			}
-			writeLine(c.OutOrStdout(), "%s will leave the site %s (id %s) and join the next one it finds. If that is another site, %s",
-				s.config.Gateway.Name, s.config.Gateway.Site, orDash(s.Site), recordsNotice(&s.config))
-			if err := confirm(c, s.config.Gateway.Name); err != nil {
-				return err
-			}
-			if err := agent.ForgetSite(s.config); err != nil {
-				return err
-			}
-			return printf(c, "Done. Start the gateway.\n")
-		},
-	}
-	gateway.addFlags(c)
-	return withYes(c)
+	}, func(c *cobra.Command, gateway *gatewayFlags, _ []string) error {
+		s, err := gateway.stoppedMember()
+		if err != nil {
+			return err
+		}
+		writeLine(c.OutOrStdout(), "%s will leave the site %s (id %s) and join the next one it finds. If that is another site, %s",
+			s.config.Gateway.Name, s.config.Gateway.Site, orDash(s.Site), recordsNotice(&s.config))
+		if err := confirm(c, s.config.Gateway.Name); err != nil {
+			return err
+		}
+		if err := agent.ForgetSite(s.config); err != nil {
+			return err
+		}
+		return printf(c, "Done. Start the gateway.\n")
+	}))
 }
 
 // recordsNotice returns the end of a sentence about a gateway that joins another site. It names the way in which

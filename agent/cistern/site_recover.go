@@ -81,40 +81,37 @@ func errNoSite(c *config.Config) error {
 }
 
 func newSiteRecover() *cobra.Command {
-	var gateway gatewayFlags
 	var dry bool
-	c := &cobra.Command{
+	c := localCommand(&cobra.Command{
 		Use:   "recover",
 		Short: "restart a site that lost most of its voters",
 		Long:  siteRecoverHelp,
 		Args:  arguments(0, 0, "no arguments"),
-		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := gateway.stoppedMember()
-			if err != nil {
-				return err
-			}
-			if s.LogIndex == 0 {
-				return errNoSite(&s.config)
-			}
-			self, err := s.self()
-			if err != nil {
-				return err
-			}
-			fmt.Fprint(c.OutOrStdout(), s.plan(self))
-			if dry {
-				return nil
-			}
-			if err := confirm(c, s.config.Gateway.Site); err != nil {
-				return err
-			}
-			done, err := agent.RecoverSite(s.config, self)
-			if err != nil {
-				return err
-			}
-			return writeLine(c.OutOrStdout(), "The site now has the id %s and the only voter %s. Start the gateway.", done.NewSite, self.Name)
-		},
-	}
-	gateway.addFlags(c)
+	}, func(c *cobra.Command, gateway *gatewayFlags, _ []string) error {
+		s, err := gateway.stoppedMember()
+		if err != nil {
+			return err
+		}
+		if s.LogIndex == 0 {
+			return errNoSite(&s.config)
+		}
+		self, err := s.self()
+		if err != nil {
+			return err
+		}
+		fmt.Fprint(c.OutOrStdout(), s.plan(self))
+		if dry {
+			return nil
+		}
+		if err := confirm(c, s.config.Gateway.Site); err != nil {
+			return err
+		}
+		done, err := agent.RecoverSite(s.config, self)
+		if err != nil {
+			return err
+		}
+		return writeLine(c.OutOrStdout(), "The site now has the id %s and the only voter %s. Start the gateway.", done.NewSite, self.Name)
+	})
 	c.Flags().BoolVar(&dry, "dry-run", false, "show the effect, and change nothing")
 	return withYes(c)
 }

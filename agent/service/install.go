@@ -39,9 +39,9 @@ func (o Obstacles) Error() string {
 	return list
 }
 
-// Read returns the content of a file in the service's folder.
-func (s *Service) Read(name string) ([]byte, error) {
-	folder, err := os.OpenRoot(s.Folder)
+// ReadFile returns the content of a file in a folder. It follows no link that leads out of the folder.
+func ReadFile(dir, name string) ([]byte, error) {
+	folder, err := os.OpenRoot(dir)
 	if err != nil {
 		return nil, err
 	}

@@ -53,7 +53,7 @@ func (s *Service) merge(file string) (*merger, error) {
 		n := r.Notes[i]
 		return nil, fmt.Errorf("%w: %s:%d: %s: %s", ErrNotConverted, n.File, n.Line, n.Option, n.Reason)
 	}
-	text, err := s.Read(config.MainFile)
+	text, err := ReadFile(s.Folder, config.MainFile)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func (m *merger) addFile(name string, content []byte) string {
 		has, isNew := m.files[free]
 		var err error
 		if !isNew {
-			has, err = m.s.Read(free)
+			has, err = ReadFile(m.s.Folder, free)
 		}
 		if !strings.HasSuffix(free, ".toml") && (errors.Is(err, fs.ErrNotExist) || err == nil && bytes.Equal(has, content)) {
 			m.files[free] = content
@@ -90,7 +90,7 @@ func (m *merger) addOwnUsers(users []byte) []byte {
 		return users
 	}
 	name, _ := filepath.Rel(m.s.Folder, path)
-	own, err := m.s.Read(name)
+	own, err := ReadFile(m.s.Folder, name)
 	if err != nil && exists(path) {
 		m.steps = append(m.steps, fmt.Sprintf("The gateway does not read %s any more: add its users again with `sudo cistern user add NAME`.", path))
 	}

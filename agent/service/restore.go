@@ -26,7 +26,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	text, err := s.Read(config.MainFile)
+	text, err := ReadFile(s.Folder, config.MainFile)
 	if err != nil {
 		return nil, err
 	}
