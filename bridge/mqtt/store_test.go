@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
@@ -186,10 +187,7 @@ func (l *memoryLog) append(r batch.Record) int64 {
 // notify notifies the watchers. The mutex is held.
 func (l *memoryLog) notify() {
 	for w := range l.watchers {
-		select {
-		case w <- struct{}{}:
-		default:
-		}
+		retry.Wake(w)
 	}
 }
 

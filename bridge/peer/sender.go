@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/replica"
 )
 
@@ -45,11 +46,11 @@ func (s *sender) add(batches []*replica.Append) {
 			go finish(a, -1, fmt.Errorf("%w: %w", replica.ErrTooLarge, err))
 		case s.closed || !s.queue.add(a):
 			go s.refuse(batches[i:], errQueueFull)
-			s.wakeUp()
+			retry.Wake(s.wake)
 			return
 		}
 	}
-	s.wakeUp()
+	retry.Wake(s.wake)
 }
 
 // checkSize returns an error if the leader would close the connection for a batch of this size.
@@ -62,13 +63,6 @@ func (s *sender) checkSize(size int) error {
 		return check(s.remote.to.Name, size)
 	}
 	return nil
-}
-
-func (s *sender) wakeUp() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
 }
 
 // run sends batches until ctx ends. It connects only when a batch is queued.
@@ -183,7 +177,7 @@ func (s *sender) ended(c *call, err error) {
 	if err != nil {
 		s.unsent = append(s.unsent, s.queue.removeAll()...)
 	}
-	s.wakeUp()
+	retry.Wake(s.wake)
 }
 
 // refuseUnsent refuses the batches that were queued when the connection was lost.

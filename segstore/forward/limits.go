@@ -4,10 +4,10 @@ import "time"
 
 // Timeouts and limits.
 const (
-	ParkAfterDefault   = 250 * time.Millisecond
-	RefuseAfter = 5 * time.Second // how long a batch waits in memory if it can't be parked
-	BackoffMin = 20 * time.Millisecond // between attempts
-	BackoffMax  = time.Second
+	ParkAfterDefault = 250 * time.Millisecond
+	RefuseAfter      = 5 * time.Second       // how long a batch waits in memory if it can't be parked
+	BackoffMin       = 20 * time.Millisecond // between attempts
+	BackoffMax       = time.Second
 
 	InFlightMax  = 5               // batches of one partition at its leader
 	StaleMax     = 4 * InFlightMax // attempts at former leaders without an answer; above that, a queue waits for answers

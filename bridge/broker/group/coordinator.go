@@ -12,6 +12,7 @@ import (
 
 	"cistern/bridge/admission"
 	"cistern/bridge/mqtt"
+	"cistern/gossip/retry"
 	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
@@ -125,7 +126,7 @@ func (c *Coordinator) followLead(ctx context.Context) {
 	defer cancel()
 	if err := c.table.AwaitEnd(ctx); err != nil {
 		c.log.Debug("this gateway will coordinate consumer groups when all offsets are confirmed", "error", err)
-		c.wakeRun()
+		retry.Wake(c.wake)
 		return
 	}
 	c.load(epoch)
@@ -171,14 +172,7 @@ func (c *Coordinator) advanceAll() time.Duration {
 func (c *Coordinator) schedule(at time.Time) {
 	if at.Before(c.next) {
 		c.next = at
-		c.wakeRun()
-	}
-}
-
-func (c *Coordinator) wakeRun() {
-	select {
-	case c.wake <- struct{}{}:
-	default:
+		retry.Wake(c.wake)
 	}
 }
 
@@ -204,7 +198,7 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 		answer(Refusal(req, kerr.NotCoordinator.Code))
 		return
 	case epoch != c.epoch:
-		c.wakeRun()
+		retry.Wake(c.wake)
 		answer(Refusal(req, kerr.CoordinatorLoadInProgress.Code))
 		return
 	case !c.authorizeRequest(from, req):

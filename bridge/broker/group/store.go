@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/retry"
 	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/replica"
@@ -60,10 +61,7 @@ func (c *Coordinator) enqueueWrite(w *write) {
 	for _, x := range refused {
 		x.done(kerr.CoordinatorNotAvailable.Code)
 	}
-	select {
-	case c.queued <- struct{}{}:
-	default:
-	}
+	retry.Wake(c.queued)
 }
 
 func (c *Coordinator) dequeue(writes []*write) {

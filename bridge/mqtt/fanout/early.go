@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -125,10 +126,7 @@ func (e *earlyMessages) add(m *message.Message, sum uint64) {
 	e.bytes += m.Size
 	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m})
 	if !e.isNew.Swap(true) {
-		select {
-		case e.added <- struct{}{}:
-		default:
-		}
+		retry.Wake(e.added)
 	}
 }
 

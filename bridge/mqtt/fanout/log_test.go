@@ -7,6 +7,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -45,10 +46,7 @@ func (l *testLog) commit(records ...*batch.Record) {
 	l.batches = append(l.batches, one)
 	l.end += int64(len(records))
 	for w := range l.watchers {
-		select {
-		case w <- struct{}{}:
-		default:
-		}
+		retry.Wake(w)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // partition is a partition that has readers. Its tails are the goroutines that read the log.
@@ -63,12 +64,7 @@ func (f *Fanout) close(p *partition) {
 }
 
 func (p *partition) isClosed() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
+	return retry.IsReady(p.done)
 }
 
 // whenReached returns a channel that is closed when the live tail has reached an offset. mu is

@@ -17,6 +17,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Site is the table in which gateways agree on shared subscriptions. Each gateway that has or had
@@ -90,12 +91,7 @@ func (f *Fanout) signalShares() {
 }
 
 // wakeShares makes runShares update all shared subscriptions, if it runs.
-func (f *Fanout) wakeShares() {
-	select {
-	case f.sharesDue <- struct{}{}:
-	default:
-	}
-}
+func (f *Fanout) wakeShares() { retry.Wake(f.sharesDue) }
 
 // runShares updates the shared subscriptions while they have members here.
 func (f *Fanout) runShares() {

@@ -176,7 +176,7 @@ func (s *Durable) Run(ctx context.Context) error {
 func (s *Durable) tick() {
 	s.retry()
 	s.findDead()
-	signal(s.parkWork)
+	retry.Wake(s.parkWork)
 	s.mu.Lock()
 	now := s.clock.now()
 	if len(s.due) > 0 && now >= s.processWrittenAt+ms(clockInterval) && s.c.Table.Leads() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"cistern/gossip/retry"
 	"cistern/segstore/table"
 )
 
@@ -15,7 +16,7 @@ func (s *Durable) noteStall() {
 	if s.stalledAt.IsZero() {
 		s.stalledAt = time.Now()
 	}
-	signal(s.parkWork)
+	retry.Wake(s.parkWork)
 }
 
 // watchWrite calls noteStall after stallTime, unless end is called before.

@@ -11,6 +11,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/table"
 )
 
@@ -42,7 +43,7 @@ const (
 // announce writes the entry of this process, in the background. mu is held.
 func (s *Durable) announce() {
 	s.mustWriteProcess = true
-	signal(s.work)
+	retry.Wake(s.work)
 }
 
 // announceNow writes the entry of this process. After that, this gateway's table is up to date.

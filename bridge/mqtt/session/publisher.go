@@ -69,7 +69,7 @@ func (s *Durable) Published(id string, o Owner, replaces bool) {
 	case !isSame && old.IsRegular && !replaces:
 	default:
 		s.newPublishers[id] = publisher{Owner: o, At: now, IsRegular: isSame}
-		signal(s.publisherWork)
+		retry.Wake(s.publisherWork)
 	}
 }
 

@@ -36,7 +36,7 @@ func (s *Durable) put(cl *client) {
 	cl.err = nil
 	s.queue(cl)
 	if !s.stalledAt.IsZero() {
-		signal(s.parkWork)
+		retry.Wake(s.parkWork)
 	}
 }
 
@@ -44,15 +44,7 @@ func (s *Durable) queue(cl *client) {
 	if !cl.isDirty {
 		cl.isDirty = true
 		s.dirty = append(s.dirty, cl)
-		signal(s.work)
-	}
-}
-
-// signal wakes the goroutine that reads c.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		retry.Wake(s.work)
 	}
 }
 
@@ -123,9 +115,7 @@ func (s *Durable) writeNext(ctx context.Context) bool {
 func (s *Durable) setReady() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	select {
-	case <-s.ready:
-	default:
+	if !retry.IsReady(s.ready) {
 		close(s.ready)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/gossip/retry"
 )
 
 // errWindowFull ends a connection if its window is full for too long.
@@ -65,7 +67,7 @@ func (w *window) put(ctx context.Context, m mqtt.Message, canAck bool, timeout t
 			return err
 		}
 		if w.tryPut(entry{message: m, bytes: size, canAck: canAck}) {
-			notify(w.arrived)
+			retry.Wake(w.arrived)
 			return nil
 		}
 		if expired == nil {
@@ -121,7 +123,7 @@ func (w *window) take() (uint64, mqtt.Message, bool) {
 		if e := w.at(seq); !e.canAck {
 			return seq, e.message, true
 		}
-		notify(w.ackable)
+		retry.Wake(w.ackable)
 	}
 	return 0, nil, false
 }
@@ -155,7 +157,7 @@ func (w *window) Complete(seq uint64, _ int64, err error) (flush bool) {
 }
 
 // Flush implements ingest.Completion.
-func (w *window) Flush() { notify(w.ackable) }
+func (w *window) Flush() { retry.Wake(w.ackable) }
 
 // ready waits for messages that can be acknowledged, and returns them in
 // order of arrival. It reuses the memory of buf. Call release after their
@@ -195,7 +197,7 @@ func (w *window) release(n int) {
 		w.acked++
 	}
 	w.mu.Unlock()
-	notify(w.space)
+	retry.Wake(w.space)
 }
 
 // finish lets the acknowledging goroutine end: when all taken
@@ -204,7 +206,7 @@ func (w *window) finish() {
 	w.mu.Lock()
 	w.isFinishing = true
 	w.mu.Unlock()
-	notify(w.ackable)
+	retry.Wake(w.ackable)
 }
 
 // len returns the number of unacknowledged messages.
@@ -212,11 +214,4 @@ func (w *window) len() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return int(w.received - w.acked)
-}
-
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
