@@ -39,7 +39,7 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	resp.NodeID, resp.Port = -1, -1
 	if req.CoordinatorType != 0 { // librdkafka repeats the request after most other errors
-		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, text("gateways have no transactions")
+		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, new("gateways have no transactions")
 		respond(resp)
 		return
 	}
@@ -47,7 +47,7 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 		ctx, cancel := context.WithTimeout(ctx, createTimeout)
 		defer cancel()
 		if err := s.cfg.Offsets.Create(ctx); err != nil {
-			resp.ErrorCode, resp.ErrorMessage = kerr.CoordinatorNotAvailable.Code, text(err.Error())
+			resp.ErrorCode, resp.ErrorMessage = kerr.CoordinatorNotAvailable.Code, new(err.Error())
 			respond(resp)
 			return
 		}
@@ -61,8 +61,6 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 		respond(resp)
 	})
 }
-
-func text(s string) *string { return &s }
 
 // serveGroup answers a request of a consumer group, or forwards it to the coordinator.
 func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, respond func(kmsg.Response)) {

@@ -18,9 +18,7 @@ func (s *Server) describeCluster(_ context.Context, c *client, req *kmsg.Describ
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ClusterID, resp.ControllerID = image.Site, int32(v.self)
 	for _, m := range v.brokers(image) {
-		b := kmsg.NewDescribeClusterResponseBroker()
-		b.NodeID, b.Host, b.Port, b.Rack = m.NodeID, m.Host, m.Port, m.Rack
-		resp.Brokers = append(resp.Brokers, b)
+		resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: m.NodeID, Host: m.Host, Port: m.Port, Rack: m.Rack})
 	}
 	respond(resp)
 }
@@ -40,8 +38,7 @@ func (s *Server) describeConfigs(_ context.Context, c *client, req *kmsg.Describ
 }
 
 func describeConfig(image *metadata.Image, q *kmsg.DescribeConfigsRequestResource, withDocs bool) kmsg.DescribeConfigsResponseResource {
-	r := kmsg.NewDescribeConfigsResponseResource()
-	r.ResourceType, r.ResourceName = q.ResourceType, q.ResourceName
+	r := kmsg.DescribeConfigsResponseResource{ResourceType: q.ResourceType, ResourceName: q.ResourceName}
 	if q.ResourceType != kmsg.ConfigResourceTypeTopic {
 		return r
 	}
@@ -59,7 +56,7 @@ func describeConfig(image *metadata.Image, q *kmsg.DescribeConfigsRequestResourc
 			continue
 		}
 		x := kmsg.NewDescribeConfigsResponseResourceConfig()
-		x.Name, x.Value, x.ReadOnly = k.name, text(k.get(&config)), true
+		x.Name, x.Value, x.ReadOnly = k.name, new(k.get(&config)), true
 		x.Source = kmsg.ConfigSourceDynamicTopicConfig
 		if withDocs {
 			x.Documentation = &k.doc
@@ -74,16 +71,13 @@ func (s *Server) describeLogDirs(_ context.Context, c *client, req *kmsg.Describ
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir = s.cfg.Folder
 	for _, name := range s.visibleStreams(c, s.cfg.Image()) {
-		t := kmsg.NewDescribeLogDirsResponseDirTopic()
-		t.Topic = name
+		t := kmsg.DescribeLogDirsResponseDirTopic{Topic: name}
 		for i := range s.cfg.Image().Streams[name].Partitions {
 			size, ok := s.cfg.Size(metadata.PartitionID{Stream: name, Partition: int32(i)})
 			if !ok || !isRequested(req, name, int32(i)) {
 				continue
 			}
-			p := kmsg.NewDescribeLogDirsResponseDirTopicPartition()
-			p.Partition, p.Size = int32(i), size
-			t.Partitions = append(t.Partitions, p)
+			t.Partitions = append(t.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: int32(i), Size: size})
 		}
 		if len(t.Partitions) > 0 {
 			dir.Topics = append(dir.Topics, t)
@@ -107,16 +101,14 @@ func (s *Server) describeProducers(_ context.Context, c *client, req *kmsg.Descr
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
 	seen := map[metadata.PartitionID]bool{} // see group.Distinct
 	for _, q := range req.Topics {
-		t := kmsg.NewDescribeProducersResponseTopic()
-		t.Topic = q.Topic
+		t := kmsg.DescribeProducersResponseTopic{Topic: q.Topic}
 		for _, partition := range q.Partitions {
 			id := metadata.PartitionID{Stream: q.Topic, Partition: partition}
 			if seen[id] {
 				continue
 			}
 			seen[id] = true
-			p := kmsg.NewDescribeProducersResponseTopicPartition()
-			p.Partition = partition
+			p := kmsg.DescribeProducersResponseTopicPartition{Partition: partition}
 			producers, ok := s.cfg.Producers(id)
 			switch {
 			case image.Partition(id) == nil || metadata.IsReserved(q.Topic):

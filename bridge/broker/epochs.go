@@ -26,8 +26,7 @@ func (s *Server) offsetForLeaderEpoch(ctx context.Context, c *client, req *kmsg.
 		image := s.cfg.Image()
 		resp := req.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
 		for i := range req.Topics {
-			t := kmsg.NewOffsetForLeaderEpochResponseTopic()
-			t.Topic = req.Topics[i].Topic
+			t := kmsg.OffsetForLeaderEpochResponseTopic{Topic: req.Topics[i].Topic}
 			for _, q := range req.Topics[i].Partitions {
 				id := metadata.PartitionID{Stream: t.Topic, Partition: q.Partition}
 				t.Partitions = append(t.Partitions, s.endOfEpoch(ctx, c, image, id, &q))
@@ -59,9 +58,7 @@ func (s *Server) endOfEpoch(ctx context.Context, c *client, image *metadata.Imag
 	}
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.Version = 4
-	t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-	t.Topic, t.Partitions = id.Stream, []kmsg.OffsetForLeaderEpochRequestTopicPartition{*q}
-	req.Topics = append(req.Topics, t)
+	req.Topics = append(req.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: id.Stream, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{*q}})
 	resp, _ := s.askLeader(ctx, c, image, id, req).(*kmsg.OffsetForLeaderEpochResponse)
 	if resp != nil && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		return resp.Topics[0].Partitions[0]

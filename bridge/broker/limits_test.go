@@ -15,7 +15,7 @@ import (
 func TestMadeUpNames(t *testing.T) {
 	t.Parallel()
 	conn := newTestServer(t).connect()
-	topic := kmsg.MetadataRequestTopic{Topic: text(testStream)}
+	topic := kmsg.MetadataRequestTopic{Topic: new(testStream)}
 	described := request[*kmsg.MetadataResponse](t, conn, &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{topic, topic}})
 	if len(described.Topics) != 1 {
 		t.Errorf("a topic is described %d times, want once", len(described.Topics))

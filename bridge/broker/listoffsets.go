@@ -33,8 +33,7 @@ func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffse
 			openings.SetLimit(searchesMax)
 		}
 		for i := range req.Topics {
-			t := kmsg.NewListOffsetsResponseTopic()
-			t.Topic = req.Topics[i].Topic
+			t := kmsg.ListOffsetsResponseTopic{Topic: req.Topics[i].Topic}
 			t.Partitions = make([]kmsg.ListOffsetsResponseTopicPartition, len(req.Topics[i].Partitions))
 			resp.Topics = append(resp.Topics, t)
 			for j := range t.Partitions {
@@ -98,9 +97,7 @@ func (s *Server) findTime(ctx context.Context, c *client, image *metadata.Image,
 	s.cfg.Logger.Debug("kafka: no offset was found here for a time", "partition", id, "error", err)
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.Version = 6
-	t := kmsg.NewListOffsetsRequestTopic()
-	t.Topic, t.Partitions = id.Stream, []kmsg.ListOffsetsRequestTopicPartition{*q}
-	req.Topics = append(req.Topics, t)
+	req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: id.Stream, Partitions: []kmsg.ListOffsetsRequestTopicPartition{*q}})
 	resp, _ := s.askLeader(ctx, c, image, id, req).(*kmsg.ListOffsetsResponse)
 	if resp != nil && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		return resp.Topics[0].Partitions[0]

@@ -216,12 +216,7 @@ func (l *login) checkValid(accounts mqtt.Accounts) error {
 func (s *Server) watchLogins(ctx context.Context) {
 	tick := retry.NewTicker(mqtt.LoginInterval)
 	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for retry.Await(ctx, tick.C) == nil {
 		for key := range s.logins.Range {
 			c := key.(*client)
 			who := c.login.who.Load()
@@ -274,18 +269,16 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 	if c.login.mechanism == "" || !c.login.isBusy.CompareAndSwap(false, true) {
-		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, text("SaslHandshake comes first, and one message at a time")
+		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("SaslHandshake comes first, and one message at a time")
 		respond(resp)
 		return
 	}
 	c.Go(func() {
 		answer, isDone, err := s.authenticate(ctx, c, req.SASLAuthBytes)
 		if err != nil {
-			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, text(err.Error())
+			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(err.Error())
 			respond(resp)
-			select {
-			case <-ctx.Done():
-			case <-time.After(failureLinger):
+			if retry.Sleep(ctx, failureLinger) == nil {
 				c.End()
 			}
 			return

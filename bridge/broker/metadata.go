@@ -88,8 +88,7 @@ func (s *Server) view(c *client, image *metadata.Image) *view {
 // brokers returns the gateways for a Metadata response.
 func (v *view) brokers(image *metadata.Image) (all []kmsg.MetadataResponseBroker) {
 	for _, id := range slices.Sorted(maps.Keys(v.addresses)) {
-		b := kmsg.NewMetadataResponseBroker()
-		b.NodeID, b.Host, b.Port = int32(id), v.addresses[id].host, v.addresses[id].port
+		b := kmsg.MetadataResponseBroker{NodeID: int32(id), Host: v.addresses[id].host, Port: v.addresses[id].port}
 		if zone := image.Members[id].Zone; zone != "" {
 			b.Rack = &zone
 		}

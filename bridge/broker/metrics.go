@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"cmp"
+
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -18,9 +20,7 @@ type counters struct {
 }
 
 func newCounters(set *metrics.Set) counters {
-	if set == nil {
-		set = metrics.NewSet()
-	}
+	set = cmp.Or(set, metrics.NewSet())
 	count := func(name, help string) *metrics.Counter { return metric.Counter(set, "cistern_kafka_"+name, help) }
 	c := counters{
 		set:           set,

@@ -34,7 +34,7 @@ type Leader interface {
 // produceRoute returns the route for Produce. Versions below 3 have old record formats, and are refused. They are offered
 // because librdkafka below 2.11 sends uncompressed batches otherwise.
 func (s *Server) produceRoute() kafka.Route {
-	r := route(s, kmsg.NewPtrProduceRequest, 0, 9, 2*producePartitionsMax, s.produce)
+	r := route(kmsg.NewPtrProduceRequest, 0, 9, 2*producePartitionsMax, s.produce)
 	r.BytesMax, r.Memory = produceBytesMax, kafka.NewRequestMemory("memory for Produce requests", produceBytesMax, s.reportShortage)
 	return r
 }

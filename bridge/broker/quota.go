@@ -2,12 +2,15 @@ package broker
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/gossip/retry"
 )
 
 const (
@@ -39,11 +42,7 @@ func (q *quotas) charge(key quotaKey, n int64, now time.Time) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.paidAt) >= quotasMax {
-		for k, at := range q.paidAt {
-			if at.Before(now) {
-				delete(q.paidAt, k)
-			}
-		}
+		maps.DeleteFunc(q.paidAt, func(_ quotaKey, at time.Time) bool { return at.Before(now) })
 	}
 	if q.paidAt == nil || len(q.paidAt) >= quotasMax {
 		q.paidAt = map[quotaKey]time.Time{}
@@ -68,8 +67,7 @@ func (s *Server) charge(c *client, isFetch bool, n int64) {
 	}
 	now := time.Now()
 	if d := s.quotas.charge(key, n, now); d > 0 {
-		until := now.Add(d)
-		c.throttle.until.Store(&until)
+		c.throttle.until.Store(new(now.Add(d)))
 	}
 }
 
@@ -87,10 +85,7 @@ func (t *throttle) millis() int32 { return int32(t.left().Milliseconds()) }
 // wait waits for the end of the pause.
 func (t *throttle) wait(ctx context.Context) {
 	for d := t.left(); d > 0 && ctx.Err() == nil; d = t.left() {
-		select {
-		case <-time.After(d):
-		case <-ctx.Done():
-		}
+		_ = retry.Sleep(ctx, d)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // A client that catches up asks for the records behind those that it has just got. They are read and checked while the
@@ -33,9 +34,7 @@ func (f *fetch) next() *fetch {
 // readAhead reads the records of f when start is closed, and offers f to the client's next request. It closes offer at the end.
 func (f *fetch) readAhead(ctx context.Context, start <-chan struct{}, offer chan<- *fetch) {
 	defer close(offer)
-	select {
-	case <-start:
-	case <-ctx.Done():
+	if retry.Await(ctx, start) != nil {
 		return
 	}
 	if f.read(ctx); f.records == nil {

@@ -93,12 +93,10 @@ func (s *Server) filterCommit(c *client, req *kmsg.OffsetCommitRequest, respond 
 	var refused []kmsg.OffsetCommitResponseTopic
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		answer := kmsg.NewOffsetCommitResponseTopic()
-		answer.Topic = t.Topic
+		answer := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
 		mayRead := s.mayRead(c, t.Topic)
 		t.Partitions = slices.DeleteFunc(t.Partitions, func(q kmsg.OffsetCommitRequestTopicPartition) bool {
-			p := kmsg.NewOffsetCommitResponseTopicPartition()
-			p.Partition = q.Partition
+			p := kmsg.OffsetCommitResponseTopicPartition{Partition: q.Partition}
 			switch {
 			case !mayRead:
 				p.ErrorCode = kerr.TopicAuthorizationFailed.Code

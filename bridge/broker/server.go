@@ -137,29 +137,29 @@ func New(cfg Config) *Server {
 
 func (s *Server) addRoutes() {
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrMetadataRequest, 0, 11, topicsMax, s.metadata),
-		route(s, kmsg.NewPtrDescribeClusterRequest, 0, 0, 0, s.describeCluster),
-		route(s, kmsg.NewPtrDescribeConfigsRequest, 0, 4, elementsMax, s.describeConfigs),
-		route(s, kmsg.NewPtrDescribeLogDirsRequest, 0, 2, elementsMax, s.describeLogDirs),
-		route(s, kmsg.NewPtrDescribeProducersRequest, 0, 0, elementsMax, s.describeProducers),
-		route(s, kmsg.NewPtrCreateTopicsRequest, 0, 7, elementsMax, s.createTopics),
-		route(s, kmsg.NewPtrFindCoordinatorRequest, 0, 3, 0, s.findCoordinator),
+		route(kmsg.NewPtrMetadataRequest, 0, 11, topicsMax, s.metadata),
+		route(kmsg.NewPtrDescribeClusterRequest, 0, 0, 0, s.describeCluster),
+		route(kmsg.NewPtrDescribeConfigsRequest, 0, 4, elementsMax, s.describeConfigs),
+		route(kmsg.NewPtrDescribeLogDirsRequest, 0, 2, elementsMax, s.describeLogDirs),
+		route(kmsg.NewPtrDescribeProducersRequest, 0, 0, elementsMax, s.describeProducers),
+		route(kmsg.NewPtrCreateTopicsRequest, 0, 7, elementsMax, s.createTopics),
+		route(kmsg.NewPtrFindCoordinatorRequest, 0, 3, 0, s.findCoordinator),
 		s.produceRoute(),
-		route(s, kmsg.NewPtrInitProducerIDRequest, 0, 4, 0, s.initProducerID),
+		route(kmsg.NewPtrInitProducerIDRequest, 0, 4, 0, s.initProducerID),
 	} {
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrFetchRequest, 2, 12, 2*fetchPartitionsMax, s.fetch),
-		route(s, kmsg.NewPtrListOffsetsRequest, 1, 6, 2*fetchPartitionsMax, s.listOffsets),
-		route(s, kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, 2*fetchPartitionsMax, s.offsetForLeaderEpoch),
+		route(kmsg.NewPtrFetchRequest, 2, 12, 2*fetchPartitionsMax, s.fetch),
+		route(kmsg.NewPtrListOffsetsRequest, 1, 6, 2*fetchPartitionsMax, s.listOffsets),
+		route(kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, 2*fetchPartitionsMax, s.offsetForLeaderEpoch),
 	} {
 		r.BytesMax = fetchRequestMax
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
-		route(s, kmsg.NewPtrSASLHandshakeRequest, 0, 1, 0, s.saslHandshake),
-		route(s, kmsg.NewPtrSASLAuthenticateRequest, 0, 2, 0, s.authenticateOrIntroduce),
+		route(kmsg.NewPtrSASLHandshakeRequest, 0, 1, 0, s.saslHandshake),
+		route(kmsg.NewPtrSASLAuthenticateRequest, 0, 2, 0, s.authenticateOrIntroduce),
 	} {
 		r.BytesMax = saslBytesMax
 		s.kafka.Handle(r)
@@ -237,7 +237,7 @@ type client struct {
 }
 
 // route returns the route to a handler. new makes an empty request, elementsMax is as in kafka.Route.
-func route[R kmsg.Request](s *Server, new func() R, min, max int16, elementsMax int,
+func route[R kmsg.Request](new func() R, min, max int16, elementsMax int,
 	handle func(ctx context.Context, c *client, req R, respond func(kmsg.Response))) kafka.Route {
 	return kafka.Route{
 		New:         func() kmsg.Request { return new() },

@@ -118,7 +118,7 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		err = s.cfg.CreateStream(ctx, config)
 	}
 	if err != nil {
-		r.ErrorCode, r.ErrorMessage = adminCode(err), text(err.Error())
+		r.ErrorCode, r.ErrorMessage = adminCode(err), new(err.Error())
 		return r
 	}
 	if !validateOnly {
@@ -128,7 +128,7 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	r.NumPartitions, r.ReplicationFactor, r.Configs = config.Partitions, int16(max(1, config.Replicas)), nil
 	for _, k := range topicConfigs {
 		x := kmsg.NewCreateTopicsResponseTopicConfig()
-		x.Name, x.Value, x.Source = k.name, text(k.get(&config)), int8(kmsg.ConfigSourceDynamicTopicConfig)
+		x.Name, x.Value, x.Source = k.name, new(k.get(&config)), int8(kmsg.ConfigSourceDynamicTopicConfig)
 		r.Configs = append(r.Configs, x)
 	}
 	return r

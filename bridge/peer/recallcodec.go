@@ -33,8 +33,7 @@ func serveRecall(s replica.Service, req *kmsg.FetchRequest) *kmsg.FetchResponse 
 	resp := kmsg.NewPtrFetchResponse()
 	left := int(max(0, min(req.MaxBytes, FetchBytesMax)))
 	for i := range req.Topics {
-		t := kmsg.NewFetchResponseTopic()
-		t.Topic = req.Topics[i].Topic
+		t := kmsg.FetchResponseTopic{Topic: req.Topics[i].Topic}
 		for j := range req.Topics[i].Partitions {
 			p := &req.Topics[i].Partitions[j]
 			if left <= 0 {

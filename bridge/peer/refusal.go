@@ -15,10 +15,15 @@ func errorOf(code int16, gateway string, text *string) error {
 	if code == 0 {
 		return nil
 	}
-	if err := errcode.Error(code); err != nil {
-		return newRefusal(gateway, err, text)
+	cause := errcode.Error(code)
+	if cause == nil {
+		cause = fmt.Errorf("%w: %w", replica.ErrUnreachable, kerr.ErrorForCode(code))
 	}
-	return newRefusal(gateway, fmt.Errorf("%w: %w", replica.ErrUnreachable, kerr.ErrorForCode(code)), text)
+	r := &refusal{gateway: gateway, cause: cause, text: cause.Error()}
+	if text != nil && *text != "" {
+		r.text = *text
+	}
+	return r
 }
 
 // refusal is an error that another gateway answered.
@@ -28,14 +33,6 @@ type refusal struct {
 	cause   error
 }
 
-func newRefusal(gateway string, cause error, text *string) error {
-	r := &refusal{gateway: gateway, cause: cause, text: cause.Error()}
-	if text != nil && *text != "" {
-		r.text = *text
-	}
-	return r
-}
-
 func (r *refusal) Error() string { return fmt.Sprintf("gateway %s: %s", r.gateway, r.text) }
 
 func (r *refusal) Unwrap() error { return r.cause }
@@ -43,6 +40,5 @@ func (r *refusal) Unwrap() error { return r.cause }
 // textOf returns the text of err, cut to errorTextMax.
 func textOf(err error) *string {
 	text := err.Error()
-	text = text[:min(len(text), errorTextMax)]
-	return &text
+	return new(text[:min(len(text), errorTextMax)])
 }

@@ -98,10 +98,7 @@ func (s *sender) await(ctx context.Context) bool {
 		if s.hasBatches() {
 			return true
 		}
-		select {
-		case <-s.wake:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, s.wake)
 	}
 	return false
 }

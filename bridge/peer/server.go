@@ -41,14 +41,14 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		Logger:          s.Logger,
 	})
 	k.Handle(kafka.Route{
-		New:         func() kmsg.Request { return kmsg.NewPtrProduceRequest() },
+		New:         kmsg.Produce.Request,
 		Versions:    versions[kmsg.Produce],
 		BytesMax:    produceFrameMax,
 		ElementsMax: produceElementsMax,
 		Serve:       s.produce,
 	})
 	k.Handle(kafka.Route{
-		New:         func() kmsg.Request { return kmsg.NewPtrFetchRequest() },
+		New:         kmsg.Fetch.Request,
 		Versions:    versions[kmsg.Fetch],
 		BytesMax:    fetchFrameMax,
 		ElementsMax: fetchElementsMax,

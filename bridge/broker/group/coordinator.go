@@ -1,6 +1,7 @@
 package group
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"log/slog"
@@ -72,9 +73,7 @@ const notLeading = -1
 
 // New returns a Coordinator. It refuses requests until Run is called.
 func New(cfg Config) *Coordinator {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Report == nil {
 		cfg.Report = func(mqtt.Problem) {}
 	}

@@ -47,8 +47,7 @@ func (g *group) describe(x *kmsg.DescribeGroupsResponseGroup) {
 		x.Protocol = g.protocol
 	}
 	for _, m := range g.members {
-		y := kmsg.NewDescribeGroupsResponseGroupMember()
-		y.MemberID, y.InstanceID, y.ClientID, y.ClientHost = m.id, m.instance, m.client.ID, m.client.Host
+		y := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.id, InstanceID: m.instance, ClientID: m.client.ID, ClientHost: m.client.Host}
 		if g.state == stable {
 			y.ProtocolMetadata, _ = m.metadata(g.protocol)
 			y.MemberAssignment = m.assignment
@@ -63,9 +62,7 @@ func (c *Coordinator) list(from Client, r *kmsg.ListGroupsRequest) kmsg.Response
 		if len(r.StatesFilter) > 0 && !slices.Contains(r.StatesFilter, string(s)) || !c.mayUse(from, name, from.MaySeeAll) {
 			return
 		}
-		x := kmsg.NewListGroupsResponseGroup()
-		x.Group, x.ProtocolType, x.GroupState = name, protocolType, string(s)
-		resp.Groups = append(resp.Groups, x)
+		resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: name, ProtocolType: protocolType, GroupState: string(s)})
 	}
 	for _, g := range c.groups {
 		if len(g.members) > 0 {

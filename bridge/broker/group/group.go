@@ -2,6 +2,7 @@ package group
 
 import (
 	"context"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -255,11 +256,7 @@ func (c *Coordinator) advance(g *group) {
 			c.remove(g, m, kerr.UnknownMemberID.Code, "session timeout")
 		}
 	}
-	for id, end := range g.pending {
-		if !now.Before(end) {
-			delete(g.pending, id)
-		}
-	}
+	maps.DeleteFunc(g.pending, func(_ string, end time.Time) bool { return !now.Before(end) })
 	if g.state == completingRebalance && g.isLate(now) && !g.isSaving() {
 		c.removeUnsynced(g)
 	}
@@ -355,13 +352,12 @@ func (c *Coordinator) completeJoin(g *group) {
 // joined returns the answer to a member that is in the present generation. The leader gets the list of members.
 func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
 	r := req.ResponseKind().(*kmsg.JoinGroupResponse)
-	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, kmsg.StringPtr(g.protocolType), kmsg.StringPtr(g.protocol), g.leader, m.id
+	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, new(g.protocolType), new(g.protocol), g.leader, m.id
 	if m.id != g.leader || g.state == stable {
 		return r
 	}
 	for _, other := range g.members {
-		x := kmsg.NewJoinGroupResponseMember()
-		x.MemberID, x.InstanceID = other.id, other.instance
+		x := kmsg.JoinGroupResponseMember{MemberID: other.id, InstanceID: other.instance}
 		x.ProtocolMetadata, _ = other.metadata(g.protocol)
 		r.Members = append(r.Members, x)
 	}

@@ -300,7 +300,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 // synced returns the assignment of a member.
 func (g *group) synced(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupResponse {
 	resp := r.ResponseKind().(*kmsg.SyncGroupResponse)
-	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = kmsg.StringPtr(g.protocolType), kmsg.StringPtr(g.protocol), m.assignment
+	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = new(g.protocolType), new(g.protocol), m.assignment
 	return resp
 }
 
@@ -319,9 +319,7 @@ func (c *Coordinator) leave(r *kmsg.LeaveGroupRequest) kmsg.Response {
 		resp.ErrorCode = c.removeLeaving(g, r.MemberID, nil)
 	}
 	for _, x := range r.Members {
-		m := kmsg.NewLeaveGroupResponseMember()
-		m.MemberID, m.InstanceID, m.ErrorCode = x.MemberID, x.InstanceID, c.removeLeaving(g, x.MemberID, x.InstanceID)
-		resp.Members = append(resp.Members, m)
+		resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{MemberID: x.MemberID, InstanceID: x.InstanceID, ErrorCode: c.removeLeaving(g, x.MemberID, x.InstanceID)})
 	}
 	if g != nil {
 		c.advance(g)

@@ -63,8 +63,7 @@ func ageOf(value []byte) uint64       { return binary.BigEndian.Uint64(value) }
 func setAge(value []byte, age uint64) { binary.BigEndian.PutUint64(value, age) }
 
 func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer func(kmsg.Response)) {
-	code := c.checkCommit(r)
-	if code != 0 {
+	if code := c.checkCommit(r); code != 0 {
 		answer(Refusal(r, code))
 		return
 	}
@@ -141,8 +140,7 @@ func (c *Coordinator) fetch(r *kmsg.OffsetFetchRequest) kmsg.Response {
 	}
 	seen := map[string]bool{} // see Distinct
 	for _, t := range r.Topics {
-		x := kmsg.NewOffsetFetchResponseTopic()
-		x.Topic = t.Topic
+		x := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
 			key := offsetKey(r.Group, t.Topic, p)
 			value, isCommitted := c.table.Get(key)
@@ -166,9 +164,7 @@ func (c *Coordinator) fetchAll(group string, resp *kmsg.OffsetFetchResponse) {
 			continue
 		}
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != topic {
-			x := kmsg.NewOffsetFetchResponseTopic()
-			x.Topic = topic
-			resp.Topics = append(resp.Topics, x)
+			resp.Topics = append(resp.Topics, kmsg.OffsetFetchResponseTopic{Topic: topic})
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, fetched(partition, value))
@@ -206,12 +202,10 @@ func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, an
 	resp := r.ResponseKind().(*kmsg.OffsetDeleteResponse)
 	var changes []table.Change
 	for _, t := range r.Topics {
-		x := kmsg.NewOffsetDeleteResponseTopic()
-		x.Topic = t.Topic
+		x := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}
 		isSubscribed := hasMembers && g.subscribes(t.Topic)
 		for _, p := range t.Partitions {
-			y := kmsg.NewOffsetDeleteResponseTopicPartition()
-			y.Partition = p.Partition
+			y := kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition}
 			switch {
 			case len(t.Topic) > TopicBytesMax:
 				y.ErrorCode = kerr.InvalidTopicException.Code

@@ -32,9 +32,7 @@ func Refusal(req kmsg.Request, code int16) kmsg.Response {
 		}
 	case *kmsg.DeleteGroupsResponse:
 		for _, name := range req.(*kmsg.DeleteGroupsRequest).Groups {
-			x := kmsg.NewDeleteGroupsResponseGroup()
-			x.Group, x.ErrorCode = name, code
-			resp.Groups = append(resp.Groups, x)
+			resp.Groups = append(resp.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: code})
 		}
 	}
 	return resp
@@ -42,12 +40,9 @@ func Refusal(req kmsg.Request, code int16) kmsg.Response {
 
 func refuseCommit(req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, code int16) {
 	for _, t := range req.Topics {
-		x := kmsg.NewOffsetCommitResponseTopic()
-		x.Topic = t.Topic
+		x := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
-			y := kmsg.NewOffsetCommitResponseTopicPartition()
-			y.Partition, y.ErrorCode = p.Partition, code
-			x.Partitions = append(x.Partitions, y)
+			x.Partitions = append(x.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
 		}
 		resp.Topics = append(resp.Topics, x)
 	}
@@ -57,8 +52,7 @@ func refuseCommit(req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse
 func refuseFetch(req *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse, code int16) {
 	resp.ErrorCode = code
 	for _, t := range req.Topics {
-		x := kmsg.NewOffsetFetchResponseTopic()
-		x.Topic = t.Topic
+		x := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
 			y := fetched(p, nil)
 			y.ErrorCode = code

@@ -72,12 +72,7 @@ func (c *Coordinator) dequeue(writes []*write) {
 
 // writeAll makes the queued changes until ctx ends.
 func (c *Coordinator) writeAll(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.queued:
-		}
+	for retry.Await(ctx, c.queued) == nil {
 		for ctx.Err() == nil && c.writeNext(ctx) {
 		}
 	}
