@@ -293,10 +293,7 @@ func (c *conn) awaitUnsettled(ctx context.Context) {
 	open := slices.Clone(c.s.unsettled[c.client])
 	c.s.mu.Unlock()
 	for _, o := range open {
-		select {
-		case <-o.settled:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, o.settled)
 	}
 }
 
@@ -351,9 +348,7 @@ func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
 	moved, unwatch := log.Watch()
 	defer unwatch()
 	for end := withEnd.EndOffset(); log.HighWatermark() < min(end, withEnd.EndOffset()); {
-		select {
-		case <-moved:
-		case <-ctx.Done():
+		if retry.Await(ctx, moved) != nil {
 			return
 		}
 	}
@@ -403,10 +398,7 @@ func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64,
 				visit(&r)
 			}
 		}
-		header, err := batch.ParseHeader(one)
-		if err != nil {
-			return next, err
-		}
+		header, _ := batch.ParseHeader(one) // Records has checked it
 		next, batches = header.NextOffset(), rest
 	}
 	return next, nil

@@ -72,12 +72,7 @@ func (l *Login) Check(accounts Accounts) error {
 func (s *Server) watchLogins(ctx context.Context) {
 	tick := retry.NewTicker(LoginInterval)
 	defer tick.Stop()
-	for checked := uint64(0); ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for checked := uint64(0); retry.Await(ctx, tick.C) == nil; {
 		revision := s.revision()
 		if revision == checked {
 			continue

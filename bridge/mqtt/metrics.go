@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"strconv"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -37,9 +38,7 @@ type counters struct {
 }
 
 func newCounters(set *metrics.Set) *counters {
-	if set == nil {
-		set = metrics.NewSet()
-	}
+	set = cmp.Or(set, metrics.NewSet())
 	count := func(name, help string, labels ...string) *metrics.Counter {
 		return metric.Counter(set, "cistern_mqtt_"+name, help, labels...)
 	}

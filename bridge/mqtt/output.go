@@ -201,11 +201,10 @@ func (c *conn) written(err error) {
 
 // writeFailure returns the reason for the end of a connection whose output can't be written. The writer calls it.
 func (c *conn) writeFailure(err error) (r packet.Reason, why string) {
-	var wrong *packet.Error
-	switch {
+	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, progress.ErrStalled):
 		return packet.KeepAliveTimeout, fmt.Sprintf("it has received no byte for %s: it does not read, or its network has failed", c.s.limits.WriteTime)
-	case errors.As(err, &wrong):
+	case isBroken:
 		return wrong.Reason, wrong.Detail
 	}
 	return packet.Success, "" // the client has left

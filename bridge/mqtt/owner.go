@@ -8,6 +8,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/retry"
 )
 
 // errDenied is the error of a PUBLISH that the access rules forbid.
@@ -93,10 +94,8 @@ func (s *Server) Forget(ctx context.Context, client string) error {
 	if c != nil {
 		c.isRevoked.Store(true)
 		c.end(packet.AdministrativeAction, "the operator has run `cistern devices forget`")
-		select {
-		case <-c.idReleased():
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := retry.Await(ctx, c.idReleased()); err != nil {
+			return err
 		}
 	}
 	err := s.registry.Forget(ctx, client)

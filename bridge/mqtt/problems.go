@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -113,15 +114,13 @@ func (s *problemTable) entry(t *Problem) *Problem {
 }
 
 func (s *problemTable) expire(now time.Time) {
-	for k, t := range s.all {
+	maps.DeleteFunc(s.all, func(_ problemKey, t *Problem) bool {
 		lasts := problemExpiry
 		if t.Kind == DevicesRefused && t.isUncertain || t.Kind == ClientIDShared && !t.isCertain() {
 			lasts = uncertainExpiry
 		}
-		if now.Sub(t.Last) > lasts {
-			delete(s.all, k)
-		}
-	}
+		return now.Sub(t.Last) > lasts
+	})
 }
 
 // isCertain reports whether t has another cause than a lost network, or many devices that connect at the same time.
@@ -138,13 +137,11 @@ func (s *problemTable) connected(client, user, address string) {
 	client, user = displayName(client), displayName(user)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for k := range s.all {
+	maps.DeleteFunc(s.all, func(k problemKey, _ *Problem) bool {
 		same := k.client == client || k.user == user && user != "" || k.client == "" && k.user == ""
 		isBack := k.kind == AccessEnded && k.client == client && k.user == user // with the new password
-		if k.address == address && (k.kind == DevicesRefused && same || isBack) {
-			delete(s.all, k)
-		}
-	}
+		return k.address == address && (k.kind == DevicesRefused && same || isBack)
+	})
 }
 
 // list returns copies of the problems. The most frequent one comes first.

@@ -84,15 +84,14 @@ func isFinal(err error) bool {
 
 // refusalReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only some.
 func refusalReason(err error) packet.Reason {
-	var wrong *packet.Error
-	switch {
+	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, errNotice):
 		return packet.NoMatchingSubscribers
 	case errors.Is(err, errReserved), errors.Is(err, errDenied):
 		return packet.NotAuthorized
-	case errors.Is(err, errUnrouted), errors.As(err, &wrong) && wrong.Reason == packet.TopicNameInvalid:
+	case errors.Is(err, errUnrouted), isBroken && wrong.Reason == packet.TopicNameInvalid:
 		return packet.TopicNameInvalid
-	case errors.Is(err, ingest.ErrTooLarge), wrong != nil && wrong.Reason == packet.PacketTooLarge:
+	case errors.Is(err, ingest.ErrTooLarge), isBroken && wrong.Reason == packet.PacketTooLarge:
 		return packet.QuotaExceeded
 	}
 	return packet.ImplementationSpecificError
@@ -222,9 +221,9 @@ func (c *conn) tooLarge(h packet.Header) error {
 
 // reasonText returns the text of an error, with the name of the setting for too large packets.
 func reasonText(err error) string {
-	var wrong *packet.Error
+	wrong, isBroken := errors.AsType[*packet.Error](err)
 	switch {
-	case !errors.As(err, &wrong):
+	case !isBroken:
 		return err.Error()
 	case wrong.Reason == packet.PacketTooLarge:
 		return wrong.Detail + " (packet_bytes_max in [mqtt])"

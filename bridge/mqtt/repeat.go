@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"errors"
+	"maps"
 	"sync"
 	"time"
 
@@ -65,11 +66,7 @@ func (b *brokenPublishes) makeRoom(now time.Time) {
 	if len(b.all) < brokenMax {
 		return
 	}
-	for key, r := range b.all {
-		if now.Sub(r.last) > repeatsWithin {
-			delete(b.all, key)
-		}
-	}
+	maps.DeleteFunc(b.all, func(_ brokenPublish, r *repeats) bool { return now.Sub(r.last) > repeatsWithin })
 	if len(b.all) >= brokenMax {
 		clear(b.all)
 	}

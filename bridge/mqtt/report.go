@@ -71,9 +71,8 @@ func (c *conn) reportRefusedConnect(err error) {
 
 // countFailure counts a connection that ended before a successful CONNECT, except for reasons of the server.
 func (s *Server) countFailure(c *conn, err error) {
-	var wrong *packet.Error
-	switch {
-	case errors.As(err, &wrong) && (wrong.Reason == packet.ServerBusy || wrong.Reason == packet.QuotaExceeded):
+	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
+	case isBroken && (wrong.Reason == packet.ServerBusy || wrong.Reason == packet.QuotaExceeded):
 	case errors.Is(err, errEnded), errors.Is(err, errStopping):
 	default:
 		s.failures.Add(addressOf(c.net.RemoteAddr()), time.Now())

@@ -195,14 +195,8 @@ func appendNode(dst []byte, topic string) []byte {
 // topicLevel returns level n of topic, or "" if it has fewer levels. The first level is 1.
 func topicLevel(topic string, n int) string {
 	for ; n > 1; n-- {
-		i := strings.IndexByte(topic, '/')
-		if i < 0 {
-			return ""
-		}
-		topic = topic[i+1:]
+		_, topic, _ = strings.Cut(topic, "/")
 	}
-	if i := strings.IndexByte(topic, '/'); i >= 0 {
-		return topic[:i]
-	}
-	return topic
+	level, _, _ := strings.Cut(topic, "/")
+	return level
 }

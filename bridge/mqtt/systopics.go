@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/retry"
 )
 
 // Topics under $SYS/broker have the same names and meanings as in Mosquitto, for programs that monitor a broker. Their
@@ -138,12 +139,7 @@ func (l *load) update() {
 func (y *sysTopics) run(ctx context.Context) {
 	tick := time.NewTicker(sysInterval)
 	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for retry.Await(ctx, tick.C) == nil {
 		y.mu.Lock()
 		for _, l := range y.loads {
 			l.update()

@@ -11,6 +11,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/progress"
+	"cistern/gossip/retry"
 	"cistern/gossip/sys"
 )
 
@@ -34,10 +35,8 @@ func (s *Server) claimID(ctx context.Context, c *conn) error {
 			c.takenFrom = &owner
 		}
 		c.takeOver(ctx, old)
-		select {
-		case <-old.idReleased():
-		case <-ctx.Done():
-			return fmt.Errorf("mqtt: client %q: its other connection did not end in time: %w", c.client, ctx.Err())
+		if err := retry.Await(ctx, old.idReleased()); err != nil {
+			return fmt.Errorf("mqtt: client %q: its other connection did not end in time: %w", c.client, err)
 		}
 		if old.successor.Load() != c { // the client has connected once more: c is outdated, and could end the session of the newest connection
 			return fmt.Errorf("mqtt: client %q has connected again meanwhile", c.client)

@@ -153,15 +153,11 @@ func firstOffset(log Log, from int64) (int64, error) {
 func (r *Reader) withSaved(partitions []metadata.PartitionID) []metadata.PartitionID {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()
-	all := partitions[:len(partitions):len(partitions)]
-next:
+	all := slices.Clip(partitions)
 	for id := range r.saved {
-		for _, known := range partitions {
-			if known == id {
-				continue next
-			}
+		if !slices.Contains(partitions, id) {
+			all = append(all, id)
 		}
-		all = append(all, id)
 	}
 	return all
 }

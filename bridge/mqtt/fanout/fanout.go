@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"sync"
@@ -134,9 +135,7 @@ type Fanout struct {
 
 // New returns a Fanout without readers.
 func New(c Config) *Fanout {
-	if c.Lists == nil {
-		c.Lists = c.Memory
-	}
+	c.Lists = cmp.Or(c.Lists, c.Memory)
 	if c.Seconds == nil {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}

@@ -1,6 +1,10 @@
 package fanout
 
-import "cistern/gossip/metadata"
+import (
+	"slices"
+
+	"cistern/gossip/metadata"
+)
 
 // Positions returns the positions of the live tails, by partition. The readers that keep up have
 // all records below them.
@@ -19,18 +23,7 @@ func (f *Fanout) Positions() map[metadata.PartitionID]int64 {
 func (r *Reader) IsLive() bool {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()
-	if r.holds > 0 || len(r.retained) > 0 {
-		return false
-	}
-	for _, sub := range r.subscriptions {
-		if len(sub.absent) > 0 {
-			return false
-		}
-	}
-	for _, pr := range r.partitions {
-		if pr.tail.Load() != pr.partition.live {
-			return false
-		}
-	}
-	return true
+	hasAbsent := slices.ContainsFunc(r.subscriptions, func(s *subscription) bool { return len(s.absent) > 0 })
+	isBehind := slices.ContainsFunc(r.partitions, func(pr *partitionReader) bool { return pr.tail.Load() != pr.partition.live })
+	return r.holds == 0 && len(r.retained) == 0 && !hasAbsent && !isBehind
 }

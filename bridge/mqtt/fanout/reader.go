@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -344,9 +345,7 @@ func (r *Reader) Positions() map[metadata.PartitionID]int64 {
 
 func (r *Reader) positions() map[metadata.PartitionID]int64 {
 	all := make(map[metadata.PartitionID]int64, max(len(r.partitions), len(r.saved)))
-	for id, next := range r.saved {
-		all[id] = next
-	}
+	maps.Copy(all, r.saved)
 	for _, sub := range r.subscriptions {
 		for _, a := range sub.absent {
 			if from, isKnown := all[a.id]; !isKnown || a.from > from {

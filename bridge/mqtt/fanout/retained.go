@@ -43,12 +43,11 @@ func (s *subscription) awaitIndex() {
 		passed = append(passed, at.partition.whenReached(s, at.from))
 	}
 	f.mu.Unlock()
-	timeout := time.NewTimer(indexWait)
-	defer timeout.Stop()
+	timeout := time.After(indexWait)
 	for _, ch := range passed {
 		select {
 		case <-ch:
-		case <-timeout.C:
+		case <-timeout:
 			return
 		}
 	}

@@ -84,11 +84,11 @@ func (t *tail) readNext() error {
 	err := t.read(buf)
 	buffers.Put(buf)
 	t.flush()
-	lost := (*segstore.CorruptError)(nil)
+	lost, isLost := errors.AsType[*segstore.CorruptError](err)
 	switch next, start := t.next.Load(), t.p.log.StartOffset(); {
 	case start > next:
 		t.skip(start, errDeleted)
-	case errors.As(err, &lost):
+	case isLost:
 		t.skip(max(next, lost.LastOffset)+1, err)
 	case err == nil && next == before:
 		err = errNoRecords

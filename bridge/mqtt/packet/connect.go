@@ -117,45 +117,29 @@ func (w *Will) decode(c *fieldReader, v Version) {
 
 // AppendTo writes the packet.
 func (p *Connect) AppendTo(dst []byte) []byte {
-	name, level := p.Version.protocolName(), p.Version
+	level := p.Version
 	if p.Bridge {
 		level |= bridgeBit
 	}
-	size := 2 + len(name) + 4 + 2 + len(p.ClientID)
+	body := appendField(nil, p.Version.protocolName())
+	body = appendUint16(append(body, byte(level), p.flags()), p.KeepAlive)
 	if p.Version == V5 {
-		size += p.Properties.sizeWithPrefix()
+		body = p.Properties.appendTo(body)
 	}
-	if p.HasWill {
-		size += 4 + len(p.Will.Topic) + len(p.Will.Payload)
-		if p.Version == V5 {
-			size += p.Will.Properties.sizeWithPrefix()
-		}
-	}
-	if p.HasUserName {
-		size += 2 + len(p.UserName)
-	}
-	if p.HasPassword {
-		size += 2 + len(p.Password)
-	}
-	dst = appendField(appendHeader(dst, TypeConnect, 0, size), name)
-	dst = appendUint16(append(dst, byte(level), p.flags()), p.KeepAlive)
-	if p.Version == V5 {
-		dst = p.Properties.appendTo(dst)
-	}
-	dst = appendField(dst, p.ClientID)
+	body = appendField(body, p.ClientID)
 	if p.HasWill {
 		if p.Version == V5 {
-			dst = p.Will.Properties.appendTo(dst)
+			body = p.Will.Properties.appendTo(body)
 		}
-		dst = appendField(appendField(dst, p.Will.Topic), p.Will.Payload)
+		body = appendField(appendField(body, p.Will.Topic), p.Will.Payload)
 	}
 	if p.HasUserName {
-		dst = appendField(dst, p.UserName)
+		body = appendField(body, p.UserName)
 	}
 	if p.HasPassword {
-		dst = appendField(dst, p.Password)
+		body = appendField(body, p.Password)
 	}
-	return dst
+	return append(appendHeader(dst, TypeConnect, 0, len(body)), body...)
 }
 
 func (p *Connect) flags() (flags byte) {

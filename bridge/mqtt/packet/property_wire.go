@@ -1,5 +1,7 @@
 package packet
 
+import "encoding/binary"
+
 // The properties that each packet may have, as sets of bits.
 var (
 	inConnect     = bits(SessionExpiryInterval, AuthenticationMethod, AuthenticationData, RequestProblemInfo, RequestResponseInfo, ReceiveMaximum, TopicAliasMaximum, UserProperty, MaximumPacketSize)
@@ -188,7 +190,7 @@ func (p *Properties) appendOne(dst []byte, id Property) []byte {
 	case kindUint16:
 		return appendUint16(dst, uint16(p.numbers[k.slot]))
 	case kindUint32:
-		return appendUint32(dst, p.numbers[k.slot])
+		return binary.BigEndian.AppendUint32(dst, p.numbers[k.slot])
 	case kindVarint:
 		return appendVarint(dst, p.numbers[k.slot])
 	}

@@ -113,18 +113,12 @@ func (p *Subscribe) AppendTo(dst []byte, v Version) []byte {
 }
 
 // Unsubscribe is an UNSUBSCRIBE.
-type Unsubscribe struct {
-	PacketID   uint16
-	Properties Properties
-	filters    []byte
-}
+type Unsubscribe Subscribe
 
 // Decode reads an UNSUBSCRIBE.
 func (p *Unsubscribe) Decode(v Version, body []byte) error {
-	var head Subscribe
 	c := fieldReader{b: body}
-	head.decodeHead(&c, v, inUnsubscribe)
-	p.PacketID, p.Properties, p.filters = head.PacketID, head.Properties, head.filters
+	(*Subscribe)(p).decodeHead(&c, v, inUnsubscribe)
 	for len(c.b) > 0 && c.err == nil {
 		if err := checkFilter(c.text(), 0, v); err != nil && c.err == nil {
 			return err

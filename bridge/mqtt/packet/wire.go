@@ -18,13 +18,7 @@ func parseVarint(b []byte) (v uint32, n int, ok bool) {
 	return 0, 0, len(b) < 4
 }
 
-func appendVarint(dst []byte, v uint32) []byte {
-	for v >= 0x80 {
-		dst = append(dst, byte(v)|0x80)
-		v >>= 7
-	}
-	return append(dst, byte(v))
-}
+func appendVarint(dst []byte, v uint32) []byte { return binary.AppendUvarint(dst, uint64(v)) }
 
 func varintSize(v uint32) int {
 	n := 1
@@ -35,7 +29,6 @@ func varintSize(v uint32) int {
 }
 
 func appendUint16(dst []byte, v uint16) []byte { return binary.BigEndian.AppendUint16(dst, v) }
-func appendUint32(dst []byte, v uint32) []byte { return binary.BigEndian.AppendUint32(dst, v) }
 
 // appendField writes a string or binary field. Callers check StringBytesMax. A longer field would
 // be cut, so that the next packets can still be read.

@@ -133,11 +133,8 @@ func (x *Index) positions() (all []byte) {
 
 // Observe implements fanout.Retained.
 func (x *Index) Observe(m *message.Message) {
-	kind := byte(whole)
-	switch {
-	case len(m.Payload) == 0:
-		kind = deleted
-	case len(m.Payload) > recentInlineMax:
+	kind := kindOf(m)
+	if len(m.Payload) > recentInlineMax {
 		kind = inLog
 	}
 	v := encode(m, kind)

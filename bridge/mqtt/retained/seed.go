@@ -31,13 +31,9 @@ func (x *Index) Seed(ctx context.Context, messages []*message.Message, replaces 
 		if m.Expires.IsZero() && !replaces {
 			m.Time = time.UnixMilli(0) // older than the records of other partitions, whatever their clock was
 		}
-		kind := byte(whole)
-		if len(m.Payload) == 0 {
-			kind = deleted
-		}
 		old, isStored := x.c.Table.Get(m.Topic)
 		if h, _ := value(old).header(); !isStored || replaces || h.offset < 0 { // or of an earlier seed
-			found[p][m.Topic] = encode(m, kind)
+			found[p][m.Topic] = encode(m, kindOf(m))
 		}
 	}
 	for p := range found {

@@ -230,11 +230,7 @@ func (c *collector) read(p metadata.PartitionID, records *batch.RawReader, one [
 }
 
 func (c *collector) add(m *message.Message) {
-	kind := byte(whole)
-	if len(m.Payload) == 0 {
-		kind = deleted
-	}
-	v := encode(m, kind)
+	v := encode(m, kindOf(m))
 	c.bytes += len(m.Topic) + len(v) - len(c.last[m.Topic])
 	c.last[m.Topic] = v
 }

@@ -166,3 +166,11 @@ func (v value) message(topic string) *message.Message {
 	m.SetExpires()
 	return m
 }
+
+// kindOf returns whole, or deleted for a message without a payload.
+func kindOf(m *message.Message) byte {
+	if len(m.Payload) == 0 {
+		return deleted
+	}
+	return whole
+}

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"cistern/gossip/retry"
 )
 
 // Count implements Counter. An expired session is counted only by the gateway that ends it.
@@ -198,10 +200,7 @@ func (s *Durable) publishOld(ctx context.Context, id string, e *entry) {
 	try()
 	ctx, cancel := context.WithTimeout(ctx, flashWait)
 	defer cancel()
-	select {
-	case <-stored:
-	case <-ctx.Done():
-	}
+	_ = retry.Await(ctx, stored)
 }
 
 // isOldWill reports whether publishOld still has to publish a will. If not, the will is lost, and

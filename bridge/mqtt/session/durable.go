@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math/rand/v2"
@@ -120,9 +121,7 @@ func (cl *client) isAdoptedBy(e *entry) bool { return !e.Connected && e.Adopted 
 
 // New returns a Durable. It works while Run runs.
 func New(c Config) *Durable {
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.IsAlive == nil {
 		c.IsAlive = func(string) bool { return false }
 	}
@@ -154,12 +153,8 @@ func (s *Durable) Run(ctx context.Context) error {
 	}
 	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-tick.C:
-			s.tick()
-		}
+	for ctx.Err() == nil && retry.Await(ctx, tick.C) == nil {
+		s.tick()
 	}
 	running.Wait()
 	s.retry()

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"cistern/gossip/retry"
 )
 
 // ErrUnknownClient is the error of Forget for a client id without a session, a will and a publisher.
@@ -12,10 +14,8 @@ var ErrUnknownClient = errors.New("no such client id")
 
 // Forget implements Registry.
 func (s *Durable) Forget(ctx context.Context, id string) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-s.ready:
+	if err := retry.Await(ctx, s.ready); err != nil {
+		return err
 	}
 	_, hasPublisher := s.findPublisher(id)
 	s.publishersMu.Lock()

@@ -20,10 +20,8 @@ const (
 
 // Open implements Store.
 func (s *Durable) Open(ctx context.Context, c *Client) (*State, error) {
-	select {
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case <-s.ready:
+	if err := retry.Await(ctx, s.ready); err != nil {
+		return nil, err
 	}
 	if err := s.awaitTakeover(ctx, c); err != nil {
 		return nil, err
@@ -201,12 +199,10 @@ func (s *Durable) connect(c *Client, old *entry, state []byte) *client {
 // awaitAnswer waits until the former gateway sends the session. After answerWait, the client
 // continues with the session that was written last.
 func (s *Durable) awaitAnswer(ctx context.Context, cl *client, answer chan *entry) {
-	timeout := time.NewTimer(answerWait)
-	defer timeout.Stop()
 	var e *entry
 	select {
 	case e = <-answer:
-	case <-timeout.C:
+	case <-time.After(answerWait):
 	case <-ctx.Done():
 	}
 	s.mu.Lock()

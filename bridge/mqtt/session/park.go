@@ -39,12 +39,7 @@ func (s *Durable) watchWrite() (end func()) {
 
 // park updates Config.Parked until ctx ends.
 func (s *Durable) park(ctx context.Context) {
-	for s.c.Parked != nil {
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.parkWork:
-		}
+	for s.c.Parked != nil && retry.Await(ctx, s.parkWork) == nil {
 		clients, numbers, changes := s.takeUnparked(s.c.MayPark())
 		if len(changes) == 0 {
 			continue

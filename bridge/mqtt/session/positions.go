@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"time"
+
+	"cistern/gossip/retry"
 )
 
 // positionsInterval is the time between writes of positions. After a crash, clients get the records
@@ -16,12 +18,7 @@ const positionsInterval = 10 * time.Second
 func (s *Durable) savePositions(ctx context.Context) {
 	tick := time.NewTicker(positionsInterval)
 	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for retry.Await(ctx, tick.C) == nil {
 		if s.c.Live == nil {
 			continue
 		}

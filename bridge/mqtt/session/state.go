@@ -3,6 +3,7 @@ package session
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -105,14 +106,7 @@ func decodeState(b []byte) *State {
 }
 
 func storeOffsets(m map[metadata.PartitionID]int64) (all []storedOffsets) {
-	ids := make([]metadata.PartitionID, 0, len(m))
-	for id := range m {
-		ids = append(ids, id)
-	}
-	slices.SortFunc(ids, func(a, b metadata.PartitionID) int {
-		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Partition, b.Partition))
-	})
-	for _, id := range ids {
+	for _, id := range slices.SortedFunc(maps.Keys(m), metadata.PartitionID.Compare) {
 		if len(all) == 0 || all[len(all)-1].Stream != id.Stream {
 			all = append(all, storedOffsets{Stream: id.Stream})
 		}

@@ -61,12 +61,8 @@ func (s *Durable) write(ctx context.Context) {
 		s.setReady()
 	}
 	for ctx.Err() == nil {
-		if s.writeNext(ctx) {
-			continue
-		}
-		select {
-		case <-ctx.Done():
-		case <-s.work:
+		if !s.writeNext(ctx) {
+			_ = retry.Await(ctx, s.work)
 		}
 	}
 }
@@ -257,10 +253,8 @@ func (s *Durable) await(ctx context.Context, cl *client, number int) error {
 		if written || err != nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-outcome:
+		if err := retry.Await(ctx, outcome); err != nil {
+			return err
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -149,10 +150,8 @@ func (s *Source) hasNotice(ctx context.Context, topic string) (has, isKnown bool
 		return false, false
 	}
 	defer client.Close(true)
-	select {
-	case <-client.SubscribeMultiple(map[string]byte{topic: 0}, nil).Done():
+	if retry.Await(ctx, client.SubscribeMultiple(map[string]byte{topic: 0}, nil).Done()) == nil {
 		client.SubscribeMultiple(map[string]byte{versionTopic: 0}, nil) // its message arrives after the notice
-	case <-ctx.Done():
 	}
 	<-ctx.Done()
 	return hasNotice.Load(), hasNotice.Load() || hasVersion.Load()

@@ -117,9 +117,7 @@ func (s *Source) Run(ctx context.Context) error {
 // runConnection connects to the broker, and returns when the connection has ended.
 func (s *Source) runConnection(ctx context.Context) error {
 	defer s.state.setDisconnected()
-	c := newConnection(ctx, s)
-	err := c.run(ctx)
-	if err != nil {
+	if err := newConnection(ctx, s).run(ctx); err != nil {
 		return fmt.Errorf("mqtt source %s: %w", s.config.URL, err)
 	}
 	return nil

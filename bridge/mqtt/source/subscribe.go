@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"cistern/gossip/retry"
@@ -43,13 +44,11 @@ func (c *connection) subscribe(filters []string) (map[string]byte, error) {
 	// The default handler gets all messages. Paho would call a handler
 	// given here twice for a message that matches two filters.
 	token := c.client.SubscribeMultiple(request, nil).(*mqtt.SubscribeToken)
-	timer := time.NewTimer(c.timing.subscribe)
-	defer timer.Stop()
 	select {
 	case <-token.Done():
 	case <-c.ctx.Done():
 		return nil, context.Cause(c.ctx)
-	case <-timer.C:
+	case <-time.After(c.timing.subscribe):
 		return nil, errors.New("subscribe: the broker did not answer")
 	}
 	switch err := token.Error(); {
@@ -86,13 +85,7 @@ func (c *connection) setSubscriptions(filters []string, granted map[string]byte)
 // merge returns old with the subscriptions in latest, which replace those with the same filter.
 func merge(old, latest []Subscription) []Subscription {
 	for _, l := range latest {
-		at := -1
-		for i := range old {
-			if old[i].Filter == l.Filter {
-				at = i
-			}
-		}
-		if at < 0 {
+		if at := slices.IndexFunc(old, func(s Subscription) bool { return s.Filter == l.Filter }); at < 0 {
 			old = append(old, l)
 		} else {
 			old[at] = l

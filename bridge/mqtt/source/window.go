@@ -71,9 +71,7 @@ func (w *window) put(ctx context.Context, m mqtt.Message, canAck bool, timeout t
 			return nil
 		}
 		if expired == nil {
-			timer := time.NewTimer(timeout)
-			defer timer.Stop()
-			expired = timer.C
+			expired = time.After(timeout)
 		}
 		select {
 		case <-w.space:
@@ -107,10 +105,7 @@ func (w *window) next(ctx context.Context) (uint64, mqtt.Message, error) {
 		if seq, m, ok := w.take(); ok {
 			return seq, m, nil
 		}
-		select {
-		case <-w.arrived:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, w.arrived)
 	}
 }
 
@@ -171,10 +166,7 @@ func (w *window) ready(ctx context.Context, buf []mqtt.Message) ([]mqtt.Message,
 		if len(messages) > 0 || done {
 			return messages, nil
 		}
-		select {
-		case <-w.ackable:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, w.ackable)
 	}
 }
 
