@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
@@ -176,7 +177,7 @@ func TestSetAsideDuringWrites(t *testing.T) {
 	const rounds, records = 5, 60
 	logs := map[string]*Log{}
 	for range rounds {
-		must(t, s.PutStream(testStream("a", 1)))
+		await.NoError(t, s.PutStream(testStream("a", 1)))
 		g := s.Log(metadata.PartitionID{Stream: "a"})
 		begun := make(chan struct{})
 		var work sync.WaitGroup
@@ -194,7 +195,7 @@ func TestSetAsideDuringWrites(t *testing.T) {
 		})
 		<-begun
 		name, err := s.SetAside("a")
-		must(t, err)
+		await.NoError(t, err)
 		work.Wait()
 		logs[name] = g
 		if err := s.Remove(name); !errors.Is(err, ErrNotEmpty) {
@@ -228,7 +229,7 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
 	for round := range 30 {
-		must(t, s.PutStream(testStream("a", 1)))
+		await.NoError(t, s.PutStream(testStream("a", 1)))
 		g := s.Log(metadata.PartitionID{Stream: "a"})
 		for i := range 20 {
 			if err := appendValue(s, g, t, fmt.Sprintf("%d-%d", round, i)); err != nil {
@@ -239,7 +240,7 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 			t.Fatalf("round %d: read %v, want the 20 records of this round", round, got)
 		}
 		mustCommit(t, Entry{Log: g, Restart: true, Offset: 20})
-		must(t, s.Remove("a"))
+		await.NoError(t, s.Remove("a"))
 		if round%3 == 0 {
 			s.Close()
 			s = openStore(t, crashConfig(p))

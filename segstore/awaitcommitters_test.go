@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/gossip/await"
 )
 
 // AwaitCommitters writes nothing, and returns an error while a committer hangs.
@@ -15,7 +17,7 @@ func TestAwaitCommitters(t *testing.T) {
 		mustAppend(t, g, "x")
 		written := s.Stats().BytesWritten
 		for range 3 {
-			must(t, s.AwaitCommitters(t.Context()))
+			await.NoError(t, s.AwaitCommitters(t.Context()))
 		}
 		if now := s.Stats().BytesWritten; now != written {
 			t.Errorf("three checks wrote %d bytes, want none", now-written)
@@ -34,7 +36,7 @@ func TestAwaitCommitters(t *testing.T) {
 		if err := s.AwaitCommitters(t.Context()); err != nil {
 			t.Errorf("after the committer continued: got %v, want no error", err)
 		}
-		must(t, s.Close())
+		await.NoError(t, s.Close())
 		if err := s.AwaitCommitters(t.Context()); !errors.Is(err, ErrClosed) {
 			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -267,7 +268,7 @@ func readLog(t *testing.T, g *Log) (c logState) {
 				t.Fatal(err)
 			}
 			for r, err := range batch.Records(one, 1<<20) {
-				must(t, err)
+				await.NoError(t, err)
 				c = c.with(logRecord{h.LeaderEpoch, string(r.Value)})
 			}
 		}
@@ -322,6 +323,6 @@ func checkCrashState(t *testing.T, w crashState[followerModel], goesOn bool) {
 		if err := m.run(s); err != nil && !errors.Is(err, ErrFull) {
 			t.Fatalf("run the script again: %v", err)
 		}
-		must(t, s.Close())
+		await.NoError(t, s.Close())
 	}
 }

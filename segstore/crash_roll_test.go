@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -29,7 +30,7 @@ func newTornRoll(t *testing.T) *tornRoll {
 	r := &tornRoll{t: t, card: vfstest.NewPowerCut()}
 	r.open()
 	t.Cleanup(func() { r.s.Close() })
-	must(t, r.s.PutStream(testStream("a", 1)))
+	await.NoError(t, r.s.PutStream(testStream("a", 1)))
 	return r
 }
 
@@ -83,19 +84,19 @@ func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64
 		_, err := f.ReadAt(old, from)
 		return err
 	})
-	must(r.t, err)
+	await.NoError(r.t, err)
 	r.write(path, from, old)
 }
 
 func (r *tornRoll) write(path string, at int64, data []byte) {
 	r.t.Helper()
 	f, err := r.card.Open(path)
-	must(r.t, err)
+	await.NoError(r.t, err)
 	defer f.Close()
 	if _, err := f.WriteAt(data, at); err != nil {
 		r.t.Fatal(err)
 	}
-	must(r.t, f.Sync())
+	await.NoError(r.t, f.Sync())
 }
 
 func (r *tornRoll) check() {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -174,7 +175,7 @@ func (m *model) check(t *testing.T, fsys vfs.FS) {
 		}
 	}
 	// New records can be appended.
-	must(t, s.PutStream(testStream("a", crashPartitions-1)))
+	await.NoError(t, s.PutStream(testStream("a", crashPartitions-1)))
 	if _, err := s.Commit(Entry{Log: s.Log(pid(0)), Batch: makeBatch(t, "new")}); err != nil && !errors.Is(err, ErrFull) {
 		t.Fatalf("append after recovery: %v", err)
 	}
@@ -307,7 +308,7 @@ func (noSyncFile) Sync() error { return nil }
 // The script for power cuts covers recycling, expiry and small facts.
 func TestCrashScriptRecycles(t *testing.T) {
 	p, m := vfstest.NewPowerCut(), &model{}
-	must(t, script(p, m))
+	await.NoError(t, script(p, m))
 	s := openStore(t, crashConfig(p))
 	defer s.Close()
 	if s.newestID <= uint64(s.pool.nextSlot) {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )
@@ -43,7 +44,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 			c.late = c.records
 		}
 		if i == 70 {
-			must(t, os.CopyFS(c.backup, os.DirFS(c.dir)))
+			await.NoError(t, os.CopyFS(c.backup, os.DirFS(c.dir)))
 		}
 		entries := make([]Entry, 0, cardPartitions)
 		for p := range cardPartitions {
@@ -67,7 +68,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 	}
 	if closed {
 		c.late = 0
-		must(t, s.Close())
+		await.NoError(t, s.Close())
 	}
 	return c.copy(t)
 }
@@ -76,7 +77,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 func (c *card) copy(t *testing.T) *card {
 	o := *c
 	o.t, o.dir = t, filepath.Join(t.TempDir(), "store")
-	must(t, os.CopyFS(o.dir, os.DirFS(c.dir)))
+	await.NoError(t, os.CopyFS(o.dir, os.DirFS(c.dir)))
 	o.live = slices.Clone(c.live)
 	for i, name := range o.live {
 		o.live[i] = o.path(name)
@@ -89,7 +90,7 @@ func (c *card) path(name string) string { return filepath.Join(c.dir, "segments"
 
 func (c *card) remove(files ...string) {
 	for _, name := range files {
-		must(c.t, os.Remove(name))
+		await.NoError(c.t, os.Remove(name))
 	}
 }
 
@@ -98,7 +99,7 @@ func (c *card) change(name string, fn func(b []byte) []byte) {
 	if err == nil {
 		err = os.WriteFile(name, fn(b), 0o600)
 	}
-	must(c.t, err)
+	await.NoError(c.t, err)
 }
 
 func (c *card) fill(name string, with byte, from, to int) {
@@ -113,7 +114,7 @@ func (c *card) fill(name string, with byte, from, to int) {
 func (c *card) cut(name string, size int) { c.change(name, func(b []byte) []byte { return b[:size] }) }
 
 func (c *card) swap(a, b string) {
-	must(c.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
+	await.NoError(c.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
 }
 
 // flip changes one bit in each of several bytes: those from `from` on, or random ones if from is 0.
@@ -135,7 +136,7 @@ func (c *card) last() string { return c.live[len(c.live)-1] }
 
 func (c *card) copyFile(from, to string) {
 	b, err := os.ReadFile(from)
-	must(c.t, err)
+	await.NoError(c.t, err)
 	c.change(to, func([]byte) []byte { return b })
 }
 
@@ -341,7 +342,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	t := c.t
 	problems, checked, _ := c.check()
 	s, lost := c.open()
-	must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+	await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 	arrived := c.drain(s)
 	missing := c.records - arrived
 	n, more := lost()
@@ -358,12 +359,12 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	for p := range cardPartitions {
 		mustAppend(t, s.Log(pid(p)), "new")
 	}
-	must(t, s.Close())
+	await.NoError(t, s.Close())
 	if _, _, before := c.check(); before != n {
 		t.Errorf("Verify lists %d lost records, want %d", before, n)
 	}
 	s, lost = c.open()
-	must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+	await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 	if got := c.drain(s); got != arrived+cardPartitions {
 		t.Errorf("after another start %d records are drained, want %d", got, arrived+cardPartitions)
 	}
@@ -398,7 +399,7 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 	write(45)
 	active := s.lanes[1].active.id
 	c := &card{t: t, dir: filepath.Join(t.TempDir(), "store")}
-	must(t, os.CopyFS(c.dir, os.DirFS(dir)))
+	await.NoError(t, os.CopyFS(c.dir, os.DirFS(dir)))
 	write(55)
 	for _, id := range s.order[1] {
 		if from := s.pool.path(s.segment(id).slot); id > active {
@@ -406,12 +407,12 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 			if err == nil {
 				err = os.WriteFile(c.path(from), b, 0o600)
 			}
-			must(t, err)
+			await.NoError(t, err)
 		}
 	}
 	problems, missing, _ := c.check()
 	s, lost := c.open()
-	must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+	await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 	arrived := c.drain(s)
 	if n, _ := lost(); n != missing || len(problems) == 0 || n == 0 || arrived+n != commits {
 		t.Errorf("%d records are drained and %d lost, want %d in all; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
@@ -426,23 +427,23 @@ func TestVerifyAfterSetAside(t *testing.T) {
 	defer s.Close()
 	var names []string
 	for round := range 3 {
-		must(t, s.PutStream(testStream("a", 1)))
+		await.NoError(t, s.PutStream(testStream("a", 1)))
 		for i := range 40 {
 			mustAppend(t, s.Log(pid(0)), padded(i, 400))
 		}
 		if round == 0 { // all of it is drained
 			s.Log(pid(0)).Release(40)
 			mustCommit(t, Entry{Log: s.Log(pid(0)), Restart: true, Offset: 40})
-			must(t, s.Remove("a"))
+			await.NoError(t, s.Remove("a"))
 		} else if round == 1 {
 			name, err := s.SetAside("a")
-			must(t, err)
+			await.NoError(t, err)
 			names = append(names, name+"/0")
 		}
 	}
 	first := s.pool.path(s.segment(s.order[1][0]).slot)
 	last := s.pool.path(s.lanes[1].active.slot)
-	must(t, s.Close())
+	await.NoError(t, s.Close())
 	for _, lost := range []string{"", first, last} {
 		if lost != "" {
 			c.remove(lost)
@@ -468,7 +469,7 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 			for p := range cardPartitions {
 				s.Log(pid(p)).Release(int64(c.records)) // more than any log has
 			}
-			must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+			await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 			if n, more := lost(); n > 0 || more {
 				t.Errorf("%d records are lost, and maybe more: %v; want none", n, more)
 			}
@@ -479,6 +480,6 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 // openCard opens a store that has the partitions of a card.
 func openCard(t *testing.T, cfg Config) *Store {
 	s := openWithStream(t, cfg, cardPartitions-1)
-	must(t, s.PutStream(testStream("b", 1)))
+	await.NoError(t, s.PutStream(testStream("b", 1)))
 	return s
 }

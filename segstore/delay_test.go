@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -119,7 +120,7 @@ func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int
 	s := openStore(t, Config{Dir: t.TempDir(), FS: vfstest.NewSlowCard(vfs.OS), MaxBytes: 64 << 20})
 	defer s.Close()
 	c := testStream("s", 2)
-	must(t, s.PutStream(c))
+	await.NoError(t, s.PutStream(c))
 	if replicated {
 		for _, g := range s.Logs() {
 			g.Replicate(func() {})
@@ -155,7 +156,7 @@ func TestGroupDelay(t *testing.T) {
 		s := openStore(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: 1 << 20, MaxBytes: 16 << 20})
 		defer s.Close()
 		c := metadata.DefaultStreamConfig("s")
-		must(t, s.PutStream(c))
+		await.NoError(t, s.PutStream(c))
 		log, begin, before := s.Log(metadata.PartitionID{Stream: "s"}), time.Now(), s.Stats().Commits
 		start := func(delay time.Duration) <-chan struct{} {
 			done := make(chan struct{})

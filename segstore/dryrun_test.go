@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
 
@@ -32,7 +33,7 @@ func fingerprint(t *testing.T, dir string) string {
 		sum.Write(text)
 		return err
 	})
-	must(t, err)
+	await.NoError(t, err)
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
@@ -47,7 +48,7 @@ func TestOpenDryRun(t *testing.T) {
 	}
 	for _, running := range []bool{true, false} {
 		if !running {
-			must(t, s.Close())
+			await.NoError(t, s.Close())
 		}
 		before := fingerprint(t, cfg.Dir)
 		r, locked, err := OpenDryRun(cfg)
@@ -82,7 +83,7 @@ func TestOpenDryRunOfNewStore(t *testing.T) {
 		t.Errorf("files %v, error %v; want none", names, err)
 	}
 	file := filepath.Join(dir, "file")
-	must(t, os.WriteFile(file, nil, 0o600))
+	await.NoError(t, os.WriteFile(file, nil, 0o600))
 	for _, wrong := range []string{file, filepath.Join(file, "store")} {
 		if _, _, err := OpenDryRun(Config{Dir: wrong}); err == nil {
 			t.Errorf("store in %s: got no error, want one", wrong)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -23,7 +24,7 @@ func TestManyFacts(t *testing.T) {
 			}
 			s := openStore(t, cfg)
 			for first := 0; first < partitions; first += metadata.PartitionsMax {
-				must(t, s.PutStream(testStream(fmt.Sprint("s", first), int32(min(partitions-first, metadata.PartitionsMax)))))
+				await.NoError(t, s.PutStream(testStream(fmt.Sprint("s", first), int32(min(partitions-first, metadata.PartitionsMax)))))
 			}
 			p := metadata.PartitionID{Stream: "s0"}
 			want := map[string]string{}
@@ -139,7 +140,7 @@ func TestLatchedLaneStoresNoFacts(t *testing.T) {
 	check()
 	f.Clear()
 	s.lanes[1].repair()
-	must(t, errors.Join(appendValue(s, g, t, "yes"), s.PutStream(testStream("other", 1)), s.Remove("other")))
+	await.NoError(t, errors.Join(appendValue(s, g, t, "yes"), s.PutStream(testStream("other", 1)), s.Remove("other")))
 	s.Close()
 	s = openStore(t, s.cfg)
 	defer s.Close()
@@ -154,7 +155,7 @@ func TestLatchedLaneStoresNoFacts(t *testing.T) {
 func TestIdleStoreWritesNothing(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
-	must(t, errors.Join(s.PutStream(testStream("a", 2)), appendValue(s, s.Log(pid(0)), t, "x")))
+	await.NoError(t, errors.Join(s.PutStream(testStream("a", 2)), appendValue(s, s.Log(pid(0)), t, "x")))
 	s.Close()
 	s = openStore(t, crashConfig(p))
 	defer s.Close()
@@ -164,10 +165,10 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 	s.pool.refill(t.Context())
 	s.updateWitness()
 	before := p.Ops()
-	must(t, s.PutStream(testStream("a", 2)))
+	await.NoError(t, s.PutStream(testStream("a", 2)))
 	for range 3 { // as in Run
 		s.pool.refill(t.Context())
-		must(t, s.findLosses())
+		await.NoError(t, s.findLosses())
 		s.retain()
 		s.reopenLanes()
 		s.sweepPatches()
@@ -257,7 +258,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	defer s.Close()
 	c := testStream("a", 1)
 	c.RetentionBytes = 1
-	must(t, s.PutStream(c))
+	await.NoError(t, s.PutStream(c))
 	g, key := s.Log(pid(0)), checkpointFact+pid(0).String()
 	for range 20 {
 		mustAppend(t, g, "x")

@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -166,7 +167,7 @@ func TestDropOldestCountsEveryRecord(t *testing.T) {
 	bulk, alarm := testStream("bulk", 1), testStream("alarm", 1)
 	bulk.Lane, bulk.WhenFull = "bulk", metadata.DropOldest
 	alarm.Lane = "alarm"
-	must(t, errors.Join(s.PutStream(bulk), s.PutStream(alarm)))
+	await.NoError(t, errors.Join(s.PutStream(bulk), s.PutStream(alarm)))
 	b, a := s.Log(metadata.PartitionID{Stream: "bulk"}), s.Log(metadata.PartitionID{Stream: "alarm"})
 	for i := range 40 {
 		mustAppend(t, b, fmt.Sprintf("%20000d", i))
@@ -218,7 +219,7 @@ func TestDamagedBatchIsReported(t *testing.T) {
 			offset = found.LastOffset + 1
 			continue
 		}
-		must(t, err)
+		await.NoError(t, err)
 		next := offset
 		for _, r := range offsetsOf(t, buf) {
 			if r >= offset {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )
@@ -26,7 +27,7 @@ func readFolder(t *testing.T, dir string) map[string]string {
 		files[path] = string(b)
 		return err
 	})
-	must(t, err)
+	await.NoError(t, err)
 	return files
 }
 
@@ -59,7 +60,7 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 			s := openWithStream(t, cfg, 1)
-			must(t, errors.Join(appendValue(s, s.Log(metadata.PartitionID{Stream: "a"}), t, "x"), write(s), s.Close()))
+			await.NoError(t, errors.Join(appendValue(s, s.Log(metadata.PartitionID{Stream: "a"}), t, "x"), write(s), s.Close()))
 			before := readFolder(t, cfg.Dir)
 			if _, err := Open(cfg); !errors.Is(err, ErrFormat) {
 				t.Errorf("got %v, want ErrFormat", err)
@@ -98,7 +99,7 @@ func TestOtherFormatInWitness(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 			s := openStore(t, cfg)
 			b, err := (&witness{Version: format, Writer: "7.1.0"}).encode()
-			must(t, errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, witnessFile), b, half*s.witnessHalf)))
+			await.NoError(t, errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, witnessFile), b, half*s.witnessHalf)))
 			before := readFolder(t, cfg.Dir)
 			_, openErr := Open(cfg)
 			_, inspectErr := Inspect(cfg.Dir)

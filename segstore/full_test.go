@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs/vfstest"
@@ -33,7 +34,7 @@ func newFullStore(t *testing.T, lanes []string, slots, limit, size int, change f
 		c := testStream(lane, 1)
 		c.Lane = lane
 		change(&c)
-		must(t, f.PutStream(c))
+		await.NoError(t, f.PutStream(c))
 	}
 	size -= segment.CommitHeaderLen + segment.FrameHeaderLen
 	overhead := len(makeBatch(t, string(make([]byte, size)))) - size

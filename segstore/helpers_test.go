@@ -4,22 +4,16 @@ import (
 	"os"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func openStore(t testing.TB, cfg Config) *Store {
 	t.Helper()
 	s, err := Open(cfg)
-	must(t, err)
+	await.NoError(t, err)
 	return s
 }
 
@@ -27,13 +21,13 @@ func openStore(t testing.TB, cfg Config) *Store {
 func openWithStream(t testing.TB, cfg Config, partitions int32) *Store {
 	t.Helper()
 	s := openStore(t, cfg)
-	must(t, s.PutStream(testStream("a", partitions)))
+	await.NoError(t, s.PutStream(testStream("a", partitions)))
 	return s
 }
 
 func reopen(t testing.TB, s *Store) *Store {
 	t.Helper()
-	must(t, s.Close())
+	await.NoError(t, s.Close())
 	return openStore(t, s.cfg)
 }
 
@@ -46,7 +40,7 @@ func verbatim(g *Log, offset int64, epoch int32, b []byte) Entry {
 func mustCommit(t testing.TB, entries ...Entry) {
 	t.Helper()
 	_, err := entries[0].Log.store.Commit(entries...)
-	must(t, err)
+	await.NoError(t, err)
 }
 
 // mustAppend appends one batch.
@@ -58,16 +52,16 @@ func mustAppend(t testing.TB, g *Log, values ...string) {
 func mustPatch(t testing.TB, g *Log, batches []byte) {
 	t.Helper()
 	_, err := g.Patch(batches)
-	must(t, err)
+	await.NoError(t, err)
 }
 
 // verifyStore returns the report about a closed store.
 func verifyStore(t testing.TB, fsys vfs.FS, dir string) VerifyReport {
 	t.Helper()
 	n, err := inspect(fsys, dir)
-	must(t, err)
+	await.NoError(t, err)
 	r, err := n.Verify(func(int, int) {})
-	must(t, err)
+	await.NoError(t, err)
 	return r
 }
 
@@ -86,7 +80,7 @@ func makeBatch(t testing.TB, values ...string) []byte {
 		}
 	}
 	out, err := b.AppendTo(nil, batch.NoProducer)
-	must(t, err)
+	await.NoError(t, err)
 	return out
 }
 
@@ -95,15 +89,15 @@ func readValues(t testing.TB, g *Log, offset int64) (out []string) {
 	t.Helper()
 	for offset < g.HighWatermark() {
 		buf, err := g.Read(offset, nil, 4096)
-		must(t, err)
+		await.NoError(t, err)
 		if len(buf) == 0 {
 			t.Fatalf("read nothing at %d, want the records up to %d", offset, g.HighWatermark())
 		}
 		for len(buf) > 0 {
 			one, rest, err := batch.Next(buf)
-			must(t, err)
+			await.NoError(t, err)
 			for r, err := range batch.Records(one, 1<<20) {
-				must(t, err)
+				await.NoError(t, err)
 				if r.Offset >= offset {
 					if r.Offset != offset {
 						t.Fatalf("got a record at offset %d, want %d", r.Offset, offset)
@@ -123,9 +117,9 @@ func offsetsOf(t testing.TB, buf []byte) (offsets []int64) {
 	t.Helper()
 	for len(buf) > 0 {
 		one, rest, err := batch.Next(buf)
-		must(t, err)
+		await.NoError(t, err)
 		for r, err := range batch.Records(one, 1<<20) {
-			must(t, err)
+			await.NoError(t, err)
 			offsets = append(offsets, r.Offset)
 		}
 		buf = rest
@@ -142,7 +136,7 @@ func testStream(name string, partitions int32) metadata.StreamConfig {
 func flipBit(t testing.TB, path string, pos int64) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	must(t, err)
+	await.NoError(t, err)
 	defer f.Close()
 	b := make([]byte, 1)
 	if _, err := f.ReadAt(b, pos); err != nil {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -28,7 +29,7 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	pair.fill(150)
 	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
 	x, err := pair.store.index.get(seg)
-	must(t, err)
+	await.NoError(t, err)
 	var want []string
 	drained := pair.store.Log(pid(0))
 	for ref, e := range x {
@@ -47,14 +48,14 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 		t.Fatalf("losses before SetWithoutSite: %v, want none", got)
 	}
 	pair.store.Log(pid(0)).Release(upTo)
-	must(t, pair.store.SetWithoutSite())
+	await.NoError(t, pair.store.SetWithoutSite())
 	pair.store.findLosses()
 	if got := ranges(pair.store); !slices.Equal(got, want) {
 		t.Fatalf("lost are %v, want %v", got, want)
 	}
 	pair.restart(func() {})
 	before := pair.store.Losses()
-	must(t, pair.store.SetWithoutSite())
+	await.NoError(t, pair.store.SetWithoutSite())
 	pair.store.findLosses()
 	pair.readEach(0)
 	if got := ranges(pair.store); !slices.Equal(got, want) || len(before) != len(want) {
@@ -84,7 +85,7 @@ func TestLostEndAndRot(t *testing.T) {
 	s = openStore(t, crashConfig(p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})))
 	defer s.Close()
 	s.Log(pid(0)).Release(2) // the centre has one of the three
-	must(t, s.SetWithoutSite())
+	await.NoError(t, s.SetWithoutSite())
 	s.findLosses()
 	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3]" {
 		t.Errorf("lost are %s, want [a/0 2-3]", got)
@@ -97,7 +98,7 @@ func TestLostEndAndRot(t *testing.T) {
 	seg := s.lanes[1].active
 	ref := s.lanes[1].activeIndex[s.Log(pid(1)).ref].Refs[0]
 	f, err := s.fs.Open(s.pool.path(seg.slot))
-	must(t, err)
+	await.NoError(t, err)
 	if _, err := f.WriteAt([]byte{0xff, 0xff}, int64(ref.Pos+ref.Len)-2); err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +132,7 @@ func TestLostEndProvenByFacts(t *testing.T) {
 			defer s.Close()
 			alarm := testStream("b", 1)
 			alarm.Lane = "alarm"
-			must(t, errors.Join(s.PutStream(testStream("a", 1)), s.PutStream(alarm)))
+			await.NoError(t, errors.Join(s.PutStream(testStream("a", 1)), s.PutStream(alarm)))
 			g := s.Log(pid(0))
 			for i := range 10 {
 				if i == 3 {
@@ -142,7 +143,7 @@ func TestLostEndProvenByFacts(t *testing.T) {
 			c.before(g)
 			mustAppend(t, s.Log(pid(crashPartitions-1)), "in the other lane")
 			copied := &card{t: t, dir: filepath.Join(t.TempDir(), "store")}
-			must(t, os.CopyFS(copied.dir, os.DirFS(dir)))
+			await.NoError(t, os.CopyFS(copied.dir, os.DirFS(dir)))
 			const lost = 5
 			l := s.lanes[1]
 			copied.fill(copied.path(s.pool.path(l.slot)), 0, int(l.pos)-lost*vfs.PageSize, int(l.pos))
@@ -155,12 +156,12 @@ func TestLostEndProvenByFacts(t *testing.T) {
 				if c.proven {
 					end, losses = 8, 1
 				}
-				must(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+				await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
 				got := s.Losses()
 				if g.EndOffset() != end+int64(start) || len(got) != losses || losses > 0 && (got[0].Unknown == 0 || got[0].Records > 0) {
 					t.Errorf("start %d: the log continues at %d, want %d; losses: %+v", start, g.EndOffset(), end, got)
 				}
-				must(t, errors.Join(appendValue(s, g, t, "new"), s.Close()))
+				await.NoError(t, errors.Join(appendValue(s, g, t, "new"), s.Close()))
 			}
 		})
 	}
@@ -172,13 +173,13 @@ func TestVerifyReportsMissingFile(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
 	first := pair.store.pool.path(pair.store.segmentFrom(1, 0).slot)
-	must(t, pair.store.Close())
+	await.NoError(t, pair.store.Close())
 	for _, lost := range []bool{false, true} {
 		if lost {
-			must(t, pair.disk.Remove(first))
+			await.NoError(t, pair.disk.Remove(first))
 		}
 		n, err := inspect(pair.disk, pair.store.cfg.Dir)
-		must(t, err)
+		await.NoError(t, err)
 		r, err := n.Verify(func(int, int) {})
 		if err != nil || len(r.Problems) > 0 != lost {
 			t.Errorf("file removed: %v; got problems %v, error %v; want problems only if it was removed", lost, r.Problems, err)

@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -16,7 +17,7 @@ func TestPacedReads(t *testing.T) {
 		card.SlowReads = true
 		s := openStore(t, Config{Dir: "d", MaxBytes: 64 << 20, FS: card})
 		c := metadata.DefaultStreamConfig("s")
-		must(t, s.PutStream(c))
+		await.NoError(t, s.PutStream(c))
 		g := s.Log(metadata.PartitionID{Stream: "s"})
 		value := string(make([]byte, 50_000))
 		for range 20 {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -29,7 +30,7 @@ func newReplicaPair(t testing.TB) *replicaPair {
 	pair.peer = openStore(t, pair.config(vfstest.NewPowerCut()))
 	t.Cleanup(func() { pair.store.Close(); pair.peer.Close() })
 	for _, s := range []*Store{pair.store, pair.peer} {
-		must(t, errors.Join(s.PutStream(testStream("a", crashPartitions-1)), s.PutStream(testStream("b", 1))))
+		await.NoError(t, errors.Join(s.PutStream(testStream("a", crashPartitions-1)), s.PutStream(testStream("b", 1))))
 	}
 	return pair
 }
@@ -85,7 +86,7 @@ func (pair *replicaPair) fill(batches int) {
 // restart closes store, calls damage, and opens it again.
 func (pair *replicaPair) restart(damage func()) {
 	pair.t.Helper()
-	must(pair.t, pair.store.Close())
+	await.NoError(pair.t, pair.store.Close())
 	damage()
 	pair.store = openStore(pair.t, pair.config(pair.disk))
 }
@@ -110,7 +111,7 @@ func (pair *replicaPair) change(path string, fn func(vfs.File) error) {
 	if err == nil {
 		err = errors.Join(fn(f), f.Sync(), f.Close())
 	}
-	must(pair.t, err)
+	await.NoError(pair.t, err)
 }
 
 // wipe overwrites a segment.
@@ -142,7 +143,7 @@ func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 				patched = next - 1
 				continue
 			}
-			must(pair.t, err)
+			await.NoError(pair.t, err)
 			at = nextOf(pair.t, out)
 		}
 	}
@@ -153,7 +154,7 @@ func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 func fetch(t testing.TB, g *Log, at int64, sizeMax int) []byte {
 	t.Helper()
 	out, err := g.Read(at, nil, sizeMax)
-	must(t, err)
+	await.NoError(t, err)
 	return out
 }
 
@@ -172,7 +173,7 @@ func nextOf(t testing.TB, batches []byte) (next int64) {
 	t.Helper()
 	for len(batches) > 0 {
 		h, err := batch.ParseHeader(batches)
-		must(t, err)
+		await.NoError(t, err)
 		next, batches = h.NextOffset(), batches[h.Size():]
 	}
 	return next
@@ -261,7 +262,7 @@ func TestPatchRepairsLostSegment(t *testing.T) {
 				seg = pair.store.segmentFrom(1, seg.id+1)
 			}
 			x, err := pair.store.index.get(seg)
-			must(t, err)
+			await.NoError(t, err)
 			held := int64(0)
 			for _, e := range x {
 				held += e.Next - e.Base
@@ -288,7 +289,7 @@ func TestPatchRepairsLostSegment(t *testing.T) {
 func (pair *replicaPair) patchFiles() (names []string) {
 	pair.t.Helper()
 	all, err := pair.store.fs.List(pair.store.cfg.segmentDir())
-	must(pair.t, err)
+	await.NoError(pair.t, err)
 	for _, n := range all {
 		if strings.Contains(n, patchSuffix) {
 			names = append(names, filepath.Join(pair.store.cfg.segmentDir(), n))

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs/vfstest"
@@ -466,7 +467,7 @@ func TestVerifyRepairedRecords(t *testing.T) {
 			var r VerifyReport
 			pair.restart(func() {
 				n, err := inspect(pair.disk, "store")
-				must(t, err)
+				await.NoError(t, err)
 				if r, err = n.Verify(func(int, int) {}); err != nil {
 					t.Fatal(err)
 				}
@@ -524,7 +525,7 @@ func TestVerifyLostEndOfLog(t *testing.T) {
 // The format of patches does not change.
 func TestPatchFormat(t *testing.T) {
 	file, err := hex.DecodeString("43495354504154010102030000000000000000000000001000000007000000030000000000000005000000000000000800000007b4276dd6ce99bdbd0000000062617463686573")
-	must(t, err)
+	await.NoError(t, err)
 	h, batches, err := parsePatch(file, int64(len(file)))
 	if err != nil || h.Store != (segment.StoreID{1, 2, 3, 15: 16}) || h.Ref != 7 || h.Epoch != 3 || h.First != 5 || h.Next != 8 || string(batches) != "batches" {
 		t.Errorf("header %+v, batches %q, error %v; want store 010203…10, partition 7, epoch 3, offsets 5 to 7", h, batches, err)

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )
@@ -60,7 +61,7 @@ func TestLargeCommitsAreWrittenOnce(t *testing.T) {
 		if test.isAllocated != (fs.allocated > 0) || test.isAllocated && fs.allocated < fs.created/2 {
 			t.Errorf("%s: %d of %d files were only allocated", name, fs.allocated, fs.created)
 		}
-		must(t, os.CopyFS(crashed, os.DirFS(dir)))
+		await.NoError(t, os.CopyFS(crashed, os.DirFS(dir)))
 		again := openStore(t, Config{Dir: crashed, SegmentBytes: segmentBytes})
 		if got := len(readValues(t, again.Log(id), 0)); got != records || again.Stats().Damaged > 0 {
 			t.Errorf("%s: %d of %d records after a crash, %d damaged ranges", name, got, records, again.Stats().Damaged)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -15,7 +16,7 @@ func TestShortReadFailureLosesNothing(t *testing.T) {
 	flash, now := vfstest.NewFaulty(vfstest.NewPowerCut()), time.Duration(0)
 	s := openStore(t, Config{Dir: "store", FS: flash, MaxBytes: 64 << 20, Clock: Clock{Wall: time.Now, Mono: func() time.Duration { return now }}})
 	defer s.Close()
-	must(t, errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutSite()))
+	await.NoError(t, errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutSite()))
 	g := s.Log(metadata.PartitionID{Stream: "s"})
 	mustAppend(t, g, "reading")
 	isLostAfter := func(d time.Duration) bool {

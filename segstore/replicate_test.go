@@ -132,7 +132,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 		_, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, v), Admit: admitEpoch(epoch)})
 		return err
 	}
-	must(t, lead(4, "a"))
+	await.NoError(t, lead(4, "a"))
 	<-fetched
 	h.armed = make(chan error, 1)
 	h.armed <- syscall.EIO
@@ -150,7 +150,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	if err := lead(5, "other"); !errors.Is(err, ErrEpochSpent) {
 		t.Errorf("another batch in the spent epoch: %v, want ErrEpochSpent", err)
 	}
-	must(t, lead(6, "b"))
+	await.NoError(t, lead(6, "b"))
 	if epoch, end := g.EndOffsetForEpoch(5); epoch != 4 || end != 1 {
 		t.Errorf("end of epoch 5: epoch %d offset %d, want 4 and 1", epoch, end)
 	}
@@ -243,7 +243,7 @@ func TestRestart(t *testing.T) {
 	}
 	reopen := func() {
 		t.Helper()
-		must(t, s.Close())
+		await.NoError(t, s.Close())
 		s = openStore(t, crashConfig(p))
 		if u := s.Unclean(); len(u) > 0 {
 			t.Fatalf("unclean %v, want none", u)
@@ -366,7 +366,7 @@ func TestReadDuringTruncation(t *testing.T) {
 		}
 		return nil
 	}
-	must(t, add(low))
+	await.NoError(t, add(low))
 	var reading sync.WaitGroup
 	done := make(chan struct{})
 	for range 2 {
@@ -402,7 +402,7 @@ func TestReadDuringTruncation(t *testing.T) {
 	}
 	close(done)
 	reading.Wait()
-	must(t, err)
+	await.NoError(t, err)
 }
 
 // The segment with a truncation is freed before an older one, which has the truncated records and

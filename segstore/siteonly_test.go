@@ -3,6 +3,7 @@ package segstore
 import (
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )
@@ -47,7 +48,7 @@ func (f *fullStore) alter(change func(*metadata.StreamConfig)) {
 	f.t.Helper()
 	c := f.Streams()[0]
 	change(&c)
-	must(f.t, f.PutStream(c))
+	await.NoError(f.t, f.PutStream(c))
 }
 
 func (f *fullStore) setAside() {

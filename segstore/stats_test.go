@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -24,6 +25,6 @@ func TestFlushTime(t *testing.T) {
 		if got := s.Stats().FlushSeconds; got < 3 {
 			t.Errorf("FlushSeconds is %g after two slow flushes, want 3 or more", got)
 		}
-		must(t, s.Close())
+		await.NoError(t, s.Close())
 	})
 }

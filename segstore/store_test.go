@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -33,7 +34,7 @@ func TestAppendReadReopen(t *testing.T) {
 	}
 	check(s)
 	for range 2 {
-		must(t, s.Close())
+		await.NoError(t, s.Close())
 		s = openStore(t, cfg)
 		check(s)
 	}
@@ -51,7 +52,7 @@ func TestInspectAndVerify(t *testing.T) {
 		mustAppend(t, g, "x", "y")
 	}
 	n, err := Inspect(cfg.Dir)
-	must(t, err)
+	await.NoError(t, err)
 	if _, err := n.Verify(func(int, int) {}); !errors.Is(err, ErrInUse) {
 		t.Errorf("check beside a running store: %v, want ErrInUse", err)
 	}
@@ -87,7 +88,7 @@ func TestStateSurvives(t *testing.T) {
 		s.State().Put("lazy", fmt.Append(nil, i))
 		mustAppend(t, g, "x")
 	}
-	must(t, s.State().PutSync("sync", []byte("now")))
+	await.NoError(t, s.State().PutSync("sync", []byte("now")))
 	s.State().Put("at close", []byte("too"))
 	s = reopen(t, s)
 	defer s.Close()
@@ -111,7 +112,7 @@ func TestStateDrop(t *testing.T) {
 		s.State().Put(key, []byte("old"))
 	}
 	commit()
-	must(t, s.State().PutSync("n/3", []byte("old")))
+	await.NoError(t, s.State().PutSync("n/3", []byte("old")))
 	s.State().Put("n/4", []byte("old"))
 	if got := s.State().Keys("n/"); !slices.Equal(got, []string{"n/1", "n/2", "n/3", "n/4"}) {
 		t.Errorf("keys: got %q, want n/1 to n/4", got)

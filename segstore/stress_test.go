@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs/vfstest"
@@ -20,7 +21,7 @@ func TestReadDuringRecycling(t *testing.T) {
 	defer s.Close()
 	a, b := testStream("a", partitions), testStream("b", partitions)
 	b.Lane = "bulk"
-	must(t, errors.Join(s.PutStream(a), s.PutStream(b)))
+	await.NoError(t, errors.Join(s.PutStream(a), s.PutStream(b)))
 	ctx, stop := context.WithCancel(t.Context())
 	var running, writing, reading sync.WaitGroup
 	running.Go(func() { s.Run(ctx) })
@@ -54,7 +55,7 @@ func TestReadOfExpiredRecord(t *testing.T) {
 	s := openStore(t, crashConfig(vfstest.NewPowerCut()))
 	c := testStream("bulk", 1)
 	c.Lane, c.WhenFull = "bulk", metadata.DropOldest
-	must(t, s.PutStream(c))
+	await.NoError(t, s.PutStream(c))
 	g := s.Log(metadata.PartitionID{Stream: "bulk"})
 	for i := range 40 {
 		mustAppend(t, g, fmt.Sprintf("%20000d", i))

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -35,7 +36,7 @@ func TestLostSyncsMakeUnclean(t *testing.T) {
 				s.Close()
 			}
 			s = openStore(t, crashConfig(after))
-			must(t, s.ForgetUnclean())
+			await.NoError(t, s.ForgetUnclean())
 			s.Close()
 			s = openStore(t, crashConfig(after))
 			defer s.Close()

@@ -65,7 +65,7 @@ func startAgreeing(t *testing.T) *agreeing {
 	if err == nil {
 		err = key.Save(keyFile)
 	}
-	must(t, err)
+	await.NoError(t, err)
 	for i := range 3 {
 		s, own := newScript(t), gossip
 		if i > 0 {
@@ -104,7 +104,7 @@ func (a *agreeing) command(i int, line string, args ...any) (v any) {
 func (a *agreeing) page(i int, path string, args ...any) any {
 	a.Helper()
 	r, err := http.Get("http://" + a.pages[i] + fmt.Sprintf(path, args...))
-	must(a, err)
+	await.NoError(a, err)
 	defer r.Body.Close()
 	b, err := io.ReadAll(r.Body)
 	if err != nil || r.StatusCode != http.StatusOK {
@@ -145,10 +145,10 @@ func TestCommandsAndPageAgree(t *testing.T) {
 	a := startAgreeing(t)
 	for i, s := range a.gateways {
 		device, err := s.device()
-		must(t, err)
+		await.NoError(t, err)
 		defer device.Disconnect(0)
 		for n := range agreeingRecords / len(a.gateways) {
-			must(t, awaitAnswer(device.Publish(fmt.Sprintf("one/%d/%d", i, n), 1, false, "x")))
+			await.NoError(t, awaitAnswer(device.Publish(fmt.Sprintf("one/%d/%d", i, n), 1, false, "x")))
 		}
 	}
 	want := fmt.Sprint([]int{agreeingRecords, agreeingRecords, agreeingRecords})
@@ -176,14 +176,14 @@ func TestCommandsAndPageAgree(t *testing.T) {
 // on their pages.
 func (a *agreeing) pauseAndKill() {
 	a.Helper()
-	must(a, a.gateways[0].cistern(succeeds, []string{"drain", "pause"}))
+	await.NoError(a, a.gateways[0].cistern(succeeds, []string{"drain", "pause"}))
 	for i := range a.gateways {
 		await.True(a.T, func() bool {
 			all := a.command(i, "drain").(map[string]any)["partitions"].([]any)
 			return !slices.ContainsFunc(all, func(p any) bool { return p.(map[string]any)["paused"] != true })
 		}, "g%d to show that all partitions are paused", i)
 	}
-	must(a, a.gateways[2].end(os.Kill))
+	await.NoError(a, a.gateways[2].end(os.Kill))
 	for i := range 2 {
 		for view, dead := range map[string]func() []string{
 			"cistern status":         func() []string { return deadGateways(a.command(i, "status").(map[string]any)["health"]) },

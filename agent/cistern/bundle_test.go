@@ -16,6 +16,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/bridge/certs/certstest"
+	"cistern/gossip/await"
 )
 
 // everySecret returns a configuration with every key of the sample that names a file with a secret, and the secrets: lines
@@ -65,14 +66,14 @@ func (s *script) everySecret() (toml string, secrets []string) {
 		case table == "mqtt" || table == "status":
 			file = filepath.Join(s.dir, "users")
 		default:
-			must(s, os.WriteFile(file, []byte(rand.Text()), 0o600))
+			await.NoError(s, os.WriteFile(file, []byte(rand.Text()), 0o600))
 		}
 		toml += fmt.Sprintf("%s = %q\n", key, file)
 		if key == "ca_file" || key == "crl_file" {
 			continue
 		}
 		text, err := os.ReadFile(file)
-		must(s, err)
+		await.NoError(s, err)
 		secrets = append(secrets, regexp.MustCompile(`[^\s:$]{12,}`).FindAllString(string(text), -1)...)
 	}
 	return toml, secrets
@@ -89,19 +90,19 @@ func (s *script) must(args ...string) {
 // unpackBundle returns the texts in a bundle by their names, without the folder.
 func (s *script) unpackBundle(name string) map[string]string {
 	file, err := os.Open(filepath.Join(s.dir, name))
-	must(s, err)
+	await.NoError(s, err)
 	defer file.Close()
 	text, err := gzip.NewReader(file)
-	must(s, err)
+	await.NoError(s, err)
 	all := map[string]string{}
 	for archive := tar.NewReader(text); ; {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
 			return all
 		}
-		must(s, err)
+		await.NoError(s, err)
 		part, err := io.ReadAll(archive)
-		must(s, err)
+		await.NoError(s, err)
 		all[filepath.Base(header.Name)] = string(part)
 	}
 }
@@ -109,7 +110,7 @@ func (s *script) unpackBundle(name string) map[string]string {
 func TestBundleHasNoSecrets(t *testing.T) {
 	s := newScript(t)
 	toml, secrets := s.everySecret()
-	must(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte(toml), 0o600))
+	await.NoError(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte(toml), 0o600))
 	if len(secrets) < 20 {
 		t.Fatalf("got only %d secrets", len(secrets))
 	}
@@ -131,12 +132,12 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		}
 	}
 	s.must("config", "check", "cistern.toml", "--elsewhere")
-	must(t, s.start(nil))
+	await.NoError(t, s.start(nil))
 	check("running.tar.gz", "status.json", "log.txt", "config.txt", "system.txt", "files.txt", "metrics.txt", "goroutines.txt")
-	must(t, s.end(syscall.SIGTERM))
+	await.NoError(t, s.end(syscall.SIGTERM))
 	check("stopped.tar.gz", "config.txt", "system.txt", "files.txt", "check.txt")
 
 	// A mistake in the configuration keeps the gateway from starting, and has a secret.
-	must(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte("[uplink.mqtt]\npassword = 'secret-in-a-comment'\nurl = 'mqtt://sasl-user:secret-in-a-comment@centre'\n"), 0o600))
+	await.NoError(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte("[uplink.mqtt]\npassword = 'secret-in-a-comment'\nurl = 'mqtt://sasl-user:secret-in-a-comment@centre'\n"), 0o600))
 	check("mistake.tar.gz", "config-errors.txt", "check.txt")
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -19,12 +20,12 @@ func commitRecord(t *testing.T, store *segstore.Store, log *segstore.Log, value 
 	t.Helper()
 	b := batch.NewBuilder(metadata.CodecNone)
 	_, err := b.Append(&batch.Record{Key: []byte("a/b"), Value: []byte(value)})
-	must(t, err)
+	await.NoError(t, err)
 	one, err := b.AppendTo(nil, batch.NoProducer)
-	must(t, err)
+	await.NoError(t, err)
 	entries, err := store.Commit(segstore.Entry{Log: log, Batch: one})
-	must(t, err)
-	must(t, entries[0].Err)
+	await.NoError(t, err)
+	await.NoError(t, entries[0].Err)
 }
 
 // A lost record that was fetched from another replica is listed as mended, not as damage.
@@ -36,7 +37,7 @@ func TestCheckListsMendedRecords(t *testing.T) {
 		if err == nil {
 			err = store.PutStream(metadata.DefaultStreamConfig("mqtt"))
 		}
-		must(t, err)
+		await.NoError(t, err)
 		return store, store.Log(metadata.PartitionID{Stream: "mqtt"})
 	}
 	store, log := open()
@@ -63,7 +64,7 @@ cistern dump
 `, at))
 	store, log = open()
 	_, err = log.Patch(replica)
-	must(t, errors.Join(err, store.Close()))
+	await.NoError(t, errors.Join(err, store.Close()))
 	s.run("mended", `
 cistern check
 stdout ': all damage is mended$'
@@ -95,13 +96,13 @@ stderr 'no such file'
 func TestCheckAndDumpMarkParkedBatches(t *testing.T) {
 	dir := t.TempDir()
 	store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 32 << 20, SegmentBytes: 4 << 20})
-	must(t, err)
+	await.NoError(t, err)
 	parked := metadata.DefaultStreamConfig(metadata.ParkedPrefix + "mqtt")
-	must(t, store.PutStream(parked))
+	await.NoError(t, store.PutStream(parked))
 	commitRecord(t, store, store.Log(metadata.PartitionID{Stream: parked.Name}), "one")
-	must(t, store.Close())
+	await.NoError(t, store.Close())
 	s := newScript(t)
-	must(t, os.Rename(dir, filepath.Join(s.dir, "cistern-data")))
+	await.NoError(t, os.Rename(dir, filepath.Join(s.dir, "cistern-data")))
 	s.run("parked", strings.TrimSpace(`
 cistern check
 stdout '^mqtt/0 \(parked\) +0 +1 +1 +0$'

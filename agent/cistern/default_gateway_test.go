@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/sitekey"
 )
 
@@ -19,20 +20,20 @@ func TestDefaultGateway(t *testing.T) {
 	data := func(p gatewayFlags) string {
 		t.Helper()
 		c, err := p.loadExisting()
-		must(t, err)
+		await.NoError(t, err)
 		return c.Gateway.Data
 	}
 	if got := data(gatewayFlags{}); got != "cistern-data" {
 		t.Errorf("without a package: got %s, want cistern-data", got)
 	}
-	must(t, os.WriteFile(packagedConfig, []byte("[gateway]\ndata = '/somewhere'\n"), 0o600))
+	await.NoError(t, os.WriteFile(packagedConfig, []byte("[gateway]\ndata = '/somewhere'\n"), 0o600))
 	if got := data(gatewayFlags{}); got != "/somewhere" {
 		t.Errorf("with a package: got %s, want /somewhere", got)
 	}
 	if got := data(gatewayFlags{data: "other"}); got != "other" {
 		t.Errorf("with --data other: got %s, want other", got)
 	}
-	must(t, os.Mkdir("cistern-data", 0o700))
+	await.NoError(t, os.Mkdir("cistern-data", 0o700))
 	if got := data(gatewayFlags{}); got != "cistern-data" {
 		t.Errorf("with a data folder here: got %s, want cistern-data", got)
 	}
@@ -42,8 +43,8 @@ func TestDefaultGateway(t *testing.T) {
 func TestGatewayEnvironment(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "site.key")
 	k, err := sitekey.Generate()
-	must(t, err)
-	must(t, k.Save(key))
+	await.NoError(t, err)
+	await.NoError(t, k.Save(key))
 	t.Setenv(gatewayEnv, "10.0.0.11")
 	t.Setenv(keyFileEnv, key)
 	for name, test := range map[string]struct {

@@ -12,12 +12,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
+	"cistern/gossip/await"
 )
 
 func TestDocs(t *testing.T) {
 	t.Setenv("SOURCE_DATE_EPOCH", "1700000000")
 	dir := t.TempDir()
-	must(t, writeDocs(newRoot(), dir))
+	await.NoError(t, writeDocs(newRoot(), dir))
 	read := func(name string) string {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {

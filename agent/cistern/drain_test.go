@@ -34,7 +34,7 @@ func TestDrainOutput(t *testing.T) {
 	d := draining()
 	v := drainView{watch: true}
 	var screen, piped, lines bytes.Buffer
-	must(t, v.show(&screen, d, true))
+	await.NoError(t, v.show(&screen, d, true))
 	for _, want := range []string{
 		`^\x1b\[H`, `backlog  9,900 records, 967K; 100 records/s, 9\.8K/s; time left 1m\x1b\[K\n`,
 		`mqtt/0 .* 100 +9\.8K +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
@@ -43,12 +43,12 @@ func TestDrainOutput(t *testing.T) {
 			t.Errorf("no %q in\n%q", want, screen.String())
 		}
 	}
-	must(t, v.show(&piped, d, false))
+	await.NoError(t, v.show(&piped, d, false))
 	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "backlog 9,900 records, 967K; 100 records/s, 9.8K/s; time left 1m") {
 		t.Errorf("without a terminal: got %q, want one line with the backlog", s)
 	}
 	v.json = true
-	must(t, v.show(&lines, d, false))
+	await.NoError(t, v.show(&lines, d, false))
 	var out drainJSON
 	if err := json.Unmarshal(lines.Bytes(), &out); err != nil || out.Left != 9900 || out.SecondsLeft == nil || *out.SecondsLeft != 99 || strings.Count(lines.String(), "\n") != 1 {
 		t.Errorf("JSON: got %+v, %v; want one line with 9900 records and 99 s left", out, err)
@@ -101,7 +101,7 @@ func TestPacingLine(t *testing.T) {
 func TestQuarantineCommands(t *testing.T) {
 	address := startCentre(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address))
-	must(t, err)
+	await.NoError(t, err)
 	defer client.Close()
 	limit := []kadm.AlterConfig{{Name: "max.message.bytes", Value: new("10")}}
 	if _, err := kadm.NewClient(client).AlterTopicConfigs(await.Context(t), limit, "mqtt"); err != nil {

@@ -22,7 +22,7 @@ import (
 func startCentre(t *testing.T) (address string) {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(3, "mqtt"))
-	must(t, err)
+	await.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c.ListenAddrs()[0]
 }
@@ -34,10 +34,10 @@ func readCentre(t *testing.T, address string) (byKey map[string][]string, record
 	ctx := await.Context(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchMaxWait(10*time.Millisecond))
-	must(t, err)
+	await.NoError(t, err)
 	defer client.Close()
 	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, "mqtt")
-	must(t, err)
+	await.NoError(t, err)
 	total := 0
 	ends.Each(func(o kadm.ListedOffset) { total += int(o.Offset) })
 	byKey = map[string][]string{}
@@ -59,7 +59,7 @@ func readCentre(t *testing.T, address string) (byKey map[string][]string, record
 func (s *script) publishMany(first, n, topics int) {
 	s.Helper()
 	client, err := s.device()
-	must(s, err)
+	await.NoError(s, err)
 	defer client.Disconnect(0)
 	var tokens []mqtt.Token
 	for i := first; i < first+n; i++ {
@@ -74,7 +74,7 @@ func (s *script) publishMany(first, n, topics int) {
 
 func (s *script) write(name, text string) {
 	s.Helper()
-	must(s, os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600))
+	await.NoError(s, os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600))
 }
 
 const listener = "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n"
@@ -174,7 +174,7 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 			a.run("a", "stop\ncistern export --out carried\n")
 			name := filepath.Join(a.dir, "carried", "manifest.json")
 			m, err := os.ReadFile(name)
-			must(t, err)
+			await.NoError(t, err)
 			// Mark the export as an interrupted move.
 			a.write("carried/manifest.json", strings.Replace(string(m), `"partitions"`, `"move": "pending", "partitions"`, 1))
 			a.run("a", "start --config up.toml\ncistern drain --until-empty\n")

@@ -30,7 +30,7 @@ func startFleet(t *testing.T) (address string) {
 	t.Helper()
 	address = startCentre(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.DefaultProduceTopic(metadata.StatusStream))
-	must(t, err)
+	await.NoError(t, err)
 	defer client.Close()
 	if _, err := kadm.NewClient(client).CreateTopic(await.Context(t), 1, 1, nil, metadata.StatusStream); err != nil {
 		t.Fatal(err)
@@ -43,8 +43,8 @@ func startFleet(t *testing.T) (address string) {
 	} {
 		r.Version, r.NextSeconds, r.Uplink, r.Software = status.ReportVersion, 60, "up", "v1.4.0"
 		value, err := json.Marshal(r)
-		must(t, err)
-		must(t, client.ProduceSync(await.Context(t), kgo.KeyStringRecord(r.Key(), string(value))).FirstErr())
+		await.NoError(t, err)
+		await.NoError(t, client.ProduceSync(await.Context(t), kgo.KeyStringRecord(r.Key(), string(value))).FirstErr())
 	}
 	return address
 }
@@ -127,16 +127,16 @@ func TestFleetPage(t *testing.T) {
 	certFile, keyFile := authority.Issue("centre")
 	usersFile := filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)
-	must(t, err)
-	must(t, users.Edit(usersFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
+	await.NoError(t, err)
+	await.NoError(t, users.Edit(usersFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
 	browser := http.Client{Timeout: await.Limit, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: authority.Pool}}}
 	get := func(url, password string) (int, fleet.View) {
 		t.Helper()
 		r, err := http.NewRequest("GET", url+"/fleet", nil)
-		must(t, err)
+		await.NoError(t, err)
 		r.SetBasicAuth("anna", password)
 		resp, err := browser.Do(r)
-		must(t, err)
+		await.NoError(t, err)
 		defer resp.Body.Close()
 		var v fleet.View
 		_ = json.NewDecoder(resp.Body).Decode(&v) // errors are no JSON
@@ -150,7 +150,7 @@ func TestFleetPage(t *testing.T) {
 			r := httptest.NewRequest("GET", local+path, nil)
 			r.Host, r.RequestURI = host, ""
 			resp, err := browser.Do(r)
-			must(t, err)
+			await.NoError(t, err)
 			if resp.Body.Close(); resp.StatusCode != want {
 				t.Errorf("%s of %s: got %d, want %d", path, host, resp.StatusCode, want)
 			}
@@ -160,7 +160,7 @@ func TestFleetPage(t *testing.T) {
 		t.Errorf("got %d, %+v", code, v)
 	}
 	metrics, err := browser.Get(local + "/metrics")
-	must(t, err)
+	await.NoError(t, err)
 	text, err := io.ReadAll(metrics.Body)
 	if metrics.Body.Close(); err != nil || !strings.Contains(string(text), "\ncistern_gateways{condition=\"alive\"} 2\n") {
 		t.Errorf("metrics: got %v\n%s", err, text)

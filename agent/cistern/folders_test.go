@@ -106,14 +106,14 @@ func (s *script) awaitBacklog(records int64) {
 
 func (s *script) mustAnswer(token mqtt.Token) {
 	s.Helper()
-	must(s, awaitAnswer(token))
+	await.NoError(s, awaitAnswer(token))
 }
 
 // session connects a client with a persistent session.
 func (s *script) session(id string, handle mqtt.MessageHandler) mqtt.Client {
 	s.Helper()
 	d, err := s.status()
-	must(s, err)
+	await.NoError(s, err)
 	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + d.MQTT.Listeners[0].Address).SetClientID(id).SetCleanSession(false).
 		SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false).SetDefaultPublishHandler(handle))
 	s.mustAnswer(c.Connect())
@@ -144,7 +144,7 @@ func readFiles(t *testing.T, dir string) map[string]string {
 		files[path] = string(b)
 		return err
 	})
-	must(t, err)
+	await.NoError(t, err)
 	return files
 }
 
@@ -157,21 +157,21 @@ func packFolder(t *testing.T, dir, file string) {
 		_, writeErr := io.WriteString(archive, files[name])
 		err = errors.Join(err, headerErr, writeErr)
 	}
-	must(t, errors.Join(err, archive.Close(), compressed.Close(), os.WriteFile(file, b.Bytes(), 0o644)))
+	await.NoError(t, errors.Join(err, archive.Close(), compressed.Close(), os.WriteFile(file, b.Bytes(), 0o644)))
 }
 
 func unpackFolder(t *testing.T, file, dir string) {
 	t.Helper()
 	b, err := os.ReadFile(file)
-	must(t, err)
+	await.NoError(t, err)
 	plain, err := gzip.NewReader(bytes.NewReader(b))
-	must(t, err)
+	await.NoError(t, err)
 	archive := tar.NewReader(plain)
 	for h, err := archive.Next(); err != io.EOF; h, err = archive.Next() {
-		must(t, err)
+		await.NoError(t, err)
 		content, err := io.ReadAll(archive)
 		path := filepath.Join(dir, h.Name)
-		must(t, errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)))
+		await.NoError(t, errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)))
 	}
 }
 
@@ -185,7 +185,7 @@ func TestLaterFormatIsRefused(t *testing.T) {
 	}
 	unpackFolder(t, files[0], s.dir)
 	text, err := msgpack.Marshal(map[string]any{"Version": segstore.Format + 1, "Writer": "7.1.0", "Logs": "of another type"})
-	must(t, err)
+	await.NoError(t, err)
 	witness := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
 	witness = binary.BigEndian.AppendUint32(witness, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
 	s.write("cistern-data/witness", string(append(witness, text...)))

@@ -20,7 +20,7 @@ func TestErrorNamesProcessWithAddress(t *testing.T) {
 	s := newScript(t)
 	s.unpack(fmt.Sprintf("-- a.toml --\n[gateway]\ndata = 'a'\n%[1]s-- b.toml --\n[gateway]\ndata = 'b'\n%[1]s",
 		"[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n"))
-	must(t, s.start([]string{"--config", "a.toml"}))
+	await.NoError(t, s.start([]string{"--config", "a.toml"}))
 	if err := s.cistern(succeeds, []string{"config", "check", "a.toml"}); err != nil || !strings.Contains(s.stdout, "The gateway is running.") {
 		t.Errorf("check with the gateway's own address: got %v, want no error\n%s%s", err, s.stdout, s.stderr)
 	}
@@ -134,12 +134,12 @@ listener = []
 	}
 	gateway := cistern("run", "--config", "c.toml")
 	stderr, err := gateway.StderrPipe()
-	must(t, err)
-	must(t, gateway.Start())
+	await.NoError(t, err)
+	await.NoError(t, gateway.Start())
 	log := &gatewayLog{t, make(chan string)}
 	go log.read(stderr)
 	hangup := func() {
-		must(t, gateway.Process.Signal(syscall.SIGHUP))
+		await.NoError(t, gateway.Process.Signal(syscall.SIGHUP))
 	}
 
 	log.find("cistern starts")
@@ -157,9 +157,9 @@ listener = []
 	log.find("gatewy")
 	log.find("log.level")
 
-	must(t, stderr.Close())
+	await.NoError(t, stderr.Close())
 	hangup()
-	must(t, gateway.Process.Signal(syscall.SIGTERM))
+	await.NoError(t, gateway.Process.Signal(syscall.SIGTERM))
 	if err := gateway.Wait(); err != nil {
 		t.Errorf("end of the gateway: got %v, want exit code 0", err)
 	}

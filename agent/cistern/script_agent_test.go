@@ -17,6 +17,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt"
+	"cistern/gossip/await"
 )
 
 // fakeAgent is a gateway that only has a status server. It returns the status from a script, and
@@ -73,7 +74,7 @@ func (emptyTransfer) Export(context.Context, export.Query, func(*export.Piece) e
 
 // serve runs the server of a fake gateway until the test ends.
 func serve(t *testing.T, server *status.Server) {
-	must(t, server.Listen())
+	await.NoError(t, server.Listen())
 	background(t, server.Run)
 }
 

@@ -66,7 +66,7 @@ func TestScripts(t *testing.T) {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
 			text, err := os.ReadFile(file)
-			must(t, err)
+			await.NoError(t, err)
 			newScript(t).run(file, string(text))
 		})
 	}
@@ -89,7 +89,7 @@ type script struct {
 
 func newScript(t *testing.T) *script {
 	dir, err := os.MkdirTemp("", "c")
-	must(t, err)
+	await.NoError(t, err)
 	s := &script{T: t, dir: dir}
 	t.Cleanup(func() {
 		s.end(os.Kill)
@@ -124,8 +124,8 @@ func (s *script) unpack(text string) []string {
 	names := regexp.MustCompile(`(?m)^-- (\S+) --\n`).FindAllStringSubmatch(text, -1)
 	for i, name := range names {
 		path := filepath.Join(s.dir, name[1])
-		must(s, os.MkdirAll(filepath.Dir(path), 0o755))
-		must(s, os.WriteFile(path, []byte(parts[i+1]), 0o644))
+		await.NoError(s, os.MkdirAll(filepath.Dir(path), 0o755))
+		await.NoError(s, os.WriteFile(path, []byte(parts[i+1]), 0o644))
 	}
 	return strings.Split(parts[0], "\n")
 }
@@ -278,11 +278,4 @@ func (s *script) end(signal os.Signal) error {
 		return fmt.Errorf("the gateway ended with %w", err)
 	}
 	return nil
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

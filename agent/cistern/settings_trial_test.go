@@ -14,6 +14,7 @@ import (
 	"cistern/agent/operator"
 	"cistern/agent/settings"
 	"cistern/agent/status"
+	"cistern/gossip/await"
 )
 
 // A change that cuts all devices off, or the centre, is not confirmed.
@@ -93,9 +94,9 @@ func TestLostConfirmation(t *testing.T) {
 // TestConfirmForeign: a stolen gateway may return invented settings, which the operator would sign with the next change.
 func TestConfirmForeign(t *testing.T) {
 	own, err := operator.Generate("anna")
-	must(t, err)
+	await.NoError(t, err)
 	other, err := operator.Generate("ben")
-	must(t, err)
+	await.NoError(t, err)
 	if err := confirmForeign(&cobra.Command{}, new(settings.Document), own); err != nil {
 		t.Errorf("no settings yet: %v", err)
 	}

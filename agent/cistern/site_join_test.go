@@ -35,7 +35,7 @@ func newMember(t *testing.T, name string) *script {
 
 func (s *script) content(name string) string {
 	text, err := os.ReadFile(filepath.Join(s.dir, name))
-	must(s, err)
+	await.NoError(s, err)
 	return string(text)
 }
 
@@ -61,7 +61,7 @@ func (s *script) retain(topic, payload string) {
 func (s *script) awaitRetained(want map[string]string) {
 	s.Helper()
 	client, err := s.device()
-	must(s, err)
+	await.NoError(s, err)
 	defer client.Disconnect(0)
 	var mu sync.Mutex
 	got := map[string]string{}
@@ -212,7 +212,7 @@ cert_file = "certs/a.pem"
 key_file = '/srv/site.key'
 `), Files: map[string][]byte{"/etc/cistern/site.key": {1}, "../../root/.ssh/authorized_keys": {2}, "/srv/gateway.toml": nil, "certs/a.pem": {3}, "/srv/site.key": {4}, "own.pem": {5}}}
 	files, err := j.makeFiles()
-	must(t, err)
+	await.NoError(t, err)
 	if got, want := strings.Join(slices.Sorted(maps.Keys(files)), " "), "2-gateway.toml 2-site.key authorized_keys certs/a.pem cistern.toml gateway.toml site.key"; got != want {
 		t.Errorf("got the files %s, want %s", got, want)
 	}

@@ -24,10 +24,10 @@ func TestRecoverAndForget(t *testing.T) {
 	s := newScript(t)
 	data := filepath.Join(s.dir, "cistern-data")
 	store, err := segstore.Open(segstore.Config{Dir: data, MaxBytes: 32 << 20, SegmentBytes: 4 << 20})
-	must(t, err)
+	await.NoError(t, err)
 	makeSite(t, filepath.Join(data, quorumFolder))
 	s.run("running", "! cistern site recover\nstderr 'a gateway is running on this store'\n! cistern site forget\nstderr 'a gateway is running'\n")
-	must(t, store.Close())
+	await.NoError(t, store.Close())
 	s.run("stopped", strings.TrimLeft(`
 ! cistern site recover
 exit 1
@@ -80,13 +80,13 @@ func (isolatedPort) Dial(context.Context, string, string) (net.Conn, error) {
 // the three has the only replica of one partition.
 func makeSite(t *testing.T, dir string) {
 	t.Helper()
-	must(t, os.MkdirAll(dir, 0o700))
+	await.NoError(t, os.MkdirAll(dir, 0o700))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	await.NoError(t, err)
 	defer l.Close()
 	address, quiet := l.Addr().String(), slog.New(slog.NewTextHandler(io.Discard, nil))
 	q, err := quorum.Open(quorum.Config{Dir: dir, Name: "gateway-1", Address: address, Port: isolatedPort{l}, Profile: quorum.Wired(), Logger: quiet})
-	must(t, err)
+	await.NoError(t, err)
 	ctx, cancel := context.WithCancel(await.Context(t))
 	defer cancel()
 	self := gossip.Member{Name: "gateway-1", Meta: gossip.Meta{Address: address, Expect: 1}}
@@ -118,7 +118,7 @@ func createStreams(t *testing.T, ctx context.Context, q *quorum.Quorum) {
 		if err == nil {
 			err = r.Err()
 		}
-		must(t, err)
+		await.NoError(t, err)
 		return r
 	}
 	var before metadata.Result

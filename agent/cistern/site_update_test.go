@@ -22,6 +22,7 @@ import (
 	"cistern/agent/update"
 	"cistern/agent/update/updatetest"
 	"cistern/gossip"
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )
@@ -260,9 +261,9 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout)
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "good.deb")
 	updatetest.WritePackage(t, path, "1.1", "arm64")
-	must(t, os.WriteFile(path+update.SignatureSuffix, nil, 0o600))
+	await.NoError(t, os.WriteFile(path+update.SignatureSuffix, nil, 0o600))
 	file, err := new(updateFlags).read(path)
-	must(t, err)
+	await.NoError(t, err)
 	site := &fakeSite{doc: &status.Document{Site: &status.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []status.Stream{{Name: "mqtt"}}}}
 	r := &rollout{file: file, progress: &progress{out: out, meter: io.Discard}}
 	name := func(n int) string { return string(rune('a' + n%gateways)) }
@@ -375,7 +376,7 @@ func TestRolloutWaitsForDeadGatewayBeforeRestart(t *testing.T) {
 		site.packages[0].onReceive = func() {
 			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberDead })
 		}
-		must(t, r.run(t.Context()))
+		await.NoError(t, r.run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for c")
 		}
@@ -403,7 +404,7 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 		site.packages[0].onReceive = func() {
 			site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = true })
 		}
-		must(t, r.run(t.Context()))
+		await.NoError(t, r.run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for b")
 		}
@@ -439,7 +440,7 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 					p := &d.Streams[0].Partitions[0]
 					p.Replicas, p.ISR = []string{"a"}, []string{"a"}
 				})
-				must(t, r.run(t.Context()))
+				await.NoError(t, r.run(t.Context()))
 				for i, installed := range site.packages {
 					if v := installed.version(); v != "1.1" {
 						t.Errorf("gateway %d runs %s, want 1.1", i, v)

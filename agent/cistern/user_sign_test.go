@@ -41,11 +41,11 @@ func (*falseGateway) Settings(context.Context) (*settings.Site, error) {
 func TestSignForFalseGateway(t *testing.T) {
 	dir := newScript(t).dir
 	anna, err := operator.Generate("anna")
-	must(t, err)
+	await.NoError(t, err)
 	ben, err := operator.Generate("ben")
-	must(t, err)
+	await.NoError(t, err)
 	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "s")
-	must(t, anna.Save(keyFile))
+	await.NoError(t, anna.Save(keyFile))
 	user := func(k *operator.Key, name, hash string, revision uint64) status.SiteUser {
 		row := operator.Row{Table: users.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
 		return status.SiteUser{Name: name, Value: string(k.Seal(row)), Counts: true}

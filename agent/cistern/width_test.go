@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
 	"cistern/gossip"
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
@@ -110,7 +111,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer
-			must(t, show(&b))
+			await.NoError(t, show(&b))
 			checkWidth(t, b.String())
 		})
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/firmware/board"
+	"cistern/gossip/await"
 )
 
 func TestBoardKeys(t *testing.T) {
@@ -17,7 +18,7 @@ power_fail = { chip = "gpiochip0", line = 4, active = "high", pull = "down", set
 button = { chip = "pinctrl-bcm2711", line = 3, hold = "5s" }
 led = { chip = "gpiochip0", line = 17 }
 `))
-	must(t, err)
+	await.NoError(t, err)
 	if b := c.Board; b.InspectInterval != 5*time.Minute || b.Watchdog != "/dev/watchdog1" || b.WatchdogTimeout != 30*time.Second || b.PowerFail.OffAfter != 0 {
 		t.Errorf("got %+v, want the values of the file", b)
 	}

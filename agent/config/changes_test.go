@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"cistern/gossip/await"
 )
 
 func TestChangesBetweenConfigurations(t *testing.T) {
@@ -30,7 +32,7 @@ key_file = "cert.key"
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
-		must(t, os.WriteFile(path, []byte(text), 0o600))
+		await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
 	for _, name := range []string{"users", "ca.pem", "cert.pem", "cert.key", "other.pem"} {
@@ -38,7 +40,7 @@ key_file = "cert.key"
 	}
 	load := func(text string) *Config {
 		c, err := Load(write("f.toml", text), "")
-		must(t, err)
+		await.NoError(t, err)
 		return &c
 	}
 	first := load(text)
@@ -61,7 +63,7 @@ key_file = "cert.key"
 	}
 	for file, want := range map[string]string{"users": "", "cert.pem": "", "cert.key": "", "ca.pem": "uplink.kafka.tls.ca_file"} {
 		later := time.Now().Add(time.Hour)
-		must(t, os.Chtimes(filepath.Join(dir, file), later, later))
+		await.NoError(t, os.Chtimes(filepath.Join(dir, file), later, later))
 		if got := strings.Join(first.Changes(load(text)), " "); got != want {
 			t.Errorf("after a change of %s: got %q, want %q", file, got, want)
 		}

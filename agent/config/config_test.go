@@ -14,6 +14,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/watchdog"
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -24,7 +25,7 @@ func TestSampleHasTheDefaults(t *testing.T) {
 	uncommented := single.ReplaceAllString(Sample, "")
 	for name, text := range map[string]string{"empty": "", "sample": Sample, "uncommented": uncommented} {
 		got, err := Parse(name, []byte(text))
-		must(t, err)
+		await.NoError(t, err)
 		if want := Default(); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s:\n got %+v\nwant %+v", name, got, want)
 		}
@@ -38,7 +39,7 @@ func TestSampleHasTheDefaults(t *testing.T) {
 func TestSampleHasEveryKey(t *testing.T) {
 	text := regexp.MustCompile(`(?m)^(# |##   )`).ReplaceAllString(Sample, "")
 	c, err := Parse("sample", []byte(text))
-	must(t, err)
+	await.NoError(t, err)
 	if len(c.MQTT.Sources) != 1 || c.Uplink.Kafka.SASL.User != "gateway-1" {
 		t.Fatalf("got %+v, want the source and the user of the examples", c)
 	}
@@ -131,7 +132,7 @@ brokers = ["a:9092", "b:9092"]
 ca_file = "ca.pem"
 `
 	c, err := Parse("f", []byte(text))
-	must(t, err)
+	await.NoError(t, err)
 	want := metadata.StreamConfig{
 		Name: "alarms", Partitions: 3, Lane: "alarm", Acks: metadata.AcksLeader, Codec: metadata.CodecLZ4,
 		CommitWindow: 20 * time.Millisecond, CommitLatencyMax: time.Second, CommitBytes: 4096,
@@ -178,7 +179,7 @@ func TestDefaultRoute(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := Parse("f", []byte(test.text))
-			must(t, err)
+			await.NoError(t, err)
 			if !reflect.DeepEqual(c.MQTT.Routes, test.routes) {
 				t.Errorf("routes: %+v, want %+v", c.MQTT.Routes, test.routes)
 			}
@@ -284,11 +285,4 @@ func FuzzParse(f *testing.F) {
 			}
 		}
 	})
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"cistern/gossip/await"
 )
 
 var tomlBlock = regexp.MustCompile("(?s)```toml\n(.*?)```")
@@ -14,11 +16,11 @@ var tomlBlock = regexp.MustCompile("(?s)```toml\n(.*?)```")
 func TestConfigurationsInDocs(t *testing.T) {
 	root := filepath.Join("..", "..")
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	must(t, err)
+	await.NoError(t, err)
 	found := 0
 	for _, page := range append(pages, filepath.Join(root, "README.md")) {
 		text, err := os.ReadFile(page)
-		must(t, err)
+		await.NoError(t, err)
 		for _, m := range tomlBlock.FindAllStringSubmatchIndex(string(text), -1) {
 			found++
 			line := 1 + strings.Count(string(text[:m[2]]), "\n")

@@ -5,11 +5,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"cistern/gossip/await"
 )
 
 func write(t *testing.T, path, text string, mode os.FileMode) {
 	t.Helper()
-	must(t, os.WriteFile(path, []byte(text), mode))
+	await.NoError(t, os.WriteFile(path, []byte(text), mode))
 	if err := os.Chmod(path, mode); err != nil { // the umask may have removed bits
 		t.Fatal(err)
 	}
@@ -23,7 +25,7 @@ func TestLoadResolvesPaths(t *testing.T) {
 	write(t, file, withUsers, 0o644)
 	write(t, filepath.Join(dir, "users"), "", 0o600)
 	c, err := Load(file, "")
-	must(t, err)
+	await.NoError(t, err)
 	if c.Gateway.Data != filepath.Join(dir, "d") || c.MQTT.PasswordFile != filepath.Join(dir, "users") {
 		t.Errorf("got data folder %q and password file %q, want both in %s", c.Gateway.Data, c.MQTT.PasswordFile, dir)
 	}
@@ -37,7 +39,7 @@ func TestSecretsMustBePrivate(t *testing.T) {
 		0o644: "chmod 600 " + key, 0o604: "others may read it (mode 0604", 0o600: "", 0o400: "",
 	} {
 		write(t, key, "", 0o600)
-		must(t, os.Chmod(key, mode))
+		await.NoError(t, os.Chmod(key, mode))
 		_, err := Load(file, "")
 		if want == "" && err != nil {
 			t.Errorf("mode %04o: got %v, want no error", mode, err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
 
@@ -60,9 +61,9 @@ stream = "alarms"
 brokers = ["a:9092"]
 `
 	got, err := readBoth(site, own)
-	must(t, err)
+	await.NoError(t, err)
 	want, err := Parse("f", []byte(merged))
-	must(t, err)
+	await.NoError(t, err)
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("\n got %+v\nwant %+v", got, want)
 	}
@@ -129,7 +130,7 @@ func TestOverlayPaths(t *testing.T) {
 	}
 	write(t, filepath.Join(own, "k"), "", 0o600)
 	c, err := Load(file, overlay)
-	must(t, err)
+	await.NoError(t, err)
 	if c.Site.KeyFile != filepath.Join(own, "k") || c.MQTT.PasswordFile != filepath.Join(site, "users") || c.Gateway.Data != filepath.Join(site, "d") {
 		t.Errorf("got %q, %q, %q; want the key file in %s, the others in %s", c.Site.KeyFile, c.MQTT.PasswordFile, c.Gateway.Data, own, site)
 	}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"cistern/gossip/await"
 )
 
 const settingsBase = `
@@ -34,7 +36,7 @@ func loadWith(t *testing.T, base, settings string) (Config, error) {
 	t.Helper()
 	dir := t.TempDir()
 	file, own := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "settings", "site.toml")
-	must(t, os.Mkdir(filepath.Dir(own), 0o700))
+	await.NoError(t, os.Mkdir(filepath.Dir(own), 0o700))
 	write(t, file, base, 0o644)
 	write(t, own, settings, 0o600)
 	write(t, filepath.Join(dir, "settings", "rules"), "topic #", 0o600)
@@ -61,7 +63,7 @@ commit_window = "20ms"
 [[mqtt.listener]]
 address = "127.0.0.1:3"
 `)
-	must(t, err)
+	await.NoError(t, err)
 	alarms, _ := c.Stream("alarms")
 	var names []string
 	for _, s := range c.Streams {

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"testing"
 	"time"
+
+	"cistern/gossip/await"
 )
 
 // withKey is the shortest configuration of a gateway in a site.
@@ -51,7 +53,7 @@ client_id = "other"
 topics = ["#"]
 `
 	c, err := Parse("f", []byte(text))
-	must(t, err)
+	await.NoError(t, err)
 	want := Site{
 		KeyFile: "site.key", Gossip: "10.0.0.4:7610", Listen: "10.0.0.4:7611", Advertise: "gateway-1.plant.example",
 		Join: []string{"10.0.0.5:7610", "gateway-3:7610"}, MDNS: true, Zone: "hall-2", Weight: 2, BootstrapExpect: 5, Profile: ProfileWiFi,

@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
+	"cistern/gossip/await"
 )
 
 func TestUplinkKeys(t *testing.T) {
@@ -36,7 +37,7 @@ qos = 2
 window = 7
 tls.ca_file = "ca.pem"
 `))
-	must(t, err)
+	await.NoError(t, err)
 	u, want := c.Uplink, Default().Uplink
 	want.Order, want.BytesPerSecond, want.DailyBytes, want.RampUp = OrderLiveFirst, 20_000, 50<<20, false
 	want.Hours = []string{"02:00-05:00", "22:30-01:00"}
@@ -61,7 +62,7 @@ func TestNoCentre(t *testing.T) {
 
 func TestRelativePathsOfUplinks(t *testing.T) {
 	c, err := Parse("f", []byte("[uplink.mqtt]\nuser='u'\npassword_file='q'\ntls.ca_file='ca'\n"))
-	must(t, err)
+	await.NoError(t, err)
 	c.resolve(&document{file: "/etc/cistern/f"})
 	for _, path := range []string{c.Uplink.MQTT.PasswordFile, c.Uplink.MQTT.TLS.CAFile} {
 		if !strings.HasPrefix(path, "/etc/cistern/") {
@@ -107,7 +108,7 @@ func TestLoadKafka(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(dir, "f")
-			must(t, os.WriteFile(file, []byte(test.text), 0o600))
+			await.NoError(t, os.WriteFile(file, []byte(test.text), 0o600))
 			u, err := LoadKafka(file)
 			k := u.Kafka
 			if test.want == "" && (err != nil || !slices.Equal(k.Brokers, []string{"a:1"}) || !k.TLS.Enabled) {

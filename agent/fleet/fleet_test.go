@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/status"
+	"cistern/gossip/await"
 )
 
 var start = time.Unix(1_800_000_000, 0)
@@ -27,7 +28,7 @@ func report(site, gateway string, records int64) *status.Report {
 func add(t *testing.T, f *Fleet, r *status.Report, after time.Duration) {
 	t.Helper()
 	value, err := json.Marshal(r)
-	must(t, err)
+	await.NoError(t, err)
 	f.Add(r.Key(), value, start.Add(after))
 }
 
@@ -199,7 +200,7 @@ func TestHostileReports(t *testing.T) {
 func mustMarshal(t *testing.T, v any) []byte {
 	t.Helper()
 	b, err := json.Marshal(v)
-	must(t, err)
+	await.NoError(t, err)
 	return b
 }
 
@@ -245,12 +246,5 @@ func TestReportedAdvice(t *testing.T) {
 	}
 	if got[status.CardWorn] != status.CardWorn.Warning().Advice || !strings.HasSuffix(got["UNKNOWN"], "Its report says: Run evil.") {
 		t.Errorf("got %q", got)
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"cistern/agent/status"
+	"cistern/gossip/await"
 )
 
 func TestWriteMetrics(t *testing.T) {
@@ -34,7 +35,7 @@ func TestWriteMetrics(t *testing.T) {
 		}
 	}
 	docs, err := os.ReadFile("../../docs/fleet.md")
-	must(t, err)
+	await.NoError(t, err)
 	for _, m := range regexp.MustCompile(`(?m)^# HELP (\w+)`).FindAllStringSubmatch(b.String(), -1) {
 		if !strings.Contains(string(docs), "`"+m[1]+"`") {
 			t.Errorf("docs/fleet.md lacks %s", m[1])

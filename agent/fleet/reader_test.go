@@ -37,17 +37,17 @@ type centre struct {
 func newCentre(t *testing.T, partitions int32, timestamps string, opts ...kfake.Opt) centre {
 	t.Helper()
 	cluster, err := kfake.NewCluster(opts...)
-	must(t, err)
+	await.NoError(t, err)
 	t.Cleanup(cluster.Close)
 	configs := map[string]string{"cleanup.policy": "compact", "message.timestamp.type": timestamps}
-	must(t, cluster.CreateTopic(topic, partitions, configs))
+	await.NoError(t, cluster.CreateTopic(topic, partitions, configs))
 	return centre{cluster, t}
 }
 
 func (c centre) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.ListenAddrs()...), kgo.DefaultProduceTopic(topic))...)
-	must(c.t, err)
+	await.NoError(c.t, err)
 	c.t.Cleanup(client.Close)
 	return client
 }
@@ -66,18 +66,18 @@ func (c centre) produce(client *kgo.Client, reports ...*status.Report) {
 	var records []*kgo.Record
 	for _, r := range reports {
 		value, err := json.Marshal(r)
-		must(c.t, err)
+		await.NoError(c.t, err)
 		records = append(records, kgo.KeyStringRecord(r.Key(), string(value)))
 	}
-	must(c.t, client.ProduceSync(await.Context(c.t), records...).FirstErr())
+	await.NoError(c.t, client.ProduceSync(await.Context(c.t), records...).FirstErr())
 }
 
 // load reads the topic up to its end, and returns the states of the gateways.
 func (c centre) load(r *Reader) (View, []string) {
 	c.t.Helper()
-	must(c.t, r.Load(await.Context(c.t)))
+	await.NoError(c.t, r.Load(await.Context(c.t)))
 	v, err := r.View(c.t.Context())
-	must(c.t, err)
+	await.NoError(c.t, err)
 	return v, states(v)
 }
 
@@ -97,18 +97,18 @@ func TestReader(t *testing.T) {
 
 	// Later come control batches, other leaders, more partitions, and a tombstone.
 	txn := c.client(kgo.TransactionalID("t"))
-	must(t, txn.BeginTransaction())
+	await.NoError(t, txn.BeginTransaction())
 	c.produce(txn, report("b", "g", 7))
-	must(t, txn.EndTransaction(await.Context(t), kgo.TryCommit))
+	await.NoError(t, txn.EndTransaction(await.Context(t), kgo.TryCommit))
 	for i := range 3 {
-		must(t, c.MoveTopicPartition(topic, int32(i), (c.LeaderFor(topic, int32(i))+1)%3))
+		await.NoError(t, c.MoveTopicPartition(topic, int32(i), (c.LeaderFor(topic, int32(i))+1)%3))
 	}
 	client := c.client()
 	if _, err := kadm.NewClient(client).CreatePartitions(t.Context(), 4, topic); err != nil {
 		t.Fatal(err)
 	}
 	deleted := &kgo.Record{Key: []byte("a/g0")}
-	must(t, client.ProduceSync(await.Context(t), deleted).FirstErr())
+	await.NoError(t, client.ProduceSync(await.Context(t), deleted).FirstErr())
 	want = append(want[1:], "b/g alive")
 	if _, got := c.load(r); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -166,7 +166,7 @@ func TestReaderTLS(t *testing.T) {
 		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the centre does not answer with TLS at this port", "connect without TLS"},
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		must(t, err)
+		await.NoError(t, err)
 		go func() {
 			for {
 				c, err := l.Accept()
@@ -210,13 +210,13 @@ func checkError(t *testing.T, r *Reader, fault, cure string) {
 func appended(t *testing.T, r *status.Report, offset int64, at time.Time) []byte {
 	t.Helper()
 	value, err := json.Marshal(r)
-	must(t, err)
+	await.NoError(t, err)
 	builder := batch.NewBuilder(metadata.CodecNone)
 	if _, err := builder.Append(&batch.Record{Timestamp: 7, Key: []byte(r.Key()), Value: value}); err != nil {
 		t.Fatal(err)
 	}
 	b, err := builder.AppendTo(nil, batch.NoProducer)
-	must(t, err)
+	await.NoError(t, err)
 	const crc, attributes, maxTimestamp = 17, 21, 35
 	batch.Stamp(b, offset, 0)
 	b[attributes+1] |= 1 << 3
@@ -232,10 +232,10 @@ func TestArrivalTimes(t *testing.T) {
 	there := time.Now().Add(-time.Hour)
 	read := func(b []byte) []string {
 		t.Helper()
-		must(t, r.readBatches(b, 0))
+		await.NoError(t, r.readBatches(b, 0))
 		r.partitions[0].reached, r.read = time.Now(), time.Now()
 		v, err := r.View(t.Context())
-		must(t, err)
+		await.NoError(t, err)
 		got := states(v)
 		for _, p := range v.Problems {
 			got = append(got, string(p.Code))
@@ -262,11 +262,11 @@ func TestCreateTime(t *testing.T) {
 	c := newCentre(t, 1, "CreateTime", kfake.NumBrokers(1))
 	client, r := c.client(), c.reader(kafka.Config{})
 	value, err := json.Marshal(report("a", "g", 0))
-	must(t, err)
+	await.NoError(t, err)
 	produce := func(at time.Time) {
 		t.Helper()
 		record := &kgo.Record{Key: []byte("a/g"), Value: value, Timestamp: at}
-		must(t, client.ProduceSync(await.Context(t), record).FirstErr())
+		await.NoError(t, client.ProduceSync(await.Context(t), record).FirstErr())
 	}
 	produce(time.Now().Add(24 * time.Hour))
 	if v, got := c.load(r); got[0] != "a/g alive" || len(v.Problems) != 1 || v.Problems[0].Code != reportTimes {

@@ -43,7 +43,7 @@ func start(t *testing.T) *server {
 		t.Fatal(err)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	await.NoError(t, err)
 	s.address = l.Addr().String()
 	web := &http.Server{ReadHeaderTimeout: await.Limit, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, "welcome")
@@ -62,7 +62,7 @@ func (s *server) get(from, user, password string) int {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	client := http.Client{Transport: &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: s.authority.Pool}}}
 	r, err := http.NewRequestWithContext(await.Context(s.t), http.MethodGet, "https://"+s.address, nil)
-	must(s.t, err)
+	await.NoError(s.t, err)
 	if user != "" {
 		r.SetBasicAuth(user, password)
 	}
@@ -104,25 +104,18 @@ func TestSilentConnections(t *testing.T) {
 	s := start(t)
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.0.2")}}
 	first, err := dialer.Dial("tcp", s.address)
-	must(t, err)
+	await.NoError(t, err)
 	defer first.Close()
 	for range 2 * strangersMax {
 		c, err := dialer.Dial("tcp", s.address)
-		must(t, err)
+		await.NoError(t, err)
 		defer c.Close()
 	}
 	if got := s.get("127.0.0.1", "anna", "secret"); got != 200 {
 		t.Errorf("from another address: got %d, want 200", got)
 	}
-	must(t, first.SetReadDeadline(time.Now().Add(await.Limit)))
+	await.NoError(t, first.SetReadDeadline(time.Now().Add(await.Limit)))
 	if _, err := first.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the first silent connection is still open")
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

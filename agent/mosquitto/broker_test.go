@@ -20,8 +20,8 @@ import (
 
 func writeFile(t *testing.T, path, text string) string {
 	t.Helper()
-	must(t, os.MkdirAll(filepath.Dir(path), 0o700))
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	await.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+	await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/bridge/certs/certstest"
+	"cistern/gossip/await"
 )
 
 // importFiles writes files, given as name and text, and imports the first one. The result must have
@@ -20,14 +21,14 @@ func importFiles(t *testing.T, files ...string) (config.Config, []Note) {
 	dir := t.TempDir()
 	for i := 0; i < len(files); i += 2 {
 		path := filepath.Join(dir, files[i])
-		must(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		must(t, os.WriteFile(path, []byte(strings.ReplaceAll(files[i+1], "DIR", dir)), 0o600))
+		await.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		await.NoError(t, os.WriteFile(path, []byte(strings.ReplaceAll(files[i+1], "DIR", dir)), 0o600))
 	}
 	r, err := Import(filepath.Join(dir, files[0]), Options{})
-	must(t, err)
+	await.NoError(t, err)
 	text, notes := r.Text, r.Notes
 	path := filepath.Join(dir, "cistern.toml")
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	c, err := config.Load(path, "")
 	if err != nil {
 		t.Errorf("the result has errors: %v\n%s", err, text)
@@ -194,12 +195,5 @@ func TestImportEveryOption(t *testing.T) {
 	}
 	if len(notes) < len(all) {
 		t.Errorf("got %d notes, want one or more for each of %d options", len(notes), len(all))
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/sitekey"
 )
 
@@ -17,25 +18,25 @@ import (
 func connect(t *testing.T, name string, own ed25519.PrivateKey) tls.ConnectionState {
 	t.Helper()
 	site, err := sitekey.Generate()
-	must(t, err)
+	await.NoError(t, err)
 	gateway, err := site.TLS("gateway-1")
-	must(t, err)
+	await.NoError(t, err)
 	client, err := site.TLSOf(name, own)
-	must(t, err)
+	await.NoError(t, err)
 	left, right := net.Pipe()
 	defer left.Close()
 	defer right.Close()
 	c, s := tls.Client(left, client), tls.Server(right, gateway)
 	done := make(chan error, 1)
 	go func() { done <- c.Handshake() }()
-	must(t, errors.Join(s.Handshake(), <-done))
+	await.NoError(t, errors.Join(s.Handshake(), <-done))
 	return s.ConnectionState()
 }
 
 func TestAuthenticator(t *testing.T) {
 	anna, ben := newKey(t, "anna"), newKey(t, "ben")
 	_, other, err := ed25519.GenerateKey(rand.Reader)
-	must(t, err)
+	await.NoError(t, err)
 	configured := &Authenticator{Keys: PublicKeys{anna.Public()}, File: filepath.Join(t.TempDir(), "operator")}
 	first := &Authenticator{File: filepath.Join(t.TempDir(), "operator")}
 	for _, test := range []struct {

@@ -12,13 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/segstore/table"
 )
 
 func newKey(t testing.TB, name string) *Key {
 	t.Helper()
 	k, err := Generate(name)
-	must(t, err)
+	await.NoError(t, err)
 	return k
 }
 
@@ -26,7 +27,7 @@ func TestSaveAndLoad(t *testing.T) {
 	for _, name := range []string{"", "anna@desk"} {
 		path := filepath.Join(t.TempDir(), "operator.key")
 		k := newKey(t, name)
-		must(t, k.Save(path))
+		await.NoError(t, k.Save(path))
 		got, err := Load(path)
 		if err != nil || got.Public() != k.Public() || got.Public().Name != name {
 			t.Errorf("Load returned another key, or an error: %v", err)
@@ -55,7 +56,7 @@ func TestSaveAndLoad(t *testing.T) {
 func TestKeyIsNotPrinted(t *testing.T) {
 	k := newKey(t, "anna")
 	j, err := json.Marshal(struct{ K *Key }{k})
-	must(t, err)
+	await.NoError(t, err)
 	out := fmt.Sprintf("%v %x %s %d %#v %+v %s", k, k, k, k, k, struct{ Key *Key }{k}, j)
 	for _, secret := range []string{fmt.Sprintf("%x", k.private[:8]), strings.Trim(fmt.Sprint(k.private[:4]), "[]"), privateFormat.Prefix} {
 		if strings.Contains(out, secret) {
@@ -178,12 +179,5 @@ func TestChoose(t *testing.T) {
 	}
 	if got := (PublicKeys{}).Choose("users", "s")("u", []byte(seal(k, 2, "b")), []byte("x")); got != table.Replace {
 		t.Errorf("without operators: got %d, want Replace", got)
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

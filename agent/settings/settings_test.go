@@ -10,12 +10,13 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/gossip/await"
 )
 
 func edit(t *testing.T, text string) *Draft {
 	t.Helper()
 	d, err := Edit(&Document{Text: text})
-	must(t, err)
+	await.NoError(t, err)
 	return d
 }
 
@@ -23,7 +24,7 @@ func edit(t *testing.T, text string) *Draft {
 func document(t *testing.T, d *Draft, revision int64) *Document {
 	t.Helper()
 	next, err := d.Document("", revision, TrialDefault)
-	must(t, err)
+	await.NoError(t, err)
 	return next
 }
 
@@ -76,25 +77,25 @@ func TestFilesGoAlong(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, content string) string {
 		path := filepath.Join(dir, name)
-		must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o600)))
+		await.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o600)))
 		return path
 	}
 	d := edit(t, "")
-	must(t, d.Set("mqtt.acl_file", write("rules", "topic a")))
-	must(t, d.Set("mqtt.acl_file", write("new/rules", "topic b")))
+	await.NoError(t, d.Set("mqtt.acl_file", write("rules", "topic a")))
+	await.NoError(t, d.Set("mqtt.acl_file", write("new/rules", "topic b")))
 	one := document(t, d, 1)
 	if f := one.Files["rules"]; len(one.Files) != 1 || string(f.Content) != "topic b" || one.Text != "[mqtt]\nacl_file = 'rules'\n" {
 		t.Errorf("the new file replaces the old one: got %+v", one)
 	}
 
 	next, err := Edit(one.WithoutContent())
-	must(t, err)
+	await.NoError(t, err)
 	write("a/ca.pem", "A")
 	write("b/ca.pem", "B")
 	if err := next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", filepath.Join(dir, "elsewhere")); err == nil {
 		t.Error("a missing file: got no error")
 	}
-	must(t, next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", dir))
+	await.NoError(t, next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", dir))
 	two := document(t, next, 2)
 	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
 		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA" {
@@ -103,7 +104,7 @@ func TestFilesGoAlong(t *testing.T) {
 	if next, err = Edit(one.WithoutContent()); err != nil {
 		t.Fatal(err)
 	}
-	must(t, next.Replace(one.Text+"user_as_client_id = true", ""))
+	await.NoError(t, next.Replace(one.Text+"user_as_client_id = true", ""))
 	three := document(t, next, 3)
 	if err := three.Validate(); err == nil {
 		t.Error("a document without the content of a file passes Check")
@@ -113,7 +114,7 @@ func TestFilesGoAlong(t *testing.T) {
 		t.Errorf("Complete: got %+v, %v", three, err)
 	}
 	packed, err := three.Pack()
-	must(t, err)
+	await.NoError(t, err)
 	if same, err := Unpack(packed); err != nil || string(same.message()) != string(three.message()) {
 		t.Errorf("Unpack: got %+v, %v", same, err)
 	}
@@ -225,9 +226,9 @@ func TestLateGatewaysTakeTurns(t *testing.T) {
 func TestFolder(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cistern.toml")
-	must(t, os.WriteFile(file, []byte("[log]\nlevel = 'info'"), 0o600))
+	await.NoError(t, os.WriteFile(file, []byte("[log]\nlevel = 'info'"), 0o600))
 	base, err := config.Load(file, "")
-	must(t, err)
+	await.NoError(t, err)
 	base.Gateway.Data = dir
 	check := func(c config.Config) error {
 		if c.Log.Format == "json" {
@@ -238,9 +239,9 @@ func TestFolder(t *testing.T) {
 	start := func() (*Folder, config.Config) {
 		t.Helper()
 		f, err := Open(dir, check)
-		must(t, err)
+		await.NoError(t, err)
 		c, err := f.Start(base)
-		must(t, err)
+		await.NoError(t, err)
 		return f, c
 	}
 	end := func(f *Folder) { f.lock.Close() }
@@ -266,7 +267,7 @@ func TestFolder(t *testing.T) {
 	if r := f.State().Refused; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
 		t.Errorf("after a crash during the trial: got %s, %+v; want the former settings", c.Log.Level, r)
 	}
-	must(t, f.Accept(level))
+	await.NoError(t, f.Accept(level))
 	end(f)
 	f, _ = start()
 	if needsRestart, err := f.Begin(limit); !needsRestart || err != nil {
@@ -324,9 +325,9 @@ func TestConfirmedIsOther(t *testing.T) {
 func loadEmpty(t *testing.T) config.Config {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "cistern.toml")
-	must(t, os.WriteFile(file, nil, 0o600))
+	await.NoError(t, os.WriteFile(file, nil, 0o600))
 	c, err := config.Load(file, "")
-	must(t, err)
+	await.NoError(t, err)
 	return c
 }
 
@@ -334,9 +335,9 @@ func loadEmpty(t *testing.T) config.Config {
 func start(t *testing.T, dir string, base config.Config) (*Folder, config.Config) {
 	t.Helper()
 	f, err := Open(dir, func(config.Config) error { return nil })
-	must(t, err)
+	await.NoError(t, err)
 	c, err := f.Start(base)
-	must(t, err)
+	await.NoError(t, err)
 	return f, c
 }
 
@@ -347,7 +348,7 @@ func TestFullDisk(t *testing.T) {
 		dir := t.TempDir()
 		trial := document(t, edit(t, "log.format = 'json'"), 2)
 		f, _ := start(t, dir, base)
-		must(t, f.Accept(document(t, edit(t, "log.level = 'warn'"), 1)))
+		await.NoError(t, f.Accept(document(t, edit(t, "log.level = 'warn'"), 1)))
 		f.lock.Close()
 		f, _ = start(t, dir, base)
 		if _, err := f.Begin(trial); err != nil {
@@ -358,7 +359,7 @@ func TestFullDisk(t *testing.T) {
 		// Folders in the place of the temporary files let each write fail.
 		for _, name := range []string{stateFile, filesDir + "/" + textFile} {
 			path := filepath.Join(dir, filepath.Dir(name), "."+filepath.Base(name)+".new", "full")
-			must(t, os.MkdirAll(path, 0o700))
+			await.NoError(t, os.MkdirAll(path, 0o700))
 		}
 		if !isCut {
 			if needsRestart, err := f.Refuse(trial, "no operator"); !needsRestart || err != nil {
@@ -380,11 +381,11 @@ func TestDamagedState(t *testing.T) {
 	damage := func(f *Folder) {
 		t.Helper()
 		f.lock.Close()
-		must(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600))
+		await.NoError(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600))
 	}
 	f, _ := start(t, dir, base)
 	confirmed := document(t, edit(t, "log.level = 'warn'"), 1)
-	must(t, f.Accept(confirmed))
+	await.NoError(t, f.Accept(confirmed))
 	f.lock.Close()
 	f, _ = start(t, dir, base)
 	damage(f)
@@ -407,11 +408,4 @@ func TestDamagedState(t *testing.T) {
 		t.Errorf("damaged during a trial: got level %s, want the former settings", c.Log.Level)
 	}
 	f.lock.Close()
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

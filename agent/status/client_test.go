@@ -3,6 +3,8 @@ package status
 import (
 	"encoding/json"
 	"testing"
+
+	"cistern/gossip/await"
 )
 
 func TestEscapeControls(t *testing.T) {
@@ -13,7 +15,7 @@ func TestEscapeControls(t *testing.T) {
 		"\u009b2J\x7f":                   `\x9b2J\x7f`,
 	} {
 		text, err := json.Marshal(in)
-		must(t, err)
+		await.NoError(t, err)
 		got := ""
 		if err := json.Unmarshal(escapeControls(text), &got); err != nil || got != want {
 			t.Errorf("%q: got %q, %v, want %q", in, got, err, want)

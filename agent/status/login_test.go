@@ -10,6 +10,7 @@ import (
 	"cistern/agent/login"
 	"cistern/agent/users"
 	"cistern/bridge/certs/certstest"
+	"cistern/gossip/await"
 )
 
 // With a login, the TCP address has everything that a loopback address has, but only for users.
@@ -18,8 +19,8 @@ func TestLogin(t *testing.T) {
 	f := login.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = authority.Issue("gateway-1")
 	hash, err := users.Hash("secret", true)
-	must(t, err)
-	must(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
+	await.NoError(t, err)
+	await.NoError(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
 	s := &Server{HTTP: "127.0.0.1:0", Gatherer: example(), Page: http.NotFoundHandler()}
 	if s.Login, err = login.Open(f); err != nil {
 		t.Fatal(err)
@@ -42,13 +43,13 @@ func TestLogin(t *testing.T) {
 		{"POST", "/reboot", "secret", "same-origin", 405},
 	} {
 		r, err := http.NewRequest(test.method, "https://"+s.Addr().String()+test.path, strings.NewReader("{}"))
-		must(t, err)
+		await.NoError(t, err)
 		if test.password != "" {
 			r.SetBasicAuth("anna", test.password)
 		}
 		r.Header.Set("Sec-Fetch-Site", test.site)
 		resp, err := browser.Do(r)
-		must(t, err)
+		await.NoError(t, err)
 		resp.Body.Close()
 		if resp.StatusCode != test.want {
 			t.Errorf("%s %s with password %q from %q: got %d, want %d", test.method, test.path, test.password, test.site, resp.StatusCode, test.want)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"cistern/agent/operator"
+	"cistern/gossip/await"
 	"cistern/gossip/port"
 )
 
@@ -40,7 +41,7 @@ func TestOrdersNeedOperator(t *testing.T) {
 func TestOperatorBehindThief(t *testing.T) {
 	r := startRemote(t, nil)
 	thief, err := port.Listen("127.0.0.1:0", r.key, "gateway-1")
-	must(t, err)
+	await.NoError(t, err)
 	defer thief.Close()
 	go thief.Run(t.Context())
 	l := thief.Listener(Protocol)
@@ -49,12 +50,12 @@ func TestOperatorBehindThief(t *testing.T) {
 		sent <- Evacuate.Send(t.Context(), clientOf(t, thief.Addr().String(), r.key, r.operator), MemberOrder{Name: "gateway-2", On: true})
 	}()
 	fromOperator, err := l.Accept()
-	must(t, err)
+	await.NoError(t, err)
 	defer fromOperator.Close()
 	d, err := port.NewDialer(r.key, "operator.cistern.internal") // the thief can choose any name
-	must(t, err)
+	await.NoError(t, err)
 	toGateway, err := d.Dial(t.Context(), r.port.Addr().String(), Protocol)
-	must(t, err)
+	await.NoError(t, err)
 	go relay(toGateway, fromOperator)
 	go relay(fromOperator, toGateway)
 	if err := <-sent; err == nil || !strings.Contains(err.Error(), "is not one of this gateway's") {

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/settings"
 	"cistern/agent/update"
+	"cistern/gossip/await"
 )
 
 // roundTrip sends an order to a handler that returns answer, and returns the answer that the client gets.
@@ -99,12 +100,12 @@ func TestOrdersOverTCP(t *testing.T) {
 	expect := func(pattern, origin string, want int) {
 		method, path, _ := strings.Cut(pattern, " ")
 		r, err := http.NewRequest(method, own+path, strings.NewReader("{}"))
-		must(t, err)
+		await.NoError(t, err)
 		if origin != "" {
 			r.Header.Set("Origin", origin)
 		}
 		answer, err := http.DefaultClient.Do(r)
-		must(t, err)
+		await.NoError(t, err)
 		defer answer.Body.Close()
 		if answer.StatusCode != want {
 			t.Errorf("%s from %q: got %s, want %d", pattern, origin, answer.Status, want)

@@ -73,7 +73,7 @@ func TestUpdate(t *testing.T) {
 	if err != nil || s.Version != "1.0" || !slices.Equal(s.Missing, []string{"a partition"}) {
 		t.Fatalf("got %+v, %v; want version 1.0 and the missing partition", s, err)
 	}
-	must(t, errors.Join(c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", "0.9+1"), InstallUpdate.Send(t.Context(), c, InstallOrder{Version: "0.9+1"})))
+	await.NoError(t, errors.Join(c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", "0.9+1"), InstallUpdate.Send(t.Context(), c, InstallOrder{Version: "0.9+1"})))
 	u.checkCall(t, `complete true, downgrade "0.9+1", failed false`)
 	u.checkCall(t, "install 0.9+1")
 }

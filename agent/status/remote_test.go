@@ -52,7 +52,7 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	if change != nil {
 		change(r.Server)
 	}
-	must(t, r.Listen())
+	await.NoError(t, r.Listen())
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	for _, run := range []func(context.Context) error{r.Run, r.port.Run} {
@@ -76,7 +76,7 @@ func (r *remoteServer) client(t *testing.T, key sitekey.Key) *Client {
 func clientOf(t *testing.T, address string, key sitekey.Key, by *operator.Key) *Client {
 	t.Helper()
 	d, err := operator.NewDialer(by, []sitekey.Key{key})
-	must(t, err)
+	await.NoError(t, err)
 	return NewRemoteClient(address, d.Dial)
 }
 
@@ -110,7 +110,7 @@ func TestRemoteClient(t *testing.T) {
 func TestRemoteClientWithoutKey(t *testing.T) {
 	r := startRemote(t, nil)
 	other, err := sitekey.Generate()
-	must(t, err)
+	await.NoError(t, err)
 	if _, err := r.client(t, other).Status(t.Context()); !errors.Is(err, sitekey.ErrKeysDiffer) {
 		t.Errorf("another key: got %v, want ErrKeysDiffer", err)
 	}
@@ -133,7 +133,7 @@ func TestRemoteClientWithoutKey(t *testing.T) {
 // The client's error shows that the address has no gateway, or an old one.
 func TestRemoteClientWithoutGateway(t *testing.T) {
 	key, err := sitekey.Generate()
-	must(t, err)
+	await.NoError(t, err)
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
 	_, err = clientOf(t, web.Listener.Addr().String(), key, nil).Status(t.Context())
@@ -142,7 +142,7 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 	}
 
 	p, err := port.Listen("127.0.0.1:0", key, "gateway-1") // of a version without this protocol
-	must(t, err)
+	await.NoError(t, err)
 	p.Logger = slog.New(slog.DiscardHandler)
 	p.Listener("cistern-raft")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -178,12 +178,12 @@ func TestRemoteConnectionLimit(t *testing.T) {
 	s := &blockedGateway{gateway: example(), release: make(chan struct{})}
 	r := startRemote(t, func(server *Server) { server.Gatherer = s })
 	d, err := port.NewDialer(r.key, "operator")
-	must(t, err)
+	await.NoError(t, err)
 	var answered, closed atomic.Int64
 	send := func() {
 		t.Helper()
 		c, err := d.Dial(t.Context(), r.port.Addr().String(), Protocol)
-		must(t, err)
+		await.NoError(t, err)
 		t.Cleanup(func() { c.Close() })
 		c.Write([]byte("GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 		go func() {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
 
@@ -118,7 +119,7 @@ func TestReportIsSmall(t *testing.T) {
 	}
 	size := func() int {
 		b, err := json.Marshal(NewReport(d, time.Minute))
-		must(t, err)
+		await.NoError(t, err)
 		return len(b)
 	}
 	if n := size(); n > 1000 {
@@ -142,7 +143,7 @@ func TestReportIsSmall(t *testing.T) {
 // The example in the documentation has the fields of a report, and each field is explained or in the example.
 func TestReportDocs(t *testing.T) {
 	text, err := os.ReadFile("../../docs/fleet.md")
-	must(t, err)
+	await.NoError(t, err)
 	_, section, _ := strings.Cut(string(text), "\n## The report\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	_, example, _ := strings.Cut(section, "```json\n")
@@ -150,9 +151,9 @@ func TestReportDocs(t *testing.T) {
 	var r Report
 	d := json.NewDecoder(strings.NewReader(example))
 	d.DisallowUnknownFields()
-	must(t, d.Decode(&r))
+	await.NoError(t, d.Decode(&r))
 	again, err := json.Marshal(&r)
-	must(t, err)
+	await.NoError(t, err)
 	var short bytes.Buffer
 	if err := json.Compact(&short, []byte(example)); err != nil || short.String() != string(again) {
 		t.Errorf("the example is\n%s, %v\nthe same report is\n%s", &short, err, again)
@@ -172,7 +173,7 @@ func TestReportDocs(t *testing.T) {
 func TestGiantReport(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", path)
-	must(t, err)
+	await.NoError(t, err)
 	size := 0
 	server := http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "%q", strings.Repeat("x", size))

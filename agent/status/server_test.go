@@ -67,7 +67,7 @@ func start(t *testing.T, g *gateway, changes ...func(*Server)) (s *Server, stop 
 // serve runs s until stop is called or the test ends.
 func serve(t *testing.T, s *Server) (stop func()) {
 	t.Helper()
-	must(t, s.Listen())
+	await.NoError(t, s.Listen())
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
@@ -112,10 +112,10 @@ func TestStatusOverTheSocket(t *testing.T) {
 func get(t *testing.T, url string) (int, string) {
 	t.Helper()
 	r, err := http.Get(url)
-	must(t, err)
+	await.NoError(t, err)
 	defer r.Body.Close()
 	b, err := io.ReadAll(r.Body)
-	must(t, err)
+	await.NoError(t, err)
 	return r.StatusCode, string(b)
 }
 
@@ -212,7 +212,7 @@ func TestAccess(t *testing.T) {
 	s, _ := start(t, g)
 	public := &http.Server{Handler: s.handler(anyNetwork)}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	await.NoError(t, err)
 	go public.Serve(l)
 	defer public.Close()
 	for path, want := range map[string]int{"/tail": 404, "/debug/pprof/heap": 404, "/status": 200, "/nothing": 404} {
@@ -247,10 +247,10 @@ func TestAccess(t *testing.T) {
 		{"localhost:8080", "/tail?n=-1", 400}, {"[::1]:8080", "/tail?n=-1", 400}, {"127.0.0.1", "/status", 200},
 	} {
 		req, err := http.NewRequest("GET", local+test.path, nil)
-		must(t, err)
+		await.NoError(t, err)
 		req.Host = test.host
 		r, err := http.DefaultClient.Do(req)
-		must(t, err)
+		await.NoError(t, err)
 		r.Body.Close()
 		if r.StatusCode != test.want {
 			t.Errorf("host %s, %s: got %d, want %d", test.host, test.path, r.StatusCode, test.want)
@@ -284,7 +284,7 @@ func TestOpenAddressNamesNoDevice(t *testing.T) {
 
 func TestSocketFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
-	must(t, os.WriteFile(path, []byte("x"), 0o600))
+	await.NoError(t, os.WriteFile(path, []byte("x"), 0o600))
 	if err := (&Server{Socket: path}).Listen(); err == nil || !strings.Contains(err.Error(), "is not a socket") {
 		t.Errorf("Listen at the path of another file: got %v, want an error", err)
 	}
@@ -294,7 +294,7 @@ func TestSocketFile(t *testing.T) {
 	}
 
 	old, err := net.Listen("unix", path)
-	must(t, err)
+	await.NoError(t, err)
 	if err := (&Server{Socket: path}).Listen(); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("socket in use: got %v, want an error", err)
 	}
@@ -304,10 +304,10 @@ func TestSocketFile(t *testing.T) {
 		t.Errorf("socket file of a killed gateway: got %v, want ErrNotRunning", err)
 	}
 	s := &Server{Socket: path, Gatherer: example()}
-	must(t, s.Listen())
+	await.NoError(t, s.Listen())
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	must(t, s.Run(ctx))
+	await.NoError(t, s.Run(ctx))
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("socket file after Run: got %v, want ErrNotExist", err)
 	}
@@ -345,7 +345,7 @@ func TestSetValue(t *testing.T) {
 func metricsOf(t *testing.T, d *Document) string {
 	t.Helper()
 	var b strings.Builder
-	must(t, WriteMetrics(&b, d))
+	await.NoError(t, WriteMetrics(&b, d))
 	return b.String()
 }
 
@@ -355,12 +355,5 @@ func expectMetrics(t *testing.T, metrics string, lines ...string) {
 		if !strings.Contains("\n"+metrics, "\n"+line+"\n") {
 			t.Errorf("the metrics lack %s", line)
 		}
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/quorum"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
@@ -54,7 +55,7 @@ func TestSiteMetrics(t *testing.T) {
 func TestSiteJSONRoundTrip(t *testing.T) {
 	d := siteDocument()
 	b, err := json.Marshal(d)
-	must(t, err)
+	await.NoError(t, err)
 	got := new(Document)
 	if err := json.Unmarshal(b, got); err != nil || !reflect.DeepEqual(got, d) {
 		t.Errorf("%v\n got %+v\nwant %+v", err, got, d)

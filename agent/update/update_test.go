@@ -18,16 +18,9 @@ import (
 	"cistern/gossip/await"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func newKeys(t *testing.T) (dir string) {
 	dir = t.TempDir()
-	must(t, update.WriteKeys(dir))
+	await.NoError(t, update.WriteKeys(dir))
 	return dir
 }
 
@@ -37,16 +30,16 @@ func signed(t *testing.T, keys, version, architecture string) ([]byte, string) {
 	path := filepath.Join(t.TempDir(), "p.deb")
 	updatetest.WritePackage(t, path, version, architecture)
 	signature, err := update.Sign(path, filepath.Join(keys, update.PrivateFile))
-	must(t, err)
+	await.NoError(t, err)
 	content, err := os.ReadFile(path)
-	must(t, err)
+	await.NoError(t, err)
 	return content, signature
 }
 
 func TestKeysAreNotReplaced(t *testing.T) {
 	for _, removed := range []string{update.PrivateFile, update.PublicFile} {
 		keys := newKeys(t)
-		must(t, os.Remove(filepath.Join(keys, removed)))
+		await.NoError(t, os.Remove(filepath.Join(keys, removed)))
 		err := update.WriteKeys(keys)
 		if left, _ := os.ReadDir(keys); !errors.Is(err, fs.ErrExist) || len(left) != 1 {
 			t.Errorf("without %s: got %v and the files %v, want fs.ErrExist and no new file", removed, err, left)
@@ -60,12 +53,12 @@ func TestReadPackage(t *testing.T) {
 		t.Skip(err)
 	}
 	root, path := t.TempDir(), filepath.Join(t.TempDir(), "p.deb")
-	must(t, os.Mkdir(filepath.Join(root, "DEBIAN"), 0o755))
-	must(t, os.Chmod(filepath.Join(root, "DEBIAN"), 0o755))
+	await.NoError(t, os.Mkdir(filepath.Join(root, "DEBIAN"), 0o755))
+	await.NoError(t, os.Chmod(filepath.Join(root, "DEBIAN"), 0o755))
 	build := func(name, compression string) {
 		control := "Package: " + name + "\nVersion: 1:1.0~rc1+2\nArchitecture: armhf\nMaintainer: m\nDescription: d\n Version: 7\n"
-		must(t, os.WriteFile(filepath.Join(root, "DEBIAN/control"), []byte(control), 0o644))
-		must(t, exec.Command("dpkg-deb", "-Z"+compression, "--build", root, path).Run())
+		await.NoError(t, os.WriteFile(filepath.Join(root, "DEBIAN/control"), []byte(control), 0o644))
+		await.NoError(t, exec.Command("dpkg-deb", "-Z"+compression, "--build", root, path).Run())
 	}
 	for _, compression := range []string{"none", "zstd", "xz", "gzip"} {
 		build("cistern", compression)
@@ -74,9 +67,9 @@ func TestReadPackage(t *testing.T) {
 		}
 	}
 	info, err := os.Stat(path)
-	must(t, err)
+	await.NoError(t, err)
 	for size := info.Size() - 2; size >= 0; size-- { // the last byte may be padding
-		must(t, os.Truncate(path, size))
+		await.NoError(t, os.Truncate(path, size))
 		if _, err := update.ReadPackage(path); !errors.Is(err, update.ErrTruncated) && !errors.Is(err, update.ErrNotPackage) {
 			t.Fatalf("the first %d bytes: got %v, want that the package is incomplete", size, err)
 		}
@@ -116,8 +109,8 @@ func TestReceiveRefuses(t *testing.T) {
 			t.Errorf("%s: left behind: %v", name, left)
 		}
 	}
-	must(t, s.Receive(t.Context(), bytes.NewReader(older), olderSignature, "1.9"))
-	must(t, os.Remove(filepath.Join(string(s), "etc/cistern/update.pub")))
+	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(older), olderSignature, "1.9"))
+	await.NoError(t, os.Remove(filepath.Join(string(s), "etc/cistern/update.pub")))
 	if err := s.Receive(t.Context(), bytes.NewReader(good), signature, ""); err == nil || !strings.Contains(err.Error(), "copy update.pub to /etc/cistern/") {
 		t.Errorf("without a key: got %v, want the place for one", err)
 	}
@@ -127,11 +120,11 @@ func TestInstall(t *testing.T) {
 	keys, verdict := newKeys(t), make(chan string)
 	s := updatetest.Start(t, "1.0", keys, func(string) string { return <-verdict })
 	file, signature := signed(t, keys, "1.1", "arm64")
-	must(t, s.Receive(t.Context(), bytes.NewReader(file), signature, ""))
+	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature, ""))
 	if err := s.Install(t.Context(), "1.2"); err == nil {
 		t.Error("Install takes the package of another version")
 	}
-	must(t, s.Install(t.Context(), "1.1"))
+	await.NoError(t, s.Install(t.Context(), "1.1"))
 	if err := s.Install(t.Context(), "1.1"); err == nil || !strings.Contains(err.Error(), "on trial") {
 		t.Errorf("during the trial: got %v, want a refusal", err)
 	}
@@ -146,7 +139,7 @@ func TestInstall(t *testing.T) {
 func TestInstallWithoutInstaller(t *testing.T) {
 	root := t.TempDir()
 	inbox := filepath.Join(root, "run/cistern")
-	must(t, os.MkdirAll(inbox, 0o700))
+	await.NoError(t, os.MkdirAll(inbox, 0o700))
 	updatetest.WritePackage(t, filepath.Join(inbox, "update.deb"), "1.1", "arm64")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/broker"
 	"cistern/bridge/mqtt"
+	"cistern/gossip/await"
 )
 
 // directory has password hashes by user name.
@@ -25,15 +26,15 @@ func (d directory) Get(name string) ([]byte, bool) {
 func TestSiteUsers(t *testing.T) {
 	hashed := func(password string) string {
 		h, err := Hash(password, false)
-		must(t, err)
+		await.NoError(t, err)
 		return h
 	}
 	site := directory{"adam": hashed("of the site"), "eve": hashed("old"), "bad": "no hash"}
 	v, err := NewVerifier(newFile(t, "adam", "of the file"))
-	must(t, err)
+	await.NoError(t, err)
 	v.Site = site
 	siteOnly, err := NewVerifier("")
-	must(t, err)
+	await.NoError(t, err)
 	siteOnly.Site = site
 	check := func(v *Verifier, user, password string, ok bool) {
 		t.Helper()
@@ -82,7 +83,7 @@ func TestSCRAMKeys(t *testing.T) {
 	hash, _ := Hash("secret", false)
 	other, _ := Hash("other", false)
 	v, err := NewVerifier(write(t, "new:"+hash+"\nold:"+withoutSCRAM(hash)+"\nedited:"+withoutSCRAM(other)+hash[len(withoutSCRAM(hash)):]+"\n"))
-	must(t, err)
+	await.NoError(t, err)
 	for user, want := range map[string]bool{"new": true, "old": false, "edited": false, "unknown": false} {
 		keys := v.SCRAM(user)
 		logsIn := func(salted []byte) bool {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt"
+	"cistern/gossip/await"
 	"cistern/gossip/textfile"
 )
 
@@ -34,7 +35,7 @@ func newFile(t *testing.T, nameAndPassword ...string) string {
 
 func edit(t *testing.T, path string, change func(*File) error) {
 	t.Helper()
-	must(t, Edit(path, change))
+	await.NoError(t, Edit(path, change))
 }
 
 func TestFile(t *testing.T) {
@@ -82,7 +83,7 @@ func TestFile(t *testing.T) {
 func write(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "users")
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
@@ -90,7 +91,7 @@ func write(t *testing.T, text string) string {
 func TestBadLines(t *testing.T) {
 	hashed := func(password string) string {
 		h, err := newHash(password, iterations)
-		must(t, err)
+		await.NoError(t, err)
 		return h.text
 	}
 	old, good := "eve:"+hashed("old")+"\n", "eve:"+hashed("x")+"\n"
@@ -117,7 +118,7 @@ func TestBadLines(t *testing.T) {
 		" eve : " + hashed("x") + ":further":                        "",
 	} {
 		f, err := Open(write(t, text))
-		must(t, err)
+		await.NoError(t, err)
 		if !slices.Equal(f.Names(), []string{"eve"}) || !f.users["eve"].matches([]byte("x")) {
 			t.Errorf("%.200q: got users %v, want only eve", text, f.Names())
 		}
@@ -144,7 +145,7 @@ func TestEditKeepsBadLines(t *testing.T) {
 func TestVerifier(t *testing.T) {
 	path := newFile(t, "adam", "right")
 	v, err := NewVerifier(path)
-	must(t, err)
+	await.NoError(t, err)
 	check := func(user, password string) error {
 		return v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password))
 	}
@@ -174,13 +175,13 @@ func TestVerifier(t *testing.T) {
 func TestVerifierSeesChanges(t *testing.T) {
 	path := newFile(t, "adam", "old", "eve", "pw")
 	v, err := NewVerifier(path)
-	must(t, err)
-	must(t, v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("old")))
+	await.NoError(t, err)
+	await.NoError(t, v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("old")))
 	edit(t, path, func(f *File) error {
 		return errors.Join(f.Set("adam", "new"), f.Remove("eve"))
 	})
 	later := time.Now().Add(time.Minute) // for file systems with coarse times
-	must(t, os.Chtimes(path, later, later))
+	await.NoError(t, os.Chtimes(path, later, later))
 	v.watch = textfile.NewWatch(path) // checks the file at once
 	for user, password := range map[string]string{"adam": "old", "eve": "pw"} {
 		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); !errors.Is(err, mqtt.ErrBadCredentials) {
@@ -192,7 +193,7 @@ func TestVerifierSeesChanges(t *testing.T) {
 	}
 
 	// While the file can't be read, the users that it had can connect.
-	must(t, os.Remove(path))
+	await.NoError(t, os.Remove(path))
 	v.watch = textfile.NewWatch(path)
 	if err := v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("new")); err != nil {
 		t.Errorf("known user without a file: %v", err)
@@ -245,7 +246,7 @@ func TestOtherHashes(t *testing.T) {
 // A file of mosquitto_passwd 2.0.11 works unchanged.
 func TestMosquittoPasswd(t *testing.T) {
 	v, err := NewVerifier("testdata/mosquitto_passwd")
-	must(t, err)
+	await.NoError(t, err)
 	if err := v.Problem(); err != nil {
 		t.Error(err)
 	}
@@ -267,11 +268,4 @@ func FuzzParse(f *testing.F) {
 		file := &File{path: "f", users: map[string]hash{}}
 		file.parse([]byte(text))
 	})
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -8,14 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"cistern/gossip/await"
+)
 
 // eachDrive runs a test with a mounted drive and with an image file. Both have these files.
 func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, place string, d drive)) {
@@ -23,9 +18,9 @@ func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, pl
 		t.Run(name, func(t *testing.T) {
 			place := makeDrive(t)
 			d, err := openDrive(place)
-			must(t, err)
+			await.NoError(t, err)
 			for name, text := range files {
-				must(t, d.write(name, []byte(text)))
+				await.NoError(t, d.write(name, []byte(text)))
 			}
 			test(t, place, d)
 		})
@@ -40,8 +35,8 @@ func newImage(t *testing.T) string {
 	path, mbr := filepath.Join(t.TempDir(), "a card.img"), make([]byte, sectorBytes)
 	mbr[mbrFirstStart+1] = 0x20
 	copy(mbr[sectorBytes-2:], mbrSignature)
-	must(t, os.WriteFile(path, mbr, 0o600))
-	must(t, os.Truncate(path, 44<<20))
+	await.NoError(t, os.WriteFile(path, mbr, 0o600))
+	await.NoError(t, os.Truncate(path, 44<<20))
 	if out, err := exec.Command("mformat", "-i", path+"@@4M", "-F", "-T", "81920", "::").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -53,7 +48,7 @@ func site(t *testing.T, names ...string) Content {
 	c := Content{Site: map[string]string{}}
 	for i, name := range names {
 		c.Site[name] = filepath.Join(t.TempDir(), fmt.Sprint(i))
-		must(t, os.WriteFile(c.Site[name], []byte(name), 0o600))
+		await.NoError(t, os.WriteFile(c.Site[name], []byte(name), 0o600))
 	}
 	return c
 }
@@ -132,7 +127,7 @@ func TestIncompleteCardInstallsNothing(t *testing.T) {
 	files := map[string][]byte{triggerFile: nil, "cistern/cistern_arm64.deb": nil, "cistern/site/users": nil}
 	for room := range len(files) + 1 {
 		d := mounted(t.TempDir())
-		must(t, write(d, files))
+		await.NoError(t, write(d, files))
 		err := write(&fullDrive{d, room}, files)
 		if _, missing := d.read(setupFile); err == nil || missing == nil {
 			t.Errorf("room for %d files: got %v, and a setup script: %t", room, err, missing == nil)

@@ -1,5 +1,5 @@
-// Package await lets tests wait for events. Tests don't wait for a fixed time, since a busy machine may need
-// longer.
+// Package await lets tests wait for events, and end at an error. Tests don't wait for a fixed time, since a busy
+// machine may need longer.
 package await
 
 import (
@@ -56,4 +56,12 @@ func Context(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeoutCause(t.Context(), Limit, fmt.Errorf("a hang: not done after %s", Limit))
 	t.Cleanup(cancel)
 	return ctx
+}
+
+// NoError ends the test if err is not nil.
+func NoError(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

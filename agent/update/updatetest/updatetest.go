@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/update"
 	"cistern/gossip/atomicfile"
+	"cistern/gossip/await"
 	"cistern/gossip/retry"
 )
 
@@ -23,15 +24,15 @@ func WritePackage(t testing.TB, path, version, architecture string) {
 	t.Helper()
 	var control bytes.Buffer
 	text, archive := controlFile(version, architecture), tar.NewWriter(&control)
-	must(t, archive.WriteHeader(&tar.Header{Name: "./control", Size: int64(len(text))}))
+	await.NoError(t, archive.WriteHeader(&tar.Header{Name: "./control", Size: int64(len(text))}))
 	_, err := archive.Write([]byte(text))
-	must(t, err)
-	must(t, archive.Close())
+	await.NoError(t, err)
+	await.NoError(t, archive.Close())
 	member := func(name string, content []byte) string {
 		return fmt.Sprintf("%-48s%-10d`\n%s", name, len(content), content)
 	}
 	deb := "!<arch>\n" + member("debian-binary", []byte("2.0\n")) + member("control.tar", control.Bytes()) + member("data.tar", make([]byte, 1<<20))
-	must(t, os.WriteFile(path, []byte(deb), 0o644))
+	await.NoError(t, os.WriteFile(path, []byte(deb), 0o644))
 }
 
 func controlFile(version, architecture string) string {
@@ -47,9 +48,9 @@ func Start(t testing.TB, version, keys string, trial func(version string) (why s
 	}
 	s := &system{t, t.TempDir()}
 	public, err := os.ReadFile(filepath.Join(keys, update.PublicFile))
-	must(t, err)
+	await.NoError(t, err)
 	s.write("etc/cistern/"+update.PublicFile, string(public))
-	must(t, os.MkdirAll(filepath.Join(s.root, "run/cistern"), 0o700))
+	await.NoError(t, os.MkdirAll(filepath.Join(s.root, "run/cistern"), 0o700))
 	s.install(version)
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -101,12 +102,5 @@ func (s *system) write(name, text string) {
 	}
 	if err != nil {
 		s.t.Error(err)
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -51,7 +51,7 @@ var sequenceRequests = []kmsg.Key{kmsg.Produce, kmsg.Metadata, kmsg.InitProducer
 func readRows(t *testing.T) (rows []row) {
 	t.Helper()
 	document, err := os.ReadFile("../../../docs/centre.md")
-	must(t, err)
+	await.NoError(t, err)
 	_, document, _ = bytes.Cut(document, []byte("\n## Kafka\n"))
 	document, _, _ = bytes.Cut(document, []byte("\n## "))
 	for line := range strings.Lines(string(document)) {
@@ -119,15 +119,15 @@ func namesOf(holds func(*kerr.Error) bool) (names []string) {
 
 func TestDocumentedTestsExist(t *testing.T) {
 	document, err := os.ReadFile("../../../docs/centre.md")
-	must(t, err)
+	await.NoError(t, err)
 	sinks, err := filepath.Glob("../*sink/*_test.go")
-	must(t, err)
+	await.NoError(t, err)
 	realKafka, err := filepath.Glob("../../../cross/kafka/*_test.go")
-	must(t, err)
+	await.NoError(t, err)
 	var tests []byte
 	for _, name := range append(sinks, realKafka...) {
 		text, err := os.ReadFile(name)
-		must(t, err)
+		await.NoError(t, err)
 		tests = append(tests, text...)
 	}
 	for _, name := range regexp.MustCompile("`(Test[A-Za-z0-9]+)").FindAllSubmatch(document, -1) {
@@ -273,9 +273,9 @@ func (c *testCentre) expectTimes(log *sinktest.Log) {
 	want := map[string]int64{}
 	for rest := stored(c.t, log); len(rest) > 0; {
 		b, next, err := batch.Next(rest)
-		must(c.t, err)
+		await.NoError(c.t, err)
 		for r, err := range batch.Records(b, batch.DecodedBytesMax) {
-			must(c.t, err)
+			await.NoError(c.t, err)
 			want[string(r.Value)] = r.Timestamp
 		}
 		rest = next

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/bridge/kafka"
+	"cistern/gossip/await"
 )
 
 // A request has the oldest batch of each partition, as many
@@ -86,7 +87,7 @@ func TestFailedBatchHaltsSender(t *testing.T) {
 // A duplicate batch is stored, at an unknown offset.
 func TestFinishBatch(t *testing.T) {
 	sink, err := New(Config{Client: kafka.Config{Brokers: []string{"kafka1:9092"}}})
-	must(t, err)
+	await.NoError(t, err)
 	for _, c := range []struct {
 		name         string
 		result       kafka.Produced

@@ -77,13 +77,6 @@ func latest() []kfake.Opt {
 // isThorough enables runs that take long and seldom find a fault.
 var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // testCentre is the Kafka cluster of a test.
 type testCentre struct {
 	t        testing.TB
@@ -145,7 +138,7 @@ func fakeCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 func (c *testCentre) start() {
 	c.t.Helper()
 	fake, err := kfake.NewCluster(c.opts...)
-	must(c.t, err)
+	await.NoError(c.t, err)
 	c.t.Cleanup(fake.Close)
 	c.fake, c.seeds = fake, fake.ListenAddrs()
 }
@@ -154,7 +147,7 @@ func (c *testCentre) start() {
 func (c *testCentre) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.seeds...), kgo.Dialer(c.dial), kgo.DisableClientMetrics())...)
-	must(c.t, err)
+	await.NoError(c.t, err)
 	c.t.Cleanup(client.Close)
 	return client
 }
@@ -166,7 +159,7 @@ func (c *testCentre) create(topic string, partitions int32) {
 	client := c.client()
 	defer client.Close()
 	_, err := kadm.NewClient(client).CreateTopic(c.t.Context(), partitions, -1, nil, topic)
-	must(c.t, err)
+	await.NoError(c.t, err)
 }
 
 var names atomic.Int64
@@ -202,7 +195,7 @@ func appendLarge(t testing.TB, log *sinktest.Log, bytes int) {
 // stored returns all batches of a log.
 func stored(t testing.TB, log *sinktest.Log) []byte {
 	b, err := log.Read(0, nil, math.MaxInt)
-	must(t, err)
+	await.NoError(t, err)
 	return b
 }
 
@@ -244,7 +237,7 @@ func (c *testCentre) alter(topic, key, value string) {
 	c.t.Helper()
 	change := []kadm.AlterConfig{{Name: key, Value: &value}}
 	_, err := c.admin().AlterTopicConfigs(c.t.Context(), change, topic)
-	must(c.t, err)
+	await.NoError(c.t, err)
 }
 
 func (c *testCentre) remove(topic string) {
@@ -252,7 +245,7 @@ func (c *testCentre) remove(topic string) {
 	client := c.client()
 	defer client.Close()
 	_, err := kadm.NewClient(client).DeleteTopic(c.t.Context(), topic)
-	must(c.t, err)
+	await.NoError(c.t, err)
 }
 
 func (c *testCentre) forMode(m Mode) *testCentre { c.mode = m; return c }
@@ -282,7 +275,7 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	defer client.Close()
 	admin := kadm.NewClient(client)
 	ends, err := admin.ListEndOffsets(ctx, topic)
-	must(c.t, err)
+	await.NoError(c.t, err)
 	end, _ := ends.Lookup(topic, partition)
 	var records []*kgo.Record
 	for next := int64(0); next < end.Offset; {
@@ -364,7 +357,7 @@ func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	s.sink.Mode, s.sink.Site, s.sink.Logger = cmp.Or(s.sink.Mode, c.mode), "plant", cmp.Or(s.sink.Logger, sinktest.Logger())
 	s.drain.Logger, s.drain.Now = s.sink.Logger, s.sink.Now
 	sink, err := New(s.sink)
-	must(c.t, err)
+	await.NoError(c.t, err)
 	return &gateway{sinktest.Start(c.t, sink, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Alone: s.alone}, logs...), c.t, sink}
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/gossip/await"
 	"cistern/segstore/batch"
 )
 
@@ -130,7 +131,7 @@ func TestPostShowsWrongClock(t *testing.T) {
 			return produceResponse(r, kmsg.ProduceResponseTopicPartition{LogAppendTime: time.Now().UnixMilli()})
 		})
 		g := c.gateway(setup{sink: Config{Now: func() time.Time { return time.Now().Add(years) }}})
-		must(t, g.sink.Post(t.Context(), "t", "k", []byte("v")))
+		await.NoError(t, g.sink.Post(t.Context(), "t", "k", []byte("v")))
 		if got := g.sink.Uplink().ClockAheadSeconds; got != int64(years.Seconds()) {
 			t.Errorf("the clock is %d s ahead in the status, want %s", got, years)
 		}

@@ -20,6 +20,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -271,7 +272,7 @@ func TestExpiredProducerID(t *testing.T) {
 			t.Fatalf("cursor after the crash: got %+v, want position 0 in doubt", cursor)
 		}
 		c.fake.Close()
-		must(t, errors.Join(os.RemoveAll(filepath.Join(dir, "pids.log")), os.RemoveAll(filepath.Join(dir, "seq_windows.json"))))
+		await.NoError(t, errors.Join(os.RemoveAll(filepath.Join(dir, "pids.log")), os.RemoveAll(filepath.Join(dir, "seq_windows.json"))))
 		c.start()
 		c.drain(setup{state: crashed}, log.Fill(t, 10, 10))
 		c.expectAll(log)

@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/await"
 	"cistern/segstore/batch"
 )
 
@@ -25,7 +26,7 @@ func TestLeaderMoves(t *testing.T) {
 		for round := range int32(30) {
 			for _, l := range logs {
 				l.Fill(t, 1, 5)
-				must(t, c.fake.MoveTopicPartition("t", l.ID.Partition, round%3))
+				await.NoError(t, c.fake.MoveTopicPartition("t", l.ID.Partition, round%3))
 			}
 		}
 		g.finish(logs...)

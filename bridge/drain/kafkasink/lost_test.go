@@ -15,13 +15,14 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/await"
 )
 
 // cursorOf decodes the stored cursor of a log's partition.
 func cursorOf(t *testing.T, s *sinktest.State, log *sinktest.Log) drain.Cursor {
 	t.Helper()
 	c, err := drain.DecodeCursor(s.Get(drain.StateKey(log.ID)))
-	must(t, err)
+	await.NoError(t, err)
 	return c
 }
 
@@ -30,7 +31,7 @@ func editCursor(t *testing.T, s *sinktest.State, log *sinktest.Log, change func(
 	t.Helper()
 	c := cursorOf(t, s, log)
 	change(&c)
-	must(t, s.PutSync(drain.StateKey(log.ID), drain.EncodeCursor(c)))
+	await.NoError(t, s.PutSync(drain.StateKey(log.ID), drain.EncodeCursor(c)))
 }
 
 // The centre has lost acknowledged records, and the gateway sends them again. The log there ends before them, or it is long
@@ -95,7 +96,7 @@ func TestRecreatedTopicWithGap(t *testing.T) {
 		refused := kadm.Offsets{}
 		refused.AddOffset("t", 0, 30, -1)
 		_, err := c.admin().DeleteRecords(t.Context(), refused)
-		must(t, err)
+		await.NoError(t, err)
 		editCursor(t, state, log, func(c *drain.Cursor) {
 			c.Position, c.InDoubt, c.Seed = 10, true, 1
 			c.Target.TopicID = [16]byte{1, 2, 3} // of the deleted topic
@@ -173,7 +174,7 @@ func TestTakeoverWithStaleMetadata(t *testing.T) {
 		c.remove("t")
 		c.create("t", 2)
 		c.drain(setup{state: next.State}, log)
-		must(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.Tenure{Epoch: sinktest.Epoch}))
+		await.NoError(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.Tenure{Epoch: sinktest.Epoch}))
 		next.AwaitDrained(nil, log)
 		c.expectAll(log)
 		if cursorOf(t, next.State, log).Target.TopicID != c.fake.TopicInfo("t").TopicID {

@@ -22,7 +22,7 @@ func TestPost(t *testing.T) {
 	g := c.gateway(setup{sink: Config{CreateTopics: true, Topic: "other.{stream}"}}, paused)
 	ctx := await.Context(t)
 	for _, post := range [][2]string{{"plant/a", "1"}, {"plant/b", "2"}, {"plant/a", "3"}, {"plant/b", ""}} {
-		must(t, g.sink.Post(ctx, topic, post[0], []byte(post[1])))
+		await.NoError(t, g.sink.Post(ctx, topic, post[0], []byte(post[1])))
 	}
 	var got []string
 	for _, r := range c.records(topic, 0) {
@@ -39,7 +39,7 @@ func TestPost(t *testing.T) {
 		t.Errorf("got %q", all)
 	}
 	configs, err := c.admin().DescribeTopicConfigs(ctx, topic)
-	must(t, err)
+	await.NoError(t, err)
 	settings := map[string]string{}
 	for _, s := range configs[0].Configs {
 		settings[s.Key] = s.MaybeValue()

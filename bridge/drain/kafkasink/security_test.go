@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
+	"cistern/gossip/await"
 )
 
 func secret(text string) func(context.Context) (string, error) {
@@ -64,7 +65,7 @@ func TestTLSAndSASL(t *testing.T) {
 			s.sink.Client.SASL = tt.sasl
 			if tt.tls != nil {
 				cfg, err := tt.tls.Load()
-				must(t, err)
+				await.NoError(t, err)
 				cfg.Time = tt.time
 				s.sink.Client.TLS = func() *tls.Config { return cfg }
 			}

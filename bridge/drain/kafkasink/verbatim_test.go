@@ -41,9 +41,9 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 			}
 			for len(stored) > 0 {
 				onFlash, restStored, err := batch.Next(stored)
-				must(t, err)
+				await.NoError(t, err)
 				atCentre, restGot, err := batch.Next(got)
-				must(t, err)
+				await.NoError(t, err)
 				stored, got = restStored, restGot
 				a, _ := batch.ParseHeader(onFlash)
 				b, err := batch.Verify(atCentre)
@@ -71,11 +71,11 @@ func (c *testCentre) fetch(t *testing.T, topic string, size int) []byte {
 	defer k.Close()
 	ctx := await.Context(t)
 	cluster, err := k.Metadata(ctx, topic)
-	must(t, err)
+	await.NoError(t, err)
 	var all []byte
 	for next := int64(0); len(all) < size; {
 		f, err := k.Fetch(ctx, cluster.Topics[topic].Partitions[0].Leader, topic, 0, next, kafka.FetchBytesMax)
-		must(t, err)
+		await.NoError(t, err)
 		before := next
 		for rest := f.Batches; ; {
 			b, r, err := batch.Next(rest)
