@@ -37,42 +37,42 @@ func newClockGateway(t *testing.T, c config.Config, boot int) *clockGateway {
 }
 
 // bootedAt returns the right time of the boot, in ms since 1970.
-func (b *clockGateway) bootedAt() int64 { return b.at.Add(-clockError - time.Hour).UnixMilli() }
+func (c *clockGateway) bootedAt() int64 { return c.at.Add(-clockError - time.Hour).UnixMilli() }
 
 func bootName(n int) string { return fmt.Sprintf("%032x", n) }
 
-func (b *clockGateway) storedBoots() string { return string(b.agent.store.State().Get("clock/boots")) }
+func (c *clockGateway) storedBoots() string { return string(c.agent.store.State().Get("clock/boots")) }
 
 // start starts the agent, and waits until devices can connect. The agent runs until stop, or until the end of the test.
-func (b *clockGateway) start() {
-	b.t.Helper()
-	b.startAgent()
-	b.agent.awaitMQTT(b.t)
+func (c *clockGateway) start() {
+	c.t.Helper()
+	c.startAgent()
+	c.agent.awaitMQTT(c.t)
 }
 
 // startAgent starts the agent, and does not wait.
-func (b *clockGateway) startAgent() {
-	a := New(b.config, "test", testLog(b.t))
+func (c *clockGateway) startAgent() {
+	a := New(c.config, "test", testLog(c.t))
 	now := func() time.Time {
-		if b.synced.Load() {
-			return b.at.Add(-clockError)
+		if c.synced.Load() {
+			return c.at.Add(-clockError)
 		}
-		return b.at
+		return c.at
 	}
-	a.clock = clock.New(clock.Source{Now: now, IsSynced: b.synced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: b.boot})
-	b.agent, b.stop = a, run(b.t, a)
+	a.clock = clock.New(clock.Source{Now: now, IsSynced: c.synced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: c.boot})
+	c.agent, c.stop = a, run(c.t, a)
 }
 
 // publish publishes n records, numbered from first on, and waits until they are confirmed. It returns the times before the
 // first and after the last.
-func (b *clockGateway) publish(first, n int) (from, to time.Time) {
-	b.t.Helper()
-	client := connect(b.t, b.agent.mqtt.Load().Addrs()[0].String(), "press")
+func (c *clockGateway) publish(first, n int) (from, to time.Time) {
+	c.t.Helper()
+	client := connect(c.t, c.agent.mqtt.Load().Addrs()[0].String(), "press")
 	defer client.Disconnect(0)
 	from = time.Now()
 	for i := range n {
 		if token := client.Publish("plant/press", 1, false, fmt.Sprint(first+i)); !token.WaitTimeout(await.Limit) || token.Error() != nil {
-			b.t.Fatalf("publish: %v", token.Error())
+			c.t.Fatalf("publish: %v", token.Error())
 		}
 	}
 	return from, time.Now()

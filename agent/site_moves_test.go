@@ -42,8 +42,8 @@ type movingGateway struct {
 	site   config.Site
 }
 
-func (w *moveTest) newGateway() *movingGateway {
-	t, g := w.t, &movingGateway{moveTest: w}
+func (m *moveTest) newGateway() *movingGateway {
+	t, g := m.t, &movingGateway{moveTest: m}
 	g.config = newAgent(t, fmt.Sprintf(`
 [gateway]
 name = 'g'
@@ -59,68 +59,68 @@ raft_lease = '100ms'
 [uplink.kafka]
 brokers = ['127.0.0.1:%d']
 topic = '{stream}'
-`, w.keyFile, porttest.Number(t), porttest.Reserve(t), w.port)).config
+`, m.keyFile, porttest.Number(t), porttest.Reserve(t), m.port)).config
 	g.site = g.config.Site
 	return g
 }
 
-func (w *moveTest) startCentre() { w.centre = newCentre(w.t, 7, kfake.Ports(w.port)) }
+func (m *moveTest) startCentre() { m.centre = newCentre(m.t, 7, kfake.Ports(m.port)) }
 
 // runOnce starts the gateway, publishes n records, and stops it. If there is a centre, it waits until all are drained.
-func (w *movingGateway) runOnce(n int) {
-	w.t.Helper()
-	a, stop := w.start()
-	w.publish(a, n)
-	if w.centre != nil {
-		await.True(w.t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "all to be drained")
+func (m *movingGateway) runOnce(n int) {
+	m.t.Helper()
+	a, stop := m.start()
+	m.publish(a, n)
+	if m.centre != nil {
+		await.True(m.t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "all to be drained")
 	}
 	stop()
 }
 
 // publish appends n records, and waits until they are confirmed.
-func (w *moveTest) publish(a *Agent, n int) {
-	w.t.Helper()
+func (m *moveTest) publish(a *Agent, n int) {
+	m.t.Helper()
 	for range n {
-		w.published++
-		partition := int32(w.published) % a.partitions("mqtt")
-		a.append(w.t, metadata.PartitionID{Stream: "mqtt", Partition: partition}, batch.Record{Value: fmt.Append(nil, w.published), Timestamp: time.Now().UnixMilli()})
+		m.published++
+		partition := int32(m.published) % a.partitions("mqtt")
+		a.append(m.t, metadata.PartitionID{Stream: "mqtt", Partition: partition}, batch.Record{Value: fmt.Append(nil, m.published), Timestamp: time.Now().UnixMilli()})
 	}
 }
 
 // checkCentre checks that the centre has each confirmed record once.
-func (w *moveTest) checkCentre() {
-	w.t.Helper()
+func (m *moveTest) checkCentre() {
+	m.t.Helper()
 	counts := map[string]int{}
-	for _, r := range consume(w.t, w.centre.ListenAddrs()[0], w.published) {
+	for _, r := range consume(m.t, m.centre.ListenAddrs()[0], m.published) {
 		counts[string(r.Value)]++
 	}
-	for n := 1; n <= w.published; n++ {
+	for n := 1; n <= m.published; n++ {
 		if times := counts[fmt.Sprint(n)]; times != 1 {
-			w.t.Errorf("record %d is at the centre %d times, want once", n, times)
+			m.t.Errorf("record %d is at the centre %d times, want once", n, times)
 		}
 	}
 }
 
 // start starts the gateway, again if it returns process.ErrRestart, and waits until devices can connect.
-func (w *movingGateway) start() (a *Agent, stop func()) {
-	w.t.Helper()
+func (m *movingGateway) start() (a *Agent, stop func()) {
+	m.t.Helper()
 	for {
-		a = New(w.config, "test", testLog(w.t))
+		a = New(m.config, "test", testLog(m.t))
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan error, 1)
 		go func() { ended <- a.run(ctx) }()
-		await.True(w.t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
+		await.True(m.t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
 		if len(ended) == 0 {
 			return a, func() {
 				cancel()
 				if err := <-ended; err != nil {
-					w.t.Errorf("Run: %v", err)
+					m.t.Errorf("Run: %v", err)
 				}
 			}
 		}
 		cancel()
 		if err := <-ended; !errors.Is(err, process.ErrRestart) {
-			w.t.Fatalf("Run: %v", err)
+			m.t.Fatalf("Run: %v", err)
 		}
 	}
 }

@@ -11,12 +11,12 @@ import (
 )
 
 // usedPartitions returns the centre's partitions that have records. It also checks the number of records.
-func (w *moveTest) usedPartitions() (partitions []int32) {
-	w.t.Helper()
-	client := newClient(w.t, w.centre.ListenAddrs()[0])
-	ends, err := kadm.NewClient(client).ListEndOffsets(await.Context(w.t), "mqtt")
+func (m *moveTest) usedPartitions() (partitions []int32) {
+	m.t.Helper()
+	client := newClient(m.t, m.centre.ListenAddrs()[0])
+	ends, err := kadm.NewClient(client).ListEndOffsets(await.Context(m.t), "mqtt")
 	if err != nil {
-		w.t.Fatal(err)
+		m.t.Fatal(err)
 	}
 	records := int64(0)
 	for _, end := range ends.Offsets().Sorted() {
@@ -24,8 +24,8 @@ func (w *moveTest) usedPartitions() (partitions []int32) {
 			partitions, records = append(partitions, end.Partition), records+end.At
 		}
 	}
-	if records != int64(w.published) {
-		w.t.Errorf("the centre has %d records in partitions %v, want %d", records, partitions, w.published)
+	if records != int64(m.published) {
+		m.t.Errorf("the centre has %d records in partitions %v, want %d", records, partitions, m.published)
 	}
 	return partitions
 }

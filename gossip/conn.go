@@ -31,25 +31,25 @@ func newLimitedConn(c net.Conn, closed func(answered bool)) *limitedConn {
 }
 
 // Read implements net.Conn. It returns errConnTooLong after connBytesMax.
-func (s *limitedConn) Read(b []byte) (int, error) {
-	if s.left == 0 {
+func (l *limitedConn) Read(b []byte) (int, error) {
+	if l.left == 0 {
 		return 0, errConnTooLong
 	}
-	n, err := s.Conn.Read(b[:min(len(b), s.left)])
-	s.left -= n
+	n, err := l.Conn.Read(b[:min(len(b), l.left)])
+	l.left -= n
 	if n > 0 {
-		s.answered.Store(true)
+		l.answered.Store(true)
 	}
 	return n, err
 }
 
 // SetDeadline implements net.Conn.
-func (s *limitedConn) SetDeadline(t time.Time) error { return s.Conn.SetDeadline(t.Add(s.extra)) }
+func (l *limitedConn) SetDeadline(t time.Time) error { return l.Conn.SetDeadline(t.Add(l.extra)) }
 
 // Close implements net.Conn. The first call reports whether anything was read.
-func (s *limitedConn) Close() error {
-	err := s.Conn.Close()
-	s.closing.Do(func() { s.closed(s.answered.Load()) })
+func (l *limitedConn) Close() error {
+	err := l.Conn.Close()
+	l.closing.Do(func() { l.closed(l.answered.Load()) })
 	return err
 }
 

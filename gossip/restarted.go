@@ -34,7 +34,7 @@ func newRestartDetector() *restartDetector {
 }
 
 // setMark stores the mark in a member's answer. It does not block.
-func (p *restartDetector) setMark(name, addr string, mark []byte) {
+func (r *restartDetector) setMark(name, addr string, mark []byte) {
 	if len(mark) != processMarkLen {
 		return
 	}
@@ -42,21 +42,21 @@ func (p *restartDetector) setMark(name, addr string, mark []byte) {
 	if err != nil {
 		return
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	before, known := p.seen[name]
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	before, known := r.seen[name]
 	now := [processMarkLen]byte(mark)
 	if known && before != now {
 		select {
-		case p.restarted <- at:
+		case r.restarted <- at:
 		default:
 			return // not stored, so the next answer is a change again
 		}
 	}
-	if !known && len(p.seen) >= 2*metadata.MembersMax {
-		clear(p.seen) // removes former members; the next answers fill it again
+	if !known && len(r.seen) >= 2*metadata.MembersMax {
+		clear(r.seen) // removes former members; the next answers fill it again
 	}
-	p.seen[name] = now
+	r.seen[name] = now
 }
 
 // joinRestarted joins restarted gateways until ctx ends.

@@ -25,29 +25,29 @@ type logRecord struct {
 	value string
 }
 
-func (c logState) end() int64 { return c.start + int64(len(c.records)) }
+func (l logState) end() int64 { return l.start + int64(len(l.records)) }
 
-func (c logState) with(r logRecord) logState {
-	c.records = append(slices.Clip(c.records), r)
-	return c
+func (l logState) with(r logRecord) logState {
+	l.records = append(slices.Clip(l.records), r)
+	return l
 }
 
-func (c logState) cut(to int64) logState {
-	c.records = slices.Clip(c.records[:to-c.start])
-	return c
+func (l logState) cut(to int64) logState {
+	l.records = slices.Clip(l.records[:to-l.start])
+	return l
 }
 
-func (c logState) lastEpoch() int32 {
-	if len(c.records) == 0 {
+func (l logState) lastEpoch() int32 {
+	if len(l.records) == 0 {
 		return 0
 	}
-	return c.records[len(c.records)-1].epoch
+	return l.records[len(l.records)-1].epoch
 }
 
 // epochs returns the expected leader epochs of the log if it begins at start now.
-func (c logState) epochs(start int64) (want epochCache) {
-	for i, r := range c.records {
-		want.assign(r.epoch, c.start+int64(i))
+func (l logState) epochs(start int64) (want epochCache) {
+	for i, r := range l.records {
+		want.assign(r.epoch, l.start+int64(i))
 	}
 	return epochsFrom(want, start)
 }

@@ -197,8 +197,8 @@ type crashState[M any] struct {
 	model M
 }
 
-func (w *crashState[M]) same(o *crashState[M]) bool {
-	return w.disk.Same(o.disk) && reflect.DeepEqual(w.model, o.model)
+func (c *crashState[M]) same(o *crashState[M]) bool {
+	return c.disk.Same(o.disk) && reflect.DeepEqual(c.model, o.model)
 }
 
 // crashStates runs a script, which updates the model. It returns the states that a power cut

@@ -15,16 +15,16 @@ import (
 // from flash. It searches up to the log's end, since the high watermark may be too low after a
 // crash. It reads the log only near segments in which Open has found missing commits, and does
 // not report other damage.
-func (g *Log) Hole(from int64) (first, last int64, ok bool, err error) {
+func (l *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 	var buf []byte
-	for at, damaged := from, g.store.damagedSegments(); ; {
-		b := g.synced()
-		at = g.skipIntact(max(at, b.start), damaged)
+	for at, damaged := from, l.store.damagedSegments(); ; {
+		b := l.synced()
+		at = l.skipIntact(max(at, b.start), damaged)
 		if at >= b.limit {
 			return 0, 0, false, nil
 		}
 		c := (*CorruptError)(nil)
-		buf, err = g.readTo(g.synced, at, buf[:0], patchFileBytes)
+		buf, err = l.readTo(l.synced, at, buf[:0], patchFileBytes)
 		switch {
 		case errors.As(err, &c):
 			return at, c.LastOffset, true, nil
@@ -34,7 +34,7 @@ func (g *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 			return 0, 0, false, err
 		}
 		next := cmp.Or(batch.EndOffset(buf), at)
-		if g.IsInMemory(at) {
+		if l.IsInMemory(at) {
 			return at, next - 1, true, nil
 		}
 		at = next
@@ -43,24 +43,24 @@ func (g *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 
 // skipIntact returns offset if commits are missing in a segment near it, or else the next offset
 // near such a segment.
-func (g *Log) skipIntact(offset int64, damaged map[uint64]bool) int64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	i := sort.Search(len(g.extents), func(i int) bool { return g.extents[i].base > offset })
+func (l *Log) skipIntact(offset int64, damaged map[uint64]bool) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := sort.Search(len(l.extents), func(i int) bool { return l.extents[i].base > offset })
 	for ; ; i++ {
 		from, to, next := uint64(0), uint64(math.MaxUint64), int64(math.MaxInt64)
 		if i > 0 {
-			from = g.extents[i-1].segment
+			from = l.extents[i-1].segment
 		}
-		if i < len(g.extents) {
-			to, next = g.extents[i].segment, g.extents[i].base
+		if i < len(l.extents) {
+			to, next = l.extents[i].segment, l.extents[i].base
 		}
 		for id := range damaged {
 			if from <= id && id <= to {
 				return offset
 			}
 		}
-		if offset = next; i >= len(g.extents) {
+		if offset = next; i >= len(l.extents) {
 			return offset
 		}
 	}

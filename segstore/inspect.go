@@ -88,34 +88,34 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	return n, nil
 }
 
-func (n *Inspector) hasWitness() bool {
-	names, err := n.store.fs.List(n.store.cfg.Dir)
+func (in *Inspector) hasWitness() bool {
+	names, err := in.store.fs.List(in.store.cfg.Dir)
 	return err == nil && slices.Contains(names, witnessFile)
 }
 
 // Names returns the partition for each number in frames, as Open would find it. The caller must not
 // change the map.
-func (n *Inspector) Names() map[uint32]metadata.PartitionID {
-	n.once.Do(func() {
-		n.names = map[uint32]metadata.PartitionID{}
-		s, _, err := openDryRun(n.store.cfg.FS, n.store.cfg)
+func (in *Inspector) Names() map[uint32]metadata.PartitionID {
+	in.once.Do(func() {
+		in.names = map[uint32]metadata.PartitionID{}
+		s, _, err := openDryRun(in.store.cfg.FS, in.store.cfg)
 		if err != nil {
 			return
 		}
 		defer s.Close()
 		for ref, g := range s.refs {
 			if id := g.Partition(); id.Stream != "" {
-				n.names[ref] = id
+				in.names[ref] = id
 			}
 		}
 	})
-	return n.names
+	return in.names
 }
 
 // Segments lists every segment file, by lane and age.
-func (n *Inspector) Segments() []SegmentSummary {
+func (in *Inspector) Segments() []SegmentSummary {
 	var out []SegmentSummary
-	for _, f := range n.slots {
+	for _, f := range in.slots {
 		s := SegmentSummary{File: slotName(f.slot), Slot: f.slot, Bytes: f.size, State: "open"}
 		switch {
 		case f.damaged != nil:
@@ -143,19 +143,19 @@ func laneName(i uint8) string {
 
 // Walk calls fn for every commit of the segment in a slot, and damaged for every gap
 // between commits.
-func (n *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged func(*segment.Damage)) error {
-	i := slices.IndexFunc(n.slots, func(f slotInfo) bool { return f.slot == slot })
+func (in *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged func(*segment.Damage)) error {
+	i := slices.IndexFunc(in.slots, func(f slotInfo) bool { return f.slot == slot })
 	if i < 0 {
 		return fmt.Errorf("there is no segment file %s", slotName(slot))
 	}
-	if n.slots[i].spare {
+	if in.slots[i].spare {
 		return nil
 	}
-	f, seqEnd := n.slots[i], uint64(0)
+	f, seqEnd := in.slots[i], uint64(0)
 	if f.sealed {
 		seqEnd = f.last + 1
 	}
-	_, _, err := n.store.scan(f.slot, seqEnd, fn, damaged)
+	_, _, err := in.store.scan(f.slot, seqEnd, fn, damaged)
 	return err
 }
 
@@ -172,13 +172,13 @@ type PatchSummary struct {
 }
 
 // Patches lists the patches, and whether each can be read.
-func (n *Inspector) Patches() (out []PatchSummary) {
-	if len(n.store.patches.found) == 0 {
+func (in *Inspector) Patches() (out []PatchSummary) {
+	if len(in.store.patches.found) == 0 {
 		return nil
 	}
-	names := n.Names()
-	for _, number := range n.store.patches.found {
-		h, size, _, err := n.store.readPatch(number, true)
+	names := in.Names()
+	for _, number := range in.store.patches.found {
+		h, size, _, err := in.store.readPatch(number, true)
 		s := PatchSummary{File: patchName(number), First: h.First, Last: h.Next - 1, Epoch: h.Epoch, Bytes: size}
 		if id, ok := names[h.Ref]; ok {
 			s.Partition = id.String()
@@ -194,11 +194,11 @@ func (n *Inspector) Patches() (out []PatchSummary) {
 }
 
 // PatchBatches returns the batches in a patch.
-func (n *Inspector) PatchBatches(file string) ([]byte, error) {
+func (in *Inspector) PatchBatches(file string) ([]byte, error) {
 	number, ok := parseName(file, patchSuffix)
 	if !ok {
 		return nil, fmt.Errorf("%s is not a patch file", file)
 	}
-	_, _, batches, err := n.store.readPatch(number, true)
+	_, _, batches, err := in.store.readPatch(number, true)
 	return batches, err
 }

@@ -80,121 +80,121 @@ type extent struct {
 const extentsMax = 256
 
 // Partition returns the log's partition. StartOffset, EndOffset and HighWatermark are its bounds.
-func (g *Log) Partition() metadata.PartitionID { return *g.name.Load() }
+func (l *Log) Partition() metadata.PartitionID { return *l.name.Load() }
 
-func (g *Log) StartOffset() int64   { return g.get(&g.start) }
-func (g *Log) EndOffset() int64     { return g.get(&g.end) }
-func (g *Log) HighWatermark() int64 { return g.get(&g.hw) }
+func (l *Log) StartOffset() int64   { return l.get(&l.start) }
+func (l *Log) EndOffset() int64     { return l.get(&l.end) }
+func (l *Log) HighWatermark() int64 { return l.get(&l.hw) }
 
 // TailOffset returns an offset near the log's end. The batches from there on have about this size, or less.
-func (g *Log) TailOffset(bytes int64) int64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	segments := int(bytes/g.store.cfg.SegmentBytes) + 1
-	if len(g.extents) <= segments {
-		return g.start
+func (l *Log) TailOffset(bytes int64) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	segments := int(bytes/l.store.cfg.SegmentBytes) + 1
+	if len(l.extents) <= segments {
+		return l.start
 	}
-	return max(g.start, g.extents[len(g.extents)-segments].base)
+	return max(l.start, l.extents[len(l.extents)-segments].base)
 }
 
 // Bytes returns the size of the log's batches. Dropped returns the number of records that
 // were dropped before they were drained.
-func (g *Log) Bytes() int64   { return g.get(&g.bytes) }
-func (g *Log) Dropped() int64 { return g.get(&g.dropped) }
+func (l *Log) Bytes() int64   { return l.get(&l.bytes) }
+func (l *Log) Dropped() int64 { return l.get(&l.dropped) }
 
 // SinceDrop returns the time since the last record was dropped. Time during which the store was
 // closed does not count.
-func (g *Log) SinceDrop() time.Duration { return g.store.since(g.get(&g.droppedAt)) }
+func (l *Log) SinceDrop() time.Duration { return l.store.since(l.get(&l.droppedAt)) }
 
 // Released returns the offset below which nobody needs the records, so that retention may free them. If the
 // log's records never go to the centre, that is the high watermark.
-func (g *Log) Released() int64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.releasedEnd()
+func (l *Log) Released() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.releasedEnd()
 }
 
 // releasedEnd is like Released. The mutex is held.
-func (g *Log) releasedEnd() int64 {
-	if g.siteOnly.Load() {
-		return max(g.released, g.hw)
+func (l *Log) releasedEnd() int64 {
+	if l.siteOnly.Load() {
+		return max(l.released, l.hw)
 	}
-	return g.released
+	return l.released
 }
 
-func (g *Log) get(v *int64) int64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (l *Log) get(v *int64) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	return *v
 }
 
 // Epoch returns the leader epoch that is stamped on appended batches.
-func (g *Log) Epoch() int32 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.epoch
+func (l *Log) Epoch() int32 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.epoch
 }
 
 // SetEpoch sets the leader epoch that is stamped on appended batches. It never goes back.
-func (g *Log) SetEpoch(epoch int32) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.epoch = max(g.epoch, epoch)
+func (l *Log) SetEpoch(epoch int32) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.epoch = max(l.epoch, epoch)
 }
 
 // EndOffsetForEpoch returns the largest epoch up to the given one that has records in
 // the log, and the offset after its last record. It returns -1, -1 if the log has no such epoch
 // (KIP-101, KIP-279).
-func (g *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.epochs.endOffset(epoch, g.placedEnd())
+func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.epochs.endOffset(epoch, l.placedEnd())
 }
 
 // Truncations counts truncations and restarts of the log in this process. If it has changed, other records
 // may have the offsets of those that were read before.
-func (g *Log) Truncations() uint64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.truncations
+func (l *Log) Truncations() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.truncations
 }
 
 // Release is called when the centre has the records below offset, or a table no longer needs them.
-func (g *Log) Release(offset int64) {
-	g.mu.Lock()
-	moved := offset > g.released
-	g.tailFirst = max(g.tailFirst, min(offset, g.tailNext))
-	if offset > g.end {
-		g.knownEnd = max(g.knownEnd, offset)
+func (l *Log) Release(offset int64) {
+	l.mu.Lock()
+	moved := offset > l.released
+	l.tailFirst = max(l.tailFirst, min(offset, l.tailNext))
+	if offset > l.end {
+		l.knownEnd = max(l.knownEnd, offset)
 	}
-	g.released = max(g.released, min(offset, g.end))
-	g.mu.Unlock()
-	if moved && g.lane.full.Load() {
-		g.store.wake()
+	l.released = max(l.released, min(offset, l.end))
+	l.mu.Unlock()
+	if moved && l.lane.full.Load() {
+		l.store.wake()
 	}
 }
 
 // Retain undoes Release for the records from offset on. It is called when the centre has lost them.
-func (g *Log) Retain(offset int64) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.released = max(g.start, min(g.released, offset))
+func (l *Log) Retain(offset int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.released = max(l.start, min(l.released, offset))
 }
 
 // SetCursor sets the released offset to the cursor of this gateway's drain, which may be lower. Until ForgetCursor no other
 // caller may raise the released offset: retention asserts that.
-func (g *Log) SetCursor(offset int64) {
-	g.mu.Lock()
-	g.cursor, g.released = offset, max(g.start, min(g.released, offset))
-	g.mu.Unlock()
-	g.Release(offset)
+func (l *Log) SetCursor(offset int64) {
+	l.mu.Lock()
+	l.cursor, l.released = offset, max(l.start, min(l.released, offset))
+	l.mu.Unlock()
+	l.Release(offset)
 }
 
 // ForgetCursor is called when this gateway's drain does not own the released offset any more.
-func (g *Log) ForgetCursor() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.cursor = -1
+func (l *Log) ForgetCursor() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.cursor = -1
 }
 
 // Condition shows whether a log accepts batches. It may change before a batch is submitted.
@@ -207,104 +207,104 @@ const (
 )
 
 // Condition returns the condition of the log's lane.
-func (g *Log) Condition() Condition {
+func (l *Log) Condition() Condition {
 	switch {
-	case g.lane.isLatched.Load():
+	case l.lane.isLatched.Load():
 		return Latched
-	case g.lane.full.Load():
+	case l.lane.full.Load():
 		return Full
 	}
 	return Ready
 }
 
 // FlushTime returns the typical duration of a commit of the log's lane, 0 if there was none lately.
-func (g *Log) FlushTime() time.Duration { return g.lane.flushes.Typical() }
+func (l *Log) FlushTime() time.Duration { return l.lane.flushes.Typical() }
 
 // Watch returns a channel that gets a value after the high watermark has moved, and a
 // function that ends the watch. One value may stand for several moves.
-func (g *Log) Watch() (<-chan struct{}, func()) { return g.watchers.Watch() }
+func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
 // Notify is like Watch for an existing channel. The channel needs a buffer for one value.
-func (g *Log) Notify(ch chan struct{}) (end func()) { return g.watchers.Notify(ch) }
+func (l *Log) Notify(ch chan struct{}) (end func()) { return l.watchers.Notify(ch) }
 
 // published is called by the lane when a batch or a truncation is on flash. The mutex is
 // held.
-func (g *Log) published(end, bytes int64) {
-	g.end = end
-	g.bytes += bytes
-	if n := len(g.flight); n > 0 && g.flight[n-1].next <= end {
-		g.clearFlight()
+func (l *Log) published(end, bytes int64) {
+	l.end = end
+	l.bytes += bytes
+	if n := len(l.flight); n > 0 && l.flight[n-1].next <= end {
+		l.clearFlight()
 	}
-	if !g.replicated.Load() {
-		g.hw = end
-		g.watchers.Wake()
+	if !l.replicated.Load() {
+		l.hw = end
+		l.watchers.Wake()
 	}
 }
 
 // extend records that segment id has the log's records from base on. Records from base
 // on in older segments were truncated.
-func (g *Log) extend(id uint64, base int64, times segment.Times) {
-	if n := len(g.extents); n > 0 && g.extents[n-1].segment != id && g.extents[n-1].base > base {
-		g.truncateExtents(id, base)
+func (l *Log) extend(id uint64, base int64, times segment.Times) {
+	if n := len(l.extents); n > 0 && l.extents[n-1].segment != id && l.extents[n-1].base > base {
+		l.truncateExtents(id, base)
 	}
-	if n := len(g.extents); n > 0 && g.extents[n-1].segment == id {
-		last := &g.extents[n-1]
+	if n := len(l.extents); n > 0 && l.extents[n-1].segment == id {
+		last := &l.extents[n-1]
 		last.base, last.times = min(base, last.base), last.times.Add(times)
 		return
 	}
-	if len(g.extents) >= extentsMax {
-		g.thinExtents()
+	if len(l.extents) >= extentsMax {
+		l.thinExtents()
 	}
-	g.extents = append(g.extents, extent{segment: id, base: base, times: times})
+	l.extents = append(l.extents, extent{segment: id, base: base, times: times})
 }
 
 // thinExtents removes the extent whose neighbours are closest, unless it is of a truncation. So all extents
 // stand for similar numbers of segments.
-func (g *Log) thinExtents() {
+func (l *Log) thinExtents() {
 	at, closest := 0, uint64(math.MaxUint64)
-	for i := 1; i < len(g.extents)-1; i++ {
-		if distance := g.extents[i+1].segment - g.extents[i-1].segment; distance < closest && !g.extents[i].isTruncation {
+	for i := 1; i < len(l.extents)-1; i++ {
+		if distance := l.extents[i+1].segment - l.extents[i-1].segment; distance < closest && !l.extents[i].isTruncation {
 			at, closest = i, distance
 		}
 	}
 	if at > 0 {
-		g.extents[at-1].times = g.extents[at-1].times.Add(g.extents[at].times)
-		g.extents = slices.Delete(g.extents, at, at+1)
+		l.extents[at-1].times = l.extents[at-1].times.Add(l.extents[at].times)
+		l.extents = slices.Delete(l.extents, at, at+1)
 	}
 }
 
 // truncateTo removes the records from offset on. The log continues in segment id. The mutex is
 // held.
-func (g *Log) truncateTo(id uint64, offset int64) {
-	g.truncateExtents(id, offset)
-	g.truncated += g.end - offset
-	g.truncations++
-	g.end, g.hw, g.released, g.rewriteBelow = offset, min(g.hw, offset), min(g.released, offset), min(g.rewriteBelow, offset)
-	g.epochs.truncate(offset)
-	g.lastEpoch = g.epochs.last()
-	g.storeStart()
+func (l *Log) truncateTo(id uint64, offset int64) {
+	l.truncateExtents(id, offset)
+	l.truncated += l.end - offset
+	l.truncations++
+	l.end, l.hw, l.released, l.rewriteBelow = offset, min(l.hw, offset), min(l.released, offset), min(l.rewriteBelow, offset)
+	l.epochs.truncate(offset)
+	l.lastEpoch = l.epochs.last()
+	l.storeStart()
 }
 
 // truncateExtents removes the extents of truncated records. Records from offset on follow in segment id.
-func (g *Log) truncateExtents(id uint64, offset int64) {
-	keep := len(g.extents)
-	for keep > 0 && g.extents[keep-1].base >= offset {
+func (l *Log) truncateExtents(id uint64, offset int64) {
+	keep := len(l.extents)
+	for keep > 0 && l.extents[keep-1].base >= offset {
 		keep--
 	}
-	g.extents = g.extents[:keep]
-	if keep == 0 || g.extents[keep-1].segment != id { // otherwise the segment's index has the truncation
-		g.extents = append(g.extents, extent{segment: id, base: offset, isTruncation: true})
+	l.extents = l.extents[:keep]
+	if keep == 0 || l.extents[keep-1].segment != id { // otherwise the segment's index has the truncation
+		l.extents = append(l.extents, extent{segment: id, base: offset, isTruncation: true})
 	}
 }
 
 // liveEnd returns the end of the records that the log still has in a segment with the
 // offsets base to next-1. The others were truncated, and may be replaced in a later
 // segment. It returns base if all were truncated.
-func (g *Log) liveEnd(id uint64, base, next int64) int64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	next = min(next, g.end)
-	for _, x := range g.extents {
+func (l *Log) liveEnd(id uint64, base, next int64) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	next = min(next, l.end)
+	for _, x := range l.extents {
 		if x.segment > id {
 			next = min(next, x.base)
 			break
@@ -315,35 +315,35 @@ func (g *Log) liveEnd(id uint64, base, next int64) int64 {
 
 // advanceStart moves the log's start to offset, after a segment was freed. bytes is the size of its batches there.
 // It returns the number of dropped records: those that were not drained, without those that flash had lost.
-func (g *Log) advanceStart(offset, bytes int64) (dropped int64) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.bytes -= bytes
-	if offset <= g.start {
+func (l *Log) advanceStart(offset, bytes int64) (dropped int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.bytes -= bytes
+	if offset <= l.start {
 		return 0
 	}
-	if asReleased := min(offset, g.released); g.cursor >= 0 && asReleased > max(g.start, g.cursor) {
-		invariant.Freed.Violated("%s: records below offset %d are freed as drained, the centre has confirmed those below %d", g.Partition(), asReleased, g.cursor)
+	if asReleased := min(offset, l.released); l.cursor >= 0 && asReleased > max(l.start, l.cursor) {
+		invariant.Freed.Violated("%s: records below offset %d are freed as drained, the centre has confirmed those below %d", l.Partition(), asReleased, l.cursor)
 	}
-	if from := max(g.start, g.releasedEnd()); from < offset {
-		dropped = offset - from - g.store.lostBetween(g.ref, from, offset)
+	if from := max(l.start, l.releasedEnd()); from < offset {
+		dropped = offset - from - l.store.lostBetween(l.ref, from, offset)
 	}
 	if dropped > 0 {
-		g.dropped, g.droppedAt = g.dropped+dropped, g.store.age()
+		l.dropped, l.droppedAt = l.dropped+dropped, l.store.age()
 	}
-	g.start, g.released = offset, max(g.released, offset)
-	for len(g.extents) > 1 && g.extents[1].base <= offset {
-		g.extents = g.extents[1:]
+	l.start, l.released = offset, max(l.released, offset)
+	for len(l.extents) > 1 && l.extents[1].base <= offset {
+		l.extents = l.extents[1:]
 	}
-	g.epochs.advance(offset)
-	g.storeStart()
+	l.epochs.advance(offset)
+	l.storeStart()
 	return dropped
 }
 
 // storeStart makes the log's start and the counts of dropped and truncated records durable, with one of
 // the next commits. They are stored as one value, so that a power cut can't separate them.
-func (g *Log) storeStart() {
-	g.store.state.Put(startKey(g.Partition()), logStart{g.start, g.restarts, g.dropped, g.truncated, g.droppedAt}.encode())
+func (l *Log) storeStart() {
+	l.store.state.Put(startKey(l.Partition()), logStart{l.start, l.restarts, l.dropped, l.truncated, l.droppedAt}.encode())
 }
 
 // logStart is the stored start of a log, with its counts. The offset is not valid any more

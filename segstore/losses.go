@@ -63,12 +63,12 @@ func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 }
 
 // reportLoss adds a loss to Losses, and logs it if it is new.
-func (g *Log) reportLoss(x loss) {
-	s := g.store
-	g.mu.Lock() // otherwise retention could drop the same records meanwhile, and count them twice
-	x.First = max(x.First, g.released)
+func (l *Log) reportLoss(x loss) {
+	s := l.store
+	l.mu.Lock() // otherwise retention could drop the same records meanwhile, and count them twice
+	x.First = max(x.First, l.released)
 	isNew := s.storeLoss(x)
-	g.mu.Unlock()
+	l.mu.Unlock()
 	if !isNew {
 		return
 	}
@@ -78,7 +78,7 @@ func (g *Log) reportLoss(x loss) {
 	} else {
 		s.lossQuiet.Store(now + lossQuiet.Milliseconds())
 	}
-	s.log.Log(context.Background(), level, "flash lost confirmed records, and there is no other replica", "partition", g.Partition(), "first", x.First, "last", x.Last, "unknownBytes", x.Unknown)
+	s.log.Log(context.Background(), level, "flash lost confirmed records, and there is no other replica", "partition", l.Partition(), "first", x.First, "last", x.Last, "unknownBytes", x.Unknown)
 }
 
 // lostBetween returns how many of the records from one offset up to another are counted as lost.
@@ -198,9 +198,9 @@ func (s *Store) SetWithoutSite() error {
 }
 
 // reportUnreadable adds the records that a reader could not read to Losses.
-func (g *Log) reportUnreadable(err error) {
-	if c := (*CorruptError)(nil); g.store.alone.Load() && errors.As(err, &c) {
-		g.store.AddLoss(g.Partition(), c.FirstOffset, c.LastOffset)
+func (l *Log) reportUnreadable(err error) {
+	if c := (*CorruptError)(nil); l.store.alone.Load() && errors.As(err, &c) {
+		l.store.AddLoss(l.Partition(), c.FirstOffset, c.LastOffset)
 	}
 }
 
@@ -292,7 +292,7 @@ func (s *Store) findLosses() error {
 	return s.ForgetUnclean()
 }
 
-func (g *Log) hasLostEnd() bool { return g.get(&g.tailNext)+g.get(&g.tailUnknown) > 0 }
+func (l *Log) hasLostEnd() bool { return l.get(&l.tailNext)+l.get(&l.tailUnknown) > 0 }
 
 func (s *Store) findLossesOf(g *Log) error {
 	g.mu.Lock()

@@ -17,9 +17,9 @@ const (
 )
 
 // ReadPaced is like Read, but lets commits go first if the records are not in memory.
-func (g *Log) ReadPaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	return g.readTo(func() bounds {
-		b := g.visible()
+func (l *Log) ReadPaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	return l.readTo(func() bounds {
+		b := l.visible()
 		b.isPaced = true
 		return b
 	}, offset, buf, sizeMax)

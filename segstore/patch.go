@@ -15,26 +15,26 @@ import (
 //
 // Errors: ErrForeignBatch if the log never had a batch with this offset and leader epoch. After any other error, such as ErrPatchesFull, the first of the lost records can be read
 // from memory: see IsInMemory.
-func (g *Log) Patch(raw []byte) (kept int64, err error) {
-	set := &g.store.patches
+func (l *Log) Patch(raw []byte) (kept int64, err error) {
+	set := &l.store.patches
 	set.making.Lock()
 	defer set.making.Unlock()
-	if g.store.closing.Load() {
+	if l.store.closing.Load() {
 		return 0, ErrClosed
 	}
-	set.keepInMemory(g, nil) // a copy in memory does not count as stored
-	lost, err := g.findLost(raw)
+	set.keepInMemory(l, nil) // a copy in memory does not count as stored
+	lost, err := l.findLost(raw)
 	if err != nil || len(lost) == 0 {
 		return 0, err
 	}
 	last := lost[len(lost)-1].next
-	err = g.store.writePatches(lost)
-	if (errors.Is(err, ErrPatchesFull) || noSpace(err)) && last > g.Released() && g.store.makeRoom(lost) { // drained records are not worth removing other patches
-		err = g.store.writePatches(lost)
+	err = l.store.writePatches(lost)
+	if (errors.Is(err, ErrPatchesFull) || noSpace(err)) && last > l.Released() && l.store.makeRoom(lost) { // drained records are not worth removing other patches
+		err = l.store.writePatches(lost)
 	}
 	if err != nil {
-		set.keepInMemory(g, lost[0])
-		return 0, fmt.Errorf("%s: patch offsets %d to %d: %w", g.Partition(), lost[0].first, last-1, err)
+		set.keepInMemory(l, lost[0])
+		return 0, fmt.Errorf("%s: patch offsets %d to %d: %w", l.Partition(), lost[0].first, last-1, err)
 	}
 	for _, p := range lost {
 		kept += p.next - p.first
@@ -43,72 +43,72 @@ func (g *Log) Patch(raw []byte) (kept int64, err error) {
 }
 
 // keepInMemory replaces the log's patch in memory by p. If p is nil, it only removes the old one.
-func (t *patchSet) keepInMemory(g *Log, p *patch) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.inMemory = slices.DeleteFunc(t.inMemory, func(old *patch) bool { return old.log == g })
+func (s *patchSet) keepInMemory(g *Log, p *patch) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.inMemory = slices.DeleteFunc(s.inMemory, func(old *patch) bool { return old.log == g })
 	if p != nil {
 		p.batches = slices.Clone(p.batches) // they are a part of a larger buffer
-		t.inMemory = append(t.inMemory[max(0, len(t.inMemory)+1-inMemoryMax):], p)
+		s.inMemory = append(s.inMemory[max(0, len(s.inMemory)+1-inMemoryMax):], p)
 	}
 }
 
 // findLost verifies the batches in raw. It returns patches with those that can't be read on this gateway.
-func (g *Log) findLost(raw []byte) (lost []*patch, err error) {
+func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 	var buf []byte
 	next := int64(-1)
 	for at := 0; at < len(raw); {
 		one, _, err := batch.Next(raw[at:])
 		if err != nil {
-			return nil, g.foreignError("%v", err)
+			return nil, l.foreignError("%v", err)
 		}
 		h, err := batch.Verify(one)
 		if err != nil {
-			return nil, g.foreignError("%v", err)
+			return nil, l.foreignError("%v", err)
 		}
 		if next >= 0 && h.BaseOffset != next {
-			return nil, g.foreignError("it begins at %d, the one before it ends at %d", h.BaseOffset, next-1)
+			return nil, l.foreignError("it begins at %d, the one before it ends at %d", h.BaseOffset, next-1)
 		}
 		next = h.NextOffset()
 		var isLost bool
-		if isLost, buf, err = g.isLost(h, one, buf); err != nil {
+		if isLost, buf, err = l.isLost(h, one, buf); err != nil {
 			return nil, err
 		}
 		if isLost {
-			lost = g.addLost(lost, h, raw[:at+len(one)], len(one))
+			lost = l.addLost(lost, h, raw[:at+len(one)], len(one))
 		}
 		at += len(one)
 	}
 	return lost, nil
 }
 
-func (g *Log) foreignError(format string, args ...any) error {
-	return fmt.Errorf("%s: %w: %s", g.Partition(), ErrForeignBatch, fmt.Sprintf(format, args...))
+func (l *Log) foreignError(format string, args ...any) error {
+	return fmt.Errorf("%s: %w: %s", l.Partition(), ErrForeignBatch, fmt.Sprintf(format, args...))
 }
 
 // isLost reports whether a batch is one that this log held and can't read any more.
-func (g *Log) isLost(h batch.Header, one, buf []byte) (bool, []byte, error) {
-	b := g.synced()
+func (l *Log) isLost(h batch.Header, one, buf []byte) (bool, []byte, error) {
+	b := l.synced()
 	switch {
 	case h.NextOffset() <= b.start:
 		return false, buf, nil
 	case h.BaseOffset < b.start || h.NextOffset() > b.limit:
-		return false, buf, g.foreignError("it has offsets %d to %d, the log %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
+		return false, buf, l.foreignError("it has offsets %d to %d, the log %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
 	}
-	if !g.hasEpochOf(h) {
-		return false, buf, g.foreignError("it has offsets %d to %d of leader epoch %d, in the log they are of another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
+	if !l.hasEpochOf(h) {
+		return false, buf, l.foreignError("it has offsets %d to %d of leader epoch %d, in the log they are of another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
 	}
-	buf, err := g.readTo(g.synced, h.BaseOffset, buf[:0], len(one))
+	buf, err := l.readTo(l.synced, h.BaseOffset, buf[:0], len(one))
 	c := (*CorruptError)(nil)
 	switch {
 	case err == nil && bytes.HasPrefix(buf, one), errors.Is(err, ErrOffsetOutOfRange):
 		return false, buf, nil
 	case err == nil:
-		return false, buf, g.foreignError("the batch at %d can be read here, and differs", h.BaseOffset)
+		return false, buf, l.foreignError("the batch at %d can be read here, and differs", h.BaseOffset)
 	case !errors.As(err, &c):
 		return false, buf, err
 	case c.LastOffset < h.LastOffset():
-		return false, buf, g.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), c.FirstOffset, c.LastOffset)
+		return false, buf, l.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), c.FirstOffset, c.LastOffset)
 	}
 	return true, buf, nil
 }
@@ -116,15 +116,15 @@ func (g *Log) isLost(h batch.Header, one, buf []byte) (bool, []byte, error) {
 // hasEpochOf reports whether the log has the batch's leader epoch at its offsets. If flash has
 // lost the log's epochs, the nearest batches on both sides must have this epoch. Then all
 // batches between them have it, too.
-func (g *Log) hasEpochOf(h batch.Header) bool {
-	g.mu.Lock()
-	known := g.epochs.at(max(h.BaseOffset, g.start)) >= 0
-	g.mu.Unlock()
+func (l *Log) hasEpochOf(h batch.Header) bool {
+	l.mu.Lock()
+	known := l.epochs.at(max(h.BaseOffset, l.start)) >= 0
+	l.mu.Unlock()
 	if known {
-		return g.ofEpoch(h.BaseOffset, h.NextOffset(), h.LeaderEpoch)
+		return l.ofEpoch(h.BaseOffset, h.NextOffset(), h.LeaderEpoch)
 	}
-	return g.epochNear(h.BaseOffset-1, func(c *CorruptError) int64 { return c.FirstOffset - 1 }) == h.LeaderEpoch &&
-		g.epochNear(h.NextOffset(), func(c *CorruptError) int64 { return c.LastOffset + 1 }) == h.LeaderEpoch
+	return l.epochNear(h.BaseOffset-1, func(c *CorruptError) int64 { return c.FirstOffset - 1 }) == h.LeaderEpoch &&
+		l.epochNear(h.NextOffset(), func(c *CorruptError) int64 { return c.LastOffset + 1 }) == h.LeaderEpoch
 }
 
 // neighboursMax limits the lost batches that epochNear skips.
@@ -132,9 +132,9 @@ const neighboursMax = 64
 
 // epochNear returns the leader epoch of the batch at offset. If it is lost, next returns the
 // offset to try instead. The result is -1 if no batch can be read.
-func (g *Log) epochNear(offset int64, next func(*CorruptError) int64) int32 {
+func (l *Log) epochNear(offset int64, next func(*CorruptError) int64) int32 {
 	for range neighboursMax {
-		b, err := g.readTo(g.synced, offset, nil, 1)
+		b, err := l.readTo(l.synced, offset, nil, 1)
 		if c, ok := errors.AsType[*CorruptError](err); ok {
 			offset = next(c)
 			continue
@@ -149,22 +149,22 @@ func (g *Log) epochNear(offset int64, next func(*CorruptError) int64) int32 {
 
 // ofEpoch reports whether the records first to next-1 may be of a leader epoch. If the log has
 // lost its epochs there, they may be of any epoch up to the oldest known one.
-func (g *Log) ofEpoch(first, next int64, epoch int32) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.epochMayBe(max(first, g.start), epoch) && g.epochMayBe(next-1, epoch)
+func (l *Log) ofEpoch(first, next int64, epoch int32) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.epochMayBe(max(first, l.start), epoch) && l.epochMayBe(next-1, epoch)
 }
 
-func (g *Log) epochMayBe(offset int64, epoch int32) bool {
-	if known := g.epochs.at(offset); known >= 0 {
+func (l *Log) epochMayBe(offset int64, epoch int32) bool {
+	if known := l.epochs.at(offset); known >= 0 {
 		return known == epoch
 	}
-	return len(g.epochs) == 0 || epoch <= g.epochs[0].Epoch
+	return len(l.epochs) == 0 || epoch <= l.epochs[0].Epoch
 }
 
 // addLost adds the last batch of raw to the last patch, or to a new one. The batches of a patch have one leader
 // epoch and no gap. A patch is small, since it is verified each time it is read.
-func (g *Log) addLost(lost []*patch, h batch.Header, raw []byte, size int) []*patch {
+func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte, size int) []*patch {
 	if n := len(lost); n > 0 {
 		p := lost[n-1]
 		if size += len(p.batches); p.next == h.BaseOffset && p.epoch == h.LeaderEpoch && size <= patchFileBytes {
@@ -172,5 +172,5 @@ func (g *Log) addLost(lost []*patch, h batch.Header, raw []byte, size int) []*pa
 			return lost
 		}
 	}
-	return append(lost, &patch{log: g, epoch: h.LeaderEpoch, first: h.BaseOffset, next: h.NextOffset(), batches: raw[len(raw)-h.Size():], bytes: patchHeaderLen + int64(h.Size())})
+	return append(lost, &patch{log: l, epoch: h.LeaderEpoch, first: h.BaseOffset, next: h.NextOffset(), batches: raw[len(raw)-h.Size():], bytes: patchHeaderLen + int64(h.Size())})
 }

@@ -51,13 +51,13 @@ type patchSet struct {
 }
 
 // usage returns the number of patch files, and of the records and bytes in them.
-func (t *patchSet) usage() (files int, records, bytes int64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, p := range t.files {
+func (s *patchSet) usage() (files int, records, bytes int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.files {
 		records, bytes = records+p.next-p.first, bytes+p.bytes
 	}
-	return len(t.files), records, bytes
+	return len(s.files), records, bytes
 }
 
 // loadPatches loads the headers of the patch files. Files that can't be used are logged.
@@ -186,10 +186,10 @@ func (s *Store) writePatches(lost []*patch) error {
 }
 
 // patchesOf returns the current patches of a log, those in memory first, then the newest first.
-func (t *patchSet) patchesOf(g *Log) (all []*patch) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, p := range slices.Backward(slices.Concat(t.files, t.inMemory)) {
+func (s *patchSet) patchesOf(g *Log) (all []*patch) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range slices.Backward(slices.Concat(s.files, s.inMemory)) {
 		if p.log == g && p.isCurrent() {
 			all = append(all, p)
 		}
@@ -198,8 +198,8 @@ func (t *patchSet) patchesOf(g *Log) (all []*patch) {
 }
 
 // Patched returns the first range of offsets from `from` on that a patch file holds.
-func (g *Log) Patched(from int64) (first, last int64, ok bool) {
-	for _, p := range g.store.patches.patchesOf(g) {
+func (l *Log) Patched(from int64) (first, last int64, ok bool) {
+	for _, p := range l.store.patches.patchesOf(l) {
 		if p.batches == nil && p.next > from && (!ok || p.first < first) {
 			first, last, ok = max(p.first, from), p.next-1, true
 		}
@@ -208,23 +208,23 @@ func (g *Log) Patched(from int64) (first, last int64, ok bool) {
 }
 
 // IsInMemory reports whether the record at offset is read from memory, since flash had no room for a patch.
-func (g *Log) IsInMemory(offset int64) bool {
-	return slices.ContainsFunc(g.store.patches.patchesOf(g), func(p *patch) bool {
+func (l *Log) IsInMemory(offset int64) bool {
+	return slices.ContainsFunc(l.store.patches.patchesOf(l), func(p *patch) bool {
 		return p.batches != nil && p.first <= offset && offset < p.next
 	})
 }
 
 // patched returns the batches of the patch that holds offset, or nil if no patch does or it is
 // damaged. An error means that the patch can't be read now.
-func (g *Log) patched(offset int64) (batches []byte, err error) {
-	for _, p := range g.store.patches.patchesOf(g) {
+func (l *Log) patched(offset int64) (batches []byte, err error) {
+	for _, p := range l.store.patches.patchesOf(l) {
 		if offset < p.first || offset >= p.next {
 			continue
 		}
 		if p.batches != nil {
 			return p.batches, nil
 		}
-		_, _, batches, failure := g.store.readPatch(p.number, true)
+		_, _, batches, failure := l.store.readPatch(p.number, true)
 		if failure == nil {
 			return batches, nil
 		}
@@ -237,13 +237,13 @@ func (g *Log) patched(offset int64) (batches []byte, err error) {
 
 // readPatched reads records that the journal has lost from a patch. Without a patch for offset it returns
 // c, shortened by the patches on both sides.
-func (g *Log) readPatched(offset, limit int64, c *CorruptError, buf []byte, sizeMax int) ([]byte, error) {
-	rest, err := g.patched(offset)
+func (l *Log) readPatched(offset, limit int64, c *CorruptError, buf []byte, sizeMax int) ([]byte, error) {
+	rest, err := l.patched(offset)
 	if err != nil {
 		return buf, err
 	}
 	if rest == nil {
-		for _, p := range g.store.patches.patchesOf(g) {
+		for _, p := range l.store.patches.patchesOf(l) {
 			if p.next <= offset {
 				c.FirstOffset = max(c.FirstOffset, p.next)
 			} else if p.first > offset {

@@ -55,12 +55,12 @@ func (l *lane) flushConflicting(e *Entry) {
 }
 
 // checkNext returns an error if a batch can't follow the log's last one.
-func (g *Log) checkNext(h batch.Header) error {
+func (l *Log) checkNext(h batch.Header) error {
 	switch {
-	case h.BaseOffset != g.next:
-		return fmt.Errorf("%s: batch begins at %d, the log ends at %d: %w", g.Partition(), h.BaseOffset, g.next, ErrWrongOffset)
-	case h.LeaderEpoch < g.lastEpoch:
-		return fmt.Errorf("%s: batch at %d is of leader epoch %d, the log has reached %d: %w", g.Partition(), g.next, h.LeaderEpoch, g.lastEpoch, ErrWrongEpoch)
+	case h.BaseOffset != l.next:
+		return fmt.Errorf("%s: batch begins at %d, the log ends at %d: %w", l.Partition(), h.BaseOffset, l.next, ErrWrongOffset)
+	case h.LeaderEpoch < l.lastEpoch:
+		return fmt.Errorf("%s: batch at %d is of leader epoch %d, the log has reached %d: %w", l.Partition(), l.next, h.LeaderEpoch, l.lastEpoch, ErrWrongEpoch)
 	}
 	return nil
 }

@@ -20,8 +20,8 @@ import (
 //
 // Errors: ErrOffsetOutOfRange if offset is below the start or above the high watermark;
 // *CorruptError if flash has lost the batch. After any other error the caller should try again.
-func (g *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	return g.readTo(g.visible, offset, buf, sizeMax)
+func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	return l.readTo(l.visible, offset, buf, sizeMax)
 }
 
 // bounds are the offsets between which a log may be read at one moment.
@@ -32,24 +32,24 @@ type bounds struct {
 }
 
 // visible returns the bounds for readers. synced returns the bounds of the records on flash.
-func (g *Log) visible() bounds {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return bounds{start: g.start, limit: g.hw, truncations: g.truncations}
+func (l *Log) visible() bounds {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return bounds{start: l.start, limit: l.hw, truncations: l.truncations}
 }
 
-func (g *Log) synced() bounds {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return bounds{start: g.start, limit: g.end, truncations: g.truncations}
+func (l *Log) synced() bounds {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return bounds{start: l.start, limit: l.end, truncations: l.truncations}
 }
 
-func (g *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	for {
 		b := now()
-		out, err := g.read(offset, b, buf, sizeMax)
+		out, err := l.read(offset, b, buf, sizeMax)
 		if err != nil {
-			out, err = g.readRepaired(now, b, offset, out, err, sizeMax)
+			out, err = l.readRepaired(now, b, offset, out, err, sizeMax)
 		}
 		after := now()
 		switch {
@@ -58,9 +58,9 @@ func (g *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		case err != nil && after.start > max(offset, b.start):
 			buf = out[:len(buf)] // not lost: the record has expired since b was taken, and its segment was freed
 		default:
-			err = g.store.readFailures.judge(g, offset, err)
+			err = l.store.readFailures.judge(l, offset, err)
 			if err != nil {
-				g.reportUnreadable(err)
+				l.reportUnreadable(err)
 			}
 			return out, err
 		}
@@ -69,16 +69,16 @@ func (g *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 
 // readRepaired returns records from patches if err means that the journal has lost them. Without a patch
 // it returns an error with the lost offsets, within the bounds b.
-func (g *Log) readRepaired(now func() bounds, b bounds, offset int64, buf []byte, err error, sizeMax int) ([]byte, error) {
+func (l *Log) readRepaired(now func() bounds, b bounds, offset int64, buf []byte, err error, sizeMax int) ([]byte, error) {
 	if errors.Is(err, errRecycled) && now().start <= offset {
-		err = g.corruptError(offset, offset, nil, 0, err)
+		err = l.corruptError(offset, offset, nil, 0, err)
 	}
 	c := (*CorruptError)(nil)
 	if !errors.As(err, &c) {
 		return buf, err
 	}
 	c.LastOffset = max(c.FirstOffset, min(c.LastOffset, b.limit-1))
-	return g.readPatched(offset, b.limit, c, buf, sizeMax)
+	return l.readPatched(offset, b.limit, c, buf, sizeMax)
 }
 
 // errNoBatch means that no batch in the journal has the offset.
@@ -86,21 +86,21 @@ var errNoBatch = errors.New("the journal has no batch with these offsets")
 
 var errRecycled = errors.New("the segment was freed")
 
-func (g *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	switch {
 	case offset < b.start || offset > b.limit:
-		return buf, fmt.Errorf("%s: offset %d, the log has %d to %d: %w", g.Partition(), offset, b.start, b.limit-1, ErrOffsetOutOfRange)
+		return buf, fmt.Errorf("%s: offset %d, the log has %d to %d: %w", l.Partition(), offset, b.start, b.limit-1, ErrOffsetOutOfRange)
 	case offset == b.limit:
 		return buf, nil
 	}
-	run, err := g.locate(offset, b.limit)
+	run, err := l.locate(offset, b.limit)
 	if err != nil {
 		return buf, err
 	}
 	if !run.covers(offset) {
-		return buf, g.corruptError(offset, run.firstOffset(b.limit)-1, run.seg, 0, errNoBatch)
+		return buf, l.corruptError(offset, run.firstOffset(b.limit)-1, run.seg, 0, errNoBatch)
 	}
-	return g.readRun(run, offset, b, buf, sizeMax)
+	return l.readRun(run, offset, b, buf, sizeMax)
 }
 
 // run is a part of a log in one segment.
@@ -121,30 +121,30 @@ func (r run) firstOffset(limit int64) int64 {
 
 // locate returns the run that begins with the batch at offset. If flash has lost that batch, the run
 // begins with the log's next batch, or at limit.
-func (g *Log) locate(offset, limit int64) (run, error) {
-	if r, ok := g.lane.activeRun(g.ref, offset); ok {
+func (l *Log) locate(offset, limit int64) (run, error) {
+	if r, ok := l.lane.activeRun(l.ref, offset); ok {
 		return r, nil
 	}
-	g.mu.Lock()
-	i := sort.Search(len(g.extents), func(i int) bool { return g.extents[i].base > offset })
-	if len(g.extents) == 0 {
-		g.mu.Unlock()
+	l.mu.Lock()
+	i := sort.Search(len(l.extents), func(i int) bool { return l.extents[i].base > offset })
+	if len(l.extents) == 0 {
+		l.mu.Unlock()
 		return run{end: limit}, nil
 	}
-	id, end := g.extents[max(i-1, 0)].segment, limit
-	if i < len(g.extents) {
-		end = g.extents[i].base
+	id, end := l.extents[max(i-1, 0)].segment, limit
+	if i < len(l.extents) {
+		end = l.extents[i].base
 	}
-	g.mu.Unlock()
-	for seg := g.store.segmentFrom(g.lane.index, id); seg != nil && seg.sealed.Load(); seg = g.store.segmentFrom(g.lane.index, seg.id+1) {
-		x, err := g.store.index.get(seg)
+	l.mu.Unlock()
+	for seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load(); seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
+		x, err := l.store.index.get(seg)
 		if isFlashDamage(err) {
-			return run{}, g.corruptError(offset, max(end, offset+1)-1, seg, 0, err)
+			return run{}, l.corruptError(offset, max(end, offset+1)-1, seg, 0, err)
 		}
 		if err != nil {
 			return run{}, err
 		}
-		e := x[g.ref]
+		e := x[l.ref]
 		if e == nil || len(e.Refs) == 0 || e.Next <= offset {
 			continue
 		}
@@ -154,7 +154,7 @@ func (g *Log) locate(offset, limit int64) (run, error) {
 			return run{seg: seg, refs: refs, end: min(e.Next, max(end, offset+1))}, nil
 		}
 	}
-	if r, ok := g.lane.activeRun(g.ref, end); ok { // all batches before the active segment are lost
+	if r, ok := l.lane.activeRun(l.ref, end); ok { // all batches before the active segment are lost
 		return r, nil
 	}
 	return run{end: max(end, offset+1)}, nil
@@ -179,19 +179,19 @@ const (
 )
 
 // readRun reads the batches of a run. It reads neighbouring batches with one read.
-func (g *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	start, behind := len(buf), int64(-1)
-	err := g.store.files.with(r.seg.slot, func(f vfs.File) error {
+	err := l.store.files.with(r.seg.slot, func(f vfs.File) error {
 		for i := 0; i < len(r.refs); {
 			n := r.span(i, sizeMax-(len(buf)-start))
 			if n == 0 && len(buf) > start {
 				return nil
 			}
 			n = max(n, 1)
-			out, more, err := g.readSpan(f, r, i, n, offset, b, &behind, buf)
+			out, more, err := l.readSpan(f, r, i, n, offset, b, &behind, buf)
 			if err != nil && n > 1 && len(out) == len(buf) {
 				n = 1 // one damaged page fails the whole read
-				out, more, err = g.readSpan(f, r, i, n, offset, b, &behind, buf)
+				out, more, err = l.readSpan(f, r, i, n, offset, b, &behind, buf)
 			}
 			if buf = out; err != nil || !more {
 				return err
@@ -203,7 +203,7 @@ func (g *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([
 	if len(buf) > start {
 		return buf, nil // the next read returns the error
 	}
-	if err != nil && g.store.segment(r.seg.id) == nil {
+	if err != nil && l.store.segment(r.seg.id) == nil {
 		return buf, errRecycled
 	}
 	return buf, err
@@ -213,27 +213,27 @@ func (g *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([
 // bytes between them. behind is the end of the last batch that was read. If the next batch
 // begins later, readSpan stops there, and the next read returns the error. more is false if
 // it stopped at such a gap, or at the limit.
-func (g *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behind *int64, buf []byte) (out []byte, more bool, err error) {
+func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behind *int64, buf []byte) (out []byte, more bool, err error) {
 	first, last := r.refs[i], r.refs[i+n-1]
 	start, size := len(buf), int(last.Pos+last.Len-first.Pos)
 	buf = slices.Grow(buf, size)[:start+size]
 	span := buf[start:]
-	if err := g.store.readAt(f, span, int64(first.Pos), b.isPaced); err != nil {
-		return buf[:start], false, g.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
+	if err := l.store.readAt(f, span, int64(first.Pos), b.isPaced); err != nil {
+		return buf[:start], false, l.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
 	}
-	end, identity := start, segment.IdentityOf(g.store.id, r.seg.id)
+	end, identity := start, segment.IdentityOf(l.store.id, r.seg.id)
 	for k := i; k < i+n; k++ {
 		ref := r.refs[k]
 		if *behind >= 0 && ref.Offset > *behind {
 			return buf[:end], false, nil
 		}
-		payload, next, err := g.checkFrame(span[ref.Pos-first.Pos:][:ref.Len], identity, ref)
+		payload, next, err := l.checkFrame(span[ref.Pos-first.Pos:][:ref.Len], identity, ref)
 		if err == nil && next <= offset {
 			err = errNoBatch
 			ref.Offset = offset
 		}
 		if err != nil {
-			return buf[:end], false, g.corruptError(ref.Offset, r.lastOffset(k), r.seg, int64(ref.Pos), err)
+			return buf[:end], false, l.corruptError(ref.Offset, r.lastOffset(k), r.seg, int64(ref.Pos), err)
 		}
 		if next > b.limit {
 			return buf[:end], false, nil
@@ -271,7 +271,7 @@ func (r run) lastOffset(i int) int64 {
 
 // checkFrame checks that a frame has the batch to which ref points. It returns the batch, and the
 // offset after it.
-func (g *Log) checkFrame(b []byte, identity segment.Identity, ref segment.BatchRef) ([]byte, int64, error) {
+func (l *Log) checkFrame(b []byte, identity segment.Identity, ref segment.BatchRef) ([]byte, int64, error) {
 	f, _, err := segment.ParseFrame(b, identity, int64(ref.Pos))
 	if err != nil {
 		return nil, 0, err
@@ -280,14 +280,14 @@ func (g *Log) checkFrame(b []byte, identity segment.Identity, ref segment.BatchR
 	if err != nil {
 		return nil, 0, err
 	}
-	if f.Type != segment.FrameBatch || f.Partition != g.ref || h.BaseOffset != ref.Offset || h.Size() != len(f.Payload) {
+	if f.Type != segment.FrameBatch || f.Partition != l.ref || h.BaseOffset != ref.Offset || h.Size() != len(f.Payload) {
 		return nil, 0, fmt.Errorf("found a %s of partition %d at offset %d instead", f.Type, f.Partition, h.BaseOffset)
 	}
 	return f.Payload, h.NextOffset(), nil
 }
 
-func (g *Log) corruptError(first, last int64, seg *segmentInfo, pos int64, cause error) error {
-	e := &CorruptError{Stream: g.Partition().Stream, Partition: g.Partition().Partition, FirstOffset: first, LastOffset: max(first, last),
+func (l *Log) corruptError(first, last int64, seg *segmentInfo, pos int64, cause error) error {
+	e := &CorruptError{Stream: l.Partition().Stream, Partition: l.Partition().Partition, FirstOffset: first, LastOffset: max(first, last),
 		Position: pos, Cause: cause}
 	if seg != nil {
 		e.Segment, e.Slot = seg.id, seg.slot

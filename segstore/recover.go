@@ -346,10 +346,10 @@ func (s *Store) setLogBounds() {
 // firstHeld returns the log's first offset in any segment. Records below it have expired,
 // or flash has lost them. lost reports whether flash may have lost them: a segment of that
 // age is damaged.
-func (g *Log) firstHeld(damaged map[uint64]bool) (first int64, lost bool) {
-	first, segment := g.end, uint64(math.MaxUint64)
-	if len(g.extents) > 0 {
-		first, segment = g.extents[0].base, g.extents[0].segment
+func (l *Log) firstHeld(damaged map[uint64]bool) (first int64, lost bool) {
+	first, segment := l.end, uint64(math.MaxUint64)
+	if len(l.extents) > 0 {
+		first, segment = l.extents[0].base, l.extents[0].segment
 	}
 	for id := range damaged {
 		lost = lost || id <= segment

@@ -11,24 +11,24 @@ const (
 
 // RewriteBelow returns the offset below which the live values of a table keep segments from being freed. The
 // table has to append these values again: see segstore/table. live is the number of bytes of all its values.
-func (g *Log) RewriteBelow(live int) int64 {
-	size := g.store.cfg.SegmentBytes
-	segments := min(tableSegments, g.store.pool.maxBytes/size/tableShare)
+func (l *Log) RewriteBelow(live int) int64 {
+	size := l.store.cfg.SegmentBytes
+	segments := min(tableSegments, l.store.pool.maxBytes/size/tableShare)
 	segments = max(segments, tableSpread*int64(live)/size) + 1
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if n := int64(len(g.extents)); n > segments {
-		return max(g.rewriteBelow, g.extents[n-segments].base)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n := int64(len(l.extents)); n > segments {
+		return max(l.rewriteBelow, l.extents[n-segments].base)
 	}
-	return g.rewriteBelow
+	return l.rewriteBelow
 }
 
 // requestRewrite is called if a segment can only be freed after the values below next are appended again.
-func (g *Log) requestRewrite(next int64) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if next > g.rewriteBelow {
-		g.rewriteBelow = next
-		g.watchers.Wake()
+func (l *Log) requestRewrite(next int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if next > l.rewriteBelow {
+		l.rewriteBelow = next
+		l.watchers.Wake()
 	}
 }

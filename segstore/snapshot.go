@@ -172,12 +172,12 @@ func (l *lane) liveSegments() []byte {
 }
 
 // position returns a log's entry in a snapshot.
-func (g *Log) position() snapPartition {
-	id := g.Partition()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return snapPartition{Ref: g.ref, Stream: id.Stream, Partition: id.Partition,
-		Start: g.start, End: g.end, Restarts: g.restarts, Epochs: g.epochs.encode()}
+func (l *Log) position() snapPartition {
+	id := l.Partition()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return snapPartition{Ref: l.ref, Stream: id.Stream, Partition: id.Partition,
+		Start: l.start, End: l.end, Restarts: l.restarts, Epochs: l.epochs.encode()}
 }
 
 // part is the range of keys in the snapshot of a segment.

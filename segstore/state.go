@@ -53,7 +53,7 @@ type span struct {
 	Version  uint64
 }
 
-func (r span) has(key string) bool { return key >= r.From && (r.To == "" || key < r.To) }
+func (s span) has(key string) bool { return key >= s.From && (s.To == "" || key < s.To) }
 
 // prefixed is the range of the keys that begin with prefix.
 func prefixed(prefix string) span {

@@ -27,10 +27,10 @@ func timesOf(h *batch.Header) segment.Times {
 //
 // It reads the summaries of a few segments, and no records. So there may be only older records in the same segment behind
 // the offset: read some of them, and call OffsetForTime again.
-func (g *Log) OffsetForTime(from, time int64) int64 {
-	g.mu.Lock()
-	extents, found := slices.Clone(g.extents), g.hw
-	g.mu.Unlock()
+func (l *Log) OffsetForTime(from, time int64) int64 {
+	l.mu.Lock()
+	extents, found := slices.Clone(l.extents), l.hw
+	l.mu.Unlock()
 	for i, x := range extents {
 		next := extent{segment: math.MaxUint64, base: found}
 		if i+1 < len(extents) {
@@ -39,12 +39,12 @@ func (g *Log) OffsetForTime(from, time int64) int64 {
 		if next.base <= from || x.times < segment.LatestTime(time) && x.times&segment.TimesUnknown == 0 {
 			continue
 		}
-		if at := g.searchExtent(x, next, from, time); at < next.base {
+		if at := l.searchExtent(x, next, from, time); at < next.base {
 			found = min(found, at)
 			break
 		}
 	}
-	for _, p := range g.store.patches.patchesOf(g) { // the segments may lack their records
+	for _, p := range l.store.patches.patchesOf(l) { // the segments may lack their records
 		if p.next > from {
 			found = min(found, max(from, p.first))
 		}
@@ -53,21 +53,21 @@ func (g *Log) OffsetForTime(from, time int64) int64 {
 }
 
 // searchExtent is like OffsetForTime for the segments from x to next. It returns next.base or more if none has such a record.
-func (g *Log) searchExtent(x, next extent, from, time int64) int64 {
+func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 	at := max(from, x.base)
-	for seg := g.store.segmentFrom(g.lane.index, x.segment); seg != nil && seg.id < next.segment; seg = g.store.segmentFrom(g.lane.index, seg.id+1) {
+	for seg := l.store.segmentFrom(l.lane.index, x.segment); seg != nil && seg.id < next.segment; seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
 		if !seg.sealed.Load() && seg.id == x.segment {
 			return at
 		}
-		if !seg.sealed.Load() || !g.store.mayHave(seg, x.times, time) {
+		if !seg.sealed.Load() || !l.store.mayHave(seg, x.times, time) {
 			continue
 		}
-		index, err := g.store.summary(seg)
+		index, err := l.store.summary(seg)
 		if err != nil {
 			return at
 		}
-		if e := index[g.ref]; e != nil && e.Next > at {
-			if at = max(at, e.Base); g.store.mayHave(seg, e.Times, time) {
+		if e := index[l.ref]; e != nil && e.Next > at {
+			if at = max(at, e.Base); l.store.mayHave(seg, e.Times, time) {
 				return at
 			}
 			at = e.Next

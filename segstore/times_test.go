@@ -25,124 +25,124 @@ type timesTest struct {
 	off   time.Duration
 }
 
-func (m *timesTest) now() int64 { return (m.open + m.off).Milliseconds() + 1_700_000_000_000 }
+func (tt *timesTest) now() int64 { return (tt.open + tt.off).Milliseconds() + 1_700_000_000_000 }
 
-func (m *timesTest) log(p int) *Log {
-	return m.store.Log(metadata.PartitionID{Stream: "a", Partition: int32(p)})
+func (tt *timesTest) log(p int) *Log {
+	return tt.store.Log(metadata.PartitionID{Stream: "a", Partition: int32(p)})
 }
 
-func (m *timesTest) append(p int) {
+func (tt *timesTest) append(p int) {
 	b := batch.NewBuilder(metadata.CodecNone)
-	kind := m.IntN(20)
-	for range 1 + m.IntN(3) {
-		at := m.now()
+	kind := tt.IntN(20)
+	for range 1 + tt.IntN(3) {
+		at := tt.now()
 		stored := at
 		switch {
 		case kind < 4:
-			at -= m.Int64N(1 + 2*m.open.Milliseconds())
+			at -= tt.Int64N(1 + 2*tt.open.Milliseconds())
 			stored = at
 		case kind == 4:
-			at += m.Int64N(1e9)
+			at += tt.Int64N(1e9)
 			stored = at
 		case kind == 5:
-			stored = m.Int64N(1e6)
+			stored = tt.Int64N(1e6)
 		}
-		if _, err := b.Append(&batch.Record{Timestamp: stored, Value: make([]byte, m.IntN(9000))}); err != nil {
-			m.Fatal(err)
+		if _, err := b.Append(&batch.Record{Timestamp: stored, Value: make([]byte, tt.IntN(9000))}); err != nil {
+			tt.Fatal(err)
 		}
-		m.times[p] = append(m.times[p], at)
+		tt.times[p] = append(tt.times[p], at)
 	}
 	if kind == 5 {
 		b.MarkClockUnset()
 	}
 	encoded, err := b.AppendTo(nil, batch.NoProducer)
 	if err == nil {
-		_, err = m.store.Commit(Entry{Log: m.log(p), Batch: encoded})
+		_, err = tt.store.Commit(Entry{Log: tt.log(p), Batch: encoded})
 	}
 	if err != nil {
-		m.Fatal(err)
+		tt.Fatal(err)
 	}
 }
 
 // search returns the offset of the first record that is not older than t.
-func (m *timesTest) search(p int, t int64) int64 {
-	g := m.log(p)
+func (tt *timesTest) search(p int, t int64) int64 {
+	g := tt.log(p)
 	for at := g.StartOffset(); ; at++ {
 		next := g.OffsetForTime(at, t)
 		if next < at || next > g.HighWatermark() {
-			m.Fatalf("time %d, from offset %d on: got offset %d, the log ends at %d", t, at, next, g.HighWatermark())
+			tt.Fatalf("time %d, from offset %d on: got offset %d, the log ends at %d", t, at, next, g.HighWatermark())
 		}
-		if at = next; at == g.HighWatermark() || m.times[p][at] >= t {
+		if at = next; at == g.HighWatermark() || tt.times[p][at] >= t {
 			return at
 		}
 	}
 }
 
-func (m *timesTest) check() {
-	for _, seg := range m.store.segments {
+func (tt *timesTest) check() {
+	for _, seg := range tt.store.segments {
 		if seg.sealed.Load() && seg.age == 0 {
-			m.Fatalf("segment %d has no age", seg.id)
+			tt.Fatalf("segment %d has no age", seg.id)
 		}
 	}
-	for p := range m.times {
-		end := m.log(p).HighWatermark()
+	for p := range tt.times {
+		end := tt.log(p).HighWatermark()
 		for range 10 {
-			t := m.now() - m.Int64N(1+(m.open+m.off).Milliseconds()) + m.Int64N(1e7)
-			want := m.log(p).StartOffset()
-			for want < end && m.times[p][want] < t {
+			t := tt.now() - tt.Int64N(1+(tt.open+tt.off).Milliseconds()) + tt.Int64N(1e7)
+			want := tt.log(p).StartOffset()
+			for want < end && tt.times[p][want] < t {
 				want++
 			}
-			if got := m.search(p, t); got != want {
-				m.Fatalf("partition %d, time %d: got offset %d, want %d; the log has %d to %d", p, t, got, want, m.log(p).StartOffset(), end)
+			if got := tt.search(p, t); got != want {
+				tt.Fatalf("partition %d, time %d: got offset %d, want %d; the log has %d to %d", p, t, got, want, tt.log(p).StartOffset(), end)
 			}
 		}
 	}
 }
 
-func (m *timesTest) reopen() {
-	if m.store != nil {
-		if err := m.store.Close(); err != nil {
-			m.Fatal(err)
+func (tt *timesTest) reopen() {
+	if tt.store != nil {
+		if err := tt.store.Close(); err != nil {
+			tt.Fatal(err)
 		}
-		m.off += time.Duration(m.Int64N(int64(time.Hour)))
+		tt.off += time.Duration(tt.Int64N(int64(time.Hour)))
 	}
-	m.store = openStore(m, m.cfg)
+	tt.store = openStore(tt, tt.cfg)
 }
 
-func (m *timesTest) run() {
-	m.reopen()
-	defer func() { m.store.Close() }()
-	c := testStream("a", int32(len(m.times)))
+func (tt *timesTest) run() {
+	tt.reopen()
+	defer func() { tt.store.Close() }()
+	c := testStream("a", int32(len(tt.times)))
 	c.RetentionBytes, c.DropUndrained = 12*SegmentBytesMin, true
-	if err := m.store.PutStream(c); err != nil {
-		m.Fatal(err)
+	if err := tt.store.PutStream(c); err != nil {
+		tt.Fatal(err)
 	}
 	for range 400 {
-		m.open += time.Duration(m.Int64N(int64(2 * time.Minute)))
-		p := m.IntN(len(m.times))
-		g := m.log(p)
-		switch m.IntN(60) {
+		tt.open += time.Duration(tt.Int64N(int64(2 * time.Minute)))
+		p := tt.IntN(len(tt.times))
+		g := tt.log(p)
+		switch tt.IntN(60) {
 		case 0:
-			m.reopen()
+			tt.reopen()
 		case 1:
-			m.store.retain()
+			tt.store.retain()
 		case 2: // as if there were more segments
 			g.mu.Lock()
 			g.thinExtents()
 			g.mu.Unlock()
 		case 3:
-			cut := max(g.StartOffset(), g.EndOffset()-m.Int64N(20))
-			if _, err := m.store.Commit(Entry{Log: g, Truncate: true, Offset: cut}); err != nil {
-				m.Fatal(err)
+			cut := max(g.StartOffset(), g.EndOffset()-tt.Int64N(20))
+			if _, err := tt.store.Commit(Entry{Log: g, Truncate: true, Offset: cut}); err != nil {
+				tt.Fatal(err)
 			}
-			m.times[p] = m.times[p][:g.EndOffset()]
+			tt.times[p] = tt.times[p][:g.EndOffset()]
 		case 4, 5, 6:
-			m.check()
+			tt.check()
 		default:
-			m.append(p)
+			tt.append(p)
 		}
 	}
-	m.check()
+	tt.check()
 }
 
 func TestOffsetForTime(t *testing.T) {

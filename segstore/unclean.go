@@ -39,7 +39,7 @@ func (s *Store) ForgetUnclean() error {
 	return nil
 }
 
-func (g *Log) uncleanKey() string { return fmt.Sprint(uncleanKeys, g.ref) }
+func (l *Log) uncleanKey() string { return fmt.Sprint(uncleanKeys, l.ref) }
 
 // setUnclean marks all logs of the lane as unclean, with the next commit.
 func (l *lane) setUnclean() {
@@ -87,18 +87,18 @@ func (s *Store) checkWitness() {
 
 // claimLostLog is called for a new log. If a lost log had the same name, the new log reports its records as
 // lost, and the witness no longer lists the old one. Store.mu is held.
-func (g *Log) claimLostLog() {
-	s := g.store
-	i := slices.IndexFunc(s.lostLogs, func(x logEnd) bool { return x.id() == g.Partition() })
+func (l *Log) claimLostLog() {
+	s := l.store
+	i := slices.IndexFunc(s.lostLogs, func(x logEnd) bool { return x.id() == l.Partition() })
 	if i < 0 {
 		return
 	}
-	g.mu.Lock()
-	if g.tailNext = s.lostLogs[i].End; !s.witness.Clean {
-		g.tailUnknown = s.lostBytesMax
+	l.mu.Lock()
+	if l.tailNext = s.lostLogs[i].End; !s.witness.Clean {
+		l.tailUnknown = s.lostBytesMax
 	}
-	g.mu.Unlock()
+	l.mu.Unlock()
 	s.lostLogs = slices.Delete(s.lostLogs, i, i+1)
-	g.unclean.Store(true)
-	s.state.Put(g.uncleanKey(), []byte{1})
+	l.unclean.Store(true)
+	s.state.Put(l.uncleanKey(), []byte{1})
 }

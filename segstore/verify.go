@@ -41,12 +41,12 @@ const problemsMax = 100
 // Verify opens the store as a start does, and reads every record as a drain does. It writes nothing.
 // progress is called after each segment. Verify returns ErrInUse if an agent has the store open: its
 // newest segment is never complete. It returns ErrFormat for the store of another version, which is not damaged.
-func (n *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
-	if n.InUse {
+func (in *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
+	if in.InUse {
 		return VerifyReport{}, ErrInUse
 	}
 	v := verifier{logs: map[uint32]*verifiedLog{}}
-	cfg := n.store.cfg
+	cfg := in.store.cfg
 	cfg.Logger = slog.New(&v.problems)
 	s, _, err := openDryRun(cfg.FS, cfg)
 	if errors.Is(err, ErrFormat) {
@@ -57,7 +57,7 @@ func (n *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
 		return v.finish(nil), nil
 	}
 	defer s.Close()
-	for _, f := range n.slots {
+	for _, f := range in.slots {
 		if f.id > 0 && f.damaged == nil {
 			v.report.Segments++
 		}
@@ -67,7 +67,7 @@ func (n *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
 			v.logs[ref] = &verifiedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
 		}
 	}
-	for _, number := range n.store.patches.found {
+	for _, number := range in.store.patches.found {
 		if _, _, _, err := s.readPatch(number, true); err != nil {
 			v.problems.add("%s: %v", patchName(number), err)
 		}

@@ -42,8 +42,8 @@ type logEnd struct {
 	End       int64
 }
 
-func (w *logEnd) id() metadata.PartitionID {
-	return metadata.PartitionID{Stream: w.Stream, Partition: w.Partition}
+func (l *logEnd) id() metadata.PartitionID {
+	return metadata.PartitionID{Stream: l.Stream, Partition: l.Partition}
 }
 
 const (

@@ -34,11 +34,11 @@ func startKafka(t *testing.T, opts ...kfake.Opt) *kfake.Cluster {
 }
 
 // awaitUplink waits until the uplink is down with text in its error, or until it is up if text is "".
-func (a *gateway) awaitUplink(t *testing.T, text string) {
+func (g *gateway) awaitUplink(t *testing.T, text string) {
 	t.Helper()
 	var u drain.Uplink
 	if !await.Until(func() bool {
-		u = a.Drain.Status().Uplink
+		u = g.Drain.Status().Uplink
 		return text == "" && u.State == drain.UplinkUp || text != "" && u.State == drain.UplinkDown && strings.Contains(u.LastError, text)
 	}) {
 		t.Fatalf("the uplink is %s (%s), want %q", u.State, u.LastError, text)

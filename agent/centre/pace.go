@@ -22,25 +22,25 @@ type paceMemory struct {
 }
 
 // load returns the stored counts. If they can't be decoded, the limiter counts from 0.
-func (k paceMemory) load() pace.Memory {
-	stored := k.state.Get(paceKey)
+func (p paceMemory) load() pace.Memory {
+	stored := p.state.Get(paceKey)
 	if stored == nil {
 		return pace.Memory{}
 	}
 	m, err := decodePace(string(stored))
 	if err != nil {
-		k.log.Warn("today's byte count of the uplink can't be read: counting from 0", "error", err)
+		p.log.Warn("today's byte count of the uplink can't be read: counting from 0", "error", err)
 	}
 	return m
 }
 
-func (k paceMemory) save(m pace.Memory, durable bool) {
+func (p paceMemory) save(m pace.Memory, durable bool) {
 	if !durable {
-		k.state.Put(paceKey, []byte(encodePace(m)))
+		p.state.Put(paceKey, []byte(encodePace(m)))
 		return
 	}
-	if err := k.state.PutSync(paceKey, []byte(encodePace(m))); err != nil {
-		k.log.Warn("today's byte count of the uplink can't be saved", "error", err)
+	if err := p.state.PutSync(paceKey, []byte(encodePace(m))); err != nil {
+		p.log.Warn("today's byte count of the uplink can't be saved", "error", err)
 	}
 }
 

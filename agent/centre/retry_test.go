@@ -81,102 +81,102 @@ func newRetrySetup(t *testing.T, failAt int) *retrySetup {
 	return p
 }
 
-func (p *retrySetup) open(c *config.Config) {
-	p.t.Helper()
-	a := openWith(p.t, c)
-	a.meter.dialer = p.dial
-	a.quarantine.cfg.FS = steppedFS{vfs.OS, p.step} // for a new quarantine: power fails only once
+func (r *retrySetup) open(c *config.Config) {
+	r.t.Helper()
+	a := openWith(r.t, c)
+	a.meter.dialer = r.dial
+	a.quarantine.cfg.FS = steppedFS{vfs.OS, r.step} // for a new quarantine: power fails only once
 	a.quarantine.cfg.SegmentBytes = 256 << 10       // the folder is copied often
-	p.gateway = a
+	r.gateway = a
 }
 
 // start starts the gateway's drain.
-func (p *retrySetup) start() {
-	a := p.gateway
+func (r *retrySetup) start() {
+	a := r.gateway
 	ctx, cancel := context.WithCancel(context.Background())
 	var group sync.WaitGroup
 	group.Go(func() { a.Drain.Run(ctx) })
 	group.Go(func() { a.retryQuarantined(ctx) })
-	p.stop = func() {
+	r.stop = func() {
 		cancel()
 		group.Wait()
 		a.close()
 	}
-	p.t.Cleanup(func() { p.stop() })
+	r.t.Cleanup(func() { r.stop() })
 }
 
 var errPower = errors.New("no power")
 
 // step is called at each step of the gateway, with a description. It returns errPower from the step on at which power
 // fails.
-func (p *retrySetup) step(where string) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.data != "" {
+func (r *retrySetup) step(where string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.data != "" {
 		return errPower
 	}
-	p.steps++
-	if p.steps != p.failAt {
+	r.steps++
+	if r.steps != r.failAt {
 		return nil
 	}
-	p.where = where
+	r.where = where
 	err := fs.ErrNotExist
 	for errors.Is(err, fs.ErrNotExist) { // the quarantine renames a spare segment meanwhile
-		p.data = p.t.TempDir()
-		err = os.CopyFS(p.data, os.DirFS(p.gateway.config.Gateway.Data))
+		r.data = r.t.TempDir()
+		err = os.CopyFS(r.data, os.DirFS(r.gateway.config.Gateway.Data))
 	}
 	if err != nil {
-		p.t.Error(err)
+		r.t.Error(err)
 	}
 	return errPower
 }
 
 // restart reports whether the power has failed. If so, it starts the gateway from the copy of its data folder.
-func (p *retrySetup) restart() bool {
-	p.mu.Lock()
-	data := p.data
-	p.mu.Unlock()
+func (r *retrySetup) restart() bool {
+	r.mu.Lock()
+	data := r.data
+	r.mu.Unlock()
 	if data == "" {
 		return false
 	}
-	p.stop()
-	p.mu.Lock()
-	p.data = ""
-	p.mu.Unlock()
-	if p.nextLimit > 0 {
-		p.limit(p.nextLimit)
+	r.stop()
+	r.mu.Lock()
+	r.data = ""
+	r.mu.Unlock()
+	if r.nextLimit > 0 {
+		r.limit(r.nextLimit)
 	}
-	c := newConfig(p.t, plantTOML)
+	c := newConfig(r.t, plantTOML)
 	c.Gateway.Data = data
-	p.open(c)
-	p.start()
+	r.open(c)
+	r.start()
 	return true
 }
 
 // waitUntil waits until a condition is true. It restarts the gateway after a power failure.
-func (p *retrySetup) waitUntil(condition string, isTrue func() bool) {
-	p.t.Helper()
+func (r *retrySetup) waitUntil(condition string, isTrue func() bool) {
+	r.t.Helper()
 	deadline := time.Now().Add(time.Hour)
-	for p.restart() || !isTrue() {
+	for r.restart() || !isTrue() {
 		if time.Now().After(deadline) {
-			p.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", p.where, condition, p.gateway.quarantine.status(nil), p.gateway.Drain.Status().Partitions)
+			r.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", r.where, condition, r.gateway.quarantine.status(nil), r.gateway.Drain.Status().Partitions)
 		}
 		time.Sleep(time.Second)
 	}
 }
 
 // dial connects the gateway with the centre.
-func (p *retrySetup) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (r *retrySetup) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	step := func(where string) error {
-		if p.isOffline.Load() {
+		if r.isOffline.Load() {
 			return net.ErrClosed
 		}
-		return p.step(where)
+		return r.step(where)
 	}
 	if err := step("dialing"); err != nil {
 		return nil, err
 	}
-	c, err := p.network.DialContext(ctx, network, address)
+	c, err := r.network.DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
@@ -231,20 +231,20 @@ func (f steppedFile) WriteAt(b []byte, at int64) (int, error) {
 }
 
 // limit sets the topic's size limit for batches.
-func (p *retrySetup) limit(bytes int) {
+func (r *retrySetup) limit(bytes int) {
 	value := fmt.Sprint(bytes)
-	_, err := kadm.NewClient(p.client).AlterTopicConfigs(context.Background(), []kadm.AlterConfig{{Name: "max.message.bytes", Value: &value}}, "mqtt")
+	_, err := kadm.NewClient(r.client).AlterTopicConfigs(context.Background(), []kadm.AlterConfig{{Name: "max.message.bytes", Value: &value}}, "mqtt")
 	if err != nil {
-		p.t.Fatal(err)
+		r.t.Fatal(err)
 	}
 }
 
 // arrived returns the records at the centre, in order, as "key size time header". It checks that all are in one
 // partition.
-func (p *retrySetup) arrived() (all []string) {
-	ends, err := kadm.NewClient(p.client).ListEndOffsets(context.Background(), "mqtt")
+func (r *retrySetup) arrived() (all []string) {
+	ends, err := kadm.NewClient(r.client).ListEndOffsets(context.Background(), "mqtt")
 	if err != nil {
-		p.t.Fatal(err)
+		r.t.Fatal(err)
 	}
 	used := 0
 	for partition := range int32(3) {
@@ -253,17 +253,17 @@ func (p *retrySetup) arrived() (all []string) {
 			continue
 		}
 		if used++; used > 1 {
-			p.t.Errorf("power failed %q: records are in %d partitions", p.where, used)
+			r.t.Errorf("power failed %q: records are in %d partitions", r.where, used)
 		}
-		reader, err := kgo.NewClient(kgo.SeedBrokers("localhost:9092"), kgo.Dialer(p.network.DialContext), kgo.DisableClientMetrics(),
+		reader, err := kgo.NewClient(kgo.SeedBrokers("localhost:9092"), kgo.Dialer(r.network.DialContext), kgo.DisableClientMetrics(),
 			kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"mqtt": {partition: kgo.NewOffset().AtStart()}}))
 		if err != nil {
-			p.t.Fatal(err)
+			r.t.Fatal(err)
 		}
 		for last := int64(-1); last < end.Offset-1; {
-			reader.PollFetches(context.Background()).EachRecord(func(r *kgo.Record) {
-				last = r.Offset
-				all = append(all, fmt.Sprintf("%s %d %d %s=%s", r.Key, len(r.Value), r.Timestamp.UnixMilli(), r.Headers[0].Key, r.Headers[0].Value))
+			reader.PollFetches(context.Background()).EachRecord(func(record *kgo.Record) {
+				last = record.Offset
+				all = append(all, fmt.Sprintf("%s %d %d %s=%s", record.Key, len(record.Value), record.Timestamp.UnixMilli(), record.Headers[0].Key, record.Headers[0].Value))
 			})
 		}
 		reader.Close()
@@ -339,14 +339,14 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 }
 
 // retry sends all quarantined records again, and waits until the centre has refused a number of them again.
-func (p *retrySetup) retry(refused int64) {
-	p.t.Helper()
-	p.waitUntil("records are sent again", func() bool {
-		_, err := p.gateway.RetryDrain(context.Background(), status.RetryOrder{Partition: status.AllPartitions})
+func (r *retrySetup) retry(refused int64) {
+	r.t.Helper()
+	r.waitUntil("records are sent again", func() bool {
+		_, err := r.gateway.RetryDrain(context.Background(), status.RetryOrder{Partition: status.AllPartitions})
 		return err == nil
 	})
-	p.waitUntil(fmt.Sprintf("%d records are refused again", refused), func() bool {
-		s := p.gateway.quarantine.status(nil)
+	r.waitUntil(fmt.Sprintf("%d records are refused again", refused), func() bool {
+		s := r.gateway.quarantine.status(nil)
 		return s == nil && refused == 0 || s != nil && s.Records == refused && len(s.Retries) == 0
 	})
 }

@@ -19,18 +19,18 @@ import (
 )
 
 // drainRecord runs the agent's drain until the end of the test, and appends a record.
-func (a *gateway) drainRecord(t *testing.T) {
+func (g *gateway) drainRecord(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- a.Drain.Run(ctx) }()
+	go func() { done <- g.Drain.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	})
-	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("21.5")})
+	g.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("21.5")})
 }
 
 func secretFile(t *testing.T, text string) string {

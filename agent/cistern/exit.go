@@ -33,8 +33,8 @@ type exitError struct {
 	code int
 }
 
-func (f *exitError) Error() string { return f.err.Error() }
-func (f *exitError) Unwrap() error { return f.err }
+func (e *exitError) Error() string { return e.err.Error() }
+func (e *exitError) Unwrap() error { return e.err }
 
 // usageError returns an error in the command line or the configuration.
 func usageError(hint, problem string, args ...any) error {

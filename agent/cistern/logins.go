@@ -35,15 +35,15 @@ type userStore struct {
 	logins       *status.Logins // nil if the gateway is not known
 }
 
-func (l *userStore) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&l.file, "file", "", "a password `FILE`, instead of the gateway's users")
-	l.site.addClientFlags(c)
+func (u *userStore) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&u.file, "file", "", "a password `FILE`, instead of the gateway's users")
+	u.site.addClientFlags(c)
 }
 
 // client returns a client for a gateway of the site.
-func (l *userStore) client() (*status.Client, error) {
-	client, err := l.site.client()
-	if err != nil && l.site.remote.gateway == "" && !errors.Is(err, fs.ErrPermission) {
+func (u *userStore) client() (*status.Client, error) {
+	client, err := u.site.client()
+	if err != nil && u.site.remote.gateway == "" && !errors.Is(err, fs.ErrPermission) {
 		return nil, withHint(err, "to change a password file, add --file users")
 	}
 	return client, err
@@ -61,55 +61,55 @@ func withUserHint(err error) error {
 }
 
 // check returns an error if a user can't be added.
-func (l *userStore) check(ctx context.Context, name string) error {
+func (u *userStore) check(ctx context.Context, name string) error {
 	if err := users.ValidateName(name); err != nil {
 		return err
 	}
-	if l.file != "" {
-		return cmp.Or(l.checkEditable(), checkUsersFile(l.file))
+	if u.file != "" {
+		return cmp.Or(u.checkEditable(), checkUsersFile(u.file))
 	}
-	_, err := l.names(ctx)
+	_, err := u.names(ctx)
 	return err
 }
 
 // put sets the password of a user. It prints notes about a password file that overrides the site.
-func (l *userStore) put(ctx context.Context, notes io.Writer, name, password string, isRandom bool) error {
+func (u *userStore) put(ctx context.Context, notes io.Writer, name, password string, isRandom bool) error {
 	hash, err := users.Hash(password, isRandom)
 	if err != nil {
 		return err
 	}
 	set := func(f *users.File) error { return f.SetHash(name, hash) }
-	if l.file != "" {
-		return users.Edit(l.file, set)
+	if u.file != "" {
+		return users.Edit(u.file, set)
 	}
-	if err := l.putRow(ctx, name, hash); err != nil {
+	if err := u.putRow(ctx, name, hash); err != nil {
 		return err
 	}
-	return cmp.Or(l.editOverride(notes, name, set), l.checkOthers(ctx, notes, name))
+	return cmp.Or(u.editOverride(notes, name, set), u.checkOthers(ctx, notes, name))
 }
 
-func (l *userStore) remove(ctx context.Context, notes io.Writer, name string) error {
+func (u *userStore) remove(ctx context.Context, notes io.Writer, name string) error {
 	remove := func(f *users.File) error { return f.Remove(name) }
-	if l.file != "" {
-		if err := cmp.Or(l.checkEditable(), checkUsersFileExists(l.file)); err != nil {
+	if u.file != "" {
+		if err := cmp.Or(u.checkEditable(), checkUsersFileExists(u.file)); err != nil {
 			return err // users.Edit would create an empty file
 		}
-		return users.Edit(l.file, remove)
+		return users.Edit(u.file, remove)
 	}
-	err := l.putRow(ctx, name, "")
+	err := u.putRow(ctx, name, "")
 	if err != nil && !errors.Is(err, users.ErrNoUser) {
 		return err
 	}
-	if l.isOverridden(name) {
+	if u.isOverridden(name) {
 		err = nil
 	}
-	return cmp.Or(l.editOverride(notes, name, remove), l.checkOthers(ctx, notes, name), err)
+	return cmp.Or(u.editOverride(notes, name, remove), u.checkOthers(ctx, notes, name), err)
 }
 
 // putRow stores the hash of a user in the site's table. It signs the hash if the site needs that. An empty hash removes the
 // user.
-func (l *userStore) putRow(ctx context.Context, name, hash string) error {
-	client, err := l.client()
+func (u *userStore) putRow(ctx context.Context, name, hash string) error {
+	client, err := u.client()
 	if err != nil {
 		return err
 	}
@@ -118,8 +118,8 @@ func (l *userStore) putRow(ctx context.Context, name, hash string) error {
 	if err != nil {
 		return withUserHint(err)
 	}
-	isUser := slices.ContainsFunc(site.Users, func(u status.SiteUser) bool {
-		return u.Name == name && len(operator.Value([]byte(u.Value))) > 0
+	isUser := slices.ContainsFunc(site.Users, func(user status.SiteUser) bool {
+		return user.Name == name && len(operator.Value([]byte(user.Value))) > 0
 	})
 	if hash == "" && !isUser {
 		return fmt.Errorf("%w: %q", users.ErrNoUser, name)
@@ -127,7 +127,7 @@ func (l *userStore) putRow(ctx context.Context, name, hash string) error {
 	if !site.Signed {
 		return withUserHint(status.PutUser.Send(ctx, client, status.UserOrder{Name: name, Hash: hash}))
 	}
-	k, err := l.operator()
+	k, err := u.operator()
 	if err != nil {
 		return err
 	}
@@ -139,11 +139,11 @@ func (l *userStore) putRow(ctx context.Context, name, hash string) error {
 }
 
 // operator returns the operator's key, which has to exist.
-func (l *userStore) operator() (*operator.Key, error) {
-	k, err := l.site.remote.operator.load()
+func (u *userStore) operator() (*operator.Key, error) {
+	k, err := u.site.remote.operator.load()
 	if err == nil && k == nil {
 		hint := "name the file of your operator's key with --operator-key"
-		if l.site.remote.gateway == "" {
+		if u.site.remote.gateway == "" {
 			hint = "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key"
 		}
 		err = withHint(errors.New("the users of this site need the signature of an operator"), hint)
@@ -166,18 +166,18 @@ func signUser(k *operator.Key, site *status.SiteUsers, name, hash string, read t
 
 // names returns all users. It may return names together with an error, if a part of the file can't
 // be read.
-func (l *userStore) names(ctx context.Context) ([]string, error) {
-	if l.file != "" {
-		if err := checkUsersFileExists(l.file); err != nil {
+func (u *userStore) names(ctx context.Context) ([]string, error) {
+	if u.file != "" {
+		if err := checkUsersFileExists(u.file); err != nil {
 			return nil, err
 		}
-		f, err := users.Open(l.file)
+		f, err := users.Open(u.file)
 		if err != nil {
 			return nil, err
 		}
 		return f.Names(), f.Problem()
 	}
-	client, err := l.client()
+	client, err := u.client()
 	if err != nil {
 		return nil, err
 	}
@@ -186,9 +186,9 @@ func (l *userStore) names(ctx context.Context) ([]string, error) {
 		return nil, withUserHint(err)
 	}
 	names := []string{}
-	for _, u := range site.Users {
-		if len(operator.Value([]byte(u.Value))) > 0 {
-			names = append(names, u.Name)
+	for _, user := range site.Users {
+		if len(operator.Value([]byte(user.Value))) > 0 {
+			names = append(names, user.Name)
 		}
 	}
 	return names, nil
@@ -224,14 +224,14 @@ const defaultPasswordFile = "users"
 
 // find reads the configuration of the gateway, and its rules for a user. Without --file it chooses the password file of
 // a gateway on its own. A gateway that can't be asked is no error here: the command reports that, if it needs one.
-func (l *userStore) find(ctx context.Context, user string) {
-	f := &l.site
+func (u *userStore) find(ctx context.Context, user string) {
+	f := &u.site
 	isNamed := f.config != "" || f.data != ""
-	if f.remote.gateway != "" || f.socket != "" || !isNamed && l.file == "" && os.Getenv(gatewayEnv) != "" {
-		l.askLogins(ctx, user)
+	if f.remote.gateway != "" || f.socket != "" || !isNamed && u.file == "" && os.Getenv(gatewayEnv) != "" {
+		u.askLogins(ctx, user)
 		return
 	}
-	if beside := filepath.Join(filepath.Dir(l.file), config.MainFile); l.file != "" && !isNamed && isReadable(beside) {
+	if beside := filepath.Join(filepath.Dir(u.file), config.MainFile); u.file != "" && !isNamed && isReadable(beside) {
 		f.config = beside
 	}
 	own, err := f.loadExisting()
@@ -240,17 +240,17 @@ func (l *userStore) find(ctx context.Context, user string) {
 		c, err = settings.Read(own)
 	}
 	if err != nil || f.config == "" {
-		if l.file == "" {
-			l.askLogins(ctx, user)
+		if u.file == "" {
+			u.askLogins(ctx, user)
 		}
 		return
 	}
-	l.local, l.logins = &c, agent.ReadLogins(&c, user)
+	u.local, u.logins = &c, agent.ReadLogins(&c, user)
 	if c.MQTT.PasswordFile != own.MQTT.PasswordFile { // root must not write to a path from the service's data folder
-		l.logins.PasswordFile.InSettings = true
+		u.logins.PasswordFile.InSettings = true
 	}
-	if l.file == "" && !c.IsSite() {
-		l.file, l.isFileChosen = cmp.Or(c.MQTT.PasswordFile, filepath.Join(filepath.Dir(f.config), defaultPasswordFile)), true
+	if u.file == "" && !c.IsSite() {
+		u.file, u.isFileChosen = cmp.Or(c.MQTT.PasswordFile, filepath.Join(filepath.Dir(f.config), defaultPasswordFile)), true
 	}
 }
 
@@ -260,29 +260,29 @@ func isReadable(path string) bool {
 }
 
 // askLogins asks the running gateway. Versions before 0.9.0 have no answer.
-func (l *userStore) askLogins(ctx context.Context, user string) {
-	if client, err := l.site.client(); err == nil {
-		l.logins, _ = status.GetLogins.Send(ctx, client, status.UserQuery{User: user})
+func (u *userStore) askLogins(ctx context.Context, user string) {
+	if client, err := u.site.client(); err == nil {
+		u.logins, _ = status.GetLogins.Send(ctx, client, status.UserQuery{User: user})
 	}
 }
 
 // checkEditable returns an error if the chosen file is a copy of the site's settings. The gateway would overwrite it.
 // See also leavesFolder.
-func (l *userStore) checkEditable() error {
+func (u *userStore) checkEditable() error {
 	switch {
-	case !l.isFileChosen:
+	case !u.isFileChosen:
 		return nil
-	case l.logins.PasswordFile.InSettings:
-		return withHint(errors.New("the password file of this gateway comes from its settings"), changeFileHint(l.logins.PasswordFile))
-	case l.leavesFolder(l.file):
-		return withHint(fmt.Errorf("the password file %s leads out of the service's folder", l.file), "if that is right, repeat the command with --file "+l.file)
+	case u.logins.PasswordFile.InSettings:
+		return withHint(errors.New("the password file of this gateway comes from its settings"), changeFileHint(u.logins.PasswordFile))
+	case u.leavesFolder(u.file):
+		return withHint(fmt.Errorf("the password file %s leads out of the service's folder", u.file), "if that is right, repeat the command with --file "+u.file)
 	}
 	return nil
 }
 
 // leavesFolder reports whether root would write outside the service's folder, to a path that the service's user can choose.
-func (l *userStore) leavesFolder(path string) bool {
-	s := serviceOf(l.site.config)
+func (u *userStore) leavesFolder(path string) bool {
+	s := serviceOf(u.site.config)
 	return s != nil && os.Geteuid() == 0 && !s.Has(path)
 }
 
@@ -294,8 +294,8 @@ func changeFileHint(f status.LoginFile) string {
 }
 
 // isOverridden reports whether the gateway's password file has a user. Then the file counts there, and not the site's table.
-func (l *userStore) isOverridden(name string) bool {
-	return l.logins != nil && slices.Contains(l.logins.FileUsers, name)
+func (u *userStore) isOverridden(name string) bool {
+	return u.logins != nil && slices.Contains(u.logins.FileUsers, name)
 }
 
 // errOverridden means that the change of a site's user has no effect at a gateway.
@@ -303,15 +303,15 @@ var errOverridden = errors.New("the former password still works")
 
 // editOverride repeats the change of a site's user in the gateway's password file, if that has the user. It returns
 // errOverridden if the file can't be changed from here.
-func (l *userStore) editOverride(notes io.Writer, name string, change func(*users.File) error) error {
-	if !l.isOverridden(name) {
+func (u *userStore) editOverride(notes io.Writer, name string, change func(*users.File) error) error {
+	if !u.isOverridden(name) {
 		return nil
 	}
-	file := l.logins.PasswordFile
+	file := u.logins.PasswordFile
 	if file.InSettings {
 		return withHint(fmt.Errorf("%w at all gateways: %s is in the password file of the site's settings", errOverridden, name), changeFileHint(file))
 	}
-	if l.local == nil || l.leavesFolder(file.Path) {
+	if u.local == nil || u.leavesFolder(file.Path) {
 		return withHint(fmt.Errorf("the users of the site are changed, but %w at this gateway: %s is in its password file", errOverridden, name), changeFileHint(file))
 	}
 	if err := users.Edit(file.Path, change); err != nil {
@@ -321,8 +321,8 @@ func (l *userStore) editOverride(notes io.Writer, name string, change func(*user
 }
 
 // checkOthers returns errOverridden if other gateways of the site have a user in their password files, as after site join.
-func (l *userStore) checkOthers(ctx context.Context, notes io.Writer, name string) error {
-	client, err := l.client()
+func (u *userStore) checkOthers(ctx context.Context, notes io.Writer, name string) error {
+	client, err := u.client()
 	if err != nil {
 		return err
 	}
@@ -330,7 +330,7 @@ func (l *userStore) checkOthers(ctx context.Context, notes io.Writer, name strin
 	if err != nil { // such as from a version before 0.9.0
 		o = &status.Overrides{Unknown: []string{"other gateways"}}
 	}
-	if len(o.Unknown) > 0 && l.logins != nil && l.logins.PasswordFile.Path != "" {
+	if len(o.Unknown) > 0 && u.logins != nil && u.logins.PasswordFile.Path != "" {
 		writeLine(notes, "Could not ask %s. If the password file there has %s, repeat this command there, with --file.", printable(strings.Join(o.Unknown, ", ")), name)
 	}
 	gateways := slices.Sorted(maps.Keys(o.Files))

@@ -34,16 +34,16 @@ func newColors(w io.Writer) colors {
 	return colors{err == nil && info.Mode()&os.ModeCharDevice != 0}
 }
 
-func (p colors) red(s string) string { return p.with("31", s) }
+func (c colors) red(s string) string { return c.with("31", s) }
 
-func (p colors) yellow(s string) string { return p.with("33", s) }
+func (c colors) yellow(s string) string { return c.with("33", s) }
 
-func (p colors) bold(s string) string { return p.with("1", s) }
+func (c colors) bold(s string) string { return c.with("1", s) }
 
-func (p colors) dim(s string) string { return p.with("2", s) }
+func (c colors) dim(s string) string { return c.with("2", s) }
 
-func (p colors) with(code, s string) string {
-	if !p.enabled || s == "" {
+func (c colors) with(code, s string) string {
+	if !c.enabled || s == "" {
 		return s
 	}
 	return "\x1b[" + code + "m" + s + "\x1b[0m"
@@ -93,19 +93,19 @@ func (t *table) write(w io.Writer) {
 // pairs prints labels and texts, such as "backlog  none". All texts begin in the same column.
 type pairs []struct{ label, text string }
 
-func (t *pairs) add(label, text string) {
-	*t = append(*t, struct{ label, text string }{label, text})
+func (p *pairs) add(label, text string) {
+	*p = append(*p, struct{ label, text string }{label, text})
 }
 
-func (t *pairs) write(b *strings.Builder, p colors) {
+func (p *pairs) write(b *strings.Builder, colors colors) {
 	column := 9
-	for _, l := range *t {
+	for _, l := range *p {
 		column = max(column, len(l.label)+2)
 	}
-	for _, l := range *t {
+	for _, l := range *p {
 		space := strings.Repeat(" ", column-len(l.label))
 		text := strings.Join(wrap(l.text, screenWidth-column), "\n"+strings.Repeat(" ", column))
-		fmt.Fprintf(b, "%s%s%s\n", p.dim(l.label), space, text)
+		fmt.Fprintf(b, "%s%s%s\n", colors.dim(l.label), space, text)
 	}
 }
 

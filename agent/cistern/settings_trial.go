@@ -233,11 +233,11 @@ func (t *settingsTrial) countConnected(ctx context.Context, site *settings.Site)
 }
 
 // missing returns the reason why a change can't be confirmed, or "".
-func (before connected) missing(now connected) string {
+func (c connected) missing(now connected) string {
 	switch {
-	case before.devices > 0 && now.devices == 0:
-		return fmt.Sprintf("no device has connected again, and there were %d before", before.devices)
-	case before.uplinks > 0 && now.uplinks == 0:
+	case c.devices > 0 && now.devices == 0:
+		return fmt.Sprintf("no device has connected again, and there were %d before", c.devices)
+	case c.uplinks > 0 && now.uplinks == 0:
 		return "no gateway reaches the centre any more"
 	}
 	return ""

@@ -141,17 +141,17 @@ func newSiteInit() *cobra.Command {
 }
 
 // check checks the flags, before a key is made.
-func (f *siteInit) check(c *cobra.Command) error {
+func (i *siteInit) check(c *cobra.Command) error {
 	switch {
-	case f.install && c.Flags().Changed("key"):
+	case i.install && c.Flags().Changed("key"):
 		return usageError("remove --key", "--install puts the key beside the configuration")
-	case !f.install && f.config+f.updatePub != "":
+	case !i.install && i.config+i.updatePub != "":
 		return usageError("add --install", "--config and --update-pub change a gateway")
 	}
-	if _, err := operator.ParsePublic(f.operator); err != nil && f.operator != "" {
+	if _, err := operator.ParsePublic(i.operator); err != nil && i.operator != "" {
 		return usageError("`cistern operator show` prints it; put it in quotes", "--operator: %w", err)
 	}
-	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(f.name, "default"), f.gateways))
+	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(i.name, "default"), i.gateways))
 	if wrong, ok := errors.AsType[config.Errors](err); ok {
 		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[wrong[0].Key]
 		return usageError(wrong[0].Hint, "%s: %s", cmp.Or(flag, "--site"), wrong[0].Problem)
@@ -160,20 +160,20 @@ func (f *siteInit) check(c *cobra.Command) error {
 }
 
 // findOperator sets the operator's public key. It returns the path of the private key, or "" with --operator.
-func (f *siteInit) findOperator() (path string, err error) {
-	if f.operator != "" {
+func (i *siteInit) findOperator() (path string, err error) {
+	if i.operator != "" {
 		return "", nil
 	}
-	own, path, err := f.key.loadOrMake()
+	own, path, err := i.key.loadOrMake()
 	if err == nil {
-		f.operator = own.Public().String()
+		i.operator = own.Public().String()
 	}
 	return path, err
 }
 
 // print makes the key, and prints the configuration and the next steps.
-func (f *siteInit) print(c *cobra.Command) error {
-	operatorPath, err := f.findOperator()
+func (i *siteInit) print(c *cobra.Command) error {
+	operatorPath, err := i.findOperator()
 	if err != nil {
 		return err
 	}
@@ -181,15 +181,15 @@ func (f *siteInit) print(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	if err := k.Save(f.keyFile); errors.Is(err, fs.ErrExist) {
+	if err := k.Save(i.keyFile); errors.Is(err, fs.ErrExist) {
 		return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key")
 	} else if err != nil {
 		return err
 	}
-	if err := printf(c, "%s", f.text(false)); err != nil {
+	if err := printf(c, "%s", i.text(false)); err != nil {
 		return err
 	}
-	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, f.keyFile, k.Fingerprint(), filepath.Base(f.keyFile), f.gateways)
+	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, i.keyFile, k.Fingerprint(), filepath.Base(i.keyFile), i.gateways)
 	if operatorPath != "" {
 		fmt.Fprintf(c.ErrOrStderr(), operatorKeyNote, operatorPath)
 	}
@@ -197,8 +197,8 @@ func (f *siteInit) print(c *cobra.Command) error {
 }
 
 // installHere makes the gateway on this machine the first one of a new site.
-func (f *siteInit) installHere(c *cobra.Command) error {
-	g, err := findLocalGateway(c.Context(), f.config)
+func (i *siteInit) installHere(c *cobra.Command) error {
+	g, err := findLocalGateway(c.Context(), i.config)
 	if err != nil {
 		return err
 	}
@@ -210,7 +210,7 @@ func (f *siteInit) installHere(c *cobra.Command) error {
 	case g.siteID() != "":
 		return g.errOtherSite("this gateway was a member of a site")
 	}
-	files, secrets, err := f.makeFiles(g)
+	files, secrets, err := i.makeFiles(g)
 	if err != nil {
 		return err
 	}
@@ -234,21 +234,21 @@ func (f *siteInit) installHere(c *cobra.Command) error {
 }
 
 // makeFiles returns the files for the gateway's folder, and the paths of the operator's keys that are on this machine.
-func (f *siteInit) makeFiles(g *localGateway) (files map[string][]byte, secrets []string, err error) {
+func (i *siteInit) makeFiles(g *localGateway) (files map[string][]byte, secrets []string, err error) {
 	k, err := sitekey.Generate()
 	if err != nil {
 		return nil, nil, err
 	}
-	operatorPath, err := f.findOperator()
+	operatorPath, err := i.findOperator()
 	if err != nil {
 		return nil, nil, err
 	}
-	public, updatePath, err := f.findUpdateKeys(g)
+	public, updatePath, err := i.findUpdateKeys(g)
 	if err != nil {
 		return nil, nil, err
 	}
 	text := g.read(config.MainFile)
-	for _, s := range []setting{{"gateway.site", f.name}, {"site.key_file", siteKeyFile}, {"site.operators", []string{f.operator}}, {"site.bootstrap_expect", f.gateways}} {
+	for _, s := range []setting{{"gateway.site", i.name}, {"site.key_file", siteKeyFile}, {"site.operators", []string{i.operator}}, {"site.bootstrap_expect", i.gateways}} {
 		if s.value != "" && err == nil {
 			text, err = service.Set(text, s.key, s.value)
 		}
@@ -265,13 +265,13 @@ type setting struct {
 
 // findUpdateKeys returns the content of update.pub: that of --update-pub, or the gateway's, or that beside the operator's key.
 // It makes the last one if it is missing; private is the path of its update.key.
-func (f *siteInit) findUpdateKeys(g *localGateway) (public []byte, private string, err error) {
-	path := f.updatePub
+func (i *siteInit) findUpdateKeys(g *localGateway) (public []byte, private string, err error) {
+	path := i.updatePub
 	if path == "" {
 		if public = g.read(update.PublicFile); public != nil {
 			return public, "", nil
 		}
-		operatorPath, _ := f.key.find()
+		operatorPath, _ := i.key.find()
 		dir := filepath.Dir(operatorPath)
 		path, private = filepath.Join(dir, update.PublicFile), filepath.Join(dir, update.PrivateFile)
 		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), update.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {

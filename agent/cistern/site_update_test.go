@@ -121,35 +121,35 @@ type fakePackage struct {
 }
 
 // State carries out status.GetUpdateState.
-func (b *fakePackage) State(context.Context) (*status.UpdateState, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return new(b.state), nil
+func (f *fakePackage) State(context.Context) (*status.UpdateState, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return new(f.state), nil
 }
 
-func (b *fakePackage) Receive(_ context.Context, file io.Reader, _, _ string) error {
+func (f *fakePackage) Receive(_ context.Context, file io.Reader, _, _ string) error {
 	_, err := io.Copy(io.Discard, file)
-	if b.onReceive != nil {
-		b.onReceive()
+	if f.onReceive != nil {
+		f.onReceive()
 	}
 	return err
 }
 
 // Install carries out status.InstallUpdate.
-func (b *fakePackage) Install(_ context.Context, o status.InstallOrder) error {
-	if b.onInstall != nil {
-		b.onInstall()
+func (f *fakePackage) Install(_ context.Context, o status.InstallOrder) error {
+	if f.onInstall != nil {
+		f.onInstall()
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.state.Version, b.state.Last = o.Version, update.Attempt{ID: "1", Version: o.Version, Result: update.Good}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.state.Version, f.state.Last = o.Version, update.Attempt{ID: "1", Version: o.Version, Result: update.Good}
 	return nil
 }
 
-func (b *fakePackage) version() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.state.Version
+func (f *fakePackage) version() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state.Version
 }
 
 // pipeListener is a listener for connections in memory. Package synctest can't advance its clock

@@ -76,18 +76,18 @@ func newUserAdd() *cobra.Command {
 }
 
 // showAdded prints the rights of a new user: its login, and its topics.
-func (l *userStore) showAdded(w io.Writer, name string) {
-	in := l.logins
+func (u *userStore) showAdded(w io.Writer, name string) {
+	in := u.logins
 	switch {
-	case l.file != "" && l.local != nil && sys.SameFile(l.file, l.local.Status.PasswordFile) && !sys.SameFile(l.file, in.PasswordFile.Path):
+	case u.file != "" && u.local != nil && sys.SameFile(u.file, u.local.Status.PasswordFile) && !sys.SameFile(u.file, in.PasswordFile.Path):
 		writeLine(w, "%s can log in at the status address with this password", name)
 		return
-	case l.file != "" && l.local != nil && in.PasswordFile.Path == "":
-		file, _ := filepath.Abs(l.file) // relative paths in a configuration start in its folder
-		writeLine(w, "%s is in %s, but the gateway has no password file yet. Add this to %s, and restart the gateway:", name, l.file, l.site.config)
+	case u.file != "" && u.local != nil && in.PasswordFile.Path == "":
+		file, _ := filepath.Abs(u.file) // relative paths in a configuration start in its folder
+		writeLine(w, "%s is in %s, but the gateway has no password file yet. Add this to %s, and restart the gateway:", name, u.file, u.site.config)
 		fmt.Fprintf(w, "  [mqtt]\n  password_file = %q\n", file)
-	case l.file != "" && in != nil && (l.local == nil || !sys.SameFile(l.file, in.PasswordFile.Path)):
-		writeLine(w, "%s is in %s, and can connect when password_file in [mqtt] names this file.", name, l.file)
+	case u.file != "" && in != nil && (u.local == nil || !sys.SameFile(u.file, in.PasswordFile.Path)):
+		writeLine(w, "%s is in %s, and can connect when password_file in [mqtt] names this file.", name, u.file)
 	default:
 		writeLine(w, "%s can connect with this password", name)
 	}

@@ -59,10 +59,10 @@ type userGroup struct {
 
 // groups returns all users by their origin, each once. It may return groups together with an error, if a part of a password
 // file can't be read.
-func (l *userStore) groups(ctx context.Context) ([]userGroup, error) {
-	in := l.logins
-	if l.file != "" && !l.isFileChosen {
-		names, err := l.names(ctx)
+func (u *userStore) groups(ctx context.Context) ([]userGroup, error) {
+	in := u.logins
+	if u.file != "" && !u.isFileChosen {
+		names, err := u.names(ctx)
 		if names == nil {
 			return nil, err
 		}
@@ -70,7 +70,7 @@ func (l *userStore) groups(ctx context.Context) ([]userGroup, error) {
 	}
 	all := []userGroup{}
 	if in == nil || in.IsSite {
-		names, err := l.names(ctx)
+		names, err := u.names(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -95,7 +95,7 @@ func (l *userStore) groups(ctx context.Context) ([]userGroup, error) {
 }
 
 // showUsers prints the names to out, and all else to notes. So scripts get one name per line.
-func (l *userStore) showUsers(out, notes io.Writer, groups []userGroup) {
+func (u *userStore) showUsers(out, notes io.Writer, groups []userGroup) {
 	for _, g := range groups {
 		switch {
 		case g.heading != "" && len(g.names) == 0:
@@ -107,13 +107,13 @@ func (l *userStore) showUsers(out, notes io.Writer, groups []userGroup) {
 			fmt.Fprintln(out, name)
 		}
 	}
-	if l.logins == nil || l.file != "" && !l.isFileChosen {
+	if u.logins == nil || u.file != "" && !u.isFileChosen {
 		return
 	}
-	if at := l.logins.Certificate; len(at) > 0 {
+	if at := u.logins.Certificate; len(at) > 0 {
 		writeLine(notes, "Clients with a certificate of the listener's ca_file can log in at %s.", strings.Join(at, ", "))
 	}
-	if at := l.logins.Anonymous; len(at) > 0 {
+	if at := u.logins.Anonymous; len(at) > 0 {
 		writeLine(notes, "Clients without a user can connect at %s.", strings.Join(at, ", "))
 	}
 }

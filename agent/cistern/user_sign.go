@@ -42,12 +42,12 @@ func newUserSign() *cobra.Command {
 }
 
 // sign signs the users with these names, or all that can log in.
-func (l *userStore) sign(c *cobra.Command, names []string) error {
-	client, err := l.client()
+func (u *userStore) sign(c *cobra.Command, names []string) error {
+	client, err := u.client()
 	if err != nil {
 		return err
 	}
-	k, err := l.operator()
+	k, err := u.operator()
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (l *userStore) sign(c *cobra.Command, names []string) error {
 		return withUserHint(err)
 	}
 	for _, name := range names {
-		if !slices.ContainsFunc(site.Users, func(u status.SiteUser) bool { return u.Name == name }) {
+		if !slices.ContainsFunc(site.Users, func(user status.SiteUser) bool { return user.Name == name }) {
 			return withHint(fmt.Errorf("there is no user %q", name), "`cistern user list` lists them")
 		}
 	}
@@ -67,12 +67,12 @@ func (l *userStore) sign(c *cobra.Command, names []string) error {
 			return err
 		}
 	}
-	for _, u := range unsigned {
-		signed, err := signUser(k, site, u.Name, string(operator.Value([]byte(u.Value))), read)
+	for _, user := range unsigned {
+		signed, err := signUser(k, site, user.Name, string(operator.Value([]byte(user.Value))), read)
 		if err != nil {
 			return err
 		}
-		if err := status.PutUser.Send(c.Context(), client, status.UserOrder{Name: u.Name, Hash: signed}); err != nil {
+		if err := status.PutUser.Send(c.Context(), client, status.UserOrder{Name: user.Name, Hash: signed}); err != nil {
 			return err
 		}
 	}

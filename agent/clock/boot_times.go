@@ -69,12 +69,12 @@ func NewBootTimes(c *Clock, state State, site Site, log *slog.Logger) *BootTimes
 }
 
 // Run checks the clock at an interval until ctx ends.
-func (c *BootTimes) Run(ctx context.Context) error {
+func (t *BootTimes) Run(ctx context.Context) error {
 	for {
-		c.clock.Check()
-		if err := c.update(ctx); err != nil && ctx.Err() == nil && err.Error() != c.lastError {
-			c.lastError = err.Error()
-			c.log.Warn("the time of this boot can't be saved yet; trying again", "error", err)
+		t.clock.Check()
+		if err := t.update(ctx); err != nil && ctx.Err() == nil && err.Error() != t.lastError {
+			t.lastError = err.Error()
+			t.log.Warn("the time of this boot can't be saved yet; trying again", "error", err)
 		}
 		if retry.Sleep(ctx, retry.UntilNext(clockInterval)) != nil {
 			return nil
@@ -83,46 +83,46 @@ func (c *BootTimes) Run(ctx context.Context) error {
 }
 
 // update saves this boot when it has marked records, and its time when the clock is set.
-func (c *BootTimes) update(ctx context.Context) error {
-	this, known := c.find(c.clock.source.Boot)
-	if !known && c.clock.marked.Load() {
+func (t *BootTimes) update(ctx context.Context) error {
+	this, known := t.find(t.clock.source.Boot)
+	if !known && t.clock.marked.Load() {
 		// If this process stops before the clock is set, the next one of this boot saves the time.
-		if err := c.put(boot{name: c.clock.source.Boot}); err != nil {
+		if err := t.put(boot{name: t.clock.source.Boot}); err != nil {
 			return err
 		}
 		known = true
 	}
-	if known && this.at == 0 && c.clock.IsTrusted() {
-		at := c.clock.bootAt()
-		if err := c.put(boot{name: c.clock.source.Boot, at: at}); err != nil {
+	if known && this.at == 0 && t.clock.IsTrusted() {
+		at := t.clock.bootAt()
+		if err := t.put(boot{name: t.clock.source.Boot, at: at}); err != nil {
 			return err
 		}
-		c.log.Info("the clock is set: earlier records are drained with corrected times", "boot", c.clock.source.Boot,
+		t.log.Info("the clock is set: earlier records are drained with corrected times", "boot", t.clock.source.Boot,
 			"started", time.UnixMilli(at).UTC().Format(time.RFC3339))
 	}
-	return c.report(ctx)
+	return t.report(ctx)
 }
 
 // report reports each boot to the site once. The site deletes old ones later.
-func (c *BootTimes) report(ctx context.Context) error {
-	if c.site == nil || time.Now().Before(c.nextReport) {
+func (t *BootTimes) report(ctx context.Context) error {
+	if t.site == nil || time.Now().Before(t.nextReport) {
 		return nil
 	}
-	c.mu.Lock()
-	all := slices.Clone(c.boots)
-	c.mu.Unlock()
+	t.mu.Lock()
+	all := slices.Clone(t.boots)
+	t.mu.Unlock()
 	for _, b := range all {
 		if b.at == 0 || b.isReported {
 			continue
 		}
-		if at, ok := c.site.BootAt(b.name); !ok || at != b.at {
-			if err := c.site.PutBoot(ctx, b.name, b.at); err != nil {
-				c.nextReport = time.Now().Add(reportInterval)
+		if at, ok := t.site.BootAt(b.name); !ok || at != b.at {
+			if err := t.site.PutBoot(ctx, b.name, b.at); err != nil {
+				t.nextReport = time.Now().Add(reportInterval)
 				return err
 			}
 		}
 		b.isReported = true
-		if err := c.put(b); err != nil {
+		if err := t.put(b); err != nil {
 			return err
 		}
 	}
@@ -131,23 +131,23 @@ func (c *BootTimes) report(ctx context.Context) error {
 
 // BootAt returns the time of a boot of this computer, or of another gateway of the site, in ms since 1970. It is called
 // for each batch that was taken before the clock was set.
-func (c *BootTimes) BootAt(name string) (int64, bool) {
-	if b, ok := c.find(name); ok && b.at != 0 {
+func (t *BootTimes) BootAt(name string) (int64, bool) {
+	if b, ok := t.find(name); ok && b.at != 0 {
 		return b.at, true
 	}
-	if name == c.clock.source.Boot && c.clock.IsTrusted() {
-		return c.clock.bootAt(), true
+	if name == t.clock.source.Boot && t.clock.IsTrusted() {
+		return t.clock.bootAt(), true
 	}
-	if c.site != nil {
-		return c.site.BootAt(name)
+	if t.site != nil {
+		return t.site.BootAt(name)
 	}
 	return 0, false
 }
 
-func (c *BootTimes) find(name string) (boot, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, b := range c.boots {
+func (t *BootTimes) find(name string) (boot, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, b := range t.boots {
 		if b.name == name {
 			return b, true
 		}
@@ -156,10 +156,10 @@ func (c *BootTimes) find(name string) (boot, bool) {
 }
 
 // put adds or replaces a boot, and makes it durable.
-func (c *BootTimes) put(b boot) error {
-	c.mu.Lock()
-	boots := slices.Clone(c.boots)
-	c.mu.Unlock()
+func (t *BootTimes) put(b boot) error {
+	t.mu.Lock()
+	boots := slices.Clone(t.boots)
+	t.mu.Unlock()
 	if i := slices.IndexFunc(boots, func(o boot) bool { return o.name == b.name }); i >= 0 {
 		boots[i] = b
 	} else {
@@ -168,12 +168,12 @@ func (c *BootTimes) put(b boot) error {
 	if len(boots) > bootsMax {
 		boots = boots[len(boots)-bootsMax:]
 	}
-	if err := c.state.PutSync(bootsKey, encodeBoots(boots)); err != nil {
+	if err := t.state.PutSync(bootsKey, encodeBoots(boots)); err != nil {
 		return fmt.Errorf("saving the time of the boot: %w", err)
 	}
-	c.mu.Lock()
-	c.boots = boots
-	c.mu.Unlock()
+	t.mu.Lock()
+	t.boots = boots
+	t.mu.Unlock()
 	return nil
 }
 

@@ -7,5 +7,5 @@ type StartError struct {
 	Cure string
 }
 
-func (o *StartError) Error() string { return o.Key + ": " + o.Err.Error() }
-func (o *StartError) Unwrap() error { return o.Err }
+func (s *StartError) Error() string { return s.Key + ": " + s.Err.Error() }
+func (s *StartError) Unwrap() error { return s.Err }

@@ -143,11 +143,11 @@ func measure(text string, isDuration bool) (int64, error) {
 }
 
 // choices returns the allowed values: words in quotes, numbers, and ranges such as 1 to 5.
-func (k declaration) choices() []string { return strings.Split(k.allowed, ", ") }
+func (d declaration) choices() []string { return strings.Split(d.allowed, ", ") }
 
 // allows reports whether a number, or a duration in nanoseconds, is allowed.
-func (k declaration) allows(n int64, isDuration bool) bool {
-	return slices.ContainsFunc(k.choices(), func(choice string) bool {
+func (d declaration) allows(n int64, isDuration bool) bool {
+	return slices.ContainsFunc(d.choices(), func(choice string) bool {
 		low, high, isRange := strings.Cut(choice, " to ")
 		if !isRange {
 			high = low

@@ -74,11 +74,11 @@ func Try(c *config.Config, running bool) (errs []error) {
 	return errs
 }
 
-func (t *Address) listen() (io.Closer, error) {
-	if t.Network == "udp" {
-		return net.ListenPacket(t.Network, t.HostPort)
+func (a *Address) listen() (io.Closer, error) {
+	if a.Network == "udp" {
+		return net.ListenPacket(a.Network, a.HostPort)
 	}
-	return net.Listen(t.Network, t.HostPort)
+	return net.Listen(a.Network, a.HostPort)
 }
 
 // isOwnAddress reports whether the gateway that uses this data folder listens on the address in err.

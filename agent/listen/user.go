@@ -27,23 +27,23 @@ const overflowUID = 65534
 
 // String returns the name of the program, or that of its user. It is the subject of a sentence, so a relative
 // clause ends with a comma.
-func (l *portUser) String() string {
+func (p *portUser) String() string {
 	switch {
-	case l.pid != 0:
-		return fmt.Sprintf("%s (process %d)", l.name, l.pid)
-	case l.uid >= 0 && l.uid != overflowUID:
-		return "a program of the user " + owner.Name(l.uid)
+	case p.pid != 0:
+		return fmt.Sprintf("%s (process %d)", p.name, p.pid)
+	case p.uid >= 0 && p.uid != overflowUID:
+		return "a program of the user " + owner.Name(p.uid)
 	}
 	return "another program, which `sudo ss -lntup` names,"
 }
 
 // hasOpen reports whether the program has a file open. If its process is not known, it reports whether its user owns the file.
-func (l *portUser) hasOpen(file string) bool {
-	if uid, ok := owner.Of(file); l.pid == 0 {
-		return ok && uid == l.uid
+func (p *portUser) hasOpen(file string) bool {
+	if uid, ok := owner.Of(file); p.pid == 0 {
+		return ok && uid == p.uid
 	}
 	info, err := os.Stat(file)
-	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", l.pid))
+	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid))
 	return err == nil && slices.ContainsFunc(all, func(open string) bool {
 		other, err := os.Stat(open)
 		return err == nil && os.SameFile(info, other)
@@ -51,8 +51,8 @@ func (l *portUser) hasOpen(file string) bool {
 }
 
 // dataFlag returns the flag with the data folder of a gateway, or "" if that is not known.
-func (l *portUser) dataFlag() string {
-	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", l.pid))
+func (p *portUser) dataFlag() string {
+	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid))
 	for _, open := range all {
 		if to, err := os.Readlink(open); err == nil && filepath.Base(to) == "lock" {
 			return " --data " + filepath.Dir(to)
@@ -62,8 +62,8 @@ func (l *portUser) dataFlag() string {
 }
 
 // find finds the program that listens on an address. It reports whether the kernel has such a socket.
-func (l *portUser) find(at net.Addr) bool {
-	l.uid = -1
+func (p *portUser) find(at net.Addr) bool {
+	p.uid = -1
 	text := at.String()
 	if strings.HasPrefix(text, ":") {
 		text = "0.0.0.0" + text
@@ -73,8 +73,8 @@ func (l *portUser) find(at net.Addr) bool {
 		return false
 	}
 	for _, table := range []string{at.Network(), at.Network() + "6"} {
-		if inode := l.findSocket("/proc/net/"+table, port); inode != "" {
-			l.findProcess("socket:[" + inode + "]")
+		if inode := p.findSocket("/proc/net/"+table, port); inode != "" {
+			p.findProcess("socket:[" + inode + "]")
 			return true
 		}
 	}
@@ -83,7 +83,7 @@ func (l *portUser) find(at net.Addr) bool {
 
 // findSocket searches a table of the kernel for a socket with this address, or with one that includes it. It returns
 // the socket's inode.
-func (l *portUser) findSocket(table string, at netip.AddrPort) string {
+func (p *portUser) findSocket(table string, at netip.AddrPort) string {
 	f, err := os.Open(table)
 	if err != nil {
 		return ""
@@ -102,7 +102,7 @@ func (l *portUser) findSocket(table string, at netip.AddrPort) string {
 			continue
 		}
 		if uid, err := strconv.Atoi(fields[7]); err == nil {
-			l.uid = uid
+			p.uid = uid
 		}
 		return fields[9]
 	}
@@ -118,7 +118,7 @@ func kernelHost(a netip.Addr) (text string) {
 }
 
 // findProcess finds the process that has a socket open.
-func (l *portUser) findProcess(socket string) {
+func (p *portUser) findProcess(socket string) {
 	all, _ := filepath.Glob("/proc/[0-9]*/fd/*") // none where there is no /proc
 	for _, file := range all {
 		if to, err := os.Readlink(file); err != nil || to != socket {
@@ -129,8 +129,8 @@ func (l *portUser) findProcess(socket string) {
 		if err != nil {
 			continue
 		}
-		l.pid, _ = strconv.Atoi(filepath.Base(process))
-		l.name = strings.TrimSpace(string(name))
+		p.pid, _ = strconv.Atoi(filepath.Base(process))
+		p.name = strings.TrimSpace(string(name))
 		return
 	}
 }

@@ -30,12 +30,12 @@ type Authenticator struct {
 }
 
 // Admit returns the operator at the other side of a connection, or an error with its cure.
-func (g *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
+func (a *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 	if sitekey.PeerName(c) != operatorName {
 		return PublicKey{}, ErrNoKey
 	}
 	client := PublicKey{key: [ed25519.PublicKeySize]byte(sitekey.PeerKey(c))}
-	known, err := g.known(client)
+	known, err := a.known(client)
 	if err != nil {
 		return PublicKey{}, err
 	}
@@ -50,16 +50,16 @@ func (g *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 }
 
 // known returns the keys that may operate. If there are none, it stores first.
-func (g *Authenticator) known(first PublicKey) (PublicKeys, error) {
-	if len(g.Keys) > 0 {
-		return g.Keys, nil
+func (a *Authenticator) known(first PublicKey) (PublicKeys, error) {
+	if len(a.Keys) > 0 {
+		return a.Keys, nil
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	text, err := os.ReadFile(g.File)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	text, err := os.ReadFile(a.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		text = []byte(first.String() + "\n")
-		err = atomicfile.WriteBytes(g.File, text)
+		err = atomicfile.WriteBytes(a.File, text)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the first operator's key can't be kept: %w", err)

@@ -133,13 +133,13 @@ func ParseAll(lines []string) (all PublicKeys, err error) {
 var ErrSignature = errors.New("not signed by an operator of this site")
 
 // Verify returns the public key that matches a signature, or ErrSignature.
-func (all PublicKeys) Verify(context string, message []byte, signature string) (PublicKey, error) {
+func (k PublicKeys) Verify(context string, message []byte, signature string) (PublicKey, error) {
 	id, coded, _ := strings.Cut(signature, ".")
 	s, err := base64.RawURLEncoding.DecodeString(coded)
 	if err != nil {
 		return PublicKey{}, ErrSignature
 	}
-	for _, p := range all {
+	for _, p := range k {
 		if p.ID() == id && ed25519.VerifyWithOptions(p.key[:], message, s, &ed25519.Options{Context: context}) == nil {
 			return p, nil
 		}

@@ -86,13 +86,13 @@ func Revision(sealed []byte) uint64 {
 
 // Open checks a table's value. place has the Table, Site and Key at which it was found. Open returns the row and its
 // operator, or ErrSignature.
-func (all PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
+func (k PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
 	revision, signature, value, ok := split(sealed)
 	if !ok {
 		return Row{}, PublicKey{}, ErrSignature
 	}
 	place.Revision, place.Value = revision, value
-	by, err := all.Verify(rowContext, place.message(), signature)
+	by, err := k.Verify(rowContext, place.message(), signature)
 	if err != nil {
 		return Row{}, PublicKey{}, err
 	}
@@ -103,17 +103,17 @@ func (all PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
 // with a higher revision. So a change needs an operator's key, and older rows can't be restored.
 //
 // A key's first value is not checked here, to save time at the start. Readers check each value with Open.
-func (all PublicKeys) Choose(name, site string) func(key string, old, new []byte) table.Choice {
+func (k PublicKeys) Choose(name, site string) func(key string, old, new []byte) table.Choice {
 	return func(key string, old, new []byte) table.Choice {
-		if len(all) == 0 || len(old) == 0 || bytes.Equal(old, new) {
+		if len(k) == 0 || len(old) == 0 || bytes.Equal(old, new) {
 			return table.Replace
 		}
 		place := Row{Table: name, Site: site, Key: key}
-		row, _, err := all.Open(place, new)
+		row, _, err := k.Open(place, new)
 		if err == nil && row.Revision > Revision(old) {
 			return table.Replace
 		}
-		if _, _, oldErr := all.Open(place, old); oldErr == nil {
+		if _, _, oldErr := k.Open(place, old); oldErr == nil {
 			return table.Keep
 		}
 		return table.Replace

@@ -27,28 +27,28 @@ var pieces = []export.Piece{
 	{Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 3, Next: 9, Lost: "a \"bad\" block\nof flash"},
 }
 
-func (c *fakeTransfer) Export(_ context.Context, q export.Query, give func(*export.Piece) error) error {
-	c.query = q
+func (f *fakeTransfer) Export(_ context.Context, q export.Query, give func(*export.Piece) error) error {
+	f.query = q
 	for i := range pieces {
 		if err := give(&pieces[i]); err != nil {
 			return err
 		}
 	}
-	return c.err
+	return f.err
 }
 
-func (c *fakeTransfer) Move(_ context.Context, o export.MoveOrder) (export.MoveResult, error) {
-	c.moved = o
-	return export.MoveResult{Skipped: []drain.Range{{From: 1, To: 2}}, InDoubt: true}, c.err
+func (f *fakeTransfer) Move(_ context.Context, o export.MoveOrder) (export.MoveResult, error) {
+	f.moved = o
+	return export.MoveResult{Skipped: []drain.Range{{From: 1, To: 2}}, InDoubt: true}, f.err
 }
 
-func (c *fakeTransfer) Import(_ context.Context, chunk export.Chunk) (export.ImportResult, error) {
-	if c.entered != nil {
-		c.entered <- struct{}{}
-		<-c.leave
+func (f *fakeTransfer) Import(_ context.Context, chunk export.Chunk) (export.ImportResult, error) {
+	if f.entered != nil {
+		f.entered <- struct{}{}
+		<-f.leave
 	}
-	c.chunks = append(c.chunks, chunk)
-	return export.ImportResult{Bytes: 1, Next: 2, Records: 3, Before: 4}, c.err
+	f.chunks = append(f.chunks, chunk)
+	return export.ImportResult{Bytes: 1, Next: 2, Records: 3, Before: 4}, f.err
 }
 
 // serveTransfer runs a Server with c and returns a client for it.

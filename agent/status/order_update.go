@@ -90,11 +90,11 @@ type updateBody struct {
 }
 
 // Read implements io.Reader.
-func (s *updateBody) Read(b []byte) (int, error) {
-	_ = s.control.SetReadDeadline(time.Now().Add(updateStallMax))
-	n, err := s.Reader.Read(b)
+func (u *updateBody) Read(b []byte) (int, error) {
+	_ = u.control.SetReadDeadline(time.Now().Add(updateStallMax))
+	n, err := u.Reader.Read(b)
 	if errors.Is(err, io.EOF) { // see readOrder
-		_ = s.control.SetReadDeadline(time.Time{})
+		_ = u.control.SetReadDeadline(time.Time{})
 	}
 	return n, err
 }

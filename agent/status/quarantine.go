@@ -72,12 +72,12 @@ func AddRefusal(all []Refusal, r Refusal) []Refusal {
 
 // String returns the number of records by stream, the reasons, the newest record's key,
 // and the retries under way.
-func (a *Quarantine) String() string {
+func (q *Quarantine) String() string {
 	var streams, reasons, retries []string
-	for _, name := range slices.Sorted(maps.Keys(a.Streams)) {
-		streams = append(streams, human.Plural(a.Streams[name], "record")+" of "+name)
+	for _, name := range slices.Sorted(maps.Keys(q.Streams)) {
+		streams = append(streams, human.Plural(q.Streams[name], "record")+" of "+name)
 	}
-	for _, r := range slices.Backward(a.Reasons) {
+	for _, r := range slices.Backward(q.Reasons) {
 		reasons = append(reasons, fmt.Sprintf("%s for %s", human.Count(r.Records), r.Reason))
 	}
 	text := joinNames(streams)
@@ -85,11 +85,11 @@ func (a *Quarantine) String() string {
 		text += ", " + strings.Join(reasons, ", ")
 	}
 	text += "; the latest"
-	if a.Key != "" {
-		text += fmt.Sprintf(", of %q,", a.Key)
+	if q.Key != "" {
+		text += fmt.Sprintf(", of %q,", q.Key)
 	}
-	text += " because of: " + cmp.Or(a.Reason, "not known")
-	for _, r := range a.Retries {
+	text += " because of: " + cmp.Or(q.Reason, "not known")
+	for _, r := range q.Retries {
 		one := fmt.Sprintf("%s of %s", human.Plural(r.Records, "record"), r.Partition)
 		if r.Error != "" {
 			one += " (" + r.State + ": " + r.Error + ")"

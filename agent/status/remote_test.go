@@ -166,10 +166,10 @@ type blockedGateway struct {
 	calls   atomic.Int64 // of Status
 }
 
-func (s *blockedGateway) Status() *Document {
-	s.calls.Add(1)
-	<-s.release
-	return s.gateway.Status()
+func (b *blockedGateway) Status() *Document {
+	b.calls.Add(1)
+	<-b.release
+	return b.gateway.Status()
 }
 
 // Connections above remotesMax wait, and above port.PendingMax the port closes them. The waiting

@@ -29,10 +29,10 @@ type Warner struct {
 }
 
 // Warn sets and clears the warnings for d.
-func (c *Warner) Warn(h *Health, d *Document) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.warnOfDrain(h, d)
+func (w *Warner) Warn(h *Health, d *Document) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.warnOfDrain(h, d)
 	warnOfLost(h, d)
 	var violations []string
 	for _, v := range d.Violations {
@@ -45,7 +45,7 @@ func (c *Warner) Warn(h *Health, d *Document) {
 	if d.Site != nil {
 		warnOfSite(h, d)
 		unclean := warnOfPartitions(h, d)
-		if d.Site.Formed && c.isUncleanRecent(unclean, h.now()) { // before, the elections are unknown
+		if d.Site.Formed && w.isUncleanRecent(unclean, h.now()) { // before, the elections are unknown
 			givenUp = human.Plural(unclean, "unclean election")
 		}
 	}
@@ -54,12 +54,12 @@ func (c *Warner) Warn(h *Health, d *Document) {
 
 // isUncleanRecent stores the number of unclean elections, and reports whether it rose within
 // lossWarningTime. The first call only stores it: the previous process has warned of those elections.
-func (c *Warner) isUncleanRecent(elections int64, now time.Time) bool {
-	if c.counted && elections > c.uncleanElections {
-		c.lastUnclean = now
+func (w *Warner) isUncleanRecent(elections int64, now time.Time) bool {
+	if w.counted && elections > w.uncleanElections {
+		w.lastUnclean = now
 	}
-	c.counted, c.uncleanElections = true, elections
-	return !c.lastUnclean.IsZero() && now.Sub(c.lastUnclean) < lossWarningTime
+	w.counted, w.uncleanElections = true, elections
+	return !w.lastUnclean.IsZero() && now.Sub(w.lastUnclean) < lossWarningTime
 }
 
 // joinNames returns the first namesMax names, and the number of the others.

@@ -37,7 +37,7 @@ type stall struct {
 }
 
 // warnOfDrain sets and clears the warnings about the uplink and the drain.
-func (c *Warner) warnOfDrain(h *Health, d *Document) {
+func (w *Warner) warnOfDrain(h *Health, d *Document) {
 	now := h.now()
 	u := &d.Uplink
 	siteHasUplink := d.Site != nil && d.Site.HasUplink()
@@ -47,8 +47,8 @@ func (c *Warner) warnOfDrain(h *Health, d *Document) {
 	h.Update(TopicsCreated, len(u.Created) > 0, "%s did not exist", joinNames(u.Created))
 	h.Update(CentreTooOld, u.TooOld != "", "%s", u.TooOld)
 	h.Update(CentreDrops, u.Drops != "", "%s", u.Drops)
-	stopped := c.stoppedHere(d, now)
-	c.drainStopped.Store(len(stopped) > 0)
+	stopped := w.stoppedHere(d, now)
+	w.drainStopped.Store(len(stopped) > 0)
 	for _, name := range d.Site.othersAlive(func(m *Member) bool { return m.DrainStopped }) {
 		stopped = append(stopped, fmt.Sprintf("records that %s drains: `cistern status` there shows the reason", name))
 	}
@@ -60,7 +60,7 @@ func (c *Warner) warnOfDrain(h *Health, d *Document) {
 }
 
 // Stopped reports whether this gateway's drain had stopped for a partition in the last document.
-func (c *Warner) Stopped() bool { return c.drainStopped.Load() }
+func (w *Warner) Stopped() bool { return w.drainStopped.Load() }
 
 // uplinkError returns the reason why the centre can't be reached, and the section of the
 // configuration that has its address.
@@ -75,7 +75,7 @@ func uplinkError(u *drain.Uplink) string {
 // stoppedHere returns the partitions that this gateway can't drain although the centre answers,
 // grouped by reason. A flow without progress alone does not count, since a large batch takes
 // minutes on a slow uplink.
-func (c *Warner) stoppedHere(d *Document, now time.Time) []string {
+func (w *Warner) stoppedHere(d *Document, now time.Time) []string {
 	up := d.Uplink.State == drain.UplinkUp
 	outage := !up && now.Sub(d.Uplink.Since) >= outageMin
 	maybeSlow := d.BacklogTotal().Bytes > slowBytes
@@ -88,7 +88,7 @@ func (c *Warner) stoppedHere(d *Document, now time.Time) []string {
 				continue
 			}
 			key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
-			flow, isKnown := c.stalls[key]
+			flow, isKnown := w.stalls[key]
 			if !isKnown || outage {
 				flow = stall{since: now}
 			}
@@ -99,7 +99,7 @@ func (c *Warner) stoppedHere(d *Document, now time.Time) []string {
 			}
 		}
 	}
-	c.stalls = stalls
+	w.stalls = stalls
 	var all []string
 	for why, partitions := range stopped.All() {
 		all = append(all, joinNames(partitions)+": "+why)

@@ -23,18 +23,18 @@ type drainState struct {
 	split    bool  // the flow is split, by live_first
 }
 
-func (m drainState) document(begin time.Time) *Document {
+func (d drainState) document(begin time.Time) *Document {
 	at := func(second int) time.Time { return begin.Add(time.Duration(second) * time.Second) }
-	f := drain.FlowStatus{To: -1, Position: m.position, Lag: max(0, 100-m.position), State: m.state}
-	if m.split {
+	f := drain.FlowStatus{To: -1, Position: d.position, Lag: max(0, 100-d.position), State: d.state}
+	if d.split {
 		f.Kind, f.To = drain.Backfill, 100
 	}
-	if m.failed > 0 {
-		f.FailedAt, f.Reason = at(m.failed), "the disk is full"
+	if d.failed > 0 {
+		f.FailedAt, f.Reason = at(d.failed), "the disk is full"
 	}
 	return &Document{
-		Uplink: drain.Uplink{State: m.uplink, Since: at(m.since), Brokers: []string{"kafka1:9092"}, Kind: "kafka"},
-		Streams: []Stream{{Name: "mqtt", Backlog: Backlog{Records: 100 - m.position, Bytes: m.bytes},
+		Uplink: drain.Uplink{State: d.uplink, Since: at(d.since), Brokers: []string{"kafka1:9092"}, Kind: "kafka"},
+		Streams: []Stream{{Name: "mqtt", Backlog: Backlog{Records: 100 - d.position, Bytes: d.bytes},
 			Partitions: []Partition{{HighWatermark: 100, PartitionStatus: drain.PartitionStatus{Flows: []drain.FlowStatus{f}}}}}},
 	}
 }

@@ -50,14 +50,14 @@ type Range struct {
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
-func (l *Range) Emit(ctx context.Context, filter string, emit Emit) error {
-	t := &tail{filter: filter, emit: emit, logs: []*Range{l}}
+func (r *Range) Emit(ctx context.Context, filter string, emit Emit) error {
+	t := &tail{filter: filter, emit: emit, logs: []*Range{r}}
 	return t.run(ctx, false, nil)
 }
 
 // isSiteLog reports whether records may come from other gateways. Then they can be read later after most errors.
-func (l *Range) isSiteLog() bool {
-	_, isOwn := l.Log.(*segstore.Log)
+func (r *Range) isSiteLog() bool {
+	_, isOwn := r.Log.(*segstore.Log)
 	return !isOwn
 }
 

@@ -59,30 +59,30 @@ func (g *Gateway) state() *state {
 }
 
 // missing returns the reasons why the change can't be accepted yet.
-func (t *state) missing() (missing []string) {
-	if !t.isListening {
+func (s *state) missing() (missing []string) {
+	if !s.isListening {
 		missing = append(missing, "it does not listen for devices yet")
 	}
-	for _, w := range t.active {
+	for _, w := range s.active {
 		if slices.Contains(trialWarnings, w.Code) {
 			missing = append(missing, fmt.Sprintf("%s (%s)", w.Title, w.Code))
 		}
 	}
-	if t.hasSite {
-		missing = append(missing, t.missingOfSite()...)
+	if s.hasSite {
+		missing = append(missing, s.missingOfSite()...)
 	}
 	return missing
 }
 
-func (t *state) missingOfSite() []string {
-	m, ok := t.site.Members[t.node]
+func (s *state) missingOfSite() []string {
+	m, ok := s.site.Members[s.node]
 	switch {
-	case t.incarnation == 0 || !ok || m.Incarnation != t.incarnation:
+	case s.incarnation == 0 || !ok || m.Incarnation != s.incarnation:
 		return []string{"it is not registered with the site yet"}
 	case m.Fenced:
 		return []string{"the site has fenced it"}
 	}
-	if behind := t.behind(); len(behind) > 0 && !t.mayBeBehind {
+	if behind := s.behind(); len(behind) > 0 && !s.mayBeBehind {
 		return []string{"not in sync yet: " + someOf(behind)}
 	}
 	return nil
@@ -90,12 +90,12 @@ func (t *state) missingOfSite() []string {
 
 // behind returns the partitions that are not in sync here. It leaves out replicas that are being added or
 // removed, and partitions without a leader: the old version would not have these in sync either.
-func (t *state) behind() (names []string) {
-	for stream, st := range t.site.Streams {
+func (s *state) behind() (names []string) {
+	for stream, st := range s.site.Streams {
 		for i := range st.Partitions {
 			p := &st.Partitions[i]
-			moving := slices.Contains(p.Adding, t.node) || slices.Contains(p.Removing, t.node)
-			if p.IsReplica(t.node) && !p.InISR(t.node) && !moving && p.Leader != metadata.NoNode {
+			moving := slices.Contains(p.Adding, s.node) || slices.Contains(p.Removing, s.node)
+			if p.IsReplica(s.node) && !p.InISR(s.node) && !moving && p.Leader != metadata.NoNode {
 				names = append(names, fmt.Sprintf("%s/%d", stream, i))
 			}
 		}

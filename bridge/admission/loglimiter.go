@@ -29,23 +29,23 @@ func NewLogLimiter(log *slog.Logger) *LogLimiter {
 }
 
 // Warn logs msg as a warning, or counts it as skipped.
-func (c *LogLimiter) Warn(msg string, args ...any) {
-	c.mu.Lock()
-	k := c.kinds[msg]
+func (l *LogLimiter) Warn(msg string, args ...any) {
+	l.mu.Lock()
+	k := l.kinds[msg]
 	if k == nil {
 		k = &loggedKind{}
-		c.kinds[msg] = k
+		l.kinds[msg] = k
 	}
 	now := time.Now()
 	if now.Before(k.next) {
 		k.skipped++
-		c.mu.Unlock()
+		l.mu.Unlock()
 		return
 	}
 	if k.skipped > 0 {
 		args = append(args, "skipped_since_last", k.skipped)
 	}
 	k.next, k.skipped = now.Add(logInterval), 0
-	c.mu.Unlock()
-	c.log.Log(context.Background(), slog.LevelWarn, msg, args...)
+	l.mu.Unlock()
+	l.log.Log(context.Background(), slog.LevelWarn, msg, args...)
 }

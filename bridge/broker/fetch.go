@@ -117,8 +117,8 @@ type fetched struct {
 type span struct{ from, to int }
 
 // hasChanged reports whether an incremental response has the partition.
-func (p *fetched) hasChanged() bool {
-	return p.bytes > 0 || p.code != 0 || p.start != p.sentStart || p.highWatermark != p.sentHighWatermark
+func (f *fetched) hasChanged() bool {
+	return f.bytes > 0 || f.code != 0 || f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
 }
 
 // openingsMax is the number of logs that one request opens at once. Those of other gateways may take some seconds.
@@ -300,7 +300,7 @@ func (f *fetch) convert(p *fetched, from, room int) bool {
 	return true
 }
 
-func (p *fetched) fail(err *kerr.Error) { p.code, p.log = err.Code, nil }
+func (f *fetched) fail(err *kerr.Error) { f.code, f.log = err.Code, nil }
 
 // correct corrects the times of records that were stored before the clock was set, as the drain does. It returns the
 // offset behind the batches.

@@ -201,14 +201,14 @@ type ownStream struct{ user string }
 
 func (ownStream) Rights(user, _ string) mqtt.Rights { return ownStream{user} }
 func (ownStream) Problem() error                    { return nil }
-func (r ownStream) MayPublish(topic string) bool    { return r.MayPublishAll(topic) }
-func (r ownStream) MayReceive(topic string) bool    { return r.MayPublishAll(topic) }
+func (o ownStream) MayPublish(topic string) bool    { return o.MayPublishAll(topic) }
+func (o ownStream) MayReceive(topic string) bool    { return o.MayPublishAll(topic) }
 func (ownStream) IsEmpty() bool                     { return false }
-func (r ownStream) MaySubscribe(filter string) bool { return r.MayPublishAll(filter) }
-func (r ownStream) MayPublishAll(filter string) bool {
-	return r.user == "root" || filter == r.user+"/#"
+func (o ownStream) MaySubscribe(filter string) bool { return o.MayPublishAll(filter) }
+func (o ownStream) MayPublishAll(filter string) bool {
+	return o.user == "root" || filter == o.user+"/#"
 }
-func (r ownStream) MayReceiveAll(filter string, _ ...string) bool { return r.MayPublishAll(filter) }
+func (o ownStream) MayReceiveAll(filter string, _ ...string) bool { return o.MayPublishAll(filter) }
 
 func streamRoutes() []mqtt.Route {
 	return []mqtt.Route{{Filter: "plant/#", Stream: "plant"}, {Filter: "#", Stream: "secret"}}

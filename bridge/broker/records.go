@@ -44,9 +44,9 @@ func refuse(code *kerr.Error, format string, args ...any) error {
 // validate returns an error if a batch must not be stored. Brokers of Kafka check the same: an invalid batch would be
 // refused by the centre later, and block all batches behind it. check then writes the producer id for the leader into the
 // header, and the latest timestamp, which some clients don't set.
-func (k *batchCheck) validate(stream string, b []byte) error {
+func (c *batchCheck) validate(stream string, b []byte) error {
 	switch {
-	case k.version < recordsVersion:
+	case c.version < recordsVersion:
 		return refuse(kerr.UnsupportedForMessageFormat, "the record format of Kafka 0.10 and older is not supported")
 	case len(b) == 0:
 		return refuse(kerr.InvalidRecord, "the request has no batch for this partition")
@@ -63,17 +63,17 @@ func (k *batchCheck) validate(stream string, b []byte) error {
 	if err != nil {
 		return refuse(kerr.InvalidRecord, "%v", err)
 	}
-	if err := k.checkHeader(&h); err != nil {
+	if err := c.checkHeader(&h); err != nil {
 		return err
 	}
-	latest, err := k.checkRecords(stream, &h, b)
+	latest, err := c.checkRecords(stream, &h, b)
 	if err != nil {
 		return err
 	}
-	return k.number(b, h.Producer, latest)
+	return c.number(b, h.Producer, latest)
 }
 
-func (k *batchCheck) checkHeader(h *batch.Header) error {
+func (c *batchCheck) checkHeader(h *batch.Header) error {
 	switch {
 	case h.Transactional():
 		return refuse(kerr.InvalidRecord, "transactions are not supported")
@@ -81,7 +81,7 @@ func (k *batchCheck) checkHeader(h *batch.Header) error {
 		return refuse(kerr.InvalidTimestamp, "only brokers may set the timestamp type LogAppendTime")
 	case h.ClockUnset():
 		return refuse(kerr.InvalidRecord, "unknown attributes %#x", uint16(h.Attributes))
-	case h.Codec() == metadata.CodecZstd && k.version < zstdVersion:
+	case h.Codec() == metadata.CodecZstd && c.version < zstdVersion:
 		return refuse(kerr.UnsupportedCompressionType, "zstd needs version %d of the request", zstdVersion)
 	case h.BaseTimestamp < -1 || h.BaseTimestamp > timestampMax:
 		return refuse(kerr.InvalidTimestamp, "the base timestamp is %d", h.BaseTimestamp)
@@ -99,7 +99,7 @@ func (k *batchCheck) checkHeader(h *batch.Header) error {
 var sections = sync.Pool{New: func() any { return new([]byte) }}
 
 // checkRecords decodes the records, and returns the latest timestamp.
-func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (latest int64, err error) {
+func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (latest int64, err error) {
 	latest = h.BaseTimestamp
 	buf := sections.Get().(*[]byte)
 	defer sections.Put(buf)
@@ -115,7 +115,7 @@ func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 			return 0, refuse(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
 		}
 		latest = max(latest, r.Timestamp)
-		if err := k.checkNames(stream, &r); err != nil {
+		if err := c.checkNames(stream, &r); err != nil {
 			return 0, err
 		}
 	}
@@ -124,49 +124,49 @@ func (k *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 
 // checkNames returns an error if a record claims to be from another publisher. Readers take the key for its topic, or the
 // first header mqtt.topic, or the last one. So the client needs the right to each of them.
-func (k *batchCheck) checkNames(stream string, r *batch.Record) error {
+func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 	if message.IsRetained(r) && bytes.HasPrefix(message.TopicBytes(r), []byte("$")) {
 		return refuse(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
 	}
 	hasTopic := false
 	for i := range r.Headers {
 		h := &r.Headers[i]
-		if message.IsGatewayHeader(h, k.site) && (k.rights == nil || !k.rights.MayPublish(mirrorTopic)) {
+		if message.IsGatewayHeader(h, c.site) && (c.rights == nil || !c.rights.MayPublish(mirrorTopic)) {
 			return refuse(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
 		}
 		if h.Key != message.HeaderTopic {
 			continue
 		}
 		hasTopic = true
-		if err := k.checkTopic(stream, h.Value); err != nil {
+		if err := c.checkTopic(stream, h.Value); err != nil {
 			return err
 		}
 	}
 	if hasTopic && len(r.Key) == 0 {
 		return nil
 	}
-	return k.checkTopic(stream, r.Key)
+	return c.checkTopic(stream, r.Key)
 }
 
 // checkTopic returns an error unless the client may publish to a topic. An empty one counts as the name of the stream.
-func (k *batchCheck) checkTopic(stream string, topic []byte) error {
-	if k.rights == nil || len(topic) > 0 && string(topic) == k.allowed {
+func (c *batchCheck) checkTopic(stream string, topic []byte) error {
+	if c.rights == nil || len(topic) > 0 && string(topic) == c.allowed {
 		return nil
 	}
 	name := cmp.Or(string(topic), stream)
-	if !k.rights.MayPublish(name) {
+	if !c.rights.MayPublish(name) {
 		return refuse(kerr.TopicAuthorizationFailed, "the user may not publish to %.200q", name)
 	}
-	k.allowed = name
+	c.allowed = name
 	return nil
 }
 
 // number writes the producer id under which a batch is stored, and its latest timestamp.
-func (k *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
+func (c *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
 	if p.ID < 0 {
 		p = batch.NoProducer
 	} else {
-		p.ID = replica.ClientProducerID(k.user, p.ID, p.Epoch)
+		p.ID = replica.ClientProducerID(c.user, p.ID, p.Epoch)
 	}
 	var buf [batch.HeaderLen]byte
 	header, err := batch.Rewrite{LeaderEpoch: -1, Producer: p, MaxTimestamp: &latest}.AppendHeader(buf[:0], b)

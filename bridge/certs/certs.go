@@ -33,16 +33,16 @@ type Login struct {
 	secrets  []string // paths; may be empty
 }
 
-// Open reads the files of f, and the password or token in passwordFile; "" for none. It returns an error if one of them
+// Open reads the files of c, and the password or token in passwordFile; "" for none. It returns an error if one of them
 // can't be used.
-func (f Client) Open(passwordFile string) (*Login, error) {
-	if !f.Enabled {
-		f = Client{}
+func (c Client) Open(passwordFile string) (*Login, error) {
+	if !c.Enabled {
+		c = Client{}
 	}
 	l := &Login{
-		tls:      textfile.NewValue(func(*tls.Config) (*tls.Config, error) { return f.Load() }, f.CAFile, f.CertFile, f.KeyFile),
+		tls:      textfile.NewValue(func(*tls.Config) (*tls.Config, error) { return c.Load() }, c.CAFile, c.CertFile, c.KeyFile),
 		password: textfile.NewValue(func(former string) (string, error) { return readPassword(passwordFile, former) }, passwordFile),
-		secrets:  []string{f.KeyFile, passwordFile},
+		secrets:  []string{c.KeyFile, passwordFile},
 	}
 	if err := l.readError(); err != nil {
 		return nil, err
@@ -99,29 +99,29 @@ func readPassword(path, former string) (string, error) {
 }
 
 // Load reads the files once and returns the configuration, or nil if TLS is not enabled.
-func (f Client) Load() (*tls.Config, error) {
-	if !f.Enabled {
+func (c Client) Load() (*tls.Config, error) {
+	if !c.Enabled {
 		return nil, nil
 	}
-	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.ServerName}
-	if f.CAFile != "" {
-		authorities, err := readCAs(f.CAFile)
+	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName}
+	if c.CAFile != "" {
+		authorities, err := readCAs(c.CAFile)
 		if err != nil {
 			return nil, err
 		}
-		c.RootCAs = poolOf(authorities)
+		config.RootCAs = poolOf(authorities)
 	}
-	if f.CertFile == "" {
-		return c, nil
+	if c.CertFile == "" {
+		return config, nil
 	}
-	pair, err := readPair(f.CertFile, f.KeyFile)
+	pair, err := readPair(c.CertFile, c.KeyFile)
 	if err != nil {
 		return nil, err
 	}
-	c.Certificates = []tls.Certificate{pair}
+	config.Certificates = []tls.Certificate{pair}
 	// Without this function, Go sends no certificate to a server that names other authorities.
-	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
-	return c, nil
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	return config, nil
 }
 
 // readPair reads a certificate and its key.

@@ -80,10 +80,10 @@ type trust struct {
 }
 
 // readTrust reads ca_file and crl_file.
-func (f *Server) readTrust() (t trust, err error) {
-	authorities, err := readCAs(f.CAFile)
-	if err == nil && f.CRLFile != "" {
-		t.revoked, err = readRevocations(f.CRLFile, authorities)
+func (s *Server) readTrust() (t trust, err error) {
+	authorities, err := readCAs(s.CAFile)
+	if err == nil && s.CRLFile != "" {
+		t.revoked, err = readRevocations(s.CRLFile, authorities)
 	}
 	t.roots = poolOf(slices.DeleteFunc(authorities, t.revoked.has))
 	return t, err

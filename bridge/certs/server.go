@@ -39,19 +39,19 @@ const (
 const fileBytesMax = 1 << 20
 
 // NeedsCertificate reports whether every client needs a certificate with its user name.
-func (f Server) NeedsCertificate() bool {
-	return f.CAFile != "" && f.ClientCertificate != Optional && f.CertificateUser != NoUser
+func (s Server) NeedsCertificate() bool {
+	return s.CAFile != "" && s.ClientCertificate != Optional && s.CertificateUser != NoUser
 }
 
 // User returns the user name in a client's certificate. It returns "" if there is no certificate,
 // or if CertificateUser is NoUser.
-func (f *Server) User(c *tls.ConnectionState) (string, error) {
-	if len(c.PeerCertificates) == 0 || f.CertificateUser == NoUser {
+func (s *Server) User(c *tls.ConnectionState) (string, error) {
+	if len(c.PeerCertificates) == 0 || s.CertificateUser == NoUser {
 		return "", nil
 	}
 	cert := c.PeerCertificates[0]
 	names := []string{cert.Subject.CommonName}
-	switch f.CertificateUser {
+	switch s.CertificateUser {
 	case DNSName:
 		names = cert.DNSNames
 	case Email:
@@ -63,7 +63,7 @@ func (f *Server) User(c *tls.ConnectionState) (string, error) {
 		}
 	}
 	if len(names) == 0 || names[0] == "" {
-		return "", fmt.Errorf("its certificate (%s) has no user name: certificate_user = %q", cert.Subject, f.CertificateUser)
+		return "", fmt.Errorf("its certificate (%s) has no user name: certificate_user = %q", cert.Subject, s.CertificateUser)
 	}
 	return names[0], nil
 }
@@ -84,8 +84,8 @@ type loaded struct {
 }
 
 // Open reads the files and returns a Keeper for them.
-func (f Server) Open() *Keeper {
-	k := &Keeper{files: f, value: textfile.NewValue(f.load, f.CertFile, f.KeyFile, f.CAFile, f.CRLFile)}
+func (s Server) Open() *Keeper {
+	k := &Keeper{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile)}
 	_, _ = k.value.Get() // Certificate returns the error
 	return k
 }
@@ -126,28 +126,28 @@ func (k *Keeper) currentTrust() trust {
 func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
 
 // load reads the files. former is their last content without errors.
-func (f Server) load(former loaded) (loaded, error) {
-	pair, err := readPair(f.CertFile, f.KeyFile)
+func (s Server) load(former loaded) (loaded, error) {
+	pair, err := readPair(s.CertFile, s.KeyFile)
 	if err != nil {
 		return loaded{}, err
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
 	l := loaded{config: c, leaf: pair.Leaf, loads: former.loads + 1}
-	if f.CAFile == "" {
+	if s.CAFile == "" {
 		return l, nil
 	}
-	if l.trust, err = f.readTrust(); err != nil {
+	if l.trust, err = s.readTrust(); err != nil {
 		return loaded{}, err
 	}
 	if l.trust.roots.Equal(former.trust.roots) {
 		l.trust.roots = former.trust.roots // Peer.Check compares the pointers
 	}
 	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verify checks it
-	if f.ClientCertificate == Optional {
+	if s.ClientCertificate == Optional {
 		c.ClientAuth = tls.RequestClientCert
 	}
 	// Unlike VerifyPeerCertificate, VerifyConnection is also called when a TLS session is resumed.
-	c.VerifyConnection = func(s tls.ConnectionState) error { return l.trust.verify(s.PeerCertificates) }
+	c.VerifyConnection = func(state tls.ConnectionState) error { return l.trust.verify(state.PeerCertificates) }
 	return l, nil
 }
 

@@ -82,65 +82,65 @@ func newAttempt(f *flow, sender Sender) *attempt {
 
 // window returns how many pieces may be in flight. It is 1 while the flow searches for a refused record, since the next
 // piece depends on the last answer. It is also 1 before the first acknowledgement, if the centre checks sequence numbers.
-func (s *attempt) window() int {
-	if (s.hasAck || s.traits.Unnumbered) && s.cursor.Position >= s.suspects.To {
-		return cap(s.results)
+func (a *attempt) window() int {
+	if (a.hasAck || a.traits.Unnumbered) && a.cursor.Position >= a.suspects.To {
+		return cap(a.results)
 	}
 	return 1
 }
 
-func (s *attempt) run(ctx context.Context) error {
-	moved, cancel := s.log.Watch()
+func (a *attempt) run(ctx context.Context) error {
+	moved, cancel := a.log.Watch()
 	defer cancel()
-	if err := s.awaitPosition(ctx, moved); err != nil {
+	if err := a.awaitPosition(ctx, moved); err != nil {
 		return err
 	}
 	for {
-		if s.mustEnd && len(s.flights) == 0 {
+		if a.mustEnd && len(a.flights) == 0 {
 			return errCheckCentre
 		}
-		if err := s.fill(); err != nil {
+		if err := a.fill(); err != nil {
 			return err
 		}
-		if s.cursor.Position >= s.end {
+		if a.cursor.Position >= a.end {
 			return errDrained
 		}
-		if s.mustLeaveOldSender() {
+		if a.mustLeaveOldSender() {
 			return errAge
 		}
-		s.showState()
+		a.showState()
 		select {
 		case <-ctx.Done():
-			s.finish()
+			a.finish()
 			return ctx.Err()
-		case o := <-s.results:
-			if err := s.handleAnswer(ctx, o); err != nil {
+		case o := <-a.results:
+			if err := a.handleAnswer(ctx, o); err != nil {
 				if ctx.Err() != nil {
-					s.saveAtStop(false)
+					a.saveAtStop(false)
 				}
 				return err
 			}
 		case <-moved:
-		case <-s.memory():
-		case <-s.request.granted():
-		case <-s.linger.timer.C:
-		case <-s.aging.timer.C:
-		case <-s.mending.ended:
-			s.mending.retry()
-		case <-s.mending.timer.C:
-		case <-s.timer.C:
-			s.onTimer()
-		case <-s.checkDue:
-			s.checkDue, s.mustEnd = nil, true
+		case <-a.memory():
+		case <-a.request.granted():
+		case <-a.linger.timer.C:
+		case <-a.aging.timer.C:
+		case <-a.mending.ended:
+			a.mending.retry()
+		case <-a.mending.timer.C:
+		case <-a.timer.C:
+			a.onTimer()
+		case <-a.checkDue:
+			a.checkDue, a.mustEnd = nil, true
 		}
 	}
 }
 
 // awaitPosition waits until the high watermark has reached the position. A new leader learns the high watermark a moment
 // after its election.
-func (s *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
-	for s.next > s.log.HighWatermark() {
-		s.setState(StateIdle, "")
+func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
+	for a.next > a.log.HighWatermark() {
+		a.setState(StateIdle, "")
 		select {
 		case <-moved:
 		case <-ctx.Done():
@@ -150,167 +150,167 @@ func (s *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) erro
 	return nil
 }
 
-func (s *attempt) showState() {
+func (a *attempt) showState() {
 	switch {
-	case len(s.flights) > 0:
-		s.setState(StateDraining, s.split.note)
-	case s.request.granted() != nil:
-		s.setState(StatePaced, "")
-	case s.mending.lost != nil:
-		s.setState(StateMending, s.mending.reason())
-	case s.next < s.highWatermark():
-		s.setState(StateDraining, s.split.note)
+	case len(a.flights) > 0:
+		a.setState(StateDraining, a.split.note)
+	case a.request.granted() != nil:
+		a.setState(StatePaced, "")
+	case a.mending.lost != nil:
+		a.setState(StateMending, a.mending.reason())
+	case a.next < a.highWatermark():
+		a.setState(StateDraining, a.split.note)
 	default:
-		s.setState(StateIdle, "")
+		a.setState(StateIdle, "")
 	}
-	s.publish()
+	a.publish()
 }
 
 // memory returns a channel that is closed when the memory for the next chunk is granted. It returns nil if the attempt does
 // not wait for memory.
-func (s *attempt) memory() <-chan struct{} {
-	if s.ticket == nil || s.ticket.isGranted() {
+func (a *attempt) memory() <-chan struct{} {
+	if a.ticket == nil || a.ticket.isGranted() {
 		return nil
 	}
-	return s.ticket.granted
+	return a.ticket.granted
 }
 
 // fill sends pieces until the window is full or there is no record to send. It returns an error only if no piece is in
 // flight.
-func (s *attempt) fill() error {
-	for len(s.flights) < s.window() && !s.mustEnd {
-		if s.ready == nil {
-			if ok, err := s.prepare(); !ok || err != nil {
+func (a *attempt) fill() error {
+	for len(a.flights) < a.window() && !a.mustEnd {
+		if a.ready == nil {
+			if ok, err := a.prepare(); !ok || err != nil {
 				return err
 			}
 		}
-		if ok, err := s.checkSenderAge(); !ok || err != nil {
+		if ok, err := a.checkSenderAge(); !ok || err != nil {
 			return err
 		}
-		if ok, err := s.checkBacklog(); !ok || err != nil {
+		if ok, err := a.checkBacklog(); !ok || err != nil {
 			return err
 		}
-		if !s.mayPass() {
+		if !a.mayPass() {
 			return nil
 		}
-		if s.ready.isLate(s.d.cfg.Now()) {
-			s.discardPiece()
+		if a.ready.isLate(a.d.cfg.Now()) {
+			a.discardPiece()
 			continue
 		}
-		if ok, err := s.commit(); !ok || err != nil {
+		if ok, err := a.commit(); !ok || err != nil {
 			return err
 		}
-		s.send()
+		a.send()
 	}
 	return nil
 }
 
 // commit makes the flow's identity and InDoubt durable before a piece is sent. It returns false if it has to wait until no
 // piece is in flight.
-func (s *attempt) commit() (bool, error) {
-	if len(s.flights) == 0 && s.isSilent() {
-		s.opening.Relocate = true
+func (a *attempt) commit() (bool, error) {
+	if len(a.flights) == 0 && a.isSilent() {
+		a.opening.Relocate = true
 		return false, fmt.Errorf("nothing was sent for %s: reading the position at the centre first", SilenceMax)
 	}
-	s.cursor.InDoubt = true
-	if s.ready.stored.LeaderEpoch <= s.cursor.LogEpoch && s.storedInDoubt && s.durable == s.cursor.identity() && s.isStored() {
+	a.cursor.InDoubt = true
+	if a.ready.stored.LeaderEpoch <= a.cursor.LogEpoch && a.storedInDoubt && a.durable == a.cursor.identity() && a.isStored() {
 		return true, nil
 	}
-	if len(s.flights) > 0 {
+	if len(a.flights) > 0 {
 		return false, nil
 	}
-	s.cursor.LogEpoch = max(s.cursor.LogEpoch, s.ready.stored.LeaderEpoch) // it rises after a failed write
-	err := s.saveSync(Tallies{})
+	a.cursor.LogEpoch = max(a.cursor.LogEpoch, a.ready.stored.LeaderEpoch) // it rises after a failed write
+	err := a.saveSync(Tallies{})
 	return err == nil, err
 }
 
 // isSilent reports whether the attempt has sent nothing for so long that the centre may have forgotten the
 // producer.
-func (s *attempt) isSilent() bool {
-	last := time.UnixMilli(s.cursor.AckedAt)
-	return s.hasAck && s.d.cfg.Now().Sub(last) > SilenceMax
+func (a *attempt) isSilent() bool {
+	last := time.UnixMilli(a.cursor.AckedAt)
+	return a.hasAck && a.d.cfg.Now().Sub(last) > SilenceMax
 }
 
-func (s *attempt) send() {
-	p := s.ready
-	s.ready = nil
+func (a *attempt) send() {
+	p := a.ready
+	a.ready = nil
 	f := flight{
 		header:     p.header,
 		bytes:      len(p.bytes),
-		alone:      len(s.flights) == 0,
+		alone:      len(a.flights) == 0,
 		retimed:    p.retimed,
 		clockAhead: p.clockAhead,
 		memory:     p.memory,
-		pass:       s.request.use(),
+		pass:       a.request.use(),
 	}
-	s.assertProducer(f.first(), f.next())
-	s.flights = append(s.flights, f)
+	a.assertProducer(f.first(), f.next())
+	a.flights = append(a.flights, f)
 	f.memory.inFlight++
-	s.next = f.next()
-	s.sent = max(s.sent, s.next)
-	s.useUp(p)
-	results := s.results
-	s.aging.sent = time.Now()
-	s.sender.Send(p.bytes, &p.header, s.cursor.Sequence(f.first()), func(centreOffset int64, err error) {
+	a.next = f.next()
+	a.sent = max(a.sent, a.next)
+	a.useUp(p)
+	results := a.results
+	a.aging.sent = time.Now()
+	a.sender.Send(p.bytes, &p.header, a.cursor.Sequence(f.first()), func(centreOffset int64, err error) {
 		results <- outcome{centreOffset, err}
 	})
 }
 
 // useUp removes the stored batches that p has used up from the chunk.
-func (s *attempt) useUp(p *readyPiece) {
-	s.chunk.rest = s.chunk.rest[p.used:]
-	s.linger.sent(s.chunk)
-	if len(s.chunk.rest) == 0 {
-		s.chunk.releaseUnused() // unless flights keep it
-		s.chunk = nil
+func (a *attempt) useUp(p *readyPiece) {
+	a.chunk.rest = a.chunk.rest[p.used:]
+	a.linger.sent(a.chunk)
+	if len(a.chunk.rest) == 0 {
+		a.chunk.releaseUnused() // unless flights keep it
+		a.chunk = nil
 	}
 }
 
 // handleAnswer handles the answer to the oldest flight.
-func (s *attempt) handleAnswer(ctx context.Context, o outcome) error {
-	f := s.pop(o)
-	s.aging.latency = time.Since(s.aging.sent)
+func (a *attempt) handleAnswer(ctx context.Context, o outcome) error {
+	f := a.pop(o)
+	a.aging.latency = time.Since(a.aging.sent)
 	if o.err != nil {
-		return s.handleFailure(ctx, f, o.err)
+		return a.handleFailure(ctx, f, o.err)
 	}
-	s.acknowledge(f, o.centreOffset)
+	a.acknowledge(f, o.centreOffset)
 	return nil
 }
 
 // acknowledge moves the cursor behind a piece that has arrived.
-func (s *attempt) acknowledge(f flight, centreOffset int64) {
-	now := s.d.cfg.Now()
-	s.cursor.Position = f.next()
-	s.cursor.AckedAt = now.UnixMilli()
+func (a *attempt) acknowledge(f flight, centreOffset int64) {
+	now := a.d.cfg.Now()
+	a.cursor.Position = f.next()
+	a.cursor.AckedAt = now.UnixMilli()
 	if centreOffset >= 0 {
-		s.cursor.CentreOffset, s.cursor.Anchored = centreOffset, true
+		a.cursor.CentreOffset, a.cursor.Anchored = centreOffset, true
 	}
-	s.d.meter.add(now, f.records(), int64(f.bytes))
-	s.meter.add(now, f.records(), int64(f.bytes))
-	s.limits.takeSize(f.bytes)
-	s.hasAck = true
-	s.backoff.Reset()
-	s.refusedPosition, s.refusedRun = -1, refusedRun{}
+	a.d.meter.add(now, f.records(), int64(f.bytes))
+	a.meter.add(now, f.records(), int64(f.bytes))
+	a.limits.takeSize(f.bytes)
+	a.hasAck = true
+	a.backoff.Reset()
+	a.refusedPosition, a.refusedRun = -1, refusedRun{}
 	if f.retimed {
-		s.mu.Lock()
-		s.counts.Retimed.add(oneRange(f.records()), 1)
-		s.mu.Unlock()
+		a.mu.Lock()
+		a.counts.Retimed.add(oneRange(f.records()), 1)
+		a.mu.Unlock()
 	}
-	if s.mustCheckCentre(now) {
-		s.mustEnd = true
+	if a.mustCheckCentre(now) {
+		a.mustEnd = true
 	}
-	if s.unsaved == 0 {
-		s.timer.Reset(SaveInterval)
+	if a.unsaved == 0 {
+		a.timer.Reset(SaveInterval)
 	}
-	if s.unsaved++; s.unsaved >= SaveEvery {
-		s.save()
+	if a.unsaved++; a.unsaved >= SaveEvery {
+		a.save()
 	}
 }
 
 // pop removes the oldest flight, whose answer is o, and returns its memory and its pass at the limiter.
-func (s *attempt) pop(o outcome) flight {
-	f := s.flights[0]
-	s.flights = s.flights[1:]
+func (a *attempt) pop(o outcome) flight {
+	f := a.flights[0]
+	a.flights = a.flights[1:]
 	f.memory.inFlight--
 	f.memory.releaseUnused()
 	if f.pass != nil {
@@ -324,31 +324,31 @@ func (s *attempt) pop(o outcome) flight {
 }
 
 // close releases all memory. Buffers of pieces in flight are not used again, since the sender may still read them.
-func (s *attempt) close() {
-	s.timer.Stop()
-	s.linger.timer.Stop()
-	s.aging.timer.Stop()
-	s.mending.timer.Stop()
-	s.mending.cancel()
-	s.drop()
-	for _, f := range s.flights {
+func (a *attempt) close() {
+	a.timer.Stop()
+	a.linger.timer.Stop()
+	a.aging.timer.Stop()
+	a.mending.timer.Stop()
+	a.mending.cancel()
+	a.drop()
+	for _, f := range a.flights {
 		f.memory.abandon()
 		if f.pass != nil {
 			f.pass.Lost()
 		}
 	}
-	if s.ticket != nil {
-		s.ticket.release()
+	if a.ticket != nil {
+		a.ticket.release()
 	}
 }
 
 // drop discards the records that were read and not sent.
-func (s *attempt) drop() {
-	s.request.cancel()
-	s.discardPiece()
-	if s.chunk != nil {
-		s.chunk.rest = nil
-		s.chunk.releaseUnused()
-		s.chunk = nil
+func (a *attempt) drop() {
+	a.request.cancel()
+	a.discardPiece()
+	if a.chunk != nil {
+		a.chunk.rest = nil
+		a.chunk.releaseUnused()
+		a.chunk = nil
 	}
 }

@@ -14,64 +14,64 @@ import (
 
 // handleFailure ends the attempt after the first piece that failed. It waits for the answers that are
 // due. The next attempt sends f and all later pieces again, and the broker recognises those that it has.
-func (s *attempt) handleFailure(ctx context.Context, f flight, failure error) error {
-	s.resent.Add(int64(len(s.flights)) + 1)
+func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) error {
+	a.resent.Add(int64(len(a.flights)) + 1)
 	if KindOf(failure) == Retry {
-		s.expectLateRequests()
+		a.expectLateRequests()
 	}
-	for len(s.flights) > 0 {
+	for len(a.flights) > 0 {
 		select {
-		case o := <-s.results:
-			s.pop(o)
-		case <-s.outer.Done():
-			s.expectLateRequests()
+		case o := <-a.results:
+			a.pop(o)
+		case <-a.outer.Done():
+			a.expectLateRequests()
 			return ctx.Err()
 		}
 	}
 	switch KindOf(failure) {
 	case Refused:
-		return s.handleRefusal(f, failure)
+		return a.handleRefusal(f, failure)
 	case Recode:
-		return s.changeCodec(f, failure)
+		return a.changeCodec(f, failure)
 	case Corrupt:
-		return s.verifyStored(f, failure)
+		return a.verifyStored(f, failure)
 	}
 	return failure
 }
 
 // handleRefusal searches for the refused record of a piece: the next attempt sends the records in smaller
 // pieces. A record that is refused alone is quarantined.
-func (s *attempt) handleRefusal(f flight, failure error) error {
+func (a *attempt) handleRefusal(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
 	piece := Range{f.first(), f.next()}
 	suspects := Range{max(e.Records.From, piece.From), min(e.Records.To, piece.To)}
 	isNamed := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
-	if err := s.learnLimit(&f, e, isNamed); err != nil {
+	if err := a.learnLimit(&f, e, isNamed); err != nil {
 		return err
 	}
 	switch {
 	case isNamed && suspects != piece:
-		s.refusedRun = refusedRun{named: suspects} // the centre has no objection to the other records
-	case !isNamed || !s.mayQuarantine(e, piece):
+		a.refusedRun = refusedRun{named: suspects} // the centre has no objection to the other records
+	case !isNamed || !a.mayQuarantine(e, piece):
 		suspects = piece
 		suspects.From += f.records() / 2
 	}
-	s.suspects = suspects
+	a.suspects = suspects
 	if !f.alone || suspects != piece {
-		s.logger.Info("the centre refuses a batch: searching for the refused records", "first", f.first(), "last", f.next()-1, "error", failure)
+		a.logger.Info("the centre refuses a batch: searching for the refused records", "first", f.first(), "last", f.next()-1, "error", failure)
 		return errRefused
 	}
 	if e.Reason == invalidTimestamp { // the drain has chosen the time, so the record is not the reason
 		return &Error{Kind: Denied, Reason: e.Reason, Err: failure}
 	}
-	if !s.mayQuarantine(e, piece) && !s.refusedRun.hasPaused {
-		s.refusedRun.hasPaused = true
+	if !a.mayQuarantine(e, piece) && !a.refusedRun.hasPaused {
+		a.refusedRun.hasPaused = true
 		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were refused and quarantined, so the topic seems to be set up wrong; one more is quarantined every %s: %w",
-			s.refusedRun.records, s.refusedRun.pause(), failure)}
+			a.refusedRun.records, a.refusedRun.pause(), failure)}
 	}
-	err := s.quarantineRecords(&f, failure)
+	err := a.quarantineRecords(&f, failure)
 	if err == errOmitted && !e.Own {
-		s.countRefusal(s.cursor.Position - piece.From)
+		a.countRefusal(a.cursor.Position - piece.From)
 	}
 	return err
 }
@@ -93,52 +93,52 @@ func (r *refusedRun) pause() time.Duration {
 
 // mayQuarantine reports whether refused records may be quarantined without a pause. Records that an operator sends
 // again were there before.
-func (s *attempt) mayQuarantine(e *Error, r Range) bool {
-	named := s.refusedRun.named
-	return e.Own || metadata.IsRetry(s.id.Stream) || named.From <= r.From && r.To <= named.To ||
-		s.refusedRun.records+r.To-r.From <= RefusedRunMax
+func (a *attempt) mayQuarantine(e *Error, r Range) bool {
+	named := a.refusedRun.named
+	return e.Own || metadata.IsRetry(a.id.Stream) || named.From <= r.From && r.To <= named.To ||
+		a.refusedRun.records+r.To-r.From <= RefusedRunMax
 }
 
 // countRefusal adds quarantined records to the run. In a run the next record is probably refused too, so it is sent
 // alone: that saves the search.
-func (s *attempt) countRefusal(records int64) {
-	s.refusedRun.records += records
-	s.refusedRun.hasPaused = false
-	if next := s.cursor.Position; s.refusedRun.records > records && next >= s.suspects.To {
-		s.suspects = Range{next, next + 1}
+func (a *attempt) countRefusal(records int64) {
+	a.refusedRun.records += records
+	a.refusedRun.hasPaused = false
+	if next := a.cursor.Position; a.refusedRun.records > records && next >= a.suspects.To {
+		a.suspects = Range{next, next + 1}
 	}
 }
 
 // learnLimit returns errRefused if a limit of the centre explains why it refused a piece: the next pieces
 // will keep the limit. It returns nil if a record of the piece is the reason. isNamed: the centre has
 // reported which one.
-func (s *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
+func (a *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
 	switch {
-	case isTooLarge(e.Reason) && !isNamed && f.records() > 1 && s.limits.refuseSize(f.bytes):
-		s.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
+	case isTooLarge(e.Reason) && !isNamed && f.records() > 1 && a.limits.refuseSize(f.bytes):
+		a.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
 		return errRefused
 	case e.Reason == invalidTimestamp:
-		return s.learnTimes(f, e)
+		return a.learnTimes(f, e)
 	}
 	return nil
 }
 
 // learnTimes is learnLimit for a piece that was refused for its timestamps.
-func (s *attempt) learnTimes(f *flight, e *Error) error {
-	s.traits = s.sender.Traits() // the sink may have learned the centre's time from the refusal
-	now := s.centreTime()
-	hasMoved := (s.traits.ClockAhead - f.clockAhead).Abs() >= ageMin
+func (a *attempt) learnTimes(f *flight, e *Error) error {
+	a.traits = a.sender.Traits() // the sink may have learned the centre's time from the refusal
+	now := a.centreTime()
+	hasMoved := (a.traits.ClockAhead - f.clockAhead).Abs() >= ageMin
 	if hasMoved {
-		s.limits.forgetTimes()
+		a.limits.forgetTimes()
 	}
-	isLearned := (!f.retimed || hasMoved) && s.limits.refuseTimes(&f.header, now)
+	isLearned := (!f.retimed || hasMoved) && a.limits.refuseTimes(&f.header, now)
 	switch {
 	case hasMoved && (f.retimed || f.clockAhead != 0): // with a back-off, since the sink may guess the time
 		return e.Err
 	case isLearned:
-		s.logger.Info("the centre refuses the timestamps of records: sending them with its time, and their own in a header", "first", f.first(), "last", f.next()-1, "error", e)
+		a.logger.Info("the centre refuses the timestamps of records: sending them with its time, and their own in a header", "first", f.first(), "last", f.next()-1, "error", e)
 		return errRefused
-	case f.retimed && f.header.MaxTimestamp < s.limits.times(now, s.traits.Times.AgeMax).oldest:
+	case f.retimed && f.header.MaxTimestamp < a.limits.times(now, a.traits.Times.AgeMax).oldest:
 		return fmt.Errorf("records become too old for the centre while they are on their way: %w", e.Err)
 	}
 	return nil
@@ -155,10 +155,10 @@ func isTooLarge(reason string) bool { return reason == messageTooLarge || reason
 
 // changeCodec returns errRefused if the centre does not read the piece's codec, but others. The next attempt uses one
 // of them.
-func (s *attempt) changeCodec(f flight, failure error) error {
-	codec, reads := f.header.Codec(), s.sender.Traits().Codecs
+func (a *attempt) changeCodec(f flight, failure error) error {
+	codec, reads := f.header.Codec(), a.sender.Traits().Codecs
 	if codec != metadata.CodecNone && len(reads) > 0 && !slices.Contains(reads, codec) {
-		s.logger.Info("the centre does not read a codec: batches are sent in another one", "codec", codec, "error", failure)
+		a.logger.Info("the centre does not read a codec: batches are sent in another one", "codec", codec, "error", failure)
 		return errRefused
 	}
 	return &Error{Kind: Denied, Reason: reasonOf(failure), Err: failure}
@@ -166,21 +166,21 @@ func (s *attempt) changeCodec(f flight, failure error) error {
 
 // verifyStored verifies the stored batch after the centre has reported a damaged piece. If the stored checksum is
 // wrong, the batch is quarantined. Otherwise the network has damaged it, and it is sent again.
-func (s *attempt) verifyStored(f flight, failure error) error {
-	raw, _, err := s.readBatch(f.first())
+func (a *attempt) verifyStored(f flight, failure error) error {
+	raw, _, err := a.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
 	if _, err := batch.Verify(raw); err != nil {
-		return s.quarantineBatch(err)
+		return a.quarantineBatch(err)
 	}
 	return fmt.Errorf("the centre reports that the batch at offset %d is damaged, but it is good here: a proxy or a broken network card changes data: %w", f.first(), failure)
 }
 
 // quarantineRecords quarantines the records of a piece, up to the end of the first stored batch. They are as they
 // were stored, without the changes that were made for the centre.
-func (s *attempt) quarantineRecords(f *flight, cause error) error {
-	raw, _, err := s.readBatch(f.first())
+func (a *attempt) quarantineRecords(f *flight, cause error) error {
+	raw, _, err := a.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
@@ -189,67 +189,67 @@ func (s *attempt) quarantineRecords(f *flight, cause error) error {
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("taking refused records out of their batch: %w", err)}
 	}
-	return s.quarantine(refused.Bytes, refused.Header.NextOffset(), reasonOf(cause), cause)
+	return a.quarantine(refused.Bytes, refused.Header.NextOffset(), reasonOf(cause), cause)
 }
 
 // quarantineBatch quarantines the stored batch at the cursor.
-func (s *attempt) quarantineBatch(cause error) error {
-	raw, next, err := s.readBatch(s.cursor.Position)
+func (a *attempt) quarantineBatch(cause error) error {
+	raw, next, err := a.readBatch(a.cursor.Position)
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
-	return s.quarantine(raw, next, damagedOnFlash, cause)
+	return a.quarantine(raw, next, damagedOnFlash, cause)
 }
 
 // quarantine quarantines b, which has the records from the cursor up to next, and moves the cursor behind
 // them. Both are durable before later records are sent. After a crash in between, the same batch is
 // quarantined once more.
-func (s *attempt) quarantine(b []byte, next int64, reason string, cause error) error {
-	if err := s.checkLateRequests(); err != nil {
+func (a *attempt) quarantine(b []byte, next int64, reason string, cause error) error {
+	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
-	first := s.cursor.Position
-	err := s.d.cfg.Quarantine.Add(Poison{
-		Partition:   s.id,
+	first := a.cursor.Position
+	err := a.d.cfg.Quarantine.Add(Poison{
+		Partition:   a.id,
 		FirstOffset: first,
 		LastOffset:  next - 1,
 		Reason:      reason,
 		Detail:      cause.Error(),
-		Time:        s.d.cfg.Now(),
+		Time:        a.d.cfg.Now(),
 		Batch:       b,
 	})
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("the records at offsets %d to %d are refused (%s) and can't be quarantined: %w", first, next-1, reason, err)}
 	}
-	after := s.cursor
+	after := a.cursor
 	for offset := first + 1; offset <= next; offset++ { // another gateway may quarantine them one by one
 		after = after.behind(offset)
 	}
-	if err := s.omitRecords(after, Tallies{Quarantined: oneRange(next - first)}); err != nil {
+	if err := a.omitRecords(after, Tallies{Quarantined: oneRange(next - first)}); err != nil {
 		return err
 	}
-	s.logger.Error("records quarantined: the centre will never take them", "first", first, "last", next-1, "reason", reason, "error", cause)
+	a.logger.Error("records quarantined: the centre will never take them", "first", first, "last", next-1, "reason", reason, "error", cause)
 	return errOmitted
 }
 
 // checkLateRequests calls the flow's method, unless sequence numbers may be used again at once.
-func (s *attempt) checkLateRequests() error {
-	if s.traits.Unnumbered {
+func (a *attempt) checkLateRequests() error {
+	if a.traits.Unnumbered {
 		return nil
 	}
-	return s.flow.checkLateRequests()
+	return a.flow.checkLateRequests()
 }
 
 // omitMissing moves the cursor behind records that the log does not have any more.
-func (s *attempt) omitMissing(to int64, why string) error {
-	if err := s.checkLateRequests(); err != nil {
+func (a *attempt) omitMissing(to int64, why string) error {
+	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
-	first := s.cursor.Position
-	if err := s.omitRecords(s.cursor.behind(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
+	first := a.cursor.Position
+	if err := a.omitRecords(a.cursor.behind(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
 		return err
 	}
-	s.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", why)
+	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", why)
 	return errOmitted
 }
 

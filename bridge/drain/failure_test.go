@@ -95,14 +95,14 @@ func (d *delivery) offsets() (all []int64) {
 
 // deliver drains the log to a centre that takes a piece unless refuse returns an error. It checks
 // sequence numbers.
-func (b *testDrain) deliver(t *testing.T, refuse func(piece []byte) error) (d delivery) {
+func (td *testDrain) deliver(t *testing.T, refuse func(piece []byte) error) (d delivery) {
 	t.Helper()
 	sequences := map[int64]int32{} // next sequence number by producer id
 	for idle, before := 0, int64(0); idle < 3; idle++ {
-		if at, _ := b.Cursor(testPartition); at != before {
+		if at, _ := td.Cursor(testPartition); at != before {
 			idle, before = 0, at
 		}
-		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+		for sent := td.sink.take(); len(sent) > 0; sent = td.sink.take() {
 			for _, s := range sent {
 				if next, known := sequences[s.id]; known && next != s.sequence {
 					s.done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})

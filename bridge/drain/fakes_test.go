@@ -145,31 +145,31 @@ func newFakeState(stored []byte) *fakeState {
 	return &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 }
 
-func (m *fakeState) setError(err error) { m.mu.Lock(); defer m.mu.Unlock(); m.err = err }
+func (f *fakeState) setError(err error) { f.mu.Lock(); defer f.mu.Unlock(); f.err = err }
 
-func (m *fakeState) Get(key string) []byte { m.mu.Lock(); defer m.mu.Unlock(); return m.values[key] }
-func (m *fakeState) Put(key string, v []byte) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.values[key] = v
-	m.puts++
+func (f *fakeState) Get(key string) []byte { f.mu.Lock(); defer f.mu.Unlock(); return f.values[key] }
+func (f *fakeState) Put(key string, v []byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.values[key] = v
+	f.puts++
 }
-func (m *fakeState) PutSync(key string, v []byte) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.err != nil {
-		return m.err
+func (f *fakeState) PutSync(key string, v []byte) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.err != nil {
+		return f.err
 	}
-	m.values[key] = v
-	m.syncs++
+	f.values[key] = v
+	f.syncs++
 	return nil
 }
 
-func (m *fakeState) record(t *testing.T) record {
+func (f *fakeState) record(t *testing.T) record {
 	t.Helper()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	r, err := decodeRecord(m.values[StateKey(testPartition)])
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	r, err := decodeRecord(f.values[StateKey(testPartition)])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +177,7 @@ func (m *fakeState) record(t *testing.T) record {
 }
 
 // cursor returns the stored cursor of the live flow.
-func (m *fakeState) cursor(t *testing.T) Cursor { t.Helper(); return m.record(t).Live.Cursor }
+func (f *fakeState) cursor(t *testing.T) Cursor { t.Helper(); return f.record(t).Live.Cursor }
 
 // noQuarantine is a Quarantine for tests without refused records.
 type noQuarantine struct{}
@@ -341,7 +341,7 @@ func startDrainOf(t *testing.T, log Log, state *fakeState, tenure Tenure, c Conf
 }
 
 // answer acknowledges batches.
-func (b *testDrain) answer(sent []*sentBatch) {
+func (td *testDrain) answer(sent []*sentBatch) {
 	for _, s := range sent {
 		s.done(s.next, nil)
 	}
@@ -363,10 +363,10 @@ func wantBases(t *testing.T, when string, sent []*sentBatch, want ...int64) {
 }
 
 // answerAll acknowledges batches until no more are sent, and returns them.
-func (b *testDrain) answerAll() (all []*sentBatch) {
-	for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+func (td *testDrain) answerAll() (all []*sentBatch) {
+	for sent := td.sink.take(); len(sent) > 0; sent = td.sink.take() {
 		all = append(all, sent...)
-		b.answer(sent)
+		td.answer(sent)
 	}
 	return all
 }

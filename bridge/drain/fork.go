@@ -78,37 +78,37 @@ func (r *record) undoTenure(log Log) {
 
 // join returns the ranges below the fork and the flows behind it. The last one has no end. A flow that was cut at the fork
 // is whole again, with the progress of both parts.
-func (k *fork) join(below []flowRecord, to Target) []flowRecord {
-	behind, n := slices.Clone(k.Flows), len(below)-1
-	isCut := len(behind) == 0 || behind[0].From < k.At
+func (f *fork) join(below []flowRecord, to Target) []flowRecord {
+	behind, n := slices.Clone(f.Flows), len(below)-1
+	isCut := len(behind) == 0 || behind[0].From < f.At
 	if len(behind) == 0 {
-		behind = []flowRecord{{From: k.At, Cursor: NewCursor(k.At)}}
+		behind = []flowRecord{{From: f.At, Cursor: NewCursor(f.At)}}
 		behind[0].Target = to
 	}
 	rest := &behind[0]
 	switch {
-	case isCut && n >= 0 && below[n].End == k.At:
+	case isCut && n >= 0 && below[n].End == f.At:
 		front := below[n]
-		if front.Position < k.At || rest.Position <= k.At || rest.Producer != front.Producer {
+		if front.Position < f.At || rest.Position <= f.At || rest.Producer != front.Producer {
 			rest.Cursor, rest.InDoubt = front.Cursor, true
 		}
 		rest.From, rest.Beside, below = front.From, rest.Beside || front.Beside, below[:n]
-	case rest.Position < k.At:
-		rest.Skip = max(rest.Skip, k.At) // an operator has skipped the range below the fork
+	case rest.Position < f.At:
+		rest.Skip = max(rest.Skip, f.At) // an operator has skipped the range below the fork
 	}
 	return append(below, behind...)
 }
 
 // withProven returns the fork with f, a range for which the centre has records behind the end.
-func (k *fork) withProven(f flowRecord) *fork {
-	if k == nil || f.End != k.At || len(k.Flows) > 0 && k.Flows[0].From >= k.At {
-		return k
+func (f *fork) withProven(record flowRecord) *fork {
+	if f == nil || record.End != f.At || len(f.Flows) > 0 && f.Flows[0].From >= f.At {
+		return f
 	}
-	with := *k
-	with.Flows = slices.Clone(k.Flows)
+	with := *f
+	with.Flows = slices.Clone(f.Flows)
 	if len(with.Flows) == 0 {
-		with.Flows = []flowRecord{{From: f.From}}
+		with.Flows = []flowRecord{{From: record.From}}
 	}
-	with.Flows[0].Cursor = f.Cursor
+	with.Flows[0].Cursor = record.Cursor
 	return &with
 }

@@ -47,23 +47,23 @@ func newMending(m Repairer) mending {
 	return w
 }
 
-func (w *mending) isWaiting() bool { return time.Now().Before(w.until) }
+func (m *mending) isWaiting() bool { return time.Now().Before(m.until) }
 
 // retry ends the wait, since the records may be restored.
-func (w *mending) retry() { w.until = time.Time{} }
+func (m *mending) retry() { m.until = time.Time{} }
 
-func (w *mending) reason() string {
-	return fmt.Sprintf("flash lost records %d to %d here; waiting until another replica restores them", w.lost.FirstOffset, w.lost.LastOffset)
+func (m *mending) reason() string {
+	return fmt.Sprintf("flash lost records %d to %d here; waiting until another replica restores them", m.lost.FirstOffset, m.lost.LastOffset)
 }
 
 // mend has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errMending
 // if the attempt has to wait, and lost if no replica has the records.
-func (s *attempt) mend(lost *segstore.CorruptError) error {
-	if s.d.cfg.Repairer == nil || s.tenure.Epoch == EpochForeign { // a log that was set aside has no replicas
+func (a *attempt) mend(lost *segstore.CorruptError) error {
+	if a.d.cfg.Repairer == nil || a.tenure.Epoch == EpochForeign { // a log that was set aside has no replicas
 		return lost
 	}
-	w := &s.mending
-	state := s.d.cfg.Repairer.Repair(s.id, lost.FirstOffset, lost.LastOffset)
+	w := &a.mending
+	state := a.d.cfg.Repairer.Repair(a.id, lost.FirstOffset, lost.LastOffset)
 	again := lost.FirstOffset == w.first && lost.LastOffset == w.last
 	switch {
 	case state == repair.Nowhere:
@@ -76,9 +76,9 @@ func (s *attempt) mend(lost *segstore.CorruptError) error {
 	w.lost = lost
 	w.until = time.Now().Add(MendInterval)
 	w.timer.Reset(MendInterval)
-	if s.ticket != nil { // other partitions may need the memory
-		s.ticket.release()
-		s.ticket = nil
+	if a.ticket != nil { // other partitions may need the memory
+		a.ticket.release()
+		a.ticket = nil
 	}
 	return errMending
 }

@@ -32,18 +32,18 @@ func newDamagedLog(log *fakeLog, state repair.State, bases ...int64) *damagedLog
 	return r
 }
 
-func (r *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	run, err := r.fakeLog.Read(offset, nil, sizeMax)
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (d *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	run, err := d.fakeLog.Read(offset, nil, sizeMax)
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	n := len(buf)
 	for rest := run; len(rest) > 0; {
 		h, _ := batch.ParseHeader(rest)
-		if state, lost := r.lost[h.BaseOffset]; lost && state != repair.Repaired {
+		if state, lost := d.lost[h.BaseOffset]; lost && state != repair.Repaired {
 			if len(buf) > n {
 				return buf, nil
 			}
-			r.reads++
+			d.reads++
 			return buf, &segstore.CorruptError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: errors.New("lost on flash")}
 		}
 		buf, rest = append(buf, rest[:h.Size()]...), rest[h.Size():]
@@ -51,24 +51,24 @@ func (r *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
 	return buf, err
 }
 
-func (r *damagedLog) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.asked++
-	return r.lost[first]
+func (d *damagedLog) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.asked++
+	return d.lost[first]
 }
 
-func (r *damagedLog) WatchRepairs() (<-chan struct{}, func()) { return r.ended, func() {} }
+func (d *damagedLog) WatchRepairs() (<-chan struct{}, func()) { return d.ended, func() {} }
 
 // setStates changes the state of all lost batches.
-func (r *damagedLog) setStates(state repair.State, notify bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for b := range r.lost {
-		r.lost[b] = state
+func (d *damagedLog) setStates(state repair.State, notify bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for b := range d.lost {
+		d.lost[b] = state
 	}
 	if notify {
-		r.ended <- struct{}{}
+		d.ended <- struct{}{}
 	}
 }
 

@@ -34,7 +34,7 @@ type broker struct {
 	entries     map[string]lease.Entry // leases by flow
 }
 
-func (c *broker) logf(format string, args ...any) {
+func (br *broker) logf(format string, args ...any) {
 	if modelLog {
 		fmt.Fprintf(os.Stderr, "   "+format+"\n", args...)
 	}
@@ -57,8 +57,8 @@ type producer struct {
 
 // expire forgets producers by the age of their last record, as Kafka does every 10 minutes, also while
 // they send.
-func (c *broker) expire() {
-	maps.DeleteFunc(c.ids, func(_ int64, p *producer) bool { return time.Since(p.latest) >= c.producerTTL })
+func (br *broker) expire() {
+	maps.DeleteFunc(br.ids, func(_ int64, p *producer) bool { return time.Since(p.latest) >= br.producerTTL })
 }
 
 // modelSender is a sender with its requests in flight.
@@ -148,23 +148,23 @@ func (s *modelSink) checkOpen() error {
 	return nil
 }
 
-func (c *broker) target() Target {
-	return Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, byte(c.topics)}}
+func (br *broker) target() Target {
+	return Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, byte(br.topics)}}
 }
 
-func (c *broker) position(cursor *Cursor, opening Opening) error {
-	to := c.target()
-	p := c.ids[cursor.Producer]
+func (br *broker) position(cursor *Cursor, opening Opening) error {
+	to := br.target()
+	p := br.ids[cursor.Producer]
 	switch {
 	case !cursor.IsOpened():
-		cursor.Begin(time.Now(), to, c.end)
-		if p = c.ids[cursor.Producer]; p != nil {
+		cursor.Begin(time.Now(), to, br.end)
+		if p = br.ids[cursor.Producer]; p != nil {
 			cursor.Position = cursor.OffsetOf((p.next-1)&sequenceMask) + 1
 		}
 		return nil
 	case cursor.Target != to:
-		first, behind, _ := c.search(cursor, 0)
-		cursor.Target, cursor.CentreOffset, cursor.Anchored = to, c.end, false
+		first, behind, _ := br.search(cursor, 0)
+		cursor.Target, cursor.CentreOffset, cursor.Anchored = to, br.end, false
 		if behind < 0 {
 			return &LostError{First: cursor.Position}
 		}
@@ -177,20 +177,20 @@ func (c *broker) position(cursor *Cursor, opening Opening) error {
 		return nil
 	}
 	before := cursor.Position
-	if _, behind, end := c.search(cursor, cursor.CentreOffset); cursor.InDoubt && behind >= 0 {
+	if _, behind, end := br.search(cursor, cursor.CentreOffset); cursor.InDoubt && behind >= 0 {
 		cursor.Position, cursor.CentreOffset, cursor.Anchored = behind, end, true
-	} else if _, behind, end := c.search(cursor, 0); cursor.Position > cursor.Base && (!cursor.Anchored || end != cursor.CentreOffset) {
+	} else if _, behind, end := br.search(cursor, 0); cursor.Position > cursor.Base && (!cursor.Anchored || end != cursor.CentreOffset) {
 		cursor.CentreOffset, cursor.Anchored = end, true
 		if behind < 0 {
-			cursor.CentreOffset, cursor.Anchored = c.end, false
+			cursor.CentreOffset, cursor.Anchored = br.end, false
 			return &LostError{First: before}
 		}
 		cursor.Position = behind
 	}
 	old := time.Since(time.UnixMilli(cursor.AckedAt)) > SilenceMax
 	if opening.Forgotten || opening.Contradicted && cursor.Position == before && old {
-		c.lastID++
-		cursor.BeginAssigned(time.Now(), to, c.lastID, 0, c.end)
+		br.lastID++
+		cursor.BeginAssigned(time.Now(), to, br.lastID, 0, br.end)
 	}
 	return nil
 }
@@ -198,9 +198,9 @@ func (c *broker) position(cursor *Cursor, opening Opening) error {
 // search searches a flow's records at the centre, from the centre's offset from on. first and behind are the flow's
 // offsets of the first record and behind the last one. end is the centre's offset behind the last one. All are -1 if
 // there are no records.
-func (c *broker) search(cursor *Cursor, from int64) (first, behind, end int64) {
+func (br *broker) search(cursor *Cursor, from int64) (first, behind, end int64) {
 	first, behind, end = -1, -1, -1
-	for _, a := range c.log {
+	for _, a := range br.log {
 		if a.id == cursor.Producer && a.end > from {
 			if first < 0 {
 				first = cursor.OffsetOf(a.first)
@@ -213,68 +213,68 @@ func (c *broker) search(cursor *Cursor, from int64) (first, behind, end int64) {
 
 // lose truncates the centre's log to the first keep batches, like a restored backup. If newTopic is set, it creates the
 // topic again.
-func (c *broker) lose(keep int, newTopic bool) {
-	c.log, c.end = slices.Clone(c.log[:keep]), 0
+func (br *broker) lose(keep int, newTopic bool) {
+	br.log, br.end = slices.Clone(br.log[:keep]), 0
 	if keep > 0 {
-		c.end = c.log[keep-1].end
+		br.end = br.log[keep-1].end
 	}
 	if newTopic {
-		c.topics++
+		br.topics++
 	}
-	c.forget()
+	br.forget()
 	if newTopic {
 		return
 	}
-	for _, a := range c.log {
-		p := c.ids[a.id]
+	for _, a := range br.log {
+		p := br.ids[a.id]
 		if p == nil {
 			p = &producer{}
-			c.ids[a.id] = p
+			br.ids[a.id] = p
 		}
 		p.remember(a)
 	}
 }
 
-func (w *modelSender) Target() string { return "t/0" }
-func (w *modelSender) Traits() Traits {
-	w.c.mu.Lock()
-	defer w.c.mu.Unlock()
-	t := w.c.brokerLimits.traits()
-	t.Window, t.Remembers = w.gateway.window, w.c.producerTTL/2
-	if w.old {
+func (m *modelSender) Target() string { return "t/0" }
+func (m *modelSender) Traits() Traits {
+	m.c.mu.Lock()
+	defer m.c.mu.Unlock()
+	t := m.c.brokerLimits.traits()
+	t.Window, t.Remembers = m.gateway.window, m.c.producerTTL/2
+	if m.old {
 		t.Window = 1
 	}
 	return t
 }
-func (w *modelSender) Close() {
-	if w.lease != nil {
-		w.lease.Leave()
+func (m *modelSender) Close() {
+	if m.lease != nil {
+		m.lease.Leave()
 	}
-	w.c.mu.Lock()
-	defer w.c.mu.Unlock()
-	w.closed = time.Now()
+	m.c.mu.Lock()
+	defer m.c.mu.Unlock()
+	m.closed = time.Now()
 }
-func (w *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
-	w.c.mu.Lock()
-	defer w.c.mu.Unlock()
-	if w.broken || w.gateway.dead || w.lease != nil && !w.lease.IsValid() {
+func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
+	m.c.mu.Lock()
+	defer m.c.mu.Unlock()
+	if m.broken || m.gateway.dead || m.lease != nil && !m.lease.IsValid() {
 		done(-1, errCut)
 		return
 	}
-	if w.lease != nil {
-		done = w.withLease(h.NextOffset(), done)
+	if m.lease != nil {
+		done = m.withLease(h.NextOffset(), done)
 	}
-	w.queue = append(w.queue, &request{b: b, sequence: sequence, done: done, sent: time.Now()})
+	m.queue = append(m.queue, &request{b: b, sequence: sequence, done: done, sent: time.Now()})
 }
 
 // deliverRequest delivers the next request of a sender to the broker.
-func (w *modelSender) deliverRequest() bool {
-	for _, r := range w.queue {
+func (m *modelSender) deliverRequest() bool {
+	for _, r := range m.queue {
 		if !r.reached {
 			r.reached = true
-			r.centreOffset, r.err = w.c.take(w.id, r)
+			r.centreOffset, r.err = m.c.take(m.id, r)
 			h, _ := batch.ParseHeader(r.b)
-			w.c.logf("%p: id %d, sequence %d, %d records from %d: %d, %v", w.gateway, w.id, r.sequence, h.Count, h.BaseOffset, r.centreOffset, r.err)
+			m.c.logf("%p: id %d, sequence %d, %d records from %d: %d, %v", m.gateway, m.id, r.sequence, h.Count, h.BaseOffset, r.centreOffset, r.err)
 			return true
 		}
 	}
@@ -282,40 +282,40 @@ func (w *modelSender) deliverRequest() bool {
 }
 
 // deliverAnswer delivers the oldest answer of a sender.
-func (w *modelSender) deliverAnswer() bool {
-	if len(w.queue) == 0 || !w.queue[0].reached {
+func (m *modelSender) deliverAnswer() bool {
+	if len(m.queue) == 0 || !m.queue[0].reached {
 		return false
 	}
-	r := w.queue[0]
-	w.queue = w.queue[1:]
+	r := m.queue[0]
+	m.queue = m.queue[1:]
 	r.done(r.centreOffset, r.err)
 	return true
 }
 
 // cut breaks a sender. All requests fail without an answer.
-func (w *modelSender) cut() {
-	w.broken = true
-	for _, r := range w.queue {
+func (m *modelSender) cut() {
+	m.broken = true
+	for _, r := range m.queue {
 		r.done(-1, errCut)
 	}
-	w.queue = nil
+	m.queue = nil
 }
 
-// take handles a produce request at the broker. The caller holds c.mu.
-func (c *broker) take(id int64, r *request) (int64, error) {
+// take handles a produce request at the broker. The caller holds br.mu.
+func (br *broker) take(id int64, r *request) (int64, error) {
 	h, err := batch.Verify(r.b)
 	if err != nil {
 		return -1, &Error{Kind: Corrupt, Err: err}
 	}
-	if c.busy > 0 {
-		c.busy--
+	if br.busy > 0 {
+		br.busy--
 		return -1, &Error{Kind: Retry, Reason: "NOT_ENOUGH_REPLICAS", Err: errors.New("too few replicas")}
 	}
 	a := brokerBatch{id: id, first: r.sequence}
-	if a.records, err = c.check(r.b, &h); err != nil {
+	if a.records, err = br.check(r.b, &h); err != nil {
 		return -1, err
 	}
-	p := c.ids[id]
+	p := br.ids[id]
 	if p != nil {
 		for _, old := range p.recent {
 			if old.first == a.first && len(old.records) == len(a.records) {
@@ -327,11 +327,11 @@ func (c *broker) take(id int64, r *request) (int64, error) {
 		}
 	} else {
 		p = &producer{}
-		c.ids[id] = p
+		br.ids[id] = p
 	}
-	c.end += int64(len(a.records))
-	a.end = c.end
-	c.log = append(c.log, a)
+	br.end += int64(len(a.records))
+	a.end = br.end
+	br.log = append(br.log, a)
 	p.remember(a)
 	p.latest = time.UnixMilli(h.MaxTimestamp)
 	return a.end, nil
@@ -349,8 +349,8 @@ func (p *producer) remember(a brokerBatch) {
 const lingerMax = QuietTime - time.Second
 
 // removeIdleSenders removes closed senders without requests, and breaks senders with requests older than lingerMax.
-func (c *broker) removeIdleSenders() {
-	c.senders = slices.DeleteFunc(c.senders, func(w *modelSender) bool {
+func (br *broker) removeIdleSenders() {
+	br.senders = slices.DeleteFunc(br.senders, func(w *modelSender) bool {
 		over := !w.closed.IsZero() && (len(w.queue) == 0 || time.Since(w.closed) > lingerMax) ||
 			len(w.queue) > 0 && time.Since(w.queue[0].sent) > lingerMax // a gateway gives up on such a connection
 		if over {
@@ -361,10 +361,10 @@ func (c *broker) removeIdleSenders() {
 }
 
 // forget simulates a restart of a broker that only keeps its log.
-func (c *broker) forget() {
-	c.ids = map[int64]*producer{}
-	for _, w := range c.senders {
+func (br *broker) forget() {
+	br.ids = map[int64]*producer{}
+	for _, w := range br.senders {
 		w.cut()
 	}
-	c.senders = nil
+	br.senders = nil
 }

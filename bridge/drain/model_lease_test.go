@@ -54,16 +54,16 @@ func (s *modelSink) background(run func(context.Context)) error {
 }
 
 // withLease returns a done function that also reports the result to the lease.
-func (w *modelSender) withLease(next int64, done func(int64, error)) func(int64, error) {
-	w.lease.Sent()
+func (m *modelSender) withLease(next int64, done func(int64, error)) func(int64, error) {
+	m.lease.Sent()
 	return func(centreOffset int64, err error) {
 		switch {
 		case err == nil:
-			w.lease.Answered(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
+			m.lease.Answered(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
 		case err == errCut:
-			w.lease.Unanswered()
+			m.lease.Unanswered()
 		default:
-			w.lease.Refused()
+			m.lease.Refused()
 		}
 		done(centreOffset, err)
 	}
@@ -98,18 +98,18 @@ func (r modelRegister) Write(_ context.Context, e lease.Entry) error {
 }
 
 // stepExpire: the broker forgets expired producers.
-func (w *simulation) stepExpire() {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	if !w.plan.images { // see stepForget
-		w.broker.expire()
+func (s *simulation) stepExpire() {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if !s.plan.images { // see stepForget
+		s.broker.expire()
 	}
 }
 
 // age returns the age of the next records.
-func (w *simulation) age() time.Duration {
-	if !w.plan.backlogs {
+func (s *simulation) age() time.Duration {
+	if !s.plan.backlogs {
 		return 0
 	}
-	return []time.Duration{0, 11 * time.Hour, 13 * time.Hour, 30 * time.Hour, 8 * 24 * time.Hour}[w.rng.IntN(5)]
+	return []time.Duration{0, 11 * time.Hour, 13 * time.Hour, 30 * time.Hour, 8 * 24 * time.Hour}[s.rng.IntN(5)]
 }

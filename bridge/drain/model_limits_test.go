@@ -34,36 +34,36 @@ func newBrokerLimits(rng *rand.Rand) brokerLimits {
 	return t
 }
 
-func (t *brokerLimits) traits() (traits Traits) {
-	if t.reported {
-		traits.BytesMax, traits.Times.AgeMax = t.bytes, t.age
+func (b *brokerLimits) traits() (traits Traits) {
+	if b.reported {
+		traits.BytesMax, traits.Times.AgeMax = b.bytes, b.age
 	}
-	if t.codecRefused {
+	if b.codecRefused {
 		traits.Codecs = []metadata.Codec{metadata.CodecNone}
 	}
 	return traits
 }
 
 // prepareRecords stores the times of the next records, and selects some that the broker will refuse.
-func (w *simulation) prepareRecords(records int, at int64) {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
+func (s *simulation) prepareRecords(records int, at int64) {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
 	for i := range records {
-		r := recordID{w.log.history, w.log.end + int64(i)}
-		w.broker.brokerLimits.stored[r] = at
-		if w.plan.poison && w.rng.IntN(20) == 0 {
-			w.broker.poison[r] = []string{messageTooLarge, "INVALID_RECORD", recordListTooLarge}[w.rng.IntN(3)]
-			w.missing[r] = true
+		r := recordID{s.log.history, s.log.end + int64(i)}
+		s.broker.brokerLimits.stored[r] = at
+		if s.plan.poison && s.rng.IntN(20) == 0 {
+			s.broker.poison[r] = []string{messageTooLarge, "INVALID_RECORD", recordListTooLarge}[s.rng.IntN(3)]
+			s.missing[r] = true
 		}
 	}
 }
 
-// check returns the records of a batch, or the error with which it is refused. The caller holds c.mu.
-func (c *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
+// check returns the records of a batch, or the error with which it is refused. The caller holds br.mu.
+func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 	refuse := func(reason string) error {
 		return &Error{Kind: Refused, Reason: reason, Own: true, Err: errors.New(reason)}
 	}
-	switch t := &c.brokerLimits; {
+	switch t := &br.brokerLimits; {
 	case t.uncompressedOnly && h.Codec() != metadata.CodecNone:
 		t.codecRefused = true
 		return nil, &Error{Kind: Recode, Err: errors.New("unknown codec")}
@@ -72,16 +72,16 @@ func (c *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 	}
 	for r, err := range batch.Records(b, 1<<20) {
 		if err != nil {
-			c.violations = append(c.violations, fmt.Sprintf("the batch at offset %d can't be decoded: %v", h.BaseOffset, err))
+			br.violations = append(br.violations, fmt.Sprintf("the batch at offset %d can't be decoded: %v", h.BaseOffset, err))
 			break
 		}
 		i := parseRecordID(r.Value)
-		if c.brokerLimits.age > 0 && time.Since(time.UnixMilli(r.Timestamp)) > c.brokerLimits.age {
+		if br.brokerLimits.age > 0 && time.Since(time.UnixMilli(r.Timestamp)) > br.brokerLimits.age {
 			return nil, refuse(invalidTimestamp)
 		}
-		if reason := c.poison[i]; reason != "" {
+		if reason := br.poison[i]; reason != "" {
 			e := refuse(reason).(*Error)
-			if c.brokerLimits.reportsOffset {
+			if br.brokerLimits.reportsOffset {
 				e.Records = Range{h.BaseOffset + int64(len(all)), h.BaseOffset + int64(len(all)) + 1}
 			}
 			return nil, e
@@ -92,8 +92,8 @@ func (c *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 				own = string(header.Value)
 			}
 		}
-		if at, found := c.brokerLimits.stored[i]; found && own != strconv.FormatInt(at, 10) {
-			c.violations = append(c.violations, fmt.Sprintf("record %+v arrived with time %s, want %d", i, own, at))
+		if at, found := br.brokerLimits.stored[i]; found && own != strconv.FormatInt(at, 10) {
+			br.violations = append(br.violations, fmt.Sprintf("record %+v arrived with time %s, want %d", i, own, at))
 		}
 		all = append(all, i)
 	}

@@ -51,12 +51,12 @@ type logBatch struct {
 }
 
 // append adds a batch that is not committed yet.
-func (j *siteLog) append(t *testing.T, records int, timestamp int64) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	b := batch.NewBuilder([]metadata.Codec{metadata.CodecNone, metadata.CodecSnappy}[j.end%2]) // codecs without pools: see model
+func (s *siteLog) append(t *testing.T, records int, timestamp int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b := batch.NewBuilder([]metadata.Codec{metadata.CodecNone, metadata.CodecSnappy}[s.end%2]) // codecs without pools: see model
 	for i := range records {
-		if _, err := b.Append(&batch.Record{Timestamp: timestamp, Value: recordID{j.history, j.end + int64(i)}.value()}); err != nil {
+		if _, err := b.Append(&batch.Record{Timestamp: timestamp, Value: recordID{s.history, s.end + int64(i)}.value()}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -64,24 +64,24 @@ func (j *siteLog) append(t *testing.T, records int, timestamp int64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	batch.Stamp(one, j.end, j.epoch)
-	next := j.end + int64(records)
-	j.batches = append(j.batches, logBatch{b: one, first: j.end, next: next, epoch: j.epoch, history: j.history})
-	j.end = next
+	batch.Stamp(one, s.end, s.epoch)
+	next := s.end + int64(records)
+	s.batches = append(s.batches, logBatch{b: one, first: s.end, next: next, epoch: s.epoch, history: s.history})
+	s.end = next
 }
 
 // confirm moves the high watermark to the end of the log.
-func (j *siteLog) confirm() {
-	j.mu.Lock()
-	j.hw = j.end
-	j.mu.Unlock()
-	j.notify()
+func (s *siteLog) confirm() {
+	s.mu.Lock()
+	s.hw = s.end
+	s.mu.Unlock()
+	s.notify()
 }
 
-func (j *siteLog) notify() {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for _, v := range j.views {
+func (s *siteLog) notify() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, v := range s.views {
 		for _, w := range v.moved {
 			retry.Wake(w)
 		}
@@ -89,25 +89,25 @@ func (j *siteLog) notify() {
 }
 
 // truncate simulates an unclean election. It truncates the log to the last batch boundary up to an offset.
-func (j *siteLog) truncate(to int64) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for len(j.batches) > 0 && j.batches[len(j.batches)-1].next > to {
-		last := len(j.batches) - 1
-		j.end, j.batches = j.batches[last].first, j.batches[:last]
+func (s *siteLog) truncate(to int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.batches) > 0 && s.batches[len(s.batches)-1].next > to {
+		last := len(s.batches) - 1
+		s.end, s.batches = s.batches[last].first, s.batches[:last]
 	}
-	j.hw = min(j.hw, j.end)
-	j.history++
-	j.epoch++
+	s.hw = min(s.hw, s.end)
+	s.history++
+	s.epoch++
 }
 
 // drop simulates retention. It deletes batches below an offset, even if they are not drained.
-func (j *siteLog) drop(below int64) (gone []logBatch) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for len(j.batches) > 0 && j.batches[0].next <= min(below, j.hw) {
-		gone = append(gone, j.batches[0])
-		j.start, j.batches = j.batches[0].next, j.batches[1:]
+func (s *siteLog) drop(below int64) (gone []logBatch) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.batches) > 0 && s.batches[0].next <= min(below, s.hw) {
+		gone = append(gone, s.batches[0])
+		s.start, s.batches = s.batches[0].next, s.batches[1:]
 	}
 	return gone
 }
@@ -121,11 +121,11 @@ type view struct {
 	hidesEnd bool            // mutant: EndOffset returns the high watermark
 }
 
-func (j *siteLog) view(hwMax int64) *view {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	v := &view{siteLog: j, hwMax: hwMax}
-	j.views = append(j.views, v)
+func (s *siteLog) view(hwMax int64) *view {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := &view{siteLog: s, hwMax: hwMax}
+	s.views = append(s.views, v)
 	return v
 }
 

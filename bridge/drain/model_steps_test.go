@@ -112,317 +112,317 @@ var steps = []step{
 	{"the topic is created again", 1, func(w *simulation) { w.lose(true) }},
 }
 
-func (w *simulation) run() error {
+func (s *simulation) run() error {
 	sum := 0
-	for _, s := range steps {
-		sum += s.weight
+	for _, step := range steps {
+		sum += step.weight
 	}
-	w.start()
+	s.start()
 	for range modelSteps {
-		n := w.rng.IntN(sum)
-		for _, s := range steps {
-			if n -= s.weight; n < 0 {
-				w.logf("%s", s.name)
+		n := s.rng.IntN(sum)
+		for _, step := range steps {
+			if n -= step.weight; n < 0 {
+				s.logf("%s", step.name)
 				synctest.Wait()
-				s.do(w)
+				step.do(s)
 				synctest.Wait()
 				break
 			}
 		}
-		if w.current() == nil && w.rng.IntN(3) > 0 {
-			w.restart()
+		if s.current() == nil && s.rng.IntN(3) > 0 {
+			s.restart()
 		}
 	}
-	w.logf("end of the steps")
-	err := w.drainRemaining()
-	for _, n := range slices.Clone(w.gateways) {
-		w.end(n, true)
+	s.logf("end of the steps")
+	err := s.drainRemaining()
+	for _, n := range slices.Clone(s.gateways) {
+		s.end(n, true)
 	}
 	if err != nil {
 		return err
 	}
-	return w.check()
+	return s.check()
 }
 
-func (w *simulation) refuse(senders int) {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	w.broker.refuse = senders
+func (s *simulation) refuse(senders int) {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	s.broker.refuse = senders
 }
 
 // fail makes the next senders fail to open, and the next synced writes fail. If stored is set, the failed writes are
 // stored all the same.
-func (w *simulation) fail(senders, writes int, stored bool) {
-	w.refuse(senders)
-	w.siteState.mu.Lock()
-	w.siteState.failing, w.siteState.stored = writes, stored
-	w.siteState.mu.Unlock()
+func (s *simulation) fail(senders, writes int, stored bool) {
+	s.refuse(senders)
+	s.siteState.mu.Lock()
+	s.siteState.failing, s.siteState.stored = writes, stored
+	s.siteState.mu.Unlock()
 }
 
-func (w *simulation) logf(format string, args ...any) {
-	fmt.Fprintf(w, "-- %s: "+format+"\n", append([]any{time.Now().Format(time.StampMilli)}, args...)...)
+func (s *simulation) logf(format string, args ...any) {
+	fmt.Fprintf(s, "-- %s: "+format+"\n", append([]any{time.Now().Format(time.StampMilli)}, args...)...)
 }
 
 // restart starts the next gateway. Unsynced writes of the state may be lost.
-func (w *simulation) restart() {
-	if w.rng.IntN(2) == 0 {
-		w.siteState.mu.Lock()
-		w.siteState.lazy = nil
-		w.siteState.mu.Unlock()
+func (s *simulation) restart() {
+	if s.rng.IntN(2) == 0 {
+		s.siteState.mu.Lock()
+		s.siteState.lazy = nil
+		s.siteState.mu.Unlock()
 	}
-	if w.plan.orders {
-		w.order = Order(w.rng.IntN(2))
+	if s.plan.orders {
+		s.order = Order(s.rng.IntN(2))
 	}
-	w.start()
+	s.start()
 }
 
-func (w *simulation) stepAppend() {
-	for range 1 + w.rng.IntN(6) {
-		at := time.Now().Add(-w.age()).UnixMilli()
-		if w.rng.IntN(3) == 0 {
-			at -= int64(w.rng.IntN(5000))
+func (s *simulation) stepAppend() {
+	for range 1 + s.rng.IntN(6) {
+		at := time.Now().Add(-s.age()).UnixMilli()
+		if s.rng.IntN(3) == 0 {
+			at -= int64(s.rng.IntN(5000))
 		}
-		records := 1 + w.rng.IntN(12)
-		w.prepareRecords(records, at)
-		w.log.append(w.t, records, at)
+		records := 1 + s.rng.IntN(12)
+		s.prepareRecords(records, at)
+		s.log.append(s.t, records, at)
 	}
-	if w.rng.IntN(3) > 0 {
-		w.log.confirm()
+	if s.rng.IntN(3) > 0 {
+		s.log.confirm()
 	}
 }
 
-func (w *simulation) onSender(do func(*modelSender)) {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	if busy := w.busySenders(); len(busy) > 0 {
-		do(busy[w.rng.IntN(len(busy))])
+func (s *simulation) onSender(do func(*modelSender)) {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if busy := s.busySenders(); len(busy) > 0 {
+		do(busy[s.rng.IntN(len(busy))])
 	}
 }
 
 // stepCut breaks all connections of a gateway. Some requests have reached the broker.
-func (w *simulation) stepCut() {
-	if len(w.gateways) == 0 {
+func (s *simulation) stepCut() {
+	if len(s.gateways) == 0 {
 		return
 	}
-	n := w.gateways[w.rng.IntN(len(w.gateways))]
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	for _, s := range w.broker.senders {
-		if s.gateway == n.sink {
-			for range w.rng.IntN(4) {
-				s.deliverRequest()
+	n := s.gateways[s.rng.IntN(len(s.gateways))]
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	for _, sender := range s.broker.senders {
+		if sender.gateway == n.sink {
+			for range s.rng.IntN(4) {
+				sender.deliverRequest()
 			}
-			s.cut()
+			sender.cut()
 		}
 	}
-	w.broker.removeIdleSenders()
+	s.broker.removeIdleSenders()
 }
 
-func (w *simulation) stepCrash() {
-	if len(w.gateways) > 0 {
-		w.end(w.gateways[w.rng.IntN(len(w.gateways))], true)
+func (s *simulation) stepCrash() {
+	if len(s.gateways) > 0 {
+		s.end(s.gateways[s.rng.IntN(len(s.gateways))], true)
 	}
 }
 
-func (w *simulation) stepStop() {
-	if n := w.current(); n != nil {
-		if w.rng.IntN(2) == 0 {
-			w.deliver()
+func (s *simulation) stepStop() {
+	if n := s.current(); n != nil {
+		if s.rng.IntN(2) == 0 {
+			s.deliver()
 		}
-		w.end(n, false)
+		s.end(n, false)
 	}
 }
 
 // stepTakeover lets another gateway take over. The former leader keeps running, since it has not noticed yet.
-func (w *simulation) stepTakeover() {
-	n := w.current()
-	if n == nil || len(w.gateways) > 2 || w.plan.alone {
+func (s *simulation) stepTakeover() {
+	n := s.current()
+	if n == nil || len(s.gateways) > 2 || s.plan.alone {
 		return
 	}
 	n.fence()
 	n.view.limit(n.view.HighWatermark())
-	w.log.mu.Lock()
-	w.log.epoch++
-	w.log.mu.Unlock()
-	if w.plan.retention || w.plan.skips {
-		w.end(n, true) // see DESIGN.md, known limits: gaps while another gateway drains
+	s.log.mu.Lock()
+	s.log.epoch++
+	s.log.mu.Unlock()
+	if s.plan.retention || s.plan.skips {
+		s.end(n, true) // see DESIGN.md, known limits: gaps while another gateway drains
 	}
-	w.restart()
+	s.restart()
 }
 
 // stepSilence stops all gateways for a day, so that the broker forgets the producers.
-func (w *simulation) stepSilence() {
-	w.endAll()
+func (s *simulation) stepSilence() {
+	s.endAll()
 	time.Sleep(25 * time.Hour)
-	w.stepForget()
+	s.stepForget()
 }
 
 // stepForget restarts the broker, which forgets the producers. With images it does nothing: a card may only be restored
 // while the broker remembers the producers. See DESIGN.md, known limits.
-func (w *simulation) stepForget() {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	if !w.plan.images {
-		w.broker.forget()
+func (s *simulation) stepForget() {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if !s.plan.images {
+		s.broker.forget()
 	}
 }
 
-func (w *simulation) endAll() {
-	for _, n := range slices.Clone(w.gateways) {
-		w.end(n, true)
+func (s *simulation) endAll() {
+	for _, n := range slices.Clone(s.gateways) {
+		s.end(n, true)
 	}
 }
 
-func (w *simulation) stepRetention() {
-	if !w.plan.retention || w.log.hw == w.log.start {
+func (s *simulation) stepRetention() {
+	if !s.plan.retention || s.log.hw == s.log.start {
 		return
 	}
-	for _, k := range w.log.drop(w.log.start + w.rng.Int64N(w.log.hw-w.log.start+1)) {
-		w.giveUp(k)
+	for _, k := range s.log.drop(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)) {
+		s.giveUp(k)
 	}
 }
 
 // giveUp adds records to those that may be missing at the centre. It also drops the card's image, which may still have
 // them: see DESIGN.md, known limits.
-func (w *simulation) giveUp(k logBatch) {
-	w.image = image{}
+func (s *simulation) giveUp(k logBatch) {
+	s.image = image{}
 	for o := k.first; o < k.next; o++ {
-		w.missing[recordID{k.history, o}] = true
+		s.missing[recordID{k.history, o}] = true
 	}
 }
 
-func (w *simulation) stepFlash() {
-	w.log.mu.Lock()
-	defer w.log.mu.Unlock()
-	if n := len(w.log.batches); w.plan.retention && n > 0 {
-		k := &w.log.batches[w.rng.IntN(n)]
-		if k.next <= w.log.hw {
+func (s *simulation) stepFlash() {
+	s.log.mu.Lock()
+	defer s.log.mu.Unlock()
+	if n := len(s.log.batches); s.plan.retention && n > 0 {
+		k := &s.log.batches[s.rng.IntN(n)]
+		if k.next <= s.log.hw {
 			k.lost = true
-			w.giveUp(*k)
+			s.giveUp(*k)
 		}
 	}
 }
 
 // stepFlashReplica: flash loses a batch that another replica has.
-func (w *simulation) stepFlashReplica() {
-	w.log.mu.Lock()
-	defer w.log.mu.Unlock()
-	if n := len(w.log.batches); w.plan.copies && n > 0 {
-		if k := &w.log.batches[w.rng.IntN(n)]; k.next <= w.log.hw && !k.lost {
-			k.lost, k.onReplica, k.unreachable = true, true, w.rng.IntN(8)
+func (s *simulation) stepFlashReplica() {
+	s.log.mu.Lock()
+	defer s.log.mu.Unlock()
+	if n := len(s.log.batches); s.plan.copies && n > 0 {
+		if k := &s.log.batches[s.rng.IntN(n)]; k.next <= s.log.hw && !k.lost {
+			k.lost, k.onReplica, k.unreachable = true, true, s.rng.IntN(8)
 		}
 	}
 }
 
 // stepUnclean is an unclean election: the new leader's log is shorter.
-func (w *simulation) stepUnclean() {
-	if !w.plan.elections || w.log.hw == w.log.start {
+func (s *simulation) stepUnclean() {
+	if !s.plan.elections || s.log.hw == s.log.start {
 		return
 	}
-	w.endAll()
-	w.broker.mu.Lock()
-	for _, s := range w.broker.senders {
-		for range w.rng.IntN(4) {
-			s.deliverRequest()
+	s.endAll()
+	s.broker.mu.Lock()
+	for _, sender := range s.broker.senders {
+		for range s.rng.IntN(4) {
+			sender.deliverRequest()
 		}
-		s.cut()
+		sender.cut()
 	}
-	w.broker.senders = nil
-	w.broker.mu.Unlock()
-	w.log.truncate(w.log.start + w.rng.Int64N(w.log.hw-w.log.start+1))
-	for range w.rng.IntN(4) {
-		w.stepAppend()
+	s.broker.senders = nil
+	s.broker.mu.Unlock()
+	s.log.truncate(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1))
+	for range s.rng.IntN(4) {
+		s.stepAppend()
 	}
 }
 
 // stepShortLeader: after a power cut, gateways lead whose cards have lost the end of the log. They append nothing.
-func (w *simulation) stepShortLeader() {
-	if w.plan.alone {
+func (s *simulation) stepShortLeader() {
+	if s.plan.alone {
 		return
 	}
-	w.endAll()
-	whole := w.log
-	for range 1 + w.rng.IntN(2) {
-		w.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, hw: whole.hw, end: whole.end, epoch: whole.epoch}
-		w.log.truncate(whole.start + w.rng.Int64N(whole.end-whole.start+1))
-		w.logf("its log ends at %d", w.log.end)
-		w.restart()
-		for range w.rng.IntN(4) {
+	s.endAll()
+	whole := s.log
+	for range 1 + s.rng.IntN(2) {
+		s.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, hw: whole.hw, end: whole.end, epoch: whole.epoch}
+		s.log.truncate(whole.start + s.rng.Int64N(whole.end-whole.start+1))
+		s.logf("its log ends at %d", s.log.end)
+		s.restart()
+		for range s.rng.IntN(4) {
 			time.Sleep(time.Second)
-			w.deliver()
+			s.deliver()
 		}
-		w.endAll()
-		whole.epoch = w.log.epoch + 1
+		s.endAll()
+		whole.epoch = s.log.epoch + 1
 	}
-	w.log = whole
+	s.log = whole
 }
 
-func (w *simulation) stepPause() {
-	if n := w.current(); n != nil {
-		ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second)
+func (s *simulation) stepPause() {
+	if n := s.current(); n != nil {
+		ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 		defer cancel()
-		n.drainer.Pause(ctx, testPartition, w.rng.IntN(3) == 0)
+		n.drainer.Pause(ctx, testPartition, s.rng.IntN(3) == 0)
 	}
 }
 
-func (w *simulation) stepSkip() {
-	n := w.current()
-	if !w.plan.skips || n == nil || w.log.hw == w.log.start {
+func (s *simulation) stepSkip() {
+	n := s.current()
+	if !s.plan.skips || n == nil || s.log.hw == s.log.start {
 		return
 	}
-	to := w.log.start + w.rng.Int64N(w.log.hw-w.log.start+1)
-	for _, k := range w.log.batches {
+	to := s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)
+	for _, k := range s.log.batches {
 		k.next = min(k.next, to)
-		w.giveUp(k) // the skip may be stored even if it fails
+		s.giveUp(k) // the skip may be stored even if it fails
 	}
-	ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 	defer cancel()
-	s, err := n.drainer.Skip(ctx, testPartition, to, "a test", false)
-	if err == nil && s.Records > 0 && s.Next > to {
-		w.broker.violations = append(w.broker.violations, fmt.Sprintf("skipped to offset %d, want at most %d", s.Next, to))
+	skipped, err := n.drainer.Skip(ctx, testPartition, to, "a test", false)
+	if err == nil && skipped.Records > 0 && skipped.Next > to {
+		s.broker.violations = append(s.broker.violations, fmt.Sprintf("skipped to offset %d, want at most %d", skipped.Next, to))
 	}
 }
 
 // stepImage takes an image of the card, or of all cards of a site.
-func (w *simulation) stepImage() {
-	if !w.plan.images {
+func (s *simulation) stepImage() {
+	if !s.plan.images {
 		return
 	}
-	w.log.mu.Lock()
-	defer w.log.mu.Unlock()
-	w.siteState.mu.Lock()
-	defer w.siteState.mu.Unlock()
-	if w.siteState.lazy != nil {
-		w.siteState.durable, w.siteState.lazy = w.siteState.lazy, nil // an image also has the unsynced writes
+	s.log.mu.Lock()
+	defer s.log.mu.Unlock()
+	s.siteState.mu.Lock()
+	defer s.siteState.mu.Unlock()
+	if s.siteState.lazy != nil {
+		s.siteState.durable, s.siteState.lazy = s.siteState.lazy, nil // an image also has the unsynced writes
 	}
-	w.image = image{slices.Clone(w.log.batches), w.log.start, w.log.hw, w.log.end, w.log.epoch, w.siteState.durable}
+	s.image = image{slices.Clone(s.log.batches), s.log.start, s.log.hw, s.log.end, s.log.epoch, s.siteState.durable}
 }
 
 // stepRestoreImage restores the card from the image. Records that were stored since and not drained are lost.
-func (w *simulation) stepRestoreImage() {
-	if !w.plan.images || w.image.record == nil {
+func (s *simulation) stepRestoreImage() {
+	if !s.plan.images || s.image.record == nil {
 		return
 	}
-	w.endAll()
-	i := &w.image
-	w.log.mu.Lock()
-	w.log.batches, w.log.start, w.log.hw, w.log.end, w.log.epoch = slices.Clone(i.batches), i.start, i.hw, i.end, i.epoch+1
-	w.log.history++
-	w.log.mu.Unlock()
-	w.siteState.mu.Lock()
-	w.siteState.durable, w.siteState.lazy = i.record, nil
-	w.siteState.mu.Unlock()
-	w.seed++  // the site begins a new era
-	w.start() // before new records are stored
+	s.endAll()
+	i := &s.image
+	s.log.mu.Lock()
+	s.log.batches, s.log.start, s.log.hw, s.log.end, s.log.epoch = slices.Clone(i.batches), i.start, i.hw, i.end, i.epoch+1
+	s.log.history++
+	s.log.mu.Unlock()
+	s.siteState.mu.Lock()
+	s.siteState.durable, s.siteState.lazy = i.record, nil
+	s.siteState.mu.Unlock()
+	s.seed++  // the site begins a new era
+	s.start() // before new records are stored
 }
 
 // lose makes the centre lose acknowledged records.
-func (w *simulation) lose(newTopic bool) {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	if n := len(w.broker.log); w.plan.losses && newTopic {
-		w.broker.lose(0, true)
-	} else if w.plan.losses {
-		w.broker.lose(w.rng.IntN(n+1), false)
+func (s *simulation) lose(newTopic bool) {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if n := len(s.broker.log); s.plan.losses && newTopic {
+		s.broker.lose(0, true)
+	} else if s.plan.losses {
+		s.broker.lose(s.rng.IntN(n+1), false)
 	}
 }

@@ -129,8 +129,8 @@ type simGateway struct {
 	fenced  bool // the site refuses its writes
 }
 
-func (n *simGateway) Get(string) []byte {
-	s := n.w.siteState
+func (g *simGateway) Get(string) []byte {
+	s := g.w.siteState
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.lazy != nil {
@@ -139,11 +139,11 @@ func (n *simGateway) Get(string) []byte {
 	return s.durable
 }
 
-func (n *simGateway) isFenced() bool { n.mu.Lock(); defer n.mu.Unlock(); return n.fenced }
-func (n *simGateway) fence()         { n.mu.Lock(); defer n.mu.Unlock(); n.fenced = true }
+func (g *simGateway) isFenced() bool { g.mu.Lock(); defer g.mu.Unlock(); return g.fenced }
+func (g *simGateway) fence()         { g.mu.Lock(); defer g.mu.Unlock(); g.fenced = true }
 
-func (n *simGateway) Put(_ string, b []byte) {
-	if s := n.w.siteState; !n.isFenced() {
+func (g *simGateway) Put(_ string, b []byte) {
+	if s := g.w.siteState; !g.isFenced() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if _, counts := s.countWrite(); counts {
@@ -154,11 +154,11 @@ func (n *simGateway) Put(_ string, b []byte) {
 
 var errWriteRefused = errors.New("the write was refused")
 
-func (n *simGateway) PutSync(_ string, b []byte) error {
-	if n.isFenced() {
+func (g *simGateway) PutSync(_ string, b []byte) error {
+	if g.isFenced() {
 		return errWriteRefused
 	}
-	s := n.w.siteState
+	s := g.w.siteState
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	dead, counts := s.countWrite()
@@ -176,7 +176,7 @@ func (n *simGateway) PutSync(_ string, b []byte) error {
 		s.first = append(append(r.Drained, r.Older...), r.Live)[0].From
 	}
 	s.lazy = nil
-	if n.w.mutants.unsyncedPutSync {
+	if g.w.mutants.unsyncedPutSync {
 		s.lazy = b
 	} else {
 		s.durable = b
@@ -188,72 +188,72 @@ func (n *simGateway) PutSync(_ string, b []byte) error {
 }
 
 // Add implements Quarantine.
-func (n *simGateway) Add(p Poison) error {
-	n.w.broker.mu.Lock()
-	defer n.w.broker.mu.Unlock()
+func (g *simGateway) Add(p Poison) error {
+	g.w.broker.mu.Lock()
+	defer g.w.broker.mu.Unlock()
 	for rec := range records(p.Batch) {
-		if n.w.broker.poison[rec] == "" {
-			n.w.broker.violations = append(n.w.broker.violations, fmt.Sprintf("record %+v was quarantined, but the centre accepts it", rec))
+		if g.w.broker.poison[rec] == "" {
+			g.w.broker.violations = append(g.w.broker.violations, fmt.Sprintf("record %+v was quarantined, but the centre accepts it", rec))
 		}
 	}
 	return nil
 }
 
 // start starts a gateway. At random, its high watermark is too low at first.
-func (w *simulation) start() {
-	w.log.mu.Lock()
+func (s *simulation) start() {
+	s.log.mu.Lock()
 	limit := int64(-1)
-	if w.rng.IntN(2) == 0 && w.log.hw > w.log.start {
-		limit = w.log.start
-		if n := len(w.log.batches); n > 0 {
-			limit = min(w.log.hw, w.log.batches[w.rng.IntN(n)].first)
+	if s.rng.IntN(2) == 0 && s.log.hw > s.log.start {
+		limit = s.log.start
+		if n := len(s.log.batches); n > 0 {
+			limit = min(s.log.hw, s.log.batches[s.rng.IntN(n)].first)
 		}
 	}
-	w.log.mu.Unlock()
-	w.startWithLimit(limit)
+	s.log.mu.Unlock()
+	s.startWithLimit(limit)
 }
 
 // startWithLimit starts a gateway with a limit for its high watermark; -1: none.
-func (w *simulation) startWithLimit(limit int64) {
-	w.log.mu.Lock()
-	if w.plan.alone || w.rng.IntN(4) > 0 && !w.mutants.earlySplit { // otherwise the drain moves within a tenure
-		w.log.epoch++
+func (s *simulation) startWithLimit(limit int64) {
+	s.log.mu.Lock()
+	if s.plan.alone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a tenure
+		s.log.epoch++
 	}
-	tenure := Tenure{Epoch: w.log.epoch, Alone: w.plan.alone}
-	if !w.plan.alone {
-		tenure.Seed = w.seed
+	tenure := Tenure{Epoch: s.log.epoch, Alone: s.plan.alone}
+	if !s.plan.alone {
+		tenure.Seed = s.seed
 	}
-	w.log.mu.Unlock()
-	if w.mutants.sameProducerID {
+	s.log.mu.Unlock()
+	if s.mutants.sameProducerID {
 		tenure = Tenure{Epoch: EpochForeign}
 	}
-	n := &simGateway{w: w, sink: &modelSink{c: w.broker, window: w.plan.window, mutants: w.mutants}, view: w.log.view(limit), done: make(chan struct{})}
-	n.view.hidesEnd = w.mutants.earlySplit
-	cfg := Config{Sink: n.sink, State: n, Quarantine: n, Order: w.order, Logger: slog.New(slog.NewTextHandler(w, nil))}
-	if !w.mutants.noMending {
+	n := &simGateway{w: s, sink: &modelSink{c: s.broker, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
+	n.view.hidesEnd = s.mutants.earlySplit
+	cfg := Config{Sink: n.sink, State: n, Quarantine: n, Order: s.order, Logger: slog.New(slog.NewTextHandler(s, nil))}
+	if !s.mutants.noMending {
 		cfg.Repairer = n.view
 	}
-	if w.plan.rebatch > 0 {
-		cfg.Shaper = shape.New(shape.Config{Rebatch: &shape.Rebatch{Bytes: w.plan.rebatch, Level: 1}})
+	if s.plan.rebatch > 0 {
+		cfg.Shaper = shape.New(shape.Config{Rebatch: &shape.Rebatch{Bytes: s.plan.rebatch, Level: 1}})
 	}
 	n.drainer = New(cfg)
 	if err := n.drainer.Add(n.view, tenure); err != nil {
-		w.t.Fatalf("seed %d: starting a gateway: %v", w.number, err)
+		s.t.Fatalf("seed %d: starting a gateway: %v", s.number, err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	n.stop = stop
 	go func() { defer close(n.done); n.drainer.Run(ctx) }()
-	w.gateways = append(w.gateways, n)
+	s.gateways = append(s.gateways, n)
 }
 
 // end stops a gateway. If dead is set, it crashes.
-func (w *simulation) end(n *simGateway, dead bool) {
-	w.gateways = slices.DeleteFunc(w.gateways, func(o *simGateway) bool { return o == n })
+func (s *simulation) end(n *simGateway, dead bool) {
+	s.gateways = slices.DeleteFunc(s.gateways, func(o *simGateway) bool { return o == n })
 	if dead {
 		n.fence()
-		w.broker.mu.Lock()
+		s.broker.mu.Lock()
 		n.sink.dead = true // its requests may still arrive
-		w.broker.mu.Unlock()
+		s.broker.mu.Unlock()
 	}
 	n.stop()
 	<-n.done
@@ -263,7 +263,7 @@ func (w *simulation) end(n *simGateway, dead bool) {
 var modelLog = os.Getenv("DRAIN_LOG") != ""
 
 // Write writes the drainers' logs to stderr if modelLog is set.
-func (w *simulation) Write(b []byte) (int, error) {
+func (s *simulation) Write(b []byte) (int, error) {
 	if modelLog {
 		os.Stderr.Write(b)
 	}
@@ -273,34 +273,34 @@ func (w *simulation) Write(b []byte) (int, error) {
 var _ io.Writer = (*simulation)(nil)
 
 // current returns the gateway that drains, or nil.
-func (w *simulation) current() *simGateway {
-	if len(w.gateways) == 0 || w.gateways[len(w.gateways)-1].isFenced() {
+func (s *simulation) current() *simGateway {
+	if len(s.gateways) == 0 || s.gateways[len(s.gateways)-1].isFenced() {
 		return nil
 	}
-	return w.gateways[len(w.gateways)-1]
+	return s.gateways[len(s.gateways)-1]
 }
 
 // busySenders returns the senders with requests in flight.
-func (w *simulation) busySenders() (busy []*modelSender) {
-	w.broker.removeIdleSenders()
-	for _, s := range w.broker.senders {
-		if len(s.queue) > 0 {
-			busy = append(busy, s)
+func (s *simulation) busySenders() (busy []*modelSender) {
+	s.broker.removeIdleSenders()
+	for _, sender := range s.broker.senders {
+		if len(sender.queue) > 0 {
+			busy = append(busy, sender)
 		}
 	}
 	return busy
 }
 
 // check checks that the centre has all records once, and those of each producer in order.
-func (w *simulation) check() error {
-	w.broker.mu.Lock()
-	defer w.broker.mu.Unlock()
-	if len(w.broker.violations) > 0 {
-		return errors.New(w.broker.violations[0])
+func (s *simulation) check() error {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if len(s.broker.violations) > 0 {
+		return errors.New(s.broker.violations[0])
 	}
 	seen := map[recordID]int{}
 	last := map[int64]int64{}
-	for _, a := range w.broker.log {
+	for _, a := range s.broker.log {
 		for _, r := range a.records {
 			seen[r]++
 			if before, ok := last[a.id]; ok && r.offset <= before {
@@ -315,9 +315,9 @@ func (w *simulation) check() error {
 			twice = append(twice, r)
 		}
 	}
-	for _, k := range w.log.batches {
+	for _, k := range s.log.batches {
 		for o := k.first; o < k.next; o++ {
-			if r := (recordID{k.history, o}); seen[r] == 0 && !w.missing[r] && (!k.lost || k.onReplica) {
+			if r := (recordID{k.history, o}); seen[r] == 0 && !s.missing[r] && (!k.lost || k.onReplica) {
 				lost = append(lost, r)
 			}
 		}
@@ -325,31 +325,31 @@ func (w *simulation) check() error {
 	if len(twice)+len(lost) > 0 {
 		return fmt.Errorf("%d records lost %v, %d twice %v", len(lost), first(lost), len(twice), first(twice))
 	}
-	return w.checkStrict(seen)
+	return s.checkStrict(seen)
 }
 
 // checkStrict checks more if there were no elections, images and losses: the order across flows, and the counts of missing
 // records.
-func (w *simulation) checkStrict(seen map[recordID]int) error {
-	if w.plan.elections || w.plan.images || w.plan.losses {
+func (s *simulation) checkStrict(seen map[recordID]int) error {
+	if s.plan.elections || s.plan.images || s.plan.losses {
 		return nil
 	}
 	before := int64(-1)
-	for _, a := range w.broker.log {
+	for _, a := range s.broker.log {
 		for _, r := range a.records {
-			if w.order == OrderStrict && !w.plan.orders && r.offset <= before {
+			if s.order == OrderStrict && !s.plan.orders && r.offset <= before {
 				return fmt.Errorf("strict order: got offset %d after %d", r.offset, before)
 			}
 			before = r.offset
 		}
 	}
-	r, err := decodeRecord(w.siteState.durable)
+	r, err := decodeRecord(s.siteState.durable)
 	if err != nil {
 		return err
 	}
 	n := r.Counts
 	// The drain begins at the log's start offset at the first write of the cursor.
-	if missing := w.log.hw - w.siteState.first - int64(len(seen)); !w.plan.skips && missing != n.Gaps.Records+n.Quarantined.Records {
+	if missing := s.log.hw - s.siteState.first - int64(len(seen)); !s.plan.skips && missing != n.Gaps.Records+n.Quarantined.Records {
 		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
 	}
 	return nil
@@ -411,34 +411,34 @@ func model(t *testing.T, from, to int, m mutants) (seed int, err error) {
 }
 
 // drainRemaining ends all failures, and drains the remaining records.
-func (w *simulation) drainRemaining() error {
-	w.fail(0, 0, false)
-	for _, n := range slices.Clone(w.gateways) {
+func (s *simulation) drainRemaining() error {
+	s.fail(0, 0, false)
+	for _, n := range slices.Clone(s.gateways) {
 		if n.isFenced() {
-			w.end(n, true)
+			s.end(n, true)
 		}
 	}
-	if w.current() == nil {
-		w.start()
+	if s.current() == nil {
+		s.start()
 	}
-	n := w.current()
+	n := s.current()
 	n.view.limit(-1)
-	w.log.confirm()
+	s.log.confirm()
 	resumed := make(chan error, 1)
 	go func() { resumed <- n.drainer.Pause(context.Background(), testPartition, false) }()
-	for w.deliver() > 0 {
+	for s.deliver() > 0 {
 	}
 	if err := <-resumed; err != nil {
 		return err
 	}
 	for range 4000 {
 		for range 20 {
-			if w.deliver() == 0 {
+			if s.deliver() == 0 {
 				break
 			}
 		}
 		if c, _ := n.drainer.Cursor(testPartition); c == n.view.HighWatermark() && len(n.drainer.Status().Partitions[0].Flows) == 1 {
-			w.end(n, false)
+			s.end(n, false)
 			return nil
 		}
 		time.Sleep(time.Second)
@@ -447,17 +447,17 @@ func (w *simulation) drainRemaining() error {
 }
 
 // deliver delivers all requests in flight and their answers. It returns the number of answers.
-func (w *simulation) deliver() (moved int) {
+func (s *simulation) deliver() (moved int) {
 	synctest.Wait()
-	w.broker.mu.Lock()
-	for _, s := range w.busySenders() {
-		for s.deliverRequest() {
+	s.broker.mu.Lock()
+	for _, sender := range s.busySenders() {
+		for sender.deliverRequest() {
 		}
-		for s.deliverAnswer() {
+		for sender.deliverAnswer() {
 			moved++
 		}
 	}
-	w.broker.mu.Unlock()
+	s.broker.mu.Unlock()
 	synctest.Wait()
 	return moved
 }

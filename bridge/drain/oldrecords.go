@@ -47,19 +47,19 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 
 // checkSenderAge reports whether the sender is right for the age of the next piece. If not, it returns errAge as soon as no
 // piece is in flight.
-func (s *attempt) checkSenderAge() (bool, error) {
-	a := &s.aging
-	old := a.isOld(s.ready.header.MaxTimestamp, s.centreTime())
+func (a *attempt) checkSenderAge() (bool, error) {
+	aging := &a.aging
+	old := aging.isOld(a.ready.header.MaxTimestamp, a.centreTime())
 	if old {
-		a.lastOld = time.Now()
+		aging.lastOld = time.Now()
 	}
-	if old == a.old || a.old && time.Since(a.lastOld) < OldLinger {
+	if old == aging.old || aging.old && time.Since(aging.lastOld) < OldLinger {
 		return true, nil
 	}
-	if len(s.flights) > 0 {
+	if len(a.flights) > 0 {
 		return false, nil
 	}
-	s.old = old
+	a.old = old
 	return false, errAge
 }
 
@@ -69,25 +69,25 @@ const mergeLatency = 10 * time.Millisecond
 // shaper returns the Shaper for the next piece. h is the header of its first stored batch. Only one piece of old records
 // may be in flight, so with a high latency only a few pieces are sent each second. Merging makes them larger. Only
 // compressed batches are merged.
-func (s *attempt) shaper(h *batch.Header) *shape.Shaper {
-	if s.aging.old && s.aging.latency >= mergeLatency && h.Codec() != metadata.CodecNone {
-		return s.d.merger
+func (a *attempt) shaper(h *batch.Header) *shape.Shaper {
+	if a.aging.old && a.aging.latency >= mergeLatency && h.Codec() != metadata.CodecNone {
+		return a.d.merger
 	}
-	return s.d.cfg.Shaper
+	return a.d.cfg.Shaper
 }
 
 // mustLeaveOldSender reports whether the flow has had no old records for OldLinger. Then it gives up the sender, since
 // another gateway may wait for it.
-func (s *attempt) mustLeaveOldSender() bool {
-	a := &s.aging
-	if !a.old || s.ready != nil || len(s.flights) > 0 {
+func (a *attempt) mustLeaveOldSender() bool {
+	aging := &a.aging
+	if !aging.old || a.ready != nil || len(a.flights) > 0 {
 		return false
 	}
-	if rest := OldLinger - time.Since(a.lastOld); rest > 0 {
-		a.timer.Reset(rest)
+	if rest := OldLinger - time.Since(aging.lastOld); rest > 0 {
+		aging.timer.Reset(rest)
 		return false
 	}
-	s.old = false
+	a.old = false
 	return true
 }
 

@@ -15,37 +15,37 @@ type passRequest struct {
 
 // granted returns a channel that is closed when the piece may leave. It returns nil if the piece may leave now, or
 // if no pass was requested.
-func (g *passRequest) granted() <-chan struct{} {
-	if g.pass == nil || g.open() {
+func (r *passRequest) granted() <-chan struct{} {
+	if r.pass == nil || r.open() {
 		return nil
 	}
-	return g.pass.Granted()
+	return r.pass.Granted()
 }
 
-func (g *passRequest) open() bool { return retry.IsReady(g.pass.Granted()) }
+func (r *passRequest) open() bool { return retry.IsReady(r.pass.Granted()) }
 
 // use returns the pass for the piece that leaves now. The next piece needs another one.
-func (g *passRequest) use() *pace.Pass {
-	p := g.pass
-	g.pass = nil
+func (r *passRequest) use() *pace.Pass {
+	p := r.pass
+	r.pass = nil
 	return p
 }
 
-func (g *passRequest) cancel() {
-	if g.pass != nil {
-		g.pass.Cancel()
-		g.pass = nil
+func (r *passRequest) cancel() {
+	if r.pass != nil {
+		r.pass.Cancel()
+		r.pass = nil
 	}
 }
 
 // mayPass reports whether the next piece may leave. It requests a pass if there is none.
-func (s *attempt) mayPass() bool {
-	if s.d.cfg.Limiter == nil {
+func (a *attempt) mayPass() bool {
+	if a.d.cfg.Limiter == nil {
 		return true
 	}
-	if s.request.pass == nil {
-		s.request.pass = s.d.cfg.Limiter.Ask(pace.Class{Lane: s.d.cfg.LaneOf(s.id.Stream), Backfill: s.kind == Backfill}, len(s.ready.bytes))
-		s.request.asked = time.Now()
+	if a.request.pass == nil {
+		a.request.pass = a.d.cfg.Limiter.Ask(pace.Class{Lane: a.d.cfg.LaneOf(a.id.Stream), Backfill: a.kind == Backfill}, len(a.ready.bytes))
+		a.request.asked = time.Now()
 	}
-	return s.request.open()
+	return a.request.open()
 }

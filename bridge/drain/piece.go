@@ -51,46 +51,46 @@ func (p *readyPiece) isLate(now time.Time) bool {
 var errReadAgain = errors.New("the log has to be read again")
 
 // prepare makes the next piece. It returns false if there is no record to send yet.
-func (s *attempt) prepare() (bool, error) {
+func (a *attempt) prepare() (bool, error) {
 	for {
-		ok, err := s.tryPrepare()
+		ok, err := a.tryPrepare()
 		if err != errReadAgain {
 			return ok, err
 		}
 	}
 }
 
-func (s *attempt) tryPrepare() (bool, error) {
-	if time.Now().Before(s.linger.until) || s.mending.isWaiting() {
+func (a *attempt) tryPrepare() (bool, error) {
+	if time.Now().Before(a.linger.until) || a.mending.isWaiting() {
 		return false, nil
 	}
-	h, ok, err := s.nextStored()
+	h, ok, err := a.nextStored()
 	if err == errMending {
 		return false, nil
 	}
-	if len(s.flights) > 0 && (err != nil || h.BaseOffset > s.next) {
+	if len(a.flights) > 0 && (err != nil || h.BaseOffset > a.next) {
 		return false, nil // try again when no piece is in flight
 	}
 	if err != nil || !ok {
 		return false, err
 	}
-	if h.BaseOffset > s.next {
-		return false, s.omitMissing(h.BaseOffset, "they are missing in the log")
+	if h.BaseOffset > a.next {
+		return false, a.omitMissing(h.BaseOffset, "they are missing in the log")
 	}
-	return s.shape(&h)
+	return a.shape(&h)
 }
 
 // options returns the options for the next piece, which begins in the stored batch with header h.
-func (s *attempt) options(h *batch.Header, taken *times) shape.Options {
+func (a *attempt) options(h *batch.Header, taken *times) shape.Options {
 	o := shape.Options{
-		Flow:       s.name,
-		Identified: s.traits.Identified,
-		From:       s.next,
-		RecordsMax: s.recordsMax(),
-		BytesMax:   lower(s.traits.BytesMax, s.limits.size()),
-		Codecs:     s.traits.Codecs,
-		OwnTime:    s.traits.Times.Replaced,
-		Envelope:   s.d.cfg.Envelope,
+		Flow:       a.name,
+		Identified: a.traits.Identified,
+		From:       a.next,
+		RecordsMax: a.recordsMax(),
+		BytesMax:   lower(a.traits.BytesMax, a.limits.size()),
+		Codecs:     a.traits.Codecs,
+		OwnTime:    a.traits.Times.Replaced,
+		Envelope:   a.d.cfg.Envelope,
 	}
 	if !o.OwnTime && !taken.accepts(h) {
 		o.OwnTime, o.Newest = true, taken.now
@@ -100,73 +100,73 @@ func (s *attempt) options(h *batch.Header, taken *times) shape.Options {
 
 // recordsMax returns how many records the next piece may have; 0: any number. A piece ends with the
 // flow, before the suspects, and behind them.
-func (s *attempt) recordsMax() int32 {
-	end := s.end
-	switch r := s.suspects; {
-	case s.next < r.From:
+func (a *attempt) recordsMax() int32 {
+	end := a.end
+	switch r := a.suspects; {
+	case a.next < r.From:
 		end = min(end, r.From)
-	case s.next < r.To:
+	case a.next < r.To:
 		end = min(end, r.To)
 	}
 	if end == math.MaxInt64 {
 		return 0
 	}
-	return int32(min(end-s.next, math.MaxInt32))
+	return int32(min(end-a.next, math.MaxInt32))
 }
 
 // shape makes a piece of the batches that were read. h is the header of the first one.
-func (s *attempt) shape(h *batch.Header) (bool, error) {
-	if s.next >= s.suspects.To {
-		if s.dropToReadMore() {
+func (a *attempt) shape(h *batch.Header) (bool, error) {
+	if a.next >= a.suspects.To {
+		if a.dropToReadMore() {
 			return false, errReadAgain
 		}
-		if s.startLinger() {
+		if a.startLinger() {
 			return false, nil
 		}
 	}
-	if len(s.flights) > 0 && s.d.budget.exceeded() {
+	if len(a.flights) > 0 && a.d.budget.exceeded() {
 		return false, nil // the size of a piece is known only when it is made
 	}
 	if h.ClockUnset() {
-		s.correctTimes(h)
+		a.correctTimes(h)
 	}
-	s.traits = s.sender.Traits()
-	s.setTimes(s.traits.Times)
-	taken := s.limits.times(s.centreTime(), s.traits.Times.AgeMax)
-	reach := min(max(h.Size(), s.d.cfg.Shaper.Reach()), len(s.chunk.rest))
-	run, o := taken.mergeable(s.chunk.rest[:reach], h), s.options(h, &taken)
-	scratch := s.d.pool.get()
-	piece, err := s.shaper(h).Next(run, scratch, o)
-	if err == nil && piece.Header.Count == 1 && o.BytesMax != s.traits.BytesMax {
+	a.traits = a.sender.Traits()
+	a.setTimes(a.traits.Times)
+	taken := a.limits.times(a.centreTime(), a.traits.Times.AgeMax)
+	reach := min(max(h.Size(), a.d.cfg.Shaper.Reach()), len(a.chunk.rest))
+	run, o := taken.mergeable(a.chunk.rest[:reach], h), a.options(h, &taken)
+	scratch := a.d.pool.get()
+	piece, err := a.shaper(h).Next(run, scratch, o)
+	if err == nil && piece.Header.Count == 1 && o.BytesMax != a.traits.BytesMax {
 		// The limit is a guess. It must not cost a record the headers that have no room below it.
-		o.RecordsMax, o.BytesMax = 1, s.traits.BytesMax
-		piece, err = s.d.cfg.Shaper.Next(run, scratch, o)
+		o.RecordsMax, o.BytesMax = 1, a.traits.BytesMax
+		piece, err = a.d.cfg.Shaper.Next(run, scratch, o)
 	}
 	if err != nil {
-		s.d.pool.put(scratch)
-		return s.handleDamage(err)
+		a.d.pool.put(scratch)
+		return a.handleDamage(err)
 	}
-	s.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, used: piece.Used, retimed: o.Newest != 0,
-		clockAhead: s.traits.ClockAhead, memory: s.chunk}
+	a.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, used: piece.Used, retimed: o.Newest != 0,
+		clockAhead: a.traits.ClockAhead, memory: a.chunk}
 	if piece.Copied {
-		s.ready.memory = s.accountFor(piece.Bytes)
+		a.ready.memory = a.accountFor(piece.Bytes)
 	} else {
-		s.d.pool.put(scratch)
+		a.d.pool.put(scratch)
 	}
-	if err := checkPiece(&piece, run, s.next); err != nil {
-		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the records from offset %d on: %w", s.next, err)}
+	if err := checkPiece(&piece, run, a.next); err != nil {
+		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the records from offset %d on: %w", a.next, err)}
 	}
 	return true, nil
 }
 
 // centreTime returns the present time of the centre, as far as the last traits have it.
-func (s *attempt) centreTime() time.Time { return s.d.cfg.Now().Add(-s.traits.ClockAhead) }
+func (a *attempt) centreTime() time.Time { return a.d.cfg.Now().Add(-a.traits.ClockAhead) }
 
 // correctTimes corrects the times in h, the header of the next stored batch, if the real ones are known. They decide whether
 // the centre accepts the batch.
-func (s *attempt) correctTimes(h *batch.Header) {
-	if b, _, err := batch.Next(s.chunk.rest); err == nil {
-		if p, err := s.d.cfg.Shaper.Next(b, nil, shape.Options{}); err == nil {
+func (a *attempt) correctTimes(h *batch.Header) {
+	if b, _, err := batch.Next(a.chunk.rest); err == nil {
+		if p, err := a.d.cfg.Shaper.Next(b, nil, shape.Options{}); err == nil {
 			*h = p.Header
 		}
 	}
@@ -196,56 +196,56 @@ func checkPiece(p *shape.Piece, run []byte, from int64) error {
 
 // dropToReadMore drops the rest of a chunk if the log has more records behind it, and reports whether it did. The
 // next read returns both, which make a larger piece.
-func (s *attempt) dropToReadMore() bool {
-	c := s.chunk
-	if len(c.rest) == len(c.buf) || len(c.rest) >= s.d.cfg.Shaper.Reach() || c.next >= s.highWatermark() {
+func (a *attempt) dropToReadMore() bool {
+	c := a.chunk
+	if len(c.rest) == len(c.buf) || len(c.rest) >= a.d.cfg.Shaper.Reach() || c.next >= a.highWatermark() {
 		return false
 	}
-	s.drop()
+	a.drop()
 	return true
 }
 
 // startLinger drops the chunk if it reaches the end of the log, and waits for more records to merge. It reports whether
 // it does. Records that arrived since the chunk was read don't end the wait: the next read returns them too.
-func (s *attempt) startLinger() bool {
-	if s.kind == Backfill || s.chunk.next < s.chunk.end {
+func (a *attempt) startLinger() bool {
+	if a.kind == Backfill || a.chunk.next < a.chunk.end {
 		return false
 	}
-	if s.linger.oldest.IsZero() {
-		s.linger.oldest = s.chunk.seen
+	if a.linger.oldest.IsZero() {
+		a.linger.oldest = a.chunk.seen
 	}
 	now := time.Now()
-	wait := s.d.cfg.Shaper.Linger(s.chunk.rest, s.linger.oldest, now)
+	wait := a.d.cfg.Shaper.Linger(a.chunk.rest, a.linger.oldest, now)
 	if wait <= 0 {
 		return false
 	}
 	wait = min(wait, LingerInterval)
-	s.linger.until = now.Add(wait)
-	s.linger.timer.Reset(wait)
-	s.drop()
+	a.linger.until = now.Add(wait)
+	a.linger.timer.Reset(wait)
+	a.drop()
 	return true
 }
 
 // accountFor counts the memory of a new piece. The budget may be exceeded by one piece for each flow.
-func (s *attempt) accountFor(b []byte) *chunk {
-	return &chunk{buf: b, ticket: s.d.budget.take(cap(b)), pool: &s.d.pool}
+func (a *attempt) accountFor(b []byte) *chunk {
+	return &chunk{buf: b, ticket: a.d.budget.take(cap(b)), pool: &a.d.pool}
 }
 
 // discardPiece drops a piece that was made and not sent.
-func (s *attempt) discardPiece() {
-	if p := s.ready; p != nil && p.memory != s.chunk {
+func (a *attempt) discardPiece() {
+	if p := a.ready; p != nil && p.memory != a.chunk {
 		p.memory.releaseUnused()
 	}
-	s.ready = nil
+	a.ready = nil
 }
 
 // handleDamage quarantines a stored batch that can't be decoded. It waits until no piece is in flight.
-func (s *attempt) handleDamage(err error) (bool, error) {
-	if len(s.flights) > 0 {
+func (a *attempt) handleDamage(err error) (bool, error) {
+	if len(a.flights) > 0 {
 		return false, nil
 	}
 	if _, ok := errors.AsType[*shape.DamageError](err); !ok {
-		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the one at offset %d: %w", s.next, err)}
+		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the one at offset %d: %w", a.next, err)}
 	}
-	return false, s.quarantineBatch(err)
+	return false, a.quarantineBatch(err)
 }

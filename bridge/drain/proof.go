@@ -12,17 +12,17 @@ type proof struct {
 }
 
 // IsZero lets msgpack leave an empty proof out.
-func (k proof) IsZero() bool { return k == proof{} }
+func (p proof) IsZero() bool { return p == proof{} }
 
 // covers reports whether the log has one of the proven records at an offset in [from, to). A log with a record of the same
 // epoch has the same records up to there.
-func (k proof) covers(log Log, from, to int64) bool {
-	from, to = max(from, k.From), min(to, k.To)
+func (p proof) covers(log Log, from, to int64) bool {
+	from, to = max(from, p.From), min(to, p.To)
 	if from >= to {
 		return false
 	}
-	epoch, end := log.EndOffsetForEpoch(k.Epoch)
-	return epoch == k.Epoch && from < end
+	epoch, end := log.EndOffsetForEpoch(p.Epoch)
+	return epoch == p.Epoch && from < end
 }
 
 // store copies the flow's cursor to the stored record, with the proof that it gives. The caller holds f.mu.

@@ -34,42 +34,42 @@ type splitting struct {
 // The new live flow begins at the log end offset of the attempt's start, once all records below are committed.
 // The gateway that drained before may still send records, but only below that offset. So no record is sent
 // with both producer ids.
-func (s *attempt) checkBacklog() (bool, error) {
-	sp := &s.split
-	if s.request.pass != nil && len(s.flights) == 0 && time.Since(s.request.asked) >= LimiterOutage && s.request.open() {
-		*sp = splitting{begun: time.Now(), end: s.log.EndOffset()}
-		s.request.asked = time.Now()
+func (a *attempt) checkBacklog() (bool, error) {
+	sp := &a.split
+	if a.request.pass != nil && len(a.flights) == 0 && time.Since(a.request.asked) >= LimiterOutage && a.request.open() {
+		*sp = splitting{begun: time.Now(), end: a.log.EndOffset()}
+		a.request.asked = time.Now()
 	}
-	if sp.checked || s.kind != Live || s.d.cfg.Order != OrderLiveFirst || len(s.flights) > 0 {
+	if sp.checked || a.kind != Live || a.d.cfg.Order != OrderLiveFirst || len(a.flights) > 0 {
 		return true, nil
 	}
-	if s.next >= sp.end || !s.isBacklog(&s.ready.stored) {
+	if a.next >= sp.end || !a.isBacklog(&a.ready.stored) {
 		sp.checked = true
 		return true, nil
 	}
-	if s.log.HighWatermark() < sp.end && time.Since(sp.begun) < LiveAfter {
-		s.linger.timer.Reset(LiveAfter) // check again even if the high watermark does not move
+	if a.log.HighWatermark() < sp.end && time.Since(sp.begun) < LiveAfter {
+		a.linger.timer.Reset(LiveAfter) // check again even if the high watermark does not move
 		return false, nil
 	}
 	sp.checked = true
-	if s.log.HighWatermark() < sp.end {
+	if a.log.HighWatermark() < sp.end {
 		return true, nil
 	}
-	if s.ranges() >= FlowsMax {
+	if a.ranges() >= FlowsMax {
 		sp.note = fmt.Sprintf("%d ranges of older records are left: new records wait for the backlog until one of them is drained", FlowsMax)
-		s.logger.Warn("new records wait for a backlog", "reason", sp.note)
+		a.logger.Warn("new records wait for a backlog", "reason", sp.note)
 		return true, nil
 	}
-	s.splitAt = sp.end
+	a.splitAt = sp.end
 	return false, errBehind
 }
 
 // isBacklog reports whether the next stored batch, with header h, is older than LiveAfter. If its timestamps
 // are wrong, isBacklog reports whether the log has more records than one read returns.
-func (s *attempt) isBacklog(h *batch.Header) bool {
-	age := s.d.cfg.Now().Sub(time.UnixMilli(h.MaxTimestamp))
+func (a *attempt) isBacklog(h *batch.Header) bool {
+	age := a.d.cfg.Now().Sub(time.UnixMilli(h.MaxTimestamp))
 	if h.ClockUnset() || age < 0 {
-		return s.chunk.next < s.log.HighWatermark()
+		return a.chunk.next < a.log.HighWatermark()
 	}
 	return age > LiveAfter
 }

@@ -23,9 +23,9 @@ func (l *fakeLog) replaceEnd(t *testing.T, to int64, batches int) {
 }
 
 // drainAll acknowledges all batches, and returns their producer ids by base offset.
-func (b *testDrain) drainAll() map[int64]int64 {
+func (td *testDrain) drainAll() map[int64]int64 {
 	seen := map[int64]int64{}
-	for _, s := range b.answerAll() {
+	for _, s := range td.answerAll() {
 		seen[s.base] = s.id
 	}
 	return seen
@@ -281,8 +281,8 @@ type foreignLog struct {
 	digits string
 }
 
-func (a foreignLog) Partition() metadata.PartitionID {
-	return metadata.PartitionID{Stream: metadata.ForeignPrefix + a.digits + "." + testPartition.Stream}
+func (f foreignLog) Partition() metadata.PartitionID {
+	return metadata.PartitionID{Stream: metadata.ForeignPrefix + f.digits + "." + testPartition.Stream}
 }
 
 // TestForeignFirst: logs that were set aside are sent before newer records, the oldest log first. That

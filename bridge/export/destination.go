@@ -249,19 +249,19 @@ type confirmations struct {
 	failed atomic.Pointer[error]
 }
 
-func (w *confirmations) Complete(_ uint64, _ int64, err error) bool {
+func (c *confirmations) Complete(_ uint64, _ int64, err error) bool {
 	if err != nil {
-		w.failed.CompareAndSwap(nil, &err)
+		c.failed.CompareAndSwap(nil, &err)
 	}
-	w.Done()
+	c.Done()
 	return false
 }
 
-func (w *confirmations) Flush() {}
+func (c *confirmations) Flush() {}
 
 // failure returns the first error.
-func (w *confirmations) failure() error {
-	if err := w.failed.Load(); err != nil {
+func (c *confirmations) failure() error {
+	if err := c.failed.Load(); err != nil {
 		return *err
 	}
 	return nil

@@ -108,9 +108,9 @@ func newDestination(t *testing.T) *Destination {
 }
 
 // importChunk imports a chunk, and checks the number of new records.
-func (c *Destination) importChunk(t *testing.T, chunk Chunk, records int64) {
+func (d *Destination) importChunk(t *testing.T, chunk Chunk, records int64) {
 	t.Helper()
-	if got, err := c.Import(t.Context(), chunk); err != nil || got.Records != records || got.Bytes != int64(len(chunk.Batches)) {
+	if got, err := d.Import(t.Context(), chunk); err != nil || got.Records != records || got.Bytes != int64(len(chunk.Batches)) {
 		t.Fatalf("import: got %+v, %v; want %d new records", got, err, records)
 	}
 }
@@ -142,24 +142,24 @@ func TestImportStoresRecordsOnce(t *testing.T) {
 
 // interruptImport leaves the state of an interrupted import: it saves the note for the chunk whole, but imports only the
 // records of the chunk stored.
-func (c *Destination) interruptImport(t *testing.T, whole, stored Chunk) {
+func (d *Destination) interruptImport(t *testing.T, whole, stored Chunk) {
 	t.Helper()
-	in, key := incoming{Chunk: stored, stream: c.Stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
-	n, err := c.importNote(key)
+	in, key := incoming{Chunk: stored, stream: d.Stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
+	n, err := d.importNote(key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.Ends = c.ends(in.stream)
-	if err := c.Store.State().PutSync(key, n.encode()); err != nil {
+	n.Ends = d.ends(in.stream)
+	if err := d.Store.State().PutSync(key, n.encode()); err != nil {
 		t.Fatal(err)
 	}
 	if len(stored.Batches) > 0 {
-		_, err = c.appendChunk(t.Context(), &in)
+		_, err = d.appendChunk(t.Context(), &in)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.lastImport = ""
+	d.lastImport = ""
 }
 
 // TestImportAfterCrash: the gateway fails in the middle of a chunk. When the chunk is sent again, all records are stored

@@ -24,15 +24,15 @@ type fakeImporter struct {
 
 var errNoAnswer = errors.New("the answer is lost")
 
-func (g *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err error) {
-	if g.next == nil {
-		g.next = map[metadata.PartitionID]int64{}
+func (f *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err error) {
+	if f.next == nil {
+		f.next = map[metadata.PartitionID]int64{}
 	}
 	if h, _ := batch.ParseHeader(c.Batches); len(c.Batches) > max(ChunkBytes, h.Size()) {
 		return t, fmt.Errorf("got a chunk of %d bytes, want at most %d", len(c.Batches), ChunkBytes)
 	}
-	g.chunks++
-	from := max(c.From, g.next[c.Partition])
+	f.chunks++
+	from := max(c.From, f.next[c.Partition])
 	for rest := c.Batches; len(rest) > 0; {
 		one, more, err := batch.Next(rest)
 		if err != nil {
@@ -51,27 +51,27 @@ func (g *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err e
 				t.Before++
 			case !Covers(c.Drained, r.Offset):
 				t.Records++
-				g.values = append(g.values, string(r.Value))
+				f.values = append(f.values, string(r.Value))
 			}
 			t.Next = r.Offset + 1
 		}
 		t.Bytes += int64(len(one))
 	}
-	g.next[c.Partition] = max(t.Next, g.next[c.Partition])
-	if g.chunks == g.fail {
+	f.next[c.Partition] = max(t.Next, f.next[c.Partition])
+	if f.chunks == f.fail {
 		return t, errNoAnswer
 	}
 	return t, nil
 }
 
 // take imports the export in dir, and returns the sum of the results.
-func (g *fakeImporter) take(t *testing.T, dir string) (all ImportResult, err error) {
+func (f *fakeImporter) take(t *testing.T, dir string) (all ImportResult, err error) {
 	t.Helper()
 	m, err := ReadManifest(dir)
 	if err != nil {
 		return all, err
 	}
-	return all, Import(t.Context(), dir, m, g, func(chunk ImportResult) {
+	return all, Import(t.Context(), dir, m, f, func(chunk ImportResult) {
 		all.Records += chunk.Records
 		all.Before += chunk.Before
 	})

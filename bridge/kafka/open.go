@@ -11,7 +11,7 @@ import (
 // VersionRange is a range of versions of a request, from Min to Max inclusive.
 type VersionRange struct{ Min, Max int16 }
 
-func (s VersionRange) has(version int16) bool { return s.Min <= version && version <= s.Max }
+func (v VersionRange) has(version int16) bool { return v.Min <= version && version <= v.Max }
 
 // Open returns a Conn on the established connection nc, for users that don't reach
 // their brokers through a Client. requests has the supported versions of each request

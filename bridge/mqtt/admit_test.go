@@ -18,7 +18,7 @@ type fromAddress struct {
 	address string
 }
 
-func (c fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.address), Port: 1} }
+func (f fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(f.address), Port: 1} }
 
 // dialFrom connects from an address, and sends nothing.
 func (g *gateway) dialFrom(address string) *client {

@@ -179,19 +179,19 @@ func (c *conn) noteOverdue(now time.Time) {
 }
 
 // received is called when n bytes were read.
-func (k *readClock) received(now time.Time, n int) {
-	if now.Sub(k.lastRead) >= idleAfter {
-		k.reads = 0
+func (r *readClock) received(now time.Time, n int) {
+	if now.Sub(r.lastRead) >= idleAfter {
+		r.reads = 0
 	}
-	k.reads = min(k.reads+1, busyReads)
-	k.idleAt = now
-	if k.reads == busyReads {
-		k.idleAt = now.Add(idleAfter)
+	r.reads = min(r.reads+1, busyReads)
+	r.idleAt = now
+	if r.reads == busyReads {
+		r.idleAt = now.Add(idleAfter)
 	}
-	k.lastRead = now
-	k.packetBytes += n
-	if k.packetSince.IsZero() || k.packetBytes >= progress.BytesMin {
-		k.packetSince, k.packetBytes = now, 0
+	r.lastRead = now
+	r.packetBytes += n
+	if r.packetSince.IsZero() || r.packetBytes >= progress.BytesMin {
+		r.packetSince, r.packetBytes = now, 0
 	}
 }
 
@@ -240,9 +240,9 @@ func (c *conn) keepAliveEnd() time.Time {
 
 // restartKeepAlive begins the keep alive again if serve has not read for some time, since messages waited for memory or for
 // room in the window.
-func (k *readClock) restartKeepAlive(now time.Time) {
-	if now.Sub(k.lastRead) > unreadMin {
-		k.lastRead = now
+func (r *readClock) restartKeepAlive(now time.Time) {
+	if now.Sub(r.lastRead) > unreadMin {
+		r.lastRead = now
 	}
 }
 

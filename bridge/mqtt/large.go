@@ -71,80 +71,80 @@ type content struct {
 
 // acquire returns the entry for m and its content. The caller has to call release. acquire returns nil if m has no record, and
 // there is no memory for it.
-func (x *largeCache) acquire(m *message.Message) (*largeMessage, *content) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+func (lc *largeCache) acquire(m *message.Message) (*largeMessage, *content) {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
 	key := keyOf(m)
-	l := x.all[key]
+	l := lc.all[key]
 	if l == nil {
 		l = &largeMessage{key: key, stub: &message.Message{Topic: m.Topic, Partition: m.Partition, Offset: m.Offset, Expires: m.Expires, Size: m.Size}}
 	}
-	if l.content == nil && !x.load(l, m) {
+	if l.content == nil && !lc.load(l, m) {
 		return nil, nil
 	}
-	x.all[key] = l
+	lc.all[key] = l
 	l.packets++
 	return l, l.content
 }
 
 // load sets the content of l to m, and drops other content until there is room. mu is held.
-func (x *largeCache) load(l *largeMessage, m *message.Message) bool {
+func (lc *largeCache) load(l *largeMessage, m *message.Message) bool {
 	c := &content{Message: message.Message{Topic: m.Topic, Payload: m.Payload, Expires: m.Expires, Properties: m.Properties}}
 	c.users = c.Properties.CutUsers()
 	size := m.Size + len(c.users)
 	if l.key.unstored != nil {
-		if !x.pinned.Reserve(size) {
+		if !lc.pinned.Reserve(size) {
 			return false
 		}
 		l.content, l.reserved = c, size
 		return true
 	}
-	for !x.memory.Reserve(size) {
-		last := x.loaded.Back()
+	for !lc.memory.Reserve(size) {
+		last := lc.loaded.Back()
 		if last == nil { // one message may exceed the limit, so that deliveries go on
 			size = 0
 			break
 		}
-		x.drop(last.Value.(*largeMessage))
+		lc.drop(last.Value.(*largeMessage))
 	}
-	l.content, l.reserved, l.element = c, size, x.loaded.PushFront(l)
+	l.content, l.reserved, l.element = c, size, lc.loaded.PushFront(l)
 	return true
 }
 
 // drop frees the content of l. mu is held.
-func (x *largeCache) drop(l *largeMessage) {
+func (lc *largeCache) drop(l *largeMessage) {
 	if l.element != nil {
-		x.loaded.Remove(l.element)
-		x.memory.Release(l.reserved)
+		lc.loaded.Remove(l.element)
+		lc.memory.Release(l.reserved)
 	} else {
-		x.pinned.Release(l.reserved)
+		lc.pinned.Release(l.reserved)
 	}
 	l.content, l.reserved, l.element = nil, 0, nil
 }
 
 // release is called when a packet is written, or will never be. p may be nil.
-func (x *largeCache) release(p *largePacket) {
+func (lc *largeCache) release(p *largePacket) {
 	if p == nil {
 		return
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
 	p.packets--
 	if p.packets == 0 {
-		x.drop(p.largeMessage)
-		delete(x.all, p.key)
+		lc.drop(p.largeMessage)
+		delete(lc.all, p.key)
 	}
 }
 
 // use returns the content of l, or nil if it was dropped. If m is not nil, it replaces dropped content.
-func (x *largeCache) use(l *largeMessage, m *message.Message) *content {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+func (lc *largeCache) use(l *largeMessage, m *message.Message) *content {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
 	switch {
 	case l.element != nil:
-		x.loaded.MoveToFront(l.element)
+		lc.loaded.MoveToFront(l.element)
 	case l.content == nil && m != nil:
-		x.load(l, m)
+		lc.load(l, m)
 	}
 	return l.content
 }

@@ -48,11 +48,11 @@ type allOrNothing struct {
 	user string
 }
 
-func (r allOrNothing) MayReceive(string) bool   { return !r.IsEmpty() }
-func (r allOrNothing) MaySubscribe(string) bool { return !r.IsEmpty() }
+func (a allOrNothing) MayReceive(string) bool   { return !a.IsEmpty() }
+func (a allOrNothing) MaySubscribe(string) bool { return !a.IsEmpty() }
 
-func (r allOrNothing) IsEmpty() bool {
-	isDenied, _ := r.d.denied.Load(r.user)
+func (a allOrNothing) IsEmpty() bool {
+	isDenied, _ := a.d.denied.Load(a.user)
 	return isDenied == true
 }
 

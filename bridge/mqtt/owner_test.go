@@ -17,15 +17,15 @@ import (
 // userList is an Authenticator that accepts its users with any password.
 type userList struct{ sync.Map }
 
-func (k *userList) Has(user string) bool {
-	_, ok := k.Load(user)
+func (u *userList) Has(user string) bool {
+	_, ok := u.Load(user)
 	return ok
 }
 
 func (*userList) Problem() error { return nil }
 
-func (k *userList) Authenticate(_ context.Context, _ netip.Addr, user string, _ []byte) error {
-	if !k.Has(user) {
+func (u *userList) Authenticate(_ context.Context, _ netip.Addr, user string, _ []byte) error {
+	if !u.Has(user) {
 		return ErrBadCredentials
 	}
 	return nil

@@ -69,13 +69,13 @@ type problemTable struct {
 type problemKey struct{ kind, client, user, address, limit string }
 
 // add adds t, or counts it if it is known.
-func (s *problemTable) add(t Problem) {
+func (p *problemTable) add(t Problem) {
 	t.Client, t.User, t.Topic = displayName(t.Client), displayName(t.User), displayName(t.Topic)
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	now := time.Now()
-	s.expire(now)
-	e := s.entry(&t)
+	p.expire(now)
+	e := p.entry(&t)
 	e.Count++
 	if e.Count == 1 {
 		e.First = now
@@ -86,13 +86,13 @@ func (s *problemTable) add(t Problem) {
 
 // entry returns the entry for t. If there are too many devices with problems, further devices of an address share an entry,
 // and then all further devices.
-func (s *problemTable) entry(t *Problem) *Problem {
+func (p *problemTable) entry(t *Problem) *Problem {
 	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.limit}
 	if t.Kind == DevicesLimited {
 		key.limit = t.Reason
 	}
 	ofKind, ofAddress := 0, 0
-	for k := range s.all {
+	for k := range p.all {
 		if k.kind == t.Kind {
 			ofKind++
 			if k.address == t.Address {
@@ -101,20 +101,20 @@ func (s *problemTable) entry(t *Problem) *Problem {
 		}
 	}
 	full := ofKind >= problemsPerKind
-	if s.all[key] == nil && (full || t.Address != "" && ofAddress >= problemsPerAddress) {
+	if p.all[key] == nil && (full || t.Address != "" && ofAddress >= problemsPerAddress) {
 		key = problemKey{kind: t.Kind, address: t.Address}
 	}
-	if s.all[key] == nil && full {
+	if p.all[key] == nil && full {
 		key = problemKey{kind: t.Kind}
 	}
-	if s.all[key] == nil {
-		s.all[key] = &Problem{Kind: t.Kind, Client: key.client, User: key.user, Address: key.address}
+	if p.all[key] == nil {
+		p.all[key] = &Problem{Kind: t.Kind, Client: key.client, User: key.user, Address: key.address}
 	}
-	return s.all[key]
+	return p.all[key]
 }
 
-func (s *problemTable) expire(now time.Time) {
-	maps.DeleteFunc(s.all, func(_ problemKey, t *Problem) bool {
+func (p *problemTable) expire(now time.Time) {
+	maps.DeleteFunc(p.all, func(_ problemKey, t *Problem) bool {
 		lasts := problemExpiry
 		if t.Kind == DevicesRefused && t.isUncertain || t.Kind == ClientIDShared && !t.isCertain() {
 			lasts = uncertainExpiry
@@ -123,21 +123,21 @@ func (s *problemTable) expire(now time.Time) {
 	})
 }
 
-// isCertain reports whether t has another cause than a lost network, or many devices that connect at the same time.
-func (t *Problem) isCertain() bool {
-	if t.Kind == DevicesRefused && t.isUncertain {
-		return t.Last.Sub(t.First) >= busyTime
+// isCertain reports whether p has another cause than a lost network, or many devices that connect at the same time.
+func (p *Problem) isCertain() bool {
+	if p.Kind == DevicesRefused && p.isUncertain {
+		return p.Last.Sub(p.First) >= busyTime
 	}
-	return !t.isUncertain || t.Client != "" && t.Count >= repetitionsMin
+	return !p.isUncertain || p.Client != "" && p.Count >= repetitionsMin
 }
 
 // connected removes the entries of a refused device that has now connected. Some devices have no client id, or a new one for
 // each connection. They are recognised by their user.
-func (s *problemTable) connected(client, user, address string) {
+func (p *problemTable) connected(client, user, address string) {
 	client, user = displayName(client), displayName(user)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	maps.DeleteFunc(s.all, func(k problemKey, _ *Problem) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.all, func(k problemKey, _ *Problem) bool {
 		same := k.client == client || k.user == user && user != "" || k.client == "" && k.user == ""
 		isBack := k.kind == AccessEnded && k.client == client && k.user == user // with the new password
 		return k.address == address && (k.kind == DevicesRefused && same || isBack)
@@ -145,12 +145,12 @@ func (s *problemTable) connected(client, user, address string) {
 }
 
 // list returns copies of the problems. The most frequent one comes first.
-func (s *problemTable) list() []Problem {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.expire(time.Now())
+func (p *problemTable) list() []Problem {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.expire(time.Now())
 	list := []Problem{}
-	for _, t := range s.all {
+	for _, t := range p.all {
 		if t.isCertain() {
 			list = append(list, *t)
 		}

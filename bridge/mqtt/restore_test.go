@@ -78,11 +78,11 @@ type partlyRead struct {
 	isBroken *atomic.Bool
 }
 
-func (l partlyRead) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	if offset < l.below && l.isBroken.Load() {
+func (p partlyRead) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	if offset < p.below && p.isBroken.Load() {
 		return buf, errors.New("its gateway can't be reached")
 	}
-	return l.Log.Read(offset, buf, sizeMax)
+	return p.Log.Read(offset, buf, sizeMax)
 }
 
 // A client connects again while the log can't be read. It gets the unfinished delivery when the log can be read.

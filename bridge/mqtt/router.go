@@ -138,33 +138,33 @@ const (
 )
 
 // find returns the destination for a topic. It is valid until the next call.
-func (c *destinations) find(topic []byte, router *Router, client string) *destination {
+func (ds *destinations) find(topic []byte, router *Router, client string) *destination {
 	if len(topic) > destinationTopicMax {
-		c.long = new(router.resolve(string(topic), client))
-		return c.long
+		ds.long = new(router.resolve(string(topic), client))
+		return ds.long
 	}
 	h := topicHash(topic)
-	if len(c.slots) == 0 {
-		c.slots = make([]destination, destinationsMin)
+	if len(ds.slots) == 0 {
+		ds.slots = make([]destination, destinationsMin)
 	}
-	d := &c.slots[h&uint32(len(c.slots)-1)]
+	d := &ds.slots[h&uint32(len(ds.slots)-1)]
 	if d.topic == string(topic) {
 		return d
 	}
-	if d.topic != "" && len(c.slots) < destinationsMax {
-		c.grow()
-		d = &c.slots[h&uint32(len(c.slots)-1)]
+	if d.topic != "" && len(ds.slots) < destinationsMax {
+		ds.grow()
+		d = &ds.slots[h&uint32(len(ds.slots)-1)]
 	}
 	*d = router.resolve(string(topic), client)
 	return d
 }
 
-func (c *destinations) grow() {
-	old := c.slots
-	c.slots = make([]destination, 2*len(old))
+func (ds *destinations) grow() {
+	old := ds.slots
+	ds.slots = make([]destination, 2*len(old))
 	for _, d := range old {
 		if d.topic != "" {
-			c.slots[topicHash([]byte(d.topic))&uint32(len(c.slots)-1)] = d
+			ds.slots[topicHash([]byte(d.topic))&uint32(len(ds.slots)-1)] = d
 		}
 	}
 }

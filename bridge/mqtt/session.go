@@ -323,8 +323,8 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 type willStored func(error)
 
 // Complete implements ingest.Completion.
-func (f willStored) Complete(_ uint64, _ int64, err error) bool {
-	f(err)
+func (w willStored) Complete(_ uint64, _ int64, err error) bool {
+	w(err)
 	return false
 }
 

@@ -195,32 +195,32 @@ type crowd struct {
 	subscribers  int
 }
 
-func (k crowd) topic(subscriber int) string {
-	if k.isCommon {
+func (c crowd) topic(subscriber int) string {
+	if c.isCommon {
 		subscriber = 0
 	}
 	return fmt.Sprint("slow/", subscriber)
 }
 
 // message returns message n of a subscriber.
-func (k crowd) message(subscriber, n int) packet.Publish {
-	if k.isCommon {
+func (c crowd) message(subscriber, n int) packet.Publish {
+	if c.isCommon {
 		subscriber = 0
 	}
-	p := packet.Publish{Topic: []byte(k.topic(subscriber)), QoS: 1, PacketID: 1, Retain: k.source == "retained", Payload: noise(subscriber*k.count+n, k.size)}
-	for k.inProperties && len(p.Payload) > 10_000 {
+	p := packet.Publish{Topic: []byte(c.topic(subscriber)), QoS: 1, PacketID: 1, Retain: c.source == "retained", Payload: noise(subscriber*c.count+n, c.size)}
+	for c.inProperties && len(p.Payload) > 10_000 {
 		p.Properties.AddUser("part", fmt.Sprintf("%x", p.Payload[:5000]))
 		p.Payload = p.Payload[10_000:]
 	}
-	p.QoS = max(1, k.qos)
+	p.QoS = max(1, c.qos)
 	return p
 }
 
-func (k crowd) publish(g *gateway) {
+func (c crowd) publish(g *gateway) {
 	pub := g.connect(packet.V5, "pub")
-	for i := range k.subscribers {
-		for n := 0; n < k.count && (i == 0 || !k.isCommon); n++ {
-			p := k.message(i, n)
+	for i := range c.subscribers {
+		for n := 0; n < c.count && (i == 0 || !c.isCommon); n++ {
+			p := c.message(i, n)
 			pub.write(p.AppendTo(nil, pub.v))
 			if p.QoS == 2 {
 				pub.expectAck(packet.TypePubrec)
@@ -233,62 +233,62 @@ func (k crowd) publish(g *gateway) {
 }
 
 // join connects the subscribers. They read nothing after their CONNACK or SUBACK.
-func (k crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
-	for i := range k.subscribers {
-		c := g.dialOver(l, 0)
-		c.sendConnect(fmt.Sprint("slow-", i), keepSession)
+func (c crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
+	for i := range c.subscribers {
+		client := g.dialOver(l, 0)
+		client.sendConnect(fmt.Sprint("slow-", i), keepSession)
 		switch {
-		case k.source == "shared":
-			c.subscribe("$share/workers/"+k.topic(i), packet.Options(k.qos))
+		case c.source == "shared":
+			client.subscribe("$share/workers/"+c.topic(i), packet.Options(c.qos))
 		case !isBack:
-			c.subscribe(k.topic(i), packet.Options(k.qos))
+			client.subscribe(c.topic(i), packet.Options(c.qos))
 		}
-		all = append(all, c)
+		all = append(all, client)
 	}
 	return all
 }
 
 // stall returns the subscribers, with all their messages under way.
-func (k crowd) stall(g *gateway, l *listener) []*client {
-	if k.source == "retained" {
-		k.publish(g)
-		return k.join(g, l, false)
+func (c crowd) stall(g *gateway, l *listener) []*client {
+	if c.source == "retained" {
+		c.publish(g)
+		return c.join(g, l, false)
 	}
-	all := k.join(g, l, false)
+	all := c.join(g, l, false)
 	time.Sleep(time.Minute) // shared subscriptions begin
-	if k.source != "backlog" {
-		k.publish(g)
+	if c.source != "backlog" {
+		c.publish(g)
 	}
-	if k.source == "live" || k.source == "shared" {
+	if c.source == "live" || c.source == "shared" {
 		return all
 	}
 	synctest.Wait()
-	for _, c := range all {
-		c.cut()
+	for _, client := range all {
+		client.cut()
 	}
-	if k.source == "backlog" {
-		k.publish(g)
+	if c.source == "backlog" {
+		c.publish(g)
 	}
-	return k.join(g, l, true)
+	return c.join(g, l, true)
 }
 
 // expect checks that a subscriber gets all its messages, and acknowledges them.
-func (k crowd) expect(c *client, subscriber int) {
-	for n := 0; n < k.count; {
-		h, body, err := c.next()
-		c.check(err)
+func (c crowd) expect(client *client, subscriber int) {
+	for n := 0; n < c.count; {
+		h, body, err := client.next()
+		client.check(err)
 		if h.Type != packet.TypePublish {
 			continue
 		}
 		var got packet.Publish
-		c.check(got.Decode(c.v, h.Flags, body))
-		want := k.message(subscriber, n)
-		want.QoS, want.PacketID, want.Dup = k.qos, got.PacketID, got.Dup
-		if !bytes.Equal(got.AppendTo(nil, c.v), want.AppendTo(nil, c.v)) {
-			c.t.Fatalf("message %d of subscriber %d differs", n, subscriber)
+		client.check(got.Decode(client.v, h.Flags, body))
+		want := c.message(subscriber, n)
+		want.QoS, want.PacketID, want.Dup = c.qos, got.PacketID, got.Dup
+		if !bytes.Equal(got.AppendTo(nil, client.v), want.AppendTo(nil, client.v)) {
+			client.t.Fatalf("message %d of subscriber %d differs", n, subscriber)
 		}
-		if k.qos == 1 {
-			c.sendAck(packet.TypePuback, got.PacketID)
+		if c.qos == 1 {
+			client.sendAck(packet.TypePuback, got.PacketID)
 		}
 		n++
 	}

@@ -44,8 +44,8 @@ func newSysTopics(s *Server) *sysTopics {
 	return y
 }
 
-func (y *sysTopics) addCounts() {
-	s, n := y.s, y.s.count
+func (t *sysTopics) addCounts() {
+	s, n := t.s, t.s.count
 	counts := map[string]func() int{
 		"clients/connected":   func() int { now, _ := s.clientCounts(); return now },
 		"clients/maximum":     func() int { _, maximum := s.clientCounts(); return maximum },
@@ -61,7 +61,7 @@ func (y *sysTopics) addCounts() {
 		counts["messages/stored"] = retained.Count
 	}
 	for name, count := range counts {
-		y.topics[name] = func() string { return strconv.Itoa(count()) }
+		t.topics[name] = func() string { return strconv.Itoa(count()) }
 	}
 	for name, count := range map[string]func() uint64{
 		"messages/received":         n.packetsIn.Get,
@@ -73,7 +73,7 @@ func (y *sysTopics) addCounts() {
 		"publish/messages/dropped":  func() uint64 { return n.dropped.Get() + n.deliveryDropped.Get() },
 		"publish/bytes/received":    n.receivedBytes.Get,
 	} {
-		y.topics[name] = func() string { return strconv.FormatUint(count(), 10) }
+		t.topics[name] = func() string { return strconv.FormatUint(count(), 10) }
 	}
 }
 
@@ -101,8 +101,8 @@ type load struct {
 
 var loadMinutes = [...]int{1, 5, 15}
 
-func (y *sysTopics) addLoads() {
-	n := y.s.count
+func (t *sysTopics) addLoads() {
+	n := t.s.count
 	for name, count := range map[string]func() uint64{
 		"messages/received": n.packetsIn.Get,
 		"messages/sent":     n.packetsOut.Get,
@@ -113,11 +113,11 @@ func (y *sysTopics) addLoads() {
 		"connections":       n.connects.Get,
 	} {
 		l := &load{count: count}
-		y.loads = append(y.loads, l)
+		t.loads = append(t.loads, l)
 		for i, minutes := range loadMinutes {
-			y.topics[fmt.Sprintf("load/%s/%dmin", name, minutes)] = func() string {
-				y.mu.Lock()
-				defer y.mu.Unlock()
+			t.topics[fmt.Sprintf("load/%s/%dmin", name, minutes)] = func() string {
+				t.mu.Lock()
+				defer t.mu.Unlock()
 				return fmt.Sprintf("%.2f", l.perMinute[i])
 			}
 		}
@@ -136,22 +136,22 @@ func (l *load) update() {
 }
 
 // run publishes changed values to their subscribers until ctx ends.
-func (y *sysTopics) run(ctx context.Context) {
+func (t *sysTopics) run(ctx context.Context) {
 	tick := time.NewTicker(sysInterval)
 	defer tick.Stop()
 	for retry.Await(ctx, tick.C) == nil {
-		y.mu.Lock()
-		for _, l := range y.loads {
+		t.mu.Lock()
+		for _, l := range t.loads {
 			l.update()
 		}
-		y.mu.Unlock()
-		for name, value := range y.topics {
-			if !y.s.fanout.Wants(sysPrefix + name) {
+		t.mu.Unlock()
+		for name, value := range t.topics {
+			if !t.s.fanout.Wants(sysPrefix + name) {
 				continue
 			}
-			if v := value(); v != y.last[name] {
-				y.last[name] = v
-				y.s.fanout.Publish(sysMessage(sysPrefix+name, v))
+			if v := value(); v != t.last[name] {
+				t.last[name] = v
+				t.s.fanout.Publish(sysMessage(sysPrefix+name, v))
 			}
 		}
 	}
@@ -175,11 +175,11 @@ type retainedAndSys struct {
 	sysTopics *sysTopics
 }
 
-func (x retainedAndSys) Match(filter string) (topics []string) {
+func (r retainedAndSys) Match(filter string) (topics []string) {
 	if !strings.HasPrefix(filter, "$") {
-		return x.Retained.Match(filter)
+		return r.Retained.Match(filter)
 	}
-	for _, name := range slices.Sorted(maps.Keys(x.sysTopics.topics)) {
+	for _, name := range slices.Sorted(maps.Keys(r.sysTopics.topics)) {
 		if packet.Match(filter, sysPrefix+name) {
 			topics = append(topics, sysPrefix+name)
 		}
@@ -187,10 +187,10 @@ func (x retainedAndSys) Match(filter string) (topics []string) {
 	return topics
 }
 
-func (x retainedAndSys) Get(topic string) *message.Message {
+func (r retainedAndSys) Get(topic string) *message.Message {
 	name, isSys := strings.CutPrefix(topic, sysPrefix)
 	if !isSys {
-		return x.Retained.Get(topic)
+		return r.Retained.Get(topic)
 	}
-	return sysMessage(topic, x.sysTopics.topics[name]())
+	return sysMessage(topic, r.sysTopics.topics[name]())
 }

@@ -254,7 +254,7 @@ type blockedReader struct {
 	released chan struct{}
 }
 
-func (d blockedReader) Read([]byte) (int, error) {
-	<-d.released
+func (b blockedReader) Read([]byte) (int, error) {
+	<-b.released
 	return 0, io.EOF
 }

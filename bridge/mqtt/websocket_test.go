@@ -77,16 +77,16 @@ type fakeConn struct {
 	out  bytes.Buffer
 }
 
-func (w *fakeConn) Read(p []byte) (int, error) {
-	if len(w.in) == 0 {
+func (f *fakeConn) Read(p []byte) (int, error) {
+	if len(f.in) == 0 {
 		return 0, errNoData
 	}
-	n := copy(p, w.in[:min(w.step, len(w.in))])
-	w.in = w.in[n:]
+	n := copy(p, f.in[:min(f.step, len(f.in))])
+	f.in = f.in[n:]
 	return n, nil
 }
 
-func (w *fakeConn) Write(p []byte) (int, error) { return w.out.Write(p) }
+func (f *fakeConn) Write(p []byte) (int, error) { return f.out.Write(p) }
 
 // unwritable is a connection to a client that reads no answers.
 type unwritable struct{ *fakeConn }

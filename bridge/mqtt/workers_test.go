@@ -67,9 +67,9 @@ type goroutineCounter struct {
 	most atomic.Int64
 }
 
-func (a *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
-	a.most.Store(max(a.most.Load(), int64(runtime.NumGoroutine())))
-	return a.intervalAppender.Append(ctx, p, r, c, seq)
+func (g *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+	g.most.Store(max(g.most.Load(), int64(runtime.NumGoroutine())))
+	return g.intervalAppender.Append(ctx, p, r, c, seq)
 }
 
 // All clients send at the same moment, several times. They need few goroutines, and afterwards the poller of the runtime knows

@@ -23,18 +23,18 @@ type fence struct {
 
 // run calls f and returns true, unless a newer connection of the same gateway has produced. Then it
 // returns false. It closes the older one of two connections. f must not block.
-func (g *fence) run(c *kafka.ServerConn, f func()) bool {
+func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	name := port.PeerName(c.NetConn())
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	last := g.newest[name]
+	fe.mu.Lock()
+	defer fe.mu.Unlock()
+	last := fe.newest[name]
 	switch {
 	case name == "" || last == c: // the name is "" without a site port, in tests
 	case last == nil || last.Number() < c.Number():
 		if last != nil {
 			last.End()
 		}
-		g.remember(name, c)
+		fe.remember(name, c)
 	default:
 		c.End()
 		return false
@@ -44,19 +44,19 @@ func (g *fence) run(c *kafka.ServerConn, f func()) bool {
 }
 
 // end closes the connection on which a gateway has produced last.
-func (g *fence) end(name string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if last := g.newest[name]; last != nil {
+func (fe *fence) end(name string) {
+	fe.mu.Lock()
+	defer fe.mu.Unlock()
+	if last := fe.newest[name]; last != nil {
 		last.End()
 	}
 }
 
 // remember stores c as the newest connection. At connsMax entries it deletes the others, most of
 // which belong to gateways that are gone.
-func (g *fence) remember(name string, c *kafka.ServerConn) {
-	if g.newest == nil || len(g.newest) >= connsMax {
-		g.newest = map[string]*kafka.ServerConn{}
+func (fe *fence) remember(name string, c *kafka.ServerConn) {
+	if fe.newest == nil || len(fe.newest) >= connsMax {
+		fe.newest = map[string]*kafka.ServerConn{}
 	}
-	g.newest[name] = c
+	fe.newest[name] = c
 }

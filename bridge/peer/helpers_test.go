@@ -183,19 +183,19 @@ func newAnswers(t testing.TB) *answers {
 }
 
 // batch returns a batch with the content n. Its answer is collected.
-func (o *answers) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
+func (as *answers) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
 	return &replica.Append{
 		Partition: metadata.PartitionID{Stream: stream, Partition: partition},
 		Batch:     fmt.Appendf(nil, "%d ", n),
 		Acks:      acks,
 		Done: func(a *replica.Append) {
-			o.mu.Lock()
-			defer o.mu.Unlock()
-			o.count[a]++
-			if o.count[a] > 1 {
-				o.t.Errorf("batch %s of %v was answered %d times", a.Batch, a.Partition, o.count[a])
+			as.mu.Lock()
+			defer as.mu.Unlock()
+			as.count[a]++
+			if as.count[a] > 1 {
+				as.t.Errorf("batch %s of %v was answered %d times", a.Batch, a.Partition, as.count[a])
 			}
-			o.all <- a
+			as.all <- a
 		},
 	}
 }
@@ -208,9 +208,9 @@ func produceOne(t testing.TB, p *Peers, to metadata.Member, n int) *replica.Appe
 }
 
 // next waits for n answers.
-func (o *answers) next(n int) (got []*replica.Append) {
+func (as *answers) next(n int) (got []*replica.Append) {
 	for range n {
-		got = append(got, <-o.all)
+		got = append(got, <-as.all)
 	}
 	return got
 }

@@ -43,26 +43,26 @@ func newBacklog(stream string, start int64) *backlog {
 	return &backlog{id: metadata.PartitionID{Stream: stream}, start: start, end: start}
 }
 
-func (l *backlog) Partition() metadata.PartitionID { return l.id }
+func (bl *backlog) Partition() metadata.PartitionID { return bl.id }
 
-func (l *backlog) StartOffset() int64 { l.mu.Lock(); defer l.mu.Unlock(); return l.start }
+func (bl *backlog) StartOffset() int64 { bl.mu.Lock(); defer bl.mu.Unlock(); return bl.start }
 
-func (l *backlog) HighWatermark() int64 { l.mu.Lock(); defer l.mu.Unlock(); return l.end }
+func (bl *backlog) HighWatermark() int64 { bl.mu.Lock(); defer bl.mu.Unlock(); return bl.end }
 
-func (l *backlog) EndOffset() int64 { return l.HighWatermark() }
+func (bl *backlog) EndOffset() int64 { return bl.HighWatermark() }
 
-func (l *backlog) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
+func (bl *backlog) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, bl.EndOffset() }
 
-func (l *backlog) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
+func (bl *backlog) Watch() (<-chan struct{}, func()) { return bl.watchers.Watch() }
 
-func (l *backlog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if offset < l.start || offset > l.end {
+func (bl *backlog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	bl.mu.Lock()
+	defer bl.mu.Unlock()
+	if offset < bl.start || offset > bl.end {
 		return buf, segstore.ErrOffsetOutOfRange
 	}
 	taken := 0
-	for _, b := range l.batches {
+	for _, b := range bl.batches {
 		h, _ := batch.ParseHeader(b)
 		if h.NextOffset() <= offset {
 			continue
@@ -76,28 +76,28 @@ func (l *backlog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 }
 
 // fill appends batches with count records each.
-func (l *backlog) fill(t *testing.T, batches, count int) {
+func (bl *backlog) fill(t *testing.T, batches, count int) {
 	t.Helper()
-	l.fillAged(t, batches, count, 0)
+	bl.fillAged(t, batches, count, 0)
 }
 
 // fillAged appends batches with records of this age.
-func (l *backlog) fillAged(t *testing.T, batches, count int, age time.Duration) {
+func (bl *backlog) fillAged(t *testing.T, batches, count int, age time.Duration) {
 	t.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	bl.mu.Lock()
+	defer bl.mu.Unlock()
 	for range batches {
 		builder := batch.NewBuilder(metadata.CodecZstd)
 		for i := range count {
-			_, err := builder.Append(&batch.Record{Timestamp: time.Now().Add(-age).UnixMilli(), Value: value(l.end + int64(i))})
+			_, err := builder.Append(&batch.Record{Timestamp: time.Now().Add(-age).UnixMilli(), Value: value(bl.end + int64(i))})
 			must(t, err)
 		}
 		b, err := builder.AppendTo(nil, batch.NoProducer)
 		must(t, err)
-		batch.Stamp(b, l.end, 3)
-		l.batches, l.end = append(l.batches, b), l.end+int64(count)
+		batch.Stamp(b, bl.end, 3)
+		bl.batches, bl.end = append(bl.batches, b), bl.end+int64(count)
 	}
-	l.watchers.Wake()
+	bl.watchers.Wake()
 }
 
 // value returns the value of the record at an offset.
@@ -151,20 +151,20 @@ func drainTo(t *testing.T, b *Broker, log *backlog, st *state, change func(*kafk
 }
 
 // awaitCursor waits until wanted returns true for the drain's cursor, and returns the cursor.
-func (g *drainer) awaitCursor(wanted func(cursor int64) bool) int64 {
-	g.t.Helper()
+func (d *drainer) awaitCursor(wanted func(cursor int64) bool) int64 {
+	d.t.Helper()
 	var s drain.Status
-	if !await.Until(func() bool { s = g.d.Status(); return wanted(s.Partitions[0].Cursor) }) {
-		g.t.Fatalf("the drain does not continue; status %+v", s)
+	if !await.Until(func() bool { s = d.d.Status(); return wanted(s.Partitions[0].Cursor) }) {
+		d.t.Fatalf("the drain does not continue; status %+v", s)
 	}
 	return s.Partitions[0].Cursor
 }
 
 // awaitDrained waits until the whole backlog is drained.
-func (g *drainer) awaitDrained() {
-	g.t.Helper()
-	end := g.log.HighWatermark()
-	g.awaitCursor(func(cursor int64) bool { return cursor == end })
+func (d *drainer) awaitDrained() {
+	d.t.Helper()
+	end := d.log.HighWatermark()
+	d.awaitCursor(func(cursor int64) bool { return cursor == end })
 }
 
 // checkReceived checks that the broker has the log's records from an offset on, once and in order.

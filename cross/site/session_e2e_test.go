@@ -61,17 +61,17 @@ func newSessionClient(t *testing.T, s *Site, name string, gateways ...*Gateway) 
 }
 
 // loseConnection closes the connection without a DISCONNECT, and prevents new ones.
-func (v *sessionClient) loseConnection() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.isOff = true
-	v.conn.Close()
+func (s *sessionClient) loseConnection() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isOff = true
+	s.conn.Close()
 }
 
-func (v *sessionClient) count() int {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return len(v.received)
+func (s *sessionClient) count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.received)
 }
 
 // A paho device connects to another gateway when its own is killed, and receives a command without a new SUBSCRIBE. Its

@@ -48,17 +48,17 @@ func (s *Site) Subscribe(ctx context.Context, name string, qos byte, homes ...*G
 	return x
 }
 
-func (x *Subscriber) run(ctx context.Context) {
+func (s *Subscriber) run(ctx context.Context) {
 	store := mqtt.NewMemoryStore() // keeps unfinished QoS 2 deliveries between connections
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		lost := make(chan struct{})
-		o := mqtt.NewClientOptions().AddBroker("tcp://" + x.brokers[attempt%len(x.brokers)]).SetClientID(x.name).SetCleanSession(false).SetStore(store).
+		o := mqtt.NewClientOptions().AddBroker("tcp://" + s.brokers[attempt%len(s.brokers)]).SetClientID(s.name).SetCleanSession(false).SetStore(store).
 			SetAutoReconnect(false).SetConnectRetry(false).SetKeepAlive(deviceKeepAlive).SetPingTimeout(dialTimeout).SetConnectTimeout(2 * dialTimeout).
 			SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) }).
-			SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { x.add(m) }).
-			SetCustomOpenConnectionFn(x.dial)
+			SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { s.add(m) }).
+			SetCustomOpenConnectionFn(s.dial)
 		client := mqtt.NewClient(o)
-		if !x.subscribe(client) {
+		if !s.subscribe(client) {
 			client.Disconnect(0)
 			time.Sleep(20 * time.Millisecond)
 			continue
@@ -71,56 +71,56 @@ func (x *Subscriber) run(ctx context.Context) {
 	}
 }
 
-func (x *Subscriber) dial(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) {
+func (s *Subscriber) dial(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
 	defer cancel()
-	return x.site.DeviceHost.dial(ctx, u.Host)
+	return s.site.DeviceHost.dial(ctx, u.Host)
 }
 
-func (x *Subscriber) subscribe(client mqtt.Client) bool {
+func (s *Subscriber) subscribe(client mqtt.Client) bool {
 	connected := client.Connect().(*mqtt.ConnectToken)
 	if !connected.WaitTimeout(10*time.Second) || connected.Error() != nil {
 		return false
 	}
-	x.isSubscribed = x.isSubscribed && connected.SessionPresent()
-	if !x.isSubscribed { // also if a session is present, but its SUBSCRIBE was not answered
-		if token := client.Subscribe("plant/#", x.qos, nil); !token.WaitTimeout(10*time.Second) || token.Error() != nil {
+	s.isSubscribed = s.isSubscribed && connected.SessionPresent()
+	if !s.isSubscribed { // also if a session is present, but its SUBSCRIBE was not answered
+		if token := client.Subscribe("plant/#", s.qos, nil); !token.WaitTimeout(10*time.Second) || token.Error() != nil {
 			return false
 		}
-		x.isSubscribed = true
-		x.newSessions++
+		s.isSubscribed = true
+		s.newSessions++
 	}
-	x.connections++
-	if x.connections == 1 {
-		close(x.ready)
+	s.connections++
+	if s.connections == 1 {
+		close(s.ready)
 	}
 	return true
 }
 
-func (x *Subscriber) add(m mqtt.Message) {
+func (s *Subscriber) add(m mqtt.Message) {
 	var p struct{ Seq int64 }
 	if err := json.Unmarshal(m.Payload(), &p); err != nil {
 		panic(fmt.Sprintf("%s: %q: %v", m.Topic(), m.Payload(), err))
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.received[key(m.Topic(), p.Seq)]++
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.received[key(m.Topic(), p.Seq)]++
 }
 
 func key(topic string, seq int64) string { return fmt.Sprint(topic, " ", seq) }
 
 // Missing returns the number of confirmed messages that the subscriber has not received, one
 // of them as an example, and the number of messages that it has received more than once.
-func (x *Subscriber) Missing(l *rig.Ledger) (missing int, example string, repeated int) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+func (s *Subscriber) Missing(l *rig.Ledger) (missing int, example string, repeated int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	l.EachConfirmed(func(topic string, seq int64) {
 		k := key(topic, seq)
-		if x.received[k] == 0 {
+		if s.received[k] == 0 {
 			missing, example = missing+1, k
 		}
 	})
-	for _, n := range x.received {
+	for _, n := range s.received {
 		if n > 1 {
 			repeated++
 		}
@@ -129,7 +129,7 @@ func (x *Subscriber) Missing(l *rig.Ledger) (missing int, example string, repeat
 }
 
 // Stop ends the subscriber.
-func (x *Subscriber) Stop() {
-	x.stop()
-	x.running.Wait()
+func (s *Subscriber) Stop() {
+	s.stop()
+	s.running.Wait()
 }

@@ -15,8 +15,8 @@ type fakeTest struct {
 
 func (*fakeTest) Helper() {}
 
-func (r *fakeTest) Fatalf(string, ...any) {
-	r.ended = true
+func (f *fakeTest) Fatalf(string, ...any) {
+	f.ended = true
 	panic(errEnded)
 }
 

@@ -12,16 +12,16 @@ import (
 // uplinks are the uplinks of a site, by node ID.
 type uplinks map[metadata.NodeID]Liveness
 
-func (l uplinks) set(state Uplink, since time.Duration, nodes ...metadata.NodeID) {
+func (u uplinks) set(state Uplink, since time.Duration, nodes ...metadata.NodeID) {
 	for _, n := range nodes {
-		l[n] = Liveness{Uplink: state, UplinkFor: since}
+		u[n] = Liveness{Uplink: state, UplinkFor: since}
 	}
 }
 
 // live returns the state of all gateways.
-func (l uplinks) live(img *metadata.Image) (out []Liveness) {
+func (u uplinks) live(img *metadata.Image) (out []Liveness) {
 	for _, n := range members(img) {
-		m, one := img.Members[n], l[n]
+		m, one := img.Members[n], u[n]
 		one.Name, one.Alive, one.For = m.Name, !m.Fenced, time.Minute
 		out = append(out, one)
 	}

@@ -104,14 +104,14 @@ type candidate struct {
 	full bool
 }
 
-func (a candidate) before(b candidate, used map[string]int) bool {
+func (c candidate) before(b candidate, used map[string]int) bool {
 	switch {
-	case used[a.zone] != used[b.zone]:
-		return used[a.zone] < used[b.zone]
-	case a.full != b.full:
+	case used[c.zone] != used[b.zone]:
+		return used[c.zone] < used[b.zone]
+	case c.full != b.full:
 		return b.full
 	}
-	return a.beats(b.score)
+	return c.beats(b.score)
 }
 
 // chooseLeader returns the replicas with the new preferred leader in front: the one that is

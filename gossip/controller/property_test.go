@@ -19,90 +19,90 @@ type randomChanges struct {
 	*rand.Rand
 }
 
-func (w *randomChanges) node() metadata.NodeID { return metadata.NodeID(w.IntN(9) - 1) }
+func (r *randomChanges) node() metadata.NodeID { return metadata.NodeID(r.IntN(9) - 1) }
 
-func (w *randomChanges) nodes() (out []metadata.NodeID) {
-	for range w.IntN(4) + w.IntN(2) {
-		out = append(out, w.node())
+func (r *randomChanges) nodes() (out []metadata.NodeID) {
+	for range r.IntN(4) + r.IntN(2) {
+		out = append(out, r.node())
 	}
 	return out
 }
 
-func (w *randomChanges) partition() metadata.PartitionID {
-	return part([]string{"s", "t", "u"}[w.IntN(3)], int32(w.IntN(4)))
+func (r *randomChanges) partition() metadata.PartitionID {
+	return part([]string{"s", "t", "u"}[r.IntN(3)], int32(r.IntN(4)))
 }
 
 // version returns the partition epoch in most cases, and sometimes AnyEpoch.
-func (w *randomChanges) version(p *metadata.PartitionState) int32 {
-	if w.IntN(8) == 0 {
+func (r *randomChanges) version(p *metadata.PartitionState) int32 {
+	if r.IntN(8) == 0 {
 		return AnyEpoch
 	}
 	return p.PartitionEpoch
 }
 
-func (w *randomChanges) change() metadata.Change {
-	id := w.partition()
-	p := w.img.Partition(id)
+func (r *randomChanges) change() metadata.Change {
+	id := r.partition()
+	p := r.img.Partition(id)
 	if p == nil {
 		p = &metadata.PartitionState{}
 	}
-	switch n := w.node(); w.IntN(15) {
+	switch n := r.node(); r.IntN(15) {
 	case 0, 1:
-		r := w.registration(fmt.Sprint("gw-", w.IntN(6)))
-		r.Unclean = w.IntN(6) == 0
-		if w.IntN(6) == 0 {
-			r.SetAside = []metadata.Logs{{Store: r.StoreID, Incarnation: r.StoreIncarnation}}
-			r.StoreID += fmt.Sprint(w.IntN(3))
+		register := r.registration(fmt.Sprint("gw-", r.IntN(6)))
+		register.Unclean = r.IntN(6) == 0
+		if r.IntN(6) == 0 {
+			register.SetAside = []metadata.Logs{{Store: register.StoreID, Incarnation: register.StoreIncarnation}}
+			register.StoreID += fmt.Sprint(r.IntN(3))
 		}
-		return metadata.Change{Register: r}
+		return metadata.Change{Register: register}
 	case 2:
-		return metadata.Change{Fence: &metadata.Fence{Node: n, Incarnation: w.img.Incarnation(n)}}
+		return metadata.Change{Fence: &metadata.Fence{Node: n, Incarnation: r.img.Incarnation(n)}}
 	case 3:
-		return metadata.Change{Evacuate: &metadata.Evacuate{Node: n, On: w.IntN(2) == 0}}
+		return metadata.Change{Evacuate: &metadata.Evacuate{Node: n, On: r.IntN(2) == 0}}
 	case 4:
-		if w.IntN(4) == 0 {
+		if r.IntN(4) == 0 {
 			return metadata.Change{RemoveMember: &metadata.RemoveMember{Node: n}}
 		}
-		put := metadata.PutDrain{Partition: id, LeaderEpoch: p.LeaderEpoch, Epoch: w.img.Drains[id].Epoch, Cursor: []byte{byte(w.IntN(9))}, Seq: w.img.Drains[id].Seq + int64(w.IntN(4)) - 1}
-		if w.IntN(2) == 0 {
+		put := metadata.PutDrain{Partition: id, LeaderEpoch: p.LeaderEpoch, Epoch: r.img.Drains[id].Epoch, Cursor: []byte{byte(r.IntN(9))}, Seq: r.img.Drains[id].Seq + int64(r.IntN(4)) - 1}
+		if r.IntN(2) == 0 {
 			other := put
-			other.Epoch += int32(w.IntN(3) - 1)
+			other.Epoch += int32(r.IntN(3) - 1)
 			return metadata.Change{PutDrains: &metadata.PutDrains{Drains: []metadata.PutDrain{put, other}}}
 		}
 		return metadata.Change{PutDrain: &put}
 	case 5:
 		c := metadata.DefaultStreamConfig(id.Stream)
-		c.Partitions, c.Replicas, c.MinInsync = int32(w.IntN(4)+1), w.IntN(5), w.IntN(3)
-		if w.IntN(5) == 0 {
+		c.Partitions, c.Replicas, c.MinInsync = int32(r.IntN(4)+1), r.IntN(5), r.IntN(3)
+		if r.IntN(5) == 0 {
 			return metadata.Change{DeleteStream: &metadata.DeleteStream{Name: id.Stream}}
 		}
-		return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: w.IntN(2) == 0}}
+		return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: r.IntN(2) == 0}}
 	case 6, 7, 8:
-		if w.img.Partition(id) == nil {
+		if r.img.Partition(id) == nil {
 			return metadata.Change{}
 		}
-		isr := append(w.nodes(), p.Leader)
-		if w.IntN(2) == 0 {
+		isr := append(r.nodes(), p.Leader)
+		if r.IntN(2) == 0 {
 			isr = p.Replicas
 		}
-		return w.alter(id, isr...)
+		return r.alter(id, isr...)
 	case 9:
-		return metadata.Change{Elect: &metadata.Elect{Partition: id, Node: n, PartitionEpoch: w.version(p), Unclean: w.IntN(2) == 0}}
+		return metadata.Change{Elect: &metadata.Elect{Partition: id, Node: n, PartitionEpoch: r.version(p), Unclean: r.IntN(2) == 0}}
 	case 10, 11:
-		if len(p.ISR) > 0 && w.IntN(4) > 0 {
-			n = p.ISR[w.IntN(len(p.ISR))]
+		if len(p.ISR) > 0 && r.IntN(4) > 0 {
+			n = p.ISR[r.IntN(len(p.ISR))]
 		}
-		return metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: id, Node: n, Epoch: w.img.Drains[id].Epoch}}
+		return metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: id, Node: n, Epoch: r.img.Drains[id].Epoch}}
 	case 12:
-		if w.IntN(2) == 0 {
-			return metadata.Change{Resume: &metadata.Resume{Partition: id, PartitionEpoch: w.version(p), Node: n}}
+		if r.IntN(2) == 0 {
+			return metadata.Change{Resume: &metadata.Resume{Partition: id, PartitionEpoch: r.version(p), Node: n}}
 		}
-		return metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint("boot-", w.IntN(9)), Node: n, BootAt: int64(w.IntN(3))}}
+		return metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint("boot-", r.IntN(9)), Node: n, BootAt: int64(r.IntN(3))}}
 	}
-	if w.IntN(8) == 0 {
-		return metadata.Change{BeginEra: &metadata.BeginEra{Era: w.img.Era + uint64(w.IntN(3)), Spread: uint16(w.IntN(metadata.EpochSpread))}}
+	if r.IntN(8) == 0 {
+		return metadata.Change{BeginEra: &metadata.BeginEra{Era: r.img.Era + uint64(r.IntN(3)), Spread: uint16(r.IntN(metadata.EpochSpread))}}
 	}
-	return metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: w.version(p), Replicas: w.nodes()}}
+	return metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes()}}
 }
 
 // TestRandomChanges also applies every change to an image that was encoded and decoded, as on a gateway that started from a
@@ -139,22 +139,22 @@ func TestRandomChanges(t *testing.T) {
 }
 
 // recover makes all gateways alive for an hour. Then every partition with an in-sync replica has to get all its replicas.
-func (w *randomChanges) recover() {
-	w.t.Helper()
-	for _, n := range members(w.img) {
-		m := w.img.Members[n]
-		w.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: n}})
-		w.do(metadata.Change{Register: &metadata.Register{Name: m.Name, Address: m.Address, StoreID: m.StoreID, StoreIncarnation: m.StoreIncarnation}})
+func (r *randomChanges) recover() {
+	r.t.Helper()
+	for _, n := range members(r.img) {
+		m := r.img.Members[n]
+		r.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: n}})
+		r.do(metadata.Change{Register: &metadata.Register{Name: m.Name, Address: m.Address, StoreID: m.StoreID, StoreIncarnation: m.StoreIncarnation}})
 	}
-	w.catchUp()
-	w.decide(time.Hour)
-	each(w.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	r.catchUp()
+	r.decide(time.Hour)
+	each(r.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.ISR) == 0 {
 			return // needs an unclean election, by an operator
 		}
-		want := Replicas(w.img.Streams[id.Stream].Config, len(w.img.Members))
+		want := Replicas(r.img.Streams[id.Stream].Config, len(r.img.Members))
 		if p.Leader != p.Replicas[0] || len(p.Replicas) != want || len(p.ISR) != want || len(p.Adding)+len(p.Removing) > 0 {
-			w.t.Fatalf("%s of %d members: got %+v, want %d in-sync replicas, led by the first", id, len(w.img.Members), p, want)
+			r.t.Fatalf("%s of %d members: got %+v, want %d in-sync replicas, led by the first", id, len(r.img.Members), p, want)
 		}
 	})
 }

@@ -35,9 +35,9 @@ func scoreOf(id metadata.PartitionID, m *metadata.Member) score {
 
 // beats reports whether a is the better score. It compares distance/weight without a
 // division: distance has at most 39 bits and weight 10, so the products fit.
-func (a score) beats(b score) bool {
-	x, y := a.distance*b.weight, b.distance*a.weight
-	return x < y || x == y && a.id < b.id
+func (s score) beats(b score) bool {
+	x, y := s.distance*b.weight, b.distance*s.weight
+	return x < y || x == y && s.id < b.id
 }
 
 func weight(m *metadata.Member) uint64 { return uint64(min(max(m.Weight, 1), WeightMax)) }

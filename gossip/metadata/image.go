@@ -167,8 +167,8 @@ func NewImage() *Image {
 }
 
 // IsComplete reports whether the site has never given up confirmed records by an unclean election.
-func (m *Image) IsComplete() bool {
-	for _, s := range m.Streams {
+func (img *Image) IsComplete() bool {
+	for _, s := range img.Streams {
 		if slices.ContainsFunc(s.Partitions, func(p PartitionState) bool { return p.Unclean > 0 }) {
 			return false
 		}
@@ -178,10 +178,10 @@ func (m *Image) IsComplete() bool {
 
 // Clone returns a copy with its own maps. It shares the streams: before you change
 // one, replace it by its StreamState.Clone.
-func (m *Image) Clone() *Image {
-	c := *m
-	c.Members, c.Streams = maps.Clone(m.Members), maps.Clone(m.Streams)
-	c.Drains, c.Sources, c.Clocks = maps.Clone(m.Drains), maps.Clone(m.Sources), maps.Clone(m.Clocks)
+func (img *Image) Clone() *Image {
+	c := *img
+	c.Members, c.Streams = maps.Clone(img.Members), maps.Clone(img.Streams)
+	c.Drains, c.Sources, c.Clocks = maps.Clone(img.Drains), maps.Clone(img.Sources), maps.Clone(img.Clocks)
 	return &c
 }
 
@@ -196,8 +196,8 @@ func (s *StreamState) Clone() *StreamState {
 
 // Partition returns the state of p, nil if there is no such partition. Do not modify
 // it.
-func (m *Image) Partition(p PartitionID) *PartitionState {
-	s := m.Streams[p.Stream]
+func (img *Image) Partition(p PartitionID) *PartitionState {
+	s := img.Streams[p.Stream]
 	if s == nil || p.Partition < 0 || int(p.Partition) >= len(s.Partitions) {
 		return nil
 	}
@@ -206,12 +206,12 @@ func (m *Image) Partition(p PartitionID) *PartitionState {
 
 // Drainer returns the gateway that drains p, with the epochs that fence it. This is
 // the assigned gateway, or the leader if none is assigned. NoNode: p has no leader.
-func (m *Image) Drainer(p PartitionID) (n NodeID, leaderEpoch, epoch int32) {
-	state := m.Partition(p)
+func (img *Image) Drainer(p PartitionID) (n NodeID, leaderEpoch, epoch int32) {
+	state := img.Partition(p)
 	if state == nil {
 		return NoNode, 0, 0
 	}
-	d := m.Drains[p]
+	d := img.Drains[p]
 	if n = state.Leader; d.Node > 0 && n != NoNode {
 		n = d.Node
 	}
@@ -219,8 +219,8 @@ func (m *Image) Drainer(p PartitionID) (n NodeID, leaderEpoch, epoch int32) {
 }
 
 // NameOf returns the name of a gateway, for output.
-func (m *Image) NameOf(n NodeID) string {
-	x, ok := m.Members[n]
+func (img *Image) NameOf(n NodeID) string {
+	x, ok := img.Members[n]
 	switch {
 	case ok:
 		return x.Name
@@ -231,17 +231,17 @@ func (m *Image) NameOf(n NodeID) string {
 }
 
 // NamesOf returns the names of several gateways.
-func (m *Image) NamesOf(nodes []NodeID) []string {
+func (img *Image) NamesOf(nodes []NodeID) []string {
 	names := make([]string, len(nodes))
 	for i, n := range nodes {
-		names[i] = m.NameOf(n)
+		names[i] = img.NameOf(n)
 	}
 	return names
 }
 
 // Member returns the member with the given name.
-func (m *Image) Member(name string) (Member, bool) {
-	for _, x := range m.Members {
+func (img *Image) Member(name string) (Member, bool) {
+	for _, x := range img.Members {
 		if x.Name == name {
 			return x, true
 		}
@@ -250,21 +250,21 @@ func (m *Image) Member(name string) (Member, bool) {
 }
 
 // Incarnation returns the incarnation of n, 0 when n is no member.
-func (m *Image) Incarnation(n NodeID) uint64 { return m.Members[n].Incarnation }
+func (img *Image) Incarnation(n NodeID) uint64 { return img.Members[n].Incarnation }
 
 // CompleteLogs returns the logs with all confirmed records of a partition that has no leader. They belong to
 // the last in-sync replica. It returns the zero value if that replica's flash has lost some of the records.
-func (m *Image) CompleteLogs(p *PartitionState) Logs {
+func (img *Image) CompleteLogs(p *PartitionState) Logs {
 	if len(p.ISR) > 0 {
-		last := m.Members[p.ISR[0]]
+		last := img.Members[p.ISR[0]]
 		return last.Logs()
 	}
 	return p.LastLogs
 }
 
 // IsSetAside reports whether any gateway has set these logs aside. It then drains their records.
-func (m *Image) IsSetAside(logs Logs) bool {
-	for _, x := range m.Members {
+func (img *Image) IsSetAside(logs Logs) bool {
+	for _, x := range img.Members {
 		if slices.ContainsFunc(x.SetAside, func(l Logs) bool { return l.HaveSeen(logs) }) {
 			return true
 		}

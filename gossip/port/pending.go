@@ -14,28 +14,28 @@ type pendingConns struct {
 
 // add adds c. If there are too many, it removes and returns the oldest connection of the address that has the most.
 // The caller closes it.
-func (g *pendingConns) add(c *conn) (evicted *conn) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.waiting = append(g.waiting, c)
-	if len(g.waiting) <= HandshakesMax {
+func (p *pendingConns) add(c *conn) (evicted *conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.waiting = append(p.waiting, c)
+	if len(p.waiting) <= HandshakesMax {
 		return nil
 	}
 	count := map[netip.Addr]int{}
 	most := 0
-	for _, w := range g.waiting {
+	for _, w := range p.waiting {
 		count[w.host]++
 		most = max(most, count[w.host])
 	}
-	i := slices.IndexFunc(g.waiting, func(w *conn) bool { return count[w.host] == most })
-	evicted = g.waiting[i]
-	g.waiting = slices.Delete(g.waiting, i, i+1)
+	i := slices.IndexFunc(p.waiting, func(w *conn) bool { return count[w.host] == most })
+	evicted = p.waiting[i]
+	p.waiting = slices.Delete(p.waiting, i, i+1)
 	return evicted
 }
 
 // remove removes c, unless it was evicted.
-func (g *pendingConns) remove(c *conn) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.waiting = slices.DeleteFunc(g.waiting, func(w *conn) bool { return w == c })
+func (p *pendingConns) remove(c *conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.waiting = slices.DeleteFunc(p.waiting, func(w *conn) bool { return w == c })
 }

@@ -21,8 +21,8 @@ func (p *Port) Stats() Stats {
 }
 
 // len returns the number of running handshakes.
-func (g *pendingConns) len() int {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return len(g.waiting)
+func (p *pendingConns) len() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.waiting)
 }

@@ -75,14 +75,14 @@ type blockingLog struct {
 	released chan struct{} // close it to continue
 }
 
-func (h *blockingLog) Handle(_ context.Context, r slog.Record) error {
-	if r.Message == h.message {
-		h.once.Do(func() { close(h.reached); <-h.released })
+func (b *blockingLog) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == b.message {
+		b.once.Do(func() { close(b.reached); <-b.released })
 	}
 	return nil
 }
 
-func (h *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
+func (b *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
 
 // noFilter accepts all messages.
 type noFilter struct{}

@@ -34,27 +34,27 @@ func newNotifier(q *Quorum) *notifier {
 }
 
 // committed notes an entry that was applied here. It does not block.
-func (t *notifier) committed(l *raft.Log) {
-	t.mu.Lock()
-	t.last = entryID{l.Index, l.Term}
-	t.mu.Unlock()
-	retry.Wake(t.event)
+func (n *notifier) committed(l *raft.Log) {
+	n.mu.Lock()
+	n.last = entryID{l.Index, l.Term}
+	n.mu.Unlock()
+	retry.Wake(n.event)
 }
 
 // run starts notify for each follower after each commit, until ctx ends.
-func (t *notifier) run(ctx context.Context) {
+func (n *notifier) run(ctx context.Context) {
 	for {
 		select {
-		case <-t.event:
+		case <-n.event:
 		case <-ctx.Done():
 			return
 		}
-		if t.q.raft.State() != raft.Leader {
+		if n.q.raft.State() != raft.Leader {
 			continue
 		}
-		for _, s := range t.q.Servers() {
-			if s.Name != t.q.c.Name && t.begin(s.Name) {
-				if !t.q.tasks.spawn(func() { t.notify(s) }) {
+		for _, s := range n.q.Servers() {
+			if s.Name != n.q.c.Name && n.begin(s.Name) {
+				if !n.q.tasks.spawn(func() { n.notify(s) }) {
 					return
 				}
 			}
@@ -62,40 +62,40 @@ func (t *notifier) run(ctx context.Context) {
 	}
 }
 
-func (t *notifier) begin(name string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.busy[name] {
+func (n *notifier) begin(name string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.busy[name] {
 		return false // notify is running, and sends the latest entry before it ends
 	}
-	t.busy[name] = true
+	n.busy[name] = true
 	return true
 }
 
 // notify sends the commit index to a follower, until it has sent the latest one.
-func (t *notifier) notify(to Server) {
+func (n *notifier) notify(to Server) {
 	refusals := 0
 	for sent := (entryID{}); ; {
-		t.mu.Lock()
-		next := t.last
-		if next == sent || !t.leads(next.term) {
-			delete(t.busy, to.Name)
-			t.mu.Unlock()
+		n.mu.Lock()
+		next := n.last
+		if next == sent || !n.leads(next.term) {
+			delete(n.busy, to.Name)
+			n.mu.Unlock()
 			return
 		}
-		t.mu.Unlock()
-		trans, id := t.q.trans, raft.ServerID(to.Name)
-		self := trans.EncodePeer(raft.ServerID(t.q.c.Name), trans.LocalAddr())
+		n.mu.Unlock()
+		trans, id := n.q.trans, raft.ServerID(to.Name)
+		self := trans.EncodePeer(raft.ServerID(n.q.c.Name), trans.LocalAddr())
 		request := raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.q.c.Name), Addr: self},
+			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.q.c.Name), Addr: self},
 			Term:      next.term, PrevLogEntry: next.index, PrevLogTerm: next.term, LeaderCommitIndex: next.index}
 		var response raft.AppendEntriesResponse
 		addr := raft.ServerAddress(joinPeer(to.Name, to.Address))
 		err := trans.AppendEntries(id, addr, &request, &response)
 		switch {
 		case err != nil:
-			next = t.latest() // no retry: raft's own messages have the commit index
-		case !response.Success && refusals < notifyAgainMax && t.pause(notifyAgain<<refusals):
+			next = n.latest() // no retry: raft's own messages have the commit index
+		case !response.Success && refusals < notifyAgainMax && n.pause(notifyAgain<<refusals):
 			refusals++
 			continue
 		}
@@ -111,23 +111,23 @@ const (
 )
 
 // pause waits. It returns false if this gateway stops meanwhile.
-func (t *notifier) pause(d time.Duration) bool {
+func (n *notifier) pause(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
-	case <-t.q.stopped:
+	case <-n.q.stopped:
 		return false
 	}
 }
 
-func (t *notifier) latest() entryID {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.last
+func (n *notifier) latest() entryID {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.last
 }
 
 // leads reports whether this gateway is the raft leader in a term. The state has to
 // be read before the term: the term only rises, and never while this gateway leads.
-func (t *notifier) leads(term uint64) bool {
-	return t.q.raft.State() == raft.Leader && t.q.raft.CurrentTerm() == term
+func (n *notifier) leads(term uint64) bool {
+	return n.q.raft.State() == raft.Leader && n.q.raft.CurrentTerm() == term
 }

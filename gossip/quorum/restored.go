@@ -54,13 +54,13 @@ type restoreGuard struct {
 }
 
 // begin reads the state from the store. It is called before raft runs.
-func (f *restoreGuard) begin(s *store) error {
-	f.began, f.spread = time.Now(), rand.Uint64N(eraTerms/2)
+func (r *restoreGuard) begin(s *store) error {
+	r.began, r.spread = time.Now(), rand.Uint64N(eraTerms/2)
 	last, err := s.LastIndex()
 	kept, listErr := snapshots{s}.List()
 	term, termErr := s.GetUint64(keyTerm)
 	if last > 0 || len(kept) > 0 {
-		f.firstTerm.Store((term/eraTerms + 1) * eraTerms)
+		r.firstTerm.Store((term/eraTerms + 1) * eraTerms)
 	}
 	return errors.Join(err, listErr, termErr)
 }

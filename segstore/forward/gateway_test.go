@@ -216,28 +216,28 @@ type answers struct {
 	failed map[uint64]error
 }
 
-func (c *answers) Complete(seq uint64, _ int64, err error) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.seqs = append(c.seqs, seq)
+func (a *answers) Complete(seq uint64, _ int64, err error) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.seqs = append(a.seqs, seq)
 	if err != nil {
-		if c.failed == nil {
-			c.failed = map[uint64]error{}
+		if a.failed == nil {
+			a.failed = map[uint64]error{}
 		}
-		c.failed[seq] = err
+		a.failed[seq] = err
 	}
 	return true
 }
 
-func (c *answers) Flush() {}
+func (a *answers) Flush() {}
 
-func (c *answers) count() (all, failed int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return len(c.seqs), len(c.failed)
+func (a *answers) count() (all, failed int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.seqs), len(a.failed)
 }
 
 // reached returns a condition for await: there are at least n answers.
-func (c *answers) reached(n int) func() bool {
-	return func() bool { all, _ := c.count(); return all >= n }
+func (a *answers) reached(n int) func() bool {
+	return func() bool { all, _ := a.count(); return all >= n }
 }

@@ -16,28 +16,28 @@ type readers struct {
 }
 
 // request queues a read of r's parked log. It begins when fewer than ReadersMax partitions are active.
-func (d *readers) request(r *route) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.waiting = append(d.waiting, r)
-	d.admit()
+func (r *readers) request(route *route) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.waiting = append(r.waiting, route)
+	r.admit()
 }
 
 // release removes one partition from the active ones. Call it when the partition has no batches of its
 // parked log in memory.
-func (d *readers) release() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.active--
-	d.admit()
+func (r *readers) release() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.active--
+	r.admit()
 }
 
-func (d *readers) admit() {
-	for len(d.waiting) > 0 && d.active < ReadersMax {
-		r := d.waiting[0]
-		d.waiting = slices.Delete(d.waiting, 0, 1)
-		d.active++
-		r.f.jobs.addRead(r)
+func (r *readers) admit() {
+	for len(r.waiting) > 0 && r.active < ReadersMax {
+		route := r.waiting[0]
+		r.waiting = slices.Delete(r.waiting, 0, 1)
+		r.active++
+		route.f.jobs.addRead(route)
 	}
 }
 

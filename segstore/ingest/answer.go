@@ -11,134 +11,134 @@ import (
 
 // answer passes the journal's answers on to the waiters, in order. It ends when the sealer has
 // ended and all batches are answered, closeWait after the sealer at the latest.
-func (u *collector) answer() {
-	defer u.acc.wg.Done()
+func (c *collector) answer() {
+	defer c.acc.wg.Done()
 	timer := time.NewTimer(idleWait)
 	defer timer.Stop()
 	var closing <-chan time.Time
-	sealed := u.done
+	sealed := c.done
 	for {
-		wait, unanswered := u.handleEvents()
+		wait, unanswered := c.handleEvents()
 		if sealed == nil && unanswered == 0 {
 			break
 		}
 		timer.Reset(wait)
 		select {
-		case <-u.signal:
+		case <-c.signal:
 		case <-timer.C:
 		case <-sealed:
 			sealed, closing = nil, time.After(closeWait)
 		case <-closing:
-			u.failUnanswered()
+			c.failUnanswered()
 		}
 	}
-	u.eventsMu.Lock()
-	u.closed = true
-	u.eventsMu.Unlock()
+	c.eventsMu.Lock()
+	c.closed = true
+	c.eventsMu.Unlock()
 }
 
 // handleEvents handles the journal's events, and ends the wait for late groups. It returns the time
 // until the next check, and the number of batches without an answer.
-func (u *collector) handleEvents() (wait time.Duration, unanswered int) {
-	u.eventsMu.Lock()
-	all := u.events
-	u.events, u.spare = u.spare[:0], nil
-	u.eventsMu.Unlock()
+func (c *collector) handleEvents() (wait time.Duration, unanswered int) {
+	c.eventsMu.Lock()
+	all := c.events
+	c.events, c.spare = c.spare[:0], nil
+	c.eventsMu.Unlock()
 	for _, e := range all {
 		if e.done {
-			u.answered(e.s)
+			c.answered(e.s)
 		} else {
-			u.completeAll(e.s, -1, nil)
+			c.completeAll(e.s, -1, nil)
 		}
 	}
-	u.flush()
+	c.flush()
 
-	u.mu.Lock()
-	defer u.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, e := range all {
 		if e.done {
-			u.releaseBatch(e.s)
+			c.releaseBatch(e.s)
 		}
 	}
 	clear(all)
-	u.eventsMu.Lock()
-	u.spare = all
-	u.eventsMu.Unlock()
+	c.eventsMu.Lock()
+	c.spare = all
+	c.eventsMu.Unlock()
 	if len(all) > 0 {
-		u.notifyRoom()
+		c.notifyRoom()
 	}
-	return u.endLateGroups(time.Now()), len(u.unanswered)
+	return c.endLateGroups(time.Now()), len(c.unanswered)
 }
 
 // answered passes the journal's answer on to a batch's waiters.
-func (u *collector) answered(s *sent) {
+func (c *collector) answered(s *sent) {
 	err := journalCause(s.Err)
 	if err != nil && len(s.waiters) > 0 && !errors.Is(err, ErrFull) {
-		u.acc.cfg.Logger.Error("records not stored", "partition", s.Partition, "records", len(s.waiters), "error", err)
+		c.acc.cfg.Logger.Error("records not stored", "partition", s.Partition, "records", len(s.waiters), "error", err)
 	}
 	if s.withdrawn > 0 {
-		u.failWithdrawn(s)
+		c.failWithdrawn(s)
 	}
-	u.completeAll(s, s.BaseOffset, err)
+	c.completeAll(s, s.BaseOffset, err)
 }
 
-func (u *collector) completeAll(s *sent, base int64, err error) {
+func (c *collector) completeAll(s *sent, base int64, err error) {
 	offset := int64(-1)
 	for i, w := range s.waiters {
 		if base >= 0 {
 			offset = base + int64(i)
 		}
 		if w.c != nil && w.c.Complete(w.seq, offset, err) {
-			u.flushes = append(u.flushes, w.c)
+			c.flushes = append(c.flushes, w.c)
 		}
 	}
 	clear(s.waiters)
 	s.waiters = s.waiters[:0]
 }
 
-func (u *collector) flush() {
-	for i, c := range u.flushes {
-		c.Flush()
-		u.flushes[i] = nil
+func (c *collector) flush() {
+	for i, completion := range c.flushes {
+		completion.Flush()
+		c.flushes[i] = nil
 	}
-	u.flushes = u.flushes[:0]
+	c.flushes = c.flushes[:0]
 }
 
 // releaseBatch releases the memory of an answered batch. mu is held.
-func (u *collector) releaseBatch(s *sent) {
-	if _, ok := u.unanswered[s]; !ok {
+func (c *collector) releaseBatch(s *sent) {
+	if _, ok := c.unanswered[s]; !ok {
 		return // failUnanswered has answered it meanwhile
 	}
-	u.held -= s.bytes
-	u.overdraft.add(-1, s.draws...)
+	c.held -= s.bytes
+	c.overdraft.add(-1, s.draws...)
 	if s.group != nil {
-		u.batchDone(s.group)
+		c.batchDone(s.group)
 	} else {
 		s.partition.late--
 		if s.partition.late < lateMax {
-			u.resume(s.partition.open)
+			c.resume(s.partition.open)
 		}
 	}
-	delete(u.unanswered, s)
-	u.recycle(s)
+	delete(c.unanswered, s)
+	c.recycle(s)
 }
 
 // batchDone notes that a group waits for one batch less. mu is held.
-func (u *collector) batchDone(g *group) {
+func (c *collector) batchDone(g *group) {
 	if g.pending--; g.pending > 0 {
 		return
 	}
 	now := time.Now()
-	u.delay.Ended(g.records+u.records, now.Sub(g.submitted), now)
-	u.groups = slices.DeleteFunc(u.groups, func(x *group) bool { return x == g })
-	u.endGroup(g)
+	c.delay.Ended(g.records+c.records, now.Sub(g.submitted), now)
+	c.groups = slices.DeleteFunc(c.groups, func(x *group) bool { return x == g })
+	c.endGroup(g)
 }
 
 // endLateGroups ends the wait for groups that were submitted more than groupWaitMax ago. Their
 // unanswered batches are late from then on. It returns the time until the next check. mu is held.
-func (u *collector) endLateGroups(now time.Time) time.Duration {
-	for len(u.groups) > 0 {
-		g := u.groups[0]
+func (c *collector) endLateGroups(now time.Time) time.Duration {
+	for len(c.groups) > 0 {
+		g := c.groups[0]
 		if wait := g.submitted.Add(groupWaitMax).Sub(now); wait > 0 {
 			return wait
 		}
@@ -149,13 +149,13 @@ func (u *collector) endLateGroups(now time.Time) time.Duration {
 			}
 		}
 		g.pending = 1
-		u.batchDone(g)
+		c.batchDone(g)
 	}
 	return idleWait
 }
 
 // recycle keeps the memory of an answered batch for another. mu is held.
-func (u *collector) recycle(s *sent) {
+func (c *collector) recycle(s *sent) {
 	if cap(s.Data) > batchDataKeep {
 		s.Data = nil
 	}
@@ -164,26 +164,26 @@ func (u *collector) recycle(s *sent) {
 	}
 	s.partition, s.group, s.withdrawable = nil, nil, nil
 	s.BaseOffset, s.Err = 0, nil
-	if len(u.freeSent) < freeBatchesMax {
-		u.freeSent = append(u.freeSent, s)
+	if len(c.freeSent) < freeBatchesMax {
+		c.freeSent = append(c.freeSent, s)
 	}
 }
 
 // failUnanswered answers the remaining batches with an error, because the gateway is stopping.
 // Later answers are ignored.
-func (u *collector) failUnanswered() {
-	u.mu.Lock()
-	all := slices.SortedFunc(maps.Keys(u.unanswered), func(a, b *sent) int { return cmp.Compare(a.number, b.number) })
+func (c *collector) failUnanswered() {
+	c.mu.Lock()
+	all := slices.SortedFunc(maps.Keys(c.unanswered), func(a, b *sent) int { return cmp.Compare(a.number, b.number) })
 	for _, s := range all {
-		u.held -= s.bytes
-		u.overdraft.add(-1, s.draws...)
+		c.held -= s.bytes
+		c.overdraft.add(-1, s.draws...)
 	}
-	clear(u.unanswered)
-	u.mu.Unlock()
+	clear(c.unanswered)
+	c.mu.Unlock()
 	for _, s := range all {
-		u.completeAll(s, -1, fmt.Errorf("%s: not confirmed before the gateway stopped: %w", s.partition.id, ErrUnavailable))
+		c.completeAll(s, -1, fmt.Errorf("%s: not confirmed before the gateway stopped: %w", s.partition.id, ErrUnavailable))
 	}
-	u.flush()
+	c.flush()
 }
 
 // journalCause wraps the journal's errors in ErrUnavailable, except for errors of this package.

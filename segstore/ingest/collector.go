@@ -97,68 +97,68 @@ func newCollector(a *Accumulator) *collector {
 	return u
 }
 
-func (u *collector) append(ctx context.Context, p *partition, r *batch.Record, c Completion, seq uint64) error {
-	u.mu.Lock()
-	defer u.mu.Unlock()
+func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, completion Completion, seq uint64) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	var drawn *draw
-	if u.held >= u.limit(p) && !u.stopped {
-		drawn = u.overdraft.drawFor(ctx, r)
+	if c.held >= c.limit(p) && !c.stopped {
+		drawn = c.overdraft.drawFor(ctx, r)
 	}
 	if drawn == nil {
-		if err := u.awaitRoom(ctx, p); err != nil {
+		if err := c.awaitRoom(ctx, p); err != nil {
 			return err
 		}
 	}
 	clock := markOf(r)
 	if p.open == nil || clock.differs(p.open.clock) {
-		if err := u.begin(p, clock); err != nil {
+		if err := c.begin(p, clock); err != nil {
 			return err
 		}
 	}
 	before := p.open.builder.Size()
 	full, err := p.open.builder.Append(r)
 	if full {
-		if err := u.begin(p, clock); err != nil {
+		if err := c.begin(p, clock); err != nil {
 			return err
 		}
 		before = p.open.builder.Size()
 		_, err = p.open.builder.Append(r)
 	}
 	if err != nil {
-		u.undo(p)
+		c.undo(p)
 		return fmt.Errorf("%s: %w", p.id, cause(err))
 	}
 	b := p.open
-	b.waiters = append(b.waiters, waiter{c, seq})
+	b.waiters = append(b.waiters, waiter{completion, seq})
 	if drawn != nil {
 		b.draws = append(b.draws, drawn)
-		u.overdraft.add(1, drawn)
+		c.overdraft.add(1, drawn)
 	}
 	size := b.builder.Size() - before
 	b.bytes += size
-	u.held += size
+	c.held += size
 	if !b.deferredUntil.IsZero() {
 		return nil
 	}
-	u.bytes += size
-	u.records++
-	if u.records == 1 || u.records == u.delay.Expected() || u.bytes >= u.commitBytes {
-		retry.Wake(u.wake)
+	c.bytes += size
+	c.records++
+	if c.records == 1 || c.records == c.delay.Expected() || c.bytes >= c.commitBytes {
+		retry.Wake(c.wake)
 	}
 	return nil
 }
 
 // awaitRoom waits until there is room for another record of p. mu is held;
 // awaitRoom releases it while it waits.
-func (u *collector) awaitRoom(ctx context.Context, p *partition) error {
+func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 	var tooLong <-chan time.Time
-	for u.held >= u.limit(p) && !u.stopped {
-		if tooLong == nil && u.acc.cfg.Journal != nil {
+	for c.held >= c.limit(p) && !c.stopped {
+		if tooLong == nil && c.acc.cfg.Journal != nil {
 			tooLong = time.After(journalRoomWait)
 		}
-		room := u.room
-		u.blocked++
-		u.mu.Unlock()
+		room := c.room
+		c.blocked++
+		c.mu.Unlock()
 		var err error
 		select {
 		case <-room:
@@ -167,13 +167,13 @@ func (u *collector) awaitRoom(ctx context.Context, p *partition) error {
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
-		u.mu.Lock()
-		u.blocked--
+		c.mu.Lock()
+		c.blocked--
 		if err != nil {
 			return err
 		}
 	}
-	if u.stopped {
+	if c.stopped {
 		return ErrUnavailable
 	}
 	return nil
@@ -181,81 +181,81 @@ func (u *collector) awaitRoom(ctx context.Context, p *partition) error {
 
 // limit returns how many bytes may be in memory when a record of p is added. Partitions with late
 // batches may fill only half of the memory. The other half is reserved for other partitions. mu is held.
-func (u *collector) limit(p *partition) int {
+func (c *collector) limit(p *partition) int {
 	if p.late > 0 {
-		return u.acc.pendingMax() / 2
+		return c.acc.pendingMax() / 2
 	}
-	return u.acc.pendingMax()
+	return c.acc.pendingMax()
 }
 
 // begin opens a new batch for p, for records with this clock mark. mu is held.
-func (u *collector) begin(p *partition, clock clockMark) error {
-	if err := u.acc.refreshConfig(p); err != nil {
+func (c *collector) begin(p *partition, clock clockMark) error {
+	if err := c.acc.refreshConfig(p); err != nil {
 		return err
 	}
 	var b *waitingBatch
-	if n := len(u.freeBatches); n > 0 {
-		b, u.freeBatches = u.freeBatches[n-1], u.freeBatches[:n-1]
+	if n := len(c.freeBatches); n > 0 {
+		b, c.freeBatches = c.freeBatches[n-1], c.freeBatches[:n-1]
 	} else {
 		b = &waitingBatch{}
 	}
 	if b.builder == nil || b.codec != p.config.Codec {
 		b.builder, b.codec = batch.NewBuilder(p.config.Codec), p.config.Codec
 	}
-	b.partition, b.clock, b.producer = p, clock, u.clocks.batchProducer(clock)
+	b.partition, b.clock, b.producer = p, clock, c.clocks.batchProducer(clock)
 	if clock.unset {
 		b.builder.MarkClockUnset()
 	}
-	u.resume(p.open)
+	c.resume(p.open)
 	p.open = b
 	if p.late >= lateMax && p.config.Acks != metadata.AcksNone {
 		b.deferredUntil = time.Now().Add(deferMax)
-		u.deferred = append(u.deferred, b)
-		retry.Wake(u.wake)
+		c.deferred = append(c.deferred, b)
+		retry.Wake(c.wake)
 		return nil
 	}
-	u.enqueue(b, u.window(p))
+	c.enqueue(b, c.window(p))
 	return nil
 }
 
 // enqueue adds a batch to those of the next group. mu is held.
-func (u *collector) enqueue(b *waitingBatch, window time.Duration) {
+func (c *collector) enqueue(b *waitingBatch, window time.Duration) {
 	deadline := time.Now().Add(window)
-	if len(u.waiting) == 0 || deadline.Before(u.deadline) {
-		u.deadline = deadline
-		retry.Wake(u.wake)
+	if len(c.waiting) == 0 || deadline.Before(c.deadline) {
+		c.deadline = deadline
+		retry.Wake(c.wake)
 	}
-	if bytes := b.partition.config.CommitBytes; len(u.waiting) == 0 || bytes < u.commitBytes {
-		u.commitBytes = bytes
+	if bytes := b.partition.config.CommitBytes; len(c.waiting) == 0 || bytes < c.commitBytes {
+		c.commitBytes = bytes
 	}
-	u.waiting = append(u.waiting, b)
-	u.bytes += b.bytes
-	u.records += len(b.waiters)
+	c.waiting = append(c.waiting, b)
+	c.bytes += b.bytes
+	c.records += len(b.waiters)
 }
 
 // undo removes the batch that begin opened, if the record was too large for it. mu is held.
-func (u *collector) undo(p *partition) {
+func (c *collector) undo(p *partition) {
 	if p.open.builder.Count() == 0 {
-		u.resume(p.open)
-		u.waiting = u.waiting[:len(u.waiting)-1]
-		u.release(p.open)
+		c.resume(p.open)
+		c.waiting = c.waiting[:len(c.waiting)-1]
+		c.release(p.open)
 		p.open = nil
 	}
 }
 
 // window returns the commit window of a new batch of p. mu is held.
-func (u *collector) window(p *partition) time.Duration {
+func (c *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow == metadata.WindowAuto {
-		return u.acc.cfg.Budget.window(p.config.CommitLatencyMax)
+		return c.acc.cfg.Budget.window(p.config.CommitLatencyMax)
 	}
 	return p.config.CommitWindow
 }
 
 // release keeps the memory of a batch for another. mu is held.
-func (u *collector) release(b *waitingBatch) {
+func (c *collector) release(b *waitingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)
-	u.overdraft.add(-1, b.draws...)
+	c.overdraft.add(-1, b.draws...)
 	b.waiters, b.draws, b.bytes = b.waiters[:0], nil, 0
 	if cap(b.data) > batchDataKeep {
 		b.data = nil
@@ -263,15 +263,15 @@ func (u *collector) release(b *waitingBatch) {
 	if cap(b.waiters) > waitersKeep {
 		b.waiters = nil
 	}
-	if len(u.freeBatches) < freeBatchesMax {
-		u.freeBatches = append(u.freeBatches, b)
+	if len(c.freeBatches) < freeBatchesMax {
+		c.freeBatches = append(c.freeBatches, b)
 	}
 }
 
-func (u *collector) stop() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.stopped = true
-	u.notifyRoom()
-	retry.Wake(u.wake)
+func (c *collector) stop() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stopped = true
+	c.notifyRoom()
+	retry.Wake(c.wake)
 }

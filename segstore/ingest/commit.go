@@ -9,28 +9,28 @@ import (
 )
 
 // seal builds groups when they are due and submits them, until the collector is stopped.
-func (u *collector) seal() {
-	defer u.acc.wg.Done()
-	defer close(u.done)
+func (c *collector) seal() {
+	defer c.acc.wg.Done()
+	defer close(c.done)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		g, wait, stop := u.due()
+		g, wait, stop := c.due()
 		switch {
 		case g != nil:
-			if u.acc.cfg.Journal != nil {
-				u.submit(g)
+			if c.acc.cfg.Journal != nil {
+				c.submit(g)
 				continue
 			}
-			u.build(g)
+			c.build(g)
 			g.submitted = time.Now()
-			u.acc.cfg.Store.Submit(&g.Group)
+			c.acc.cfg.Store.Submit(&g.Group)
 		case stop:
 			return
 		default:
 			timer.Reset(wait)
 			select {
-			case <-u.wake:
+			case <-c.wake:
 			case <-timer.C:
 			}
 		}
@@ -42,38 +42,38 @@ const idleWait = time.Hour
 
 // due returns the group to build now. If none is due, it returns the time until the next check. stop is
 // true if the collector is stopped and all groups are finished.
-func (u *collector) due() (g *group, wait time.Duration, stop bool) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	idle := u.resumeDue()
-	if len(u.waiting) == 0 {
-		return nil, idle, u.stopped && u.outstanding == 0
+func (c *collector) due() (g *group, wait time.Duration, stop bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	idle := c.resumeDue()
+	if len(c.waiting) == 0 {
+		return nil, idle, c.stopped && c.outstanding == 0
 	}
-	enough := u.bytes >= u.commitBytes
+	enough := c.bytes >= c.commitBytes
 	switch {
-	case u.outstanding >= outstandingMax, u.outstanding > 0 && !enough:
+	case c.outstanding >= outstandingMax, c.outstanding > 0 && !enough:
 		return nil, idleWait, false // the finisher wakes the sealer
-	case !enough && !u.stopped:
+	case !enough && !c.stopped:
 		now := time.Now()
-		if wait = max(u.deadline.Sub(now), u.delay.Wait(u.records, now)); wait > 0 {
+		if wait = max(c.deadline.Sub(now), c.delay.Wait(c.records, now)); wait > 0 {
 			return nil, min(wait, idle), false
 		}
 	}
-	return u.collect(), 0, false
+	return c.collect(), 0, false
 }
 
 // collect moves waiting batches into a group, in order, up to its limit. mu is held.
-func (u *collector) collect() *group {
+func (c *collector) collect() *group {
 	var g *group
-	if n := len(u.freeGroups); n > 0 {
-		g, u.freeGroups = u.freeGroups[n-1], u.freeGroups[:n-1]
+	if n := len(c.freeGroups); n > 0 {
+		g, c.freeGroups = c.freeGroups[n-1], c.freeGroups[:n-1]
 	} else {
 		g = &group{}
-		g.Done = func(*segstore.Group) { u.done <- g }
+		g.Done = func(*segstore.Group) { c.done <- g }
 	}
-	n := min(len(u.waiting), groupBatchesMax)
-	g.batches = append(g.batches[:0], u.waiting[:n]...)
-	u.waiting = append(u.waiting[:0], u.waiting[n:]...)
+	n := min(len(c.waiting), groupBatchesMax)
+	g.batches = append(g.batches[:0], c.waiting[:n]...)
+	c.waiting = append(c.waiting[:0], c.waiting[n:]...)
 	g.bytes, g.records = 0, 0
 	for _, b := range g.batches {
 		g.bytes += b.bytes
@@ -82,19 +82,19 @@ func (u *collector) collect() *group {
 			b.partition.open = nil
 		}
 	}
-	u.bytes -= g.bytes
-	u.records -= g.records
-	u.outstanding++
+	c.bytes -= g.bytes
+	c.records -= g.records
+	c.outstanding++
 	return g
 }
 
 // build compresses the batches of a group. If one can't be built, only its own records fail.
-func (u *collector) build(g *group) {
+func (c *collector) build(g *group) {
 	g.Entries = g.Entries[:0]
 	for _, b := range g.batches {
 		var err error
 		if b.data, err = b.builder.AppendTo(b.data[:0], b.producer); err != nil {
-			u.acc.cfg.Logger.Error("batch can't be built", "partition", b.partition.id, "error", err)
+			c.acc.cfg.Logger.Error("batch can't be built", "partition", b.partition.id, "error", err)
 			b.data = b.data[:0]
 		}
 		g.Entries = append(g.Entries, segstore.Entry{Log: b.partition.log, Batch: b.data})
@@ -102,58 +102,58 @@ func (u *collector) build(g *group) {
 }
 
 // finish answers the groups that the journal has written, in order.
-func (u *collector) finish() {
-	defer u.acc.wg.Done()
-	for g := range u.done {
+func (c *collector) finish() {
+	defer c.acc.wg.Done()
+	for g := range c.done {
 		took := time.Since(g.submitted)
 		for i, b := range g.batches {
-			u.complete(b, &g.Entries[i])
+			c.complete(b, &g.Entries[i])
 		}
-		u.flush()
-		u.releaseGroup(g, took)
+		c.flush()
+		c.releaseGroup(g, took)
 	}
 }
 
-func (u *collector) complete(b *waitingBatch, e *segstore.Entry) {
+func (c *collector) complete(b *waitingBatch, e *segstore.Entry) {
 	err := cause(e.Err)
 	for i, w := range b.waiters {
 		if w.c != nil && w.c.Complete(w.seq, e.BaseOffset+int64(i), err) {
-			u.flushes = append(u.flushes, w.c)
+			c.flushes = append(c.flushes, w.c)
 		}
 	}
 	if err != nil && !errors.Is(err, ErrFull) {
-		u.acc.cfg.Logger.Error("records not stored", "partition", b.partition.id, "records", len(b.waiters), "error", err)
+		c.acc.cfg.Logger.Error("records not stored", "partition", b.partition.id, "records", len(b.waiters), "error", err)
 	}
 }
 
 // releaseGroup releases the memory of an answered group, and wakes appends that wait for room.
-func (u *collector) releaseGroup(g *group, took time.Duration) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.delay.Ended(g.records+u.records, took, time.Now())
-	u.held -= g.bytes
+func (c *collector) releaseGroup(g *group, took time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.delay.Ended(g.records+c.records, took, time.Now())
+	c.held -= g.bytes
 	for _, b := range g.batches {
-		u.release(b)
+		c.release(b)
 	}
-	u.retire(g)
-	u.notifyRoom()
-	retry.Wake(u.wake)
+	c.retire(g)
+	c.notifyRoom()
+	retry.Wake(c.wake)
 }
 
 // retire removes a group from the unfinished ones, and keeps its memory for another. mu is held.
-func (u *collector) retire(g *group) {
-	u.outstanding--
+func (c *collector) retire(g *group) {
+	c.outstanding--
 	clear(g.batches)
 	clear(g.Entries)
-	if len(u.freeGroups) < outstandingMax {
-		u.freeGroups = append(u.freeGroups, g)
+	if len(c.freeGroups) < outstandingMax {
+		c.freeGroups = append(c.freeGroups, g)
 	}
 }
 
 // notifyRoom wakes the appends that wait for room. mu is held.
-func (u *collector) notifyRoom() {
-	if u.blocked > 0 {
-		close(u.room)
-		u.room = make(chan struct{})
+func (c *collector) notifyRoom() {
+	if c.blocked > 0 {
+		close(c.room)
+		c.room = make(chan struct{})
 	}
 }

@@ -88,16 +88,16 @@ type answers struct {
 	flushes int
 }
 
-func (c *answers) Complete(seq uint64, offset int64, err error) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.seqs, c.offsets, c.errs = append(c.seqs, seq), append(c.offsets, offset), append(c.errs, err)
-	return len(c.seqs)%10 == 1
+func (a *answers) Complete(seq uint64, offset int64, err error) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.seqs, a.offsets, a.errs = append(a.seqs, seq), append(a.offsets, offset), append(a.errs, err)
+	return len(a.seqs)%10 == 1
 }
 
-func (c *answers) Flush() { c.mu.Lock(); c.flushes++; c.mu.Unlock() }
+func (a *answers) Flush() { a.mu.Lock(); a.flushes++; a.mu.Unlock() }
 
-func (c *answers) count() int { c.mu.Lock(); defer c.mu.Unlock(); return len(c.seqs) }
+func (a *answers) count() int { a.mu.Lock(); defer a.mu.Unlock(); return len(a.seqs) }
 
 // inBubble runs a test on an Accumulator with a Journal, with a simulated clock.
 func inBubble(t *testing.T, cfg Config, j *fakeJournal, test func(t *testing.T, acc *Accumulator)) {

@@ -79,73 +79,73 @@ func (s *journalState) report(e event) {
 }
 
 // submit builds the batches of a group and submits them to the journal.
-func (u *collector) submit(g *group) {
-	u.takeBatches(g)
+func (c *collector) submit(g *group) {
+	c.takeBatches(g)
 	for i, b := range g.batches {
-		s := u.building[i]
+		s := c.building[i]
 		if s.Data, s.Err = b.builder.AppendTo(s.Data[:0], b.producer); s.Err != nil {
-			u.acc.cfg.Logger.Error("batch can't be built", "partition", b.partition.id, "error", s.Err)
+			c.acc.cfg.Logger.Error("batch can't be built", "partition", b.partition.id, "error", s.Err)
 		}
 	}
-	u.trackGroup(g)
-	for _, s := range u.building {
+	c.trackGroup(g)
+	for _, s := range c.building {
 		switch {
 		case s.Err != nil:
 			s.BaseOffset = -1
-			u.report(event{s, true})
+			c.report(event{s, true})
 			continue
 		case s.Acks == metadata.AcksNone:
-			u.report(event{s, false})
+			c.report(event{s, false})
 		}
-		u.batches = append(u.batches, &s.Batch)
+		c.batches = append(c.batches, &s.Batch)
 	}
-	if len(u.batches) > 0 {
-		u.acc.cfg.Journal.Submit(u.batches)
+	if len(c.batches) > 0 {
+		c.acc.cfg.Journal.Submit(c.batches)
 	}
-	clear(u.batches)
-	clear(u.building)
-	u.batches, u.building = u.batches[:0], u.building[:0]
+	clear(c.batches)
+	clear(c.building)
+	c.batches, c.building = c.batches[:0], c.building[:0]
 }
 
 // takeBatches makes a Batch for the Journal from each batch of a group, and moves the waiters to it.
-func (u *collector) takeBatches(g *group) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
+func (c *collector) takeBatches(g *group) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, b := range g.batches {
-		s := u.newSent()
+		s := c.newSent()
 		s.partition, s.bytes = b.partition, b.bytes+batchOverhead
 		s.Partition, s.Acks, s.Records = b.partition.id, b.partition.config.Acks, len(b.waiters)
 		s.waiters, b.waiters = b.waiters, s.waiters
 		s.draws, b.draws = b.draws, nil
 		s.noteWithdrawable(s.waiters)
-		u.held += batchOverhead
-		u.lastNumber++
-		s.number = u.lastNumber
-		u.unanswered[s] = struct{}{}
-		u.building = append(u.building, s)
+		c.held += batchOverhead
+		c.lastNumber++
+		s.number = c.lastNumber
+		c.unanswered[s] = struct{}{}
+		c.building = append(c.building, s)
 	}
 }
 
 // newSent returns an unused sent. mu is held.
-func (u *collector) newSent() *sent {
-	if n := len(u.freeSent); n > 0 {
-		s := u.freeSent[n-1]
-		u.freeSent = u.freeSent[:n-1]
+func (c *collector) newSent() *sent {
+	if n := len(c.freeSent); n > 0 {
+		s := c.freeSent[n-1]
+		c.freeSent = c.freeSent[:n-1]
 		return s
 	}
 	s := &sent{}
-	s.Done = func(*Batch) { u.report(event{s, true}) }
+	s.Done = func(*Batch) { c.report(event{s, true}) }
 	return s
 }
 
 // trackGroup releases the collected batches of a group, and counts the sent ones that the group waits for.
-func (u *collector) trackGroup(g *group) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
+func (c *collector) trackGroup(g *group) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	g.submitted, g.pending = time.Now(), 0
-	g.sent = append(g.sent[:0], u.building...)
+	g.sent = append(g.sent[:0], c.building...)
 	for i, b := range g.batches {
-		u.release(b)
+		c.release(b)
 		s := g.sent[i]
 		if s.partition.late > 0 {
 			s.partition.late++
@@ -155,38 +155,38 @@ func (u *collector) trackGroup(g *group) {
 		g.pending++
 	}
 	if g.pending == 0 { // all partitions of the group have late batches
-		u.endGroup(g)
+		c.endGroup(g)
 		return
 	}
-	u.groups = append(u.groups, g)
-	retry.Wake(u.signal) // the answering goroutine has to end the wait for this group in time
+	c.groups = append(c.groups, g)
+	retry.Wake(c.signal) // the answering goroutine has to end the wait for this group in time
 }
 
 // endGroup ends the wait for a group. mu is held.
-func (u *collector) endGroup(g *group) {
+func (c *collector) endGroup(g *group) {
 	clear(g.sent)
-	u.retire(g)
-	retry.Wake(u.wake)
+	c.retire(g)
+	retry.Wake(c.wake)
 }
 
 // resume ends the deferral of a batch, if it has one. b may be nil. mu is held.
-func (u *collector) resume(b *waitingBatch) {
+func (c *collector) resume(b *waitingBatch) {
 	if b == nil || b.deferredUntil.IsZero() {
 		return
 	}
 	b.deferredUntil = time.Time{}
-	i := slices.Index(u.deferred, b)
-	u.deferred = slices.Delete(u.deferred, i, i+1)
-	u.enqueue(b, 0)
+	i := slices.Index(c.deferred, b)
+	c.deferred = slices.Delete(c.deferred, i, i+1)
+	c.enqueue(b, 0)
 }
 
 // resumeDue ends the deferrals that are over. It returns the time until the next one is. mu is held.
-func (u *collector) resumeDue() time.Duration {
-	for len(u.deferred) > 0 {
-		if wait := time.Until(u.deferred[0].deferredUntil); wait > 0 && !u.stopped {
+func (c *collector) resumeDue() time.Duration {
+	for len(c.deferred) > 0 {
+		if wait := time.Until(c.deferred[0].deferredUntil); wait > 0 && !c.stopped {
 			return wait
 		}
-		u.resume(u.deferred[0])
+		c.resume(c.deferred[0])
 	}
 	return idleWait
 }

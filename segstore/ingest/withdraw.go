@@ -85,11 +85,11 @@ func without(data []byte, isMarked []bool) ([]byte, error) {
 }
 
 // failWithdrawn completes the withdrawn records of an answered batch.
-func (u *collector) failWithdrawn(s *sent) {
+func (c *collector) failWithdrawn(s *sent) {
 	for i, isWithdrawn := range s.withdrawnRecords()[:len(s.waiters)] {
 		if w := &s.waiters[i]; isWithdrawn {
 			if w.c.Complete(w.seq, -1, errWithdrawn) {
-				u.flushes = append(u.flushes, w.c)
+				c.flushes = append(c.flushes, w.c)
 			}
 			w.c = nil
 		}

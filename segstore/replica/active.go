@@ -15,9 +15,9 @@ type ActiveProducer struct {
 }
 
 // active returns the producers in the table, sorted.
-func (t *Producers) active() (all []ActiveProducer) {
-	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
-		p := t.byID[id]
+func (ps *Producers) active() (all []ActiveProducer) {
+	for _, id := range slices.Sorted(maps.Keys(ps.byID)) {
+		p := ps.byID[id]
 		if p.n == 0 {
 			continue
 		}

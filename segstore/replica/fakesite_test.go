@@ -307,18 +307,18 @@ type fakeProducer struct {
 	next int32
 }
 
-func (d *fakeProducer) batch(t testing.TB, records int) []byte {
+func (f *fakeProducer) batch(t testing.TB, records int) []byte {
 	b := batch.NewBuilder(metadata.CodecNone)
 	for range records {
-		if _, err := b.Append(&batch.Record{Value: fmt.Appendf(nil, "%d/%d", d.id, d.next)}); err != nil {
+		if _, err := b.Append(&batch.Record{Value: fmt.Appendf(nil, "%d/%d", f.id, f.next)}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	one, err := b.AppendTo(nil, batch.Producer{ID: d.id, Sequence: d.next})
+	one, err := b.AppendTo(nil, batch.Producer{ID: f.id, Sequence: f.next})
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.next += int32(records)
+	f.next += int32(records)
 	return one
 }
 

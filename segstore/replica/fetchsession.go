@@ -31,20 +31,20 @@ type FetchSessionHandler struct {
 }
 
 // Begin returns the FetchSession and the MaxWait of the next request.
-func (r *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
-	if r.next.ID == 0 || r.ends-now < watermarkDelay {
-		r.next, r.ends = FetchSession{}, now+FetchWaitMax
+func (f *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
+	if f.next.ID == 0 || f.ends-now < watermarkDelay {
+		f.next, f.ends = FetchSession{}, now+FetchWaitMax
 	}
-	return r.next, r.ends - now
+	return f.next, f.ends - now
 }
 
 // Answered notes the session id of an answer. With 0 the next request begins a session.
-func (r *FetchSessionHandler) Answered(id int32) {
-	r.next = FetchSession{ID: id, Epoch: r.next.Epoch + 1}
+func (f *FetchSessionHandler) Answered(id int32) {
+	f.next = FetchSession{ID: id, Epoch: f.next.Epoch + 1}
 }
 
 // Reset makes the next request begin a session.
-func (r *FetchSessionHandler) Reset() { r.Answered(0) }
+func (f *FetchSessionHandler) Reset() { f.Answered(0) }
 
 // position is the part of a request for one partition.
 type position interface{ partition() metadata.PartitionID }
@@ -91,10 +91,10 @@ func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P],
 }
 
 // take returns the session of a request, or nil if it is not known. A new session ends the gateway's last one.
-func (all *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P], id int32) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	last := all.byNode[from]
+func (ss *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P], id int32) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	last := ss.byNode[from]
 	if at.ID != 0 {
 		if last == nil || last.next != at {
 			return nil, 0
@@ -109,7 +109,7 @@ func (all *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[
 	if last != nil {
 		last.end()
 	}
-	all.byNode[from] = s
+	ss.byNode[from] = s
 	return s, 1 + rand.Int32N(math.MaxInt32)
 }
 
@@ -140,74 +140,74 @@ type pendingAnswer[P position, A any] struct {
 }
 
 // await checks changed partitions until the answer is urgent, or watermarkDelay or maxWait is over.
-func (c *pendingAnswer[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
-	if c.checkDirty(); len(c.urgent) > 0 {
+func (a *pendingAnswer[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
+	if a.checkDirty(); len(a.urgent) > 0 {
 		return
 	}
 	timer := time.NewTimer(maxWait)
 	defer timer.Stop()
-	for isDelayed := false; len(c.urgent) == 0; c.checkDirty() {
-		if !isDelayed && len(c.delayed) > 0 {
+	for isDelayed := false; len(a.urgent) == 0; a.checkDirty() {
+		if !isDelayed && len(a.delayed) > 0 {
 			isDelayed = true
 			timer.Reset(min(maxWait, watermarkDelay))
 		}
 		select {
-		case <-c.wake:
+		case <-a.wake:
 			continue
 		case <-timer.C:
 			if !isDelayed {
-				c.checkAll()
+				a.checkAll()
 			}
 		case <-ctx.Done():
 		case <-stopped:
-		case <-c.ended:
+		case <-a.ended:
 		}
 		return
 	}
-	c.checkDirty() // the first partition of a commit has woken this goroutine, and the others belong into the same answer
+	a.checkDirty() // the first partition of a commit has woken this goroutine, and the others belong into the same answer
 }
 
 // checkDirty checks the changed partitions. Their order is random, so all get their share of the answer's bytes.
-func (c *pendingAnswer[P, A]) checkDirty() {
-	for id := range c.takeDirty() {
-		if p, ok := c.positions[id]; ok {
-			c.add(p, false)
+func (a *pendingAnswer[P, A]) checkDirty() {
+	for id := range a.takeDirty() {
+		if p, ok := a.positions[id]; ok {
+			a.add(p, false)
 		}
 	}
 }
 
-func (c *pendingAnswer[P, A]) checkAll() {
-	for _, p := range c.positions {
-		c.add(p, true)
+func (a *pendingAnswer[P, A]) checkAll() {
+	for _, p := range a.positions {
+		a.add(p, true)
 	}
 }
 
-func (c *pendingAnswer[P, A]) add(p P, isExpired bool) {
+func (a *pendingAnswer[P, A]) add(p P, isExpired bool) {
 	id := p.partition()
-	switch answer, u := c.check(p, isExpired); u {
+	switch answer, u := a.check(p, isExpired); u {
 	case postponed:
-		c.postponed = append(c.postponed, id)
+		a.postponed = append(a.postponed, id)
 	case soon:
-		if c.delayed == nil {
-			c.delayed = map[metadata.PartitionID]A{}
+		if a.delayed == nil {
+			a.delayed = map[metadata.PartitionID]A{}
 		}
-		c.delayed[id] = answer
+		a.delayed[id] = answer
 	case atOnce:
-		c.urgent = append(c.urgent, answer)
-		delete(c.delayed, id)
-		delete(c.positions, id)
+		a.urgent = append(a.urgent, answer)
+		delete(a.delayed, id)
+		delete(a.positions, id)
 	}
 }
 
 // finish returns the answers, and takes their partitions out of the session.
-func (c *pendingAnswer[P, A]) finish() []A {
-	for _, id := range c.postponed {
-		c.markDirty(id)
+func (a *pendingAnswer[P, A]) finish() []A {
+	for _, id := range a.postponed {
+		a.markDirty(id)
 	}
-	all := c.urgent
-	for id, answer := range c.delayed {
+	all := a.urgent
+	for id, answer := range a.delayed {
 		all = append(all, answer)
-		delete(c.positions, id)
+		delete(a.positions, id)
 	}
 	return all
 }

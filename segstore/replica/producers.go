@@ -70,18 +70,18 @@ func NewProducers() *Producers { return &Producers{byID: map[int64]*producer{}} 
 
 // End returns the offset below which all batches were observed. After a restart the log is read
 // from there on.
-func (t *Producers) End() int64 { return t.end }
+func (ps *Producers) End() int64 { return ps.end }
 
 // checkSequence returns an error if a batch must not be appended: a *DuplicateError, a gap in the sequence
 // or an unknown producer. Batches without a producer pass.
-func (t *Producers) checkSequence(h *batch.Header) error {
+func (ps *Producers) checkSequence(h *batch.Header) error {
 	if h.Producer.ID < 0 {
 		return nil
 	}
-	p := t.byID[h.Producer.ID]
+	p := ps.byID[h.Producer.ID]
 	first, last := h.Producer.Sequence, lastSequence(h)
 	switch {
-	case isClient(h.Producer.ID) && t.hasNewerEpoch(h.Producer.ID):
+	case isClient(h.Producer.ID) && ps.hasNewerEpoch(h.Producer.ID):
 		return fmt.Errorf("producer %d: %w", h.Producer.ID, ErrProducerFenced)
 	case p == nil && first == 0:
 		return nil
@@ -101,8 +101,8 @@ func (t *Producers) checkSequence(h *batch.Header) error {
 }
 
 // hasNewerEpoch reports whether a Kafka client has begun a newer epoch.
-func (t *Producers) hasNewerEpoch(id int64) bool {
-	for other := range t.byID {
+func (ps *Producers) hasNewerEpoch(id int64) bool {
+	for other := range ps.byID {
 		if isNewerEpoch(id, other) {
 			return true
 		}
@@ -125,20 +125,20 @@ func (p *producer) duplicate(first, last int32) error {
 }
 
 // Observe adds a batch that is placed at base. It ignores batches below End.
-func (t *Producers) Observe(h *batch.Header, base int64) {
+func (ps *Producers) Observe(h *batch.Header, base int64) {
 	end := base + int64(h.LastOffsetDelta) + 1
-	if end <= t.end {
+	if end <= ps.end {
 		return
 	}
-	t.end = end
+	ps.end = end
 	if h.Producer.ID < 0 {
 		return
 	}
-	p := t.byID[h.Producer.ID]
+	p := ps.byID[h.Producer.ID]
 	if p == nil {
-		defer t.evict(isClient(h.Producer.ID))
+		defer ps.evict(isClient(h.Producer.ID))
 		p = &producer{more: h.Producer.Sequence != 0}
-		t.byID[h.Producer.ID] = p
+		ps.byID[h.Producer.ID] = p
 	}
 	if p.n == ProducerWindow {
 		copy(p.window[:], p.window[1:])
@@ -150,21 +150,21 @@ func (t *Producers) Observe(h *batch.Header, base int64) {
 
 // Insert adds a batch at base that could not be read when later ones were observed. It is sorted by
 // offset among the known batches of its producer, so the producer's last sequence never goes back.
-func (t *Producers) Insert(h *batch.Header, base int64) {
+func (ps *Producers) Insert(h *batch.Header, base int64) {
 	if h.Producer.ID < 0 {
-		t.end = max(t.end, base+int64(h.LastOffsetDelta)+1)
+		ps.end = max(ps.end, base+int64(h.LastOffsetDelta)+1)
 		return
 	}
 	s := sent{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: base + int64(h.LastOffsetDelta) + 1}
-	p := t.byID[h.Producer.ID]
+	p := ps.byID[h.Producer.ID]
 	if p == nil {
-		defer t.evict(isClient(h.Producer.ID))
+		defer ps.evict(isClient(h.Producer.ID))
 		p = &producer{}
-		t.byID[h.Producer.ID] = p
+		ps.byID[h.Producer.ID] = p
 	} else if p.n == 0 {
 		return // its later batches are not known
 	}
-	t.end = max(t.end, s.end)
+	ps.end = max(ps.end, s.end)
 	p.insert(s)
 	p.more = p.more || h.Producer.Sequence != 0 && p.window[0] == s
 }
@@ -190,25 +190,25 @@ func (p *producer) insert(s sent) {
 }
 
 // evict removes the producers of the last rank that exceed the limit of clients, or that of gateways.
-func (t *Producers) evict(clients bool) {
+func (ps *Producers) evict(clients bool) {
 	limit := ProducersMax
 	if clients {
 		limit = ClientProducersMax
 	}
-	if len(t.byID) <= limit {
+	if len(ps.byID) <= limit {
 		return
 	}
-	ids := t.byRank(clients)
+	ids := ps.byRank(clients)
 	for _, id := range ids[min(limit, len(ids)):] {
-		delete(t.byID, id)
+		delete(ps.byID, id)
 	}
 }
 
 // byRank returns the ids of clients or of gateways, those to keep first. The latest producers of each user come before the
 // older ones of any user, so the user with the most gives way. All replicas have to evict the same producers, also after
 // a restart: the order follows from the ids and offsets alone.
-func (t *Producers) byRank(clients bool) []int64 {
-	ids := t.byRecency(clients)
+func (ps *Producers) byRank(clients bool) []int64 {
+	ids := ps.byRecency(clients)
 	if !clients {
 		return ids
 	}
@@ -222,15 +222,15 @@ func (t *Producers) byRank(clients bool) []int64 {
 }
 
 // byRecency returns the ids of clients or of gateways, the one that appended last first.
-func (t *Producers) byRecency(clients bool) []int64 {
-	ids := make([]int64, 0, len(t.byID))
-	for id := range t.byID {
+func (ps *Producers) byRecency(clients bool) []int64 {
+	ids := make([]int64, 0, len(ps.byID))
+	for id := range ps.byID {
 		if isClient(id) == clients {
 			ids = append(ids, id)
 		}
 	}
 	slices.SortFunc(ids, func(a, b int64) int {
-		return cmp.Or(cmp.Compare(t.byID[b].lastEnd(), t.byID[a].lastEnd()), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(ps.byID[b].lastEnd(), ps.byID[a].lastEnd()), cmp.Compare(a, b))
 	})
 	return ids
 }
@@ -244,26 +244,26 @@ func (p *producer) lastEnd() int64 {
 
 // Rollback removes batches from offset to on. The table becomes incomplete if it then has no batch of a
 // producer, but the log has older ones: a retry of that producer looks like a new batch.
-func (t *Producers) Rollback(to int64) {
-	t.end = min(t.end, to)
-	for id, p := range t.byID {
+func (ps *Producers) Rollback(to int64) {
+	ps.end = min(ps.end, to)
+	for id, p := range ps.byID {
 		for p.n > 0 && p.window[p.n-1].end > to {
 			p.n--
 		}
 		if p.n == 0 && !p.more {
-			delete(t.byID, id)
+			delete(ps.byID, id)
 		}
-		t.empty = t.empty || p.n == 0
+		ps.empty = ps.empty || p.n == 0
 	}
 }
 
 // IsIncomplete reports whether all known batches of a producer were truncated, and it had older ones. Its
 // batches are refused until Restore gets a table made from the whole log.
-func (t *Producers) IsIncomplete() bool {
-	if !t.empty { // a fast path: a leader calls this at every step
+func (ps *Producers) IsIncomplete() bool {
+	if !ps.empty { // a fast path: a leader calls this at every step
 		return false
 	}
-	for _, p := range t.byID {
+	for _, p := range ps.byID {
 		if p.n == 0 {
 			return true
 		}
@@ -272,24 +272,24 @@ func (t *Producers) IsIncomplete() bool {
 }
 
 // Restore ends IsIncomplete: whole is a table made from the whole log.
-func (t *Producers) Restore(whole *Producers) {
-	for id, p := range t.byID {
+func (ps *Producers) Restore(whole *Producers) {
+	for id, p := range ps.byID {
 		if p.n > 0 {
 			continue
 		}
 		if found := whole.byID[id]; found != nil && found.n > 0 {
 			*p = *found
 		} else {
-			delete(t.byID, id)
+			delete(ps.byID, id)
 		}
 	}
-	t.empty = false
+	ps.empty = false
 }
 
 // upTo returns the table as it was when the log ended at offset.
-func (t *Producers) upTo(offset int64) *Producers {
-	c := &Producers{byID: make(map[int64]*producer, len(t.byID)), end: t.end, empty: t.empty}
-	for id, p := range t.byID {
+func (ps *Producers) upTo(offset int64) *Producers {
+	c := &Producers{byID: make(map[int64]*producer, len(ps.byID)), end: ps.end, empty: ps.empty}
+	for id, p := range ps.byID {
 		one := *p
 		c.byID[id] = &one
 	}
@@ -298,24 +298,24 @@ func (t *Producers) upTo(offset int64) *Producers {
 }
 
 // below returns a table of the producers that have known batches below offset.
-func (t *Producers) below(offset int64) *Producers {
-	c := t.upTo(offset)
+func (ps *Producers) below(offset int64) *Producers {
+	c := ps.upTo(offset)
 	c.Restore(NewProducers())
 	return c
 }
 
 // Align empties a stored table that does not match the log. After an unclean election the log may
 // have other records, and all have to be observed again.
-func (t *Producers) Align(log Log) {
-	if !t.Matches(log) {
-		*t = *NewProducers()
+func (ps *Producers) Align(log Log) {
+	if !ps.Matches(log) {
+		*ps = *NewProducers()
 	}
 }
 
 // Matches reports whether a stored table was made from the records that the log has now.
-func (t *Producers) Matches(log Log) bool {
-	epoch, end := log.EndOffsetForEpoch(t.epoch)
-	return t.end <= log.StartOffset() || epoch == t.epoch && end >= t.end
+func (ps *Producers) Matches(log Log) bool {
+	epoch, end := log.EndOffsetForEpoch(ps.epoch)
+	return ps.end <= log.StartOffset() || epoch == ps.epoch && end >= ps.end
 }
 
 func lastSequence(h *batch.Header) int32 {

@@ -27,12 +27,12 @@ var errProducers = errors.New("producers: malformed table")
 //	varint      end of the one after it (of the table, for the newest) - its end
 //	varint      its last sequence (newest), or the difference from the next one's
 //	varint      records
-func (t *Producers) Encode() []byte {
-	b := binary.AppendUvarint([]byte{producersVersion}, uint64(t.end))
-	b = binary.AppendUvarint(b, uint64(t.epoch+1))
-	ids := append(t.byRank(false), t.byRank(true)...)
+func (ps *Producers) Encode() []byte {
+	b := binary.AppendUvarint([]byte{producersVersion}, uint64(ps.end))
+	b = binary.AppendUvarint(b, uint64(ps.epoch+1))
+	ids := append(ps.byRank(false), ps.byRank(true)...)
 	for _, id := range ids[:min(len(ids), ProducersMax)] { // DecodeProducers reads no more
-		one := t.byID[id].encode(id, t.end)
+		one := ps.byID[id].encode(id, ps.end)
 		if len(b)+len(one) > ProducersBytesMax {
 			break
 		}

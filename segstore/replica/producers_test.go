@@ -141,9 +141,9 @@ func TestProducersCodec(t *testing.T) {
 }
 
 // normal returns the known batches of each producer, in a form that can be compared.
-func (t *Producers) normal() map[int64][]sent {
-	m := map[int64][]sent{-1: {{end: t.end}}}
-	for id, p := range t.byID {
+func (ps *Producers) normal() map[int64][]sent {
+	m := map[int64][]sent{-1: {{end: ps.end}}}
+	for id, p := range ps.byID {
 		m[id] = append([]sent{}, p.window[:p.n]...)
 		if p.more {
 			m[id] = append(m[id], sent{})

@@ -89,8 +89,8 @@ func IdentityOf(store StoreID, id uint64) Identity {
 // Identity returns the identity of the segment to which the header belongs.
 func (h Header) Identity() Identity { return IdentityOf(h.Store, h.ID) }
 
-func (u Identity) crc(parts ...[]byte) uint32 {
-	crc := u.seed
+func (i Identity) crc(parts ...[]byte) uint32 {
+	crc := i.seed
 	for _, b := range parts {
 		crc = crc32.Update(crc, castagnoli, b)
 	}

@@ -249,12 +249,12 @@ type uvarints struct {
 	failed bool // a varint was invalid
 }
 
-func (d *uvarints) next() uint64 {
-	v, n := binary.Uvarint(d.b)
+func (u *uvarints) next() uint64 {
+	v, n := binary.Uvarint(u.b)
 	if n <= 0 {
-		d.failed = true
+		u.failed = true
 		return 0
 	}
-	d.b = d.b[n:]
+	u.b = u.b[n:]
 	return v
 }

@@ -26,18 +26,18 @@ type PartitionIndex struct {
 type Index map[uint32]*PartitionIndex
 
 // Partition returns the entry of p. It adds one if there is none.
-func (x Index) Partition(p uint32) *PartitionIndex {
-	e := x[p]
+func (ix Index) Partition(p uint32) *PartitionIndex {
+	e := ix[p]
 	if e == nil {
 		e = &PartitionIndex{TruncatedTo: -1}
-		x[p] = e
+		ix[p] = e
 	}
 	return e
 }
 
 // Append adds a batch of partition p with the offsets base to next-1.
-func (x Index) Append(p uint32, base, next int64, times Times, pos int64, frameLen int) {
-	e := x.Partition(p)
+func (ix Index) Append(p uint32, base, next int64, times Times, pos int64, frameLen int) {
+	e := ix.Partition(p)
 	if len(e.Refs) == 0 {
 		e.Base = base
 	}
@@ -49,8 +49,8 @@ func (x Index) Append(p uint32, base, next int64, times Times, pos int64, frameL
 
 // Truncate removes the batches of p from offset on. Logs are truncated between batches
 // only.
-func (x Index) Truncate(p uint32, offset int64) {
-	e := x.Partition(p)
+func (ix Index) Truncate(p uint32, offset int64) {
+	e := ix.Partition(p)
 	if e.TruncatedTo < 0 || offset < e.TruncatedTo {
 		e.TruncatedTo = offset
 	}
@@ -64,21 +64,21 @@ func (x Index) Truncate(p uint32, offset int64) {
 
 // Restart removes all batches of p, also those of older segments. The log continues at
 // offset, which may be lower or higher than before.
-func (x Index) Restart(p uint32, offset int64) {
-	x[p] = &PartitionIndex{Base: offset, Next: offset, TruncatedTo: 0}
+func (ix Index) Restart(p uint32, offset int64) {
+	ix[p] = &PartitionIndex{Base: offset, Next: offset, TruncatedTo: 0}
 }
 
 // Find returns the index in Refs of the last batch that begins at offset or before it. If
 // there is none, it returns 0.
-func (e *PartitionIndex) Find(offset int64) int {
-	i := sort.Search(len(e.Refs), func(i int) bool { return e.Refs[i].Offset > offset })
+func (p *PartitionIndex) Find(offset int64) int {
+	i := sort.Search(len(p.Refs), func(i int) bool { return p.Refs[i].Offset > offset })
 	return max(i-1, 0)
 }
 
 // Counts returns the numbers of partitions and batches, for FooterMax.
-func (x Index) Counts() (partitions, batches int) {
-	for _, e := range x {
+func (ix Index) Counts() (partitions, batches int) {
+	for _, e := range ix {
 		batches += len(e.Refs)
 	}
-	return len(x), batches
+	return len(ix), batches
 }

@@ -105,10 +105,10 @@ type sizeOnly struct {
 	size atomic.Int64
 }
 
-func (f *sizeOnly) WriteAt(b []byte, at int64) (int, error) {
-	f.size.Store(max(f.size.Load(), at+int64(len(b))))
+func (s *sizeOnly) WriteAt(b []byte, at int64) (int, error) {
+	s.size.Store(max(s.size.Load(), at+int64(len(b))))
 	return len(b), nil
 }
 
-func (f *sizeOnly) Size() (int64, error) { return f.size.Load(), nil }
+func (s *sizeOnly) Size() (int64, error) { return s.size.Load(), nil }
 func (*sizeOnly) Close() error           { return nil }

@@ -139,67 +139,67 @@ func newConsumer(t testing.TB, c *Coordinator, group string) *consumer {
 	return &consumer{t: t, c: c, from: Client{ID: "test", Host: "/127.0.0.1"}, group: group, protocols: []string{"range"}, session: 10 * time.Second}
 }
 
-func (m *consumer) call(req kmsg.Request) kmsg.Response { return wait(startAs(m.c, m.from, req), req) }
+func (c *consumer) call(req kmsg.Request) kmsg.Response { return wait(startAs(c.c, c.from, req), req) }
 
-func (m *consumer) joinRequest() *kmsg.JoinGroupRequest {
+func (c *consumer) joinRequest() *kmsg.JoinGroupRequest {
 	r := kmsg.NewPtrJoinGroupRequest()
-	r.Version, r.Group, r.MemberID, r.InstanceID, r.ProtocolType = 7, m.group, m.id, m.instance, "consumer"
-	r.SessionTimeoutMillis, r.RebalanceTimeoutMillis = int32(m.session.Milliseconds()), 60_000
-	for _, name := range m.protocols {
-		r.Protocols = append(r.Protocols, kmsg.JoinGroupRequestProtocol{Name: name, Metadata: []byte(m.metadata)})
+	r.Version, r.Group, r.MemberID, r.InstanceID, r.ProtocolType = 7, c.group, c.id, c.instance, "consumer"
+	r.SessionTimeoutMillis, r.RebalanceTimeoutMillis = int32(c.session.Milliseconds()), 60_000
+	for _, name := range c.protocols {
+		r.Protocols = append(r.Protocols, kmsg.JoinGroupRequestProtocol{Name: name, Metadata: []byte(c.metadata)})
 	}
 	return r
 }
 
 // join joins the group, and returns the error code.
-func (m *consumer) join() int16 {
-	r := m.call(m.joinRequest()).(*kmsg.JoinGroupResponse)
+func (c *consumer) join() int16 {
+	r := c.call(c.joinRequest()).(*kmsg.JoinGroupResponse)
 	if r.ErrorCode == kerr.MemberIDRequired.Code {
-		m.id = r.MemberID
-		r = m.call(m.joinRequest()).(*kmsg.JoinGroupResponse)
+		c.id = r.MemberID
+		r = c.call(c.joinRequest()).(*kmsg.JoinGroupResponse)
 	}
 	if r.ErrorCode != 0 {
 		return r.ErrorCode
 	}
-	m.id, m.generation, m.leads, m.members = r.MemberID, r.Generation, r.LeaderID == r.MemberID, nil
+	c.id, c.generation, c.leads, c.members = r.MemberID, r.Generation, r.LeaderID == r.MemberID, nil
 	for _, x := range r.Members {
-		m.members = append(m.members, x.MemberID)
+		c.members = append(c.members, x.MemberID)
 	}
 	return 0
 }
 
 // sync gets the assignment. The leader assigns "<generation>:<index>" to each member.
-func (m *consumer) sync() int16 {
+func (c *consumer) sync() int16 {
 	r := kmsg.NewPtrSyncGroupRequest()
-	r.Version, r.Group, r.MemberID, r.InstanceID, r.Generation = 5, m.group, m.id, m.instance, m.generation
-	for i, id := range m.members {
-		r.GroupAssignment = append(r.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: id, MemberAssignment: fmt.Appendf(nil, "%d:%d", m.generation, i)})
+	r.Version, r.Group, r.MemberID, r.InstanceID, r.Generation = 5, c.group, c.id, c.instance, c.generation
+	for i, id := range c.members {
+		r.GroupAssignment = append(r.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: id, MemberAssignment: fmt.Appendf(nil, "%d:%d", c.generation, i)})
 	}
-	resp := m.call(r).(*kmsg.SyncGroupResponse)
+	resp := c.call(r).(*kmsg.SyncGroupResponse)
 	if resp.ErrorCode == 0 {
-		m.assignment = string(resp.MemberAssignment)
+		c.assignment = string(resp.MemberAssignment)
 	}
 	return resp.ErrorCode
 }
 
-func (m *consumer) heartbeat() int16 {
+func (c *consumer) heartbeat() int16 {
 	r := kmsg.NewPtrHeartbeatRequest()
-	r.Version, r.Group, r.MemberID, r.InstanceID, r.Generation = 4, m.group, m.id, m.instance, m.generation
-	return m.call(r).(*kmsg.HeartbeatResponse).ErrorCode
+	r.Version, r.Group, r.MemberID, r.InstanceID, r.Generation = 4, c.group, c.id, c.instance, c.generation
+	return c.call(r).(*kmsg.HeartbeatResponse).ErrorCode
 }
 
-func (m *consumer) leave() int16 {
+func (c *consumer) leave() int16 {
 	r := kmsg.NewPtrLeaveGroupRequest()
-	r.Version, r.Group, r.Members = 4, m.group, []kmsg.LeaveGroupRequestMember{{MemberID: m.id, InstanceID: m.instance}}
-	resp := m.call(r).(*kmsg.LeaveGroupResponse)
+	r.Version, r.Group, r.Members = 4, c.group, []kmsg.LeaveGroupRequestMember{{MemberID: c.id, InstanceID: c.instance}}
+	resp := c.call(r).(*kmsg.LeaveGroupResponse)
 	if resp.ErrorCode != 0 {
 		return resp.ErrorCode
 	}
 	return resp.Members[0].ErrorCode
 }
 
-func (m *consumer) commit(topic string, partition int32, offset int64) int16 {
-	return commit(m.c, m.group, m.id, m.generation, topic, partition, offset)
+func (c *consumer) commit(topic string, partition int32, offset int64) int16 {
+	return commit(c.c, c.group, c.id, c.generation, topic, partition, offset)
 }
 
 func commit(c *Coordinator, group, id string, generation int32, topic string, partition int32, offset int64) int16 {

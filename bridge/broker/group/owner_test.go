@@ -34,9 +34,9 @@ func as(t *testing.T, c *Coordinator, user, group string) *consumer {
 }
 
 // commitRequest commits an offset for the first partitions of "s", each with size bytes of metadata.
-func (m *consumer) commitRequest(offset int64, partitions int32, size int) *kmsg.OffsetCommitRequest {
+func (c *consumer) commitRequest(offset int64, partitions int32, size int) *kmsg.OffsetCommitRequest {
 	r := kmsg.NewPtrOffsetCommitRequest()
-	r.Version, r.Group, r.MemberID, r.Generation, r.Topics = 8, m.group, m.id, m.generation, []kmsg.OffsetCommitRequestTopic{{Topic: "s"}}
+	r.Version, r.Group, r.MemberID, r.Generation, r.Topics = 8, c.group, c.id, c.generation, []kmsg.OffsetCommitRequestTopic{{Topic: "s"}}
 	for p := range partitions {
 		r.Topics[0].Partitions = append(r.Topics[0].Partitions,
 			kmsg.OffsetCommitRequestTopicPartition{Partition: p, Offset: offset, Metadata: kmsg.StringPtr(strings.Repeat("m", size))})
@@ -48,33 +48,33 @@ func commitCode(r kmsg.Response) int16 {
 	return r.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 }
 
-func (m *consumer) store(offset int64) int16 {
-	return commitCode(m.call(m.commitRequest(offset, 1, 0)))
+func (c *consumer) store(offset int64) int16 {
+	return commitCode(c.call(c.commitRequest(offset, 1, 0)))
 }
 
-func (m *consumer) fetch() (offset int64, code int16) {
-	r := m.call(&kmsg.OffsetFetchRequest{Version: 7, Group: m.group, Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "s", Partitions: []int32{0}}}}).(*kmsg.OffsetFetchResponse)
+func (c *consumer) fetch() (offset int64, code int16) {
+	r := c.call(&kmsg.OffsetFetchRequest{Version: 7, Group: c.group, Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "s", Partitions: []int32{0}}}}).(*kmsg.OffsetFetchResponse)
 	return r.Topics[0].Partitions[0].Offset, r.ErrorCode
 }
 
-func (m *consumer) wantOffset(want int64) {
-	m.t.Helper()
-	if offset, code := m.fetch(); offset != want || code != 0 {
-		m.t.Errorf("%s: got offset %d and code %d, want offset %d", m.group, offset, code, want)
+func (c *consumer) wantOffset(want int64) {
+	c.t.Helper()
+	if offset, code := c.fetch(); offset != want || code != 0 {
+		c.t.Errorf("%s: got offset %d and code %d, want offset %d", c.group, offset, code, want)
 	}
 }
 
-func (m *consumer) deleteGroup() int16 {
-	return m.call(&kmsg.DeleteGroupsRequest{Groups: []string{m.group}}).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode
+func (c *consumer) deleteGroup() int16 {
+	return c.call(&kmsg.DeleteGroupsRequest{Groups: []string{c.group}}).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode
 }
 
-func (m *consumer) deleteOffset() int16 {
+func (c *consumer) deleteOffset() int16 {
 	topics := []kmsg.OffsetDeleteRequestTopic{{Topic: "s", Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{}}}}
-	return m.call(&kmsg.OffsetDeleteRequest{Group: m.group, Topics: topics}).(*kmsg.OffsetDeleteResponse).ErrorCode
+	return c.call(&kmsg.OffsetDeleteRequest{Group: c.group, Topics: topics}).(*kmsg.OffsetDeleteResponse).ErrorCode
 }
 
-func (m *consumer) listed() int {
-	return len(m.call(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups)
+func (c *consumer) listed() int {
+	return len(c.call(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups)
 }
 
 // wantNoAccess sends each request for the owner's group as another user, who knows the owner's member id.

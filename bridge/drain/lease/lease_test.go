@@ -52,21 +52,21 @@ type connection struct {
 var errTimeout = errors.New("no answer")
 
 // exchange sends a request that calls do at the centre. The request or the answer may be lost.
-func (w *connection) exchange(ctx context.Context, longest time.Duration, do func()) error {
-	w.mu.Lock()
-	crashed := w.crashed
-	w.mu.Unlock()
+func (c *connection) exchange(ctx context.Context, longest time.Duration, do func()) error {
+	c.mu.Lock()
+	crashed := c.crashed
+	c.mu.Unlock()
 	if crashed {
 		return errTimeout
 	}
 	answered := make(chan struct{})
-	toCentre, toGateway := w.c.delay(longest), w.c.delay(longest)
-	if !w.c.chance(30) {
+	toCentre, toGateway := c.c.delay(longest), c.c.delay(longest)
+	if !c.c.chance(30) {
 		time.AfterFunc(toCentre, func() {
-			w.c.mu.Lock()
+			c.c.mu.Lock()
 			do()
-			w.c.mu.Unlock()
-			if !w.c.chance(30) {
+			c.c.mu.Unlock()
+			if !c.c.chance(30) {
 				time.AfterFunc(toGateway, func() { close(answered) })
 			}
 		})
@@ -83,20 +83,20 @@ func (w *connection) exchange(ctx context.Context, longest time.Duration, do fun
 	}
 }
 
-func (w *connection) Read(ctx context.Context) (e Entry, err error) {
+func (c *connection) Read(ctx context.Context) (e Entry, err error) {
 	var read Entry
-	if err = w.exchange(ctx, time.Minute, func() { read = w.c.entry }); err == nil {
+	if err = c.exchange(ctx, time.Minute, func() { read = c.c.entry }); err == nil {
 		e = read
 	}
 	return e, err
 }
 
-func (w *connection) Write(ctx context.Context, e Entry) error {
+func (c *connection) Write(ctx context.Context, e Entry) error {
 	longest := 2 * time.Minute
 	if e.Holder == "" { // its connection is closed at once if there is no answer
 		longest = TakeTime / 2
 	}
-	return w.exchange(ctx, longest, func() { w.c.entry = e })
+	return c.exchange(ctx, longest, func() { c.c.entry = e })
 }
 
 // gateway takes the lease, sends requests, and gives it up, again and again. From time to time the process crashes or

@@ -24,21 +24,21 @@ type Start func(run func(context.Context)) error
 
 // Take waits until this gateway has the lease of a flow, and has no earlier request in flight. It calls wait while
 // another gateway has the lease. found is the entry of the last holder, or nil if this gateway still had the lease.
-func (s *Leases) Take(ctx context.Context, flow string, r Register, start Start, wait func()) (l *Lease, found *Entry, err error) {
+func (l *Leases) Take(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, found *Entry, err error) {
 	for {
-		s.mu.Lock()
-		l = s.held[flow]
-		s.mu.Unlock()
-		if l == nil {
-			if l, found, err = acquire(ctx, r, wait); err == nil {
-				err = s.add(flow, l, start)
+		l.mu.Lock()
+		lease = l.held[flow]
+		l.mu.Unlock()
+		if lease == nil {
+			if lease, found, err = acquire(ctx, r, wait); err == nil {
+				err = l.add(flow, lease, start)
 			}
 			if err != nil {
 				return nil, nil, err
 			}
 		}
-		if l.use() {
-			return l, found, nil
+		if lease.use() {
+			return lease, found, nil
 		}
 		if err = retry.Sleep(ctx, checkInterval/10); err != nil {
 			return nil, nil, err
@@ -47,20 +47,20 @@ func (s *Leases) Take(ctx context.Context, flow string, r Register, start Start,
 }
 
 // add stores a lease, and starts to renew it.
-func (s *Leases) add(flow string, l *Lease, start Start) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.held == nil {
-		s.held = map[string]*Lease{}
+func (l *Leases) add(flow string, lease *Lease, start Start) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.held == nil {
+		l.held = map[string]*Lease{}
 	}
 	err := start(func(ctx context.Context) {
-		l.keep(ctx)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.held, flow)
+		lease.keep(ctx)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.held, flow)
 	})
 	if err == nil {
-		s.held[flow] = l
+		l.held[flow] = lease
 	}
 	return err
 }

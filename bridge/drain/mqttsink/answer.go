@@ -24,17 +24,17 @@ func newRefusal(t packet.Type, r packet.Reason, p *packet.Properties) *refusal {
 }
 
 // Error returns the name of the reason code in the MQTT standard, and the cure.
-func (e *refusal) Error() string {
-	text := e.reason.String()
-	if e.reason == packet.Success {
+func (r *refusal) Error() string {
+	text := r.reason.String()
+	if r.reason == packet.Success {
 		text = "without a reason"
 	}
-	if e.text != "" {
-		text += fmt.Sprintf(" (%q)", e.text)
+	if r.text != "" {
+		text += fmt.Sprintf(" (%q)", r.text)
 	}
-	a := answers[e.reason]
+	a := answers[r.reason]
 	cure := a.cure
-	switch e.packet {
+	switch r.packet {
 	case packet.TypeConnack:
 		text, cure = "the broker refuses the connection: "+text, cmp.Or(a.connectCure, cure)
 	case packet.TypeDisconnect:
@@ -49,13 +49,13 @@ func (e *refusal) Error() string {
 }
 
 // name returns the reason as it is shown in the quarantine, such as NOT_AUTHORIZED.
-func (e *refusal) name() string {
-	return strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(e.reason.String()))
+func (r *refusal) name() string {
+	return strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(r.reason.String()))
 }
 
 // isPermanent reports whether the broker will never take the refused record.
-func (e *refusal) isPermanent() bool {
-	return e.packet != packet.TypeDisconnect && answers[e.reason].meaning == permanent
+func (r *refusal) isPermanent() bool {
+	return r.packet != packet.TypeDisconnect && answers[r.reason].meaning == permanent
 }
 
 // meaning is the meaning of a reason code for the message that the broker has refused.

@@ -17,26 +17,26 @@ import (
 const suffixBase64 = "-base64"
 
 // message returns the PUBLISH packet of a record. It shares the memory of the record.
-func (l *publisher) message(r *record, topic string, now time.Time) *packet.Publish {
-	p := &packet.Publish{QoS: l.conn.qos, Topic: []byte(topic), Payload: r.Value}
-	if l.conn.version != packet.V5 {
-		return p
+func (p *publisher) message(r *record, topic string, now time.Time) *packet.Publish {
+	publish := &packet.Publish{QoS: p.conn.qos, Topic: []byte(topic), Payload: r.Value}
+	if p.conn.version != packet.V5 {
+		return publish
 	}
-	prefix := l.conn.sink.cfg.Prefix
+	prefix := p.conn.sink.cfg.Prefix
 	for i := range r.Headers {
 		if h := &r.Headers[i]; h.Key != mqttmessage.HeaderTopic || topic != prefix+string(h.Value) { // otherwise the topic has it
-			addHeader(p, h, now.Sub(time.UnixMilli(r.Timestamp)))
+			addHeader(publish, h, now.Sub(time.UnixMilli(r.Timestamp)))
 		}
 	}
 	if len(r.Key) > 0 && topic != prefix+string(r.Key) {
-		addUser(p, mqttmessage.PropertyKey, r.Key)
+		addUser(publish, mqttmessage.PropertyKey, r.Key)
 	}
 	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == mqttmessage.HeaderTime }) {
-		addUser(p, mqttmessage.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
+		addUser(publish, mqttmessage.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
 	}
-	addUser(p, mqttmessage.HeaderID, fmt.Appendf(nil, "%s/%d/%d", l.name, r.Epoch, r.Offset))
-	l.conn.sink.cfg.Origin.Mark(p)
-	return p
+	addUser(publish, mqttmessage.HeaderID, fmt.Appendf(nil, "%s/%d/%d", p.name, r.Epoch, r.Offset))
+	p.conn.sink.cfg.Origin.Mark(publish)
+	return publish
 }
 
 // addHeader adds a header of a record. If the header was an MQTT property of the device's message, it becomes the

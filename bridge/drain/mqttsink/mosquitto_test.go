@@ -95,30 +95,30 @@ func subscribe(t testing.TB, m mosquitto) *subscriber {
 
 // connect connects and subscribes. After a restart of the broker the test calls it again. It waits for the remaining
 // messages of the old connection, since they would otherwise be stored after newer ones.
-func (l *subscriber) connect(m mosquitto) {
-	l.t.Helper()
-	if l.client != nil {
-		await.Value(l.t, l.lost, "the end of the subscriber's old connection")
+func (s *subscriber) connect(m mosquitto) {
+	s.t.Helper()
+	if s.client != nil {
+		await.Value(s.t, s.lost, "the end of the subscriber's old connection")
 	}
 	lost := make(chan struct{})
-	l.lost = lost
-	l.client = mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + m.Address).
+	s.lost = lost
+	s.client = mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + m.Address).
 		SetClientID("subscriber").SetAutoReconnect(false).SetOrderMatters(true).SetConnectTimeout(await.Limit).SetKeepAlive(0).
 		SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) }))
-	if token := l.client.Connect(); !token.WaitTimeout(await.Limit) || token.Error() != nil {
-		l.t.Fatalf("subscriber: %v", token.Error())
+	if token := s.client.Connect(); !token.WaitTimeout(await.Limit) || token.Error() != nil {
+		s.t.Fatalf("subscriber: %v", token.Error())
 	}
-	if token := l.client.Subscribe("#", 0, l.receive); !token.WaitTimeout(await.Limit) || token.Error() != nil {
-		l.t.Fatalf("subscriber: %v", token.Error())
+	if token := s.client.Subscribe("#", 0, s.receive); !token.WaitTimeout(await.Limit) || token.Error() != nil {
+		s.t.Fatalf("subscriber: %v", token.Error())
 	}
-	client := l.client
-	l.t.Cleanup(func() { client.Disconnect(0) })
+	client := s.client
+	s.t.Cleanup(func() { client.Disconnect(0) })
 }
 
-func (l *subscriber) receive(_ mqtt.Client, m mqtt.Message) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.values[m.Topic()] = append(l.values[m.Topic()], string(m.Payload()))
+func (s *subscriber) receive(_ mqtt.Client, m mqtt.Message) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.values[m.Topic()] = append(s.values[m.Topic()], string(m.Payload()))
 }
 
 // findings has numbers of records. A record is out of order if it arrives for the first time before its predecessor on
@@ -126,9 +126,9 @@ func (l *subscriber) receive(_ mqtt.Client, m mqtt.Message) {
 type findings struct{ lost, repeated, outOfOrder, unknown int }
 
 // compare compares the received values with the records of logs.
-func (l *subscriber) compare(prefix string, logs ...*sinktest.Log) (f findings) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (s *subscriber) compare(prefix string, logs ...*sinktest.Log) (f findings) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	want := map[string][]string{}
 	for _, log := range logs {
 		for o := range log.HighWatermark() {
@@ -145,7 +145,7 @@ func (l *subscriber) compare(prefix string, logs ...*sinktest.Log) (f findings) 
 			index[v] = i
 		}
 		next := 0
-		for _, v := range l.values[topic] {
+		for _, v := range s.values[topic] {
 			switch i, known := index[v]; {
 			case !known:
 				f.unknown++
@@ -159,30 +159,30 @@ func (l *subscriber) compare(prefix string, logs ...*sinktest.Log) (f findings) 
 		}
 		f.lost += len(values) - next
 	}
-	for topic := range l.values {
+	for topic := range s.values {
 		if want[topic] == nil && strings.HasPrefix(topic, prefix) {
-			f.unknown += len(l.values[topic])
+			f.unknown += len(s.values[topic])
 		}
 	}
 	return f
 }
 
 // awaitAll waits until all records have arrived.
-func (l *subscriber) awaitAll(prefix string, logs ...*sinktest.Log) (f findings) {
-	l.t.Helper()
-	if !await.Until(func() bool { f = l.compare(prefix, logs...); return f.lost == 0 }) {
-		l.t.Errorf("got %+v, want no lost record", f)
+func (s *subscriber) awaitAll(prefix string, logs ...*sinktest.Log) (f findings) {
+	s.t.Helper()
+	if !await.Until(func() bool { f = s.compare(prefix, logs...); return f.lost == 0 }) {
+		s.t.Errorf("got %+v, want no lost record", f)
 	}
 	return f
 }
 
 // await waits until a value has arrived for a topic. It returns all values that have arrived there.
-func (l *subscriber) await(topic, value string) (values []string) {
-	l.t.Helper()
-	await.True(l.t, func() bool {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		values = slices.Clone(l.values[topic])
+func (s *subscriber) await(topic, value string) (values []string) {
+	s.t.Helper()
+	await.True(s.t, func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		values = slices.Clone(s.values[topic])
 		return slices.Contains(values, value)
 	}, "%q", value)
 	return values

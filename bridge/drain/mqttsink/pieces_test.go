@@ -25,37 +25,37 @@ type batchingCentre struct {
 
 var errCut = errors.New("cut")
 
-func (p *batchingCentre) Publish(q *queue) error {
-	p.pending = nil
+func (b *batchingCentre) Publish(q *queue) error {
+	b.pending = nil
 	for r := range q.Records(context.Background()) {
 		if r != nil {
-			p.pending = append(p.pending, r.Offset)
+			b.pending = append(b.pending, r.Offset)
 		}
-		if r != nil && !r.Alone && (p.rng == nil || p.rng.IntN(8) > 0) {
+		if r != nil && !r.Alone && (b.rng == nil || b.rng.IntN(8) > 0) {
 			continue
 		}
-		if refused, err := p.answer(q); refused || err != nil {
+		if refused, err := b.answer(q); refused || err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (p *batchingCentre) answer(q *queue) (refused bool, err error) {
-	for _, offset := range p.pending {
+func (b *batchingCentre) answer(q *queue) (refused bool, err error) {
+	for _, offset := range b.pending {
 		switch {
-		case p.refused[offset]:
+		case b.refused[offset]:
 			refused = true
 			q.Refused(offset, &drain.Error{Reason: "DENIED", Own: true, Err: errors.New("denied")})
-		case p.cutsLeft > 0 && p.rng.IntN(20) == 0:
-			p.cutsLeft--
+		case b.cutsLeft > 0 && b.rng.IntN(20) == 0:
+			b.cutsLeft--
 			return refused, errCut
 		default:
-			p.got = append(p.got, offset)
+			b.got = append(b.got, offset)
 			q.Arrived(offset + 1)
 		}
 	}
-	p.pending = nil
+	b.pending = nil
 	return refused, nil
 }
 
@@ -75,20 +75,20 @@ func newFakeDrain(t *testing.T, to *batchingCentre) *fakeDrain {
 }
 
 // reopen closes the sender and opens another one, except at the end of the test.
-func (s *fakeDrain) reopen() {
-	if s.sender != nil {
-		s.sender.Close()
-		s.sink.queues.Wait()
+func (f *fakeDrain) reopen() {
+	if f.sender != nil {
+		f.sender.Close()
+		f.sink.queues.Wait()
 	}
-	if s.t.Context().Err() == nil {
-		s.sender = s.sink.startQueue(metadata.PartitionID{Stream: "s"}, s.to.Publish)
+	if f.t.Context().Err() == nil {
+		f.sender = f.sink.startQueue(metadata.PartitionID{Stream: "s"}, f.to.Publish)
 	}
 }
 
 // send sends one batch for each two successive offsets: from the first to the second, and so on. It returns
 // the offset behind the records that have arrived, and the first error.
-func (s *fakeDrain) send(offsets ...int64) (next int64, err error) {
-	s.t.Helper()
+func (f *fakeDrain) send(offsets ...int64) (next int64, err error) {
+	f.t.Helper()
 	results := make(chan error, len(offsets))
 	for i, to := range offsets[1:] {
 		from := offsets[i]
@@ -99,11 +99,11 @@ func (s *fakeDrain) send(offsets ...int64) (next int64, err error) {
 		b, _ := builder.AppendTo(nil, batch.NoProducer)
 		batch.Stamp(b, from, 1)
 		h, _ := batch.ParseHeader(b)
-		s.sender.Send(b, &h, int32(from), func(_ int64, err error) { results <- err })
+		f.sender.Send(b, &h, int32(from), func(_ int64, err error) { results <- err })
 	}
 	next = offsets[0]
 	for _, to := range offsets[1:] {
-		if e := await.Value(s.t, results, "a result"); e != nil && err == nil {
+		if e := await.Value(f.t, results, "a result"); e != nil && err == nil {
 			err = e
 		} else if err == nil {
 			next = to

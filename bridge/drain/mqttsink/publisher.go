@@ -26,60 +26,60 @@ type publisher struct {
 
 // Publish publishes the queue's records until one fails or the connection ends. It returns after all answers. The error is
 // about the first record that was neither acknowledged nor refused.
-func (l *publisher) Publish(q *queue) error {
-	ctx, stop := context.WithCancel(l.conn.ctx)
+func (p *publisher) Publish(q *queue) error {
+	ctx, stop := context.WithCancel(p.conn.ctx)
 	defer stop()
-	l.held = -1
+	p.held = -1
 	flights := make(chan *flight, InFlightMax)
 	var failed error
 	var answers sync.WaitGroup
-	answers.Go(func() { failed = l.handleAnswers(q, flights, stop) })
+	answers.Go(func() { failed = p.handleAnswers(q, flights, stop) })
 	for r := range q.Records(ctx) {
 		if r == nil {
-			l.conn.flush()
+			p.conn.flush()
 			continue
 		}
-		f, err := l.send(ctx, r)
+		f, err := p.send(ctx, r)
 		if err != nil {
 			break
 		}
 		if len(flights) == cap(flights) {
-			l.conn.flush()
+			p.conn.flush()
 		}
 		flights <- f
 		if f.mode == probe {
 			break
 		}
-		if f.mode == held && f.offset == l.held {
-			time.AfterFunc(l.conn.sink.timing.suspect, stop) // ends the wait for a later record
+		if f.mode == held && f.offset == p.held {
+			time.AfterFunc(p.conn.sink.timing.suspect, stop) // ends the wait for a later record
 		}
 	}
-	l.conn.flush()
+	p.conn.flush()
 	close(flights)
 	answers.Wait()
-	return cmp.Or(failed, context.Cause(l.conn.ctx))
+	return cmp.Or(failed, context.Cause(p.conn.ctx))
 }
 
 // send publishes a record, unless it came from the broker, is too large for it, or is held until a later one was sent. It
 // returns an error only when ctx ends.
-func (l *publisher) send(ctx context.Context, r *record) (f *flight, err error) {
-	c, s := l.conn, l.conn.sink
-	f = &flight{offset: r.Offset, topic: s.topicOf(l.partition, r.Key), answer: make(chan error, 1)}
+func (p *publisher) send(ctx context.Context, r *record) (f *flight, err error) {
+	c, s := p.conn, p.conn.sink
+	f = &flight{offset: r.Offset, topic: s.topicOf(p.partition, r.Key), answer: make(chan error, 1)}
 	if mqttmessage.IsFrom(&r.Record, s.cfg.URL) {
 		f.mode = omitted
 		f.answer <- nil
 		return f, nil
 	}
 	var cause error
-	if l.held >= 0 {
-		f.mode, cause = s.suspects.modeBehind(l.partition, l.held, r.Offset)
+	if p.held >= 0 {
+		f.mode, cause = s.suspects.modeBehind(p.partition, p.held, r.Offset)
 	} else {
-		f.mode, cause = s.suspects.mode(l.partition, r.Offset)
+		f.mode, cause = s.suspects.mode(p.partition, r.Offset)
 	}
 	switch f.mode {
 	case held:
-		if l.held < 0 {
-			l.held = r.Offset
+		if p.held < 0 {
+			p.held = r.Offset
 		}
 		f.answer <- cause
 		return f, nil
@@ -89,8 +89,8 @@ func (l *publisher) send(ctx context.Context, r *record) (f *flight, err error) 
 			return nil, err
 		}
 	}
-	p := l.message(r, f.topic, time.Now())
-	size := p.Size(c.version)
+	publish := p.message(r, f.topic, time.Now())
+	size := publish.Size(c.version)
 	if int64(size) > c.sizeMax {
 		f.answer <- &refusal{packet: packet.TypePuback, reason: packet.PacketTooLarge, text: fmt.Sprintf("%d bytes, its limit is %d", size, c.sizeMax)}
 		return f, nil
@@ -98,27 +98,27 @@ func (l *publisher) send(ctx context.Context, r *record) (f *flight, err error) 
 	if f.credit, err = c.window.acquire(ctx, size, r.Alone || f.mode != together); err != nil {
 		return nil, err
 	}
-	c.publish(p, f)
+	c.publish(publish, f)
 	return f, nil
 }
 
 // handleAnswers waits for the answers in the order of the records. It reports records that have arrived or were
 // refused to q. After a failure it calls stop. It returns when all records are answered or the connection has
 // ended. The error is about the first record that has neither arrived nor was refused.
-func (l *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func()) error {
-	suspects := &l.conn.sink.suspects
+func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func()) error {
+	suspects := &p.conn.sink.suspects
 	var first, last *flight // the first and the last record that failed
 	var failure error
 	for f := range flights {
-		err := l.conn.await(f)
+		err := p.conn.await(f)
 		if err != nil && f.mode != held {
 			stop()
 		}
-		l.conn.window.release(f.credit) // after stop, or the next record could be sent
+		p.conn.window.release(f.credit) // after stop, or the next record could be sent
 		switch refused, _ := err.(*refusal); {
 		case err == nil:
 			if f.mode != omitted {
-				suspects.arrived(l.partition, f.offset, first == nil)
+				suspects.arrived(p.partition, f.offset, first == nil)
 			}
 			if first == nil { // otherwise it is sent again, behind the failed one
 				q.Arrived(f.offset + 1)
@@ -134,7 +134,7 @@ func (l *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 	if first == nil || first.mode == held {
 		return failure
 	}
-	err := l.classify(first, last.offset, failure)
+	err := p.classify(first, last.offset, failure)
 	if refused, ok := errors.AsType[*drain.Error](err); ok {
 		q.Refused(first.offset, refused)
 	}
@@ -143,11 +143,11 @@ func (l *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 
 // classify returns the error for a failure that ended the connection, or that does not show whether the broker will
 // ever take the record f. last is the offset of the last record that failed. It updates the suspects.
-func (l *publisher) classify(f *flight, last int64, failure error) error {
-	suspects := &l.conn.sink.suspects
-	reason, kind, exact := l.interpret(f, failure)
+func (p *publisher) classify(f *flight, last int64, failure error) error {
+	suspects := &p.conn.sink.suspects
+	reason, kind, exact := p.interpret(f, failure)
 	if exact {
-		if retry.HungUp(failure) && l.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
+		if retry.HungUp(failure) && p.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
 			failure = fmt.Errorf(`a nats-server needs space = "%%20" in [uplink.mqtt]; %w`, failure)
 		}
 		failure = f.describe(failure)
@@ -156,17 +156,17 @@ func (l *publisher) classify(f *flight, last int64, failure error) error {
 	case kind == temporary:
 		return failure
 	case !exact:
-		suspects.add(l.partition, f.offset, last, kind == permanent)
+		suspects.add(p.partition, f.offset, last, kind == permanent)
 		return failure
 	case kind == permanent:
 		return &drain.Error{Reason: reason, Own: true, Err: failure}
 	}
-	return suspects.addFailure(l.partition, f.offset, reason, failure)
+	return suspects.addFailure(p.partition, f.offset, reason, failure)
 }
 
 // interpret returns name and meaning of a failure. exact is true if the failure is about f, not about another record.
-func (l *publisher) interpret(f *flight, failure error) (reason string, kind meaning, exact bool) {
-	c := l.conn
+func (p *publisher) interpret(f *flight, failure error) (reason string, kind meaning, exact bool) {
+	c := p.conn
 	if e, ok := errors.AsType[*refusal](failure); ok {
 		return e.name(), answers[e.reason].meaning, e.packet != packet.TypeDisconnect || c.isAlone()
 	}

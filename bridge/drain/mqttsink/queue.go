@@ -285,25 +285,25 @@ const rememberedMax = 4096
 
 // remember stores that the centre has the records from a place up to offset next. If there are rememberedMax places,
 // it drops them all, and their records may be sent again.
-func (s *places) remember(at place, next int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (p *places) remember(at place, next int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if next < at.offset {
-		delete(s.arrived, at)
+		delete(p.arrived, at)
 		return
 	}
-	if _, known := s.arrived[at]; !known && len(s.arrived) >= rememberedMax {
-		clear(s.arrived)
+	if _, known := p.arrived[at]; !known && len(p.arrived) >= rememberedMax {
+		clear(p.arrived)
 	}
-	if s.arrived == nil {
-		s.arrived = map[place]int64{}
+	if p.arrived == nil {
+		p.arrived = map[place]int64{}
 	}
-	s.arrived[at] = next
+	p.arrived[at] = next
 }
 
-func (s *places) recall(at place) (next int64, known bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	next, known = s.arrived[at]
+func (p *places) recall(at place) (next int64, known bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	next, known = p.arrived[at]
 	return next, known
 }

@@ -113,24 +113,24 @@ func (h *hours) markUp(wall time.Time) {
 }
 
 // count adds n bytes to the day. n is negative for bytes that were counted and not sent.
-func (g *Limiter) count(n int64) {
-	h := &g.hours
+func (l *Limiter) count(n int64) {
+	h := &l.hours
 	h.memory.Used = max(0, h.memory.Used+n)
 	if !h.clockSet {
 		h.unsetBytes = max(0, h.unsetBytes+n)
 	}
-	g.saveLater()
+	l.saveLater()
 }
 
 // saveLater starts the timer for a save if the Memory has changed enough.
-func (g *Limiter) saveLater() {
-	h := &g.hours
-	if g.cfg.Save == nil || h.saving != nil || g.closed {
+func (l *Limiter) saveLater() {
+	h := &l.hours
+	if l.cfg.Save == nil || h.saving != nil || l.closed {
 		return
 	}
-	counted := g.cfg.DailyBytes > 0 && (h.memory.Used != h.saved.Used || h.memory.Day != h.saved.Day)
-	if counted || h.unsetSaveDue(&g.cfg) || h.memory.UpAt.Sub(h.saved.UpAt).Abs() >= upSaveInterval {
-		h.saving = time.AfterFunc(SaveInterval, func() { g.save(false) })
+	counted := l.cfg.DailyBytes > 0 && (h.memory.Used != h.saved.Used || h.memory.Day != h.saved.Day)
+	if counted || h.unsetSaveDue(&l.cfg) || h.memory.UpAt.Sub(h.saved.UpAt).Abs() >= upSaveInterval {
+		h.saving = time.AfterFunc(SaveInterval, func() { l.save(false) })
 	}
 }
 
@@ -140,29 +140,29 @@ func (h *hours) unsetSaveDue(c *Config) bool {
 }
 
 // save calls Config.Save if the Memory has changed.
-func (g *Limiter) save(closing bool) {
-	g.saving.Lock()
-	defer g.saving.Unlock()
-	g.mu.Lock()
-	if g.closed && !closing {
-		g.mu.Unlock()
+func (l *Limiter) save(closing bool) {
+	l.saving.Lock()
+	defer l.saving.Unlock()
+	l.mu.Lock()
+	if l.closed && !closing {
+		l.mu.Unlock()
 		return
 	}
-	h := &g.hours
+	h := &l.hours
 	if h.saving != nil {
 		h.saving.Stop()
 		h.saving = nil
 	}
 	m := h.memory
-	durable := g.cfg.DailyBytes > 0 && (m.Used-h.durableUsed)*durableShare >= g.cfg.DailyBytes || h.unsetSaveDue(&g.cfg)
-	if g.cfg.Save == nil || m == h.saved {
-		g.mu.Unlock()
+	durable := l.cfg.DailyBytes > 0 && (m.Used-h.durableUsed)*durableShare >= l.cfg.DailyBytes || h.unsetSaveDue(&l.cfg)
+	if l.cfg.Save == nil || m == h.saved {
+		l.mu.Unlock()
 		return
 	}
 	if durable {
 		h.durableUsed, h.durableUnset = m.Used, m.ClockUnset
 	}
 	h.saved = m
-	g.mu.Unlock()
-	g.cfg.Save(m, durable)
+	l.mu.Unlock()
+	l.cfg.Save(m, durable)
 }

@@ -77,8 +77,8 @@ func (f *maxFilter) get() float64 {
 }
 
 // addInflight counts a batch that is granted.
-func (g *Limiter) addInflight(p *Pass, now time.Time) {
-	f := &g.inflight
+func (l *Limiter) addInflight(p *Pass, now time.Time) {
+	f := &l.inflight
 	if f.bytes == 0 {
 		f.deliveredAt = now // the idle time before must not lower the rate
 	}
@@ -91,8 +91,8 @@ func (g *Limiter) addInflight(p *Pass, now time.Time) {
 }
 
 // removeInflight ends the count of a batch. If it was answered, it is a sample of the link's speed.
-func (g *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
-	f := &g.inflight
+func (l *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
+	f := &l.inflight
 	f.bytes -= int64(p.bytes)
 	p.class.unanswered -= int64(p.bytes)
 	if p.class.Backfill {
@@ -118,12 +118,12 @@ func (g *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
 }
 
 // limit returns how many bytes of the backlog keep the link busy; 0: not known.
-func (f *inflight) limit() int64 {
-	return int64(min(inflightMax, f.rate.get()*(inflightSlack.Seconds()-f.negativeRTT.get())))
+func (i *inflight) limit() int64 {
+	return int64(min(inflightMax, i.rate.get()*(inflightSlack.Seconds()-i.negativeRTT.get())))
 }
 
 // heldBack reports whether a class has to wait for answers.
-func (g *Limiter) heldBack(c *class) bool {
-	f := &g.inflight
-	return g.cfg.LiveFirst && c.Backfill && f.backfill > 0 && (f.probeRTT || f.backfill >= f.limit())
+func (l *Limiter) heldBack(c *class) bool {
+	f := &l.inflight
+	return l.cfg.LiveFirst && c.Backfill && f.backfill > 0 && (f.probeRTT || f.backfill >= f.limit())
 }

@@ -123,89 +123,89 @@ func New(c Config) *Limiter {
 }
 
 // Close saves the Memory. After it the limiter neither grants nor saves.
-func (g *Limiter) Close() {
-	if g == nil {
+func (l *Limiter) Close() {
+	if l == nil {
 		return
 	}
-	g.mu.Lock()
-	g.closed = true
-	if g.timer != nil {
-		g.timer.Stop()
+	l.mu.Lock()
+	l.closed = true
+	if l.timer != nil {
+		l.timer.Stop()
 	}
-	g.mu.Unlock()
-	g.save(true)
+	l.mu.Unlock()
+	l.save(true)
 }
 
 // serve grants all batches that may leave now, and sets the timer for the others.
-func (g *Limiter) serve(now time.Time) {
-	g.refill(now)
-	for g.isOpen(now) {
-		c := g.next()
+func (l *Limiter) serve(now time.Time) {
+	l.refill(now)
+	for l.isOpen(now) {
+		c := l.next()
 		if c == nil {
 			break
 		}
-		g.grant(c.pop(), now)
+		l.grant(c.pop(), now)
 	}
-	g.setTimer(now)
+	l.setTimer(now)
 }
 
 // isOpen reports whether schedule, daily budget and ramp allow to send.
-func (g *Limiter) isOpen(now time.Time) bool {
-	return !g.closed && g.hours.open(&g.cfg) && !g.ramp.delays(now)
+func (l *Limiter) isOpen(now time.Time) bool {
+	return !l.closed && l.hours.open(&l.cfg) && !l.ramp.delays(now)
 }
 
 // poll reads the wall clock, the byte counts of the link and the state of the uplink. Unless force is
 // set, it does so at most once in pollInterval.
-func (g *Limiter) poll(now time.Time, force bool) {
-	if !force && now.Sub(g.polledAt) < pollInterval {
+func (l *Limiter) poll(now time.Time, force bool) {
+	if !force && now.Sub(l.polledAt) < pollInterval {
 		return
 	}
-	g.polledAt = now
-	wall := g.cfg.Now()
-	g.hours.update(&g.cfg, wall, now)
-	g.refill(now)
-	g.chargeWire()
-	if g.cfg.Uplink != nil {
-		if since, up := g.cfg.Uplink(); up {
-			outage := g.ramp.markUp(since, wall, g.hours.clockSet)
-			g.rampAfter(outage, now)
-			g.hours.markUp(wall)
+	l.polledAt = now
+	wall := l.cfg.Now()
+	l.hours.update(&l.cfg, wall, now)
+	l.refill(now)
+	l.chargeWire()
+	if l.cfg.Uplink != nil {
+		if since, up := l.cfg.Uplink(); up {
+			outage := l.ramp.markUp(since, wall, l.hours.clockSet)
+			l.rampAfter(outage, now)
+			l.hours.markUp(wall)
 		}
 	}
-	g.saveLater()
+	l.saveLater()
 }
 
 // Poll polls the wall clock and the uplink, as Ask does. Call Poll about every 5 s, so that the limiter notices changes
 // while no partition sends.
-func (g *Limiter) Poll() {
-	if g == nil {
+func (l *Limiter) Poll() {
+	if l == nil {
 		return
 	}
 	now := time.Now()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.poll(now, true)
-	g.serve(now)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.poll(now, true)
+	l.serve(now)
 }
 
 // untilOpen returns how long the limiter stays closed; 0: not known.
-func (g *Limiter) untilOpen(now time.Time) time.Duration {
-	d := max(0, g.ramp.startAt.Sub(now))
-	if at := g.hours.reopensAt(&g.cfg); !at.IsZero() {
-		d = max(d, at.Sub(g.cfg.Now()), timerMin)
+func (l *Limiter) untilOpen(now time.Time) time.Duration {
+	d := max(0, l.ramp.startAt.Sub(now))
+	if at := l.hours.reopensAt(&l.cfg); !at.IsZero() {
+		d = max(d, at.Sub(l.cfg.Now()), timerMin)
 	}
 	return d
 }
 
 // setTimer sets the timer to the next moment at which a waiting batch may leave.
-func (g *Limiter) setTimer(now time.Time) {
-	if g.closed || !g.anyWaiting() {
+func (l *Limiter) setTimer(now time.Time) {
+	if l.closed || !l.anyWaiting() {
 		return
 	}
 	var d time.Duration
-	if g.isOpen(now) {
-		d = g.untilRefilled()
-		if step := g.ramp.untilStep(now); step > 0 && (d == 0 || step < d) {
+	if l.isOpen(now) {
+		d = l.untilRefilled()
+		if step := l.ramp.untilStep(now); step > 0 && (d == 0 || step < d) {
 			d = step
 		}
 		if d == 0 {
@@ -213,14 +213,14 @@ func (g *Limiter) setTimer(now time.Time) {
 		}
 	} else {
 		d = recheckInterval
-		if until := g.untilOpen(now); until > 0 {
+		if until := l.untilOpen(now); until > 0 {
 			d = min(d, until)
 		}
 	}
 	d = max(d, timerMin)
-	if g.timer == nil {
-		g.timer = time.AfterFunc(d, g.Poll)
+	if l.timer == nil {
+		l.timer = time.AfterFunc(d, l.Poll)
 	} else {
-		g.timer.Reset(d)
+		l.timer.Reset(d)
 	}
 }

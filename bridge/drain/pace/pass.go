@@ -31,17 +31,17 @@ var closedChan = func() chan struct{} {
 var nilLimiterPass = &Pass{granted: closedChan}
 
 // Ask requests n bytes. Each Pass must be ended with Done, Lost or Cancel.
-func (g *Limiter) Ask(c Class, n int) *Pass {
-	if g == nil {
+func (l *Limiter) Ask(c Class, n int) *Pass {
+	if l == nil {
 		return nilLimiterPass
 	}
 	now := time.Now()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	p := &Pass{limiter: g, class: g.class(c), bytes: n}
-	g.poll(now, false)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := &Pass{limiter: l, class: l.class(c), bytes: n}
+	l.poll(now, false)
 	p.class.push(p)
-	g.serve(now)
+	l.serve(now)
 	if p.state == granted {
 		p.granted = closedChan
 	} else {
@@ -86,13 +86,13 @@ func (p *Pass) end(answered, unsent bool) {
 	g.serve(now)
 }
 
-func (g *Limiter) grant(p *Pass, now time.Time) {
-	g.charge(p.class, p.bytes)
-	g.addInflight(p, now)
-	g.count(int64(p.bytes))
+func (l *Limiter) grant(p *Pass, now time.Time) {
+	l.charge(p.class, p.bytes)
+	l.addInflight(p, now)
+	l.count(int64(p.bytes))
 	p.class.sent += int64(p.bytes)
 	p.class.recent += float64(p.bytes)
-	g.wire.excess -= int64(p.bytes)
+	l.wire.excess -= int64(p.bytes)
 	p.state = granted
 	if p.granted != nil {
 		close(p.granted)
@@ -100,9 +100,9 @@ func (g *Limiter) grant(p *Pass, now time.Time) {
 }
 
 // refund reverses the charge for bytes that were not sent.
-func (g *Limiter) refund(p *Pass) {
+func (l *Limiter) refund(p *Pass) {
 	p.class.deficit -= float64(p.bytes)
 	p.class.sent -= int64(p.bytes)
-	g.wire.excess += int64(p.bytes)
-	g.count(-int64(p.bytes))
+	l.wire.excess += int64(p.bytes)
+	l.count(-int64(p.bytes))
 }

@@ -47,28 +47,28 @@ func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
 
 // Up reports to the limiter that the uplink is up again, after an outage of this length. With
 // Config.Uplink this call is not needed.
-func (g *Limiter) Up(outage time.Duration) {
-	if g == nil {
+func (l *Limiter) Up(outage time.Duration) {
+	if l == nil {
 		return
 	}
 	now := time.Now()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.refill(now)
-	g.rampAfter(outage, now)
-	g.serve(now)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.refill(now)
+	l.rampAfter(outage, now)
+	l.serve(now)
 }
 
 // rampAfter starts a ramp-up if the outage was long.
-func (g *Limiter) rampAfter(outage time.Duration, now time.Time) {
-	if !g.cfg.RampUp || outage < RampAfter {
+func (l *Limiter) rampAfter(outage time.Duration, now time.Time) {
+	if !l.cfg.RampUp || outage < RampAfter {
 		return
 	}
-	random := g.cfg.Rand
+	random := l.cfg.Rand
 	if random == nil {
 		random = func(max time.Duration) time.Duration { return rand.N(max) }
 	}
-	r := &g.ramp
+	r := &l.ramp
 	r.startAt = now.Add(random(RampDelayMax))
 	r.rate, r.next = RampStart, r.startAt.Add(RampStep)
 }
@@ -96,8 +96,8 @@ func (r *ramp) untilStep(now time.Time) time.Duration {
 }
 
 // rate returns the current cap, in bytes per second; 0: none.
-func (g *Limiter) rate() int64 {
-	limit, ramp := g.cfg.BytesPerSecond, g.ramp.rate
+func (l *Limiter) rate() int64 {
+	limit, ramp := l.cfg.BytesPerSecond, l.ramp.rate
 	if limit == 0 || ramp > 0 && ramp < limit {
 		return ramp
 	}

@@ -18,19 +18,19 @@ type class struct {
 	unanswered int64   // bytes granted and not answered
 }
 
-func (g *Limiter) class(c Class) *class {
-	if k := g.classes[c]; k != nil {
+func (l *Limiter) class(c Class) *class {
+	if k := l.classes[c]; k != nil {
 		return k
 	}
-	if len(g.classes) >= ClassesMax {
-		return g.order[0]
+	if len(l.classes) >= ClassesMax {
+		return l.order[0]
 	}
-	k := &class{Class: c, weight: float64(max(1, g.cfg.Weights[c.Lane])), start: g.virtual}
+	k := &class{Class: c, weight: float64(max(1, l.cfg.Weights[c.Lane])), start: l.virtual}
 	if c.Backfill {
 		k.weight *= BackfillShare
 	}
-	g.classes[c] = k
-	g.order = append(g.order, k)
+	l.classes[c] = k
+	l.order = append(l.order, k)
 	return k
 }
 
@@ -53,17 +53,17 @@ func (c *class) remove(p *Pass) {
 	}
 }
 
-func (g *Limiter) anyWaiting() bool {
-	return slices.ContainsFunc(g.order, func(c *class) bool { return len(c.queue) > 0 })
+func (l *Limiter) anyWaiting() bool {
+	return slices.ContainsFunc(l.order, func(c *class) bool { return len(c.queue) > 0 })
 }
 
 // next returns the class that may send next; nil: none. If several may send, it is the one with the
 // earliest virtual start: start-time fair queueing (Goyal, Vin and Cheng, 1996). Without a cap there
 // are no deficits, and this order alone divides the link.
-func (g *Limiter) next() *class {
+func (l *Limiter) next() *class {
 	var best *class
-	for _, c := range g.order {
-		if len(c.queue) > 0 && (c.deficit < deficitMin || g.rate() == 0) && !g.heldBack(c) && (best == nil || c.start < best.start) {
+	for _, c := range l.order {
+		if len(c.queue) > 0 && (c.deficit < deficitMin || l.rate() == 0) && !l.heldBack(c) && (best == nil || c.start < best.start) {
 			best = c
 		}
 	}
@@ -71,28 +71,28 @@ func (g *Limiter) next() *class {
 }
 
 // charge takes n bytes from the unused part of the cap, and the rest from the class's bucket.
-func (g *Limiter) charge(c *class, n int) {
-	g.virtual = max(g.virtual, c.start)
-	c.start = g.virtual + float64(n)/c.weight
-	if g.rate() == 0 {
+func (l *Limiter) charge(c *class, n int) {
+	l.virtual = max(l.virtual, c.start)
+	c.start = l.virtual + float64(n)/c.weight
+	if l.rate() == 0 {
 		return
 	}
-	free := min(g.unused, float64(n))
-	g.unused -= free
+	free := min(l.unused, float64(n))
+	l.unused -= free
 	c.deficit += float64(n) - free
 }
 
 // refill divides the cap's bytes since the last call among the buckets.
-func (g *Limiter) refill(now time.Time) {
-	elapsed := now.Sub(g.refilledAt)
-	g.refilledAt = now
-	rate := float64(g.rate()) // before the ramp's next step
-	g.ramp.advance(now, g.cfg.BytesPerSecond)
-	if g.rate() == 0 {
-		for _, c := range g.order {
+func (l *Limiter) refill(now time.Time) {
+	elapsed := now.Sub(l.refilledAt)
+	l.refilledAt = now
+	rate := float64(l.rate()) // before the ramp's next step
+	l.ramp.advance(now, l.cfg.BytesPerSecond)
+	if l.rate() == 0 {
+		for _, c := range l.order {
 			c.deficit = 0
 		}
-		g.unused = 0
+		l.unused = 0
 		return
 	}
 	burst := rate * BurstTime.Seconds()
@@ -100,19 +100,19 @@ func (g *Limiter) refill(now time.Time) {
 	// Each round refills all buckets by weight, until one is full. The next round divides the rest
 	// among the others.
 	for range ClassesMax {
-		sum, least := g.demand(burst)
+		sum, least := l.demand(burst)
 		if sum == 0 || budget < deficitMin {
 			break
 		}
 		bytes := min(budget, least*sum)
-		for _, c := range g.order {
+		for _, c := range l.order {
 			if c.room(burst) > 0 {
 				c.deficit -= bytes * c.weight / sum
 			}
 		}
 		budget -= bytes
 	}
-	g.unused = min(g.unused+budget, burst)
+	l.unused = min(l.unused+budget, burst)
 }
 
 // room returns how many bytes the bucket can take. While the class waits, its bucket may hold up to
@@ -130,8 +130,8 @@ func (c *class) room(burst float64) float64 {
 
 // demand returns the sum of the weights of all classes with room in their buckets, and the least room
 // per weight among them.
-func (g *Limiter) demand(burst float64) (sum, least float64) {
-	for _, c := range g.order {
+func (l *Limiter) demand(burst float64) (sum, least float64) {
+	for _, c := range l.order {
 		if room := c.room(burst); room > 0 {
 			if sum == 0 || room/c.weight < least {
 				least = room / c.weight
@@ -144,12 +144,12 @@ func (g *Limiter) demand(burst float64) (sum, least float64) {
 
 // untilRefilled returns how long it takes until the next class is without a deficit, if the shares stay
 // as they are; 0: no class has one.
-func (g *Limiter) untilRefilled() time.Duration {
-	rate := float64(g.rate())
+func (l *Limiter) untilRefilled() time.Duration {
+	rate := float64(l.rate())
 	if rate == 0 {
 		return 0
 	}
-	_, least := g.demand(0)
-	sum, _ := g.demand(rate * BurstTime.Seconds()) // refill divides the cap among these
+	_, least := l.demand(0)
+	sum, _ := l.demand(rate * BurstTime.Seconds()) // refill divides the cap among these
 	return time.Duration(min(least*sum/rate, recheckInterval.Seconds()) * float64(time.Second))
 }

@@ -44,31 +44,31 @@ func (s *Status) Limits() bool {
 func (s *Status) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
 
 // Status returns the state of the limiter. A nil Limiter is open.
-func (g *Limiter) Status() Status {
-	if g == nil {
+func (l *Limiter) Status() Status {
+	if l == nil {
 		return Status{Open: true}
 	}
 	now := time.Now()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.poll(now, true)
-	g.serve(now)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.poll(now, true)
+	l.serve(now)
 	s := Status{
-		Open: g.isOpen(now), ClockUnset: !g.hours.clockSet,
-		BytesToday: g.hours.memory.Used, DailyBytes: g.cfg.DailyBytes,
-		BytesPerSecond: g.rate(), Ramping: g.ramp.rate > 0,
-		Unanswered: g.inflight.bytes,
+		Open: l.isOpen(now), ClockUnset: !l.hours.clockSet,
+		BytesToday: l.hours.memory.Used, DailyBytes: l.cfg.DailyBytes,
+		BytesPerSecond: l.rate(), Ramping: l.ramp.rate > 0,
+		Unanswered: l.inflight.bytes,
 	}
-	for _, w := range g.cfg.Schedule {
+	for _, w := range l.cfg.Schedule {
 		s.Schedule = append(s.Schedule, w.String())
 	}
 	if !s.Open {
-		s.Why, s.Until = g.why(now)
+		s.Why, s.Until = l.why(now)
 	}
-	if g.cfg.LiveFirst {
-		s.BackfillMax = g.inflight.limit()
+	if l.cfg.LiveFirst {
+		s.BackfillMax = l.inflight.limit()
 	}
-	for _, c := range g.order {
+	for _, c := range l.order {
 		s.Classes = append(s.Classes, ClassStatus{
 			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Waiting: c.waiting, Unanswered: c.unanswered, Sent: c.sent,
 		})
@@ -77,14 +77,14 @@ func (g *Limiter) Status() Status {
 }
 
 // why returns the reason why the limiter is closed, and when it opens; the zero time: not known.
-func (g *Limiter) why(now time.Time) (string, time.Time) {
-	switch h := &g.hours; {
+func (l *Limiter) why(now time.Time) (string, time.Time) {
+	switch h := &l.hours; {
 	case !h.inside:
-		return ClosedHours, h.reopensAt(&g.cfg)
-	case h.spent(&g.cfg):
-		return ClosedBudget, h.reopensAt(&g.cfg)
-	case g.ramp.delays(now):
-		return ClosedRamp, g.cfg.Now().Add(g.ramp.startAt.Sub(now))
+		return ClosedHours, h.reopensAt(&l.cfg)
+	case h.spent(&l.cfg):
+		return ClosedBudget, h.reopensAt(&l.cfg)
+	case l.ramp.delays(now):
+		return ClosedRamp, l.cfg.Now().Add(l.ramp.startAt.Sub(now))
 	}
 	return "", time.Time{} // after Close
 }

@@ -11,35 +11,35 @@ type wire struct {
 }
 
 // chargeWire charges the bytes that went over the link since the last call.
-func (g *Limiter) chargeWire() {
-	if g.cfg.Wire == nil {
+func (l *Limiter) chargeWire() {
+	if l.cfg.Wire == nil {
 		return
 	}
-	w := &g.wire
-	written, read := g.cfg.Wire()
+	w := &l.wire
+	written, read := l.cfg.Wire()
 	w.excess += written - w.written
-	g.count(read - w.read)
+	l.count(read - w.read)
 	w.written, w.read = written, read
 	switch {
 	case w.excess > 0:
-		g.chargeRecent(float64(w.excess))
-	case w.excess == 0 || g.inflight.bytes > 0:
+		l.chargeRecent(float64(w.excess))
+	case w.excess == 0 || l.inflight.bytes > 0:
 		return // granted bytes may still be written
 	}
-	g.count(w.excess)
+	l.count(w.excess)
 	w.excess = 0
 }
 
 // chargeRecent divides a charge of n bytes among the classes, in proportion to their recent bytes.
-func (g *Limiter) chargeRecent(n float64) {
+func (l *Limiter) chargeRecent(n float64) {
 	sum := 0.0
-	for _, c := range g.order {
+	for _, c := range l.order {
 		sum += c.recent
 	}
-	if sum == 0 || g.rate() == 0 {
+	if sum == 0 || l.rate() == 0 {
 		return
 	}
-	for _, c := range g.order {
+	for _, c := range l.order {
 		c.deficit += n * c.recent / sum
 		c.recent /= 2
 	}

@@ -155,12 +155,12 @@ func TestPiecesHaveEachRecordOnce(t *testing.T) {
 }
 
 // drain makes pieces of the whole log, and checks their records.
-func (f *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
+func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 	t.Helper()
 	var next int64
 	var damaged []int64
 	sent := 0
-	for run := f.run; len(run) > 0; {
+	for run := l.run; len(run) > 0; {
 		s.Correct(run)
 		one, rest, err := batch.Next(run)
 		if err != nil {
@@ -185,34 +185,34 @@ func (f *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 		if _, err := batch.Verify(p.Bytes); err != nil {
 			damaged = append(damaged, p.Header.BaseOffset) // the centre detects it
 		} else {
-			f.checkRecords(t, &p, &o)
+			l.checkRecords(t, &p, &o)
 			sent += int(p.Header.Count)
 		}
 		next, run = p.Header.NextOffset(), run[p.Used:]
 	}
-	if !slices.Equal(damaged, f.damaged) {
-		t.Fatalf("got damaged batches %v, want %v", damaged, f.damaged)
+	if !slices.Equal(damaged, l.damaged) {
+		t.Fatalf("got damaged batches %v, want %v", damaged, l.damaged)
 	}
-	if sent != len(f.records) {
-		t.Fatalf("the pieces have %d records, want %d", sent, len(f.records))
+	if sent != len(l.records) {
+		t.Fatalf("the pieces have %d records, want %d", sent, len(l.records))
 	}
 }
 
 // checkRecords compares the records of a piece with the stored ones.
-func (f *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
+func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 	t.Helper()
 	got := decode(t, p.Bytes)
 	var shift int64
 	if o.Newest != 0 {
 		latest := int64(0)
 		for _, r := range got {
-			latest = max(latest, f.records[r.Offset].Timestamp)
+			latest = max(latest, l.records[r.Offset].Timestamp)
 		}
 		shift = o.Newest - latest
 	}
 	var want []batch.Record
 	for i := range got {
-		r := f.records[p.Header.BaseOffset+int64(i)]
+		r := l.records[p.Header.BaseOffset+int64(i)]
 		w := r.Record
 		var extra []batch.RecordHeader
 		if o.Identified {

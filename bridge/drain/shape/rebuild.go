@@ -53,9 +53,9 @@ type workers struct {
 	pool sync.Pool
 }
 
-func (p *workers) init(r *Rebatch) {
-	p.lent = make(chan struct{}, WorkersMax)
-	p.pool.New = func() any {
+func (ws *workers) init(r *Rebatch) {
+	ws.lent = make(chan struct{}, WorkersMax)
+	ws.pool.New = func() any {
 		w := &worker{}
 		if r != nil {
 			w.level = r.Level
@@ -64,12 +64,12 @@ func (p *workers) init(r *Rebatch) {
 	}
 }
 
-func (p *workers) get() *worker {
-	p.lent <- struct{}{}
-	return p.pool.Get().(*worker)
+func (ws *workers) get() *worker {
+	ws.lent <- struct{}{}
+	return ws.pool.Get().(*worker)
 }
 
-func (p *workers) put(w *worker) {
+func (ws *workers) put(w *worker) {
 	w.builder.Reset()
 	w.reader.Forget(outBytesKept)
 	w.raw = batch.Raw{}
@@ -79,8 +79,8 @@ func (p *workers) put(w *worker) {
 	if cap(w.envelopes.record) > outBytesKept {
 		w.envelopes = envelopes{}
 	}
-	p.pool.Put(w)
-	<-p.lent
+	ws.pool.Put(w)
+	<-ws.lent
 }
 
 // rebuild builds a batch from the first n stored batches of run, or fewer. It begins with the record at o.From. first is

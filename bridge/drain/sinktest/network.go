@@ -109,47 +109,47 @@ func Buffered(nc net.Conn, delay time.Duration) net.Conn {
 }
 
 // Close ends the connection when the bytes that were written before have arrived.
-func (s *buffered) Close() error {
-	s.once.Do(func() {
-		close(s.done)
-		s.out <- chunk{at: time.Now().Add(s.delay), err: net.ErrClosed}
+func (bu *buffered) Close() error {
+	bu.once.Do(func() {
+		close(bu.done)
+		bu.out <- chunk{at: time.Now().Add(bu.delay), err: net.ErrClosed}
 	})
 	return nil
 }
 
-func (s *buffered) SetDeadline(t time.Time) error    { return s.SetReadDeadline(t) }
-func (s *buffered) SetWriteDeadline(time.Time) error { return nil }
+func (bu *buffered) SetDeadline(t time.Time) error    { return bu.SetReadDeadline(t) }
+func (bu *buffered) SetWriteDeadline(time.Time) error { return nil }
 
-func (s *buffered) Write(b []byte) (int, error) {
+func (bu *buffered) Write(b []byte) (int, error) {
 	select {
-	case <-s.done:
+	case <-bu.done:
 		return 0, net.ErrClosed
 	default:
-		s.out <- chunk{b: bytes.Clone(b), at: time.Now().Add(s.delay)}
+		bu.out <- chunk{b: bytes.Clone(b), at: time.Now().Add(bu.delay)}
 		return len(b), nil
 	}
 }
 
-func (s *buffered) send() {
-	defer s.Conn.Close()
-	for p := range s.out {
+func (bu *buffered) send() {
+	defer bu.Conn.Close()
+	for p := range bu.out {
 		time.Sleep(time.Until(p.at))
 		if p.err != nil {
 			return
 		}
-		if _, err := s.Conn.Write(p.b); err != nil {
+		if _, err := bu.Conn.Write(p.b); err != nil {
 			return
 		}
 	}
 }
 
-func (s *buffered) receive() {
+func (bu *buffered) receive() {
 	buf := make([]byte, 32<<10)
 	for {
-		n, err := s.Conn.Read(buf)
+		n, err := bu.Conn.Read(buf)
 		select {
-		case s.in <- chunk{bytes.Clone(buf[:n]), time.Now().Add(s.delay), err}:
-		case <-s.done:
+		case bu.in <- chunk{bytes.Clone(buf[:n]), time.Now().Add(bu.delay), err}:
+		case <-bu.done:
 			return
 		}
 		if err != nil {
@@ -158,20 +158,20 @@ func (s *buffered) receive() {
 	}
 }
 
-func (s *buffered) Read(b []byte) (int, error) {
-	for len(s.rest) == 0 {
+func (bu *buffered) Read(b []byte) (int, error) {
+	for len(bu.rest) == 0 {
 		select {
-		case p := <-s.in:
+		case p := <-bu.in:
 			time.Sleep(time.Until(p.at))
 			if p.err != nil && len(p.b) == 0 {
 				return 0, p.err
 			}
-			s.rest = p.b
-		case <-s.done:
+			bu.rest = p.b
+		case <-bu.done:
 			return 0, net.ErrClosed
 		}
 	}
-	n := copy(b, s.rest)
-	s.rest = s.rest[n:]
+	n := copy(b, bu.rest)
+	bu.rest = bu.rest[n:]
 	return n, nil
 }

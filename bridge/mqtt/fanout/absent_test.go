@@ -26,28 +26,28 @@ type inbox struct {
 	all []string
 }
 
-func (b *inbox) Deliver(m *message.Message, _ Delivery) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.all = append(b.all, string(m.Payload))
+func (i *inbox) Deliver(m *message.Message, _ Delivery) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.all = append(i.all, string(m.Payload))
 	return true
 }
 
-func (b *inbox) Flush() {}
+func (i *inbox) Flush() {}
 
 // wantPayloads waits 10 s, and checks the payloads that were delivered since the last call.
 // payloads is sorted.
-func (b *inbox) wantPayloads(t *testing.T, event string, payloads ...string) {
+func (i *inbox) wantPayloads(t *testing.T, event string, payloads ...string) {
 	t.Helper()
 	time.Sleep(10 * time.Second)
 	synctest.Wait()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	slices.Sort(b.all)
-	if !slices.Equal(b.all, payloads) {
-		t.Errorf("%s: got %v, want %v", event, b.all, payloads)
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	slices.Sort(i.all)
+	if !slices.Equal(i.all, payloads) {
+		t.Errorf("%s: got %v, want %v", event, i.all, payloads)
 	}
-	b.all = nil
+	i.all = nil
 }
 
 // fakeSite has the logs of all partitions. Some can be made absent.

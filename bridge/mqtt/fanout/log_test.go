@@ -118,23 +118,23 @@ func newTestIndex() *testIndex {
 	return &testIndex{last: map[string]*message.Message{}, known: map[metadata.PartitionID]int64{}}
 }
 
-func (x *testIndex) From(p metadata.PartitionID) int64 {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.known[p]
+func (i *testIndex) From(p metadata.PartitionID) int64 {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.known[p]
 }
 
-func (x *testIndex) Observe(m *message.Message) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.known[m.Partition] = m.Offset + 1
-	x.last[m.Topic] = m
+func (i *testIndex) Observe(m *message.Message) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.known[m.Partition] = m.Offset + 1
+	i.last[m.Topic] = m
 }
 
-func (x *testIndex) Match(filter string) (topics []string) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for topic := range x.last {
+func (i *testIndex) Match(filter string) (topics []string) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	for topic := range i.last {
 		if packet.Match(filter, topic) {
 			topics = append(topics, topic)
 		}
@@ -142,10 +142,10 @@ func (x *testIndex) Match(filter string) (topics []string) {
 	return topics
 }
 
-func (x *testIndex) Get(topic string) *message.Message {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.last[topic]
+func (i *testIndex) Get(topic string) *message.Message {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.last[topic]
 }
 
 // budget counts the memory that is reserved.

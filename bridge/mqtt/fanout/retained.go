@@ -274,15 +274,15 @@ func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
 }
 
 // lookUp finds the next topics.
-func (x *retainedTopics) lookUp() {
-	all := x.sub.reader.f.c.Retained.Match(x.sub.Filter)
-	if x.after != "" || len(all) > topicsMax {
+func (r *retainedTopics) lookUp() {
+	all := r.sub.reader.f.c.Retained.Match(r.sub.Filter)
+	if r.after != "" || len(all) > topicsMax {
 		slices.Sort(all)
-		all = all[sort.Search(len(all), func(i int) bool { return all[i] > x.after }):]
+		all = all[sort.Search(len(all), func(i int) bool { return all[i] > r.after }):]
 	}
-	x.topics, x.after = slices.Clone(all[:min(len(all), topicsMax)]), ""
+	r.topics, r.after = slices.Clone(all[:min(len(all), topicsMax)]), ""
 	if len(all) > topicsMax {
-		x.after = all[topicsMax-1]
+		r.after = all[topicsMax-1]
 	}
 }
 

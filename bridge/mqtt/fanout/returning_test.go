@@ -54,19 +54,19 @@ func newReturning(sessions, batches int) *returning {
 }
 
 // join adds a session that left during the first 10 batches.
-func (x *returning) join() {
-	i, s := len(x.sessions), &counter{}
-	r := x.f.Join(s, "", map[metadata.PartitionID]int64{{Stream: "s"}: int64(i % 10 * returningBatch)})
-	r.Restore(packet.Subscription{Filter: fmt.Sprintf("device/%d/command", i), Options: 1}, []metadata.PartitionID{{Stream: "s"}})
-	r.Restored()
-	x.sessions, x.readers = append(x.sessions, s), append(x.readers, r)
+func (r *returning) join() {
+	i, s := len(r.sessions), &counter{}
+	reader := r.f.Join(s, "", map[metadata.PartitionID]int64{{Stream: "s"}: int64(i % 10 * returningBatch)})
+	reader.Restore(packet.Subscription{Filter: fmt.Sprintf("device/%d/command", i), Options: 1}, []metadata.PartitionID{{Stream: "s"}})
+	reader.Restored()
+	r.sessions, r.readers = append(r.sessions, s), append(r.readers, reader)
 }
 
-func (x *returning) leave() {
-	for _, r := range x.readers {
-		r.Leave()
+func (r *returning) leave() {
+	for _, reader := range r.readers {
+		reader.Leave()
 	}
-	x.f.Wait()
+	r.f.Wait()
 }
 
 // Many sessions come back within some seconds. They read the log together, not each on its own.

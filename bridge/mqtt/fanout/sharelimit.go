@@ -31,8 +31,8 @@ type creator struct {
 	At     int64        `msgpack:"t,omitempty"` // by Config.Seconds
 }
 
-func (by creator) claim(size int) share.Claim {
-	return share.Claim{Holder: by.Holder, Name: by.Client, Size: int64(size), Rank: by.At}
+func (c creator) claim(size int) share.Claim {
+	return share.Claim{Holder: c.Holder, Name: c.Client, Size: int64(size), Rank: c.At}
 }
 
 // admitShare reports whether there is room for another member of a shared subscription. mu is held.

@@ -8,15 +8,15 @@ type Ack struct {
 }
 
 // Decode reads the body of any of the four packets.
-func (p *Ack) Decode(v Version, body []byte) error {
-	p.Reason = Success
-	p.Properties.Reset()
+func (a *Ack) Decode(v Version, body []byte) error {
+	a.Reason = Success
+	a.Properties.Reset()
 	c := fieldReader{b: body}
-	p.PacketID = c.packetID()
+	a.PacketID = c.packetID()
 	if v == V5 && len(c.b) > 0 {
-		p.Reason = Reason(c.uint8())
+		a.Reason = Reason(c.uint8())
 		if len(c.b) > 0 {
-			c.properties(&p.Properties, inAck)
+			c.properties(&a.Properties, inAck)
 		}
 	}
 	return c.done()

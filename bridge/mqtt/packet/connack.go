@@ -26,30 +26,30 @@ func returnCode(r Reason) byte {
 }
 
 // Decode reads a CONNACK. With 3.1.1, Reason is the return code.
-func (p *Connack) Decode(v Version, body []byte) error {
-	*p = Connack{}
-	c := fieldReader{b: body}
-	flags := c.uint8()
+func (c *Connack) Decode(v Version, body []byte) error {
+	*c = Connack{}
+	reader := fieldReader{b: body}
+	flags := reader.uint8()
 	if flags > 1 {
 		return malformed("a reserved CONNACK flag is set")
 	}
-	p.SessionPresent = flags == 1
-	p.Reason = Reason(c.uint8())
+	c.SessionPresent = flags == 1
+	c.Reason = Reason(reader.uint8())
 	if v == V5 {
-		c.properties(&p.Properties, inConnack)
+		reader.properties(&c.Properties, inConnack)
 	}
-	return c.done()
+	return reader.done()
 }
 
 // AppendTo writes the packet. For 3.1.1 it converts the reason to a return code.
-func (p *Connack) AppendTo(dst []byte, v Version) []byte {
+func (c *Connack) AppendTo(dst []byte, v Version) []byte {
 	var flags byte
-	if p.SessionPresent && v != V31 { // a reserved bit in 3.1
+	if c.SessionPresent && v != V31 { // a reserved bit in 3.1
 		flags = 1
 	}
 	if v != V5 {
-		return append(appendHeader(dst, TypeConnack, 0, 2), flags, returnCode(p.Reason))
+		return append(appendHeader(dst, TypeConnack, 0, 2), flags, returnCode(c.Reason))
 	}
-	dst = appendHeader(dst, TypeConnack, 0, 2+p.Properties.sizeWithPrefix())
-	return p.Properties.appendTo(append(dst, flags, byte(p.Reason)))
+	dst = appendHeader(dst, TypeConnack, 0, 2+c.Properties.sizeWithPrefix())
+	return c.Properties.appendTo(append(dst, flags, byte(c.Reason)))
 }

@@ -37,44 +37,44 @@ type Will struct {
 }
 
 // Decode reads a CONNECT. If the version is not supported, it returns UnsupportedProtocolVersion
-// and sets p.Version, so that the client can be answered.
-func (p *Connect) Decode(body []byte) error {
-	*p = Connect{}
-	c := fieldReader{b: body}
-	name := string(c.binary())
-	p.Version = Version(c.uint8())
-	if c.err != nil {
-		return c.err
+// and sets c.Version, so that the client can be answered.
+func (c *Connect) Decode(body []byte) error {
+	*c = Connect{}
+	reader := fieldReader{b: body}
+	name := string(reader.binary())
+	c.Version = Version(reader.uint8())
+	if reader.err != nil {
+		return reader.err
 	}
-	if v := p.Version &^ bridgeBit; v != p.Version && v < V5 {
-		p.Version, p.Bridge = v, true
+	if v := c.Version &^ bridgeBit; v != c.Version && v < V5 {
+		c.Version, c.Bridge = v, true
 	}
 	switch {
 	case name != V31.protocolName() && name != V5.protocolName():
-		p.Version = 0
+		c.Version = 0
 		return protocol("the protocol name is not MQTT")
-	case p.Version < V31 || p.Version > V5 || name != p.Version.protocolName():
-		return &Error{UnsupportedProtocolVersion, "MQTT 3.1, 3.1.1 and 5.0 are supported, the client asked for " + name + " " + p.Version.String()}
+	case c.Version < V31 || c.Version > V5 || name != c.Version.protocolName():
+		return &Error{UnsupportedProtocolVersion, "MQTT 3.1, 3.1.1 and 5.0 are supported, the client asked for " + name + " " + c.Version.String()}
 	}
-	flags := c.uint8()
-	p.KeepAlive = c.uint16()
-	if err := p.setFlags(flags); err != nil && c.err == nil {
+	flags := reader.uint8()
+	c.KeepAlive = reader.uint16()
+	if err := c.setFlags(flags); err != nil && reader.err == nil {
 		return err
 	}
-	if p.Version == V5 {
-		c.properties(&p.Properties, inConnect)
+	if c.Version == V5 {
+		reader.properties(&c.Properties, inConnect)
 	}
-	p.ClientID = c.text()
-	if p.HasWill {
-		p.Will.decode(&c, p.Version)
+	c.ClientID = reader.text()
+	if c.HasWill {
+		c.Will.decode(&reader, c.Version)
 	}
-	if p.HasUserName {
-		p.UserName = c.text()
+	if c.HasUserName {
+		c.UserName = reader.text()
 	}
-	if p.HasPassword {
-		p.Password = c.binary()
+	if c.HasPassword {
+		c.Password = reader.binary()
 	}
-	return c.done()
+	return reader.done()
 }
 
 func (v Version) protocolName() string {
@@ -84,21 +84,21 @@ func (v Version) protocolName() string {
 	return "MQTT"
 }
 
-func (p *Connect) setFlags(flags byte) error {
-	p.CleanStart = flags&flagCleanStart != 0
-	p.HasWill = flags&flagWill != 0
-	p.HasPassword = flags&flagPassword != 0
-	p.HasUserName = flags&flagUserName != 0
-	p.Will.QoS = flags & flagWillQoS >> 3
-	p.Will.Retain = flags&flagWillRetain != 0
+func (c *Connect) setFlags(flags byte) error {
+	c.CleanStart = flags&flagCleanStart != 0
+	c.HasWill = flags&flagWill != 0
+	c.HasPassword = flags&flagPassword != 0
+	c.HasUserName = flags&flagUserName != 0
+	c.Will.QoS = flags & flagWillQoS >> 3
+	c.Will.Retain = flags&flagWillRetain != 0
 	switch {
 	case flags&1 != 0:
 		return malformed("the reserved CONNECT flag is set")
-	case p.Will.QoS == 3:
+	case c.Will.QoS == 3:
 		return malformed("will QoS 3 does not exist")
-	case !p.HasWill && (p.Will.QoS != 0 || p.Will.Retain):
+	case !c.HasWill && (c.Will.QoS != 0 || c.Will.Retain):
 		return malformed("will QoS or will retain without a will")
-	case p.Version != V5 && p.HasPassword && !p.HasUserName:
+	case c.Version != V5 && c.HasPassword && !c.HasUserName:
 		return malformed("a password without a user name")
 	}
 	return nil
@@ -116,46 +116,46 @@ func (w *Will) decode(c *fieldReader, v Version) {
 }
 
 // AppendTo writes the packet.
-func (p *Connect) AppendTo(dst []byte) []byte {
-	level := p.Version
-	if p.Bridge {
+func (c *Connect) AppendTo(dst []byte) []byte {
+	level := c.Version
+	if c.Bridge {
 		level |= bridgeBit
 	}
-	body := appendField(nil, p.Version.protocolName())
-	body = appendUint16(append(body, byte(level), p.flags()), p.KeepAlive)
-	if p.Version == V5 {
-		body = p.Properties.appendTo(body)
+	body := appendField(nil, c.Version.protocolName())
+	body = appendUint16(append(body, byte(level), c.flags()), c.KeepAlive)
+	if c.Version == V5 {
+		body = c.Properties.appendTo(body)
 	}
-	body = appendField(body, p.ClientID)
-	if p.HasWill {
-		if p.Version == V5 {
-			body = p.Will.Properties.appendTo(body)
+	body = appendField(body, c.ClientID)
+	if c.HasWill {
+		if c.Version == V5 {
+			body = c.Will.Properties.appendTo(body)
 		}
-		body = appendField(appendField(body, p.Will.Topic), p.Will.Payload)
+		body = appendField(appendField(body, c.Will.Topic), c.Will.Payload)
 	}
-	if p.HasUserName {
-		body = appendField(body, p.UserName)
+	if c.HasUserName {
+		body = appendField(body, c.UserName)
 	}
-	if p.HasPassword {
-		body = appendField(body, p.Password)
+	if c.HasPassword {
+		body = appendField(body, c.Password)
 	}
 	return append(appendHeader(dst, TypeConnect, 0, len(body)), body...)
 }
 
-func (p *Connect) flags() (flags byte) {
+func (c *Connect) flags() (flags byte) {
 	for _, f := range []struct {
 		on  bool
 		bit byte
 	}{
-		{p.CleanStart, flagCleanStart}, {p.HasWill, flagWill}, {p.HasWill && p.Will.Retain, flagWillRetain},
-		{p.HasPassword, flagPassword}, {p.HasUserName, flagUserName},
+		{c.CleanStart, flagCleanStart}, {c.HasWill, flagWill}, {c.HasWill && c.Will.Retain, flagWillRetain},
+		{c.HasPassword, flagPassword}, {c.HasUserName, flagUserName},
 	} {
 		if f.on {
 			flags |= f.bit
 		}
 	}
-	if p.HasWill {
-		flags |= p.Will.QoS << 3
+	if c.HasWill {
+		flags |= c.Will.QoS << 3
 	}
 	return flags
 }

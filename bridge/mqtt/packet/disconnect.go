@@ -8,28 +8,28 @@ type Disconnect struct {
 }
 
 // Decode reads the body of a DISCONNECT.
-func (p *Disconnect) Decode(v Version, body []byte) error {
-	*p = Disconnect{}
+func (d *Disconnect) Decode(v Version, body []byte) error {
+	*d = Disconnect{}
 	c := fieldReader{b: body}
 	if v == V5 && len(c.b) > 0 {
-		p.Reason = Reason(c.uint8())
+		d.Reason = Reason(c.uint8())
 		if len(c.b) > 0 {
-			c.properties(&p.Properties, inDisconnect)
+			c.properties(&d.Properties, inDisconnect)
 		}
 	}
 	return c.done()
 }
 
 // AppendTo writes the packet.
-func (p *Disconnect) AppendTo(dst []byte, v Version) []byte {
+func (d *Disconnect) AppendTo(dst []byte, v Version) []byte {
 	switch {
-	case v != V5 || p.Reason == Success && p.Properties.set == 0:
+	case v != V5 || d.Reason == Success && d.Properties.set == 0:
 		return append(dst, byte(TypeDisconnect)<<4, 0)
-	case p.Properties.set == 0:
-		return append(dst, byte(TypeDisconnect)<<4, 1, byte(p.Reason))
+	case d.Properties.set == 0:
+		return append(dst, byte(TypeDisconnect)<<4, 1, byte(d.Reason))
 	}
-	dst = appendHeader(dst, TypeDisconnect, 0, 1+p.Properties.sizeWithPrefix())
-	return p.Properties.appendTo(append(dst, byte(p.Reason)))
+	dst = appendHeader(dst, TypeDisconnect, 0, 1+d.Properties.sizeWithPrefix())
+	return d.Properties.appendTo(append(dst, byte(d.Reason)))
 }
 
 // AppendPingreq writes a PINGREQ.

@@ -183,17 +183,17 @@ func (p *Properties) Clone() Properties {
 }
 
 // skip skips the value of a property that was already checked.
-func (c *fieldReader) skip(id Property) {
+func (f *fieldReader) skip(id Property) {
 	switch kinds[min(id, propertyMax)].kind {
 	case kindFlag:
-		c.take(1)
+		f.take(1)
 	case kindUint16:
-		c.take(2)
+		f.take(2)
 	case kindUint32:
-		c.take(4)
+		f.take(4)
 	case kindVarint:
-		c.varint()
+		f.varint()
 	default:
-		c.binary()
+		f.binary()
 	}
 }

@@ -22,9 +22,9 @@ func bits(ids ...Property) (set uint64) {
 }
 
 // properties reads the property length and the properties into p.
-func (c *fieldReader) properties(p *Properties, allowed uint64) {
+func (f *fieldReader) properties(p *Properties, allowed uint64) {
 	p.Reset()
-	inner := fieldReader{b: c.take(int(c.varint()))}
+	inner := fieldReader{b: f.take(int(f.varint()))}
 	p.raw = inner.b
 	for len(inner.b) > 0 && inner.err == nil {
 		inner.property(p, allowed)
@@ -33,80 +33,80 @@ func (c *fieldReader) properties(p *Properties, allowed uint64) {
 		inner.fail(protocol("authentication data without a method"))
 	}
 	if inner.err != nil {
-		c.fail(inner.err)
+		f.fail(inner.err)
 	}
 }
 
-func (c *fieldReader) property(p *Properties, allowed uint64) {
-	id := c.varint()
-	if c.err != nil {
+func (f *fieldReader) property(p *Properties, allowed uint64) {
+	id := f.varint()
+	if f.err != nil {
 		return
 	}
 	if id > propertyMax || allowed&(1<<id) == 0 {
-		c.fail(malformed("a property that this packet can't have"))
+		f.fail(malformed("a property that this packet can't have"))
 		return
 	}
 	property := Property(id)
 	if p.Has(property) && property == SubscriptionIdentifier && allowed == inPublish {
-		p.moreSubscriptions = append(p.moreSubscriptions, c.varint())
+		p.moreSubscriptions = append(p.moreSubscriptions, f.varint())
 		return
 	}
 	if p.Has(property) && property != UserProperty {
-		c.fail(protocol("a property appears twice"))
+		f.fail(protocol("a property appears twice"))
 		return
 	}
 	p.set |= 1 << id
 	slot := kinds[id].slot
 	switch kinds[id].kind {
 	case kindFlag:
-		p.numbers[slot] = uint32(c.uint8())
+		p.numbers[slot] = uint32(f.uint8())
 	case kindUint16:
-		p.numbers[slot] = uint32(c.uint16())
+		p.numbers[slot] = uint32(f.uint16())
 	case kindUint32:
-		p.numbers[slot] = c.uint32()
+		p.numbers[slot] = f.uint32()
 	case kindVarint:
-		p.numbers[slot] = c.varint()
+		p.numbers[slot] = f.varint()
 	case kindText:
-		p.fields[slot] = c.text()
+		p.fields[slot] = f.text()
 	case kindBinary:
-		p.fields[slot] = c.binary()
+		p.fields[slot] = f.binary()
 	case kindPair:
-		c.text()
-		c.text()
+		f.text()
+		f.text()
 		p.users++
 	}
-	if c.err == nil {
-		c.checkValue(p, property)
+	if f.err == nil {
+		f.checkValue(p, property)
 	}
 }
 
 // checkValue checks the value of a property that was just read.
-func (c *fieldReader) checkValue(p *Properties, id Property) {
+func (f *fieldReader) checkValue(p *Properties, id Property) {
 	v := p.numbers[kinds[id].slot]
 	switch id {
 	case TopicAlias:
 		if v == 0 {
-			c.fail(&Error{TopicAliasInvalid, "topic alias 0"})
+			f.fail(&Error{TopicAliasInvalid, "topic alias 0"})
 		}
 	case ReceiveMaximum, MaximumPacketSize:
 		if v == 0 {
-			c.fail(protocol("a property that can't be 0 is 0"))
+			f.fail(protocol("a property that can't be 0 is 0"))
 		}
 	case SubscriptionIdentifier:
 		if v == 0 {
-			c.fail(malformed("subscription identifier 0"))
+			f.fail(malformed("subscription identifier 0"))
 		}
 	case ResponseTopic:
 		if !ValidTopic(p.Field(id)) {
-			c.fail(protocol("the response topic is empty or has wildcards"))
+			f.fail(protocol("the response topic is empty or has wildcards"))
 		}
 	case UserProperty:
 		if p.users > UserPropertiesMax {
-			c.fail(&Error{ImplementationSpecificError, "more user properties than this server accepts"})
+			f.fail(&Error{ImplementationSpecificError, "more user properties than this server accepts"})
 		}
 	default:
 		if kinds[id].kind == kindFlag && v > 1 {
-			c.fail(protocol("a property that can only be 0 or 1 has another value"))
+			f.fail(protocol("a property that can only be 0 or 1 has another value"))
 		}
 	}
 }

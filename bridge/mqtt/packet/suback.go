@@ -9,29 +9,29 @@ type Suback struct {
 }
 
 // Decode reads the body of a SUBACK or UNSUBACK.
-func (p *Suback) Decode(v Version, body []byte) error {
+func (s *Suback) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
-	p.Properties.Reset()
-	p.PacketID = c.packetID()
+	s.Properties.Reset()
+	s.PacketID = c.packetID()
 	if v == V5 {
-		c.properties(&p.Properties, inAck)
+		c.properties(&s.Properties, inAck)
 	}
-	p.Reasons = c.b
+	s.Reasons = c.b
 	return c.err
 }
 
 // AppendTo writes the packet as t. A 3.1.1 client knows one failure, 0x80.
-func (p *Suback) AppendTo(dst []byte, v Version, t Type) []byte {
+func (s *Suback) AppendTo(dst []byte, v Version, t Type) []byte {
 	if v == V5 {
-		dst = appendHeader(dst, t, 0, 2+p.Properties.sizeWithPrefix()+len(p.Reasons))
-		dst = p.Properties.appendTo(appendUint16(dst, p.PacketID))
-		return append(dst, p.Reasons...)
+		dst = appendHeader(dst, t, 0, 2+s.Properties.sizeWithPrefix()+len(s.Reasons))
+		dst = s.Properties.appendTo(appendUint16(dst, s.PacketID))
+		return append(dst, s.Reasons...)
 	}
 	if t == TypeUnsuback {
-		return appendUint16(appendHeader(dst, t, 0, 2), p.PacketID)
+		return appendUint16(appendHeader(dst, t, 0, 2), s.PacketID)
 	}
-	dst = appendUint16(appendHeader(dst, t, 0, 2+len(p.Reasons)), p.PacketID)
-	for _, r := range p.Reasons {
+	dst = appendUint16(appendHeader(dst, t, 0, 2+len(s.Reasons)), s.PacketID)
+	for _, r := range s.Reasons {
 		dst = append(dst, min(r, byte(UnspecifiedError)))
 	}
 	return dst

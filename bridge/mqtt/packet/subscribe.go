@@ -53,9 +53,9 @@ type Subscribe struct {
 }
 
 // Decode reads a SUBSCRIBE.
-func (p *Subscribe) Decode(v Version, body []byte) error {
+func (s *Subscribe) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
-	p.decodeHead(&c, v, inSubscribe)
+	s.decodeHead(&c, v, inSubscribe)
 	for len(c.b) > 0 && c.err == nil {
 		filter, o := c.text(), Options(c.uint8())
 		if err := checkFilter(filter, o, v); err != nil && c.err == nil {
@@ -65,16 +65,16 @@ func (p *Subscribe) Decode(v Version, body []byte) error {
 	return c.err
 }
 
-func (p *Subscribe) decodeHead(c *fieldReader, v Version, allowed uint64) {
-	p.Properties.Reset()
-	p.PacketID = c.uint16()
-	if p.PacketID == 0 {
+func (s *Subscribe) decodeHead(c *fieldReader, v Version, allowed uint64) {
+	s.Properties.Reset()
+	s.PacketID = c.uint16()
+	if s.PacketID == 0 {
 		c.fail(malformed("packet identifier 0"))
 	}
 	if v == V5 {
-		c.properties(&p.Properties, allowed)
+		c.properties(&s.Properties, allowed)
 	}
-	p.filters = c.b
+	s.filters = c.b
 	if len(c.b) == 0 {
 		c.fail(malformed("a SUBSCRIBE or UNSUBSCRIBE without topic filters"))
 	}
@@ -91,9 +91,9 @@ func checkFilter(filter []byte, o Options, v Version) error {
 }
 
 // Filters iterates over the topic filters in order.
-func (p *Subscribe) Filters() iter.Seq2[[]byte, Options] {
+func (s *Subscribe) Filters() iter.Seq2[[]byte, Options] {
 	return func(yield func([]byte, Options) bool) {
-		c := fieldReader{b: p.filters}
+		c := fieldReader{b: s.filters}
 		for len(c.b) > 0 {
 			if !yield(c.binary(), Options(c.uint8())) {
 				return
@@ -103,22 +103,22 @@ func (p *Subscribe) Filters() iter.Seq2[[]byte, Options] {
 }
 
 // Add adds a topic filter to a packet that will be written.
-func (p *Subscribe) Add(filter string, o Options) {
-	p.filters = append(appendField(p.filters, filter), byte(o))
+func (s *Subscribe) Add(filter string, o Options) {
+	s.filters = append(appendField(s.filters, filter), byte(o))
 }
 
 // AppendTo writes the packet.
-func (p *Subscribe) AppendTo(dst []byte, v Version) []byte {
-	return appendRequest(dst, TypeSubscribe, v, p.PacketID, &p.Properties, p.filters)
+func (s *Subscribe) AppendTo(dst []byte, v Version) []byte {
+	return appendRequest(dst, TypeSubscribe, v, s.PacketID, &s.Properties, s.filters)
 }
 
 // Unsubscribe is an UNSUBSCRIBE.
 type Unsubscribe Subscribe
 
 // Decode reads an UNSUBSCRIBE.
-func (p *Unsubscribe) Decode(v Version, body []byte) error {
+func (u *Unsubscribe) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
-	(*Subscribe)(p).decodeHead(&c, v, inUnsubscribe)
+	(*Subscribe)(u).decodeHead(&c, v, inUnsubscribe)
 	for len(c.b) > 0 && c.err == nil {
 		if err := checkFilter(c.text(), 0, v); err != nil && c.err == nil {
 			return err
@@ -128,9 +128,9 @@ func (p *Unsubscribe) Decode(v Version, body []byte) error {
 }
 
 // Filters iterates over the topic filters in order.
-func (p *Unsubscribe) Filters() iter.Seq[[]byte] {
+func (u *Unsubscribe) Filters() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		c := fieldReader{b: p.filters}
+		c := fieldReader{b: u.filters}
 		for len(c.b) > 0 {
 			if !yield(c.binary()) {
 				return
@@ -140,11 +140,11 @@ func (p *Unsubscribe) Filters() iter.Seq[[]byte] {
 }
 
 // Add adds a topic filter to a packet that will be written.
-func (p *Unsubscribe) Add(filter string) { p.filters = appendField(p.filters, filter) }
+func (u *Unsubscribe) Add(filter string) { u.filters = appendField(u.filters, filter) }
 
 // AppendTo writes the packet.
-func (p *Unsubscribe) AppendTo(dst []byte, v Version) []byte {
-	return appendRequest(dst, TypeUnsubscribe, v, p.PacketID, &p.Properties, p.filters)
+func (u *Unsubscribe) AppendTo(dst []byte, v Version) []byte {
+	return appendRequest(dst, TypeUnsubscribe, v, u.PacketID, &u.Properties, u.filters)
 }
 
 func appendRequest(dst []byte, t Type, v Version, id uint16, props *Properties, filters []byte) []byte {

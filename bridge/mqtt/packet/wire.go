@@ -44,82 +44,82 @@ type fieldReader struct {
 	err error  // the first error
 }
 
-func (c *fieldReader) fail(err error) {
-	if c.err == nil {
-		c.err = err
+func (f *fieldReader) fail(err error) {
+	if f.err == nil {
+		f.err = err
 	}
-	c.b = nil
+	f.b = nil
 }
 
 // take returns the next n bytes, or nil if there are fewer.
-func (c *fieldReader) take(n int) []byte {
-	if n > len(c.b) {
-		c.fail(malformed("the packet ends early"))
+func (f *fieldReader) take(n int) []byte {
+	if n > len(f.b) {
+		f.fail(malformed("the packet ends early"))
 		return nil
 	}
-	b := c.b[:n:n]
-	c.b = c.b[n:]
+	b := f.b[:n:n]
+	f.b = f.b[n:]
 	return b
 }
 
-func (c *fieldReader) uint8() byte {
-	if b := c.take(1); b != nil {
+func (f *fieldReader) uint8() byte {
+	if b := f.take(1); b != nil {
 		return b[0]
 	}
 	return 0
 }
 
-func (c *fieldReader) uint16() uint16 {
-	if b := c.take(2); b != nil {
+func (f *fieldReader) uint16() uint16 {
+	if b := f.take(2); b != nil {
 		return binary.BigEndian.Uint16(b)
 	}
 	return 0
 }
 
-func (c *fieldReader) uint32() uint32 {
-	if b := c.take(4); b != nil {
+func (f *fieldReader) uint32() uint32 {
+	if b := f.take(4); b != nil {
 		return binary.BigEndian.Uint32(b)
 	}
 	return 0
 }
 
-func (c *fieldReader) varint() uint32 {
-	v, n, ok := parseVarint(c.b)
+func (f *fieldReader) varint() uint32 {
+	v, n, ok := parseVarint(f.b)
 	if n == 0 || !ok {
-		c.fail(malformed("a varint is cut short or longer than needed"))
+		f.fail(malformed("a varint is cut short or longer than needed"))
 		return 0
 	}
-	c.b = c.b[n:]
+	f.b = f.b[n:]
 	return v
 }
 
 // packetID reads a packet identifier, which is never 0.
-func (c *fieldReader) packetID() uint16 {
-	id := c.uint16()
-	if id == 0 && c.err == nil {
-		c.fail(protocol("packet identifier 0"))
+func (f *fieldReader) packetID() uint16 {
+	id := f.uint16()
+	if id == 0 && f.err == nil {
+		f.fail(protocol("packet identifier 0"))
 	}
 	return id
 }
 
-func (c *fieldReader) binary() []byte { return c.take(int(c.uint16())) }
+func (f *fieldReader) binary() []byte { return f.take(int(f.uint16())) }
 
 // text reads a UTF-8 string: well formed, no surrogates, no U+0000.
-func (c *fieldReader) text() []byte {
-	s := c.binary()
-	if c.err == nil && !validText(s) {
-		c.fail(malformed("a string is not valid UTF-8 or contains U+0000"))
+func (f *fieldReader) text() []byte {
+	s := f.binary()
+	if f.err == nil && !validText(s) {
+		f.fail(malformed("a string is not valid UTF-8 or contains U+0000"))
 		return nil
 	}
 	return s
 }
 
 // done returns the first error. Without one, it returns an error if bytes are left over.
-func (c *fieldReader) done() error {
-	if c.err == nil && len(c.b) > 0 {
+func (f *fieldReader) done() error {
+	if f.err == nil && len(f.b) > 0 {
 		return malformed("bytes are left over after the packet's last field")
 	}
-	return c.err
+	return f.err
 }
 
 func validText(s []byte) bool {

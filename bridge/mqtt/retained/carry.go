@@ -30,16 +30,16 @@ func Choose(key string, old, new []byte) table.Choice {
 
 // Export returns all retained messages by their topics, for Import at another site. It is for a gateway on its own, before
 // Run and before its logs are set aside.
-func (x *Index) Export() (map[string][]byte, error) {
+func (i *Index) Export() (map[string][]byte, error) {
 	all := map[string]value{}
-	for topic, v := range x.c.Table.Range("") {
+	for topic, v := range i.c.Table.Range("") {
 		if !isPosition(topic) {
 			all[topic] = v
 		}
 	}
-	for _, log := range x.c.Store.Logs() {
-		for next := x.From(log.Partition()); !metadata.IsReserved(log.Partition().Stream) && next < log.HighWatermark(); {
-			found, after, err := x.collect(log, next)
+	for _, log := range i.c.Store.Logs() {
+		for next := i.From(log.Partition()); !metadata.IsReserved(log.Partition().Stream) && next < log.HighWatermark(); {
+			found, after, err := i.collect(log, next)
 			if err != nil {
 				return nil, err
 			}
@@ -50,7 +50,7 @@ func (x *Index) Export() (map[string][]byte, error) {
 	}
 	carried := map[string][]byte{}
 	for topic, v := range all {
-		if m := x.load(topic, v); m != nil {
+		if m := i.load(topic, v); m != nil {
 			// The offset identifies a message in the cache of large ones, so it differs for each.
 			sum := sha256.Sum256(append([]byte(topic), v...))
 			m.Offset = carriedMax - int64(binary.BigEndian.Uint64(sum[:])>>2)
@@ -62,19 +62,19 @@ func (x *Index) Export() (map[string][]byte, error) {
 
 // Import adds the messages of Export to the table, for the topics that have none. It counts those without room as refused.
 // After an error it may be called again.
-func (x *Index) Import(ctx context.Context, messages map[string][]byte) error {
+func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	size := 0
-	for topic, v := range x.c.Table.Range("") {
+	for topic, v := range i.c.Table.Range("") {
 		size += table.SizeOf(topic, v)
 	}
 	writes := [][]table.Change{nil} // the small messages together
 	for _, topic := range slices.Sorted(maps.Keys(messages)) {
 		c := table.Change{Key: topic, Value: messages[topic]}
-		if _, isStored := x.c.Table.Get(topic); isStored || topic == "" || !value(c.Value).isCarried() {
+		if _, isStored := i.c.Table.Get(topic); isStored || topic == "" || !value(c.Value).isCarried() {
 			continue
 		}
 		if size+table.SizeOf(topic, c.Value) > messagesBytesMax {
-			x.refuseCarried(topic)
+			i.refuseCarried(topic)
 			continue
 		}
 		size += table.SizeOf(topic, c.Value)
@@ -85,10 +85,10 @@ func (x *Index) Import(ctx context.Context, messages map[string][]byte) error {
 		}
 	}
 	for _, changes := range slices.DeleteFunc(writes, func(w []table.Change) bool { return w == nil }) {
-		x.c.Table.PutAll(ctx, changes) // not putAll, which deletes the value of a topic without room
+		i.c.Table.PutAll(ctx, changes) // not putAll, which deletes the value of a topic without room
 		for _, c := range changes {
 			if hasNoRoom(c.Err) {
-				x.refuseCarried(c.Key)
+				i.refuseCarried(c.Key)
 			} else if c.Err != nil {
 				return c.Err
 			}
@@ -97,8 +97,8 @@ func (x *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	return nil
 }
 
-func (x *Index) refuseCarried(topic string) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.refuse(topic, "it is from before this gateway joined the site, and there is no room for it")
+func (i *Index) refuseCarried(topic string) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.refuse(topic, "it is from before this gateway joined the site, and there is no room for it")
 }

@@ -104,19 +104,19 @@ func positionKey(p metadata.PartitionID) string {
 func isPosition(key string) bool { return key[0] == 0 }
 
 // From implements fanout.Retained.
-func (x *Index) From(p metadata.PartitionID) int64 {
-	from, _ := x.position(p)
+func (i *Index) From(p metadata.PartitionID) int64 {
+	from, _ := i.position(p)
 	return from
 }
 
 // position returns the offset up to which the table has the retained messages of a partition. If
 // the table has no position yet, isKnown is false, and the log has to be read from offset on.
-func (x *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
-	if v, ok := x.c.Table.Get(positionKey(p)); ok && len(v) == 8 {
+func (i *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
+	if v, ok := i.c.Table.Get(positionKey(p)); ok && len(v) == 8 {
 		return int64(binary.BigEndian.Uint64(v)), true
 	}
-	if x.c.Store != nil {
-		if log := x.c.Store.Log(p); log != nil {
+	if i.c.Store != nil {
+		if log := i.c.Store.Log(p); log != nil {
 			return log.StartOffset(), false
 		}
 	}
@@ -124,23 +124,23 @@ func (x *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
 }
 
 // positions returns the positions of all partitions as bytes, to detect changes.
-func (x *Index) positions() (all []byte) {
-	for _, v := range x.c.Table.Range("\x00") {
+func (i *Index) positions() (all []byte) {
+	for _, v := range i.c.Table.Range("\x00") {
 		all = append(all, v...)
 	}
 	return all
 }
 
 // Observe implements fanout.Retained.
-func (x *Index) Observe(m *message.Message) {
+func (i *Index) Observe(m *message.Message) {
 	kind := kindOf(m)
 	if len(m.Payload) > recentInlineMax {
 		kind = inLog
 	}
 	v := encode(m, kind)
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	old, isKnown := x.recent[m.Topic]
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	old, isKnown := i.recent[m.Topic]
 	if !v.isNewer(old) {
 		return
 	}
@@ -148,38 +148,38 @@ func (x *Index) Observe(m *message.Message) {
 	if !isKnown {
 		size = entryBytes + len(m.Topic)
 	}
-	if kind == whole && x.bytes+size+len(v) > recentBytesMax { // no room for the payload
+	if kind == whole && i.bytes+size+len(v) > recentBytesMax { // no room for the payload
 		v = encode(m, inLog)
 	}
 	size += len(v)
 	if !isKnown {
-		if x.bytes+size > recentBytesMax && !x.admitRecent(m, size) {
-			x.refuse(m.Topic, noRoom)
+		if i.bytes+size > recentBytesMax && !i.admitRecent(m, size) {
+			i.refuse(m.Topic, noRoom)
 			return
 		}
-		at, _ := slices.BinarySearch(x.topics, m.Topic)
-		x.topics = slices.Insert(x.topics, at, m.Topic)
+		at, _ := slices.BinarySearch(i.topics, m.Topic)
+		i.topics = slices.Insert(i.topics, at, m.Topic)
 	}
-	x.recent[m.Topic] = v
-	x.bytes += size
+	i.recent[m.Topic] = v
+	i.bytes += size
 }
 
 // entryBytes is the memory for a topic in recent, in addition to its text.
 const entryBytes = 100
 
 // refuse counts a message that can't be retained. The mutex is held.
-func (x *Index) refuse(topic, why string) {
-	x.refused.Inc()
-	x.noteProblem(topic, "is not retained: "+why)
+func (i *Index) refuse(topic, why string) {
+	i.refused.Inc()
+	i.noteProblem(topic, "is not retained: "+why)
 }
 
 // noteProblem keeps a message without room for Problem, and logs at most one in a minute. The mutex is held.
-func (x *Index) noteProblem(topic, text string) {
+func (i *Index) noteProblem(topic, text string) {
 	now := time.Now()
-	x.problem, x.problemAt = fmt.Sprintf("the message of %.200q %s", topic, text), now
-	if now.Sub(x.warned) >= time.Minute {
-		x.warned = now
-		x.c.Logger.Warn("mqtt: "+x.problem, "refused", x.refused.Get())
+	i.problem, i.problemAt = fmt.Sprintf("the message of %.200q %s", topic, text), now
+	if now.Sub(i.warned) >= time.Minute {
+		i.warned = now
+		i.c.Logger.Warn("mqtt: "+i.problem, "refused", i.refused.Get())
 	}
 }
 
@@ -187,23 +187,23 @@ func (x *Index) noteProblem(topic, text string) {
 const problemShown = 24 * time.Hour
 
 // Problem names the last message for which there was no room, or returns "".
-func (x *Index) Problem() string {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.problem == "" || time.Since(x.problemAt) >= problemShown {
+func (i *Index) Problem() string {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.problem == "" || time.Since(i.problemAt) >= problemShown {
 		return ""
 	}
-	return fmt.Sprintf("%s (not retained since the start: %d)", x.problem, x.refused.Get())
+	return fmt.Sprintf("%s (not retained since the start: %d)", i.problem, i.refused.Get())
 }
 
 // prune removes the messages from recent that the table has.
-func (x *Index) prune() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.topics = slices.DeleteFunc(x.topics, func(topic string) bool {
-		isCovered := x.isCovered(x.recent[topic])
+func (i *Index) prune() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.topics = slices.DeleteFunc(i.topics, func(topic string) bool {
+		isCovered := i.isCovered(i.recent[topic])
 		if isCovered {
-			x.removeRecent(topic)
+			i.removeRecent(topic)
 		}
 		return isCovered
 	})
@@ -211,22 +211,22 @@ func (x *Index) prune() {
 
 // isCovered reports whether the table includes the record of a recent message. Then only the value
 // in the table counts.
-func (x *Index) isCovered(v value) bool {
+func (i *Index) isCovered(v value) bool {
 	if v == nil {
 		return true
 	}
 	p, _ := v.header()
-	position, isKnown := x.position(p.partition)
+	position, isKnown := i.position(p.partition)
 	return isKnown && p.offset < position
 }
 
 // latest returns the newest value of a topic, or nil.
-func (x *Index) latest(topic string) value {
-	x.mu.Lock()
-	recent := x.recent[topic]
-	x.mu.Unlock()
-	isCovered := x.isCovered(recent) // this has to be before Table.Get
-	stored, _ := x.c.Table.Get(topic)
+func (i *Index) latest(topic string) value {
+	i.mu.Lock()
+	recent := i.recent[topic]
+	i.mu.Unlock()
+	isCovered := i.isCovered(recent) // this has to be before Table.Get
+	stored, _ := i.c.Table.Get(topic)
 	if isCovered || !recent.isNewer(stored) {
 		return stored
 	}
@@ -235,20 +235,20 @@ func (x *Index) latest(topic string) value {
 
 // Get implements fanout.Retained. If the message is in a log that can't be read now, it returns
 // nil, and counts the message as missed. So the subscriber's other messages do not wait for it.
-func (x *Index) Get(topic string) *message.Message { return x.load(topic, x.latest(topic)) }
+func (i *Index) Get(topic string) *message.Message { return i.load(topic, i.latest(topic)) }
 
 // load returns the message of a value, as Get does.
-func (x *Index) load(topic string, v value) (m *message.Message) {
+func (i *Index) load(topic string, v value) (m *message.Message) {
 	switch p, _ := v.header(); p.kind {
 	case whole:
 		m = v.message(topic)
 	case inLog:
-		log, err := x.c.Logs(p.partition)
+		log, err := i.c.Logs(p.partition)
 		if err == nil {
 			m, err = fanout.Find(log, p.partition, p.offset)
 		}
 		if err != nil && !errors.Is(err, segstore.ErrUnknownStream) {
-			x.missed.Inc()
+			i.missed.Inc()
 		}
 	}
 	if m == nil || m.Topic != topic || m.Expired(time.Now()) {
@@ -258,17 +258,17 @@ func (x *Index) load(topic string, v value) (m *message.Message) {
 }
 
 // Match implements fanout.Retained.
-func (x *Index) Match(filter string) (topics []string) {
+func (i *Index) Match(filter string) (topics []string) {
 	prefix, isTopic := fixedPart(filter)
 	if isTopic {
-		if x.latest(filter) != nil {
+		if i.latest(filter) != nil {
 			topics = append(topics, filter)
 		}
 		return topics
 	}
-	topics = x.matchRecent(prefix, filter) // first: an update may move a topic from recent to the table meanwhile
+	topics = i.matchRecent(prefix, filter) // first: an update may move a topic from recent to the table meanwhile
 	recent := topics
-	for topic := range x.c.Table.Range(prefix) {
+	for topic := range i.c.Table.Range(prefix) {
 		if _, isRecent := slices.BinarySearch(recent, topic); !isRecent && !isPosition(topic) && packet.Match(filter, topic) {
 			topics = append(topics, topic)
 		}
@@ -277,11 +277,11 @@ func (x *Index) Match(filter string) (topics []string) {
 }
 
 // matchRecent returns the topics of recent that begin with prefix and match filter, sorted.
-func (x *Index) matchRecent(prefix, filter string) (topics []string) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	first, _ := slices.BinarySearch(x.topics, prefix)
-	for _, topic := range x.topics[first:] {
+func (i *Index) matchRecent(prefix, filter string) (topics []string) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	first, _ := slices.BinarySearch(i.topics, prefix)
+	for _, topic := range i.topics[first:] {
 		if !strings.HasPrefix(topic, prefix) {
 			break
 		}
@@ -306,20 +306,20 @@ func fixedPart(filter string) (prefix string, isTopic bool) {
 }
 
 // Count returns the number of topics with a retained message.
-func (x *Index) Count() (n int) {
+func (i *Index) Count() (n int) {
 	isRetained := func(v value) bool {
 		p, _ := v.header()
 		return p.kind == whole || p.kind == inLog
 	}
-	for topic, v := range x.c.Table.Range("") {
+	for topic, v := range i.c.Table.Range("") {
 		if !isPosition(topic) && isRetained(v) {
 			n++
 		}
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for topic, v := range x.recent {
-		stored, _ := x.c.Table.Get(topic)
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	for topic, v := range i.recent {
+		stored, _ := i.c.Table.Get(topic)
 		switch {
 		case isRetained(v) && !isRetained(stored):
 			n++

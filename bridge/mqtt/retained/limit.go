@@ -31,9 +31,9 @@ func (v value) claim(topic string, size int, class int64, end func()) share.Clai
 
 // makeRoom returns the changes that free room in the table for new messages. If some of these have to give way themselves,
 // it removes them from found.
-func (x *Index) makeRoom(found map[string]value) (changes []table.Change) {
+func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
 	all := func(yield func(string, value) bool) {
-		for topic, v := range x.c.Table.Range("") {
+		for topic, v := range i.c.Table.Range("") {
 			if !isPosition(topic) && found[topic] == nil && !yield(topic, v) {
 				return
 			}
@@ -50,53 +50,53 @@ func (x *Index) makeRoom(found map[string]value) (changes []table.Change) {
 	var claims []share.Claim
 	for topic, v := range all {
 		class := int64(rankNew)
-		_, isStored := x.c.Table.Get(topic)
+		_, isStored := i.c.Table.Get(topic)
 		if isStored {
 			class = rankKnown
 		}
 		claims = append(claims, v.claim(topic, table.SizeOf(topic, v), class, func() {
 			delete(found, topic)
-			if c := x.giveWay(topic, v, noRoom); isStored || c.Value != nil {
+			if c := i.giveWay(topic, v, noRoom); isStored || c.Value != nil {
 				changes = append(changes, c)
 			}
 		}))
 	}
-	limit := share.Limit{Thing: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: x.c.Report}
+	limit := share.Limit{Thing: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: i.c.Report}
 	limit.Trim(slices.Values(claims))
 	return changes
 }
 
 // giveWay returns the change of the table for a message without room. A large message ends with its record. A small one is
 // not retained.
-func (x *Index) giveWay(topic string, v value, why string) table.Change {
+func (i *Index) giveWay(topic string, v value, why string) table.Change {
 	if len(v) > smallBytesMax {
-		x.noteInLog(topic)
+		i.noteInLog(topic)
 		return table.Change{Key: topic, Value: v.withoutMessage()}
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.refuse(topic, why)
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.refuse(topic, why)
 	return table.Change{Key: topic}
 }
 
 // admitRecent reports whether recent gets room for the message of a new topic. The mutex is held.
-func (x *Index) admitRecent(m *message.Message, size int) bool {
+func (i *Index) admitRecent(m *message.Message, size int) bool {
 	claims := func(yield func(share.Claim) bool) {
-		for topic, v := range x.recent {
-			if !yield(v.claim(topic, entryBytes+len(topic)+len(v), rankKnown, func() { x.removeRecent(topic) })) {
+		for topic, v := range i.recent {
+			if !yield(v.claim(topic, entryBytes+len(topic)+len(v), rankKnown, func() { i.removeRecent(topic) })) {
 				return
 			}
 		}
 	}
-	if !x.limit.Admit(share.Claim{Holder: m.Holder, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
+	if !i.limit.Admit(share.Claim{Holder: m.Holder, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
 		return false
 	}
-	x.topics = slices.DeleteFunc(x.topics, func(topic string) bool { return x.recent[topic] == nil })
+	i.topics = slices.DeleteFunc(i.topics, func(topic string) bool { return i.recent[topic] == nil })
 	return true
 }
 
 // removeRecent removes a message from recent, but not from topics. The mutex is held.
-func (x *Index) removeRecent(topic string) {
-	x.bytes -= entryBytes + len(topic) + len(x.recent[topic])
-	delete(x.recent, topic)
+func (i *Index) removeRecent(topic string) {
+	i.bytes -= entryBytes + len(topic) + len(i.recent[topic])
+	delete(i.recent, topic)
 }

@@ -15,29 +15,29 @@ import (
 // its Partition. Every record of its topic is newer than such a message, and replaces it. If replaces is set, only records are
 // newer that the logs on this gateway don't have yet. A message without a payload deletes its topic.
 // Seed may be called again after an error.
-func (x *Index) Seed(ctx context.Context, messages []*message.Message, replaces bool) error {
+func (i *Index) Seed(ctx context.Context, messages []*message.Message, replaces bool) error {
 	positions, found := map[metadata.PartitionID]table.Change{}, map[metadata.PartitionID]map[string]value{}
 	for _, m := range messages {
 		p := m.Partition
 		if found[p] == nil {
 			// If the table here is behind, or changes meanwhile, this position makes the leader read the newer records again.
-			position, _ := x.position(p)
+			position, _ := i.position(p)
 			positions[p], found[p] = positionChange(p, position), map[string]value{}
 		}
 		m.Offset = -1
-		if log := x.c.Store.Log(p); replaces && log != nil {
+		if log := i.c.Store.Log(p); replaces && log != nil {
 			m.Offset = log.HighWatermark() - 1
 		}
 		if m.Expires.IsZero() && !replaces {
 			m.Time = time.UnixMilli(0) // older than the records of other partitions, whatever their clock was
 		}
-		old, isStored := x.c.Table.Get(m.Topic)
+		old, isStored := i.c.Table.Get(m.Topic)
 		if h, _ := value(old).header(); !isStored || replaces || h.offset < 0 { // or of an earlier seed
 			found[p][m.Topic] = encode(m, kindOf(m))
 		}
 	}
 	for p := range found {
-		if err := x.putMessages(ctx, positions[p], found[p]); err != nil {
+		if err := i.putMessages(ctx, positions[p], found[p]); err != nil {
 			return err
 		}
 	}

@@ -166,14 +166,14 @@ func (g *gateway) retained(filter string) map[string]string {
 // recorder is a subscriber that takes all messages, and records the retained ones.
 type recorder struct{ got map[string]string }
 
-func (c *recorder) Deliver(m *message.Message, delivery fanout.Delivery) bool {
+func (r *recorder) Deliver(m *message.Message, delivery fanout.Delivery) bool {
 	if delivery.Retain && delivery.Retained {
-		c.got[m.Topic] = string(m.Payload)
+		r.got[m.Topic] = string(m.Payload)
 	}
 	return true
 }
 
-func (c *recorder) Flush() {}
+func (r *recorder) Flush() {}
 
 // fakeTable is the table of a site for one gateway, which can be disconnected.
 type fakeTable struct {

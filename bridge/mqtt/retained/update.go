@@ -55,20 +55,20 @@ type progress struct {
 
 // Run updates the table with the retained messages of the partitions that this gateway leads, until
 // ctx ends.
-func (x *Index) Run(ctx context.Context) error {
+func (i *Index) Run(ctx context.Context) error {
 	swept, pruned := time.Now(), time.Time{}
 	var positions []byte
 	for ctx.Err() == nil {
-		for _, log := range x.c.Store.Logs() {
-			x.updateIfDue(ctx, log)
+		for _, log := range i.c.Store.Logs() {
+			i.updateIfDue(ctx, log)
 		}
-		if now := x.positions(); !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval {
+		if now := i.positions(); !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval {
 			positions, pruned = now, time.Now()
-			x.prune()
+			i.prune()
 		}
 		if time.Since(swept) >= sweepInterval {
 			swept = time.Now()
-			x.sweep(ctx)
+			i.sweep(ctx)
 		}
 		_ = retry.Sleep(ctx, retry.UntilNext(checkInterval))
 	}
@@ -76,26 +76,26 @@ func (x *Index) Run(ctx context.Context) error {
 }
 
 // leads reports whether this gateway updates the table for a partition.
-func (x *Index) leads(p metadata.PartitionID) bool {
-	return !metadata.IsReserved(p.Stream) && (x.c.Leads == nil || x.c.Leads(p))
+func (i *Index) leads(p metadata.PartitionID) bool {
+	return !metadata.IsReserved(p.Stream) && (i.c.Leads == nil || i.c.Leads(p))
 }
 
 // updateIfDue updates the table for one partition if that is due.
-func (x *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
+func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	p := log.Partition()
-	if !x.leads(p) {
-		delete(x.led, p)
+	if !i.leads(p) {
+		delete(i.led, p)
 		return
 	}
-	g := x.led[p]
+	g := i.led[p]
 	if g == nil {
 		g = &progress{saved: -1, pause: retry.Backoff{Min: pauseMin, Max: updateInterval}}
-		x.led[p] = g
+		i.led[p] = g
 	}
-	if !x.isDue(log, g) || ctx.Err() != nil {
+	if !i.isDue(log, g) || ctx.Err() != nil {
 		return
 	}
-	err := x.update(ctx, log, g)
+	err := i.update(ctx, log, g)
 	if err == nil || ctx.Err() != nil {
 		g.logged = ""
 		g.pause.Reset()
@@ -104,16 +104,16 @@ func (x *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	g.retryAt = time.Now().Add(g.pause.Next())
 	if text := err.Error(); text != g.logged {
 		g.logged = text
-		x.c.Logger.Warn("mqtt: the table of retained messages can't be updated now, so new subscribers read more of the log", "partition", p.String(), "error", err)
+		i.c.Logger.Warn("mqtt: the table of retained messages can't be updated now, so new subscribers read more of the log", "partition", p.String(), "error", err)
 	}
 }
 
-func (x *Index) isDue(log *segstore.Log, g *progress) bool {
+func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	now := time.Now()
 	if now.Before(g.retryAt) {
 		return false
 	}
-	position, isKnown := x.position(log.Partition())
+	position, isKnown := i.position(log.Partition())
 	if g.saved < 0 || isKnown && position != g.saved { // another gateway was the leader, or its update came late
 		g.next, g.saved = position, position
 		return position != log.HighWatermark()
@@ -121,12 +121,12 @@ func (x *Index) isDue(log *segstore.Log, g *progress) bool {
 	if log.HighWatermark() <= g.next {
 		return false
 	}
-	written := x.c.Store.Stats().BytesWritten
+	written := i.c.Store.Stats().BytesWritten
 	if g.since.IsZero() {
 		g.since, g.written = now, written
 	}
 	interval := updateInterval
-	if c, ok := x.c.Store.Stream(log.Partition().Stream); ok && c.RetentionTime > 0 {
+	if c, ok := i.c.Store.Stream(log.Partition().Stream); ok && c.RetentionTime > 0 {
 		interval = min(interval, c.RetentionTime/retentionShare)
 	}
 	return now.Sub(g.since) >= interval || written-g.written >= updateBytes
@@ -134,18 +134,18 @@ func (x *Index) isDue(log *segstore.Log, g *progress) bool {
 
 // update reads a partition's log up to the high watermark, and writes the last retained message of
 // each topic to the table.
-func (x *Index) update(ctx context.Context, log *segstore.Log, g *progress) error {
+func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) error {
 	if g.next > log.EndOffset() {
-		if err := x.restart(ctx, log, g); err != nil {
+		if err := i.restart(ctx, log, g); err != nil {
 			return err
 		}
 	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
-		found, next, err := x.collect(log, g.next)
+		found, next, err := i.collect(log, g.next)
 		if err != nil {
 			return err
 		}
-		if err := x.put(ctx, log.Partition(), g, found, next); err != nil {
+		if err := i.put(ctx, log.Partition(), g, found, next); err != nil {
 			return err
 		}
 	}
@@ -161,14 +161,14 @@ type collector struct {
 
 // collect returns the last retained messages of a part of the log. next is the offset after this
 // part.
-func (x *Index) collect(log *segstore.Log, from int64) (found map[string]value, next int64, err error) {
+func (i *Index) collect(log *segstore.Log, from int64) (found map[string]value, next int64, err error) {
 	c := collector{last: map[string]value{}}
 	var buf []byte
 	var records batch.RawReader
 	defer records.Forget(0)
 	for next = from; next < log.HighWatermark() && c.bytes < collectBytes; {
 		if buf, err = log.Read(next, buf[:0], readBytes); err != nil {
-			if next, err = x.skip(log, next, err); err != nil {
+			if next, err = i.skip(log, next, err); err != nil {
 				return nil, 0, err
 			}
 			continue
@@ -183,7 +183,7 @@ func (x *Index) collect(log *segstore.Log, from int64) (found map[string]value, 
 				return nil, 0, err
 			}
 			if err := c.read(log.Partition(), &records, one, next); err != nil {
-				x.warnLost(log, next, header.NextOffset(), err)
+				i.warnLost(log, next, header.NextOffset(), err)
 			}
 			next = header.NextOffset()
 		}
@@ -192,7 +192,7 @@ func (x *Index) collect(log *segstore.Log, from int64) (found map[string]value, 
 }
 
 // skip returns the offset after records that are lost or deleted. Other errors are returned.
-func (x *Index) skip(log *segstore.Log, at int64, err error) (next int64, _ error) {
+func (i *Index) skip(log *segstore.Log, at int64, err error) (next int64, _ error) {
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
 		next = lost.LastOffset + 1
 	} else {
@@ -201,12 +201,12 @@ func (x *Index) skip(log *segstore.Log, at int64, err error) (next int64, _ erro
 			return 0, err
 		}
 	}
-	x.warnLost(log, at, next, err)
+	i.warnLost(log, at, next, err)
 	return next, nil
 }
 
-func (x *Index) warnLost(log *segstore.Log, from, next int64, err error) {
-	x.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read",
+func (i *Index) warnLost(log *segstore.Log, from, next int64, err error) {
+	i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read",
 		"partition", log.Partition().String(), "first", from, "last", next-1, "error", err)
 }
 
@@ -237,21 +237,21 @@ func (c *collector) add(m *message.Message) {
 
 // put writes messages to the table, and then the new position. To spare flash, a position without
 // messages is written only after updateBytes.
-func (x *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
+func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
-	maps.DeleteFunc(found, func(topic string, v value) bool { return !x.needs(topic, v) })
-	written, hasMessages := x.c.Store.Stats().BytesWritten, len(found) > 0
+	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needs(topic, v) })
+	written, hasMessages := i.c.Store.Stats().BytesWritten, len(found) > 0
 	if hasMessages {
-		if err := x.putMessages(ctx, positionChange(p, g.next), found); err != nil {
+		if err := i.putMessages(ctx, positionChange(p, g.next), found); err != nil {
 			return err
 		}
 	}
 	if hasMessages || written-g.savedAt >= updateBytes {
-		if err := x.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
+		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
-		if now, _ := x.position(p); now != next {
+		if now, _ := i.position(p); now != next {
 			return errUnreachable
 		}
 		g.saved, g.savedAt = next, written
@@ -262,21 +262,21 @@ func (x *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 
 // putMessages writes messages to the table, by topic. Each write begins with position, from which the messages were read. If
 // it arrives late, the position is set back with it, and the new leader reads all later records again: see Order in doc.go.
-func (x *Index) putMessages(ctx context.Context, position table.Change, found map[string]value) error {
-	freeing, small := x.makeRoom(found), []table.Change{}
+func (i *Index) putMessages(ctx context.Context, position table.Change, found map[string]value) error {
+	freeing, small := i.makeRoom(found), []table.Change{}
 	writes := [][]table.Change{freeing}
 	for topic, v := range found {
 		if len(v) > smallBytesMax { // two of them may not fit a segment
 			writes = append(writes, []table.Change{{Key: topic, Value: v}})
 		} else {
-			small = append(small, x.changeOf(topic, v))
+			small = append(small, i.changeOf(topic, v))
 		}
 	}
 	for _, changes := range append(writes, small) {
 		if len(changes) == 0 {
 			continue
 		}
-		if err := x.putAll(ctx, append([]table.Change{position}, changes...)); err != nil {
+		if err := i.putAll(ctx, append([]table.Change{position}, changes...)); err != nil {
 			return err
 		}
 	}
@@ -284,10 +284,10 @@ func (x *Index) putMessages(ctx context.Context, position table.Change, found ma
 }
 
 // noteInLog notes a message of which the table has only the place.
-func (x *Index) noteInLog(topic string) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.noteProblem(topic, "ends with the retention of its stream: "+noRoom)
+func (i *Index) noteInLog(topic string) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.noteProblem(topic, "ends with the retention of its stream: "+noRoom)
 }
 
 // hasNoRoom reports whether the table has refused a value because of its size.
@@ -300,43 +300,43 @@ func positionChange(p metadata.PartitionID, offset int64) table.Change {
 }
 
 // needs reports whether v has to be written to the table.
-func (x *Index) needs(topic string, v value) bool {
-	old, isStored := x.c.Table.Get(topic)
+func (i *Index) needs(topic string, v value) bool {
+	old, isStored := i.c.Table.Get(topic)
 	p, _ := v.header()
 	switch {
 	case !isStored:
-		return p.kind != deleted || x.isSpread(topic, p.partition.Stream)
+		return p.kind != deleted || i.isSpread(topic, p.partition.Stream)
 	case !v.isNewer(old):
 		return false
 	}
-	return x.isSpread(topic, p.partition.Stream) || !v.repeats(old)
+	return i.isSpread(topic, p.partition.Stream) || !v.repeats(old)
 }
 
 // isSpread reports whether messages of one topic may be in several partitions. Then the leaders of
 // these partitions compare their messages with the table. So it always has to have the newest one,
 // even if that is a deletion or a repetition.
-func (x *Index) isSpread(topic, stream string) bool {
-	c, _ := x.c.Store.Stream(stream)
-	return c.Partitioner == metadata.PartitionByGateway || x.c.IsSplit != nil && x.c.IsSplit(topic)
+func (i *Index) isSpread(topic, stream string) bool {
+	c, _ := i.c.Store.Stream(stream)
+	return c.Partitioner == metadata.PartitionByGateway || i.c.IsSplit != nil && i.c.IsSplit(topic)
 }
 
 // changeOf returns the change of the table for v.
-func (x *Index) changeOf(topic string, v value) table.Change {
-	if p, _ := v.header(); p.kind == deleted && !x.isSpread(topic, p.partition.Stream) {
+func (i *Index) changeOf(topic string, v value) table.Change {
+	if p, _ := v.header(); p.kind == deleted && !i.isSpread(topic, p.partition.Stream) {
 		v = nil
 	}
 	return table.Change{Key: topic, Value: v}
 }
 
 // putAll writes changes to the table. If there is no room for a message, it gives way.
-func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
-	x.c.Table.PutAll(ctx, changes)
+func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
+	i.c.Table.PutAll(ctx, changes)
 	var refused []table.Change
 	for _, c := range changes {
 		switch {
 		case c.Err == nil:
 		case !isPosition(c.Key) && len(c.Value) > 0 && hasNoRoom(c.Err):
-			refused = append(refused, x.giveWay(c.Key, c.Value, c.Err.Error()))
+			refused = append(refused, i.giveWay(c.Key, c.Value, c.Err.Error()))
 		default:
 			return c.Err
 		}
@@ -344,16 +344,16 @@ func (x *Index) putAll(ctx context.Context, changes []table.Change) error {
 	if refused == nil {
 		return nil
 	}
-	return x.putAll(ctx, refused) // replace the older messages of these topics
+	return i.putAll(ctx, refused) // replace the older messages of these topics
 }
 
 // restart is called when a log ends before the position in the table, since its stream was removed
 // and created again, or flash has lost records. The messages in the table stay. They get the offset -1,
 // so that every record of the log is newer.
-func (x *Index) restart(ctx context.Context, log *segstore.Log, g *progress) error {
+func (i *Index) restart(ctx context.Context, log *segstore.Log, g *progress) error {
 	start := log.StartOffset()
 	changes := []table.Change{positionChange(log.Partition(), start)}
-	for topic, v := range x.c.Table.Range("") {
+	for topic, v := range i.c.Table.Range("") {
 		if isPosition(topic) {
 			continue
 		}
@@ -362,7 +362,7 @@ func (x *Index) restart(ctx context.Context, log *segstore.Log, g *progress) err
 			changes = append(changes, table.Change{Key: topic, Value: append(p.append(nil), rest...)})
 		}
 	}
-	if err := x.putAll(ctx, changes); err != nil {
+	if err := i.putAll(ctx, changes); err != nil {
 		return err
 	}
 	g.next, g.saved = start, start
@@ -371,22 +371,22 @@ func (x *Index) restart(ctx context.Context, log *segstore.Log, g *progress) err
 
 // sweep deletes the messages of partitions led here that have expired, or whose records retention
 // has deleted.
-func (x *Index) sweep(ctx context.Context) {
+func (i *Index) sweep(ctx context.Context) {
 	var changes []table.Change
 	ends := map[expiring]time.Time{}
-	for topic, v := range x.c.Table.Range("") {
-		if !isPosition(topic) && x.isOver(topic, v, ends) {
+	for topic, v := range i.c.Table.Range("") {
+		if !isPosition(topic) && i.isOver(topic, v, ends) {
 			changes = append(changes, table.Change{Key: topic})
 		}
 	}
-	x.ends = ends
+	i.ends = ends
 	if changes == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
-	if err := x.putAll(ctx, changes); err != nil {
-		x.c.Logger.Warn("mqtt: retained messages that have expired are not deleted yet", "error", err)
+	if err := i.putAll(ctx, changes); err != nil {
+		i.c.Logger.Warn("mqtt: retained messages that have expired are not deleted yet", "error", err)
 	}
 }
 
@@ -398,10 +398,10 @@ type expiring struct {
 }
 
 // isOver reports whether a message in the table can be deleted.
-func (x *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool {
+func (i *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool {
 	p, _ := v.header()
-	log := x.c.Store.Log(p.partition)
-	if log == nil || !x.leads(p.partition) {
+	log := i.c.Store.Log(p.partition)
+	if log == nil || !i.leads(p.partition) {
 		return false
 	}
 	now := time.Now()
@@ -409,12 +409,12 @@ func (x *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 	case p.kind == deleted:
 		return now.Sub(time.UnixMilli(p.time)).Abs() > sweepInterval
 	case p.kind == inLog && p.offset < log.StartOffset():
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		x.refuse(topic, "there was no room for it, and retention has deleted its record")
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		i.refuse(topic, "there was no room for it, and retention has deleted its record")
 		return true
 	case p.kind == inLog:
-		x.noteInLog(topic)
+		i.noteInLog(topic)
 		return false
 	case p.kind != whole || p.flags&expires == 0:
 		return false
@@ -424,7 +424,7 @@ func (x *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 		return m != nil && m.Expired(now)
 	}
 	key := expiring{topic, p.offset}
-	end, isKnown := x.ends[key]
+	end, isKnown := i.ends[key]
 	if !isKnown {
 		end = m.Expires
 	}

@@ -62,12 +62,12 @@ func encode(m *message.Message, kind byte) value {
 // hiddenTopic stands for the topic, which is the key of the value.
 var hiddenTopic = []byte("t")
 
-func (p *valueHeader) append(v []byte) value {
-	v = append(v, p.kind|p.flags)
-	v = binary.AppendVarint(v, int64(p.partition.Partition))
-	v = binary.AppendVarint(v, p.offset)
-	v = binary.AppendVarint(v, p.time)
-	return appendText(v, p.partition.Stream)
+func (h *valueHeader) append(v []byte) value {
+	v = append(v, h.kind|h.flags)
+	v = binary.AppendVarint(v, int64(h.partition.Partition))
+	v = binary.AppendVarint(v, h.offset)
+	v = binary.AppendVarint(v, h.time)
+	return appendText(v, h.partition.Stream)
 }
 
 func appendText(v []byte, s string) []byte {

@@ -29,23 +29,23 @@ func (c *clock) observe(t uint64) {
 func ms(d time.Duration) uint64 { return uint64(d / time.Millisecond) }
 
 // expiresAt returns when the session of a client that is away ends.
-func (s *Durable) expiresAt(e *entry) uint64 {
+func (d *Durable) expiresAt(e *entry) uint64 {
 	switch {
 	case e.Expiry != Forever:
 		return e.EndedAt + uint64(e.Expiry)*1000
-	case s.c.Expiry > 0:
-		return e.EndedAt + ms(s.c.Expiry)
+	case d.c.Expiry > 0:
+		return e.EndedAt + ms(d.c.Expiry)
 	}
 	return never
 }
 
 // dueAt returns when the session of a client that is away ends, or its will has to be published.
-func (s *Durable) dueAt(e *entry) uint64 {
+func (d *Durable) dueAt(e *entry) uint64 {
 	switch {
 	case e.Will == nil:
-		return s.expiresAt(e)
+		return d.expiresAt(e)
 	case e.State == nil:
 		return e.EndedAt + e.WillDelay
 	}
-	return min(s.expiresAt(e), e.EndedAt+e.WillDelay)
+	return min(d.expiresAt(e), e.EndedAt+e.WillDelay)
 }

@@ -11,20 +11,20 @@ import (
 )
 
 // Count implements Counter. An expired session is counted only by the gateway that ends it.
-func (s *Durable) Count() (away, expired int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.due), s.expired
+func (d *Durable) Count() (away, expired int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.due), d.expired
 }
 
 // Away implements Lister.
-func (s *Durable) Away() iter.Seq[Away] {
+func (d *Durable) Away() iter.Seq[Away] {
 	return func(yield func(Away) bool) {
-		s.mu.Lock()
-		ids := slices.Collect(maps.Keys(s.due))
-		s.mu.Unlock()
+		d.mu.Lock()
+		ids := slices.Collect(maps.Keys(d.due))
+		d.mu.Unlock()
 		for _, id := range ids {
-			if a, ok := s.awayClient(id); ok && !yield(a) {
+			if a, ok := d.awayClient(id); ok && !yield(a) {
 				return
 			}
 		}
@@ -32,20 +32,20 @@ func (s *Durable) Away() iter.Seq[Away] {
 }
 
 // awayClient returns a client of Away. ok is false if the client is connected, or has no session.
-func (s *Durable) awayClient(id string) (a Away, ok bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e, cl := s.find(id), s.clients[id]
-	if e == nil || cl != nil && cl.conn != nil || s.isElsewhere(e) || s.sessionOf(e) == nil {
+func (d *Durable) awayClient(id string) (a Away, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	e, cl := d.find(id), d.clients[id]
+	if e == nil || cl != nil && cl.conn != nil || d.isElsewhere(e) || d.sessionOf(e) == nil {
 		return a, false
 	}
 	a = Away{Client: id, User: e.User, For: -1}
 	ended := e.EndedAt
-	if p := s.processes[e.Process]; e.Connected && p != nil { // its gateway has died
+	if p := d.processes[e.Process]; e.Connected && p != nil { // its gateway has died
 		ended = p.diedAt
 	}
 	if ended > 0 {
-		a.For = time.Duration(s.clock.now()-min(ended, s.clock.now())) * time.Millisecond
+		a.For = time.Duration(d.clock.now()-min(ended, d.clock.now())) * time.Millisecond
 	}
 	return a, true
 }
@@ -57,113 +57,113 @@ const (
 
 // plan sets the time at which the will of a client has to be published, or its session ends. The
 // client is not connected to this gateway. mu is held.
-func (s *Durable) plan(id string, e *entry) {
+func (d *Durable) plan(id string, e *entry) {
 	switch {
 	case !e.Connected:
-		s.planAt(id, s.dueAt(e))
-	case e.Process == s.process || s.isDead(e.Process):
-		s.planAt(id, s.clock.now()+ms(ReturnTime))
+		d.planAt(id, d.dueAt(e))
+	case e.Process == d.process || d.isDead(e.Process):
+		d.planAt(id, d.clock.now()+ms(ReturnTime))
 	default:
-		delete(s.due, id)
+		delete(d.due, id)
 	}
 }
 
-func (s *Durable) planAt(id string, at uint64) {
-	s.due[id] = at
-	s.nextDue = min(s.nextDue, at)
+func (d *Durable) planAt(id string, at uint64) {
+	d.due[id] = at
+	d.nextDue = min(d.nextDue, at)
 }
 
 // handleDue publishes the will of a client that is away, or ends its session. It does so only at
 // the gateway of the last connection, or at the leader of the table if that gateway has died.
-func (s *Durable) handleDue(id string) {
-	s.mu.Lock()
-	delete(s.due, id)
-	e, cl := s.find(id), s.clients[id]
+func (d *Durable) handleDue(id string) {
+	d.mu.Lock()
+	delete(d.due, id)
+	e, cl := d.find(id), d.clients[id]
 	if e == nil || cl != nil && (cl.conn != nil || cl.isPublishing()) {
-		s.mu.Unlock()
+		d.mu.Unlock()
 		return
 	}
-	isDead := s.isDead(e.Process)
+	isDead := d.isDead(e.Process)
 	switch {
-	case e.Process == s.process, isDead && s.c.Table.Leads():
+	case e.Process == d.process, isDead && d.c.Table.Leads():
 	case isDead || !e.Connected:
-		s.planAt(id, s.clock.now()+ms(leaderWait))
+		d.planAt(id, d.clock.now()+ms(leaderWait))
 		fallthrough
 	default:
-		s.mu.Unlock()
+		d.mu.Unlock()
 		return
 	}
-	cl = s.setEntry(id, e)
+	cl = d.setEntry(id, e)
 	if e.Connected || isDead {
-		s.adopt(&cl.entry)
+		d.adopt(&cl.entry)
 	}
-	s.handleAway(cl)
+	d.handleAway(cl)
 }
 
 // adopt takes over the entry of a client after its gateway has died. If the client was connected,
 // that was ReturnTime ago. mu is held.
-func (s *Durable) adopt(e *entry) {
+func (d *Durable) adopt(e *entry) {
 	if e.Connected {
 		e.Adopted = e.opened
-		e.EndedAt = s.clock.now()
+		e.EndedAt = d.clock.now()
 		e.EndedAt -= min(e.EndedAt, ms(ReturnTime))
 		e.WillDelay = max(e.WillDelay, ms(ReturnTime))
-		e.State = s.lastWritten(e)
+		e.State = d.lastWritten(e)
 		if e.Expiry == 0 {
 			e.State = nil
 		}
 	}
 	e.version = version{opened: e.opened + 1}
-	e.Process, e.Connected, e.Idle, e.Clean = s.process, false, false, false
+	e.Process, e.Connected, e.Idle, e.Clean = d.process, false, false, false
 }
 
 // handleAway ends the session of a client that is away if it has expired, publishes its will if
 // that is due, and writes the entry. mu is held, and handleAway unlocks it.
-func (s *Durable) handleAway(cl *client) {
-	e, now := &cl.entry, s.clock.now()
-	if now >= s.expiresAt(e) {
+func (d *Durable) handleAway(cl *client) {
+	e, now := &cl.entry, d.clock.now()
+	if now >= d.expiresAt(e) {
 		if e.State != nil {
-			s.expired++
+			d.expired++
 		}
 		e.State, e.Expiry = nil, 0
 	}
 	if e.Will == nil || now < e.EndedAt+e.WillDelay {
-		s.change(cl)
-		s.plan(cl.id, e)
-		s.mu.Unlock()
+		d.change(cl)
+		d.plan(cl.id, e)
+		d.mu.Unlock()
 		return
 	}
 	cl.publishing = e.version
 	old := *e
-	s.mu.Unlock()
+	d.mu.Unlock()
 	will := decodeWill(old.Will)
 	if will == nil {
-		s.published(cl, &old, nil)
+		d.published(cl, &old, nil)
 		return
 	}
-	s.c.Publish(cl.id, old.Owner, will, func(err error) { go s.published(cl, &old, err) }) // in a goroutine, since it locks mu
+	d.c.Publish(cl.id, old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine, since it locks mu
 }
 
 // published is called when the will of an entry is stored, or can't be stored now. Until it has
 // removed the will from the entry, another gateway publishes the will if this one dies.
-func (s *Durable) published(cl *client, old *entry, err error) {
-	s.mu.Lock()
-	if s.clients[cl.id] != cl || cl.conn != nil || cl.entry.version != old.version { // the client is back
-		s.mu.Unlock()
+func (d *Durable) published(cl *client, old *entry, err error) {
+	d.mu.Lock()
+	if d.clients[cl.id] != cl || cl.conn != nil || cl.entry.version != old.version { // the client is back
+		d.mu.Unlock()
 		if err != nil {
-			s.publishOld(context.Background(), cl.id, old)
+			d.publishOld(context.Background(), cl.id, old)
 		}
 		return
 	}
-	defer s.mu.Unlock()
+	defer d.mu.Unlock()
 	cl.publishing = version{}
 	if err == nil {
 		cl.entry.Will = nil
 	}
-	s.change(cl)
-	s.plan(cl.id, &cl.entry)
+	d.change(cl)
+	d.plan(cl.id, &cl.entry)
 	if err != nil {
-		s.planAt(cl.id, s.clock.now()+ms(willPause))
+		d.planAt(cl.id, d.clock.now()+ms(willPause))
 	}
 }
 
@@ -171,27 +171,27 @@ func (s *Durable) published(cl *client, old *entry, err error) {
 // returns when the will is stored, or after flashWait. Further attempts follow until this process
 // stops, or until the client has another old will. A retained will is tried only once, since it
 // could replace the retained message that the client publishes now.
-func (s *Durable) publishOld(ctx context.Context, id string, e *entry) {
+func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
 	will := decodeWill(e.Will)
 	if will == nil {
 		return
 	}
-	s.mu.Lock()
-	if !will.Message.Retain && (s.oldWills[id] != nil || len(s.oldWills) < unwrittenMax) {
-		s.oldWills[id] = will
+	d.mu.Lock()
+	if !will.Message.Retain && (d.oldWills[id] != nil || len(d.oldWills) < unwrittenMax) {
+		d.oldWills[id] = will
 	}
-	s.mu.Unlock()
+	d.mu.Unlock()
 	stored := make(chan struct{})
 	var try func()
 	try = func() {
-		s.c.Publish(id, e.Owner, will, func(err error) {
+		d.c.Publish(id, e.Owner, will, func(err error) {
 			if err == nil {
 				close(stored)
-				go s.dropOldWill(id, will) // in a goroutine, since it locks mu
+				go d.dropOldWill(id, will) // in a goroutine, since it locks mu
 				return
 			}
 			time.AfterFunc(willPause, func() {
-				if s.isOldWill(id, will) {
+				if d.isOldWill(id, will) {
 					try()
 				}
 			})
@@ -205,23 +205,23 @@ func (s *Durable) publishOld(ctx context.Context, id string, e *entry) {
 
 // isOldWill reports whether publishOld still has to publish a will. If not, the will is lost, and
 // counted.
-func (s *Durable) isOldWill(id string, w *Will) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.oldWills[id] == w {
+func (d *Durable) isOldWill(id string, w *Will) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.oldWills[id] == w {
 		return true
 	}
-	s.lostWills++
-	if n := s.lostWills; n&(n-1) == 0 { // 1, 2, 4 and so on: there may be many
-		s.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", "client", id, "lost", n)
+	d.lostWills++
+	if n := d.lostWills; n&(n-1) == 0 { // 1, 2, 4 and so on: there may be many
+		d.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", "client", id, "lost", n)
 	}
 	return false
 }
 
-func (s *Durable) dropOldWill(id string, w *Will) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.oldWills[id] == w {
-		delete(s.oldWills, id)
+func (d *Durable) dropOldWill(id string, w *Will) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.oldWills[id] == w {
+		delete(d.oldWills, id)
 	}
 }

@@ -136,123 +136,123 @@ func New(c Config) *Durable {
 }
 
 // Run keeps the sessions until ctx ends. Then it writes the last changes.
-func (s *Durable) Run(ctx context.Context) error {
+func (d *Durable) Run(ctx context.Context) error {
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var running, others sync.WaitGroup
 	others.Go(func() {
-		for key := range s.c.Table.Changes(following) {
-			s.handleChange(key)
+		for key := range d.c.Table.Changes(following) {
+			d.handleChange(key)
 		}
 	})
-	others.Go(func() { s.park(following) })
-	running.Go(func() { s.write(ctx) })
-	running.Go(func() { s.savePositions(ctx) })
-	if s.c.Publishers != nil {
-		others.Go(func() { s.keepPublishers(ctx) })
-		others.Go(func() { s.followPublishers(ctx) })
+	others.Go(func() { d.park(following) })
+	running.Go(func() { d.write(ctx) })
+	running.Go(func() { d.savePositions(ctx) })
+	if d.c.Publishers != nil {
+		others.Go(func() { d.keepPublishers(ctx) })
+		others.Go(func() { d.followPublishers(ctx) })
 	}
 	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil && retry.Await(ctx, tick.C) == nil {
-		s.tick()
+		d.tick()
 	}
 	running.Wait()
-	s.retry()
-	s.flush()
+	d.retry()
+	d.flush()
 	stop()
 	others.Wait()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	clear(s.oldWills)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	clear(d.oldWills)
 	return nil
 }
 
 // tick publishes wills and ends sessions that are due, and forgets clients that have left.
-func (s *Durable) tick() {
-	s.retry()
-	s.findDead()
-	retry.Wake(s.parkWork)
-	s.mu.Lock()
-	now := s.clock.now()
-	if len(s.due) > 0 && now >= s.processWrittenAt+ms(clockInterval) && s.c.Table.Leads() {
-		s.announce()
+func (d *Durable) tick() {
+	d.retry()
+	d.findDead()
+	retry.Wake(d.parkWork)
+	d.mu.Lock()
+	now := d.clock.now()
+	if len(d.due) > 0 && now >= d.processWrittenAt+ms(clockInterval) && d.c.Table.Leads() {
+		d.announce()
 	}
 	var ids []string
-	if now >= s.nextDue {
-		s.nextDue = never
-		for id, at := range s.due {
+	if now >= d.nextDue {
+		d.nextDue = never
+		for id, at := range d.due {
 			if at <= now {
 				ids = append(ids, id)
 			} else {
-				s.nextDue = min(s.nextDue, at)
+				d.nextDue = min(d.nextDue, at)
 			}
 		}
 	}
-	for _, cl := range s.clients {
+	for _, cl := range d.clients {
 		if cl.conn == nil && !cl.isPublishing() && cl.written == cl.changes && now >= cl.entry.EndedAt+ms(keepAnswer) {
-			s.release(cl)
+			d.release(cl)
 		}
 	}
-	s.mu.Unlock()
+	d.mu.Unlock()
 	for _, id := range ids {
-		s.handleDue(id)
+		d.handleDue(id)
 	}
 }
 
 // release removes a client that has left from memory. The table has its entry. mu is held.
-func (s *Durable) release(cl *client) {
-	e, isKnown := s.stored(cl.id)
-	_, isPlanned := s.due[cl.id]
+func (d *Durable) release(cl *client) {
+	e, isKnown := d.stored(cl.id)
+	_, isPlanned := d.due[cl.id]
 	if !isKnown && isPlanned && cl.entry.Will != nil {
 		return // the table has no room for the client's will, which is not published yet
 	}
-	delete(s.clients, cl.id)
+	delete(d.clients, cl.id)
 	if isKnown && !isPlanned {
-		s.plan(cl.id, e) // if the client's new gateway has died, findDead did not plan it
+		d.plan(cl.id, e) // if the client's new gateway has died, findDead did not plan it
 	}
 }
 
 // handleChange handles a change of the table.
-func (s *Durable) handleChange(key string) {
+func (d *Durable) handleChange(key string) {
 	if strings.HasPrefix(key, processKeys) {
-		s.loadProcess(key)
-	} else if conn := s.compare(key); conn != nil {
+		d.loadProcess(key)
+	} else if conn := d.compare(key); conn != nil {
 		conn.TakenOver()
 	}
 }
 
 // compare compares the table's entry of a client with that of this gateway. If the connection to
 // this gateway has to end, it returns the connection.
-func (s *Durable) compare(id string) (ends *Client) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e, ok := s.stored(id)
-	cl := s.clients[id]
+func (d *Durable) compare(id string) (ends *Client) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	e, ok := d.stored(id)
+	cl := d.clients[id]
 	if cl != nil && cl.conn != nil {
-		return s.compareConnected(cl, e)
+		return d.compareConnected(cl, e)
 	}
 	switch {
 	case !ok:
-		delete(s.due, id)
+		delete(d.due, id)
 		return nil
 	case cl != nil && !cl.entry.isReplacedBy(e):
 		return nil
 	}
-	s.clock.observe(max(e.opened, e.EndedAt))
-	if cl != nil && e.isClaim() && cl.entry.Process == s.process {
-		s.handOver(cl, e, cl.entry.State)
+	d.clock.observe(max(e.opened, e.EndedAt))
+	if cl != nil && e.isClaim() && cl.entry.Process == d.process {
+		d.handOver(cl, e, cl.entry.State)
 		return nil
 	}
-	delete(s.clients, id)
-	s.plan(id, e)
+	delete(d.clients, id)
+	d.plan(id, e)
 	return nil
 }
 
 // compareConnected is compare for a client that is connected to this gateway. e is nil if the table
 // has no entry. mu is held.
-func (s *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
+func (d *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
 	if e == nil { // the other gateways have declared this one dead, and ended the session
-		isOld := s.clock.now() >= cl.entry.opened+ms(ReturnTime) // otherwise the table here is not up to date
+		isOld := d.clock.now() >= cl.entry.opened+ms(ReturnTime) // otherwise the table here is not up to date
 		if cl.written == 0 || cl.written < cl.changes || !isOld {
 			return nil
 		}
@@ -260,17 +260,17 @@ func (s *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
 	} else if !cl.entry.isReplacedBy(e) {
 		return nil
 	}
-	s.clock.observe(max(e.opened, e.EndedAt))
+	d.clock.observe(max(e.opened, e.EndedAt))
 	switch {
-	case e.Process == s.process: // written by this gateway, or an answer for it
+	case e.Process == d.process: // written by this gateway, or an answer for it
 		if cl.answer != nil && e.step == stepAnswer {
 			cl.answer <- e
 			cl.answer = nil
 		}
 		return nil
 	case cl.isAdoptedBy(e) && cl.entry.Will == nil: // the client can stay connected
-		cl.entry.opened = max(e.opened+1, s.clock.now())
-		s.change(cl)
+		cl.entry.opened = max(e.opened+1, d.clock.now())
+		d.change(cl)
 		return nil
 	}
 	isKnown := cl.successor != nil
@@ -284,20 +284,20 @@ func (s *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
 }
 
 // stored returns a client's entry in the table, or nil and false.
-func (s *Durable) stored(id string) (*entry, bool) {
-	value, _ := s.c.Table.Get(id)
+func (d *Durable) stored(id string) (*entry, bool) {
+	value, _ := d.c.Table.Get(id)
 	return decodeEntry(value)
 }
 
 // find returns the newest entry of a client, or nil if it has none. mu is held.
-func (s *Durable) find(id string) *entry {
-	e, _ := s.stored(id)
-	return s.orOwn(id, e)
+func (d *Durable) find(id string) *entry {
+	e, _ := d.stored(id)
+	return d.orOwn(id, e)
 }
 
 // orOwn returns e, the entry of a client in the table, unless this gateway has a newer one. Both may be nil. mu is held.
-func (s *Durable) orOwn(id string, e *entry) *entry {
-	if cl := s.clients[id]; cl != nil && (e == nil || !cl.entry.isReplacedBy(e)) {
+func (d *Durable) orOwn(id string, e *entry) *entry {
+	if cl := d.clients[id]; cl != nil && (e == nil || !cl.entry.isReplacedBy(e)) {
 		own := cl.entry
 		if own.isEmpty() {
 			return nil
@@ -308,19 +308,19 @@ func (s *Durable) orOwn(id string, e *entry) *entry {
 }
 
 // setEntry sets the entry of a client, and returns the client. mu is held.
-func (s *Durable) setEntry(id string, e *entry) *client {
-	cl := s.clients[id]
+func (d *Durable) setEntry(id string, e *entry) *client {
+	cl := d.clients[id]
 	if cl == nil {
 		cl = &client{id: id}
-		s.clients[id] = cl
+		d.clients[id] = cl
 	}
 	cl.entry = *e
 	return cl
 }
 
 // Seconds implements Store.
-func (s *Durable) Seconds() int64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return int64(s.clock.now() / 1000)
+func (d *Durable) Seconds() int64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return int64(d.clock.now() / 1000)
 }

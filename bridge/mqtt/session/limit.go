@@ -34,8 +34,8 @@ func newLimit(thing string, bytesMax int, report func(share.Shortage)) share.Lim
 
 // admit returns an error if the entry of a client may not change from old to value. It may end other sessions for room.
 // used has the bytes of the table, with the changes that are about to be written. mu is held.
-func (s *Durable) admit(cl *client, old, value []byte, used *int) error {
-	if !cl.entry.isEmpty() && !s.c.Flash.Take(cl.entry.Holder(), cl.id, table.SizeOf(cl.id, value)) {
+func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
+	if !cl.entry.isEmpty() && !d.c.Flash.Take(cl.entry.Holder(), cl.id, table.SizeOf(cl.id, value)) {
 		return errFlash
 	}
 	growth, part := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newPart
@@ -46,14 +46,14 @@ func (s *Durable) admit(cl *client, old, value []byte, used *int) error {
 		part = growthPart
 	}
 	claims := func(yield func(share.Claim) bool) {
-		for id, value := range s.c.Table.Range("") {
-			if c, ok := s.claim(id, value, used); ok && id != cl.id && !yield(c) {
+		for id, value := range d.c.Table.Range("") {
+			if c, ok := d.claim(id, value, used); ok && id != cl.id && !yield(c) {
 				return
 			}
 		}
 	}
 	wanted := share.Claim{Holder: cl.entry.Holder(), Name: cl.id, Size: int64(growth), Rank: rankWanted}
-	if _, bytesMax := s.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !s.limit.Admit(wanted, claims) {
+	if _, bytesMax := d.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !d.limit.Admit(wanted, claims) {
 		return errShare
 	}
 	*used += growth
@@ -62,9 +62,9 @@ func (s *Durable) admit(cl *client, old, value []byte, used *int) error {
 
 // claim returns the claim of a value in the table. It returns false if the value is no session, or is about to be removed.
 // Its End lowers used. mu is held.
-func (s *Durable) claim(id string, value []byte, used *int) (share.Claim, bool) {
+func (d *Durable) claim(id string, value []byte, used *int) (share.Claim, bool) {
 	stored, _ := decodeEntry(value)
-	e := s.orOwn(id, stored)
+	e := d.orOwn(id, stored)
 	if stored == nil || e == nil || e.State == nil && e.Will == nil {
 		return share.Claim{}, false
 	}
@@ -74,36 +74,36 @@ func (s *Durable) claim(id string, value []byte, used *int) (share.Claim, bool) 
 	}
 	return share.Claim{Holder: e.Holder(), Name: id, Size: int64(size), Rank: rank, End: func() {
 		*used -= size
-		s.giveWay(id, e.Connected)
+		d.giveWay(id, e.Connected)
 	}}, true
 }
 
 // giveWay ends the session of a client, and its connection. mu is held.
-func (s *Durable) giveWay(id string, isConnected bool) {
-	s.refused.note(id, errShare)
-	if cl := s.clients[id]; cl != nil && cl.conn != nil {
+func (d *Durable) giveWay(id string, isConnected bool) {
+	d.refused.note(id, errShare)
+	if cl := d.clients[id]; cl != nil && cl.conn != nil {
 		cl.entry.State, cl.entry.Expiry = nil, 0
-		s.change(cl)
+		d.change(cl)
 		go cl.conn.GiveWay() // in a goroutine, since it locks the connection
 		return
 	}
-	if cl, _, _ := s.endSession(id); cl != nil && !isConnected {
+	if cl, _, _ := d.endSession(id); cl != nil && !isConnected {
 		cl.entry.Expiry = 0 // no gateway has to read of the end, so the entry is removed at once
-		delete(s.due, id)
+		delete(d.due, id)
 	}
 }
 
 // trimPublishers deletes publishers of the holder with the most, if their table is nearly full. Regular
 // publishers give way last.
-func (s *Durable) trimPublishers() (changes []table.Change) {
-	used, bytesMax := s.c.Publishers.Usage()
-	limit := newLimit("client ids", bytesMax, s.c.Report)
+func (d *Durable) trimPublishers() (changes []table.Change) {
+	used, bytesMax := d.c.Publishers.Usage()
+	limit := newLimit("client ids", bytesMax, d.c.Report)
 	limit.Max = int64(newPart * float64(bytesMax))
 	if int64(used) <= limit.Max {
 		return nil
 	}
 	limit.Trim(func(yield func(share.Claim) bool) {
-		for id, value := range s.c.Publishers.Range("") {
+		for id, value := range d.c.Publishers.Range("") {
 			p, _ := decodePublisher(value)
 			c := share.Claim{Holder: p.Holder(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
 				End: func() { changes = append(changes, table.Change{Key: id}) }}

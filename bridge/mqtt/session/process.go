@@ -41,93 +41,93 @@ const (
 )
 
 // announce writes the entry of this process, in the background. mu is held.
-func (s *Durable) announce() {
-	s.mustWriteProcess = true
-	retry.Wake(s.work)
+func (d *Durable) announce() {
+	d.mustWriteProcess = true
+	retry.Wake(d.work)
 }
 
 // announceNow writes the entry of this process. After that, this gateway's table is up to date.
-func (s *Durable) announceNow(ctx context.Context) error {
-	s.mu.Lock()
-	if s.started == 0 {
-		s.started = max(1, s.clock.now())
+func (d *Durable) announceNow(ctx context.Context) error {
+	d.mu.Lock()
+	if d.started == 0 {
+		d.started = max(1, d.clock.now())
 	}
-	p := process{Gateway: s.c.Gateway, Started: s.started, Clock: s.clock.now(), Positions: s.positions}
-	isKnown := s.processWrittenAt > 0
-	s.mustWriteProcess, s.processWrittenAt = false, max(1, p.Clock)
-	s.mu.Unlock()
+	p := process{Gateway: d.c.Gateway, Started: d.started, Clock: d.clock.now(), Positions: d.positions}
+	isKnown := d.processWrittenAt > 0
+	d.mustWriteProcess, d.processWrittenAt = false, max(1, p.Clock)
+	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	err := s.c.Table.Put(ctx, processKey(s.process), append([]byte{formatProcess}, encode(&p)...))
+	err := d.c.Table.Put(ctx, processKey(d.process), append([]byte{formatProcess}, encode(&p)...))
 	if isKnown && errors.Is(err, table.ErrFull) {
 		return nil // the table keeps the entry with the older positions
 	}
 	if err != nil {
-		s.mu.Lock()
-		s.mustWriteProcess = true
+		d.mu.Lock()
+		d.mustWriteProcess = true
 		if !isKnown {
-			s.processWrittenAt = 0
+			d.processWrittenAt = 0
 		}
-		s.mu.Unlock()
+		d.mu.Unlock()
 	}
 	return err
 }
 
 // mustAnnounce reports whether the entry of this process has to be written before all others.
-func (s *Durable) mustAnnounce() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.mustWriteProcess || s.started == 0 && len(s.dirty) > 0
+func (d *Durable) mustAnnounce() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.mustWriteProcess || d.started == 0 && len(d.dirty) > 0
 }
 
 // loadProcesses reads the entries of all processes from the table.
-func (s *Durable) loadProcesses() {
-	for key := range s.c.Table.Range(processKeys) {
-		s.loadProcess(key)
+func (d *Durable) loadProcesses() {
+	for key := range d.c.Table.Range(processKeys) {
+		d.loadProcess(key)
 	}
 }
 
 // loadProcess reads the entry of a process from the table after a change.
-func (s *Durable) loadProcess(key string) {
+func (d *Durable) loadProcess(key string) {
 	number, err := strconv.ParseUint(strings.TrimPrefix(key, processKeys), 16, 32)
 	if err != nil {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	id, p := uint32(number), &process{}
-	value, _ := s.c.Table.Get(key)
+	value, _ := d.c.Table.Get(key)
 	if len(value) == 0 || value[0] != formatProcess || msgpack.Unmarshal(value[1:], p) != nil {
-		delete(s.processes, id)
+		delete(d.processes, id)
 		return
 	}
-	old := s.processes[id]
+	old := d.processes[id]
 	if old != nil {
 		p.isDead, p.diedAt = old.isDead, old.diedAt
 	}
-	s.processes[id] = p
-	isBehind := p.Clock+ms(clockLag) < s.clock.now()
-	s.clock.observe(p.Clock)
+	d.processes[id] = p
+	isBehind := p.Clock+ms(clockLag) < d.clock.now()
+	d.clock.observe(p.Clock)
 	switch {
-	case id == s.process:
-	case p.Gateway == s.c.Gateway && p.Started >= s.started: // an earlier process of this gateway, whose entry came late
-		s.started = p.Started + 1
-		s.announce()
-	case old == nil && isBehind && s.c.IsAlive(p.Gateway) && s.c.Table.Leads(): // that gateway has just started, and needs the time of the site
-		s.announce()
+	case id == d.process:
+	case p.Gateway == d.c.Gateway && p.Started >= d.started: // an earlier process of this gateway, whose entry came late
+		d.started = p.Started + 1
+		d.announce()
+	case old == nil && isBehind && d.c.IsAlive(p.Gateway) && d.c.Table.Leads(): // that gateway has just started, and needs the time of the site
+		d.announce()
 	}
 }
 
 // isDead reports whether a process has ended, or can't be reached. mu is held.
-func (s *Durable) isDead(id uint32) bool {
-	if id == s.process {
+func (d *Durable) isDead(id uint32) bool {
+	if id == d.process {
 		return false
 	}
-	p := s.processes[id]
-	if p == nil || p.Gateway == s.c.Gateway || !s.c.IsAlive(p.Gateway) {
+	p := d.processes[id]
+	if p == nil || p.Gateway == d.c.Gateway || !d.c.IsAlive(p.Gateway) {
 		return true
 	}
-	for _, o := range s.processes {
+	for _, o := range d.processes {
 		if o.Gateway == p.Gateway && o.Started > p.Started {
 			return true
 		}
@@ -137,12 +137,12 @@ func (s *Durable) isDead(id uint32) bool {
 
 // findDead finds the processes that have died since the last tick. Their clients have ReturnTime to
 // come back.
-func (s *Durable) findDead() {
+func (d *Durable) findDead() {
 	died, old := map[uint32]bool{}, map[uint32]bool{}
-	s.mu.Lock()
-	now := s.clock.now()
-	for id, p := range s.processes {
-		isDead := s.isDead(id)
+	d.mu.Lock()
+	now := d.clock.now()
+	for id, p := range d.processes {
+		isDead := d.isDead(id)
 		if isDead && !p.isDead {
 			died[id], p.diedAt = true, now
 		}
@@ -151,30 +151,30 @@ func (s *Durable) findDead() {
 			old[id], p.diedAt = true, now // if the entry can't be removed now, it is tried again after processKept
 		}
 	}
-	s.mu.Unlock()
+	d.mu.Unlock()
 	if len(died)+len(old) == 0 {
 		return
 	}
-	for id, value := range s.c.Table.Range("") {
+	for id, value := range d.c.Table.Range("") {
 		e, ok := decodeEntry(value)
 		if !ok || !e.Connected {
 			continue
 		}
 		delete(old, e.Process)
 		if died[e.Process] {
-			s.mu.Lock()
-			if s.clients[id] == nil {
-				s.plan(id, e)
+			d.mu.Lock()
+			if d.clients[id] == nil {
+				d.plan(id, e)
 			}
-			s.mu.Unlock()
+			d.mu.Unlock()
 		}
 	}
-	s.removeProcesses(old)
+	d.removeProcesses(old)
 }
 
 // removeProcesses removes the entries of dead processes. No client has an entry that needs them.
-func (s *Durable) removeProcesses(processes map[uint32]bool) {
-	if len(processes) == 0 || !s.c.Table.Leads() {
+func (d *Durable) removeProcesses(processes map[uint32]bool) {
+	if len(processes) == 0 || !d.c.Table.Leads() {
 		return
 	}
 	var changes []table.Change
@@ -183,18 +183,18 @@ func (s *Durable) removeProcesses(processes map[uint32]bool) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
 	defer cancel()
-	s.c.Table.PutAll(ctx, changes)
+	d.c.Table.PutAll(ctx, changes)
 }
 
 // lastWritten returns the last written session of a client whose gateway did not send it. mu is
 // held.
-func (s *Durable) lastWritten(e *entry) []byte {
+func (d *Durable) lastWritten(e *entry) []byte {
 	state := decodeState(e.State)
 	if state == nil {
 		return nil
 	}
 	state.Interrupted = true
-	if p := s.processes[e.Process]; p != nil && e.Idle {
+	if p := d.processes[e.Process]; p != nil && e.Idle {
 		live := loadOffsets(p.Positions)
 		for _, positions := range []map[metadata.PartitionID]int64{state.Positions, state.Published} {
 			for id, at := range positions {

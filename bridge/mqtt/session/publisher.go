@@ -40,87 +40,87 @@ func decodePublisher(b []byte) (p publisher, ok bool) {
 }
 
 // findPublisher returns the publisher of a client id.
-func (s *Durable) findPublisher(id string) (p publisher, ok bool) {
-	s.publishersMu.Lock()
-	defer s.publishersMu.Unlock()
-	if p, ok = s.newPublishers[id]; ok || s.c.Publishers == nil {
+func (d *Durable) findPublisher(id string) (p publisher, ok bool) {
+	d.publishersMu.Lock()
+	defer d.publishersMu.Unlock()
+	if p, ok = d.newPublishers[id]; ok || d.c.Publishers == nil {
 		return p, ok
 	}
-	value, _ := s.c.Publishers.Get(id)
+	value, _ := d.c.Publishers.Get(id)
 	return decodePublisher(value)
 }
 
 // Publisher implements Registry.
-func (s *Durable) Publisher(id string) (Owner, bool) {
-	p, ok := s.findPublisher(id)
+func (d *Durable) Publisher(id string) (Owner, bool) {
+	p, ok := d.findPublisher(id)
 	return p.Owner, ok
 }
 
 // Published implements Registry.
-func (s *Durable) Published(id string, o Owner, replaces bool) {
-	old, ok := s.findPublisher(id)
-	now, isSame := s.observe(old.At), ok && old.User == o.User
-	s.publishersMu.Lock()
-	defer s.publishersMu.Unlock()
+func (d *Durable) Published(id string, o Owner, replaces bool) {
+	old, ok := d.findPublisher(id)
+	now, isSame := d.observe(old.At), ok && old.User == o.User
+	d.publishersMu.Lock()
+	defer d.publishersMu.Unlock()
 	switch {
-	case s.c.Publishers == nil, len(s.newPublishers) >= unwrittenMax:
+	case d.c.Publishers == nil, len(d.newPublishers) >= unwrittenMax:
 	case isSame && now < old.At+ms(regularAfter):
 	case isSame && old.IsRegular && now < old.At+ms(renewAfter):
 	case !isSame && old.IsRegular && !replaces:
 	default:
-		s.newPublishers[id] = publisher{Owner: o, At: now, IsRegular: isSame}
-		retry.Wake(s.publisherWork)
+		d.newPublishers[id] = publisher{Owner: o, At: now, IsRegular: isSame}
+		retry.Wake(d.publisherWork)
 	}
 }
 
 // keepPublishers writes new publishers and deletes old ones, until ctx ends.
-func (s *Durable) keepPublishers(ctx context.Context) {
+func (d *Durable) keepPublishers(ctx context.Context) {
 	pause := retry.Backoff{Min: publishersPauseMin, Max: publishersPauseMax}
 	expiry := time.NewTicker(time.Hour)
 	defer expiry.Stop()
 	for ctx.Err() == nil {
-		if s.writePublishers(ctx) {
+		if d.writePublishers(ctx) {
 			_ = pause.Sleep(ctx)
 			continue
 		}
 		pause.Reset()
 		select {
 		case <-ctx.Done():
-		case <-s.publisherWork:
+		case <-d.publisherWork:
 		case <-expiry.C:
-			s.expirePublishers(ctx)
+			d.expirePublishers(ctx)
 		}
 	}
 	last, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	s.writePublishers(last)
+	d.writePublishers(last)
 }
 
 // writePublishers writes the new publishers, and reports whether there were any. Those without room are dropped. After other
 // errors they stay in memory.
-func (s *Durable) writePublishers(ctx context.Context) bool {
+func (d *Durable) writePublishers(ctx context.Context) bool {
 	var changes []table.Change
 	var written []publisher
-	s.publishersMu.Lock()
-	for id, p := range s.newPublishers {
+	d.publishersMu.Lock()
+	for id, p := range d.newPublishers {
 		changes = append(changes, table.Change{Key: id, Value: append([]byte{formatPublisher}, encode(&p)...)})
 		written = append(written, p)
 	}
-	s.publishersMu.Unlock()
+	d.publishersMu.Unlock()
 	if len(changes) == 0 {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	s.c.Publishers.PutAll(ctx, changes)
-	if surplus := s.trimPublishers(); surplus != nil {
-		s.c.Publishers.PutAll(ctx, surplus) // after an error, the next call finds them again
+	d.c.Publishers.PutAll(ctx, changes)
+	if surplus := d.trimPublishers(); surplus != nil {
+		d.c.Publishers.PutAll(ctx, surplus) // after an error, the next call finds them again
 	}
-	s.publishersMu.Lock()
-	defer s.publishersMu.Unlock()
+	d.publishersMu.Lock()
+	defer d.publishersMu.Unlock()
 	for i, c := range changes {
-		if (c.Err == nil || HasNoRoom(c.Err)) && s.newPublishers[c.Key] == written[i] {
-			delete(s.newPublishers, c.Key)
+		if (c.Err == nil || HasNoRoom(c.Err)) && d.newPublishers[c.Key] == written[i] {
+			delete(d.newPublishers, c.Key)
 		}
 	}
 	return true
@@ -128,29 +128,29 @@ func (s *Durable) writePublishers(ctx context.Context) bool {
 
 // followPublishers sets the clock by the times of the publishers, until ctx ends. A site without sessions has no other times
 // on flash.
-func (s *Durable) followPublishers(ctx context.Context) {
-	for id := range s.c.Publishers.Changes(ctx) {
-		p, _ := s.findPublisher(id)
-		s.observe(p.At)
+func (d *Durable) followPublishers(ctx context.Context) {
+	for id := range d.c.Publishers.Changes(ctx) {
+		p, _ := d.findPublisher(id)
+		d.observe(p.At)
 	}
 }
 
 // observe calls clock.observe, and returns the time.
-func (s *Durable) observe(t uint64) (now uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.clock.observe(t)
-	return s.clock.now()
+func (d *Durable) observe(t uint64) (now uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.clock.observe(t)
+	return d.clock.now()
 }
 
 // expirePublishers deletes the publishers that have not published for long. Only the leader of the table does it.
-func (s *Durable) expirePublishers(ctx context.Context) {
-	if !s.c.Publishers.Leads() {
+func (d *Durable) expirePublishers(ctx context.Context) {
+	if !d.c.Publishers.Leads() {
 		return
 	}
-	now := s.observe(0)
+	now := d.observe(0)
 	var changes []table.Change
-	for id, value := range s.c.Publishers.Range("") {
+	for id, value := range d.c.Publishers.Range("") {
 		if p, _ := decodePublisher(value); now >= p.At+ms(regularKept) || !p.IsRegular && now >= p.At+ms(casualKept) {
 			changes = append(changes, table.Change{Key: id})
 		}
@@ -158,6 +158,6 @@ func (s *Durable) expirePublishers(ctx context.Context) {
 	if len(changes) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 		defer cancel()
-		s.c.Publishers.PutAll(ctx, changes) // after an error, the next call finds them again
+		d.c.Publishers.PutAll(ctx, changes) // after an error, the next call finds them again
 	}
 }

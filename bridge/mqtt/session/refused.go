@@ -37,17 +37,17 @@ func (r *refused) note(client string, err error) {
 var errStalled = errors.New("too few gateways of the site have confirmed it")
 
 // Problem returns the reason why sessions are not kept, or "" if all are.
-func (s *Durable) Problem() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if r := &s.refused; r.err != nil && time.Since(r.at) < refusedShown {
+func (d *Durable) Problem() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if r := &d.refused; r.err != nil && time.Since(r.at) < refusedShown {
 		return fmt.Sprintf("client %q: %s", r.client, r.err)
 	}
-	if s.stalledAt.IsZero() || time.Since(s.stalledAt) < failureMin {
+	if d.stalledAt.IsZero() || time.Since(d.stalledAt) < failureMin {
 		return ""
 	}
 	var unsaved []string
-	for id, cl := range s.clients {
+	for id, cl := range d.clients {
 		if cl.kept() < cl.changes && cl.entry.State != nil {
 			unsaved = append(unsaved, id)
 		}
@@ -56,5 +56,5 @@ func (s *Durable) Problem() string {
 		return ""
 	}
 	return fmt.Sprintf("%s can't be saved now, such as that of client %q: %s", human.Plural(len(unsaved), "session"), slices.Min(unsaved),
-		cmp.Or(s.failure, errStalled))
+		cmp.Or(d.failure, errStalled))
 }

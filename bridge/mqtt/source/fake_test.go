@@ -52,27 +52,27 @@ func (b *fakeBroker) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	}
 }
 
-func (p *brokerConn) read() {
-	defer close(p.in)
+func (c *brokerConn) read() {
+	defer close(c.in)
 	for {
-		packet, err := packets.ReadPacket(p.conn)
+		packet, err := packets.ReadPacket(c.conn)
 		if err != nil {
 			return
 		}
 		if _, ok := packet.(*packets.PingreqPacket); ok {
-			if !p.noPings.Load() {
-				packets.NewControlPacket(packets.Pingresp).Write(p.conn)
+			if !c.noPings.Load() {
+				packets.NewControlPacket(packets.Pingresp).Write(c.conn)
 			}
 			continue
 		}
-		p.in <- packet
+		c.in <- packet
 		if _, ok := packet.(*packets.DisconnectPacket); ok {
-			p.conn.Close()
+			c.conn.Close()
 		}
 	}
 }
 
-func (p *brokerConn) send(packet packets.ControlPacket) error { return packet.Write(p.conn) }
+func (c *brokerConn) send(packet packets.ControlPacket) error { return packet.Write(c.conn) }
 
 // accept waits for a connection and answers CONNECT. session is the flag "session present".
 func (b *fakeBroker) accept(session bool) *brokerConn {
@@ -97,10 +97,10 @@ func (b *fakeBroker) serve(session bool) *brokerConn {
 	return p
 }
 
-func (p *brokerConn) suback(id uint16, codes ...byte) error {
+func (c *brokerConn) suback(id uint16, codes ...byte) error {
 	ack := packets.NewControlPacket(packets.Suback).(*packets.SubackPacket)
 	ack.MessageID, ack.ReturnCodes = id, codes
-	return p.send(ack)
+	return c.send(ack)
 }
 
 // expect returns the next packet from the source, which must be a T.
@@ -118,20 +118,20 @@ func expect[T packets.ControlPacket](p *brokerConn) T {
 }
 
 // expectAcks waits until the source is idle, and checks the packet ids of its PUBACKs since the last call.
-func (p *brokerConn) expectAcks(want ...uint16) {
-	p.t.Helper()
+func (c *brokerConn) expectAcks(want ...uint16) {
+	c.t.Helper()
 	synctest.Wait()
-	if got := p.acks(); !slices.Equal(got, want) {
-		p.t.Fatalf("acknowledged: got %v, want %v", got, want)
+	if got := c.acks(); !slices.Equal(got, want) {
+		c.t.Fatalf("acknowledged: got %v, want %v", got, want)
 	}
 }
 
 // acks reads the packets that have arrived, and returns the packet ids of the PUBACKs.
-func (p *brokerConn) acks() (ids []uint16) {
-	p.t.Helper()
+func (c *brokerConn) acks() (ids []uint16) {
+	c.t.Helper()
 	for {
 		select {
-		case packet, ok := <-p.in:
+		case packet, ok := <-c.in:
 			if !ok {
 				return ids
 			}
@@ -140,7 +140,7 @@ func (p *brokerConn) acks() (ids []uint16) {
 				continue
 			}
 			if _, ok := packet.(*packets.DisconnectPacket); !ok {
-				p.t.Errorf("packet from the source: got %v, want PUBACK or DISCONNECT", packet)
+				c.t.Errorf("packet from the source: got %v, want PUBACK or DISCONNECT", packet)
 			}
 		default:
 			return ids
@@ -156,14 +156,14 @@ func qos(q byte) publishOption          { return func(p *packets.PublishPacket) 
 func payload(b []byte) publishOption    { return func(p *packets.PublishPacket) { p.Payload = b } }
 
 // publish sends a QoS 1 message for each number in [from, to], which is its packet id and payload.
-func (p *brokerConn) publish(from, to int, options ...publishOption) error {
+func (c *brokerConn) publish(from, to int, options ...publishOption) error {
 	for i := from; i <= to; i++ {
 		m := packets.NewControlPacket(packets.Publish).(*packets.PublishPacket)
 		m.TopicName, m.Qos, m.MessageID, m.Payload = "plant/temp", 1, uint16(i), fmt.Append(nil, i)
 		for _, o := range options {
 			o(m)
 		}
-		if err := p.send(m); err != nil {
+		if err := c.send(m); err != nil {
 			return err
 		}
 	}
@@ -171,11 +171,11 @@ func (p *brokerConn) publish(from, to int, options ...publishOption) error {
 }
 
 // write sends any bytes.
-func (p *brokerConn) write(b ...byte) { p.conn.Write(b) }
+func (c *brokerConn) write(b ...byte) { c.conn.Write(b) }
 
 // awaitClose waits until the source has closed the connection.
-func (p *brokerConn) awaitClose() {
-	for range p.in {
+func (c *brokerConn) awaitClose() {
+	for range c.in {
 	}
 }
 

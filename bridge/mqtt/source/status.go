@@ -74,28 +74,28 @@ func (s *Source) Status() Status {
 	return st
 }
 
-func (t *state) set(change func(*Status)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	change(&t.status)
+func (s *state) set(change func(*Status)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.status)
 }
 
-func (t *state) setWindow(w *window) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.window = w
+func (s *state) setWindow(w *window) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.window = w
 }
 
-func (t *state) setError(err error) {
-	t.set(func(s *Status) { s.LastError = err.Error() })
+func (s *state) setError(err error) {
+	s.set(func(status *Status) { status.LastError = err.Error() })
 }
 
 // setWaiting sets the reason why the gateway can't store messages now, "" if it can.
-func (t *state) setWaiting(reason string) { t.set(func(s *Status) { s.Waiting = reason }) }
+func (s *state) setWaiting(reason string) { s.set(func(status *Status) { status.Waiting = reason }) }
 
-func (t *state) setDisconnected() {
-	t.set(func(s *Status) {
-		s.ConnectedSince, s.SessionPresent, s.Subscriptions, s.Waiting = time.Time{}, false, nil, ""
+func (s *state) setDisconnected() {
+	s.set(func(status *Status) {
+		status.ConnectedSince, status.SessionPresent, status.Subscriptions, status.Waiting = time.Time{}, false, nil, ""
 	})
-	t.setWindow(nil)
+	s.setWindow(nil)
 }

@@ -31,11 +31,11 @@ type tool struct {
 }
 
 // command returns the command for a mode: list, produce or consume.
-func (l *tool) command(mode string) string {
-	if l.program != "" {
-		return l.program + " " + mode + " BOOTSTRAP TOPIC GROUP"
+func (tl *tool) command(mode string) string {
+	if tl.program != "" {
+		return tl.program + " " + mode + " BOOTSTRAP TOPIC GROUP"
 	}
-	return map[string]string{"list": l.list, "produce": l.produce, "consume": l.consume}[mode]
+	return map[string]string{"list": tl.list, "produce": tl.produce, "consume": tl.consume}[mode]
 }
 
 // client is a tool with its own topic, a producer and a consumer group.

@@ -188,28 +188,28 @@ type producer struct {
 	n         int    // index of its record
 }
 
-func (c *producer) produce() {
-	p := c.s.anyGateway().running()
-	if p == nil {
+func (p *producer) produce() {
+	process := p.s.anyGateway().running()
+	if process == nil {
 		return
 	}
-	if c.next.ID == 0 {
-		c.next = batch.Producer{ID: replica.NewClientID()}
+	if p.next.ID == 0 {
+		p.next = batch.Producer{ID: replica.NewClientID()}
 	}
-	if c.batch == nil {
-		c.batch, c.n = c.s.newBatch(fmt.Sprint("producer ", c.next.ID), c.partition, c.next)
+	if p.batch == nil {
+		p.batch, p.n = p.s.newBatch(fmt.Sprint("producer ", p.next.ID), p.partition, p.next)
 	}
 	select {
-	case <-p.ctx.Done():
+	case <-process.ctx.Done():
 	case <-time.After(requestTimeout):
-	case err := <-p.deliver(c.partition, c.batch, c.n, c.acks):
+	case err := <-process.deliver(p.partition, p.batch, p.n, p.acks):
 		switch {
 		case err == nil:
-			c.batch = nil
-			c.next.Sequence++
+			p.batch = nil
+			p.next.Sequence++
 		case errors.Is(err, replica.ErrOutOfOrderSequence), errors.Is(err, replica.ErrUnknownProducer): // the client reports it to its program
-			c.s.count("producers that lost their sequence")
-			c.batch, c.next = nil, batch.Producer{}
+			p.s.count("producers that lost their sequence")
+			p.batch, p.next = nil, batch.Producer{}
 		}
 	}
 }

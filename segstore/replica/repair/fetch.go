@@ -28,16 +28,16 @@ type piece struct {
 }
 
 // fetchPiece requests records from offset at on from one replica after another.
-func (d *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, last int64) piece {
+func (r *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, last int64) piece {
 	none := piece{next: last + 1}
-	nodes, known := d.cfg.Site.Others(id)
-	log := d.cfg.Store.Log(id)
+	nodes, known := r.cfg.Site.Others(id)
+	log := r.cfg.Store.Log(id)
 	if !known || log == nil {
 		none.err = fmt.Errorf("%s: unknown stream or partition", id)
 		return none
 	}
 	for _, n := range nodes {
-		a, err := d.recall(ctx, n, id, at)
+		a, err := r.recall(ctx, n, id, at)
 		if err == nil && a.Lacks {
 			if a.Resume > at {
 				none.next = min(none.next, a.Resume)
@@ -46,7 +46,7 @@ func (d *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, 
 		}
 		var got piece
 		if err == nil {
-			got, err = d.patch(log, a.Records, at, last)
+			got, err = r.patch(log, a.Records, at, last)
 		}
 		switch {
 		case err == nil:
@@ -56,14 +56,14 @@ func (d *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, 
 		default:
 			none.await = append(none.await, n)
 		}
-		none.err = errors.Join(none.err, fmt.Errorf("gateway %s: %w", d.cfg.Site.NameOf(n), err))
+		none.err = errors.Join(none.err, fmt.Errorf("gateway %s: %w", r.cfg.Site.NameOf(n), err))
 	}
 	return none
 }
 
 // patch stores records that a replica sent. It returns an error if they are not the lost ones. That
 // replica may have diverged, and will be truncated.
-func (d *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece, error) {
+func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece, error) {
 	raw, next := wanted(sent, at, last)
 	if len(raw) == 0 {
 		return piece{}, fmt.Errorf("it sent other records for offset %d: %w", at, segstore.ErrForeignBatch)
@@ -79,7 +79,7 @@ func (d *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece,
 		}
 		return piece{inMemory: inMemory, blocked: blocked{err: fmt.Errorf("%s, and flash can't store them: replace the card, or make room: %w", state, err)}}, nil
 	}
-	d.cfg.Site.Repaired(log.Partition(), at, next)
+	r.cfg.Site.Repaired(log.Partition(), at, next)
 	return piece{readable: min(next, last+1) - at, kept: kept, next: next}, nil
 }
 
@@ -99,19 +99,19 @@ func wanted(raw []byte, at, last int64) (b []byte, next int64) {
 
 // recall requests records from a gateway, unless that gateway left a request unanswered during the last
 // silence. After an error it may have the records.
-func (d *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Answer, error) {
-	d.mu.Lock()
-	until := d.silent[n]
-	d.mu.Unlock()
-	if until > d.cfg.Now() {
+func (r *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Answer, error) {
+	r.mu.Lock()
+	until := r.silent[n]
+	r.mu.Unlock()
+	if until > r.cfg.Now() {
 		return Answer{}, errors.New("it did not answer a moment ago")
 	}
-	a, err := d.cfg.Site.Recall(ctx, n, id, at, pieceBytes)
+	a, err := r.cfg.Site.Recall(ctx, n, id, at, pieceBytes)
 	switch {
 	case err != nil:
-		d.mu.Lock()
-		d.silent[n] = d.cfg.Now() + silence
-		d.mu.Unlock()
+		r.mu.Lock()
+		r.silent[n] = r.cfg.Now() + silence
+		r.mu.Unlock()
 	case a.Err != nil:
 		err = fmt.Errorf("it can't answer now: %w", a.Err)
 	}

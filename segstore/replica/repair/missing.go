@@ -40,8 +40,8 @@ func MarkMissing(store *segstore.Store, lost []metadata.PartitionID) error {
 
 // RepairAll fetches all missing records of a log that any replica has. Then it calls done, and removes the mark of
 // MarkMissing. Damaged batches that the start did not find are repaired when they are read.
-func (d *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *segstore.Log, done func()) {
-	repaired, cancel := d.WatchRepairs()
+func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *segstore.Log, done func()) {
+	repaired, cancel := r.WatchRepairs()
 	defer cancel()
 	nowhere := int64(0)
 	for at := int64(0); ctx.Err() == nil; {
@@ -51,9 +51,9 @@ func (d *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 			first = at
 		case err != nil || !ok:
 			done()
-			d.removeMark(id, nowhere, err)
+			r.removeMark(id, nowhere, err)
 			return
-		case d.Repair(id, first, last) == Nowhere:
+		case r.Repair(id, first, last) == Nowhere:
 			nowhere += last + 1 - first
 			at = last + 1
 			continue
@@ -68,16 +68,16 @@ func (d *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 }
 
 // removeMark removes the mark of a replica, and logs the result of RepairAll.
-func (d *Repairer) removeMark(id metadata.PartitionID, nowhere int64, failure error) {
-	if err := d.cfg.Store.State().PutSync(missingKey(id), nil); err != nil {
-		d.cfg.Logger.Warn("the mark of missing records was not removed; the next start searches for them again", "partition", id, "error", err)
+func (r *Repairer) removeMark(id metadata.PartitionID, nowhere int64, failure error) {
+	if err := r.cfg.Store.State().PutSync(missingKey(id), nil); err != nil {
+		r.cfg.Logger.Warn("the mark of missing records was not removed; the next start searches for them again", "partition", id, "error", err)
 	}
 	switch {
 	case failure != nil:
-		d.cfg.Logger.Error("the log can't be searched for missing records; they are fetched when they are read", "partition", id, "error", failure)
+		r.cfg.Logger.Error("the log can't be searched for missing records; they are fetched when they are read", "partition", id, "error", failure)
 	case nowhere > 0:
-		d.cfg.Logger.Error("flash lost records here that no other replica has", "partition", id, "records", nowhere)
+		r.cfg.Logger.Error("flash lost records here that no other replica has", "partition", id, "records", nowhere)
 	default:
-		d.cfg.Logger.Info("missing records were fetched from other replicas", "partition", id)
+		r.cfg.Logger.Info("missing records were fetched from other replicas", "partition", id)
 	}
 }

@@ -65,7 +65,7 @@ type loss struct {
 }
 
 // isConfirmedSince reports whether records that no other replica had were confirmed later. Then others may have them now.
-func (e *loss) isConfirmedSince(hw int64) bool { return e.nowhere > max(e.first, e.hw) && hw > e.hw }
+func (l *loss) isConfirmedSince(hw int64) bool { return l.nowhere > max(l.first, l.hw) && hw > l.hw }
 
 const never time.Duration = math.MaxInt64
 
@@ -125,26 +125,26 @@ func New(cfg Config) *Repairer {
 // Repair starts to fetch records that flash lost here from another replica, and returns their state. It
 // does not block. Records count as Underway while a replica is unreachable, since it may be the only one
 // that has them.
-func (d *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
+func (r *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 	result := Nowhere
-	if others, known := d.cfg.Site.Others(p); !known || len(others) > 0 {
-		result = d.schedule(lossKey{p, first}, last)
+	if others, known := r.cfg.Site.Others(p); !known || len(others) > 0 {
+		result = r.schedule(lossKey{p, first}, last)
 	}
 	if result == Nowhere {
-		d.cfg.Store.AddLoss(p, first, last)
+		r.cfg.Store.AddLoss(p, first, last)
 	}
 	return result
 }
 
 // WatchRepairs returns a channel that gets a value after records were repaired or found nowhere, and a
 // function that ends the subscription.
-func (d *Repairer) WatchRepairs() (<-chan struct{}, func()) { return d.watchers.Watch() }
+func (r *Repairer) WatchRepairs() (<-chan struct{}, func()) { return r.watchers.Watch() }
 
 // Pending returns the ranges that are not restored yet.
-func (d *Repairer) Pending() (out []Status) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, e := range d.losses {
+func (r *Repairer) Pending() (out []Status) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, e := range r.losses {
 		if e.due == never && e.err == nil {
 			continue
 		}
@@ -158,27 +158,27 @@ func (d *Repairer) Pending() (out []Status) {
 }
 
 // Counts returns the number of repaired records, and the bytes that Scrub has read.
-func (d *Repairer) Counts() (repaired, scrubbed int64) { return d.repaired.Load(), d.scrubbed.Load() }
+func (r *Repairer) Counts() (repaired, scrubbed int64) { return r.repaired.Load(), r.scrubbed.Load() }
 
 // schedule makes a lost range due unless its result is known, and returns the state of the range.
-func (d *Repairer) schedule(k lossKey, last int64) State {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	now, e := d.cfg.Now(), d.losses[k]
-	if e == nil && len(d.losses) >= lossesMax {
-		maps.DeleteFunc(d.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.needed > resultKept })
-		if len(d.losses) >= lossesMax {
+func (r *Repairer) schedule(k lossKey, last int64) State {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now, e := r.cfg.Now(), r.losses[k]
+	if e == nil && len(r.losses) >= lossesMax {
+		maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.needed > resultKept })
+		if len(r.losses) >= lossesMax {
 			return Underway
 		}
 	}
-	log, hw := d.cfg.Store.Log(k.id), int64(0)
+	log, hw := r.cfg.Store.Log(k.id), int64(0)
 	if log != nil {
 		hw = log.HighWatermark()
 	}
 	if e == nil || e.due == never && (last > e.last || now-e.ended > resultKept || e.isConfirmedSince(hw)) {
 		e = &loss{lossKey: k, last: last, since: now, due: now, retry: retryMin, nowhere: k.first, hw: hw}
-		d.losses[k] = e
-		retry.Wake(d.wake)
+		r.losses[k] = e
+		retry.Wake(r.wake)
 	}
 	e.needed, e.last = now, max(e.last, last)
 	switch {
@@ -190,7 +190,7 @@ func (d *Repairer) schedule(k lossKey, last int64) State {
 		return Repaired
 	}
 	e.due = now // flash may have room again
-	retry.Wake(d.wake)
+	retry.Wake(r.wake)
 	if log != nil && log.IsInMemory(e.nowhere) {
 		return Repaired
 	}
@@ -198,24 +198,24 @@ func (d *Repairer) schedule(k lossKey, last int64) State {
 }
 
 // MetadataChanged makes all waiting ranges due at once.
-func (d *Repairer) MetadataChanged() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	clear(d.silent)
-	for _, e := range d.losses {
+func (r *Repairer) MetadataChanged() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.silent)
+	for _, e := range r.losses {
 		if e.due != never {
 			e.due = 0
 		}
 	}
-	retry.Wake(d.wake)
+	retry.Wake(r.wake)
 }
 
 // Run fetches the ranges that are due, until ctx ends.
-func (d *Repairer) Run(ctx context.Context) {
+func (r *Repairer) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		e, wait := d.next()
+		e, wait := r.next()
 		if e != nil && wait <= 0 {
-			d.fetch(ctx, e)
+			r.fetch(ctx, e)
 			continue
 		}
 		var due <-chan time.Time
@@ -224,19 +224,19 @@ func (d *Repairer) Run(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-d.wake:
+		case <-r.wake:
 		case <-due:
 		}
 	}
 }
 
 // next returns the range that is due first, and the time until then.
-func (d *Repairer) next() (first *loss, wait time.Duration) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	now := d.cfg.Now()
-	maps.DeleteFunc(d.losses, func(_ lossKey, e *loss) bool { return d.isOver(e, now) })
-	for _, e := range d.losses {
+func (r *Repairer) next() (first *loss, wait time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := r.cfg.Now()
+	maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return r.isOver(e, now) })
+	for _, e := range r.losses {
 		if e.due != never && (first == nil || e.due < first.due) {
 			first = e
 		}
@@ -248,23 +248,23 @@ func (d *Repairer) next() (first *loss, wait time.Duration) {
 }
 
 // isOver reports whether a range need not be fetched any more. Records that are not released are fetched until the
-// log no longer has them. d.mu is held.
-func (d *Repairer) isOver(e *loss, now time.Duration) bool {
-	log := d.cfg.Store.Log(e.id)
+// log no longer has them. r.mu is held.
+func (r *Repairer) isOver(e *loss, now time.Duration) bool {
+	log := r.cfg.Store.Log(e.id)
 	return log == nil || e.last < log.StartOffset() || e.first >= log.EndOffset() ||
 		now-e.needed > resultKept && (e.due == never || e.last < log.Released())
 }
 
 // fetch tries once to fetch a range, piece by piece. It continues behind records that no other
 // replica has, since another replica may have later ones.
-func (d *Repairer) fetch(ctx context.Context, e *loss) {
-	d.mu.Lock()
+func (r *Repairer) fetch(ctx context.Context, e *loss) {
+	r.mu.Lock()
 	last := e.last
-	d.mu.Unlock()
+	r.mu.Unlock()
 	var all, got piece
 	at, nowhere := e.first, e.first // no other replica has the records before nowhere
 	for at <= last && ctx.Err() == nil {
-		if got = d.fetchPiece(ctx, e.id, at, last); got.err != nil {
+		if got = r.fetchPiece(ctx, e.id, at, last); got.err != nil {
 			break
 		}
 		at, all.readable, all.kept = got.next, all.readable+got.readable, all.kept+got.kept
@@ -274,56 +274,56 @@ func (d *Repairer) fetch(ctx context.Context, e *loss) {
 	}
 	if ctx.Err() == nil {
 		all.next, all.inMemory, all.blocked = at, got.inMemory, got.blocked
-		d.noteResult(e, last, nowhere, all)
+		r.noteResult(e, last, nowhere, all)
 	}
 }
 
 // noteResult notes the result of a fetch up to last. If the fetch was blocked, that was at offset
 // got.next.
-func (d *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	now := d.cfg.Now()
+func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := r.cfg.Now()
 	e.nowhere = nowhere
-	d.repaired.Add(got.kept)
+	r.repaired.Add(got.kept)
 	if got.kept > 0 {
-		d.log(now, e, "flash lost records here, and they were fetched from another gateway", "records", got.kept)
+		r.log(now, e, "flash lost records here, and they were fetched from another gateway", "records", got.kept)
 	}
 	rest := e
 	if got.readable > 0 && got.err != nil { // the rest becomes a separate loss
 		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, retry: retryMin, nowhere: got.next}
-		d.losses[rest.lossKey] = rest
+		r.losses[rest.lossKey] = rest
 	}
 	if got.readable > 0 || got.err == nil {
 		e.blocked, e.due, e.ended, e.last = blocked{}, never, now, last
 	}
-	if got.err != nil && !d.delay(rest, got) && rest == e {
+	if got.err != nil && !r.delay(rest, got) && rest == e {
 		return // nothing has changed for watchers
 	}
-	d.watchers.Wake()
+	r.watchers.Wake()
 }
 
 // delay notes why a range is not restored, and when it is fetched again. readable is true if its records can
-// be read from memory meanwhile. d.mu is held.
-func (d *Repairer) delay(e *loss, got piece) (readable bool) {
-	now := d.cfg.Now()
+// be read from memory meanwhile. r.mu is held.
+func (r *Repairer) delay(e *loss, got piece) (readable bool) {
+	now := r.cfg.Now()
 	if !e.same(got.blocked) {
-		d.log(now, e, "flash lost records here, and they are not restored yet", "error", got.err)
+		r.log(now, e, "flash lost records here, and they are not restored yet", "error", got.err)
 	}
 	e.blocked, e.due, e.retry = got.blocked, now+e.retry, min(2*e.retry, retryMax)
 	if got.inMemory { // memory has only the last fetched piece of a log, so other ranges are forgotten
-		maps.DeleteFunc(d.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.due == never && o.err != nil })
+		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.due == never && o.err != nil })
 		e.due, e.ended = never, now
 	}
 	return got.inMemory
 }
 
 // log logs one loss a minute as a warning, and the others as debug messages: a card may have
-// thousands. The status lists them all. d.mu is held.
-func (d *Repairer) log(now time.Duration, e *loss, message string, attrs ...any) {
+// thousands. The status lists them all. r.mu is held.
+func (r *Repairer) log(now time.Duration, e *loss, message string, attrs ...any) {
 	level := slog.LevelDebug
-	if d.logged == 0 || now-d.logged >= time.Minute {
-		d.logged, level = now, slog.LevelWarn
+	if r.logged == 0 || now-r.logged >= time.Minute {
+		r.logged, level = now, slog.LevelWarn
 	}
-	d.cfg.Logger.Log(context.Background(), level, message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
+	r.cfg.Logger.Log(context.Background(), level, message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
 }

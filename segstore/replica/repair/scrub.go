@@ -37,11 +37,11 @@ type place struct {
 }
 
 // Scrub reads all replicas on this gateway once in each roundTime, until ctx ends. With 0 it returns at once.
-func (d *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
+func (r *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
 	if roundTime <= 0 {
 		return
 	}
-	s := &scrubber{Repairer: d, roundTime: roundTime}
+	s := &scrubber{Repairer: r, roundTime: roundTime}
 	s.at = s.randomPlace()
 	for read := int64(scrubBytes); ; read = s.readNext() {
 		select {

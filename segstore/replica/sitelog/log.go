@@ -39,20 +39,20 @@ type Log struct {
 
 // Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.
 // After replica.ErrUnreachable, try again later.
-func (r *Logs) Open(id metadata.PartitionID) (*Log, error) {
-	l, err := r.log(id)
-	if err != nil || l.isKnown() {
-		return l, err
+func (l *Logs) Open(id metadata.PartitionID) (*Log, error) {
+	log, err := l.log(id)
+	if err != nil || log.isKnown() {
+		return log, err
 	}
-	r.Update()
+	l.Update()
 	select {
-	case <-l.known:
-	case <-time.After(openWait - time.Since(l.created)):
-		if !l.useStaleReplica() {
+	case <-log.known:
+	case <-time.After(openWait - time.Since(log.created)):
+		if !log.useStaleReplica() {
 			return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, replica.ErrUnreachable)
 		}
 	}
-	return l, nil
+	return log, nil
 }
 
 func (l *Log) isKnown() bool {

@@ -91,72 +91,72 @@ func New(cfg Config) *Logs {
 	return r
 }
 
-func (r *Logs) log(id metadata.PartitionID) (*Log, error) {
-	switch image := r.cfg.Replicas.Image(); {
+func (l *Logs) log(id metadata.PartitionID) (*Log, error) {
+	switch image := l.cfg.Replicas.Image(); {
 	case image.Index == 0:
 		return nil, fmt.Errorf("%s: %w: this gateway has no metadata of its site yet", id, replica.ErrUnreachable)
 	case image.Partition(id) == nil:
 		return nil, fmt.Errorf("%s: %w", id, segstore.ErrUnknownStream)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	l := r.logs[id]
-	if l == nil {
-		l = &Log{cfg: &r.cfg, id: id, created: time.Now(), known: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
-		r.logs[id] = l
-		l.update()
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.used = time.Now()
-	return l, nil
+	log := l.logs[id]
+	if log == nil {
+		log = &Log{cfg: &l.cfg, id: id, created: time.Now(), known: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
+		l.logs[id] = log
+		log.update()
+	}
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	log.used = time.Now()
+	return log, nil
 }
 
 // HasWatchers reports whether subscribers here read a partition.
-func (r *Logs) HasWatchers(id metadata.PartitionID) bool {
-	r.mu.Lock()
-	l := r.logs[id]
-	r.mu.Unlock()
-	if l == nil {
+func (l *Logs) HasWatchers(id metadata.PartitionID) bool {
+	l.mu.Lock()
+	log := l.logs[id]
+	l.mu.Unlock()
+	if log == nil {
 		return false
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.watchers) > 0
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	return len(log.watchers) > 0
 }
 
 // MetadataChanged lets all gateways get requests again.
-func (r *Logs) MetadataChanged() {
-	r.mu.Lock()
-	for _, l := range r.logs {
-		l.mu.Lock()
-		clear(l.avoided)
-		l.mu.Unlock()
+func (l *Logs) MetadataChanged() {
+	l.mu.Lock()
+	for _, log := range l.logs {
+		log.mu.Lock()
+		clear(log.avoided)
+		log.mu.Unlock()
 	}
-	r.mu.Unlock()
-	r.Update()
+	l.mu.Unlock()
+	l.Update()
 }
 
 // Update removes logs that have not been used for a while. For each of the others it makes sure that the right gateway
 // is polled.
-func (r *Logs) Update() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	maps.DeleteFunc(r.logs, func(_ metadata.PartitionID, l *Log) bool { return l.isUnused() })
-	for _, l := range r.logs {
-		l.update()
-		n := l.source()
+func (l *Logs) Update() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.logs, func(_ metadata.PartitionID, log *Log) bool { return log.isUnused() })
+	for _, log := range l.logs {
+		log.update()
+		n := log.source()
 		if n == metadata.NoNode {
 			continue
 		}
-		p := r.polls[n]
+		p := l.polls[n]
 		switch {
 		case p == nil:
 			p = &sourcePoll{}
-			if r.cfg.Replicas.Go(func(ctx context.Context) { r.poll(ctx, n, p) }) {
-				r.polls[n] = p
+			if l.cfg.Replicas.Go(func(ctx context.Context) { l.poll(ctx, n, p) }) {
+				l.polls[n] = p
 			}
-		case p.cancel != nil && p.logs[l.id].Log != l:
+		case p.cancel != nil && p.logs[log.id].Log != log:
 			p.isOld = true
 			p.cancel()
 		}
@@ -205,77 +205,77 @@ func (l *Log) avoid(n metadata.NodeID) {
 }
 
 // poll requests changes from a gateway, until no log needs them.
-func (r *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
+func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 	for {
 		polling, cancel := context.WithCancel(ctx)
-		request := r.request(n, p, cancel)
+		request := l.request(n, p, cancel)
 		if request == nil || ctx.Err() != nil {
 			cancel()
 			return
 		}
-		a, err := r.cfg.Peers.Read(polling, r.cfg.Replicas.Image().Members[n], request)
+		a, err := l.cfg.Peers.Read(polling, l.cfg.Replicas.Image().Members[n], request)
 		isInterrupted := polling.Err() != nil
 		cancel()
 		switch {
 		case err == nil:
-			r.handleAnswer(n, p, a)
+			l.handleAnswer(n, p, a)
 		case isInterrupted:
 			p.session.Reset()
 		default:
 			p.session.Reset()
-			r.cfg.Logger.Debug("a gateway does not send records to subscribers here; trying others", "gateway", r.cfg.Replicas.Image().NameOf(n), "error", err)
-			for _, l := range p.logs {
-				l.avoid(n)
+			l.cfg.Logger.Debug("a gateway does not send records to subscribers here; trying others", "gateway", l.cfg.Replicas.Image().NameOf(n), "error", err)
+			for _, log := range p.logs {
+				log.avoid(n)
 			}
-			r.Update()
+			l.Update()
 		}
 	}
 }
 
 // request returns the next request to a gateway. If there is none, the poll has ended.
-func (r *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *replica.ReadRequest {
-	self, _ := r.cfg.Replicas.Self()
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *replica.ReadRequest {
+	self, _ := l.cfg.Replicas.Self()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if p.isOld {
 		p.session.Reset()
 	}
-	for _, l := range p.outside {
-		r.prefetching[l] = struct{}{}
+	for _, log := range p.outside {
+		l.prefetching[log] = struct{}{}
 	}
-	request := &replica.ReadRequest{Node: self, MaxBytes: r.prefetchRoom()}
-	request.Session, request.MaxWait = p.session.Begin(time.Since(r.began))
+	request := &replica.ReadRequest{Node: self, MaxBytes: l.prefetchRoom()}
+	request.Session, request.MaxWait = p.session.Begin(time.Since(l.began))
 	if self == metadata.NoNode { // the other gateway keeps sessions by node
 		request.Session = replica.NoFetchSession
 	}
 	due := p.outside
 	p.outside, p.cancel, p.isOld = nil, cancel, false
 	if request.Session.ID == 0 {
-		due, p.logs = slices.Collect(maps.Values(r.logs)), map[metadata.PartitionID]requestedLog{}
+		due, p.logs = slices.Collect(maps.Values(l.logs)), map[metadata.PartitionID]requestedLog{}
 	}
-	for _, l := range due {
-		if l.source() != n {
-			delete(p.logs, l.id)
+	for _, log := range due {
+		if log.source() != n {
+			delete(p.logs, log.id)
 			continue
 		}
-		next := l.next()
-		p.logs[l.id] = requestedLog{l, next.Offset}
+		next := log.next()
+		p.logs[log.id] = requestedLog{log, next.Offset}
 		request.Partitions = append(request.Partitions, next)
 	}
 	if len(p.logs) == 0 {
-		delete(r.polls, n)
+		delete(l.polls, n)
 		return nil
 	}
 	return request
 }
 
-// prefetchRoom returns the bytes that may still be prefetched. r.mu is held.
-func (r *Logs) prefetchRoom() int {
+// prefetchRoom returns the bytes that may still be prefetched. l.mu is held.
+func (l *Logs) prefetchRoom() int {
 	room := prefetchMax
-	for l := range r.prefetching {
-		bytes := l.prefetchedBytes()
-		if bytes == 0 || r.logs[l.id] != l {
-			delete(r.prefetching, l)
+	for log := range l.prefetching {
+		bytes := log.prefetchedBytes()
+		if bytes == 0 || l.logs[log.id] != log {
+			delete(l.prefetching, log)
 		}
 		room -= bytes
 	}
@@ -300,25 +300,25 @@ func (l *Log) next() replica.ReadFrom {
 	return f
 }
 
-func (r *Logs) handleAnswer(n metadata.NodeID, p *sourcePoll, a *replica.ReadAnswer) {
+func (l *Logs) handleAnswer(n metadata.NodeID, p *sourcePoll, a *replica.ReadAnswer) {
 	p.session.Answered(a.SessionID)
 	failed := false
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
-		l, ok := p.logs[x.Partition]
+		log, ok := p.logs[x.Partition]
 		if !ok {
 			continue
 		}
-		p.outside = append(p.outside, l.Log)
+		p.outside = append(p.outside, log.Log)
 		if x.Err == nil || errors.Is(x.Err, replica.ErrOffsetOutOfRange) || errors.Is(x.Err, replica.ErrCorrupt) { // readers continue behind lost records
-			l.handleResult(x, l.offset)
+			log.handleResult(x, log.offset)
 			continue
 		}
 		failed = true
-		l.avoid(n)
+		log.avoid(n)
 	}
 	if failed {
-		r.Update()
+		l.Update()
 	}
 }
 

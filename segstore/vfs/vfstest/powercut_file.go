@@ -73,49 +73,49 @@ type version struct {
 	size  int64 // of the file
 }
 
-func (n *inode) write(write int64, b []byte, off int64) {
+func (ino *inode) write(write int64, b []byte, off int64) {
 	for len(b) > 0 {
 		i, at := int(off/vfs.PageSize), int(off%vfs.PageSize)
 		pg := &page{}
 		if len(b) < vfs.PageSize || at > 0 {
-			*pg = *n.cache.page(i)
+			*pg = *ino.cache.page(i)
 		}
 		done := copy(pg[at:], b)
 		b, off = b[done:], off+int64(done)
-		n.cache.set(i, pg, off)
-		n.dirty = append(n.dirty, version{write: write, index: i, page: pg, size: n.cache.size})
+		ino.cache.set(i, pg, off)
+		ino.dirty = append(ino.dirty, version{write: write, index: i, page: pg, size: ino.cache.size})
 	}
 }
 
-func (n *inode) sync() {
-	for _, v := range n.dirty {
-		n.device.set(v.index, v.page, v.size)
+func (ino *inode) sync() {
+	for _, v := range ino.dirty {
+		ino.device.set(v.index, v.page, v.size)
 	}
-	n.dirty = nil
+	ino.dirty = nil
 }
 
 // loseDirty has the effect of a failed Sync on Linux: the pages stay in the cache and
 // count as clean, so the next Sync succeeds without writing them.
-func (n *inode) loseDirty() {
-	n.failed = append(n.failed, n.dirty...)
-	n.dirty = nil
+func (ino *inode) loseDirty() {
+	ino.failed = append(ino.failed, ino.dirty...)
+	ino.dirty = nil
 }
 
 // dropCache replaces clean pages in the cache by the ones on the device.
-func (n *inode) dropCache() {
-	n.failed = nil // a later crash must not bring them back
-	n.cache.pages = slices.Clone(n.device.pages)
-	for _, v := range n.dirty {
-		n.cache.set(v.index, v.page, v.size)
+func (ino *inode) dropCache() {
+	ino.failed = nil // a later crash must not bring them back
+	ino.cache.pages = slices.Clone(ino.device.pages)
+	for _, v := range ino.dirty {
+		ino.cache.set(v.index, v.page, v.size)
 	}
 }
 
 // crash returns the inode with a possible content after a power cut.
-func (n *inode) crash(rng *rand.Rand, tear Tear) *inode {
-	after := content{size: n.device.size, pages: slices.Clone(n.device.pages)}
-	unsynced := n.dirty
+func (ino *inode) crash(rng *rand.Rand, tear Tear) *inode {
+	after := content{size: ino.device.size, pages: slices.Clone(ino.device.pages)}
+	unsynced := ino.dirty
 	if tear.Unsynced == Mixed || tear.Unsynced == Noisy {
-		unsynced = slices.Concat(n.failed, n.dirty) // some may have been written before the error
+		unsynced = slices.Concat(ino.failed, ino.dirty) // some may have been written before the error
 	}
 	damage := damage{rng: rng, tear: tear, outcome: tear.Unsynced}
 	for _, v := range unsynced {
@@ -123,7 +123,7 @@ func (n *inode) crash(rng *rand.Rand, tear Tear) *inode {
 	}
 	after.trim()
 	device := content{size: after.size, pages: slices.Clone(after.pages)}
-	return &inode{folder: n.folder, cache: after, device: device}
+	return &inode{folder: ino.folder, cache: after, device: device}
 }
 
 // damage selects which unsynced versions of one file reach the device. It decides first
