@@ -1,9 +1,9 @@
 // Package agent runs one gateway in one process. It opens the parts that the configuration asks for, connects them,
 // serves devices and operators, and stops the parts in order. run.go is the table of contents, and open.go has the wiring.
 //
-// The parts with a question of their own are packages: site (is this gateway a member, and whose are its logs?), centre
-// (what goes up, and what was refused?), report (how is it?) and trial (does a change work?). They get functions and small
-// interfaces. None of them imports this package or another of the four.
+// Four parts are packages of their own: site (membership, and the owner of the logs), centre (uplink and quarantine), report
+// (status and warnings) and trial (new settings and versions). They get functions and small interfaces. None of them imports this
+// package or another of the four.
 //
 // The parts start and stop in this order:
 //

@@ -32,7 +32,7 @@ type Log struct {
 	hw       int64
 	epoch    int32 // stamped on batches that are appended here
 	epochs   epochCache
-	released int64 // nobody needs the records below this offset: see Release
+	released int64 // retention may free the records below this offset: see Release
 	cursor   int64 // see SetCursor; -1: not set
 	bytes    int64 // size of the log's batches in all segments
 	extents  []extent
@@ -106,7 +106,7 @@ func (l *Log) Dropped() int64 { return l.get(&l.dropped) }
 // closed does not count.
 func (l *Log) SinceDrop() time.Duration { return l.store.since(l.get(&l.droppedAt)) }
 
-// Released returns the offset below which nobody needs the records, so that retention may free them. If the
+// Released returns the offset below which retention may free the records. If the
 // log's records never go to the centre, that is the high watermark.
 func (l *Log) Released() int64 {
 	l.mu.Lock()

@@ -2,7 +2,7 @@ package status
 
 // Orders for the users that can connect to a gateway.
 var (
-	// PutUser adds, changes or removes a user of the site, who can connect to all its gateways.
+	// PutUser adds, changes or removes a user of the site. Such a user can connect to all its gateways.
 	PutUser = action[UserOrder](route{pattern: "POST /site/user", unavailable: ErrNoSite})
 	// GetUsers returns the users of the site.
 	GetUsers = query[*SiteUsers](route{pattern: "GET /site/users", unavailable: ErrNoSite})

@@ -38,7 +38,7 @@ func (r *passRequest) cancel() {
 	}
 }
 
-// mayPass reports whether the next piece may leave. It requests a pass if there is none.
+// mayPass reports whether the next piece may leave. Without a pass, it requests one from the limiter.
 func (a *attempt) mayPass() bool {
 	if a.d.cfg.Limiter == nil {
 		return true

@@ -232,7 +232,7 @@ func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 	}
 }
 
-// request returns the next request to a gateway. If there is none, the poll has ended.
+// request returns the next request to a gateway. It returns nil if the poll has ended.
 func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *replica.ReadRequest {
 	self, _ := l.cfg.Replicas.Self()
 	l.mu.Lock()
