@@ -26,6 +26,8 @@ type unreliableBroker struct {
 	reliableFrom time.Time // no faults from then on
 	current      string    // current fault, "mixed" or "good"
 	until        time.Time // when current changes
+	// failed has for each value the lengths of accepted at which the broker has failed it.
+	failed map[string][]int
 }
 
 // behaviour returns the current fault, or "good".
@@ -57,8 +59,23 @@ func (b *unreliableBroker) dial(context.Context, string, string) (net.Conn, erro
 	return sinktest.Buffered(ours, 0), nil
 }
 
+// behaviourFor is behaviour for one message. A record that fails again and again, while others are accepted in between, counts
+// as refused. So chance must not do that to a record: it fails in two such gaps at most. The sink may count each gap twice,
+// since it handles the answers of two flows in any order.
+func (b *unreliableBroker) behaviourFor(value string) string {
+	now, gaps := b.behaviour(), b.failed[value]
+	if now == "good" || slices.Contains(gaps, len(b.accepted)) {
+		return now
+	}
+	if 2*(len(gaps)+1) >= PoisonFailures {
+		return "good"
+	}
+	b.failed[value] = append(gaps, len(b.accepted))
+	return now
+}
+
 func (b *unreliableBroker) answer(p *packet.Publish) reply {
-	switch b.behaviour() {
+	switch b.behaviourFor(string(p.Payload)) {
 	case "closes the connection", "unreachable":
 		return reply{end: true}
 	case "does not answer":
@@ -98,7 +115,8 @@ func TestUnreliableBroker(t *testing.T) {
 }
 
 func drainToUnreliableBroker(t *testing.T, seed uint64) {
-	b := &unreliableBroker{broker: &broker{t: t, connack: welcome}, random: rand.New(rand.NewPCG(seed, 0)), reliableFrom: time.Now().Add(time.Hour)}
+	b := &unreliableBroker{broker: &broker{t: t, connack: welcome}, random: rand.New(rand.NewPCG(seed, 0)), reliableFrom: time.Now().Add(time.Hour),
+		failed: map[string][]int{}}
 	b.connack = func(n int, p *packet.Connect) reply {
 		if b.behaviour() == "refuses connections" {
 			return connack(p.Version, packet.ServerUnavailable, nil)
