@@ -30,7 +30,7 @@ func newTornRoll(t *testing.T) *tornRoll {
 	r := &tornRoll{t: t, card: vfstest.NewPowerCut()}
 	r.open()
 	t.Cleanup(func() { r.s.Close() })
-	await.NoError(t, r.s.PutStream(testStream("a", 1)))
+	await.NoError(t, r.s.PutStream(testStream("a", 2)))
 	return r
 }
 
@@ -170,6 +170,27 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r.restore(cutRollIntoFirst(), first, footerPos, SegmentBytesMin)
 	r.open()
 	r.restore(cutRollIntoFirst(), first, 0, footerPos)
+	r.open()
+	r.check()
+}
+
+// A slow partition keeps a segment, and the segment behind it is freed and overwritten. After a power cut only the footer shows
+// where the commits of the first one end.
+func TestSegmentOutlivesTheNextOne(t *testing.T) {
+	r := newTornRoll(t)
+	mustAppend(t, r.s.Log(pid(1)), "slow")
+	_, second := r.roll(largeValue)
+	r.roll(largeValue)
+	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
+	if !r.s.freeReleased() {
+		t.Fatal("the second segment was not freed")
+	}
+	for begun := ""; begun != second; {
+		r.s.pool.refill(t.Context())
+		_, begun = r.roll(largeValue)
+	}
+	r.card = r.card.Crash(0, vfstest.Tear{Unsynced: vfstest.Lost})
+	r.s.Close()
 	r.open()
 	r.check()
 }

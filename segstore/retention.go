@@ -186,6 +186,9 @@ func (s *Store) free(seg *segmentInfo, may func(*Log, metadata.StreamConfig, int
 	if !s.canFree(seg, x, may) {
 		return false
 	}
+	if before := s.segmentBefore(seg); before != nil {
+		s.syncFooter(before)
+	}
 	for ref, e := range x {
 		if e.Bytes > 0 {
 			s.advancePast(s.logByRef(ref), seg.id, e)
@@ -201,6 +204,18 @@ func (s *Store) free(seg *segmentInfo, may func(*Log, metadata.StreamConfig, int
 	}
 	s.pool.free(seg.slot)
 	return true
+}
+
+// syncFooter syncs a segment that outlives the next one. Without a footer, Open takes the end of its commits from the next
+// segment: see seqEnd. A failure does not stop retention, since a full card would stop the lane.
+func (s *Store) syncFooter(seg *segmentInfo) {
+	file, err := s.fs.Open(s.pool.path(seg.slot))
+	if err == nil {
+		err = errors.Join(file.Sync(), file.Close())
+	}
+	if err != nil {
+		s.log.Warn("footer not synced; after a power cut the segment may count as damaged", "segment", seg.id, "error", err)
+	}
 }
 
 // canFree reports whether a segment may be freed. If only tables need it, they are notified.

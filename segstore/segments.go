@@ -3,7 +3,6 @@ package segstore
 import (
 	"cmp"
 	"slices"
-	"sort"
 )
 
 // addSegment adds a live segment.
@@ -20,7 +19,7 @@ func (s *Store) removeSegment(seg *segmentInfo) {
 	defer s.mu.Unlock()
 	delete(s.segments, seg.id)
 	ids := s.order[seg.lane]
-	i := sort.Search(len(ids), func(i int) bool { return ids[i] >= seg.id })
+	i, _ := slices.BinarySearch(ids, seg.id)
 	s.order[seg.lane] = append(ids[:i:i], ids[i+1:]...)
 }
 
@@ -36,11 +35,23 @@ func (s *Store) segmentFrom(lane uint8, id uint64) *segmentInfo {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	ids := s.order[lane]
-	i := sort.Search(len(ids), func(i int) bool { return ids[i] >= id })
+	i, _ := slices.BinarySearch(ids, id)
 	if i == len(ids) {
 		return nil
 	}
 	return s.segments[ids[i]]
+}
+
+// segmentBefore returns the live segment before seg in its lane, or nil if seg is the oldest.
+func (s *Store) segmentBefore(seg *segmentInfo) *segmentInfo {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	ids := s.order[seg.lane]
+	i, _ := slices.BinarySearch(ids, seg.id)
+	if i == 0 {
+		return nil
+	}
+	return s.segments[ids[i-1]]
 }
 
 // live returns the segments of all lanes for a snapshot, and the newest segment's ID. It includes
