@@ -231,19 +231,20 @@ func TestSkipBeforeElection(t *testing.T) {
 	}
 }
 
-// TestSkipBehindLoss: an operator skips records, and the centre has lost records before them. The stored record of the
-// lost range is valid.
-func TestSkipBehindLoss(t *testing.T) {
+// TestLostRangeIsValid: the centre has lost a range. An operator has skipped records behind it, and retention has freed them
+// while the drain asked the centre. The stored cursor stays within the range.
+func TestLostRangeIsValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrain(t, newFakeLog(t, 0, 9), nil)
+		b := startDrain(t, newFakeLog(t, 20, 9), nil)
 		b.stop()
+		p := b.partitions[testPartition]
 		lost := flowRecord{From: 0, End: 10, Cursor: NewCursor(0)}
 		lost.Skip = 50
-		if err := b.partitions[testPartition].sendAgain([]flowRecord{lost}); err != nil {
+		if err := p.sendAgain([]flowRecord{p.live.fromStart(lost)}); err != nil {
 			t.Fatal(err)
 		}
-		if r := b.state.record(t); len(r.Older) != 1 || r.Older[0].Skip != 10 {
-			t.Errorf("got the record %+v, want one range that skips to 10", r)
+		if r := b.state.record(t); len(r.Older) != 1 || r.Older[0].Skip != 10 || r.Older[0].Position != 10 {
+			t.Errorf("got the record %+v, want one range with skip and position 10", r)
 		}
 	})
 }

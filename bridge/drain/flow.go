@@ -324,7 +324,7 @@ func (p *partition) put(change func() (undo func())) error {
 	defer p.saving.Unlock()
 	p.mu.Lock()
 	undo := change()
-	b := p.record().encode()
+	b := p.encodeRecord()
 	p.mu.Unlock()
 	err := p.d.cfg.State.PutSync(StateKey(p.id), b)
 	p.mu.Lock()
@@ -344,7 +344,7 @@ func (f *flow) saveLazily() {
 	defer f.saving.Unlock()
 	f.mu.Lock()
 	f.store()
-	b := f.record().encode()
+	b := f.encodeRecord()
 	f.mu.Unlock()
 	f.d.cfg.State.Put(StateKey(f.id), b)
 }

@@ -180,7 +180,8 @@ func (p *partition) sendAgain(lost []flowRecord) error {
 	p.dropProof()
 	var flows []*flow
 	for _, r := range lost {
-		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too
+		r.Skip = min(r.Skip, r.End)         // an operator may have skipped records behind the range too
+		r.Position = min(r.Position, r.End) // retention may have freed them
 		p.reportLost(r.Position, r.End)
 		flows = append(flows, newFlow(p, Backfill, r))
 	}

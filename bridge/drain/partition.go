@@ -112,7 +112,7 @@ func (p *partition) load() error {
 		f.assertCursor()
 	}
 	if begun { // also for an empty log: the next tenure needs the seed of this one
-		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
+		p.d.cfg.State.Put(StateKey(p.id), p.encodeRecord())
 	}
 	return nil
 }
@@ -264,7 +264,7 @@ func (p *partition) moveToDrained(f *flow) {
 	r := p.record()
 	r.remember(flowRecord{From: f.from, End: f.end, Beside: f.stored.Beside, Cursor: f.cursor})
 	p.drained = r.Drained
-	b := r.encode()
+	b := p.encodeRecord()
 	p.mu.Unlock()
 	p.d.cfg.State.Put(StateKey(p.id), b)
 	p.saving.Unlock()

@@ -61,3 +61,12 @@ func (f *flow) assertProducer(first, next int64) {
 			f.id, first, next-1, f.cursor.Producer, k.From, k.To-1, k.Producer)
 	}
 }
+
+// encodeRecord returns the record to store. It asserts that the next drainer will accept it. p.mu is held.
+func (p *partition) encodeRecord() []byte {
+	r := p.record()
+	if err := r.validate(); err != nil {
+		invariant.Cursor.Violated("%s: %v", p.id, err)
+	}
+	return r.encode()
+}

@@ -20,7 +20,7 @@ const (
 	Replicated  Rule = "replicated"   // no confirmation before min_insync replicas report the record synced
 	Freed       Rule = "freed"        // no record is freed as drained above the offset that the centre has confirmed
 	OneProducer Rule = "one_producer" // no record goes to the centre under two producer ids, unless a takeover is in doubt
-	Cursor      Rule = "cursor"       // no cursor is behind one that the centre has proven
+	Cursor      Rule = "cursor"       // no cursor is invalid, or behind one that the centre has proven
 )
 
 // Rules has all rules.
