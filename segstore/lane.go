@@ -262,7 +262,7 @@ func (l *lane) commit(groups []*Group) {
 		}
 		for i := range g.Entries {
 			e := &g.Entries[i]
-			if e.Err = refused; refused == nil {
+			if e.Err = refused; refused == nil || e.Log.mayUseReserve() {
 				e.Err = l.place(e)
 			}
 			if errors.Is(e.Err, ErrFull) {

@@ -44,6 +44,7 @@ type Log struct {
 	truncated    int64  // number of truncated records, since the log exists
 	truncations  uint64 // truncations and restarts in this process; readers compare it before and after a read
 	rewriteBelow int64  // see RewriteBelow
+	liveBytes    int64  // of a table's values, at the last call of RewriteBelow
 	restarts     uint64 // number of restarts, since the log exists; it shows whether a stored start is older than the last one
 
 	knownEnd int64 // the log had reached this offset; if end is lower, flash lost the rest
@@ -211,7 +212,7 @@ func (l *Log) Condition() Condition {
 	switch {
 	case l.lane.isLatched.Load():
 		return Latched
-	case l.lane.full.Load():
+	case l.lane.full.Load() && !l.mayUseReserve():
 		return Full
 	}
 	return Ready

@@ -35,7 +35,11 @@ func (l *lane) place(e *Entry) error {
 			return err
 		}
 	}
-	if err := l.reserve(need, false); err != nil {
+	err = l.reserve(need, false)
+	if errors.Is(err, ErrFull) && g.mayUseReserve() {
+		err = l.reserve(need, true)
+	}
+	if err != nil {
 		return err
 	}
 	epoch, err := l.admit(e, h)
@@ -143,8 +147,8 @@ func (l *lane) placeCut(e *Entry) error {
 	return nil
 }
 
-// reserve makes room for need more bytes in the open commit. If flash is full, only facts and
-// truncations get room: without them no segment could be freed. l.work is held.
+// reserve makes room for need more bytes in the open commit. If flash is full, only facts, truncations and
+// rewritten values of tables get room: without them no segment could be freed. l.work is held.
 func (l *lane) reserve(need int, facts bool) error {
 	if l.latched != nil {
 		return l.latched

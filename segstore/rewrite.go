@@ -17,6 +17,7 @@ func (l *Log) RewriteBelow(live int) int64 {
 	segments = max(segments, tableSpread*int64(live)/size) + 1
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.liveBytes = int64(live)
 	if n := int64(len(l.extents)); n > segments {
 		return max(l.rewriteBelow, l.extents[n-segments].base)
 	}
@@ -31,4 +32,13 @@ func (l *Log) requestRewrite(next int64) {
 		l.rewriteBelow = next
 		l.watchers.Wake()
 	}
+}
+
+// mayUseReserve reports whether a table's batches get the room of facts while flash is full. Otherwise a table with a value in
+// each segment could never free one. A table that fills its segments well is left out: it would be rewritten without end.
+func (l *Log) mayUseReserve() bool {
+	l.mu.Lock()
+	wouldFree := l.rewriteBelow > l.released && tableSpread*l.liveBytes < int64(len(l.extents))*l.store.cfg.SegmentBytes
+	l.mu.Unlock()
+	return wouldFree && l.store.pool.room() >= 0
 }

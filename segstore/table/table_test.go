@@ -56,11 +56,14 @@ func (m *mirror) equals(want map[string]string) bool {
 
 const otherStream = "mqtt"
 
+func (g *gateway) open() *segstore.Store {
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.SegmentBytesMin, MaxBytes: 16 * segstore.SegmentBytesMin})
+	await.NoError(g.t, err)
+	return store
+}
+
 func (g *gateway) start() {
-	var err error
-	if g.store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.SegmentBytesMin, MaxBytes: 16 * segstore.SegmentBytesMin}); err != nil {
-		g.t.Fatal(err)
-	}
+	g.store = g.open()
 	other := metadata.DefaultStreamConfig(otherStream)
 	other.CommitWindow, other.Codec, other.DropUndrained, other.WhenFull = 0, metadata.CodecNone, true, metadata.DropOldest
 	stream := Stream("test")
@@ -176,6 +179,45 @@ func (g *gateway) step(rng *rand.Rand, want map[string]string, n int) {
 	default:
 		g.fill(rng.IntN(200))
 	}
+}
+
+// Flash has become full while no values could be rewritten, and each segment has one. The table frees the segments all the
+// same, and takes one file beyond the limit at most.
+func TestValueInEachSegment(t *testing.T) {
+	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
+	g.start()
+	defer func() { g.stop() }()
+	await.NoError(t, g.table.Put(await.Context(t), "first", []byte("value")))
+	want := content(g.table)
+	g.stop()
+	store := g.open()
+	for err := error(nil); !errors.Is(err, segstore.ErrFull); {
+		key := fmt.Sprint("key-", len(want))
+		if err = commit(t, store, g.table.id.Stream, key, "value"); err == nil {
+			want[key] = "value"
+			err = commit(t, store, otherStream, "", strings.Repeat("x", 20_000))
+		}
+	}
+	await.NoError(t, store.Close())
+	g.start()
+	g.fill(1000)
+	if got := content(g.table); !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+	if s := g.store.Stats(); s.TotalBytes > s.MaxBytes+segstore.SegmentBytesMin {
+		t.Errorf("the files have %d bytes, the limit is %d", s.TotalBytes, s.MaxBytes)
+	}
+}
+
+// commit appends a record to a stream while no table runs.
+func commit(t *testing.T, store *segstore.Store, stream, key, value string) error {
+	b := batch.NewBuilder(metadata.CodecNone)
+	_, err := b.Append(&batch.Record{Key: []byte(key), Value: []byte(value)})
+	await.NoError(t, err)
+	encoded, err := b.AppendTo(nil, batch.NoProducer)
+	await.NoError(t, err)
+	_, err = store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: stream}), Batch: encoded})
+	return err
 }
 
 // Put refuses values above the table's limit. Deleted and smaller values leave room for others.
