@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"errors"
 	"math"
 	"reflect"
 	"slices"
@@ -237,14 +238,45 @@ func TestLostRangeIsValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 20, 9), nil)
 		b.stop()
-		p := b.partitions[testPartition]
+		f := b.partitions[testPartition].live
 		lost := flowRecord{From: 0, End: 10, Cursor: NewCursor(0)}
 		lost.Skip = 50
-		if err := p.sendAgain([]flowRecord{p.live.fromStart(lost)}); err != nil {
+		if err := f.sendAgain([]flowRecord{f.fromStart(lost)}, f.from); err != nil {
 			t.Fatal(err)
 		}
 		if r := b.state.record(t); len(r.Older) != 1 || r.Older[0].Skip != 10 || r.Older[0].Position != 10 {
 			t.Errorf("got the record %+v, want one range with skip and position 10", r)
+		}
+	})
+}
+
+// The centre has lost the first records of a range. They become a range of their own, and one write stores both.
+func TestFrontOfRangeIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRecord(30)
+		r.Live.LogEpoch, r.Older = 0, []flowRecord{{End: 30, Cursor: NewCursor(0)}}
+		b := startDrain(t, newFakeLog(t, 0, 3), newFakeState(r.encode()))
+		b.stop()
+		f := b.partitions[testPartition].older[0]
+		f.cursor.Position = 20
+		if err := f.resend(f.cursor, 10); !errors.Is(err, errOlder) {
+			t.Fatal(err)
+		}
+		if got := b.state.record(t).Older; len(got) != 2 || got[0].End != 10 || got[1].From != 10 {
+			t.Errorf("got the ranges %+v, want one up to 10 and one from there", got)
+		}
+	})
+}
+
+// The position that the centre reports is saved, although no record follows. Former replicas free their logs up to it.
+func TestCorrectedPositionIsSaved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrain(t, newFakeLog(t, 0, 1), nil)
+		b.sink.setPosition(10)
+		fail(b.sink.take(), errors.New("the answer is lost"))
+		time.Sleep(BackoffMax)
+		if got := b.state.cursor(t).Position; got != 10 {
+			t.Errorf("the stored position is %d, want 10", got)
 		}
 	})
 }

@@ -204,6 +204,9 @@ func (f *flow) attempt(ctx context.Context) error {
 	if err := f.checkDrained(ctx); err != nil {
 		return err
 	}
+	if f.cursor.Position > before.Position {
+		f.saveLazily() // no record may follow, and former replicas free their logs by the stored cursor
+	}
 	f.opening = Opening{}
 	f.mu.Lock()
 	f.checked = requestedChecks
@@ -324,8 +327,10 @@ func (p *partition) put(change func() (undo func())) error {
 	defer p.saving.Unlock()
 	p.mu.Lock()
 	undo := change()
-	b := p.encodeRecord()
+	r := p.record()
+	b := r.encode()
 	p.mu.Unlock()
+	p.assertValid(r)
 	err := p.d.cfg.State.PutSync(StateKey(p.id), b)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -344,8 +349,10 @@ func (f *flow) saveLazily() {
 	defer f.saving.Unlock()
 	f.mu.Lock()
 	f.store()
-	b := f.encodeRecord()
+	r := f.record()
+	b := r.encode()
 	f.mu.Unlock()
+	f.assertValid(r)
 	f.d.cfg.State.Put(StateKey(f.id), b)
 }
 

@@ -34,13 +34,7 @@ func (f *flow) resend(before Cursor, first int64) error {
 	case first <= f.from && first < f.cursor.Position:
 		return errCheckCentre // no record of this flow is lost
 	case first < f.cursor.Position:
-		if err := f.sendAgain([]flowRecord{f.fromStart(front)}); err != nil {
-			return err
-		}
-		f.mu.Lock()
-		f.from, f.stored.From = first, first
-		f.mu.Unlock()
-		return errOlder
+		return cmp.Or(f.sendAgain([]flowRecord{f.fromStart(front)}, first), errOlder)
 	case before.Position > f.from:
 		f.reportLost(f.from, first)
 	}
@@ -108,7 +102,7 @@ func (f *flow) checkDrained(ctx context.Context) error {
 	}
 	if len(lost) > 0 {
 		f.setHistory(historyLost) // sendAgain may not have room for all of them
-		return cmp.Or(f.sendAgain(lost), errOlder)
+		return cmp.Or(f.sendAgain(lost, f.from), errOlder)
 	}
 	f.setHistory(historyComplete)
 	f.keepFrom(math.MaxInt64)
@@ -166,10 +160,10 @@ func (p *partition) keepFrom(offset int64) {
 }
 
 // sendAgain adds lost ranges to the flows. If there is no room for all, it adds the oldest ones, which are at
-// the end of lost.
-func (p *partition) sendAgain(lost []flowRecord) error {
-	p.keepFrom(lost[len(lost)-1].Position) // the write may take long, or fail
-	room := FlowsMax - p.ranges()
+// the end of lost. The same write makes f begin at from, since stored ranges must not overlap.
+func (f *flow) sendAgain(lost []flowRecord, from int64) error {
+	f.keepFrom(lost[len(lost)-1].Position) // the write may take long, or fail
+	room := FlowsMax - f.ranges()
 	if room <= 0 {
 		return fmt.Errorf("the centre has lost records: they are sent again when one of %d older ranges is drained", FlowsMax)
 	}
@@ -177,27 +171,28 @@ func (p *partition) sendAgain(lost []flowRecord) error {
 	if len(lost) > room {
 		later, lost = lost[len(lost)-room-1].Position, lost[len(lost)-room:]
 	}
-	p.dropProof()
+	f.dropProof()
 	var flows []*flow
 	for _, r := range lost {
 		r.Skip = min(r.Skip, r.End)         // an operator may have skipped records behind the range too
 		r.Position = min(r.Position, r.End) // retention may have freed them
-		p.reportLost(r.Position, r.End)
-		flows = append(flows, newFlow(p, Backfill, r))
+		f.reportLost(r.Position, r.End)
+		flows = append(flows, newFlow(f.partition, Backfill, r))
 	}
-	err := p.put(func() (undo func()) {
-		older, drained := p.older, p.drained
-		p.older = append(slices.Clone(older), flows...)
-		slices.SortFunc(p.older, func(a, b *flow) int { return a.stored.compare(b.stored) })
-		p.drained = slices.DeleteFunc(slices.Clone(drained), func(r flowRecord) bool {
+	err := f.put(func() (undo func()) {
+		older, drained, before := f.older, f.drained, f.from
+		f.from, f.stored.From = from, from
+		f.older = append(slices.Clone(older), flows...)
+		slices.SortFunc(f.older, func(a, b *flow) int { return a.stored.compare(b.stored) })
+		f.drained = slices.DeleteFunc(slices.Clone(drained), func(r flowRecord) bool {
 			return slices.ContainsFunc(lost, func(l flowRecord) bool { return l.From == r.From })
 		})
-		return func() { p.older, p.drained = older, drained }
+		return func() { f.older, f.drained, f.from, f.stored.From = older, drained, before, before }
 	})
 	if err != nil {
 		return err
 	}
-	p.keepFrom(later)
-	retry.Wake(p.more)
+	f.keepFrom(later)
+	retry.Wake(f.more)
 	return nil
 }

@@ -112,7 +112,7 @@ func (p *partition) load() error {
 		f.assertCursor()
 	}
 	if begun { // also for an empty log: the next tenure needs the seed of this one
-		p.d.cfg.State.Put(StateKey(p.id), p.encodeRecord())
+		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
 	}
 	return nil
 }
@@ -264,8 +264,9 @@ func (p *partition) moveToDrained(f *flow) {
 	r := p.record()
 	r.remember(flowRecord{From: f.from, End: f.end, Beside: f.stored.Beside, Cursor: f.cursor})
 	p.drained = r.Drained
-	b := p.encodeRecord()
+	b := r.encode()
 	p.mu.Unlock()
+	p.assertValid(r)
 	p.d.cfg.State.Put(StateKey(p.id), b)
 	p.saving.Unlock()
 	p.logger.Info("backlog drained", "first", f.from, "next", f.end)

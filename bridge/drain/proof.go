@@ -62,11 +62,9 @@ func (f *flow) assertProducer(first, next int64) {
 	}
 }
 
-// encodeRecord returns the record to store. It asserts that the next drainer will accept it. p.mu is held.
-func (p *partition) encodeRecord() []byte {
-	r := p.record()
+// assertValid checks that the next drainer will accept a record. p.mu is not held: the partition takes it while it panics.
+func (p *partition) assertValid(r *record) {
 	if err := r.validate(); err != nil {
 		invariant.Cursor.Violated("%s: %v", p.id, err)
 	}
-	return r.encode()
 }
