@@ -245,7 +245,7 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.counts.Abandoned.add(oneRange(n), 1)
 		f.fork = f.fork.withProven(flowRecord{From: f.from, End: f.end, Cursor: f.cursor}) // another replica may have them
 		f.store()
-		f.cursor.Position, f.stored.Position = f.end, f.end
+		f.cursor.Position = f.end
 		f.mu.Unlock()
 	}
 	if f.cursor.Position >= f.end {

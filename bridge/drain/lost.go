@@ -29,16 +29,16 @@ func (f *flow) rememberSent(before Cursor) {
 // before the rest. If the centre has lost all records of the flow, the flow begins again at its first offset.
 func (f *flow) resend(before Cursor, first int64) error {
 	f.setHistory(historyLost) // older ranges are probably lost too
-	front := flowRecord{From: f.from, End: first, Cursor: f.cursor}
 	switch {
 	case first <= f.from && first < f.cursor.Position:
 		return errCheckCentre // no record of this flow is lost
 	case first < f.cursor.Position:
-		return cmp.Or(f.sendAgain([]flowRecord{f.fromStart(front)}, first), errOlder)
+		front := f.fromStart(flowRecord{From: f.from, End: first, Cursor: f.cursor})
+		return cmp.Or(f.sendAgain([]flowRecord{front}, first), errOlder)
 	case before.Position > f.from:
 		f.reportLost(f.from, first)
 	}
-	f.begin(f.fromStart(front).Cursor)
+	f.begin(f.fromStart(flowRecord{From: f.from, End: f.end, Cursor: f.cursor}).Cursor)
 	f.opening = Opening{}
 	f.publish()
 	return errCheckCentre
@@ -49,9 +49,10 @@ func (p *partition) reportLost(first, next int64) {
 	p.logger.Error("the centre lost records that it had acknowledged; sending those again that are still on flash", "first", first, "next", next)
 }
 
-// fromStart returns a range with its cursor at the first offset that the log still has.
+// fromStart returns a range with its cursor at the first offset that the log still has, or at its end if the log has none.
 func (f *flow) fromStart(r flowRecord) flowRecord {
-	r.Position, r.Fresh, r.InDoubt, r.Anchored = max(r.From, f.log.StartOffset()), true, false, false
+	r.Position = min(max(r.From, f.log.StartOffset()), r.End)
+	r.Fresh, r.InDoubt, r.Anchored = true, false, false
 	return r
 }
 
@@ -174,8 +175,7 @@ func (f *flow) sendAgain(lost []flowRecord, from int64) error {
 	f.dropProof()
 	var flows []*flow
 	for _, r := range lost {
-		r.Skip = min(r.Skip, r.End)         // an operator may have skipped records behind the range too
-		r.Position = min(r.Position, r.End) // retention may have freed them
+		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too
 		f.reportLost(r.Position, r.End)
 		flows = append(flows, newFlow(f.partition, Backfill, r))
 	}

@@ -29,6 +29,7 @@ func (p proof) covers(log Log, from, to int64) bool {
 func (f *flow) store() {
 	c := &f.cursor
 	f.stored.Cursor = *c
+	f.stored.Position = min(c.Position, f.end) // the centre may have more: see checkPosition
 	isNewer := c.LogEpoch > f.proof.Epoch || c.LogEpoch == f.proof.Epoch && c.Position > f.proof.To
 	if isNewer && c.IsOpened() && !c.IsUnacknowledged() {
 		f.proof = proof{From: max(f.from, c.Base, c.First), To: c.Position, Epoch: c.LogEpoch, Producer: c.Producer}
