@@ -40,5 +40,5 @@ func (l *Log) mayUseReserve() bool {
 	l.mu.Lock()
 	wouldFree := l.rewriteBelow > l.released && tableSpread*l.liveBytes < int64(len(l.extents))*l.store.cfg.SegmentBytes
 	l.mu.Unlock()
-	return wouldFree && l.store.pool.room() >= 0
+	return wouldFree && l.store.pool.room() > -tableSegments // Puts may come before the rewritten values
 }

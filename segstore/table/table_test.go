@@ -182,7 +182,7 @@ func (g *gateway) step(rng *rand.Rand, want map[string]string, n int) {
 }
 
 // Flash has become full while no values could be rewritten, and each segment has one. The table frees the segments all the
-// same, and takes one file beyond the limit at most.
+// same, and one file beyond the limit is enough.
 func TestValueInEachSegment(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
