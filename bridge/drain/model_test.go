@@ -370,8 +370,12 @@ func TestModel(t *testing.T) {
 			from, to = n, n+1
 		}
 	}
-	if seed, err := model(t, from, to, mutants{}); err != nil {
-		t.Fatalf("seed %d: %v\nto repeat it: CISTERN_DRAIN_SEEDS==%d DRAIN_LOG=1 go test -run 'TestModel$' ./bridge/drain", seed, err, seed)
+	for from < to {
+		seed, err := model(t, from, to, mutants{})
+		if err != nil {
+			t.Errorf("seed %d: %v\nto repeat it: CISTERN_DRAIN_SEEDS==%d DRAIN_LOG=1 go test -run 'TestModel$' ./bridge/drain", seed, err, seed)
+		}
+		from = seed + 1
 	}
 }
 
