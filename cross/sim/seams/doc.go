@@ -19,10 +19,5 @@
 // Flash takes no time here: virtual time stands still while a goroutine waits for a mutex, and the journal holds one during a
 // flush. Package sim has slow cards.
 //
-// About 1 of 750 new seeds ends with one of two open faults. Each repeats in about 1 of 100 runs of its seed:
-//   - 175886533842154: a start after a power cut reports lost commits that are not lost. The probable cause is lane.seqEnd in
-//     package segstore: for a segment without a footer it takes the next one on flash, also if retention has freed one between them.
-//   - 175886533842039: a replica does not return to the ISR. The cause is not known.
-//
 // Begin with run in site_test.go.
 package seams

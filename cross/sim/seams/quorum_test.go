@@ -16,6 +16,9 @@ const (
 	proposeTimeout = 2 * time.Second
 	controlEvery   = 200 * time.Millisecond
 	rebalanceAfter = 5 * time.Second
+	// stallsFor is how long a gateway that can't lead is not elected again. On real sites that is rebalance_after. A drain
+	// needs one leader for drain.QuietTime to pass a gap.
+	stallsFor = 2 * drain.QuietTime
 
 	// Events that the checks need to know.
 	lyingCardAlone = "lying card alone in sync"
@@ -86,7 +89,7 @@ func (s *site) control(ctx context.Context) {
 func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
-	now.Stalls = now.Alive && (p.store.Stats().Latched || p.replicas.GaveUpLead(rebalanceAfter))
+	now.Stalls = now.Alive && (p.store.Stats().Latched || p.replicas.GaveUpLead(stallsFor))
 	if now.Alive && p.drain.Status().Uplink.State == drain.UplinkUp {
 		now.Uplink = controller.UplinkUp
 	}

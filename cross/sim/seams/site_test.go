@@ -16,8 +16,9 @@ import (
 
 const (
 	tableName = "values"
-	// settleWithin is the time limit from the end of the faults until all records are at the centre.
-	settleWithin = 3 * time.Minute
+	// settleWithin is the time limit from the end of the faults until all records are at the centre. A full gateway may have
+	// to wait for the site's cursors before it frees a former replica, and these are written after ten minutes at the latest.
+	settleWithin = 11 * time.Minute
 )
 
 // options are the conditions of a run. They follow from the seed.
