@@ -16,6 +16,7 @@ import (
 	"cistern/agent/operator"
 	"cistern/gossip/await"
 	"cistern/gossip/port"
+	"cistern/gossip/porttest"
 	"cistern/gossip/sitekey"
 )
 
@@ -141,7 +142,7 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 		t.Errorf("web server at the address: got %v, want a RecordHeaderError", err)
 	}
 
-	p, err := port.Listen("127.0.0.1:0", key, "gateway-1") // of a version without this protocol
+	p, err := port.Listen(porttest.Reserve(t), key, "gateway-1") // of a version without this protocol
 	await.NoError(t, err)
 	p.Logger = slog.New(slog.DiscardHandler)
 	p.Listener("cistern-raft")

@@ -108,8 +108,9 @@ func (s *Server) Handle(r Route) {
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { ln.Close() })
-	defer stop()
+	closeListener := sync.OnceFunc(func() { ln.Close() }) // the second call waits until the socket is closed
+	defer closeListener()
+	context.AfterFunc(ctx, closeListener)
 	var conns sync.WaitGroup
 	defer conns.Wait()
 	defer cancel()

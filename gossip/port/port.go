@@ -127,11 +127,11 @@ func (p *Port) Run(ctx context.Context) error {
 func (p *Port) Close() {
 	p.mu.Lock()
 	p.closed = true
+	p.ln.Close() // with the lock: a second Close would return while the socket is still bound
 	listeners, conns := p.listeners, p.conns
 	p.listeners, p.conns = map[string]*listener{}, map[*conn]struct{}{}
 	p.mu.Unlock()
 
-	p.ln.Close()
 	for _, l := range listeners {
 		l.end()
 	}

@@ -316,3 +316,17 @@ func TestPeerNameWithoutTLS(t *testing.T) {
 		t.Errorf("name of a pipe: got %q, want none", got)
 	}
 }
+
+// The address is free when Run has returned, although two goroutines close the port.
+func TestRunFreesTheAddress(t *testing.T) {
+	address := porttest.Reserve(t)
+	key, err := sitekey.Generate()
+	await.NoError(t, err)
+	for range 200 {
+		p, err := Listen(address, key, "gateway-1")
+		await.NoError(t, err)
+		ctx, cancel := context.WithCancel(t.Context())
+		go cancel()
+		await.NoError(t, p.Run(ctx))
+	}
+}
