@@ -39,12 +39,12 @@ func edit(t *testing.T, path string, change func(*File) error) {
 }
 
 func TestFile(t *testing.T) {
-	path := newFile(t, "zoe", "pw1", "adam", "pw2")
+	path := newFile(t, "zoe", "pw 1", "adam", "pw2") // base64 has no space
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Fatalf("got mode %v, %v; want 0600", info.Mode(), err)
 	}
 	text, _ := os.ReadFile(path)
-	if strings.Contains(string(text), "pw1") {
+	if strings.Contains(string(text), "pw 1") {
 		t.Fatal("the file has the plain-text password")
 	}
 	f, err := Open(path)
@@ -54,7 +54,7 @@ func TestFile(t *testing.T) {
 	if err := f.Set("zoe", "pw3"); err != nil {
 		t.Errorf("Set: %v", err)
 	}
-	if !f.users["zoe"].matches([]byte("pw3")) || f.users["zoe"].matches([]byte("pw1")) {
+	if !f.users["zoe"].matches([]byte("pw3")) || f.users["zoe"].matches([]byte("pw 1")) {
 		t.Error("the password was not changed")
 	}
 	if err := f.Remove("adam"); err != nil {
