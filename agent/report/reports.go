@@ -201,10 +201,10 @@ const postedFact = "reports/key"
 // notePosted notes a report that the centre has under key, and the former key of its gateway for a tombstone. The key changes
 // with a name, and when the gateway joins or leaves a site.
 func (r *Reports) notePosted(one report, key string) {
-	delete(r.removed, key)
 	if one.gateway != r.cfg.File.Gateway.Name {
-		return
+		return // it may have been removed since it made the report
 	}
+	delete(r.removed, key)
 	// A copied card has the key of its original, behind another instance ID.
 	if former, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedFact)), r.cfg.InstanceID); isOwn && former != key {
 		r.removed[former] = 1
@@ -311,11 +311,15 @@ func (r *Reports) collectOthers(ctx context.Context, site *status.Site) (all []r
 	}
 	for _, reply := range status.Ask(r.cfg.Site, others, func(c *status.Client) ([]byte, error) { return c.Report(ctx) }) {
 		var known status.Report
-		if reply.Err == nil && json.Unmarshal(reply.Answer, &known) == nil && known.Gateway == reply.Gateway && !slices.ContainsFunc(known.Warnings, isRemoved) {
+		if reply.Err == nil && json.Unmarshal(reply.Answer, &known) == nil && known.Gateway == reply.Gateway && !r.isRemoved(&known) {
 			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Answer})
 		}
 	}
 	return all
 }
 
-func isRemoved(w status.ActiveWarning) bool { return w.Code == status.GatewayRemoved }
+// isRemoved reports whether a gateway has the ID of this site, and is not a member. It may not know yet that it was removed.
+func (r *Reports) isRemoved(other *status.Report) bool {
+	_, isMember := r.cfg.Site.Agreed().Member(other.Gateway)
+	return !isMember && other.ID != "" && other.ID == r.cfg.reportID()
+}
