@@ -151,3 +151,33 @@ func TestReportHistory(t *testing.T) {
 		t.Errorf("the history after a restart is %+v, %v", h, err)
 	}
 }
+
+// agreedSite is a Site with nothing but its metadata.
+type agreedSite struct {
+	Site
+	image *metadata.Image
+}
+
+func (s agreedSite) ID() string              { return "site" }
+func (s agreedSite) Agreed() *metadata.Image { return s.image }
+
+// A removed gateway may still answer as a member. Its reports are left out, and one that was under way cancels no tombstone.
+func TestRemovedGatewayStaysRemoved(t *testing.T) {
+	image := metadata.NewImage()
+	image.Members[1], image.Members[2] = metadata.Member{ID: 1, Name: "g0"}, metadata.Member{ID: 2, Name: "g1"}
+	file := new(config.Config)
+	file.Gateway.Name = "g0"
+	r := New(Config{File: file, Metrics: metrics.NewSet(), Site: agreedSite{image: image}}).Reports
+	g1 := &status.Report{Gateway: "g1", ID: ShortID("site")}
+	r.noteMembers()
+	if r.isRemoved(g1) || r.isRemoved(&status.Report{Gateway: "not joined yet"}) {
+		t.Error("a member or a new gateway counts as removed")
+	}
+	delete(image.Members, 2)
+	r.noteMembers()
+	key := status.ReportKey("", g1.Gateway, g1.ID)
+	r.notePosted(report{gateway: g1.Gateway, id: g1.ID}, key)
+	if !r.isRemoved(g1) || r.removed[key] != removedTombstones {
+		t.Errorf("removed: %t, with %d tombstones to send; want true and %d", r.isRemoved(g1), r.removed[key], removedTombstones)
+	}
+}
