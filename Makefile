@@ -49,8 +49,11 @@ CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
 # at once (golang/go#78156). It finds a race by the missing synchronisation, so one is enough.
 RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 
+# Tests that repeat one step until a limit is reached. They are slow with the race detector: race-all has them.
+REPETITIVE = TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants
+
 race: ## the core under the race detector (needs a C compiler)
-	$(RACE) $(CORE)
+	$(RACE) -skip '^($(REPETITIVE))$$' $(CORE)
 
 race-all: ## all of it under the race detector
 	$(RACE) -timeout 30m ./...
@@ -246,7 +249,7 @@ bench-peers: ## the default gateway beside Mosquitto and NATS, and on a small bo
 lint: ## gofmt, vet and staticcheck
 	@test -z "$$(gofmt -l .)" || { gofmt -d .; exit 1; }
 	$(GO) vet -tags $(TAGS) ./...
-	$(GO) run $(STATICCHECK) -tags $(TAGS) ./...
+	GOGC=300 $(GO) run $(STATICCHECK) -tags $(TAGS) ./...
 
 lint-nested: ## the same for the nested modules
 	cd cross/peers && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...

@@ -361,6 +361,9 @@ func first(r []recordID) []recordID { return r[:min(len(r), 5)] }
 // "1000", or a single one, such as "=17".
 func TestModel(t *testing.T) {
 	from, to := 0, 300
+	if testing.Short() {
+		to = 100
+	}
 	if env := os.Getenv("CISTERN_DRAIN_SEEDS"); env != "" {
 		n, err := strconv.Atoi(strings.TrimPrefix(env, "="))
 		if err != nil {
