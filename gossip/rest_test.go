@@ -23,6 +23,28 @@ func packets(all []*gateway, span time.Duration) float64 {
 	return float64(sent()-before) / span.Seconds()
 }
 
+// expectRest checks that all gateways are alive, and that each one rests. Then it waits until the others know that: gossip may
+// miss a gateway, which probes until its next exchange of the full state.
+func expectRest(t *testing.T, all []*gateway) {
+	t.Helper()
+	limit := time.Now().Add(2 * all[0].config.Profile.PushPullInterval)
+	for _, g := range all {
+		for _, x := range g.Members() {
+			if x.State != Alive || x.Name == g.config.Name && !x.Meta.Resting {
+				t.Errorf("%s sees %s as %s, resting: %t", g.config.Name, x.Name, x.State, x.Meta.Resting)
+			}
+		}
+	}
+	for _, g := range all {
+		for !ringOf(g.Members(), g.config.Name).allRest {
+			if time.Now().After(limit) {
+				t.Fatalf("%s does not see all members rest: %+v", g.config.Name, g.Members())
+			}
+			time.Sleep(time.Second)
+		}
+	}
+}
+
 // An idle site sends fewer packets than a busy one.
 func TestPacketsOfIdleSite(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
@@ -39,6 +61,7 @@ func TestPacketsOfIdleSite(t *testing.T) {
 		}
 		busy.Store(false)
 		time.Sleep(busyFor + time.Second)
+		expectRest(t, all)
 		if n := packets(all, time.Minute); n > 8.5 { // a heartbeat of each gateway in each heartbeatInterval
 			t.Errorf("%.1f packets a second while the site is idle, want at most 8.5", n)
 		}
@@ -100,11 +123,7 @@ func TestLostHeartbeat(t *testing.T) {
 		time.Sleep(heartbeatInterval + time.Millisecond)
 		n.setCut(all[0].Addr(), false)
 		time.Sleep(busyFor)
-		for _, x := range all[1].Members() {
-			if x.State != Alive || !x.Meta.Resting {
-				t.Errorf("%s is %s, resting: %t; want it alive and resting", x.Name, x.State, x.Meta.Resting)
-			}
-		}
+		expectRest(t, all)
 		if n := packets(all, 20*time.Second); n > 9 {
 			t.Errorf("%.1f packets a second, want at most 9", n)
 		}
