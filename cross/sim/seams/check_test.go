@@ -38,7 +38,7 @@ const settleTime = 12 * time.Second
 
 // settle waits until the site has been idle for settleTime. If that takes too long, it returns the reason.
 func (s *site) settle() (err error) {
-	for limit, idleSince := time.Now().Add(settleWithin), time.Now(); time.Since(idleSince) < settleTime; time.Sleep(time.Second) {
+	for limit, idleSince := time.Now().Add(s.settleWithin), time.Now(); time.Since(idleSince) < settleTime; time.Sleep(time.Second) {
 		s.repair() // a gateway stops to set its logs aside
 		synctest.Wait()
 		s.checkDrained()

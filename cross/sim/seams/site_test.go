@@ -14,12 +14,7 @@ import (
 	"cistern/segstore/table"
 )
 
-const (
-	tableName = "values"
-	// settleWithin is the time limit from the end of the faults until all records are at the centre. A full gateway may have
-	// to wait for the site's cursors before it frees a former replica, and these are written after ten minutes at the latest.
-	settleWithin = 11 * time.Minute
-)
+const tableName = "values"
 
 // options are the conditions of a run. They follow from the seed.
 type options struct {
@@ -29,6 +24,8 @@ type options struct {
 	delay     time.Duration // of a message, at most
 	faultTime time.Duration
 	intervals map[string]time.Duration // between faults of a kind, average; kinds without one never occur
+
+	settleWithin time.Duration // from the end of the faults until all records are at the centre
 }
 
 func randomOptions(seed uint64) options {
@@ -39,6 +36,7 @@ func randomOptions(seed uint64) options {
 	c.Partitions, c.Replicas, c.MinInsync = 1+r.Int32N(2), 3, 2
 	c.CommitWindow, c.RetentionTime = ms(0, 40), ms(1000, 20000)
 	o := options{gateways: 3 + r.IntN(2), flash: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
+	o.settleWithin = 3 * time.Minute
 	switch r.IntN(8) {
 	case 0:
 		c.MinInsync = 1
@@ -46,8 +44,8 @@ func randomOptions(seed uint64) options {
 		c.Replicas, c.MinInsync = 2, 1+r.IntN(2)
 	case 2:
 		c.Acks = metadata.AcksLeader
-	case 3:
-		o.flash = 1 << 20
+	case 3: // a full gateway frees a former replica by the site's cursors, which are written after ten minutes at the latest
+		o.flash, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
 		if r.IntN(3) == 0 {
@@ -91,7 +89,7 @@ func run(t *testing.T, seed uint64, isTraced bool) *site {
 	s.repair()
 	stopClients()
 	if err := s.settle(); err != nil {
-		t.Errorf("%s after the last repair: %v", settleWithin, err)
+		t.Errorf("%s after the last repair: %v", s.settleWithin, err)
 		return s
 	}
 	s.check()
