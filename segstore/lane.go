@@ -255,7 +255,7 @@ func (l *lane) save(c *change) error {
 func (l *lane) commit(groups []*Group) {
 	l.work.Lock()
 	defer l.work.Unlock()
-	var refused error // ErrFull also refuses all later entries, which keeps their order
+	var refused error // ErrFull also refuses later entries, which keeps their order; but not those of a table that frees segments
 	for _, g := range groups {
 		if g.change != nil {
 			l.placeFacts(g.change)

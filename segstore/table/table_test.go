@@ -191,12 +191,16 @@ func TestValueInEachSegment(t *testing.T) {
 	want := content(g.table)
 	g.stop()
 	store := g.open()
-	for err := error(nil); !errors.Is(err, segstore.ErrFull); {
+	var err error
+	for err == nil {
 		key := fmt.Sprint("key-", len(want))
 		if err = commit(t, store, g.table.id.Stream, key, "value"); err == nil {
 			want[key] = "value"
 			err = commit(t, store, otherStream, "", strings.Repeat("x", 20_000))
 		}
+	}
+	if !errors.Is(err, segstore.ErrFull) {
+		t.Fatal(err)
 	}
 	await.NoError(t, store.Close())
 	g.start()
