@@ -127,7 +127,7 @@ test-page: ## the web page in a browser, with a site of three gateways (chromium
 	cd cross/page && $(GO) test -mod=mod -count=1 -v .
 
 images: ## the screenshots in docs/images (chromium, fonts-inter)
-	cd cross/page && $(GO) test -mod=mod -count=1 -run TestImages . -args -images ../../docs/images
+	cd cross/page && $(GO) test -mod=mod -count=1 -run 'TestImages|TestSite' . -args -images ../../docs/images
 
 verify: ## everything, the long checks included: what held, and each figure beside its goal (root, hours)
 	@.ci/run verify

@@ -120,7 +120,7 @@ func TestReportsOfSite(t *testing.T) {
 	})
 	for _, g := range []*Agent{g0, g1.Agent} {
 		await.True(t, func() bool {
-			v, err := g.reporter.Reports.View(t.Context())
+			v, err := g.reporter.Reports.View(t.Context(), "")
 			return err == nil && len(v.Gateways) == 2 && v.Gateway == g.config.Gateway.Name && !slices.ContainsFunc(v.Gateways, func(one fleet.Gateway) bool {
 				return one.State != fleet.Alive || one.Report == nil
 			})
@@ -128,5 +128,5 @@ func TestReportsOfSite(t *testing.T) {
 	}
 	g1.g0.removeG1(t)
 	reader.await("tombstone of g1", func(latest map[string]*status.Report) bool { return latest["default/g1"] == nil })
-	await.True(t, func() bool { v, _ := g0.reporter.Reports.View(t.Context()); return len(v.Gateways) == 1 }, "g1 to leave the view")
+	await.True(t, func() bool { v, _ := g0.reporter.Reports.View(t.Context(), ""); return len(v.Gateways) == 1 }, "g1 to leave the view")
 }

@@ -233,10 +233,13 @@ func (a *agreeing) fleetBacklogs() string {
 func (a *agreeing) compare(i, other int, name string) string {
 	a.Helper()
 	status := a.page(i, "/status")
-	devices := a.page(i, "/devices")
-	if n := len(devices.(map[string]any)["devices"].([]any)); n != 1 {
-		return fmt.Sprintf("%s has %d devices, want 1", name, n)
+	devices, siteDevices := a.page(i, "/devices"), a.page(other, "/devices?site=true")
+	if n, all := len(devices.(map[string]any)["devices"].([]any)), len(siteDevices.(map[string]any)["devices"].([]any)); n != 1 || all != 3 {
+		return fmt.Sprintf("%s has %d devices and its site %d, want 1 and 3", name, n, all)
 	}
+	view := a.page(i, "/fleet").(map[string]any)
+	ofSite := maps.Clone(status.(map[string]any)) // the command adds the view of the site
+	ofSite["summary"], ofSite["problems"], ofSite["gateways"] = view["summary"], view["problems"], view["gateways"]
 	var partitions, drained []any
 	for _, stream := range status.(map[string]any)["streams"].([]any) {
 		for _, p := range stream.(map[string]any)["partitions"].([]any) {
@@ -257,10 +260,10 @@ func (a *agreeing) compare(i, other int, name string) string {
 		drained[k] = onPage
 	}
 	for view, values := range map[string][2]any{
-		"cistern status":          {a.command(i, "status"), status},
-		"cistern status --of":     {a.command(other, "status --of %s", name), status},
+		"cistern status":          {a.command(i, "status"), ofSite},
+		"cistern status --of":     {a.command(other, "status --of %s", name), ofSite},
 		"/status?gateway=":        {a.page(other, "/status?gateway=%s", name), status},
-		"cistern devices":         {a.command(i, "devices"), devices},
+		"cistern devices":         {a.command(i, "devices"), siteDevices},
 		"cistern devices --of":    {a.command(other, "devices --of %s", name), devices},
 		"/devices?gateway=":       {a.page(other, "/devices?gateway=%s", name), devices},
 		"cistern partitions":      {a.command(i, "partitions"), partitions},

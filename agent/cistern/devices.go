@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
@@ -13,28 +12,27 @@ import (
 	"cistern/gossip/human"
 )
 
-const devicesHelp = `Devices lists the MQTT clients of the running gateway: the connected ones, those
-that are away and have a session, and those that are refused, with the reason.
+const devicesHelp = `Devices lists the MQTT clients of the whole site: the connected ones, those that
+are away and have a session, and those that are refused, with the reason.
 
-    $ cistern devices
-    $ cistern devices press
+    $ cistern devices press-7
     $ cistern devices 10.0.0.17
     $ cistern devices --json | jq '.devices[] | select(.refused)'
 
 FILTER is a part of the client id, the user, the address or the reason.
+--of NAME lists only the devices of one gateway.
 
-SEEN is the time since the last packet of the device. MESSAGES counts those that
-it has sent on its present connection. PER MINUTE is their rate over about the
-last minute. QoS lists their levels: at 0 the device gets no confirmation, and
-does not repeat a lost message. A device that is away may connect to any gateway
-of the site, so each of them lists it. --wide adds the user.
+SEEN is the time since the last packet of the device. PER MIN is the rate of its
+messages over about the last minute. QoS lists their levels: at 0 the device
+gets no confirmation, and does not repeat a lost message. --wide adds the user,
+and the messages of the present connection.
 `
 
 func newDevices() *cobra.Command {
 	var wide bool
 	c := readCommand(&cobra.Command{
 		Use:   "devices [FILTER]",
-		Short: "list the MQTT clients: last seen, messages, refusals",
+		Short: "find a device: is it connected, where, is it refused?",
 		Long:  devicesHelp,
 		Args:  arguments(0, 1, "one FILTER at most"),
 	}, func(c *cobra.Command, client *status.Client, args []string) error {
@@ -49,19 +47,14 @@ func newDevices() *cobra.Command {
 	return withJSON(c)
 }
 
-// clientMax is the number of characters of a client id in a table of 80 columns.
-const clientMax = 20
+// Characters of a client id, and of a gateway's name, in a table of 80 columns.
+const clientMax, gatewayMax = 15, 11
 
 func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
-	if len(list.Devices) == 0 {
-		writeLine(b, "no device")
-		return
-	}
-	t := table{left: []int{1, 2}, wide: wide}
-	head := []string{"CLIENT", "STATE", "ADDRESS", "SEEN", "MESSAGES", "PER MINUTE", "QoS"}
+	t := table{left: []int{1, 2, 3, 7}, wide: wide}
+	head := []string{"CLIENT", "STATE", "GATEWAY", "ADDRESS", "SEEN", "PER MIN", "QoS"}
 	if wide {
-		t.left = append(t.left, 3)
-		head = slices.Insert(head, 3, "USER")
+		head = append(head, "USER", "MESSAGES")
 	}
 	t.row(head...)
 	var notes human.Groups
@@ -78,20 +71,35 @@ func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
 			seen = human.Age(max(0, time.Since(d.Seen)))
 		}
 		name := orDash(printable(d.Client))
-		cells := []string{name, state, orDash(d.Address), seen, messages, rate, qosText(d.QoS)}
+		cells := []string{name, state, orDash(d.Gateway), orDash(d.Address), seen, rate, qosText(d.QoS)}
 		if wide {
-			cells = slices.Insert(cells, 3, orDash(printable(d.User)))
-		} else if long := []rune(name); len(long) > clientMax {
-			cells[0] = string(long[:clientMax-1]) + "…"
+			cells = append(cells, orDash(printable(d.User)), messages)
+		} else {
+			cells[0], cells[2] = clip(cells[0], clientMax), clip(cells[2], gatewayMax)
 		}
 		t.row(cells...)
 		notes.Add(name, refusal(&d))
 	}
-	t.write(b)
+	if len(list.Devices) == 0 {
+		writeLine(b, "no such device is connected, is refused, or has a session")
+	} else {
+		t.write(b)
+	}
 	writeNotes(b, &notes)
 	if more := list.Total - len(list.Devices); more > 0 {
 		writeLine(b, "and %s; a filter finds them", human.Plural(int64(more), "more device"))
 	}
+	if len(list.Unasked) > 0 {
+		writeLine(b, "no answer from %s: devices there are not listed", strings.Join(list.Unasked, ", "))
+	}
+}
+
+// clip returns at most n characters of s. The last one is an ellipsis if s is longer.
+func clip(s string, n int) string {
+	if all := []rune(s); len(all) > n {
+		return string(all[:n-1]) + "…"
+	}
+	return s
 }
 
 // qosText returns levels of QoS, such as "0,1", or "-".

@@ -212,7 +212,7 @@ func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
 	}
 	t.write(b, p)
 	b.WriteByte('\n')
-	columns := []string{"BACKLOG", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "TIME LEFT", "STATE"}
+	columns := []string{"WAITING", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "TIME LEFT", "STATE"}
 	if wide {
 		columns = append(columns, "NEXT", "TARGET")
 	}
@@ -258,7 +258,7 @@ func drainBacklogLine(d *status.Document) string {
 	if left.Records == 0 {
 		return "none"
 	}
-	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(left.Records, "record"), human.Bytes(left.Bytes), rateText(u.RecordsPerSecond))
+	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(left.Records, "record"), human.Bytes(left.Bytes), human.Rate(u.RecordsPerSecond))
 	if u.RecordsPerSecond > 0 {
 		line += fmt.Sprintf(", %s/s; time left %s", human.Bytes(int64(u.BytesPerSecond)), timeText(localSecondsLeft(d)))
 	}

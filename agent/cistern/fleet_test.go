@@ -57,13 +57,14 @@ func TestFleet(t *testing.T) {
 		stdout string // regular expressions
 		stderr string
 	}{
-		"table": {args: []string{"--brokers", address}, stdout: `(?s)^All messages are safe and on their way to the centre: 1,204 records, the oldest\nfrom 3s ago\.\n` +
-			`.*\n    CARD_WORN plant-7/gateway-2 for .*: 95 percent\n.*` +
-			`\nplant-7 +1,204 +3s +6s\n  gateway-2 +warning +0 +- +0s +up +v1\.4\.0\n  gateway-1 +alive +1,204 +3s +6s +up .*` +
-			`\npumphouse/gateway-1 +alive .*\ngateways +3 at 2 sites: 3 alive\n.*\nReported by any client that may write to cistern\.status; `},
-		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All messages are safe and at the centre\.\n.*\ngateways  1 at 1 site: 1 alive\n`},
+		"table": {args: []string{"--brokers", address}, stdout: `(?s)^The card is almost worn out \(plant-7\)\. Nothing is lost\.\n\n0 devices → 3 gateways → Centre ✓\n` +
+			`.*\n    CARD_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
+			`\nplant-7 +0 +1,204  The card is almost worn out \(gateway-2\)\..*\npumphouse +0 +0  ok\n` +
+			`\ngateways +3 at 2 sites\n.*\nreports +by any client that may write to cistern\.status; `},
+		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All is well\. .*\ngateway-1  ok .*\ngateways  1 at 1 site\n`},
+		"wide":         {args: []string{"--brokers", address, "--wide"}, stdout: `\nplant-7/gateway-1 +ok +0 +1,204 +0B +3s +6s +102 +200 `},
 		"unknown site": {args: []string{"--brokers", address, "--site", "plant"}, exit: 1, stderr: `^cistern: no gateway of a site "plant" has reported\nhint: `},
-		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "All messages .*"well": true\n`},
+		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "The card .*"well": false\n`},
 		"no topic":     {args: []string{"--brokers", address, "--topic", "other"}, exit: 1, stderr: `does not exist at the centre: no gateway has reported yet .*\nhint: .*kafka-topics\.sh .* --config cleanup\.policy=compact `},
 		"no centre":    {args: nil, exit: 2, stderr: `is missing\nhint: name it with --brokers`},
 		"wrong":        {args: []string{"--brokers", "kafka"}, exit: 2, stderr: `has "kafka", which is not an address\n`},
@@ -109,7 +110,7 @@ func runFleet(t *testing.T, args ...string) string {
 
 func TestFleetWatch(t *testing.T) {
 	address := startFleet(t)
-	if got := runFleet(t, "--brokers", address, "--watch"); !strings.Contains(got, "  All messages are safe and on their way") {
+	if got := runFleet(t, "--brokers", address, "--watch"); !strings.Contains(got, "  The card is almost worn out") {
 		t.Errorf("got %q", got)
 	}
 	var v fleet.View
@@ -177,10 +178,10 @@ func TestFleetPage(t *testing.T) {
 // TestDeadGatewayInTable checks that the table leaves out the rates and devices that a dead gateway had.
 func TestDeadGatewayInTable(t *testing.T) {
 	r := &status.Report{Uplink: "up", Devices: 77, Rates: status.Rates{Received: 55, Drained: 66}, Backlog: status.Backlog{Records: 9, OldestSeconds: 3}}
-	v := fleet.NewView(time.Now(), []fleet.Gateway{{Site: "a", Name: "g", State: fleet.Dead, Report: r}})
+	v := fleet.NewView(time.Now(), "", []fleet.Gateway{{Site: "a", Name: "g", State: fleet.Dead, Report: r}})
 	var b strings.Builder
 	showGateways(&b, &v, true)
-	if !regexp.MustCompile(`\na/g +dead +0s +9 +0B +3s +- +- +- +- +- +- +0B `).MatchString(b.String()) {
+	if !regexp.MustCompile(`\na/g +down +- +- +0B +3s +- +- +- +- +- +0s `).MatchString(b.String()) {
 		t.Errorf("got\n%s", b.String())
 	}
 }

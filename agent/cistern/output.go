@@ -36,6 +36,8 @@ func newColors(w io.Writer) colors {
 
 func (c colors) red(s string) string { return c.with("31", s) }
 
+func (c colors) green(s string) string { return c.with("32", s) }
+
 func (c colors) yellow(s string) string { return c.with("33", s) }
 
 func (c colors) bold(s string) string { return c.with("1", s) }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -68,13 +67,13 @@ var cells = map[string]func(p *partitionJSON) string{
 	"END":        func(p *partitionJSON) string { return human.Count(p.EndOffset) },
 	"NEXT":       func(p *partitionJSON) string { return human.Count(p.Cursor) },
 	"TARGET":     func(p *partitionJSON) string { return printable(p.Target) },
-	"BACKLOG":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
+	"WAITING":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
 	"SIZE":       func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
 	"OLDEST":     func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
 	"QUARANTINE": func(p *partitionJSON) string { return human.Count(p.InQuarantine) },
 	"DROPPED":    func(p *partitionJSON) string { return human.Count(p.Dropped) },
 	"LOST":       lostCell,
-	"RECORDS/S":  func(p *partitionJSON) string { return rateText(p.RecordsPerSecond) },
+	"RECORDS/S":  func(p *partitionJSON) string { return human.Rate(p.RecordsPerSecond) },
 	"BYTES/S":    func(p *partitionJSON) string { return human.Bytes(int64(p.BytesPerSecond)) },
 	"TIME LEFT":  func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
 }
@@ -164,13 +163,6 @@ func partitionTitle(name string) string {
 		return metadata.Origin(name) + " (earlier)"
 	}
 	return name
-}
-
-func rateText(perSecond float64) string {
-	if perSecond > 0 && perSecond < 10 {
-		return fmt.Sprintf("%.1f", perSecond)
-	}
-	return human.Count(int64(math.Round(perSecond)))
 }
 
 func timeText(seconds *float64) string {

@@ -77,7 +77,7 @@ address = '`+porttest.Reserve(t)+`'
 	s.run("by hand", `
 start --config c.toml
 cistern status --config c.toml
-stdout '^Some messages are not safe: the data folder is in memory'
+stdout '^The data folder is in memory. Messages may be lost'
 stdout DATA_IN_MEMORY
 stop
 `)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/fleet"
 	"cistern/agent/status"
 	"cistern/gossip/human"
 )
@@ -43,12 +44,12 @@ the gateway's role in the quorum.
 `
 
 func newSite() *cobra.Command {
-	c := statusCommand(&cobra.Command{
+	c := viewCommand(&cobra.Command{
 		Use:   "site",
 		Short: "list the gateways of a site, and manage them",
 		Long:  siteHelp,
 		Args:  subcommands,
-	}, chooseSite, showSite)
+	}, func(d *status.Document, _ *fleet.View) (any, error) { return chooseSite(d, nil) }, showSite)
 	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply(), newSiteUpdate(), newSiteRecover(), newSiteForget())
 	return c
 }
@@ -60,9 +61,11 @@ func chooseSite(d *status.Document, _ []string) (*status.Site, error) {
 	return d.Site, nil
 }
 
-func showSite(b *strings.Builder, p colors, d *status.Document, s *status.Site, wide bool) {
+func showSite(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool) {
+	s := d.Site
+	showVerdict(b, p, v)
+	b.WriteByte('\n')
 	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
-	showHealth(b, p, d.Health)
 	t := table{left: []int{1, 5, 7}}
 	head := []string{"GATEWAY", "STATE", "FOR", "LEADS", "REPLICAS", "UPLINK", "FREE", ""}
 	if wide {

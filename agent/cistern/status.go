@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,29 +9,31 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/fleet"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/human"
 )
 
-const statusHelp = `Status shows the state of the running gateway. The first line answers whether
-all records are safe and on their way to the centre. Warnings follow, each with
-its cure, and then the partitions, the uplink, flash and the MQTT clients.
+const statusHelp = `Status shows the state of the site, at any of its gateways. The first line is
+the verdict: the worst problem, and what it means for messages. The way of the
+messages follows, then each problem with its cure, and the gateways. The rest is
+about this gateway: its partitions, uplink, card and listeners.
 
     $ cistern status
-    $ cistern status --data /var/lib/cistern
+    $ cistern status --of gateway-2
 
 The columns count records:
 
-    BACKLOG      confirmed, and not at the centre yet
+    WAITING      confirmed, and to be sent to the centre
     QUARANTINE   refused by the centre, or damaged; they are in the stream
                  cistern.quarantine
-    DROPPED      deleted before they were drained, to make room for newer ones
-    LOST         lost by flash before they were drained, and not stored by
+    DROPPED      deleted while they were waiting, to make room for newer ones
+    LOST         lost by flash while they were waiting, and not stored by
                  another gateway; with a + there may be more
 
-OLDEST is the age of the oldest record in the backlog. On a site, a STATE such
-as "at gateway-2" names the leader of a partition without a replica here.
+OLDEST is the age of the oldest waiting record. On a site, a STATE such as
+"at gateway-2" names the leader of a partition without a replica here.
 
 --wide adds offsets: START (log start offset), HW (high watermark, below which
 all records are confirmed), END (log end offset), and NEXT, the offset of the
@@ -38,27 +41,77 @@ next record to send to the centre.
 
 --json prints everything for scripts. Fields may be added, but never renamed:
 
-    $ cistern status --json | jq '[.streams[].backlog.records] | add'
+    $ cistern status --json | jq -e .summary.well
 `
 
 func newStatus() *cobra.Command {
-	return statusCommand(&cobra.Command{
+	return viewCommand(&cobra.Command{
 		Use:   "status",
-		Short: "show the state of the running gateway",
+		Short: "show whether all is well on the site, and what to do if not",
 		Long:  statusHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(d *status.Document, _ []string) (*status.Document, error) { return d, nil }, showStatus)
+	}, func(d *status.Document, v *fleet.View) (any, error) {
+		d.Summary = v.Summary
+		return siteStatus{d, v.Problems, v.Gateways}, nil
+	}, showStatus)
 }
 
-// showStatus prints a status for people.
-func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) {
+// siteStatus is the JSON of `cistern status`: the document of one gateway, with the summary, problems and gateways of its site.
+type siteStatus struct {
+	*status.Document
+	Problems []fleet.Problem `json:"problems"`
+	Gateways []fleet.Gateway `json:"gateways"`
+}
+
+// viewCommand returns c as a command that prints the view of a site, and the document of one of its gateways. The function
+// choose returns the part that is printed as JSON.
+func viewCommand(c *cobra.Command, choose func(*status.Document, *fleet.View) (any, error), show func(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool)) *cobra.Command {
+	var wide bool
+	wideFlag(c, &wide)
+	return readCommand(withJSON(c), func(c *cobra.Command, client *status.Client, _ []string) error {
+		d, err := client.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		v := siteView(c.Context(), client, d)
+		part, err := choose(d, &v)
+		if err != nil {
+			return err
+		}
+		return printResult(c, part, func(b *strings.Builder, p colors, _ any) { show(b, p, d, &v, wide) })
+	})
+}
+
+// othersTimeout is the time limit for the status of the other gateways of a site.
+const othersTimeout = 5 * time.Second
+
+// siteView asks the other gateways of d's site for their status, through the gateway of the client.
+func siteView(ctx context.Context, client *status.Client, d *status.Document) fleet.View {
+	ctx, cancel := context.WithTimeout(ctx, othersTimeout)
+	defer cancel()
+	through := status.GatewaysFunc(func(name string) (*status.Client, error) { return client.Of(name), nil })
+	names := d.Site.Names(func(m *status.Member) bool { return !m.Self && m.State == status.MemberAlive })
+	var others []*status.Document
+	for _, r := range status.Ask(through, names, func(c *status.Client) (*status.Document, error) { return c.Status(ctx) }) {
+		if r.Err == nil && r.Answer != nil && r.Answer.Gateway.Name == r.Gateway {
+			others = append(others, r.Answer)
+		}
+	}
+	return fleet.SiteView(d, others)
+}
+
+// showStatus prints the view of a site, and the document of one of its gateways, for people.
+func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool) {
+	showVerdict(b, p, v)
+	if len(v.Gateways) > 1 {
+		b.WriteByte('\n')
+		showGateways(b, v, wide)
+	}
 	g := d.Gateway
-	showSummary(b, p, d.Summary)
 	b.WriteByte('\n')
 	writeLine(b, "%s of site %s, cistern %s, up %s", p.bold(g.Name), g.Site, g.Version, human.Seconds(g.UptimeSeconds))
-	showHealth(b, p, d.Health)
 	b.WriteByte('\n')
-	columns := []string{"BACKLOG", "SIZE", "OLDEST", "QUARANTINE", "DROPPED", "LOST", "STATE"}
+	columns := []string{"WAITING", "SIZE", "OLDEST", "QUARANTINE", "DROPPED", "LOST", "STATE"}
 	if wide {
 		columns = slices.Insert(columns, 0, "START", "HW", "END", "NEXT")
 	}
@@ -69,7 +122,7 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 		t.add("site", quorumLine(d.Site))
 		t.add("parked", parkedLine(d.ParkedTotal()))
 	}
-	t.add("backlog", backlogLine(d.BacklogTotal()))
+	t.add("waiting", backlogLine(d.BacklogTotal()))
 	if line := earlierLine(d); line != "" {
 		t.add("earlier", line)
 	}
@@ -128,18 +181,18 @@ func earlierLine(d *status.Document) string {
 	if d.Site == nil {
 		since = "this gateway left its site"
 	}
-	return fmt.Sprintf("before %s: %s, not drained", since, strings.Join(all, "; "))
+	return fmt.Sprintf("waiting from before %s: %s", since, strings.Join(all, "; "))
 }
 
 func uplinkLine(u *drain.Uplink) string {
 	if u.State == drain.UplinkNone {
-		return "none configured: buffering"
+		return "none configured"
 	}
 	line := u.State
 	if !u.Since.IsZero() {
 		line += " for " + human.Age(time.Since(u.Since))
 	}
-	line += fmt.Sprintf(", %s; %s drained, %s", strings.Join(u.Brokers, ", "), human.Plural(u.Records, "record"), human.Bytes(u.Bytes))
+	line += fmt.Sprintf(", %s; %s sent, %s", strings.Join(u.Brokers, ", "), human.Plural(u.Records, "record"), human.Bytes(u.Bytes))
 	if u.LastError != "" && u.State != drain.UplinkDown { // if it is down, a warning has the error
 		line += "; " + printable(u.LastError)
 	}

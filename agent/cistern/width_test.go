@@ -15,6 +15,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
 	"cistern/gossip"
@@ -78,7 +79,7 @@ func busyFleet(d *status.Document) *fleet.View {
 			all = append(all, fleet.Gateway{Site: d.Site.Name, Name: m.Name, State: state, SeenSeconds: 12_345, Report: report})
 		}
 	}
-	v := fleet.NewView(time.Now(), all)
+	v := fleet.NewView(time.Now(), "", all)
 	return &v
 }
 
@@ -96,9 +97,13 @@ func TestTablesFitTheScreen(t *testing.T) {
 	disk := board.Disk{Device: "mmcblk0", Kind: board.EMMC, Name: "BJTD4R", Bytes: 32 << 30, BytesWritten: 1 << 40, LifeA: 90, PreEOL: board.PreEOLUrgent, WriteProtected: true}
 	report := board.Report{Model: "Raspberry Pi Compute Module 4 Rev 1.1", Disks: []board.Disk{disk}}
 	d.Board = &status.Board{Report: report, DataOn: "mmcblk0"}
+	site := fleet.SiteView(d, nil)
+	device := status.Device{Gateway: "a-gateway-with-a-long-name", Device: mqtt.Device{Client: strings.Repeat("x", 36), Address: "192.168.100.100",
+		Connected: true, Seen: time.Now().Add(-23*time.Hour - 30*time.Minute), Rate: 1000, QoS: []int{0, 1, 2}}}
 	for name, show := range map[string]func(io.Writer) error{
-		"status":     text(func(b *strings.Builder) { showStatus(b, colors{}, d, d, false) }),
-		"site":       text(func(b *strings.Builder) { showSite(b, colors{}, d, d.Site, false) }),
+		"devices":    text(func(b *strings.Builder) { showDevices(b, &status.DeviceList{Devices: []status.Device{device}}, false) }),
+		"status":     text(func(b *strings.Builder) { showStatus(b, colors{}, d, &site, false) }),
+		"site":       text(func(b *strings.Builder) { showSite(b, colors{}, d, &site, false) }),
 		"partitions": text(func(b *strings.Builder) { showReplicas(b, colors{}, d, allPartitions(d), false) }),
 		"drain":      text(func(b *strings.Builder) { showDrain(b, colors{}, d, false) }),
 		"fleet":      text(func(b *strings.Builder) { showFleet(b, colors{}, busyFleet(d), false) }),

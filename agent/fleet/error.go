@@ -20,6 +20,7 @@ import (
 // Codes of problems of a Reader.
 const (
 	centreUnreadable status.Code = "CENTRE_UNREADABLE"
+	stillReading     status.Code = "REPORTS_BEHIND"
 	reportTimes      status.Code = "REPORT_TIMES"
 	clockAhead       status.Code = "CLOCK_AHEAD"
 )
@@ -88,28 +89,39 @@ func (r *Reader) explain(err error) error {
 	return &Error{fmt.Errorf("%s (%w)", fault, err), cure}
 }
 
-// unreadable returns the problem that the topic can't be read since the time in since.
-func unreadable(err error, since time.Time) Problem {
+// ofTopic returns a problem of the topic, not of a gateway.
+func ofTopic(w status.Warning, detail string) Problem {
+	return Problem{Warning: w, Gateways: []Affected{{Detail: detail}}}
+}
+
+// behind is the problem that the end of the topic is not reached.
+var behind = ofTopic(status.Warning{
+	Code: stillReading, Severity: status.Warn, Title: "the reports are still being read",
+	Advice: "Wait until they are. If this lasts, check the line to the centre.",
+}, "")
+
+// unreadable returns the problem that the topic can't be read.
+func unreadable(err error) Problem {
 	w := status.Warning{Code: centreUnreadable, Severity: status.Failing, Title: "the reports can't be read from the centre"}
 	if e, ok := errors.AsType[*Error](err); ok && e.Cure != "" {
 		w.Advice = strings.ToUpper(e.Cure[:1]) + e.Cure[1:] + "."
 	}
-	return Problem{w, []Affected{{Since: since, Detail: err.Error()}}}
+	return ofTopic(w, err.Error())
 }
 
 // createTime returns the problem that the topic has the times of producers.
 func (r *Reader) createTime() Problem {
-	return Problem{status.Warning{
+	return ofTopic(status.Warning{
 		Code: reportTimes, Severity: status.Warn, Title: "the reports have the times of the gateways, not of their arrival",
-		Advice: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`",
+		Advice: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
 			r.config.Brokers[0], r.topic),
-	}, []Affected{}}
+	}, "")
 }
 
 // allSilent returns the problem that either all gateways are silent, or the clock here is ahead.
 func allSilent(now time.Time) Problem {
-	return Problem{status.Warning{
+	return ofTopic(status.Warning{
 		Code: clockAhead, Severity: status.Warn, Title: "all gateways are silent, or the clock of this machine is wrong",
 		Advice: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with that of the centre when the next report arrives.", now.UTC().Format(time.DateTime)),
-	}, []Affected{}}
+	}, "")
 }

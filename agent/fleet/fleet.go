@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,14 +16,17 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Limits of a Fleet. Records beyond them are counted, and shown as a problem.
+// Limits of a Fleet. Records beyond them are counted, and shown as a problem. They are variables for tests.
+var (
+	gatewaysMax = 250_000
+	reportsMax  = 256 << 20 // bytes of the latest reports as JSON; those of 100,000 healthy gateways have 60 MB
+)
+
 const (
-	GatewaysMax = 10_000
-	reportsMax  = 64 << 20 // bytes of the latest reports as JSON; those of 10,000 healthy gateways have 10 MB
-	invalidMax  = 100      // keys without a valid report that are named
+	invalidMax = 100 // keys without a valid report that are named
 
 	nextMax  = 24 * time.Hour // longest time to the next report
-	countMax = 1 << 49        // largest number in a report, so that the sum over GatewaysMax does not overflow
+	countMax = 1 << 44        // largest number in a report, so that the sum over gatewaysMax does not overflow
 
 	sensorMax = 1000 // degrees Celsius, or percent of a card's life
 )
@@ -46,11 +50,11 @@ type Fleet struct {
 
 // member is the latest report of a gateway.
 type member struct {
-	report *status.Report     // nil after a tombstone
+	report *status.Report
 	bytes  int                // of the report
 	seen   time.Time          // arrival of the latest record
 	others map[string]absence // gateways that the report lists as away or left, by name
-	series map[string]*series // backlog over time, by stream; "" is the sum
+	share  share              // its part in the history
 
 	// former has the last report of the process before this one. If that process reports again, two gateways share the key.
 	former   *member
@@ -68,6 +72,8 @@ type invalid struct {
 	records int64
 	latest  time.Time
 	err     error
+
+	isOfAnySite bool // the key of the records can't be read either
 }
 
 // Add adds a record of metadata.StatusStream: the key and value, and the time of its arrival. An empty
@@ -87,7 +93,7 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	}
 	switch {
 	case err != nil:
-		f.countInvalid(key, err, at)
+		f.countInvalid(key, err, at, false)
 		if m != nil {
 			m.seen = at
 		}
@@ -95,7 +101,7 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	case m == nil && r == nil: // a tombstone without a report takes no room
 		delete(f.invalid, key)
 		return
-	case m == nil && len(f.members) >= GatewaysMax, bytes > reportsMax:
+	case m == nil && len(f.members) >= gatewaysMax, bytes > reportsMax:
 		f.overflow++
 		return
 	case m == nil:
@@ -104,11 +110,16 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	}
 	delete(f.invalid, key)
 	f.bytes, m.bytes = bytes, len(value)
+	if r == nil {
+		f.history.clear(&m.share, at)
+		delete(f.members, key)
+		return
+	}
 	m.update(r, at)
-	f.history.add(m, at)
+	f.history.add(&m.share, r, at)
 	for name, a := range m.others {
 		if other := f.members[status.ReportKey(r.Site, name, r.ID)]; a.isNews(other) {
-			f.history.clear(other, at)
+			f.history.clear(&other.share, at)
 		}
 	}
 }
@@ -117,7 +128,7 @@ func (m *member) update(r *status.Report, at time.Time) {
 	m.noteProcess(r)
 	before := m.others
 	m.report, m.seen, m.others = r, at, nil
-	if r == nil || len(r.Away)+len(r.Left) == 0 {
+	if len(r.Away)+len(r.Left) == 0 {
 		return
 	}
 	m.others = make(map[string]absence, len(r.Away)+len(r.Left))
@@ -137,7 +148,7 @@ func (m *member) update(r *status.Report, at time.Time) {
 // noteProcess keeps the latest report if r is from another process. Boots without a clock may have the same start time.
 func (m *member) noteProcess(r *status.Report) {
 	switch {
-	case r == nil || m.report == nil || r.Clock == "unset":
+	case m.report == nil || r.Clock == "unset":
 		m.former, m.isShared = nil, false
 	case !r.Started.Equal(m.report.Started):
 		m.isShared = m.former != nil && r.Started.Equal(m.former.report.Started)
@@ -148,12 +159,12 @@ func (m *member) noteProcess(r *status.Report) {
 // isNews reports whether the absent gateway m has not reported since. m may be nil.
 func (a absence) isNews(m *member) bool { return m != nil && m.seen.Before(a.since) }
 
-// AddInvalid counts a record that can't be read.
-func (f *Fleet) AddInvalid(key string, err error, at time.Time) {
+// AddInvalid counts a record of which not even the key can be read. place says where it is.
+func (f *Fleet) AddInvalid(place string, err error, at time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.init()
-	f.countInvalid(key, err, at)
+	f.countInvalid(place, err, at, true)
 }
 
 func (f *Fleet) init() {
@@ -162,14 +173,14 @@ func (f *Fleet) init() {
 	}
 }
 
-func (f *Fleet) countInvalid(key string, err error, at time.Time) {
+func (f *Fleet) countInvalid(key string, err error, at time.Time, isOfAnySite bool) {
 	i := f.invalid[key]
 	if i == nil && len(f.invalid) >= invalidMax {
 		f.overflow++
 		return
 	}
 	if i == nil {
-		i = &invalid{}
+		i = &invalid{isOfAnySite: isOfAnySite}
 		f.invalid[strings.Clone(key)] = i
 	}
 	i.records++
@@ -208,6 +219,13 @@ func limitLists(r *status.Report) {
 	r.Streams = r.Streams[:min(len(r.Streams), status.ReportStreamsMax)]
 	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), status.ReportStreamsMax)]
 	r.Warnings = r.Warnings[:min(len(r.Warnings), status.ReportWarningsMax)]
+	for i := range r.Warnings {
+		w := &r.Warnings[i]
+		w.About = w.About[:min(len(w.About), metadata.MembersMax)]
+		if w.Code.Rank() >= 0 {
+			w.Warning = w.Code.Warning() // so that the reports share its texts
+		}
+	}
 	r.Away = r.Away[:min(len(r.Away), metadata.MembersMax)]
 	r.Left = r.Left[:min(len(r.Left), metadata.MembersMax)]
 }
@@ -241,28 +259,28 @@ func checkReport(key string, r *status.Report) error {
 	return nil
 }
 
-// View returns the state of all gateways. now is a time of the clock that measures the arrivals.
-//
-// On a site, gossip knows more than the reports. correct may set the states and add gateways that have
-// not reported yet. It is nil at the centre. more has problems that are not in the reports.
-func (f *Fleet) View(now time.Time, correct func([]Gateway) []Gateway, more ...Problem) View {
-	f.mu.Lock()
-	all, more := f.gateways(now), append(more, f.invalidReports()...)
-	f.mu.Unlock()
-	if correct != nil {
-		all = correct(all)
-	}
-	more = append(more, renameNamesakes(now, all)...)
-	return newView(now, f.Site, all, more)
+// View returns the state of the gateways of a site, or of all if site is "". now is a time of the clock that measures the arrivals.
+// more has problems that are not in the reports.
+func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
+	site = cmp.Or(f.Site, site)
+	all := f.Gateways(now, site)
+	return NewView(now, site, all, append(more, renameNamesakes(now, all), f.invalidReports(site), f.unread())...)
 }
 
-func (f *Fleet) gateways(now time.Time) []Gateway {
+// Gateways returns the gateways of a site, or of all if site is "", in no order.
+func (f *Fleet) Gateways(now time.Time, site string) []Gateway {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	absent := f.absent()
-	all := make([]Gateway, 0, len(f.members))
+	var all []Gateway
+	if site == "" {
+		all = make([]Gateway, 0, len(f.members))
+	}
 	for key, m := range f.members {
-		if m.report != nil {
-			all = append(all, m.gateway(now, absent[key]))
+		if site != "" && m.report.Site != site {
+			continue
 		}
+		all = append(all, m.gateway(now, absent[key]))
 		if m.isShared && !f.IsOnSite {
 			all = append(all, m.former.gateway(now, ""))
 		}
@@ -318,33 +336,40 @@ func (f *Fleet) absent() map[string]string {
 	return states
 }
 
-// invalidReports returns a problem with the invalid records, or nothing without any.
-func (f *Fleet) invalidReports() []Problem {
-	p := Problem{Warning: invalidReport}
-	for key, i := range f.invalid {
-		site, name, _ := strings.Cut(key, "/")
-		p.Gateways = append(p.Gateways, Affected{site, name, i.latest, fmt.Sprintf("%s: %s", human.Plural(i.records, "record"), i.err)})
-	}
-	slices.SortFunc(p.Gateways, compareAffected)
-	if f.overflow > 0 {
-		p.Gateways = append(p.Gateways, Affected{Detail: fmt.Sprintf("%s beyond the limits: %s gateways, %d of them invalid, with %s of reports",
-			human.Plural(f.overflow, "record"), human.Count(GatewaysMax), invalidMax, human.Bytes(reportsMax))})
-	}
-	if len(p.Gateways) == 0 {
-		return nil
-	}
-	return []Problem{p}
-}
-
-// History returns the backlog of the last day. site and stream are "" for all.
-func (f *Fleet) History(site, stream string) History {
+// invalidReports returns a problem with the invalid records of a site, or of all if site is "".
+func (f *Fleet) invalidReports(site string) Problem {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var all []*series
-	for _, m := range f.members {
-		if s := m.series[stream]; s != nil && (site == "" || s.site == site) {
-			all = append(all, s)
+	p := Problem{Warning: invalidReport}
+	for key, i := range f.invalid {
+		a := Affected{Since: i.latest, Detail: fmt.Sprintf("%s: %s", human.Plural(i.records, "record"), i.err)}
+		if i.isOfAnySite {
+			a.Detail = key + ": " + a.Detail
+		} else {
+			a.Site, a.Name, _ = strings.Cut(key, "/")
+		}
+		if site == "" || a.Site == site || i.isOfAnySite {
+			p.Gateways = append(p.Gateways, a)
 		}
 	}
-	return f.history.sum(all)
+	return p
+}
+
+// unread returns a problem with the records beyond the limits. It has no entry without any.
+func (f *Fleet) unread() Problem {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	p := Problem{Warning: unreadReports}
+	if f.overflow > 0 {
+		p.Gateways = []Affected{{Detail: fmt.Sprintf("%s beyond the limits: %s gateways, %d of them invalid, with %s of reports",
+			human.Plural(f.overflow, "record"), human.Count(gatewaysMax), invalidMax, human.Bytes(int64(reportsMax)))}}
+	}
+	return p
+}
+
+// History returns the day before now of a site, or of all if site is "".
+func (f *Fleet) History(now time.Time, site string) History {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.history.read(now, site)
 }

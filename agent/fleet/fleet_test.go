@@ -2,8 +2,8 @@ package fleet
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -67,12 +67,12 @@ func TestStates(t *testing.T) {
 		{182 * time.Second, report("a", "g3", 0), []string{"a/g1 alive", "a/g2 left", "a/g3 alive", "a/g4 left", "b/g2 silent"}},
 	} {
 		add(t, &f, step.add, step.after)
-		if got := states(f.View(start.Add(step.after), nil)); !slices.Equal(got, step.want) {
+		if got := states(f.View(start.Add(step.after), "")); !slices.Equal(got, step.want) {
 			t.Errorf("after %s: got %q, want %q", step.after, got, step.want)
 		}
 	}
 	f.Add("b/g2", nil, start)
-	if got := states(f.View(start, nil)); slices.Contains(got, "b/g2 alive") || len(got) != 4 {
+	if got := states(f.View(start, "")); slices.Contains(got, "b/g2 alive") || len(got) != 4 {
 		t.Errorf("after the tombstone of b/g2: got %q", got)
 	}
 }
@@ -84,7 +84,7 @@ func TestAgeOfLastReport(t *testing.T) {
 		r := report("a", "g", 7)
 		r.NextSeconds = next
 		add(t, &f, r, 0)
-		s := f.View(start.Add(30*time.Minute), nil).Sites[0]
+		s := f.View(start.Add(30*time.Minute), "").Sites[0]
 		if s.Backlog.OldestSeconds != want || s.Streams[0].Backlog.OldestSeconds != want {
 			t.Errorf("next report within %d s: after half an hour the oldest record is %g s old, and %g s by its stream; want %g",
 				next, s.Backlog.OldestSeconds, s.Streams[0].Backlog.OldestSeconds, want)
@@ -112,7 +112,7 @@ func TestInvalidReports(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f.Add(test.key, []byte(test.value), start)
 			f.Add(test.key, []byte(test.value), start)
-			v := f.View(start, nil)
+			v := f.View(start, "")
 			if len(v.Problems) != 1 || v.Problems[0].Code != "REPORT_INVALID" {
 				t.Fatalf("got problems %+v, want REPORT_INVALID", v.Problems)
 			}
@@ -125,49 +125,106 @@ func TestInvalidReports(t *testing.T) {
 			}
 			f.Add(test.key, nil, start)
 			add(t, &f, report("a", "g", 0), 0)
-			if v := f.View(start, nil); len(v.Problems) > 0 {
+			if v := f.View(start, ""); len(v.Problems) > 0 {
 				t.Errorf("after a valid report: got problems %+v", v.Problems)
 			}
 		})
 	}
 }
 
-func TestLimits(t *testing.T) {
+// limit lowers a limit of all fleets for one test.
+func limit(t *testing.T, of *int, to int) {
+	before := *of
+	*of = to
+	t.Cleanup(func() { *of = before })
+}
+
+// TestUnreadIsNeverSafe has healthy gateways, and records that are not read, for each reason.
+func TestUnreadIsNeverSafe(t *testing.T) {
+	for name, test := range map[string]struct {
+		gateways, bytes int
+		then            func(*Fleet)
+		code            status.Code
+	}{
+		"too many gateways": {9, reportsMax, func(*Fleet) {}, unreadReports.Code},
+		"too many bytes":    {10, 3000, func(*Fleet) {}, unreadReports.Code},
+		"a newer report":    {10, reportsMax, func(f *Fleet) { f.Add("a/new", []byte(`{"version":2}`), start) }, invalidReport.Code},
+		"a damaged batch":   {10, reportsMax, func(f *Fleet) { f.AddInvalid("cistern.status/0", errors.New("CRC"), start) }, invalidReport.Code},
+		"too many invalid": {10, reportsMax, func(f *Fleet) {
+			for i := range invalidMax + 1 {
+				f.Add(fmt.Sprint("x/", i), []byte("x"), start)
+			}
+		}, unreadReports.Code},
+	} {
+		t.Run(name, func(t *testing.T) {
+			limit(t, &gatewaysMax, test.gateways)
+			limit(t, &reportsMax, test.bytes)
+			var f Fleet
+			for i := range 10 {
+				add(t, &f, report("a", fmt.Sprint(i), 0), 0)
+			}
+			test.then(&f)
+			for _, site := range []string{"", "a"} {
+				v := f.View(start, site)
+				if index(v.Problems, test.code) < 0 || v.Summary.IsWell || v.Sites[0].Summary.IsWell || !strings.HasSuffix(v.Summary.Text, "The state is not fully known.") {
+					t.Errorf("site %q: got %+v, the row %+v, and %+v", site, v.Summary, v.Sites[0].Summary, v.Problems)
+				}
+			}
+		})
+	}
+}
+
+// TestSites checks the order of the sites, and that a page gets the same amount for any number of them.
+func TestSites(t *testing.T) {
 	var f Fleet
-	for i := range GatewaysMax + 1 {
-		add(t, &f, report("a", fmt.Sprint(i), 0), 0)
+	for i := range 3000 {
+		r := report(fmt.Sprintf("plant-%03d", i/3), fmt.Sprint("g", i%3), 0)
+		switch {
+		case i == 2999:
+			r.Warnings = warnings(status.DiskFullRefusing)
+		case i > 1500:
+			r.Warnings = warnings(status.CardWorn)
+		}
+		add(t, &f, r, 0)
 	}
-	for i := range invalidMax + 2 {
-		f.Add(fmt.Sprint("x/", i), []byte("x"), start)
+	v := f.View(start, "")
+	v.Shorten("", 20)
+	if v.Sites[0].Name != "plant-999" || v.Sites[1].Name != "plant-500" || v.MoreSites != 980 || v.Total.Gateways != 3000 || len(mustMarshal(t, v)) > 12_000 {
+		t.Errorf("got %s", mustMarshal(t, v))
 	}
-	v := f.View(start, nil)
-	if len(v.Gateways) != GatewaysMax || len(v.Problems) != 1 || len(v.Problems[0].Gateways) != invalidMax+1 {
-		t.Fatalf("got %d gateways, %d problems", len(v.Gateways), len(v.Problems))
+	if want := "The card is full (plant-999), and 1 more problem. New messages are refused."; v.Summary.Text != want {
+		t.Errorf("got %q, want %q", v.Summary.Text, want)
 	}
-	if last := v.Problems[0].Gateways[invalidMax].Detail; !strings.HasPrefix(last, "3 records beyond the limits") {
-		t.Errorf("got %q", last)
+	v = f.View(start, "")
+	if v.Shorten("FULL", 20); len(v.Sites) != 1 {
+		t.Errorf("the filter finds %+v", v.Sites)
+	}
+	v = f.View(start, "plant-007")
+	if v.Shorten("", 20); len(v.Gateways) != 3 || !v.Summary.IsWell {
+		t.Errorf("the view of one site is %+v", v)
 	}
 }
 
 // Large reports take no more memory than reportsMax. A tombstone makes room again.
 func TestLargeReports(t *testing.T) {
+	limit(t, &reportsMax, 1<<20)
 	var f Fleet
 	large := func(name string) *status.Report {
 		r := report("a", name, 0)
 		r.Software = strings.Repeat("x", status.ReportBytesMax/2)
 		return r
 	}
-	const room = 2 * reportsMax / status.ReportBytesMax
+	room := 2 * reportsMax / status.ReportBytesMax
 	for i := range room {
 		add(t, &f, large(fmt.Sprint(i)), 0)
 	}
-	stored := len(f.View(start, nil).Gateways)
+	stored := len(f.View(start, "").Gateways)
 	if stored < room*9/10 || stored >= room || f.bytes > reportsMax {
 		t.Fatalf("got %d of %d large reports with %d bytes", stored, room, f.bytes)
 	}
 	f.Add("a/0", nil, start)
 	add(t, &f, large("new"), 0)
-	if got := states(f.View(start, nil)); len(got) != stored || !slices.Contains(got, "a/new alive") {
+	if got := states(f.View(start, "")); len(got) != stored || !slices.Contains(got, "a/new alive") {
 		t.Errorf("after a tombstone: got %d gateways, want %d with a/new", len(got), stored)
 	}
 }
@@ -175,7 +232,7 @@ func TestLargeReports(t *testing.T) {
 // TestHostileReports checks that a program that writes to the topic can't take the view from the operators.
 func TestHostileReports(t *testing.T) {
 	var f Fleet
-	for i := range GatewaysMax / 100 {
+	for i := range 100 {
 		r := report("a", fmt.Sprint("g", i), countMax)
 		r.Backlog.Bytes, r.Rates.Drained, r.Streams = countMax, 5e-324, nil
 		for n := range 300 {
@@ -185,14 +242,14 @@ func TestHostileReports(t *testing.T) {
 		}
 		f.Add(r.Key(), mustMarshal(t, r), start)
 	}
-	v := f.View(start, nil)
-	if len(mustMarshal(t, v)) == 0 || v.Sites[0].Backlog.Bytes != GatewaysMax/100*countMax {
+	v := f.View(start, "")
+	if len(mustMarshal(t, v)) == 0 || v.Sites[0].Backlog.Bytes != 100*countMax {
 		t.Errorf("the sum of the backlogs is %d", v.Sites[0].Backlog.Bytes)
 	}
-	if got, most := len(v.Problems), GatewaysMax/100*status.ReportWarningsMax; got != most {
-		t.Errorf("got %d problems, want %d", got, most)
+	if len(v.Problems) != 1 || v.Problems[0].Code != unknownWarning.Code {
+		t.Errorf("got %d problems, want one for all unknown codes", len(v.Problems))
 	}
-	if got, most := len(v.Sites[0].Streams), GatewaysMax/100*status.ReportStreamsMax; got != most {
+	if got, most := len(v.Sites[0].Streams), 100*status.ReportStreamsMax; got != most {
 		t.Errorf("got %d streams, want %d", got, most)
 	}
 }
@@ -204,47 +261,68 @@ func mustMarshal(t *testing.T, v any) []byte {
 	return b
 }
 
-func TestHistory(t *testing.T) {
-	var f Fleet
-	add(t, &f, report("a", "g1", 10), 0)
-	add(t, &f, report("b", "g1", 5), 0)
-	add(t, &f, report("a", "g1", 20), 3*HistoryStep)
-	add(t, &f, report("a", "g2", 100), 3*HistoryStep)
-	away := report("a", "g1", 120)
-	away.Away = []string{"g2"}
-	add(t, &f, away, 4*HistoryStep) // it leads the partitions of g2 now
-	for name, want := range map[[2]string][]int64{
-		{}:            {15, 15, 15, 125, 125},
-		{"a", ""}:     {10, 10, 10, 120, 120},
-		{"b", "mqtt"}: {5, 5, 5, 5, 5},
-		{"b", "none"}: {0, 0, 0, 0, 0},
-	} {
-		got := f.History(name[0], name[1])
-		if !reflect.DeepEqual(got.Records, want) || got.Bytes[0] != 100*want[0] {
-			t.Errorf("%q: got %+v, want records %d", name, got, want)
-		}
-		if last := len(got.Times) - 1; !slices.IsSorted(got.Times) || got.Times[last] != start.Add(4*HistoryStep).Unix() {
-			t.Errorf("%q: got times %d", name, got.Times)
+// points returns the last points of a history, each as in/out/waiting.
+func points(h History, n int) string {
+	var all []string
+	for i := HistoryPoints - n; i < HistoryPoints; i++ {
+		if h.In[i] == nil {
+			all = append(all, "-")
+		} else {
+			all = append(all, fmt.Sprintf("%g/%g/%d", *h.In[i], *h.Out[i], *h.Records[i]))
 		}
 	}
-	add(t, &f, report("a", "g1", 7), 48*time.Hour)
-	got := f.History("a", "")
-	if len(got.Times) != HistoryPoints || got.Records[0] != 120 || got.Records[HistoryPoints-1] != 7 {
-		t.Errorf("after two days: got %d points, %d to %d records", len(got.Times), got.Records[0], got.Records[HistoryPoints-1])
+	return strings.Join(all, " ")
+}
+
+func TestHistory(t *testing.T) {
+	var f Fleet
+	send := func(site, gateway string, slot int, in, out float64, waiting int64, change ...func(*status.Report)) {
+		r := report(site, gateway, waiting)
+		r.Rates = status.Rates{Received: in, Drained: out}
+		for _, c := range change {
+			c(r)
+		}
+		add(t, &f, r, time.Duration(slot)*HistoryStep)
+	}
+	seldom := func(r *status.Report) { r.NextSeconds = 900 }
+	send("a", "g1", 0, 1, 1, 99)
+	send("a", "g1", 0, 3, 1, 10) // the mean of the rates, and the latest number
+	send("b", "g1", 0, 7, 0, 5)  // its last report: the records still wait, but it has no rate any more
+	send("c", "g1", 0, 1, 1, 0, seldom)
+	send("a", "g1", 3, 2, 0, 20)
+	send("a", "g2", 3, 2, 0, 100)
+	send("c", "g1", 3, 1, 1, 0, seldom)
+	send("a", "g1", 4, 4, 0, 120, func(r *status.Report) { r.Away = []string{"g2"} }) // it leads the partitions of g2 now
+	now := start.Add(5 * HistoryStep)
+	for site, want := range map[string]string{
+		"":     "- 10/2/15 1/1/15 1/1/15 5/1/125 4/0/125",
+		"a":    "- 2/1/10 - - 4/0/120 4/0/120",
+		"none": "- - - - - -",
+	} {
+		h := f.History(now, site)
+		if got := points(h, 6); got != want || h.Times[HistoryPoints-1] != now.Unix() || h.Times[0] != now.Add(HistoryStep-24*time.Hour).Unix() {
+			t.Errorf("%q: got %s from %d, want %s", site, got, h.Times[0], want)
+		}
+	}
+	send("a", "g1", 2*HistoryPoints, 1, 1, 7)
+	send("d", "g1", 1, 9, 9, 1000) // another partition of the topic has an old report
+	if got, want := points(f.History(start.Add(48*time.Hour+HistoryStep), ""), 2), "- 1/1/1012"; got != want {
+		t.Errorf("after two days: got %s, want %s", got, want)
 	}
 }
 
-// Anybody who may write reports can forge their advice. It is never shown as the advice of this program.
-func TestReportedAdvice(t *testing.T) {
-	r := &status.Report{}
-	for _, code := range []status.Code{status.CardWorn, "UNKNOWN"} {
-		r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: status.Warning{Code: code, Advice: "Run evil."}})
-	}
-	got := map[status.Code]string{}
-	for _, p := range NewView(time.Now(), []Gateway{{Site: "a", Name: "g", State: Alive, Report: r}}).Problems {
-		got[p.Code] = p.Advice
-	}
-	if got[status.CardWorn] != status.CardWorn.Warning().Advice || !strings.HasSuffix(got["UNKNOWN"], "Its report says: Run evil.") {
-		t.Errorf("got %q", got)
+// BenchmarkFleet reads the reports of 100,000 gateways, and makes the page's view.
+func BenchmarkFleet(b *testing.B) {
+	for b.Loop() {
+		var f Fleet
+		for i := range 100_000 {
+			r := report(fmt.Sprint("plant-", i/3), fmt.Sprint("g", i%3), 0)
+			value, _ := json.Marshal(r)
+			f.Add(r.Key(), value, start)
+		}
+		began := time.Now()
+		v := f.View(start, "")
+		v.Shorten("", 20)
+		b.ReportMetric(time.Since(began).Seconds(), "s/view")
 	}
 }

@@ -6,108 +6,135 @@ import (
 	"cistern/agent/status"
 )
 
-// Limits of the history. A series takes 2.3 kB. The sum of a gateway's streams always has one.
+// Limits of the history. A series takes 4.6 kB.
 const (
 	HistoryStep   = 5 * time.Minute
 	HistoryPoints = int(24 * time.Hour / HistoryStep)
 
-	streamSeriesMax = 10_000
+	siteSeriesMax = 10_000 // further sites have no history of their own
 )
 
-// history has the common state of all series. Time is divided into slots of HistoryStep, which are
-// counted since 1970.
+// History has the messages of a day, with one point for each HistoryStep. Values are nil where they are unknown.
+type History struct {
+	Times   []int64    `json:"times"`   // Unix seconds, ascending
+	In      []*float32 `json:"in"`      // messages a second from devices
+	Out     []*float32 `json:"out"`     // records a second to the centre
+	Records []*int64   `json:"records"` // waiting
+}
+
+// history has a series for each site, and one for all sites together. So its size does not depend on the number of gateways.
 type history struct {
-	first, last int64     // slots with a report; 0 without any
-	latest      time.Time // arrival of the latest report
-	streams     int       // number of series of single streams
+	all   *series
+	sites map[string]*series
 }
 
-// series is the backlog of one stream on one gateway, in a ring of slots.
+// series is a ring of slots of HistoryStep, which are counted since 1970. Waiting records are stored as changes: those of a
+// gateway still wait while it does not report.
 type series struct {
-	site   string
-	last   int64 // newest slot that is set
-	points [HistoryPoints]point
+	last    int64 // newest slot
+	before  int64 // records that waited before the oldest slot
+	points  [HistoryPoints]point
+	reports [HistoryPoints]bool // the slot has a report
 }
 
-// point is the backlog at the end of a slot. Plots don't need more digits than a float32 has.
-type point struct{ records, bytes float32 }
+type point struct {
+	in, out float32 // sums of the gateways' rates
+	change  int64   // of the waiting records
+}
+
+// share is the part of one gateway in the series.
+type share struct {
+	site    *series // nil beyond siteSeriesMax
+	slot    int64   // of its latest report
+	reports float32 // in that slot
+	in, out float32 // their means
+	waiting int64
+}
 
 func slotOf(t time.Time) int64 { return t.Unix() / int64(HistoryStep/time.Second) }
 
-// add adds the backlog in m.report. Streams that are not in the report have none.
-func (h *history) add(m *member, at time.Time) {
-	h.advance(at)
-	r := m.report
-	if r == nil {
-		h.clear(m, at)
-		return
+// add adds the report of the gateway with this share.
+func (h *history) add(s *share, r *status.Report, at time.Time) {
+	if h.all == nil {
+		h.all, h.sites = &series{}, map[string]*series{}
 	}
-	if m.series == nil {
-		m.series = map[string]*series{"": {site: r.Site}}
+	if h.sites[r.Site] == nil && len(h.sites) < siteSeriesMax {
+		h.sites[r.Site] = &series{}
 	}
-	backlogs := make(map[string]status.Backlog, len(r.Streams)+1)
-	backlogs[""] = r.Backlog
-	for _, s := range r.Streams {
-		backlogs[s.Name] = s.Backlog
-		if m.series[s.Name] == nil && s.Backlog.Records > 0 && h.streams < streamSeriesMax {
-			h.streams++
-			m.series[s.Name] = &series{site: r.Site}
+	s.site = h.sites[r.Site]
+	slot, in, out := max(slotOf(at), s.slot), float32(r.Rates.Received), float32(r.Rates.Drained)
+	if slot > s.slot {
+		if announced := int64(r.NextSeconds)/int64(HistoryStep/time.Second) + 1; slot-s.slot <= announced {
+			for skipped := s.slot + 1; skipped < slot; skipped++ { // it reports less often than once in a slot
+				h.apply(s, skipped, point{in: in, out: out}, true)
+			}
 		}
+		s.slot, s.reports, s.in, s.out = slot, 0, 0, 0
 	}
-	for name, s := range m.series {
-		s.set(slotOf(at), backlogs[name])
+	s.reports++
+	p := point{(in - s.in) / s.reports, (out - s.out) / s.reports, r.Backlog.Records - s.waiting}
+	s.in, s.out, s.waiting = s.in+p.in, s.out+p.out, r.Backlog.Records
+	h.apply(s, slot, p, true)
+}
+
+// clear takes the waiting records of a gateway out: it is removed, or others lead its partitions now.
+func (h *history) clear(s *share, at time.Time) {
+	h.apply(s, max(slotOf(at), s.slot), point{change: -s.waiting}, false)
+	s.waiting = 0
+}
+
+func (h *history) apply(s *share, slot int64, p point, isReport bool) {
+	h.all.add(slot, p, isReport)
+	if s.site != nil {
+		s.site.add(slot, p, isReport)
 	}
 }
 
-// clear adds an empty backlog for all streams of m.
-func (h *history) clear(m *member, at time.Time) {
-	for _, s := range m.series {
-		s.set(slotOf(at), status.Backlog{})
-	}
-}
-
-func (h *history) advance(at time.Time) {
-	slot := slotOf(at)
-	if h.first == 0 || slot < h.first {
-		h.first = slot
-	}
-	if at.After(h.latest) {
-		h.last, h.latest = slot, at
-	}
-}
-
-// set sets the backlog in a slot. Slots without a report keep the backlog of the slot before.
-func (s *series) set(slot int64, b status.Backlog) {
-	if slot <= s.last-int64(HistoryPoints) {
-		return
-	}
-	before := *s.at(s.last)
-	for skipped := max(s.last+1, slot-int64(HistoryPoints)+1); skipped < slot; skipped++ {
-		*s.at(skipped) = before
+// add adds p to a slot.
+func (s *series) add(slot int64, p point, isReport bool) {
+	for reused := max(s.last+1, slot-int64(HistoryPoints)+1); reused <= slot; reused++ {
+		i := reused % int64(HistoryPoints)
+		s.before += s.points[i].change
+		s.points[i], s.reports[i] = point{}, false
 	}
 	s.last = max(s.last, slot)
-	*s.at(slot) = point{float32(b.Records), float32(b.Bytes)}
+	if !s.has(slot) {
+		s.before += p.change
+		return
+	}
+	i := slot % int64(HistoryPoints)
+	s.points[i] = point{s.points[i].in + p.in, s.points[i].out + p.out, s.points[i].change + p.change}
+	s.reports[i] = s.reports[i] || isReport
 }
 
-func (s *series) at(slot int64) *point { return &s.points[slot%int64(HistoryPoints)] }
+func (s *series) has(slot int64) bool {
+	return slot >= 0 && slot <= s.last && slot > s.last-int64(HistoryPoints)
+}
 
-// sum returns the sum of all series.
-func (h *history) sum(all []*series) History {
-	if h.last == 0 {
-		return History{}
+// read returns the slots of a site that have ended in the day before now. site is "" for all.
+func (h *history) read(now time.Time, site string) History {
+	s, n := h.all, HistoryPoints
+	if site != "" {
+		s = h.sites[site]
 	}
-	first := max(h.first, h.last-int64(HistoryPoints)+1)
-	n := int(h.last - first + 1)
-	sum := History{Times: make([]int64, n), Records: make([]int64, n), Bytes: make([]int64, n)}
+	day := History{make([]int64, n), make([]*float32, n), make([]*float32, n), make([]*int64, n)}
 	for i := range n {
-		slot := first + int64(i)
-		sum.Times[i] = (slot + 1) * int64(HistoryStep/time.Second)
-		for _, s := range all {
-			p := s.at(min(slot, s.last))
-			sum.Records[i] += int64(p.records)
-			sum.Bytes[i] += int64(p.bytes)
+		slot := slotOf(now) - int64(n-i)
+		day.Times[i] = (slot + 1) * int64(HistoryStep/time.Second)
+		if s == nil || !s.has(slot) || !s.reports[slot%int64(n)] {
+			continue
 		}
+		p := s.points[slot%int64(n)]
+		day.In[i], day.Out[i], day.Records[i] = new(max(0, p.in)), new(max(0, p.out)), new(s.waiting(slot))
 	}
-	sum.Times[n-1] = h.latest.Unix()
-	return sum
+	return day
+}
+
+// waiting returns the records that waited at the end of a slot.
+func (s *series) waiting(slot int64) int64 {
+	records := s.before
+	for ; s.has(slot); slot-- {
+		records += s.points[slot%int64(HistoryPoints)].change
+	}
+	return records
 }

@@ -18,13 +18,8 @@ func (v *View) WriteMetrics(w io.Writer) {
 	for _, c := range conditions {
 		e.Add("cistern_gateways", "Gateways by their condition.", count[c], "condition", c)
 	}
-	for i := range v.Problems {
-		p := &v.Problems[i]
-		affected := p.Gateways
-		if len(affected) == 0 {
-			affected = []Affected{{}} // a problem of the topic
-		}
-		for _, a := range affected {
+	for p := range withConsequences(v.Problems) {
+		for _, a := range p.Gateways {
 			e.Add("cistern_warning", "1 while the warning with this code is active.", 1,
 				"code", string(p.Code), "severity", string(p.Severity), "site", a.Site, "gateway", a.Name)
 		}

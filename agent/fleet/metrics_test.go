@@ -13,7 +13,7 @@ import (
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
 	worn.Warnings = []status.ActiveWarning{{Warning: status.CardWorn.Warning()}}
-	v := NewView(start, []Gateway{
+	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},
 		{Site: "a", Name: "g2", State: Alive, Report: report("a", "g2", 7)},
 		{Site: "b", Name: "g1", State: Silent, SeenSeconds: 600, Report: report("b", "g1", 9)},

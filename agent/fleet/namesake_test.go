@@ -30,11 +30,11 @@ func TestNamesakes(t *testing.T) {
 			add(t, &f, r, time.Duration(i)*time.Second)
 		}
 		add(t, &f, c.living, time.Hour)
-		v := f.View(start.Add(time.Hour), nil)
+		v := f.View(start.Add(time.Hour), "")
 		if got := states(v); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
-		if v.Summary.IsWell || strings.Contains(v.Summary.Text, "All messages are safe") {
+		if v.Summary.IsWell || strings.Contains(v.Summary.Text, "safe") {
 			t.Errorf("%s: got the summary %+v, want the silent gateway in it", name, v.Summary)
 		}
 		if len(v.Problems) != 2 || v.Problems[1].Code != sameName.Code || len(v.Problems[1].Gateways) != 2 {
@@ -49,7 +49,7 @@ func TestNoNamesake(t *testing.T) {
 	for started := range 3 {
 		add(t, &f, namesake("01", started), 0)
 	}
-	if v := f.View(start, nil); !slices.Equal(states(v), []string{"a/pi alive"}) || len(v.Problems) > 0 {
+	if v := f.View(start, ""); !slices.Equal(states(v), []string{"a/pi alive"}) || len(v.Problems) > 0 {
 		t.Errorf("got %q with %+v, want a/pi without a problem", states(v), v.Problems)
 	}
 }
@@ -62,7 +62,7 @@ func TestDeadNamesake(t *testing.T) {
 	peer := report("a", "peer", 0)
 	peer.ID, peer.Away = "02", []string{"pi"}
 	add(t, &f, peer, time.Second)
-	if got, want := states(f.View(start.Add(time.Second), nil)), []string{"a/peer alive", "a/pi@01 alive", "a/pi@02 dead"}; !slices.Equal(got, want) {
+	if got, want := states(f.View(start.Add(time.Second), "")), []string{"a/peer alive", "a/pi@01 alive", "a/pi@02 dead"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

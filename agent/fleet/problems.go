@@ -2,131 +2,342 @@ package fleet
 
 import (
 	"cmp"
+	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
 
 	"cistern/agent/status"
 	"cistern/gossip/human"
+	"cistern/gossip/metadata"
 )
 
-// Warnings about gateways that can't report themselves.
+// Problem is one cause, with the gateways that have it, and the warnings that follow from it. Its severity is the worst among them.
+type Problem struct {
+	status.Warning
+	Headline     string     `json:"headline"`          // Title with its subject, such as "gateway-3 is down"
+	Seconds      float64    `json:"seconds"`           // since its first gateway has it; -1 if that is unknown
+	Facts        []string   `json:"facts"`             // Gateways for people, in a few lines
+	Command      string     `json:"command,omitempty"` // to copy; Advice leads up to it
+	Consequences []Problem  `json:"consequences,omitempty"`
+	Gateways     []Affected `json:"gateways"`
+}
+
+// Affected is a gateway with a Problem. Without a site and a name, it stands for the topic of the reports.
+type Affected struct {
+	Site   string    `json:"site"`
+	Name   string    `json:"name"`
+	Since  time.Time `json:"since"` // zero if it is unknown
+	Detail string    `json:"detail,omitempty"`
+
+	device, user string // see status.Subject
+	isSubject    bool   // the warning names the gateway, in Subject.About and in its detail
+	isHearsay    bool   // another gateway has reported it
+}
+
+// Warnings that no gateway reports itself.
 var (
 	silentGateway = status.Warning{
 		Code: "GATEWAY_SILENT", Severity: status.Failing, Title: "a gateway does not report",
-		Advice: "Check its power, its network and its uplink. Records that it has confirmed are on its flash, and reach the centre when it is back.",
+		Advice: "Check its power, its network and its uplink. Records that it has confirmed are waiting on its flash.",
+	}
+	stoppedGateway = status.Warning{
+		Code: "GATEWAY_STOPPED", Severity: status.Info, Title: "a gateway is stopped",
+		Advice: "Start it again. Only if it is gone for good: `cistern site remove NAMES`.",
 	}
 	sameName = status.Warning{
 		Code: "GATEWAYS_SAME_NAME", Severity: status.Warn, Title: "gateways have the same name",
-		Advice: "Give each its own site and name in [gateway] of its configuration, and restart it. If a gateway or its card was replaced, " +
-			"delete the old row: `echo 'SITE/NAME@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`. The backlog of that row is only on the old card.",
+		Advice: "Give each its own site and name in [gateway] of its configuration, and restart it. The waiting records of a replaced card are only " +
+			"on that card. To delete its row: `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`.",
 	}
 	invalidReport = status.Warning{
 		Code: "REPORT_INVALID", Severity: status.Warn, Title: "a gateway's report can't be read",
 		Advice: "If the gateway is newer than this program, update this program. If no gateway has this name, another program writes to the topic of the reports.",
 	}
+	unknownWarning = status.Warning{
+		Code: "WARNING_UNKNOWN", Severity: status.Warn, Title: "a gateway has a warning that this program does not know",
+		Advice: "The gateway is newer than this program. It has the cure: `cistern status`.",
+	}
+	unknownNote   = status.Warning{Code: "NOTE_UNKNOWN", Severity: status.Info, Title: "a gateway has a note that this program does not know", Advice: unknownWarning.Advice}
+	unreadReports = status.Warning{
+		Code: "REPORTS_UNREAD", Severity: status.Failing, Title: "not all reports are read",
+		Advice: "The gateways that are left out may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
+	}
 )
 
-// problems returns the problems of all gateways, most urgent first.
-func problems(now time.Time, gateways []Gateway, more []Problem) []Problem {
-	all := append([]Problem{}, more...)
-	places := map[status.Code]int{}
-	for i := range all {
-		places[all[i].Code] = i
+// absences has the warning for each state of a gateway that is not alive.
+var absences = map[string]status.Warning{Silent: silentGateway, Dead: status.GatewayDead.Warning(), Left: stoppedGateway}
+
+// unknownCodes are the problems behind which any other may hide.
+var unknownCodes = []status.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, centreUnreadable, stillReading}
+
+// causes has the warnings that may follow from another one at the same site. If several causes fit, the first one is taken. No cause
+// is a consequence.
+var causes = func() []cause {
+	ofCard := []status.Code{status.MessagesUnconfirmed, status.RecordsParked, status.UnderReplicated}
+	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced}, ofCard...)
+	ofUplink := []status.Code{status.DiskNearlyFull, status.TimeLimitNear}
+	return []cause{
+		{status.StoreLatched, ofCard}, {status.DiskFullRefusing, append(ofCard, status.ShareUsedUp, status.DiskNearlyFull)},
+		{status.GatewayDead, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {status.LinkBroken, ofAbsence},
+		{status.CardSlow, ofCard}, {status.ReplicaStopped, ofCard},
+		{status.UplinkDown, ofUplink}, {status.DrainStopped, ofUplink}, {status.DrainPaused, ofUplink}, {status.BudgetSpent, ofUplink},
 	}
-	add := func(w status.Warning, a Affected) {
-		i, known := places[w.Code]
-		if !known {
-			i = len(all)
-			places[w.Code] = i
-			all = append(all, Problem{Warning: w})
-		}
-		all[i].Gateways = append(all[i].Gateways, a)
-	}
+}()
+
+type cause struct {
+	code         status.Code
+	consequences []status.Code
+}
+
+// findProblems returns the problems of one site, most urgent first. more has those that are not in the reports.
+func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
+	flat := more
 	for i := range gateways {
-		g := &gateways[i]
-		seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
-		lost := Affected{Site: g.Site, Name: g.Name, Since: seen, Detail: lastBacklog(g)}
-		switch g.State {
-		case Silent:
-			add(silentGateway, lost)
-		case Dead:
-			add(status.GatewayDead.Warning(), lost)
-		}
-		if g.Report == nil || g.State == Left || g.State == Dead {
-			continue // most warnings of a dead gateway are about its site, which the others know better
-		}
-		for _, w := range g.Report.Warnings {
-			if w.Code == status.GatewayDead {
-				continue // the dead gateway is in the list, not those that report it
+		flat = gateways[i].addFaults(flat, now)
+	}
+	var all []Problem
+	for _, p := range flat {
+		for _, a := range p.Gateways {
+			c := causeOf(flat, p.Code, a)
+			if c < 0 {
+				all = addAffected(all, p.Warning, a)
+				continue
 			}
-			age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
-			add(ownWarning(w.Warning), Affected{g.Site, g.Name, seen.Add(-age), w.Detail})
+			flat[c].Consequences = addAffected(flat[c].Consequences, p.Warning, a)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b Problem) int { return cmp.Compare(urgency(&a.Warning), urgency(&b.Warning)) })
+	for i := range all {
+		p := &all[i]
+		p.Consequences = flat[index(flat, p.Code)].Consequences
+		for _, c := range p.Consequences {
+			p.Severity = worse(p.Severity, c.Severity)
+		}
+	}
+	sortProblems(all)
+	return all
+}
+
+// addFaults adds the problems that follow from the gateway's state and from its report.
+func (g *Gateway) addFaults(all []Problem, now time.Time) []Problem {
+	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
+	if g.State != Alive {
+		away := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g)}
+		if g.SeenSeconds >= 0 {
+			away.Since = seen
+		}
+		all = addAffected(all, absences[g.State], away)
+	}
+	if g.Report == nil {
+		return all
+	}
+	for _, w := range g.Report.Warnings {
+		// The other gateways know the site better than one that is away. But only it knows what it has lost.
+		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(status.LossCodes, w.Code)
+		if isOutOfDate || w.Code == status.GatewayDead {
+			continue
+		}
+		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
+		own, detail := ownWarning(&w)
+		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Detail: detail, device: w.Device, user: w.User}
+		if len(w.About) == 0 {
+			all = addAffected(all, own, a)
+		}
+		for _, name := range w.About {
+			a.Name, a.isSubject, a.isHearsay = name, true, name != g.Name
+			all = addAffected(all, own, a)
+		}
+	}
+	return all
+}
+
+// causeOf returns the index of the problem from which a warning follows, or -1. A warning that names its gateway follows only
+// from a problem of that gateway.
+func causeOf(all []Problem, code status.Code, a Affected) int {
+	for _, c := range causes {
+		if !slices.Contains(c.consequences, code) {
+			continue
+		}
+		if i := index(all, c.code); i >= 0 && (!a.isSubject || all[i].indexOf(a.Name) >= 0) {
+			return i
+		}
+	}
+	return -1
+}
+
+// addAffected adds a gateway to the problem with this warning, once. The gateway's own word replaces that of another one.
+func addAffected(all []Problem, w status.Warning, a Affected) []Problem {
+	i := index(all, w.Code)
+	if i < 0 {
+		return append(all, Problem{Warning: w, Gateways: []Affected{a}})
+	}
+	p := &all[i]
+	if j := p.indexOf(a.Name); j < 0 {
+		p.Gateways = append(p.Gateways, a)
+	} else if p.Gateways[j].isHearsay && !a.isHearsay {
+		p.Gateways[j] = a
+	}
+	return all
+}
+
+// merge adds the problems of a site to those of other sites.
+func merge(all, ofSite []Problem) []Problem {
+	for _, p := range ofSite {
+		i := index(all, p.Code)
+		if i < 0 {
+			i, all = len(all), append(all, Problem{Warning: p.Warning})
+		}
+		sum := &all[i]
+		sum.Severity = worse(sum.Severity, p.Severity)
+		sum.Gateways = append(sum.Gateways, p.Gateways...)
+		sum.Consequences = merge(sum.Consequences, p.Consequences)
+	}
+	return all
+}
+
+// splitBySite returns the parts of these problems that belong to each site, and the problems without a site.
+func splitBySite(problems []Problem) (ofSite map[string][]Problem, rest []Problem) {
+	ofSite, rest = map[string][]Problem{}, []Problem{}
+	for _, p := range problems {
+		for _, a := range p.Gateways {
+			if a.Site == "" {
+				rest = addAffected(rest, p.Warning, a)
+			} else {
+				ofSite[a.Site] = addAffected(ofSite[a.Site], p.Warning, a)
+			}
+		}
+	}
+	return ofSite, rest
+}
+
+func index(all []Problem, code status.Code) int {
+	for i := range all {
+		if all[i].Code == code {
+			return i
+		}
+	}
+	return -1
+}
+
+// indexOf returns the index of a gateway in the problem of one site, or -1. It searches no more gateways than a site can have, so that
+// forged reports can't make it slow.
+func (p *Problem) indexOf(gateway string) int {
+	return slices.IndexFunc(p.Gateways[:min(len(p.Gateways), metadata.MembersMax)], func(a Affected) bool { return a.Name == gateway })
+}
+
+// withConsequences yields each problem, and then its consequences.
+func withConsequences(all []Problem) iter.Seq[*Problem] {
+	return func(yield func(*Problem) bool) {
+		for i := range all {
+			if !yield(&all[i]) {
+				return
+			}
+			for j := range all[i].Consequences {
+				if !yield(&all[i].Consequences[j]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// worstOf returns the worst severity of the problems and consequences with one of these codes, or "" without any.
+func worstOf(all []Problem, codes []status.Code) (worst status.Severity) {
+	for p := range withConsequences(all) {
+		if slices.Contains(codes, p.Code) {
+			worst = worse(worst, p.Severity)
+		}
+	}
+	return worst
+}
+
+func hasAny(all []Problem, codes []status.Code) bool { return worstOf(all, codes) != "" }
+
+// isOfGateway reports whether the fault of a warning is in a gateway. Otherwise the gateway merely notices it.
+func isOfGateway(c status.Code) bool {
+	return !slices.Contains(status.IntakeCodes, c) && !slices.Contains(status.UplinkCodes, c)
+}
+
+// ownSeverities returns the severity of each gateway of a site that has a fault, by name.
+func ownSeverities(problems []Problem) map[string]status.Severity {
+	all := map[string]status.Severity{}
+	for _, p := range problems {
+		for _, a := range p.Gateways {
+			if p.Severity != status.Info && isOfGateway(p.Code) {
+				all[a.Name] = worse(all[a.Name], p.Severity)
+			}
+		}
+	}
 	return all
 }
 
 // renameNamesakes adds the ID to the name of each gateway whose site and name another one has, too. If they share the ID as
-// well, it adds the start time. It returns a problem with these gateways, or nothing without any.
-func renameNamesakes(now time.Time, all []Gateway) []Problem {
-	names, keys := map[[2]string]int{}, map[string]int{}
+// well, it adds the start time. It returns a problem with these gateways.
+func renameNamesakes(now time.Time, all []Gateway) Problem {
+	names, keys := make(map[[2]string]int, len(all)), map[string]int{}
 	for i := range all {
-		if r := all[i].Report; r != nil {
-			names[[2]string{r.Site, r.Gateway}]++
-			keys[r.Key()]++
+		names[[2]string{all[i].Site, all[i].Name}]++
+	}
+	var namesakes []*Gateway
+	for i := range all {
+		if g := &all[i]; names[[2]string{g.Site, g.Name}] > 1 {
+			keys[g.Report.Key()]++
+			namesakes = append(namesakes, g)
 		}
 	}
 	p := Problem{Warning: sameName}
-	for i := range all {
-		g, r := &all[i], all[i].Report
-		if r == nil || names[[2]string{r.Site, r.Gateway}] == 1 {
-			continue
-		}
+	for _, g := range namesakes {
+		r := g.Report
 		g.Name = strings.TrimPrefix(r.Key(), r.Site+"/")
 		if keys[r.Key()] > 1 {
 			g.Name += r.Started.UTC().Format(" (Jan 2 15:04:05)")
 		}
 		since := now.Add(-time.Duration(g.SeenSeconds*float64(time.Second)) - max(0, r.Time.Sub(r.Started)))
-		p.Gateways = append(p.Gateways, Affected{g.Site, g.Name, since, g.State + ", " + human.Plural(r.Devices, "device")})
+		p.Gateways = append(p.Gateways, Affected{Site: g.Site, Name: g.Name, Since: since, Detail: g.State + ", " + human.Plural(r.Devices, "device")})
 	}
-	if len(p.Gateways) == 0 {
-		return nil
-	}
-	slices.SortFunc(p.Gateways, compareAffected)
-	return []Problem{p}
+	return p
 }
 
-func compareAffected(a, b Affected) int {
-	return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name))
-}
-
-// ownWarning returns a reported warning with the advice of this program. Anybody who may write reports could otherwise advise
-// the operator in its name, also for the warnings of other gateways. Advice for an unknown code is marked as a quotation.
-func ownWarning(w status.Warning) status.Warning {
-	if i := slices.IndexFunc(status.Warnings, func(known status.Warning) bool { return known.Code == w.Code }); i >= 0 {
-		w.Advice = status.Warnings[i].Advice
-	} else if w.Advice != "" {
-		w.Advice = "This program does not know the warning. Its report says: " + w.Advice
+// ownWarning returns a reported warning in the words of this program. Anybody who may write reports could otherwise advise
+// the operator in its name, or make up any number of problems. So all unknown codes are one problem, and their words are its detail.
+func ownWarning(w *status.ActiveWarning) (own status.Warning, detail string) {
+	if w.Code.Rank() >= 0 {
+		return w.Code.Warning(), w.Detail
 	}
-	return w
+	own = unknownWarning
+	if w.Severity == status.Info {
+		own = unknownNote
+	}
+	return own, fmt.Sprintf("%s, %q: %s", w.Code, w.Title, w.Detail)
 }
 
 func lastBacklog(g *Gateway) string {
-	if g.Report == nil || g.Report.Backlog.Records == 0 {
+	if g.State == Dead || g.Report == nil || g.Report.Backlog.Records == 0 { // others lead the partitions of a dead gateway
 		return ""
 	}
-	return human.Plural(g.Report.Backlog.Records, "record") + " waited there"
+	return human.Plural(g.Report.Backlog.Records, "record") + " waiting at its last report"
 }
 
-// urgency returns a smaller number for a more urgent warning: by severity, then in the order of
-// status.Warnings. Those of this package, and of newer gateways, come first.
-func urgency(w *status.Warning) int {
-	severity := slices.Index([]status.Severity{status.Failing, status.Warn}, w.Severity)
-	if severity < 0 {
-		severity = 2
+// sortProblems sorts by severity, then in the order of status.Warnings. Those of this package come first.
+func sortProblems(all []Problem) {
+	slices.SortFunc(all, func(a, b Problem) int {
+		return cmp.Or(cmp.Compare(severityRank(a.Severity), severityRank(b.Severity)), cmp.Compare(a.Code.Rank(), b.Code.Rank()), cmp.Compare(a.Code, b.Code))
+	})
+	for i := range all {
+		slices.SortFunc(all[i].Gateways, func(a, b Affected) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
+		sortProblems(all[i].Consequences)
 	}
-	position := slices.IndexFunc(status.Warnings, func(known status.Warning) bool { return known.Code == w.Code })
-	return severity*len(status.Warnings) + position
+}
+
+// severityRank returns a smaller number for a worse severity.
+func severityRank(s status.Severity) int {
+	return slices.Index([]status.Severity{status.Failing, status.Warn, status.Info, ""}, s)
+}
+
+func worse(a, b status.Severity) status.Severity {
+	if severityRank(b) < severityRank(a) {
+		return b
+	}
+	return a
 }

@@ -93,11 +93,11 @@ func (r *Reader) Follow(ctx context.Context) {
 	}
 }
 
-// View returns the state of all gateways when the topic was last read.
-func (r *Reader) View(context.Context) (View, error) {
+// View returns the state of the gateways of a site, or of all if site is "", when the topic was last read.
+func (r *Reader) View(_ context.Context, site string) (View, error) {
 	r.mu.Lock()
 	read, err, isMeasured, isCreateTime := r.read, r.err, r.clock.isMeasured, r.isCreateTime
-	fails := err != nil && time.Since(read) > patience
+	isBehind := time.Since(read) > patience
 	if read.IsZero() {
 		read = time.Now()
 	}
@@ -105,24 +105,27 @@ func (r *Reader) View(context.Context) (View, error) {
 	r.mu.Unlock()
 
 	var more []Problem
-	if fails {
-		more = append(more, unreadable(r.explain(err), now))
+	switch {
+	case isBehind && err != nil:
+		more = append(more, unreadable(r.explain(err)))
+	case isBehind:
+		more = append(more, behind)
 	}
 	if isCreateTime {
 		more = append(more, r.createTime())
 	}
-	v := r.fleet.View(now, nil, more...)
+	v := r.fleet.View(now, site, more...)
 	isAlive := func(g Gateway) bool { return g.State != Silent && g.State != Dead }
-	if !isMeasured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, isAlive) {
-		v = r.fleet.View(now, nil, append(more, allSilent(now))...)
+	if site == "" && !isMeasured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, isAlive) {
+		v = r.fleet.View(now, site, append(more, allSilent(now))...)
 	}
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
 	return v, nil
 }
 
-// History returns the backlog of the last day. site and stream are "" for all.
-func (r *Reader) History(_ context.Context, site, stream string) (History, error) {
-	return r.fleet.History(site, stream), nil
+// History returns the last day of a site, or of all if site is "".
+func (r *Reader) History(_ context.Context, site string) (History, error) {
+	return r.fleet.History(r.now(), site), nil
 }
 
 // poll reads all partitions to their ends.
@@ -247,7 +250,7 @@ func (r *Reader) add(record *batch.Record, at time.Time, i int) {
 		if known && last.partition != i && at.Before(last.at) {
 			return
 		}
-		if known || len(r.arrivals) < GatewaysMax {
+		if known || len(r.arrivals) < gatewaysMax {
 			r.arrivals[key] = arrival{i, at}
 		}
 	}

@@ -76,7 +76,7 @@ func (c centre) produce(client *kgo.Client, reports ...*status.Report) {
 func (c centre) load(r *Reader) (View, []string) {
 	c.t.Helper()
 	await.NoError(c.t, r.Load(await.Context(c.t)))
-	v, err := r.View(c.t.Context())
+	v, err := r.View(c.t.Context(), "")
 	await.NoError(c.t, err)
 	return v, states(v)
 }
@@ -190,7 +190,7 @@ func TestReaderTLS(t *testing.T) {
 func checkError(t *testing.T, r *Reader, fault, cure string) {
 	t.Helper()
 	err := r.Load(await.Context(t))
-	v, _ := r.View(t.Context())
+	v, _ := r.View(t.Context(), "")
 	if fault == "" {
 		if err != nil || len(v.Problems) > 0 {
 			t.Errorf("got %v, problems %+v", err, v.Problems)
@@ -201,7 +201,7 @@ func checkError(t *testing.T, r *Reader, fault, cure string) {
 	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Cure, cure) {
 		t.Errorf("got %v with cure %+v, want %q with %q", err, e, fault, cure)
 	}
-	if len(v.Problems) != 1 || v.Problems[0].Code != centreUnreadable || !strings.EqualFold(v.Problems[0].Advice, e.Cure+".") || v.Summary.IsWell {
+	if len(v.Problems) != 1 || v.Problems[0].Code != centreUnreadable || !strings.Contains(v.Problems[0].Advice+v.Problems[0].Command, cure[1:]) || v.Summary.IsWell {
 		t.Errorf("got %+v, want the problem %s", v, centreUnreadable)
 	}
 }
@@ -234,7 +234,7 @@ func TestArrivalTimes(t *testing.T) {
 		t.Helper()
 		await.NoError(t, r.readBatches(b, 0))
 		r.partitions[0].reached, r.read = time.Now(), time.Now()
-		v, err := r.View(t.Context())
+		v, err := r.View(t.Context(), "")
 		await.NoError(t, err)
 		got := states(v)
 		for _, p := range v.Problems {

@@ -2,149 +2,170 @@ package fleet
 
 import (
 	"cmp"
+	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 )
 
-// View is the state of all gateways at one moment. `cistern fleet` prints it and the web page shows it.
-// NewView makes one.
+// View is the state of gateways at one moment. NewView makes one.
 type View struct {
 	Time       time.Time      `json:"time"`
-	Site       string         `json:"site,omitempty"`        // "" for the view of all sites, at the centre
+	Site       string         `json:"site,omitempty"`        // "" for the view of all sites
 	Gateway    string         `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
 	ReportedBy string         `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
 	Summary    status.Summary `json:"summary"`
-	Problems   []Problem      `json:"problems"` // most urgent first
-	Sites      []Site         `json:"sites"`    // sorted by name
-	Gateways   []Gateway      `json:"gateways"` // sorted by site and name
+	Way        Way            `json:"way"`
+	Total      Sums           `json:"total"`
+	Problems   []Problem      `json:"problems"`             // most urgent first
+	Sites      []Site         `json:"sites"`                // those with problems first, then by name
+	MoreSites  int            `json:"more_sites,omitempty"` // number of sites that Shorten has left out
+	Gateways   []Gateway      `json:"gateways"`             // sorted by site and name
 }
 
-// Problem is a warning with the gateways that have it.
-type Problem struct {
-	status.Warning
-	Gateways []Affected `json:"gateways"`
-}
-
-// Affected is a gateway with a Problem.
-type Affected struct {
-	Site   string    `json:"site"`
-	Name   string    `json:"name"`
-	Since  time.Time `json:"since"`
-	Detail string    `json:"detail,omitempty"`
-}
-
-// Site has the sums of a site's gateways, without the dead ones. The others lead their partitions.
+// Site is the state of one site.
 type Site struct {
-	Name         string                `json:"name"`
-	Backlog      status.Backlog        `json:"backlog"`
-	Streams      []status.ReportStream `json:"streams"` // sorted by name
-	Rates        status.Rates          `json:"rates"`
-	EmptySeconds float64               `json:"empty_seconds"` // until the backlog is drained, at the present rate; -1 if unknown
+	Name    string         `json:"name"`
+	Summary status.Summary `json:"summary"`
+	Sums
+	Streams []status.ReportStream `json:"streams"` // sorted by name
+}
+
+// Sums are the numbers of several gateways together. The records of a dead gateway don't count: others lead its partitions.
+type Sums struct {
+	Gateways     int            `json:"gateways"`
+	Alive        int            `json:"alive"`
+	Devices      int64          `json:"devices"` // connected
+	Backlog      status.Backlog `json:"backlog"`
+	Rates        status.Rates   `json:"rates"`
+	EmptySeconds float64        `json:"empty_seconds"` // until the backlog is drained, at the present rate; -1 if unknown
 }
 
 // States of a Gateway. At the centre they follow from the reports, on a site from gossip.
 const (
 	Alive  = "alive"
-	Silent = "silent" // no report for much longer than it announced
+	Silent = "silent" // its report is missing, or much older than it announced
 	Dead   = "dead"   // other gateways of its site can't reach it
 	Left   = "left"   // has stopped, and announced that
 )
 
 // Gateway is the latest report of one gateway.
 type Gateway struct {
-	Site         string         `json:"site"`
-	Name         string         `json:"name"` // NAME@ID if another gateway has the same site and name
-	State        string         `json:"state"`
-	Condition    string         `json:"condition"`     // State, or the severity of the worst warning of a gateway that is alive: error or warning
-	Rank         int            `json:"rank"`          // of Condition; 0 is the worst
-	SeenSeconds  float64        `json:"seen_seconds"`  // since its last sign of life; -1 if there was none
-	EmptySeconds float64        `json:"empty_seconds"` // until its backlog is drained, at the present rate; -1 if unknown
-	Report       *status.Report `json:"report"`        // nil if none has arrived yet
+	Site         string          `json:"site"`
+	Name         string          `json:"name"` // NAME@ID if another gateway has the same site and name
+	State        string          `json:"state"`
+	Condition    string          `json:"condition"`          // State, or Severity if a gateway that is alive has one
+	Severity     status.Severity `json:"severity,omitempty"` // of its own worst problem; "" without one, and for a mere note
+	StateText    string          `json:"state_text"`         // for people: ok, down, stopped, unknown, warning or error
+	SeenSeconds  float64         `json:"seen_seconds"`       // since its last sign of life; -1 if there was none
+	EmptySeconds float64         `json:"empty_seconds"`      // as in Sums
+	Report       *status.Report  `json:"report"`             // nil if none has arrived yet
 }
 
-// conditions has the values of Gateway.Condition, worst first.
+// conditions has the values of Gateway.Condition.
 var conditions = []string{Dead, Silent, string(status.Failing), string(status.Warn), Left, Alive}
 
-// assess sets Condition and Rank.
-func (g *Gateway) assess() {
-	g.Condition = g.State
-	if g.State == Alive && g.Report != nil {
-		own := func(w status.ActiveWarning) bool { return w.Code != status.GatewayDead }
-		if i := slices.IndexFunc(g.Report.Warnings, own); i >= 0 {
-			if worst := g.Report.Warnings[i].Severity; worst == status.Failing || worst == status.Warn {
-				g.Condition = string(worst)
-			}
-		}
-	}
-	g.Rank = slices.Index(conditions, g.Condition)
-}
+var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", Silent: "unknown"}
 
-// History is the backlog over time of one stream, or of all.
-type History struct {
-	Times   []int64 `json:"times"`   // Unix seconds, ascending
-	Records []int64 `json:"records"` // at these times
-	Bytes   []int64 `json:"bytes"`
-}
-
-// NewView returns the view with these gateways. It sorts them, and adds the sites and the summary. more has
+// NewView returns the view of these gateways, which it sorts and keeps. site is their site, or "" for a view of all sites. more has
 // problems that are not in the reports.
-func NewView(now time.Time, gateways []Gateway, more ...Problem) View {
-	return newView(now, "", gateways, more)
-}
-
-// newView is like NewView, for the gateways of one site. At the centre site is "".
-func newView(now time.Time, site string, gateways []Gateway, more []Problem) View {
-	gateways = append([]Gateway{}, gateways...)
-	slices.SortFunc(gateways, compareNames)
-	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}}
-	for i := range gateways {
-		g := &gateways[i]
-		g.EmptySeconds = -1
-		g.assess()
-		if len(v.Sites) == 0 || v.Sites[len(v.Sites)-1].Name != g.Site {
-			v.Sites = append(v.Sites, Site{Name: g.Site, Backlog: status.Backlog{OldestSeconds: -1}, Streams: []status.ReportStream{}})
+func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) View {
+	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
+	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: status.Backlog{OldestSeconds: -1}}}
+	ofSite, all := splitBySite(more)
+	isUnknown := hasAny(all, unknownCodes)
+	for group := range bySite(gateways) {
+		name := group[0].Site
+		problems := findProblems(now, group, ofSite[name])
+		delete(ofSite, name)
+		s := newSite(group, problems)
+		all = merge(all, problems)
+		s.Summary = scope{now, true, group, s.Sums}.verdict(problems)
+		if isUnknown && s.Summary.IsWell {
+			s.Summary = status.Summary{Text: "Its state is unknown.", Severity: status.Warn}
 		}
-		if g.Report != nil {
-			if g.State == Alive || g.Report.Backlog.Records > 0 { // it may have received records since its last report
-				g.EmptySeconds = emptySeconds(g.Report.Backlog, gateways[i:i+1])
-			}
-			v.Sites[len(v.Sites)-1].add(g)
-		}
+		v.Total.add(&s.Sums)
+		v.Sites = append(v.Sites, s)
 	}
-	rest := gateways
-	for i := range v.Sites {
-		s := &v.Sites[i]
-		s.sumStreams()
-		count := 0
-		for count < len(rest) && rest[count].Site == s.Name {
-			count++
-		}
-		s.EmptySeconds = emptySeconds(s.Backlog, rest[:count])
-		rest = rest[count:]
+	for _, problems := range ofSite { // of sites without a valid report
+		all = merge(all, problems)
 	}
-	v.Problems = problems(now, gateways, more)
-	v.Summary = summarize(&v)
+	slices.SortStableFunc(v.Sites, func(a, b Site) int {
+		return cmp.Compare(severityRank(a.Summary.Severity), severityRank(b.Summary.Severity))
+	})
+	sortProblems(all)
+	s := scope{now, site != "", gateways, v.Total}
+	for i := range all {
+		s.describe(&all[i])
+	}
+	v.Problems, v.Summary, v.Way = all, s.verdict(all), s.way(all)
+	if gateways == nil {
+		v.Gateways = []Gateway{}
+	}
 	return v
 }
 
-func compareNames(a, b Gateway) int {
-	return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name))
+// bySite yields the gateways of each site. all is sorted.
+func bySite(all []Gateway) iter.Seq[[]Gateway] {
+	return func(yield func([]Gateway) bool) {
+		for len(all) > 0 {
+			n := 1
+			for n < len(all) && all[n].Site == all[0].Site {
+				n++
+			}
+			if !yield(all[:n]) {
+				return
+			}
+			all = all[n:]
+		}
+	}
 }
 
-// add adds a gateway's report to the sums.
-func (s *Site) add(g *Gateway) {
-	if g.State == Dead {
-		return
+// newSite returns the sums of a site's gateways, and sets their conditions.
+func newSite(gateways []Gateway, problems []Problem) Site {
+	s := Site{Name: gateways[0].Site, Streams: []status.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: status.Backlog{OldestSeconds: -1}}}
+	severities := ownSeverities(problems)
+	for i := range gateways {
+		g, r := &gateways[i], gateways[i].Report
+		g.Severity, g.Condition, g.StateText, g.EmptySeconds = severities[g.Name], g.State, stateTexts[g.State], -1
+		if g.State == Alive && g.Severity != "" {
+			g.Condition, g.StateText = string(g.Severity), string(g.Severity)
+		}
+		if g.State == Alive {
+			s.Alive++
+		}
+		if r == nil || g.State == Dead {
+			continue
+		}
+		if g.State == Alive || r.Backlog.Records > 0 { // it may have received records since its last report
+			g.EmptySeconds = emptySeconds(r.Backlog, gateways[i:i+1])
+		}
+		if g.State == Alive {
+			s.Rates.Add(r.Rates)
+			s.Devices += r.Devices
+		}
+		s.Backlog.Add(r.Backlog)
+		s.Streams = append(s.Streams, r.Streams...)
 	}
-	r := g.Report
-	s.Backlog.Add(r.Backlog)
-	if g.State == Alive {
-		s.Rates.Add(r.Rates)
+	s.sumStreams()
+	s.EmptySeconds = emptySeconds(s.Backlog, gateways)
+	return s
+}
+
+func (s *Sums) add(o *Sums) {
+	s.Gateways += o.Gateways
+	s.Alive += o.Alive
+	s.Devices += o.Devices
+	s.Backlog.Add(o.Backlog)
+	s.Rates.Add(o.Rates)
+	if s.EmptySeconds < 0 || o.EmptySeconds < 0 {
+		s.EmptySeconds = -1
+	} else {
+		s.EmptySeconds = max(s.EmptySeconds, o.EmptySeconds)
 	}
-	s.Streams = append(s.Streams, r.Streams...)
 }
 
 // sumStreams leaves one entry for each stream, and sorts them.
@@ -176,10 +197,7 @@ func emptySeconds(b status.Backlog, gateways []Gateway) float64 {
 		if g.State != Alive || g.Report == nil {
 			continue
 		}
-		isHalted := func(w status.ActiveWarning) bool {
-			return w.Code == status.DrainPaused || w.Code == status.DrainStopped
-		}
-		if slices.ContainsFunc(g.Report.Warnings, isHalted) {
+		if g.warns(status.DrainPaused, status.DrainStopped) {
 			return -1
 		}
 		if g.Report.Uplink != drain.UplinkDown && g.Report.Uplink != drain.UplinkConnecting {
@@ -190,4 +208,26 @@ func emptySeconds(b status.Backlog, gateways []Gateway) float64 {
 		return -1
 	}
 	return float64(b.Records) / drained
+}
+
+// warns reports whether the gateway's latest report has one of these warnings.
+func (g *Gateway) warns(codes ...status.Code) bool {
+	return g.Report != nil && slices.ContainsFunc(g.Report.Warnings, func(w status.ActiveWarning) bool { return slices.Contains(codes, w.Code) })
+}
+
+// Shorten leaves out what a page for people does not show, so that its size does not depend on the number of gateways. It keeps
+// the first sites whose name or verdict contains the filter, in upper or lower case. The view of one site keeps its gateways.
+func (v *View) Shorten(filter string, sitesMax int) {
+	filter = strings.ToLower(filter)
+	v.Sites = slices.DeleteFunc(v.Sites, func(s Site) bool {
+		return filter != "" && !strings.Contains(strings.ToLower(s.Name+" "+s.Summary.Text), filter)
+	})
+	v.MoreSites = max(0, len(v.Sites)-sitesMax)
+	v.Sites = v.Sites[:len(v.Sites)-v.MoreSites]
+	for p := range withConsequences(v.Problems) {
+		p.Gateways = nil
+	}
+	if v.Site == "" {
+		v.Gateways = []Gateway{}
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"strconv"
 	"sync"
 
 	"github.com/klauspost/compress/gzhttp"
@@ -28,25 +29,29 @@ var files embed.FS
 
 // Source has the data of the page. Its methods allow concurrent calls.
 type Source interface {
-	// View returns the state of all gateways.
-	View(ctx context.Context) (fleet.View, error)
-	// History returns the backlog of the last day. site and stream are "" for all.
-	History(ctx context.Context, site, stream string) (fleet.History, error)
+	// View returns the state of the gateways of a site, or of all if site is "".
+	View(ctx context.Context, site string) (fleet.View, error)
+	// History returns the last day of a site, or of all if site is "".
+	History(ctx context.Context, site string) (fleet.History, error)
 }
 
 // Handler serves the page at /, and its data:
 //
-//	/fleet                        a fleet.View
-//	/fleet/history?site=&stream=  a fleet.History
+//	/fleet?site=                a fleet.View
+//	/fleet?site=&rows=&filter=  the same for people, with this many sites at most: see fleet.View.Shorten
+//	/fleet/history?site=        a fleet.History
 func Handler(s Source) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /", static())
 	mux.HandleFunc("GET /fleet", func(w http.ResponseWriter, r *http.Request) {
-		v, err := s.View(r.Context())
+		v, err := s.View(r.Context(), r.FormValue("site"))
+		if rows, _ := strconv.Atoi(r.FormValue("rows")); rows > 0 {
+			v.Shorten(r.FormValue("filter"), rows)
+		}
 		answer(w, v, err)
 	})
 	mux.HandleFunc("GET /fleet/history", func(w http.ResponseWriter, r *http.Request) {
-		h, err := s.History(r.Context(), r.URL.Query().Get("site"), r.URL.Query().Get("stream"))
+		h, err := s.History(r.Context(), r.FormValue("site"))
 		answer(w, h, err)
 	})
 	return compress(withPolicy(mux))

@@ -36,12 +36,12 @@ func TestPageIsSmall(t *testing.T) {
 
 type source struct{ err error }
 
-func (s source) View(context.Context) (fleet.View, error) {
+func (s source) View(context.Context, string) (fleet.View, error) {
 	return fleet.View{Site: strings.Repeat("plant ", 1000)}, s.err
 }
 
-func (s source) History(_ context.Context, site, stream string) (fleet.History, error) {
-	return fleet.History{Times: []int64{int64(len(site)), int64(len(stream))}}, s.err
+func (s source) History(_ context.Context, site string) (fleet.History, error) {
+	return fleet.History{Times: []int64{int64(len(site))}}, s.err
 }
 
 func get(t *testing.T, s Source, path string, header ...string) *httptest.ResponseRecorder {
@@ -73,12 +73,12 @@ func TestAnswers(t *testing.T) {
 		code int
 		body string
 	}{
-		"/":                                   {nil, 200, "<!doctype html>"},
-		"/nothing":                            {nil, 404, ""},
-		"/fleet":                              {nil, 200, `"site":"plant `},
-		"/fleet?":                             {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
-		"/fleet/history?site=abc&stream=mqtt": {nil, 200, `"times":[3,4]`},
-		"/fleet/history":                      {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/":                       {nil, 200, "<!doctype html>"},
+		"/nothing":                {nil, 404, ""},
+		"/fleet":                  {nil, 200, `"site":"plant `},
+		"/fleet?":                 {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/fleet/history?site=abc": {nil, 200, `"times":[3]`},
+		"/fleet/history":          {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
 	} {
 		w := get(t, source{test.err}, path)
 		if w.Code != test.code || !strings.Contains(w.Body.String(), test.body) {

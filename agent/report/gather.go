@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/fleet"
 	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/bridge/mqtt"
@@ -52,6 +53,7 @@ func (r *Reporter) Status() *status.Document {
 	d.Settings = r.cfg.Settings()
 	r.warn(d)
 	d.Complete()
+	d.Summary = fleet.OwnSummary(d)
 	return d
 }
 

@@ -28,7 +28,9 @@ const (
 	// reportAgeMax is the age of the reports that the page shows.
 	reportAgeMax = 2 * time.Second
 	// collectMax is the time limit for the report of another gateway.
-	collectMax = time.Second
+	collectMax = 2 * time.Second
+	// silentAfter is the age of a report from which on the page takes the state of its gateway as unknown.
+	silentAfter = 10 * time.Second
 	// postMax is the time limit for sending one report to the centre.
 	postMax = 30 * time.Second
 	// lastReportMax is the time limit for the report before a stop.
@@ -144,7 +146,7 @@ func signsOf(d *status.Document) string {
 	waits := d.BacklogTotal().Records > 0
 	for _, w := range d.Health {
 		signs.WriteString(string(w.Code) + " ")
-		if waits && slices.Contains(status.DelayCodes, w.Code) {
+		if waits && slices.Contains(status.UplinkCodes, w.Code) {
 			signs.WriteString("waits ")
 		}
 	}

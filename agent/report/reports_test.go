@@ -3,6 +3,7 @@ package report
 import (
 	"encoding/json"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -146,9 +147,10 @@ func TestReportHistory(t *testing.T) {
 	}
 	restarted := New(a.cfg).Reports
 	restarted.loadHistory(now)
-	h, err := restarted.History(t.Context(), "default", "")
-	if err != nil || len(h.Records) < 8 || h.Records[0] > 4 || h.Records[len(h.Records)-1] < 34 {
-		t.Errorf("the history after a restart is %+v, %v", h, err)
+	h := restarted.fleet.History(now, "")
+	known := slices.DeleteFunc(h.Records, func(n *int64) bool { return n == nil })
+	if len(known) < 7 || *known[0] > 4 || *known[len(known)-1] < 34 {
+		t.Errorf("the history after a restart has %d points: %+v", len(known), h)
 	}
 }
 

@@ -41,7 +41,7 @@ func (r *Reporter) warnOfGateway(d *status.Document) {
 	isFull := s.Full || r.cfg.Flash.IsFull()
 	h.Update(status.DiskFullRefusing, isFull, "%s of %s", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(status.DiskNearlyFull, !isFull && backlogShare(d) > nearlyFull,
-		"records that are not drained take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
+		"waiting records take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
 	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := ZoneWarning(&r.config.Uplink)

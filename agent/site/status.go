@@ -49,7 +49,8 @@ func (s *Site) status(image *metadata.Image) *status.Site {
 	q := s.Quorum.Status()
 	q.Removed = s.removal.isRemoved()
 	return &status.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
-		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason()}
+		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason(),
+		ReplaceSeconds: s.config.Site.ReplaceAfter.Seconds()}
 }
 
 // mending returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.

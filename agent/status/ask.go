@@ -15,6 +15,12 @@ type Gateways interface {
 	Client(name string) (*Client, error)
 }
 
+// GatewaysFunc is a function that implements Gateways.
+type GatewaysFunc func(name string) (*Client, error)
+
+// Client calls f.
+func (f GatewaysFunc) Client(name string) (*Client, error) { return f(name) }
+
 // Ask sends a request to several gateways of a site at the same time. The replies have the order of names.
 func Ask[T any](site Gateways, names []string, request func(*Client) (T, error)) []Reply[T] {
 	all := make([]Reply[T], len(names))

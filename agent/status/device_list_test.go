@@ -2,12 +2,33 @@ package status
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"cistern/bridge/mqtt"
 )
+
+// Each gateway lists the devices that are away. The list of the site has them once, and not if they are refused somewhere.
+func TestMergeDevices(t *testing.T) {
+	list := func(problems []mqtt.Problem, all ...mqtt.Device) *DeviceList {
+		return ListDevices(slices.Values(all), problems, "")
+	}
+	away, refused := mqtt.Device{Client: "away"}, mqtt.Device{Client: "refused"}
+	l := mergeDevices([]Reply[*DeviceList]{
+		{Gateway: "a", Answer: list(nil, away, refused, mqtt.Device{Client: "here", Connected: true})},
+		{Gateway: "b", Answer: list([]mqtt.Problem{{Kind: mqtt.DevicesRefused, Client: "refused", Reason: "wrong password", Count: 1}}, away, refused)},
+		{Gateway: "c", Err: ErrUnreachable},
+	})
+	got := fmt.Sprint(l.Total, l.Unasked)
+	for _, d := range l.Devices {
+		got += " " + d.Client + "@" + d.Gateway
+	}
+	if want := "3 [c] refused@b away@ here@a"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
 
 func TestListDevices(t *testing.T) {
 	all := func(yield func(mqtt.Device) bool) {

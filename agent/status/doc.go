@@ -16,7 +16,7 @@
 //	/health        200 unless a warning has severity error, else 503; active warnings as JSON
 //	/metrics       Prometheus text
 //	/report        the Report as JSON
-//	/devices       the MQTT clients as JSON (DeviceList); filter=TEXT selects some
+//	/devices       the MQTT clients as JSON (DeviceList); filter=TEXT selects some, site=true asks all gateways
 //	/tail          committed records as they arrive, one JSON object a line
 //	/debug/pprof/  net/http/pprof, for go tool pprof
 //	/bundle/...    parts of a support bundle; only on the unix socket and the site port

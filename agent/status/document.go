@@ -16,7 +16,7 @@ import (
 // Document is the state of one gateway at one moment. Its JSON is an interface
 // for scripts: fields are added, never renamed.
 type Document struct {
-	Summary Summary         `json:"summary"` // set by Complete
+	Summary Summary         `json:"summary"` // of this gateway's warnings alone; fleet.View has that of the site
 	Gateway Gateway         `json:"gateway"`
 	Health  []ActiveWarning `json:"health"` // worst first; empty when all is well
 	Storage Storage         `json:"storage"`
@@ -33,6 +33,13 @@ type Document struct {
 	Quarantine *Quarantine    `json:"set_aside,omitempty"` // nil if the quarantine is empty
 
 	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the start of the process
+}
+
+// Summary is the verdict: the worst problem, and what it means for messages.
+type Summary struct {
+	Text     string   `json:"text"`               // such as "gateway-3 is down. Nothing is lost."
+	Severity Severity `json:"severity,omitempty"` // Warn or Failing; "" if IsWell
+	IsWell   bool     `json:"well"`               // the operator has nothing to do
 }
 
 // Gateway identifies the gateway that made the Document.

@@ -14,10 +14,18 @@ type ActiveWarning struct {
 	Warning
 	Detail string    `json:"detail,omitempty"` // for example a partition, an address, a reason
 	Since  time.Time `json:"since"`
+	Subject
 
 	lastSet    time.Time // last call of Set
 	isFlapping bool      // it was set again within steadyAfter of its end
 	isShown    bool      // it has lasted for Code.grace
+}
+
+// Subject names who has the fault of a warning. It is zero if that is the gateway that warns.
+type Subject struct {
+	About  []string `json:"about,omitempty"`  // gateways of the site, perhaps with the one that warns
+	Device string   `json:"device,omitempty"` // client id, if it is a single device
+	User   string   `json:"user,omitempty"`   // of Device
 }
 
 // electionGrace is the time for the election of a leader, and for a replica to catch up after
@@ -112,6 +120,16 @@ func (h *Health) Update(code Code, holds bool, format string, args ...any) {
 		h.Set(code, format, args...)
 	} else {
 		h.Clear(code)
+	}
+}
+
+// SetSubject sets the subject of a warning, unless that is cleared.
+func (h *Health) SetSubject(code Code, s Subject) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if a, on := h.active[code]; on {
+		a.Subject = s
+		h.active[code] = a
 	}
 }
 

@@ -24,6 +24,7 @@ const (
 	ReportStreamsMax  = 32
 	ReportWarningsMax = 8
 	reportDetailMax   = 300 // bytes of a warning's detail
+	reportNameMax     = 32  // bytes of the device and the user in a Subject
 )
 
 // Report is the short state of one gateway. The gateway sends it to the centre about once a minute, and at
@@ -45,8 +46,9 @@ type Report struct {
 	MoreStreams int            `json:"more_streams,omitempty"` // number of streams that are left out
 	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most ReportStreamsMax
 	Rates       Rates          `json:"rates"`
-	Uplink      string         `json:"uplink"`  // as in drain.Uplink.State
-	Devices     int64          `json:"devices"` // connected MQTT clients
+	Uplink      string         `json:"uplink"`           // as in drain.Uplink.State
+	Centre      string         `json:"centre,omitempty"` // as in drain.Uplink.Kind
+	Devices     int64          `json:"devices"`          // connected MQTT clients
 
 	Leads           int      `json:"leads"`                      // partitions
 	UnderReplicated int      `json:"under_replicated,omitempty"` // of the partitions that this gateway answers for
@@ -102,7 +104,7 @@ func NewReport(d *Document, next time.Duration) *Report {
 		Version: ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
 		Time: time.Now().UTC().Truncate(time.Second), Clock: d.Gateway.Clock, NextSeconds: int(math.Ceil(next.Seconds())),
 		Started: d.Gateway.Started.UTC().Truncate(time.Second),
-		Uplink:  d.Uplink.State, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes,
+		Uplink:  d.Uplink.State, Centre: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes,
 		Rates: Rates{roundRate(d.MQTT.ReceivedPerSecond), roundRate(d.Uplink.RecordsPerSecond), roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.addStreams(d)

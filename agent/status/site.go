@@ -23,6 +23,8 @@ type Site struct {
 	Members []Member      `json:"members"` // by name; this gateway is one of them
 	Quorum  quorum.Status `json:"quorum"`
 
+	ReplaceSeconds float64 `json:"replace_seconds"` // a gateway may be away this long until others take its replicas over
+
 	WaitsFor     string `json:"waits_for,omitempty"` // why this gateway is not registered yet; "" if it is
 	Behind       string `json:"behind,omitempty"`    // first metadata change that this version can't apply; "": it can apply all
 	ReplicaError string `json:"not_kept,omitempty"`  // why this gateway can't keep a replica; "" if it keeps all

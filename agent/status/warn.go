@@ -39,8 +39,9 @@ func (w *Warner) Warn(h *Health, d *Document) {
 		violations = append(violations, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))
 	}
 	h.Update(AssertionFailed, len(violations) > 0, "%s", joinNames(violations))
-	slow := d.slowCards()
+	slow, gateways := d.slowCards()
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
+	h.SetSubject(CardSlow, Subject{About: gateways})
 	givenUp := ""
 	if d.Site != nil {
 		warnOfSite(h, d)
@@ -102,8 +103,17 @@ func warnOfQuarantine(h *Health, d *Document) {
 		all = append(all, "a former version has left refused records in "+q.FormerFolder+
 			": `cistern drain retry` of that version sends them, not that of this one; `cistern dump FILE.batch` shows them; deleting the folder ends this warning")
 	}
-	for _, name := range d.Site.GatewaysWithQuarantine() {
-		all = append(all, fmt.Sprintf("records at %s: `cistern status` there shows more", name))
+	warnOfOthers(h, Quarantined, all, d.Site.GatewaysWithQuarantine())
+}
+
+// warnOfOthers sets and clears a warning that all gateways of a site have if one has it. own has the details of this gateway.
+// Without any, the warning is about the other gateways that have it.
+func warnOfOthers(h *Health, code Code, own, others []string) {
+	if len(own) > 0 {
+		h.Set(code, "%s", strings.Join(own, "; "))
+		others = nil
+	} else {
+		h.Update(code, len(others) > 0, "at %s", joinNames(others))
 	}
-	h.Update(Quarantined, len(all) > 0, "%s", strings.Join(all, "; "))
+	h.SetSubject(code, Subject{About: others})
 }

@@ -21,7 +21,7 @@ func withoutDevices(d Document) *Document {
 	d.MQTT.Problems, d.Health = nil, slices.Clone(d.Health)
 	for i, w := range d.Health {
 		if slices.Contains(deviceCodes, w.Code) || slices.Contains([]Code{SessionsNotKept, RetainedNotKept, UsersIgnored, UsersUnsigned}, w.Code) {
-			d.Health[i].Detail = "`cistern status` has the names"
+			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` has the names", Subject{}
 		}
 	}
 	return &d
@@ -32,15 +32,21 @@ func withoutDevices(d Document) *Document {
 func WarnOfDevices(h *Health, m *MQTT) {
 	for _, code := range append([]Code{FileWrong, CertificateExpires, CertificateUnusable}, deviceCodes...) {
 		var all []string
+		var subject Subject
 		for _, t := range m.Problems {
 			if t.Kind == string(code) {
 				all = append(all, problemText(&t))
+				subject = Subject{Device: shorten(t.Client, reportNameMax), User: shorten(t.User, reportNameMax)}
 			}
+		}
+		if len(all) > 1 {
+			subject = Subject{}
 		}
 		if more := len(all) - problemsShown; more > 0 {
 			all = append(all[:problemsShown], fmt.Sprintf("and %d more in `cistern status --json`", more))
 		}
 		h.Update(code, len(all) > 0, "%s", strings.Join(all, "; "))
+		h.SetSubject(code, subject)
 	}
 }
 

@@ -3,7 +3,6 @@ package status
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"cistern/bridge/drain"
@@ -49,10 +48,7 @@ func (w *Warner) warnOfDrain(h *Health, d *Document) {
 	h.Update(CentreDrops, u.Drops != "", "%s", u.Drops)
 	stopped := w.stoppedHere(d, now)
 	w.drainStopped.Store(len(stopped) > 0)
-	for _, name := range d.Site.othersAlive(func(m *Member) bool { return m.DrainStopped }) {
-		stopped = append(stopped, fmt.Sprintf("records that %s drains: `cistern status` there shows the reason", name))
-	}
-	h.Update(DrainStopped, len(stopped) > 0, "%s", strings.Join(stopped, "; "))
+	warnOfOthers(h, DrainStopped, stopped, d.Site.othersAlive(func(m *Member) bool { return m.DrainStopped }))
 	warnOfQuarantine(h, d)
 	warnOfTimes(h, d)
 	warnOfClock(h, u)

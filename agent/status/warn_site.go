@@ -15,8 +15,7 @@ import (
 func warnOfSite(h *Health, d *Document) {
 	s := d.Site
 	self := s.Self()
-	unregistered := s.whyUnregistered()
-	h.Update(GatewayUnregistered, unregistered != "", "%s", unregistered)
+	warnOfRegistration(h, s)
 	behind := s.whyBehind()
 	h.Update(GatewayBehind, behind != "", "%s", behind)
 	h.Update(SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" in touch"))
@@ -39,6 +38,7 @@ func warnOfSite(h *Health, d *Document) {
 	h.Update(UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", joinNames(s.UsersUnsigned))
 	warnOfLinks(h, s, d.Gateway.Name)
 	warnOfParked(h, d)
+	warnOfReplicas(h, d)
 	h.Update(MendingWaits, len(s.Mending) > 0, "%s", joinNames(s.mendingTexts()))
 	h.Update(RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))
 }
@@ -75,11 +75,10 @@ func (d *Document) stranded() (all []string) {
 	return all
 }
 
-// warnOfPartitions sets and clears the warnings about replicas. It returns the number of unclean
+// warnOfPartitions sets and clears the warnings about leaders and stopped replicas. It returns the number of unclean
 // elections of all partitions.
 func warnOfPartitions(h *Health, d *Document) (unclean int64) {
-	var leaderless, starved, stopped, under []string
-	var lacking human.Groups
+	var leaderless, starved, stopped []string
 	if d.Site.ReplicaError != "" {
 		stopped = append(stopped, d.Site.ReplicaError)
 	}
@@ -89,7 +88,6 @@ func warnOfPartitions(h *Health, d *Document) (unclean int64) {
 		}
 		name := s.ID(p).String()
 		unclean += int64(p.Unclean)
-		addLacking(&lacking, name, &p.Replication, d.Gateway.Name)
 		if p.Stopped != "" {
 			stopped = append(stopped, name+": "+p.Stopped)
 		}
@@ -103,31 +101,50 @@ func warnOfPartitions(h *Health, d *Document) (unclean int64) {
 			leaderless = append(leaderless, name)
 		}
 	}
-	for gateway, partitions := range lacking.All() {
-		under = append(under, gateway+" lacks "+joinNames(partitions))
-	}
-	h.Update(UnderReplicated, len(under) > 0, "%s", strings.Join(under, "; "))
 	h.Update(ReplicaStopped, len(stopped) > 0, "%s", joinNames(stopped))
 	h.Update(ReplicaStarved, len(starved) > 0, "%s", joinNames(starved))
 	h.Update(PartitionLeaderless, len(leaderless) > 0, "%s", joinNames(leaderless))
 	return unclean
 }
 
-// addLacking adds the partition to the group of each gateway with an out-of-sync replica.
-func addLacking(to *human.Groups, partition string, r *Replication, self string) {
-	if !r.UnderReplicated {
-		return
+// warnOfReplicas sets and clears the warning about replicas that are out of sync.
+func warnOfReplicas(h *Health, d *Document) {
+	var texts, gateways []string
+	for i := range d.Site.Members {
+		m := &d.Site.Members[i]
+		if text := d.outOfSync(m, h.now()); text != "" && !d.Site.Quorum.Removed {
+			texts, gateways = append(texts, text), append(gateways, m.Name)
+		}
 	}
-	for _, gateway := range r.Replicas {
-		if slices.Contains(r.ISR, gateway) {
+	h.Update(UnderReplicated, len(texts) > 0, "%s", strings.Join(texts, "; "))
+	h.SetSubject(UnderReplicated, Subject{About: gateways})
+}
+
+// outOfSync returns the number of a gateway's replicas that are out of sync, and what becomes of them. It returns "" without any.
+func (d *Document) outOfSync(m *Member, now time.Time) string {
+	replicas, hasSpare, why := 0, false, ""
+	for _, p := range d.Partitions() {
+		if !p.UnderReplicated || !slices.Contains(p.Replicas, m.Name) || slices.Contains(p.ISR, m.Name) {
 			continue
 		}
-		text := partition
-		if gateway == self && r.FetchError != "" {
-			text += " (" + r.FetchError + ")"
-		}
-		to.Add(text, gateway)
+		replicas++
+		why = cmp.Or(why, p.FetchError)
+		hasSpare = hasSpare || slices.ContainsFunc(d.Site.Members, func(o Member) bool {
+			return o.State == MemberAlive && o.ID != 0 && !slices.Contains(p.Replicas, o.Name)
+		})
 	}
+	text := fmt.Sprintf("%s on %s", human.Count(replicas), m.Name)
+	switch left := d.Site.ReplaceSeconds - now.Sub(m.Since).Seconds(); {
+	case replicas == 0:
+		return ""
+	case m.Self && why != "":
+		return text + " (" + why + ")"
+	case m.isPresent():
+		return text
+	case hasSpare && left > 0:
+		return text + ", which other gateways take over in " + human.Seconds(left)
+	}
+	return text + ", until it is back or replaced"
 }
 
 // HasUplink reports whether the uplink of any gateway works. That gateway also drains for
@@ -194,30 +211,27 @@ func (s *Site) whyBehind() string {
 	return ""
 }
 
-// whyUnregistered returns the reason why this gateway is not registered. If it is registered, the
-// result names the gateways that are not, or is "".
-func (s *Site) whyUnregistered() string {
-	if !s.Formed {
-		return "" // SiteForming has the reason
+// warnOfRegistration sets and clears the warning about gateways that are not registered.
+func warnOfRegistration(h *Health, s *Site) {
+	var own, others []string
+	switch {
+	case !s.Formed: // SiteForming has the reason
+	case s.WaitsFor != "":
+		own = []string{s.WaitsFor}
+	case !s.Quorum.Removed:
+		others = s.othersAlive(func(m *Member) bool { return m.ID == 0 })
 	}
-	if s.WaitsFor != "" || s.Quorum.Removed {
-		return s.WaitsFor
-	}
-	others := s.othersAlive(func(m *Member) bool { return m.ID == 0 })
-	if len(others) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("%s: `cistern status` there shows the reason", joinNames(others))
+	warnOfOthers(h, GatewayUnregistered, own, others)
 }
 
-// slowCards lists the gateways with a card that needs seconds for a flush, with the partitions that
-// this slows down.
-func (d *Document) slowCards() (all []string) {
+// slowCards describes the cards that need seconds for a flush, with the partitions that this slows down. On a site it also
+// returns their gateways.
+func (d *Document) slowCards() (all, gateways []string) {
 	if d.Site == nil {
 		if d.Storage.FlushSeconds >= 1 {
 			all = append(all, fmt.Sprintf("%.0f s", d.Storage.FlushSeconds))
 		}
-		return all
+		return all, nil
 	}
 	for _, m := range d.Site.Members {
 		if m.State != MemberAlive || m.FlushSeconds == 0 {
@@ -231,9 +245,9 @@ func (d *Document) slowCards() (all []string) {
 		if m.QuorumLeader || m.Leads > 0 {
 			one += ", and it leads " + leads
 		}
-		all = append(all, one)
+		all, gateways = append(all, one), append(gateways, m.Name)
 	}
-	return all
+	return all, gateways
 }
 
 // roundTripMax is the longest round trip between gateways with which a site works well, and some margin: see

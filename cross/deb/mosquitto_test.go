@@ -120,7 +120,7 @@ func takeOverPlant(p plant) {
 		p.t.Errorf("the steps are not first:\n%s", out)
 	}
 	p.checkOutput(unitStates+"; cat /etc/cistern/bridge-password; cistern config check", "cistern active enabled", "mosquitto inactive disabled", "s3cret", "is fine")
-	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status", "1101\n", "backlog  none")
+	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status", "1101\n", "waiting  none")
 	p.runFailing("mosquitto_pub -u press -P wrong -t plant/1 -m x")
 	p.run(pressPublishes + "-q 1 -h localhost -p 443 --cafile /etc/mosquitto/certs/gw.pem -t plant/1 -m new")
 	p.checkOutput(takeOver, "Nothing was changed")

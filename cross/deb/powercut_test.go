@@ -132,7 +132,7 @@ func checkLoss(t *testing.T, c *centre, b *board, confirmed int64) {
 	}
 	c.connect()
 	out := b.run(`until cistern update ready 2>/dev/null || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
-until cistern status | grep -E 'PARTITION_LEADERLESS|^backlog +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
+until cistern status | grep -E 'PARTITION_LEADERLESS|^waiting +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
 journalctl -u cistern -b -o cat | tail -n 40`)
 	if strings.Contains(out, "goroutine ") {
 		t.Errorf("the agent panicked: for any content of the card it must end with an error\n%s", out)

@@ -47,7 +47,7 @@ func TestReportsInCompactedTopic(t *testing.T) {
 	defer r.Close()
 	for range 2 { // the second time, the reader follows the topic
 		must(t, r.Load(await.Context(t)))
-		v, err := r.View(t.Context())
+		v, err := r.View(t.Context(), "")
 		must(t, err)
 		got := ""
 		for _, g := range v.Gateways {

@@ -7,32 +7,38 @@ import (
 	"testing"
 
 	"github.com/chromedp/cdproto/page"
+
+	"cistern/cross/rig/rigtest"
 )
 
-var imageDir = flag.String("images", "", "write the screenshots for the docs into this `folder`")
+var imageDir = flag.String("images", "", "write screenshots into this `folder`")
 
 // TestImages makes the screenshots for the docs, from invented data.
 func TestImages(t *testing.T) {
 	if *imageDir == "" {
-		*imageDir = t.TempDir()
+		return
 	}
-	for _, image := range []struct {
-		name, scheme  string
-		gateways      int
-		width, height int64
-	}{
-		{"page", "light", 3, 1180, 1190},
-		{"page-phone", "dark", 3, 390, 844},
-		{"page-fleet", "light", 500, 1180, 1190},
-	} {
-		b := open(t, start(t, image.gateways))
-		b.show(image.scheme, image.width, image.height)
-		eval[string](b, `document.body.style.fontFamily = "Inter, system-ui"`) // Debian's package fonts-inter
-		b.await(`document.querySelector(".plot canvas")`)
-		quality := int64(90)
-		shot := call(b, page.CaptureScreenshot, page.CaptureScreenshotParams{Format: page.CaptureScreenshotFormatWebp, Quality: &quality})
-		if err := os.WriteFile(filepath.Join(*imageDir, image.name+".webp"), shot.Data, 0o644); err != nil {
-			t.Fatal(err)
-		}
+	open(t, start(t, 3)).shootAt("page", "light", 1180, 1330)
+	open(t, start(t, 500)).shootAt("page-fleet", "light", 1180, 1100)
+}
+
+// shoot takes screenshots of the first screen at a desk and on a phone, light and dark, if they are wanted.
+func (b *tab) shoot(name string) {
+	if *imageDir == "" {
+		return
 	}
+	for _, scheme := range []string{"dark", "light"} {
+		b.shootAt("verdicts/"+name+"-phone-"+scheme, scheme, 390, 844)
+		b.shootAt("verdicts/"+name+"-desk-"+scheme, scheme, 1280, 800)
+	}
+}
+
+func (b *tab) shootAt(name, scheme string, width, height int64) {
+	b.show(scheme, width, height)
+	eval[int](b, `document.body.style.fontFamily = "Inter, system-ui", scrollTo(0, 0), 0`) // Debian's package fonts-inter
+	b.await(`document.querySelector(".plot canvas")?.clientWidth === document.querySelector(".plot").clientWidth`)
+	shot := call(b, page.CaptureScreenshot, page.CaptureScreenshotParams{Format: page.CaptureScreenshotFormatWebp, Quality: new(int64(80))})
+	path := filepath.Join(*imageDir, name+".webp")
+	rigtest.Must(b.t, os.MkdirAll(filepath.Dir(path), 0o755))
+	rigtest.Must(b.t, os.WriteFile(path, shot.Data, 0o644))
 }

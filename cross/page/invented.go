@@ -40,16 +40,19 @@ func (p *plant) backlog(number int, at time.Time) int64 {
 }
 
 // View implements page.Source.
-func (p *plant) View(context.Context) (fleet.View, error) {
+func (p *plant) View(_ context.Context, site string) (fleet.View, error) {
 	now := time.Now()
 	var all []fleet.Gateway
 	for n := range p.gateways {
-		all = append(all, p.gateway(n, now))
+		if g := p.gateway(n, now); site == "" || g.Site == site {
+			all = append(all, g)
+		}
 	}
-	v := fleet.NewView(now, all)
-	if !p.isFleet() {
-		v.Site, v.Gateway = all[0].Site, all[0].Name
+	if p.isFleet() {
+		return fleet.NewView(now, site, all), nil
 	}
+	v := fleet.NewView(now, all[0].Site, all)
+	v.Gateway = all[0].Name
 	return v, nil
 }
 
@@ -66,7 +69,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		Version: status.ReportVersion, Site: site, Gateway: fmt.Sprintf("gateway-%d", n%perSite+1), Software: "1.4.2",
 		Time: now, Clock: "synced", NextSeconds: 60, Started: p.started.Add(-76 * time.Hour),
 		Backlog: b, Streams: []status.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
-		Rates: status.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Devices: int64(120 + n%50),
+		Rates: status.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(120 + n%50),
 		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []status.ActiveWarning{},
 	}
 	warn := func(c status.Code, detail string) {
@@ -79,7 +82,8 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	g := fleet.Gateway{Site: site, Name: r.Gateway, State: fleet.Alive, SeenSeconds: float64(n % 50), Report: r}
 	switch {
 	case n == 1:
-		warn(status.DevicesRefused, `press-7 (user "press7", 10.0.0.17): wrong password, 12 times`)
+		warn(status.DevicesRefused, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
+		r.Warnings[len(r.Warnings)-1].Subject = status.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
 		g.State, g.SeenSeconds = fleet.Silent, 5200
 	case n%53 == 20:
@@ -90,14 +94,16 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 }
 
 // History implements page.Source.
-func (p *plant) History(_ context.Context, _, _ string) (h fleet.History, _ error) {
-	now := time.Now()
-	for at := now.Add(-24 * time.Hour); !at.After(now); at = at.Add(5 * time.Minute) {
-		records := int64(0)
-		for n := range p.gateways {
-			records += p.backlog(n, at)
-		}
-		h.Times, h.Records, h.Bytes = append(h.Times, at.Unix()), append(h.Records, records), append(h.Bytes, records*212)
+func (p *plant) History(_ context.Context, site string) (h fleet.History, _ error) {
+	gateways, now := p.gateways, time.Now()
+	if site != "" {
+		gateways = min(gateways, perSite)
+	}
+	for at := now.Add(-24 * time.Hour); at.Before(now); at = at.Add(fleet.HistoryStep) {
+		records, before := int64(gateways)*p.backlog(0, at), int64(gateways)*p.backlog(0, at.Add(-fleet.HistoryStep))
+		in := float32(gateways) * float32(4.2+math.Sin(float64(at.Unix())/9000)/3)
+		out := max(0, in-float32(records-before)/float32(fleet.HistoryStep.Seconds()))
+		h.Times, h.Records, h.In, h.Out = append(h.Times, at.Unix()), append(h.Records, &records), append(h.In, &in), append(h.Out, &out)
 	}
 	return h, nil
 }
@@ -151,7 +157,7 @@ func (p *plant) Devices(filter string) *status.DeviceList {
 				return
 			}
 		}
-	}, []mqtt.Problem{{Kind: mqtt.DevicesRefused, Client: "press-7", User: "press7", Address: "10.0.0.17", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
+	}, []mqtt.Problem{{Kind: mqtt.DevicesRefused, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
 }
 
 // Tail implements status.Gatherer.

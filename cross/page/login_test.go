@@ -42,9 +42,9 @@ func TestLogin(t *testing.T) {
 	b.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "#"), chromedp.Click(chromedp.CSS("#tail button")))
 	b.awaitText("#tail ol", "bremen/line1/")
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
-	b.awaitText("#drain", "The drain is paused")
+	b.awaitText("h1", "The drain is paused")
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=resume]")))
-	b.awaitText("#drain", "The drain is running")
+	b.await(`document.querySelector("#drain [name=resume]").hidden`)
 	b.await(`document.querySelector("#connection").innerText !== "` + clock + `"`)
 	b.check()
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
@@ -43,6 +42,9 @@ func TestNumbersAreFormattedAsByCommands(t *testing.T) {
 		want[fmt.Sprintf("plural(%d, 'batch')", n)] = human.Plural(n, "batch")
 		want[fmt.Sprintf("plural(%d, 'record')", n)] = human.Plural(n, "record")
 	}
+	for _, r := range []float64{0, 0.04, 3.46, 9.99, 10, 1199.6} {
+		want[fmt.Sprintf("rate(%g)", r)] = human.Rate(r)
+	}
 	for _, s := range []float64{-1, 0, 0.9, 45.5, 59.99, 60, 3599, 3600, 7500, 86_399, 86_400, 273_600, 5e8} {
 		want[fmt.Sprintf("seconds(%g)", s)] = human.Seconds(s)
 	}
@@ -54,7 +56,7 @@ func TestNumbersAreFormattedAsByCommands(t *testing.T) {
 }
 
 // controls returns the controls that can be used now, as texts that identify them.
-const controls = `[...document.querySelectorAll("a[href], button, input, select, [tabindex='0']")].filter(e => e.checkVisibility()).map(describe)`
+const controls = `[...document.querySelectorAll("a[href], summary, button, input, select, [tabindex='0']")].filter(e => e.checkVisibility()).map(describe)`
 
 const describe = `function describe(e) { return [e.tagName, e.name, e.ariaLabel, e.innerText.slice(0, 20), e.closest("[id]").id].join("|") }; `
 
@@ -99,7 +101,7 @@ func TestPauseAsksFirst(t *testing.T) {
 		return b.orders
 	}
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
-	b.awaitText("#drain", "The drain is paused")
+	b.awaitText("h1", "The drain is paused")
 	before := orders()
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.KeyEvent(kb.Escape))
 	b.await(`!document.querySelector("#pause").open`)
@@ -108,29 +110,11 @@ func TestPauseAsksFirst(t *testing.T) {
 	}
 }
 
-// TestFailuresAreNotGreen shows a site that can't reach the centre, and has a dead gateway that leads partitions.
-func TestFailuresAreNotGreen(t *testing.T) {
+func TestCopyTheCommand(t *testing.T) {
 	b := open(t, start(t, 3))
-	b.awaitText("#drain", "The drain is running")
-	eval[int](b, `(() => {
-		const real = window.fetch
-		window.fetch = async (path, options) => {
-			const response = await real(path, options)
-			if (!/\/(fleet|status)(\?|$)/.test(path)) return response
-			const data = await response.json()
-			if (data.site?.name) data.site.members = [{name: "gateway-2", state: "dead"}]
-			data.gateways?.forEach((g, i) => {
-				if (i === 1) g.state = g.condition = "dead"
-				else g.report.warnings = [{code: "UPLINK_DOWN", severity: "warning", title: "the centre can't be reached"}]
-			})
-			return Response.json(data)
-		}
-		return 0
-	})()`)
-	b.await(`document.querySelector("#drain .state[data-state=warning]")?.innerText === "The centre can't be reached"`)
-	b.await(`document.querySelector("#gateways .state[data-state=dead]")?.closest("tr").querySelector("[data-field=devices]").innerText === "-"`)
-	b.await(`document.querySelector("#gateways .state[data-state=dead]").closest("tr").querySelector("[data-field=received]").innerText === "-"`)
-	b.await(`document.querySelectorAll("#partitions .state[data-state=error]").length === 2`)
+	eval[int](b, `navigator.clipboard.writeText = async text => window.copied = text, 0`)
+	b.do(chromedp.Click(chromedp.CSS("#problems .command button")))
+	b.await(`window.copied === "cistern user add valve-3"`)
 }
 
 func TestEnterAppliesTheFilterOfMessages(t *testing.T) {
@@ -183,21 +167,20 @@ func TestReadable(t *testing.T) {
 	}
 }
 
+// TestFleet finds a site among many, opens it, and goes back.
 func TestFleet(t *testing.T) {
-	b := open(t, start(t, 500))
-	b.awaitText("#gateways h2", "500")
-	b.awaitText("#gateways tbody", "silent")
-	b.do(chromedp.Click(chromedp.CSS("#gateways .more")))
-	b.await(`document.querySelectorAll("#gateways tr:not(.site) th[scope=row]").length === 500`)
-	b.do(chromedp.SendKeys(chromedp.CSS("#gateways input"), "plant-042"))
-	b.await(`document.querySelectorAll("#gateways tr:not(.site) th[scope=row]").length === 3`)
-	b.do(chromedp.SendKeys(chromedp.CSS("#gateways input"), strings.Repeat(kb.Backspace, 9)))
-	b.await(`document.querySelectorAll("#gateways tr:not(.site) th[scope=row]").length === 500`)
-	took := eval[float64](b, `Promise.all([import("/gateways.js"), fetch("/fleet").then(r => r.json())]).then(([m, view]) => {
-		const began = performance.now()
-		for (let i = 0; i < 10; i++) m.showGateways(view)
-		return (performance.now() - began) / 10
-	})`)
-	t.Logf("figure: page: update of 500 gateways: %s, goal 50ms", time.Duration(took*float64(time.Millisecond)).Round(time.Millisecond/10))
+	b := open(t, start(t, 3000))
+	const rows = `document.querySelectorAll("#sites tbody tr").length`
+	b.awaitText("#sites h2", "1,000")
+	b.awaitText("#sites tbody tr", "does not report")
+	b.do(chromedp.Click(chromedp.CSS("#sites .more")))
+	b.await(rows + " === 220")
+	b.do(chromedp.SendKeys(chromedp.CSS("#sites input"), "plant-999"))
+	b.await(rows + " === 1")
+	b.do(chromedp.Click(chromedp.CSS("#sites tbody a")))
+	b.awaitText("#gateways tbody", "gateway-3")
+	b.await(`document.title.startsWith("All is well.") && document.title.endsWith("plant-999")`)
+	b.do(chromedp.Click(chromedp.CSS("#all-sites")))
+	b.await(`document.querySelector("#sites").checkVisibility() && !document.querySelector("#gateways").checkVisibility()`)
 	b.check()
 }

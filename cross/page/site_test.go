@@ -1,78 +1,156 @@
 package main
 
 import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	"github.com/chromedp/chromedp"
-
+	"cistern/agent/users"
 	"cistern/cross/rig"
 	"cistern/cross/rig/rigtest"
+	"cistern/gossip/await"
 )
 
-// TestSite uses the page of a site of three gateways: an operator reads a message, pauses the drain and resumes
-// it. Then a gateway is killed, and at last the one that serves the page.
-func TestSite(t *testing.T) {
+// site is a real site of three gateways with seven devices, and the page of its first gateway.
+type site struct {
+	*rig.Site
+	*tab
+	press mqtt.Client // press-1
+}
+
+// siteConfig has a small card. An idle gateway notices a cut uplink only when it is asked to drain, so that happens early.
+const siteConfig = `
+[site.timing]
+drain_after = "1s"
+[mqtt]
+password_file = %q
+[storage]
+max_bytes = "16MiB"
+`
+
+func startSite(t *testing.T) *site {
 	programs, err := rig.BuildPrograms(t.Context(), t.TempDir())
 	rigtest.Must(t, err)
-	s, err := rig.StartMembers(t.Context(), programs, 3, "")
+	passwords := filepath.Join(t.TempDir(), "users")
+	hash, err := users.Hash("secret", true)
+	rigtest.Must(t, err)
+	rigtest.Must(t, users.Edit(passwords, func(f *users.File) error { return f.SetHash("valve-3", hash) }))
+	s := &site{}
+	s.Site, err = rig.StartMembers(t.Context(), programs, 3, fmt.Sprintf(siteConfig, passwords))
 	rigtest.Must(t, err)
 	t.Cleanup(s.Close)
-	b := open(t, s.Gateway.Page)
-	b.awaitText("#gateways h2", "3")
-	b.awaitText("#partitions tbody", "3 of 3")
-
-	b.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "plant/#"), chromedp.Click(chromedp.CSS("#tail button")))
-	b.await(`document.querySelector("#tail ol").checkVisibility()`)
-	press := connect(t, s.Gateway.Address, "press-1")
-	for !strings.Contains(eval[string](b, `document.querySelector("#tail ol").innerText`), `plant/line3/temp <b>71.3</b>`) {
-		rigtest.Must(t, wait(press.Publish("plant/line3/temp", 1, false, "<b>71.3</b>"))) // the tail begins some time after the click
+	for i := 7; i > 0; i-- {
+		s.press, err = connect(t, s.Gateways[(i-1)%3], fmt.Sprint("press-", i), "")
+		rigtest.Must(t, err)
+		go publish(t.Context(), s.press, fmt.Sprintf("plant/line%d/temp", i))
 	}
-	b.do(chromedp.Click(chromedp.CSS("#tail button"))) // pause
+	s.tab = open(t, s.Gateway.Page)
+	return s
+}
 
-	wrong := connect(t, s.Gateway.Address, "press-7")
-	rigtest.Must(t, wait(wrong.Publish("$press/7", 1, false, "")))
-	b.awaitText("#problems", "press-7")
-	b.awaitText("#devices tbody .refused", "press-7")
+// TestSite uses the page of a real site through its faults. Each has one verdict, on the page and in `cistern status`, and one box.
+func TestSite(t *testing.T) {
+	s := startSite(t)
+	s.awaitText("#way", "7 devices")
+	s.expect("healthy", "All is well. All messages are safe.", "", "")
 
-	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
-	b.awaitText("#drain", "The drain is paused: ")
-	b.awaitText("#partitions tbody", "paused")
-	b.do(chromedp.Click(chromedp.CSS("#drain [name=resume]")))
-	b.awaitText("#drain", "The drain is running")
+	s.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "plant/#"), chromedp.Click(chromedp.CSS("#tail button")))
+	s.awaitText("#tail ol", "plant/line3/temp <b>71.3</b>")
+	s.do(chromedp.Click(chromedp.CSS("#tail button"))) // pause
+	s.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
+	s.awaitText("#problems", "cistern drain resume")
+	s.awaitText("#partitions tbody", "paused")
+	s.do(chromedp.Click(chromedp.CSS("#drain [name=resume]")))
 
-	compareWithCommand(t, b, s.Gateway)
-	b.check()
+	if _, err := connect(t, s.Gateways[1], "valve-3", "wrong"); err == nil {
+		t.Fatal("a wrong password was accepted")
+	}
+	s.awaitText("#problems .command", "cistern user add valve-3")
+	s.awaitText("#devices tbody tr", "refused")
+	s.expect("refused-device", "valve-3 is refused. Stored messages are safe.", "warning", "", "devices")
+	_, err := connect(t, s.Gateways[1], "valve-3", "secret")
+	rigtest.Must(t, err)
+	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), "valve"))
+	s.await(`/^valve-3\s+connected\s+gateway-2\s[^\n]*$/.test(document.querySelector("#devices tbody").innerText.trim())`)
+	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), strings.Repeat(kb.Backspace, len("valve"))))
 
 	s.Gateways[2].Kill()
-	t.Logf("figure: page: a killed gateway is shown: %s, goal 3s", b.awaitText("#gateways tbody", "dead").Round(time.Millisecond))
-	b.check()
+	t.Logf("figure: page: a killed gateway is shown: %s, goal 3s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
+	s.awaitText("#problems", "Replicas are out of sync: ")
+	s.awaitText("#devices", "No answer from gateway-3")
+	s.expect("dead-gateway", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
+	rigtest.Must(t, s.Gateways[2].Start(t.Context()))
+	rigtest.Must(t, s.AwaitInSync(t.Context()))
+
+	s.Uplink.Cut()
+	s.expect("uplink-down", "The centre can't be reached. Nothing is lost.", "warning", "", "out", "centre")
+
+	noise := make([]byte, 256<<10)
+	for range 100 {
+		rand.Read(noise)
+		s.press.Publish("plant/camera", 1, false, slices.Clone(noise))
+	}
+	s.awaitText("#gateways tbody", "error")
+	s.await(`document.querySelector("h1").innerText.match(/^The card is full.*\. New messages are refused\.$/)`)
+	s.shoot("full-card")
+	s.check()
+
 	s.Gateway.Kill()
-	t.Logf("figure: page: its own gateway was killed: %s, goal 3s", b.awaitText("#unreachable", "gateway-1 does not answer, since ").Round(time.Millisecond))
+	t.Logf("figure: page: its own gateway was killed: %s, goal 3s", s.awaitText("#unreachable", "gateway-1 does not answer, since ").Round(time.Millisecond))
+	s.await(`document.title.includes("The state is unknown.") && document.querySelector("[rel=icon]").href.endsWith("icon-error.svg")`)
 }
 
-// connect connects a device.
-func connect(t *testing.T, address, client string) mqtt.Client {
-	t.Helper()
-	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetClientID(client))
-	rigtest.Must(t, wait(c.Connect()))
+// overview returns what the page shows at first sight, in lines.
+const overview = `[
+	document.querySelector("h1").innerText, document.title, document.querySelector("[rel=icon]").getAttribute("href"),
+	[...document.querySelectorAll("#problems > li")].map(e => e.dataset.severity),
+	[...document.querySelectorAll("#gateways .state:not([data-severity=''])")].map(e => e.closest("tr").firstElementChild.innerText),
+	[...document.querySelectorAll("#way > :not([data-severity=''])")].map(e => e.dataset.stage),
+].join("\n")`
+
+// expect waits for a verdict with its severity, and takes screenshots. No gateways and stages but the named ones may be marked.
+func (s *site) expect(name, verdict, severity, gateway string, stages ...string) {
+	s.t.Helper()
+	icon := "icon-" + severity + ".svg"
+	if severity == "" {
+		icon = "icon-well.svg"
+	}
+	s.await(fmt.Sprintf("%s === %q", overview, strings.Join([]string{verdict, verdict + " · default", icon, severity, gateway, strings.Join(stages, ",")}, "\n")))
+	s.shoot(name)
+	var out string
+	if !await.Until(func() bool { out, _ = s.Gateway.Run("status"); return strings.HasPrefix(out, verdict+"\n") }) {
+		s.t.Fatalf("`cistern status` lacks the verdict %q:\n%s", verdict, out)
+	}
+	if *imageDir != "" {
+		s.t.Log(out)
+	}
+}
+
+// publish lets a device send two messages a second.
+func publish(ctx context.Context, device mqtt.Client, topic string) {
+	for tick := time.Tick(500 * time.Millisecond); ctx.Err() == nil; <-tick {
+		device.Publish(topic, 1, false, "<b>71.3</b>")
+	}
+}
+
+// connect connects a device. With a password, it logs in under its client id.
+func connect(t *testing.T, g *rig.Gateway, client, password string) (mqtt.Client, error) {
+	options := mqtt.NewClientOptions().AddBroker("tcp://" + g.Address).SetClientID(client).SetProtocolVersion(4)
+	if password != "" {
+		options.SetUsername(client).SetPassword(password)
+	}
+	c := mqtt.NewClient(options)
 	t.Cleanup(func() { c.Disconnect(0) })
-	return c
-}
-
-func wait(token mqtt.Token) error {
+	token := c.Connect()
 	token.Wait()
-	return token.Error()
-}
-
-// compareWithCommand waits until the page has the same summary as `cistern status`.
-func compareWithCommand(t *testing.T, b *tab, g *rig.Gateway) {
-	t.Helper()
-	out, err := g.Run("status")
-	rigtest.Must(t, err)
-	summary, _, _ := strings.Cut(out, "\n\n")
-	b.awaitText(`#gateway > [data-field="summary"]`, strings.ReplaceAll(summary, "\n", " "))
+	return c, token.Error()
 }

@@ -56,21 +56,21 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the journal stopped after a failed write"
+          summary: "{{ $labels.instance }}: a write to the card has failed"
           description: "Replace the card if this lasts or comes again; the kernel's log has the errors. No record is confirmed until the end of the journal can be read back, which the gateway tries every few seconds. `cistern status` has the details."
       - alert: CisternDiskFullRefusing
         expr: cistern_warning{code="DISK_FULL_REFUSING"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: flash is full and records are refused"
-          description: "Bring the uplink back, raise max_bytes in [storage], or set when_full = \"drop_oldest\" on streams that may lose old records. Devices send their messages again meanwhile. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: the card is full"
+          description: "Devices keep their messages and send them again. Bring the uplink back, or give Cistern more room: raise max_bytes in [storage], or use a larger card. `cistern status` has the details."
       - alert: CisternMessagesUnconfirmed
         expr: cistern_warning{code="MESSAGES_UNCONFIRMED"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: devices get no confirmation for their messages"
+          summary: "{{ $labels.instance }}: devices get no confirmation"
           description: "Bring back the gateways that are named, or correct the reason. Until then the messages wait in memory, and devices send them again. `cistern status` has the details."
       - alert: CisternSiteNoQuorum
         expr: cistern_warning{code="SITE_NO_QUORUM"} == 1
@@ -78,90 +78,90 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the site has no majority"
-          description: "Bring gateways back, or the network between them; if a majority is gone for good, run `cistern site recover`. Until then, streams may confirm and drain nothing. `cistern status` has the details."
+          description: "Bring gateways back, or the network between them: until then, the site may confirm and send nothing. If they are gone for good, run `cistern site remove` with their names. `cistern status` has the details."
       - alert: CisternDrainStopped
         expr: cistern_warning{code="DRAIN_STOPPED"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: records don't reach the centre, although it answers"
-          description: "Correct the reason that is named: the drain then goes on by itself. Until then the records stay on flash, and other partitions are drained. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: the centre answers, but takes no records"
+          description: "Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash: `cistern drain`. `cistern status` has the details."
       - alert: CisternPartitionLeaderless
         expr: cistern_warning{code="PARTITION_LEADERLESS"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a partition has no leader"
-          description: "Bring back the gateway or card that is named: it may have records that no other gateway has. If it is gone for good, `cistern partitions elect --unclean` gives these records up. `cistern status` has the details."
+          description: "Bring back the gateway or card that is named: it may have records that no other gateway has. If it is gone for good, give these records up: `cistern partitions elect --unclean`. `cistern status` has the details."
       - alert: CisternMendingWaits
         expr: cistern_warning{code="MENDING_WAITS"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: flash lost records, and they are not restored yet"
+          summary: "{{ $labels.instance }}: a card lost records, which are not restored yet"
           description: "The drain of these partitions waits for the records. To drain without them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last lost record. `cistern status` has the details."
       - alert: CisternSiteForming
         expr: cistern_warning{code="SITE_FORMING"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: this gateway waits for its site: devices can't connect"
+          summary: "{{ $labels.instance }}: the site is not formed yet"
           description: "Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same cistern.toml and key, or add them with `cistern site invite` here. `cistern status` has the details."
       - alert: CisternNameConflict
         expr: cistern_warning{code="NAME_CONFLICT"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: another gateway of the site has this gateway's name"
+          summary: "{{ $labels.instance }}: two gateways have the same name"
           description: "Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2`, then `sudo systemctl restart --no-block cistern`. Or set name in [gateway] of its gateway.toml. `cistern status` has the details."
       - alert: CisternGatewayRemoved
         expr: cistern_warning{code="GATEWAY_REMOVED"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: this gateway was removed from the site"
-          description: "Switch it off, or let it join again with its records: stop it, run `cistern site forget` and start it. Until then devices can't connect to it, and have to use another gateway. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: a gateway was removed from the site"
+          description: "Switch it off, or let it join again with its records: stop it, run `cistern site remove` on it, and start it. Until then its devices have to use another gateway. `cistern status` has the details."
       - alert: CisternCertificateUnusable
         expr: cistern_warning{code="CERTIFICATE_UNUSABLE"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: devices can't connect with TLS: a listener's certificate can't be used"
+          summary: "{{ $labels.instance }}: the certificate for devices can't be used"
           description: "Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once. `cistern status` has the details."
       - alert: CisternAssertionFailed
         expr: cistern_warning{code="ASSERTION_FAILED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: Cistern found a fault in itself: records may be lost, or arrive twice"
-          description: "Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: Cistern found a fault in itself"
+          description: "Records may be lost, or arrive twice; the warning ends with a restart. Send a bug report with a file from each gateway of the site: `cistern bundle`. `cistern status` has the details."
       - alert: CisternDataInMemory
         expr: cistern_warning{code="DATA_IN_MEMORY"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the data folder is in memory, and a power cut deletes its records"
-          description: "Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: the data folder is in memory"
+          description: "A power cut deletes its records: put it on a card or disk, with data in [gateway]. On a Raspberry Pi, switch the overlay off and reboot: `sudo raspi-config nonint disable_overlayfs`. `cistern status` has the details."
       - alert: CisternDataInContainer
         expr: cistern_warning{code="DATA_IN_CONTAINER"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the data folder is in a container, and is deleted with it"
-          description: "Start the container with a volume for the data folder, such as `-v cistern:/data`. Wait until `cistern status` shows no backlog before you remove this container. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: the data folder is in a container"
+          description: "It is deleted with the container: start that with a volume, such as `-v cistern:/data`. Remove this container only when `cistern status` shows that no records are waiting. `cistern status` has the details."
       - alert: CisternGatewayDead
         expr: cistern_warning{code="GATEWAY_DEAD"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a gateway is dead: the others of its site can't reach it"
-          description: "Check its power, its card and its network. Its devices have to use the other gateways until then. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: a gateway is down"
+          description: "Check its power, its card and its network; its devices have to use the other gateways. Only if it is gone for good: `cistern site remove NAMES`. `cistern status` has the details."
       - alert: CisternLinkBroken
         expr: cistern_warning{code="LINK_BROKEN"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a gateway is alive, but others can't connect to its site port"
+          summary: "{{ $labels.instance }}: gateways can't connect to each other"
           description: "Allow TCP to the address that is named, in both directions. If large packets vanish, correct the MTU of the tunnel or router, and let ICMP pass. `cistern status` has the details."
       - alert: CisternLargePacketsLost
         expr: cistern_warning{code="LARGE_PACKETS_LOST"} == 1
@@ -203,14 +203,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: flash lost confirmed records"
+          summary: "{{ $labels.instance }}: a card lost confirmed records"
           description: "Replace the card, which may lose more. No other gateway has these records; the warning ends when the gateway has run for eight days. `cistern status` has the details."
       - alert: CisternRecordsMended
         expr: cistern_warning{code="RECORDS_MENDED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: flash lost records, and they were restored from another replica"
+          summary: "{{ $labels.instance }}: a card lost records, which were restored"
           description: "No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart. `cistern status` has the details."
       - alert: CisternRecordsDropped
         expr: cistern_warning{code="RECORDS_DROPPED"} == 1
@@ -224,8 +224,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: records are set aside in quarantine, not at the centre"
-          description: "Correct the reason, then `cistern drain retry` sends them again. `cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: records are in quarantine"
+          description: "`cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`. `cistern status` has the details."
       - alert: CisternTimeLimitNear
         expr: cistern_warning{code="TIME_LIMIT_NEAR"} == 1
         for: 15m
@@ -238,7 +238,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: this gateway's data about the site is out of date"
+          summary: "{{ $labels.instance }}: a gateway's data about the site is out of date"
           description: "Correct the reason that is named. Until then this gateway does not count towards the site's majority. `cistern status` has the details."
       - alert: CisternSiteKeyDiffers
         expr: cistern_warning{code="SITE_KEY_DIFFERS"} == 1
@@ -253,7 +253,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: two sites have the same key"
-          description: "Move the gateways of one site to the other: stop them, run `cistern site forget` on each, and start them. Or give one site a key of its own. `cistern status` has the details."
+          description: "Move the gateways of one site to the other: stop them, run `cistern site remove` on each, and start them. Or give one site a key of its own. `cistern status` has the details."
       - alert: CisternRecordsStranded
         expr: cistern_warning{code="RECORDS_STRANDED"} == 1
         for: 15m
@@ -280,56 +280,56 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the site treats this gateway as dead"
+          summary: "{{ $labels.instance }}: the site takes a running gateway for dead"
           description: "If this lasts, check the network between the gateways: UDP and TCP to gossip in [site], TCP to listen. While this lasts, the gateway leads no partition. `cistern status` has the details."
       - alert: CisternRecordsParked
         expr: cistern_warning{code="RECORDS_PARKED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: records wait here for other gateways"
-          description: "Bring back the gateways that are named: then the leader gets the records in order. They are confirmed, and on the flash of this gateway. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: records are waiting for another gateway"
+          description: "Bring back the gateways that are named: then the leader gets the records in order. They are confirmed, and on flash. `cistern status` has the details."
       - alert: CisternUnderReplicated
         expr: cistern_warning{code="UNDER_REPLICATED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: partitions have fewer replicas than they should"
-          description: "Bring back the gateways that are named; after replace_after, others take over their replicas. If one more fails until then, devices may get no confirmation, and records may be lost. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: replicas are out of sync"
+          description: "Bring back the gateways that are named. If one more fails until then, devices may get no confirmation, and records may be lost. `cistern status` has the details."
       - alert: CisternReplicaStopped
         expr: cistern_warning{code="REPLICA_STOPPED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a replica on this gateway has stopped"
+          summary: "{{ $labels.instance }}: a replica has stopped"
           description: "Restart this gateway. If the replica stops again, move the data folder away and start: the gateway fetches its replicas from the others. `cistern status` has the details."
       - alert: CisternReplicaStarved
         expr: cistern_warning{code="REPLICA_STARVED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a replica can't go on: no gateway has the records that it needs next"
+          summary: "{{ $labels.instance }}: no gateway has the records that a replica needs"
           description: "Bring an uplink back: the replica goes on when the drain has passed these offsets. To skip them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last of them. `cistern status` has the details."
       - alert: CisternConfigDiffers
         expr: cistern_warning{code="CONFIG_DIFFERS"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the stream settings of this gateway differ from the site's"
-          description: "If this gateway's file is right, run `cistern site apply` here; if the site is, correct the file and restart. Until then, this gateway deletes records only if both allow it. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: a gateway's streams differ from the site's"
+          description: "Until they agree, it deletes records only if both allow it. If the site is right, correct the gateway's file and restart it; if the file is right, run there: `cistern site apply`. `cistern status` has the details."
       - alert: CisternSettingsRefused
         expr: cistern_warning{code="SETTINGS_REFUSED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: this gateway can't use the site's settings"
+          summary: "{{ $labels.instance }}: a gateway can't use the site's settings"
           description: "Correct the reason that is named, in this gateway's file or with `cistern config set`. Until then it runs with its former settings. `cistern status` has the details."
       - alert: CisternDiskNearlyFull
         expr: cistern_warning{code="DISK_NEARLY_FULL"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: flash is nearly full"
+          summary: "{{ $labels.instance }}: the card is nearly full"
           description: "Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be refused or dropped, depending on each stream's when_full. `cistern status` has the details."
       - alert: CisternUnderVoltage
         expr: cistern_warning{code="UNDER_VOLTAGE"} == 1
@@ -372,56 +372,56 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the centre can't be reached"
-          description: "Check that the centre runs and can be reached from here, then the address, certificates and password in the section that is named. Stored records are drained when it is back. `cistern status` has the details."
+          description: "Check the line to the centre, and that the centre runs. If it has never worked, check the address, certificates and password in the section that is named. `cistern status` has the details."
       - alert: CisternDailyBytesSpent
         expr: cistern_warning{code="DAILY_BYTES_SPENT"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the daily budget of the uplink is used up"
-          description: "Records are stored until the day ends, by local time. If this happens every day, raise daily_bytes in [uplink], or send less. `cistern status` has the details."
+          description: "Records are waiting until the day ends, by local time. If this happens every day, raise daily_bytes in [uplink], or send less. `cistern status` has the details."
       - alert: CisternScheduleClosed
         expr: cistern_warning{code="SCHEDULE_CLOSED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: records wait for more than a day: the uplink's schedule is too short"
+          summary: "{{ $labels.instance }}: the uplink's schedule is too short"
           description: "Give schedule in [uplink] longer hours, or check that the uplink works during them. `cistern status` has the details."
       - alert: CisternDrainPaused
         expr: cistern_warning{code="DRAIN_PAUSED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the drain of a partition is paused"
-          description: "`cistern drain resume` starts it again. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: the drain is paused"
+          description: "Records are waiting on flash. To send them: `cistern drain resume`. `cistern status` has the details."
       - alert: CisternDevicesRefused
         expr: cistern_warning{code="DEVICES_REFUSED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
-          description: "`cistern user add NAME` adds a user or changes its password; `cistern user list` shows who can log in. The warning ends when the device connects, or ten minutes after its last attempt. `cistern status` has the details."
+          description: "Correct the device's login: the warning ends when it connects, or ten minutes after its last attempt. If the device is yours, you can give its user a new password: `cistern user add USER`. `cistern status` has the details."
       - alert: CisternAccessEnded
         expr: cistern_warning{code="ACCESS_ENDED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: clients were disconnected: their login is no longer valid"
+          summary: "{{ $labels.instance }}: devices lost their login"
           description: "Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes. `cistern status` has the details."
       - alert: CisternUsersIgnored
         expr: cistern_warning{code="USERS_IGNORED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: users of the site can't log in: no operator has signed them"
+          summary: "{{ $labels.instance }}: users can't log in: no operator has signed them"
           description: "Check that these users are yours: somebody may have added them with a stolen card. If they are, `cistern user sign NAME` signs them; otherwise change the site's key. `cistern status` has the details."
       - alert: CisternUsersUnsigned
         expr: cistern_warning{code="USERS_UNSIGNED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: users of the site are older than its operators, and not signed yet"
-          description: "Run `cistern user sign` once. These users can log in at this gateway, but not at a new one. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: users are not signed by an operator yet"
+          description: "They are older than the site's operators, and can't log in at a new gateway. Sign them once: `cistern user sign`. `cistern status` has the details."
       - alert: CisternDevicesLimited
         expr: cistern_warning{code="DEVICES_LIMITED"} == 1
         for: 15m
@@ -434,14 +434,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a limit is reached, and the user or address with the most gives way"
+          summary: "{{ $labels.instance }}: a device takes more than its share"
           description: "Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure. `cistern status` has the details."
       - alert: CisternClientIdShared
         expr: cistern_warning{code="CLIENT_ID_SHARED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: devices with the same client id disconnect each other"
+          summary: "{{ $labels.instance }}: two devices have the same client id"
           description: "Give each device a client id of its own: only one connection can have it. If a device has changed its user, run `cistern devices forget ID`. `cistern status` has the details."
       - alert: CisternSessionsNotKept
         expr: cistern_warning{code="SESSIONS_NOT_KEPT"} == 1
@@ -455,7 +455,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: retained messages are not kept: there is no room for them"
+          summary: "{{ $labels.instance }}: there is no room for retained messages"
           description: "Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room. `cistern status` has the details."
       - alert: CisternMessagesRefused
         expr: cistern_warning{code="MESSAGES_REFUSED"} == 1
@@ -463,7 +463,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: messages of devices are refused"
-          description: "Correct the reason that is named; other messages are stored. `cistern tail --stream cistern.refused --from beginning` shows the latest refused messages. `cistern status` has the details."
+          description: "Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.refused --from beginning`. `cistern status` has the details."
       - alert: CisternSubscriptionsRefused
         expr: cistern_warning{code="SUBSCRIPTIONS_REFUSED"} == 1
         for: 15m
@@ -476,14 +476,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: Kafka clients are disconnected: a request is not supported"
+          summary: "{{ $labels.instance }}: a Kafka client sends an unsupported request"
           description: "Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". If the request is not supported in any version, switch off the feature that sends it. `cistern status` has the details."
       - alert: CisternFileWrong
         expr: cistern_warning{code="FILE_WRONG"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a file of access rules, certificates or passwords has errors"
+          summary: "{{ $labels.instance }}: a file of rules, certificates or passwords has errors"
           description: "Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use. `cistern status` has the details."
       - alert: CisternCertificateExpires
         expr: cistern_warning{code="CERTIFICATE_EXPIRES"} == 1
@@ -504,14 +504,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the site's own records may come back from an external MQTT broker"
+          summary: "{{ $labels.instance }}: records may come back from an external MQTT broker"
           description: "Set prefix in [uplink.mqtt] to topics that no [[mqtt.source]] reads, or name only the topics of commands in topics. `cistern status` has the details."
       - alert: CisternBridgeLoop
         expr: cistern_warning{code="BRIDGE_LOOP"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a bridge is refused: messages would circle between it and the gateway"
+          summary: "{{ $labels.instance }}: a bridge is refused: its messages would circle"
           description: "Remove the [[mqtt.source]] or the bridge, or give them topics that do not overlap. The warning ends ten minutes after the last attempt. `cistern status` has the details."
       - alert: CisternAnonymousListener
         expr: cistern_warning{code="ANONYMOUS_LISTENER"} == 1
@@ -519,7 +519,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: anybody on the network may publish"
-          description: "Add users with `cistern user add NAME`, and remove anonymous = true. Without a site, also set password_file in [mqtt], as that command shows. `cistern status` has the details."
+          description: "Remove anonymous = true when each device has a user. To add one: `cistern user add USER`. `cistern status` has the details."
       - alert: CisternClockUnset
         expr: cistern_warning{code="CLOCK_UNSET"} == 1
         for: 15m
@@ -533,7 +533,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the clock differs from that of the centre"
-          description: "Set the clock: `timedatectl set-ntp true`. Records that a topic refuses (limit: message.timestamp.after.max.ms or before.max.ms) get the centre's time, and their own in the header cistern.time. `cistern status` has the details."
+          description: "Records that a topic refuses for their time get the centre's time, and their own in the header cistern.time. Set the clock: `sudo timedatectl set-ntp true`. `cistern status` has the details."
       - alert: CisternTimeZoneUnknown
         expr: cistern_warning{code="TIME_ZONE_UNKNOWN"} == 1
         for: 15m

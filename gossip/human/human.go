@@ -40,6 +40,14 @@ func Plural[N integer](n N, noun string) string {
 	return Count(n) + " " + noun + "s"
 }
 
+// Rate formats a number a second: 0, 3.5, 1,200.
+func Rate(perSecond float64) string {
+	if perSecond > 0 && perSecond < 10 {
+		return fmt.Sprintf("%.1f", perSecond)
+	}
+	return Count(int64(math.Round(perSecond)))
+}
+
 // Bytes formats a size in powers of 1024, rounded up like `df -h`: 155B, 4.0K, 1.5M, 70G.
 func Bytes(n int64) string {
 	const units = "BKMGTPE"

@@ -1,52 +1,59 @@
-// The MQTT clients of one gateway.
+// The search for a device, over all gateways of the site.
 
 import {field, fill, list, setText, showText} from './dom.js'
-import {get} from './server.js'
+import {get, repeat} from './server.js'
 import * as human from './human.js'
 
-const rowsMax = 10 // devices that are shown at first
+const rowsMax = 5 // devices that are shown at first
 
 const section = document.getElementById('devices')
 const filter = section.querySelector('input')
 const more = section.querySelector('.more')
 
-let gateway  // whose devices are shown
+let update // asks at once
 let showsAll = false
 
-filter.addEventListener('input', () => showDevices(gateway))
+filter.addEventListener('input', () => update())
 more.addEventListener('click', () => {
   showsAll = true
-  showDevices(gateway)
+  update()
 })
 
-export async function showDevices(name) {
-  gateway = name
-  const wanted = filter.value.trim()
-  let found, problem
-  try {
-    found = await get('devices', {gateway: name, filter: wanted})
-  } catch (error) {
-    problem = `The devices of ${name} can't be shown: ${error.message}`
-  }
-  if (name !== gateway || wanted !== filter.value.trim()) return // a later request is under way
-  showText(field(section, 'error'), problem)
-  if (found) show(found)
+export function showDevices() {
+  section.hidden = false
+  update ??= repeat(5000, search)
 }
 
-function show({devices, total}) {
+async function search() {
+  const wanted = filter.value.trim()
+  try {
+    const found = await get('devices', {site: true, filter: wanted})
+    if (wanted === filter.value.trim()) show(found, wanted)
+  } catch (error) {
+    showText(field(section, 'note'), `The devices can't be shown: ${error.message}`)
+  }
+}
+
+function show({devices, total, unasked}, wanted) {
   const shown = showsAll ? devices : devices.slice(0, rowsMax)
-  list(section.querySelector('tbody'), shown, d => `${d.client} ${d.user} ${d.address}`, 'device-row', (row, d) => {
-    row.className = d.refused ? 'refused' : ''
+  list(section.querySelector('tbody'), shown, d => `${d.client} ${d.gateway} ${d.user} ${d.address}`, 'device-row', (row, d) => {
+    field(row, 'state').dataset.severity = d.refused ? 'warning' : d.connected ? '' : 'info'
     fill(row, {
       client: d.client || '(no client id)',
+      state: d.connected ? 'connected' : d.refused ? 'refused' : 'away',
+      refused: d.refused && (d.refused_count > 1 ? `${d.refused}, ${human.plural(d.refused_count, 'time')}` : d.refused),
+      gateway: d.gateway ?? '-',
       user: d.user ?? '-',
       address: d.address ?? '-',
       seen: d.seen ? `${human.since(d.seen)} ago` : '-',
       rate: d.connected ? human.rate(d.rate) : '-',
       qos: d.qos?.join(', ') ?? '-',
-      refused: d.refused && (d.refused_count > 1 ? `${d.refused}, ${human.plural(d.refused_count, 'time')}` : d.refused),
     })
   })
   setText(field(section, 'count'), human.count(total))
   showText(more, devices.length > shown.length && `Show ${total > devices.length ? 'the first' : 'all'} ${human.count(devices.length)}`)
+  showText(field(section, 'note'), [
+    !devices.length && `No ${wanted ? 'such ' : ''}device is connected, is refused, or has a session.`,
+    unasked && `No answer from ${unasked.join(', ')}: devices there are not listed.`,
+  ].filter(Boolean).join(' '))
 }

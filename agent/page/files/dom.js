@@ -40,29 +40,37 @@ export function showText(element, text) {
   element.hidden = !text
 }
 
+// link returns the address of this page with a choice, such as {site: 'plant-7'}.
+export function link(choices) {
+  return `#${new URLSearchParams(choices)}`
+}
+
+// choice returns a value of the page's address, or null.
+export function choice(name) {
+  return new URLSearchParams(location.hash.slice(1)).get(name)
+}
+
 // make returns a new copy of the element in a template.
 export function make(template) {
   return document.getElementById(template).content.firstElementChild.cloneNode(true)
 }
 
 // list makes one child of parent for each item, from a template. update sets its content. Children are
-// kept by the item's key. Other children of parent that do not come from a list stay in front.
+// kept by the item's key.
 export function list(parent, items, keyOf, template, update) {
   const focused = document.activeElement
   const unused = new Map()
-  let first = 0
   for (const child of [...parent.children]) {
-    if (child.dataset.key === undefined) first++
-    else if (unused.has(child.dataset.key)) child.remove()
+    if (unused.has(child.dataset.key)) child.remove()
     else unused.set(child.dataset.key, child)
   }
   items.forEach((item, i) => {
-    const key = String(keyOf(item))
+    const key = String(keyOf(item, i))
     const child = unused.get(key) ?? make(template)
     unused.delete(key)
     child.dataset.key = key
     update(child, item)
-    const there = parent.children[first + i]
+    const there = parent.children[i]
     if (there !== child) parent.insertBefore(child, there ?? null)
   })
   for (const child of unused.values()) child.remove()

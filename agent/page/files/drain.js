@@ -1,8 +1,7 @@
 // Pause and resume of the site's drain.
 
-import {field, options, setText, showText} from './dom.js'
+import {options, showText} from './dom.js'
 import {post} from './server.js'
-import * as human from './human.js'
 
 const allPartitions = -1
 
@@ -12,25 +11,9 @@ const resume = section.querySelector('[name=resume]')
 const dialog = document.getElementById('pause')
 
 export function showDrain(view) {
-  const paused = view.problems.find(p => p.code === 'DRAIN_PAUSED')
-  const failure = drainFailure(view)
-  setText(field(section, 'state'), paused ? `The drain is paused: ${[...new Set(paused.gateways.map(g => g.detail))].join(', ')}` : failure ?? 'The drain is running')
-  field(section, 'state').dataset.state = paused || failure ? 'warning' : 'alive'
-  resume.hidden = !paused
+  resume.hidden = !view.problems.some(p => p.code === 'DRAIN_PAUSED')
   options(dialog.querySelector('select'), view.sites.flatMap(s => s.streams.map(stream => stream.name)))
   section.hidden = view.gateways.every(g => g.report?.uplink === 'none')
-}
-
-// drainFailure returns the title of the warning that records don't reach the centre, or undefined without one. If
-// other gateways still drain, it has the number of gateways with the warning.
-function drainFailure(view) {
-  const alive = view.gateways.filter(g => g.state === 'alive')
-  for (const code of ['UPLINK_DOWN', 'DRAIN_STOPPED']) {
-    const failed = alive.flatMap(g => g.report?.warnings.filter(w => w.code === code) ?? [])
-    if (!failed.length) continue
-    const title = failed[0].title[0].toUpperCase() + failed[0].title.slice(1)
-    return failed.length < alive.length ? `${title} (${human.plural(failed.length, 'gateway')})` : title
-  }
 }
 
 pause.addEventListener('click', () => {
@@ -53,5 +36,5 @@ async function order(o) {
     problem = error.message
   }
   pause.disabled = resume.disabled = false
-  showText(field(section, 'error'), problem)
+  showText(document.getElementById('drain-error'), problem)
 }

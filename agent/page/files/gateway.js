@@ -1,10 +1,8 @@
 // The details of one gateway and its partitions.
 
-import {field, fill, list, options, setText, showText} from './dom.js'
+import {choice, field, fill, link, list, options, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
-import {gatewayLink} from './problems.js'
-import {showDevices} from './devices.js'
 
 const section = document.getElementById('gateway')
 const tables = 'cistern.table.' // begins the streams with the site's tables, which have no messages of devices
@@ -22,13 +20,12 @@ export function showGateway(view) {
   home = view.gateway
   section.hidden = false
   choose()
-  const updates = [repeat(2000, showStatus), repeat(5000, () => showDevices(chosen()))]
-  update = () => updates.forEach(run => run())
+  update = repeat(2000, showStatus)
 }
 
 // chosen returns the name of the gateway whose details are shown. It is in the page's address.
 function chosen() {
-  return new URLSearchParams(location.hash.slice(1)).get('gateway') ?? home
+  return choice('gateway') ?? home
 }
 
 function choose() {
@@ -37,7 +34,7 @@ function choose() {
   section.dataset.state = 'loading'
 }
 
-select.addEventListener('change', () => location.hash = gatewayLink(select.value))
+select.addEventListener('change', () => location.hash = link({gateway: select.value}))
 
 addEventListener('hashchange', () => {
   if (!home) return
@@ -67,7 +64,6 @@ async function showStatus() {
 function show(d) {
   const {gateway, storage, uplink, process} = d
   fill(section, {
-    summary: d.summary?.text,
     uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}` : uplink.state,
     flash: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
     memory: human.bytes(process.rss_bytes),
@@ -86,7 +82,7 @@ function showPartition(row, p, d) {
   const leader = d.site?.members?.find(m => m.name === p.leader)
   const isLeaderAway = leader && !leader.self && !['alive', 'suspect'].includes(leader.state)
   const isBroken = p.error || d.site && !p.leader || isLeaderAway
-  field(row, 'state').dataset.state = isBroken ? 'error' : p.drain_paused || p.under_replicated ? 'warning' : 'alive'
+  field(row, 'state').dataset.severity = isBroken ? 'error' : p.drain_paused || p.under_replicated ? 'warning' : ''
   fill(row, {
     name: p.name,
     state: p.state,
@@ -94,9 +90,8 @@ function showPartition(row, p, d) {
     leader: p.leader || '-',
     isr: p.replicas ? `${p.isr?.length ?? 0} of ${p.replicas.length}` : '-',
     lag: p.followers?.length ? human.count(Math.max(...p.followers.map(f => f.lag_records))) : '-',
-    backlog: isHere ? human.count(p.backlog.records) : '-',
+    waiting: isHere ? human.count(p.backlog.records) : '-',
     oldest: isHere ? human.seconds(p.backlog.oldest_seconds) : '-',
     rate: isDrainedHere ? human.rate(p.records_per_second) : '-',
-    left: isDrainedHere && p.seconds_left !== undefined ? human.seconds(p.seconds_left) : '-',
   })
 }

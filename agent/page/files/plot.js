@@ -1,35 +1,38 @@
-// The plot of a backlog over time, drawn by uPlot.
+// The plot of a day, drawn by uPlot: messages in and out, and the waiting ones if there were any.
 
 /* global uPlot */
-import {setText} from './dom.js'
+import {fill} from './dom.js'
 import * as human from './human.js'
 
 const height = 200
-const shortest = 3600 // seconds that the plot shows at least
+const day = 24 * 3600 // seconds
+const fewSeconds = 60 // of messages: that many are on their way at any time
 
-const incrs = [...Array(15).keys()].flatMap(i => [1, 2, 5].map(n => n * 10 ** i)) // steps of the axis in records: not 2.5
+const incrs = [...Array(15).keys()].flatMap(i => [1, 2, 5].map(n => n * 10 ** i)) // steps of the axes: not 2.5
 
-let chart, shown // the uPlot and its fleet.History
+let chart
 
-// plot draws a fleet.History. The caption has the values at the pointer, or the highest ones.
-export function plot(figure, history) {
-  if (!history.times?.length) return // no gateway has reported yet
-  shown = history
-  const box = figure.querySelector('.plot')
-  const data = [history.times, history.records]
-  if (chart) chart.setData(data)
-  else chart = draw(box, data, () => caption(figure))
+// plot draws four arrays: Unix seconds, waiting messages, and messages a second in and out.
+export function plot(figure, data) {
+  chart ??= draw(figure)
+  const [times, waiting, received, sent] = data
+  const hasWaiting = Math.max(...waiting) > fewSeconds * Math.max(...received)
+  chart.setData([times, hasWaiting ? waiting : waiting.map(() => null), received, sent])
   caption(figure)
 }
 
+// caption shows the values at the pointer, or the present ones.
 function caption(figure) {
-  const {times, records, bytes} = shown
-  const pointed = chart.cursor.idx
-  const i = pointed ?? records.indexOf(Math.max(...records))
-  const time = human.clock(times[i] * 1000, false)
-  const text = `${human.plural(records[i], 'record')}, ${human.bytes(bytes[i])}`
-  setText(figure.querySelector('figcaption'), pointed == null ? `Last 24 hours, every 5 minutes: at most ${text} at ${time}` : `${time}  ${text}`)
-  if (pointed == null) figure.querySelector('.plot').ariaLabel = `Plot of the backlog. At most ${text} at ${time}, now ${human.plural(records.at(-1), 'record')}`
+  const [times, waiting, received, sent] = chart.data
+  const i = chart.cursor.idx ?? times.length - 1
+  const rate = r => r === null ? 'unknown' : `${human.rate(r)}/s`
+  fill(figure, {
+    time: i < times.length - 1 ? human.clock(times[i] * 1000, false) : 'now',
+    in: `in ${rate(received[i])}`,
+    out: `out ${rate(sent[i])}`,
+    waiting: waiting[i] === null ? '' : `waiting ${human.count(waiting[i])}`,
+  })
+  figure.querySelector('.plot').ariaLabel = `Plot of the last 24 hours. At most ${rate(Math.max(...received))} in, and ${human.count(Math.max(...waiting))} waiting`
 }
 
 // labelWidth returns the width of an axis with these labels, in pixels.
@@ -37,24 +40,31 @@ function labelWidth(_, labels) {
   return 14 + 7 * Math.max(0, ...(labels ?? []).map(text => text.length))
 }
 
-function draw(box, data, onPoint) {
+function draw(figure) {
+  const box = figure.querySelector('.plot')
   const color = name => () => getComputedStyle(box).getPropertyValue(name)
   const axis = {stroke: color('--muted'), grid: {stroke: color('--line'), width: 1}, ticks: {show: false}, font: `12px ${getComputedStyle(box).fontFamily}`}
+  const fromZero = {range: (_, low, high) => [0, Math.max(1, high * 1.1)]}
+  // A value between two gaps has no line, so it gets a dot.
+  const points = {show: false, size: 5, filter: ({data}, s) => [...data[s].keys()].filter(i => data[s][i] !== null && data[s][i - 1] == null && data[s][i + 1] == null)}
   const chart = new uPlot({
     width: box.clientWidth, height,
     legend: {show: false},
     cursor: {y: false, drag: {x: false, y: false}},
-    scales: {
-      x: {range: ({data: [times]}) => [Math.min(times[0], times.at(-1) - shortest), times.at(-1)]},
-      y: {range: (_, low, high) => [0, Math.max(10, high * 1.1)]},
-    },
-    series: [{}, {stroke: color('--accent'), fill: color('--accent-weak'), width: 1.5, points: {show: false}}],
+    scales: {x: {range: (_, first, last) => [last - day, last]}, y: fromZero, waiting: fromZero},
+    series: [
+      {},
+      {scale: 'waiting', stroke: color('--waiting'), fill: color('--waiting'), points},
+      {stroke: color('--accent'), width: 2, points},
+      {stroke: color('--text'), width: 1.5, dash: [5, 4], points},
+    ],
     axes: [
       {...axis, size: 24, values: (_, times) => times.map(t => human.clock(t * 1000, false))},
-      {...axis, size: labelWidth, incrs, values: (_, records) => records.map(human.count)},
+      {...axis, size: labelWidth, incrs, values: (_, rates) => rates.map(r => `${human.count(r)}/s`)},
+      {...axis, size: labelWidth, incrs, scale: 'waiting', side: 1, grid: {show: false}, values: ({data}, counts) => counts.map(n => data[1].at(-1) === null ? '' : human.count(n))},
     ],
-    hooks: {setCursor: [onPoint]},
-  }, data, box)
+    hooks: {setCursor: [({data}) => data[0].length && caption(figure)]},
+  }, [[], [], [], []], box)
   new ResizeObserver(() => chart.setSize({width: box.clientWidth, height})).observe(box)
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => chart.redraw())
   return chart

@@ -1,50 +1,49 @@
-// What is wrong and what to do, with the names of the gateways.
+// What is wrong and what to do: a box for each cause. Notes are at the end of the page.
 
-import {field, fill, list, setProse, setText, showText} from './dom.js'
+import {field, fill, list, setProse, setText} from './dom.js'
 import * as human from './human.js'
 
-const namesMax = 5 // gateways that a problem names at first
+const copiedTime = 2000 // milliseconds for which the button says that it has copied
 
-const expanded = new Set() // codes of the problems that name all their gateways
-
-let announced // texts of the problems that assistive technology has read out
+const notes = document.getElementById('notes')
 
 export function showProblems(view) {
-  list(document.getElementById('problems'), view.problems, p => p.code, 'problem', (item, problem) => {
-    item.dataset.severity = problem.severity
-    setText(field(item, 'title'), problem.title)
-    setProse(field(item, 'advice'), problem.advice)
-    showAffected(item, problem, view)
-  })
-  announce(view.problems)
+  const isNote = p => p.severity === 'info'
+  list(document.getElementById('problems'), view.problems.filter(p => !isNote(p)), p => p.code, 'problem', showProblem)
+  list(notes.querySelector('ul'), view.problems.filter(isNote), p => p.code, 'problem', showProblem)
+  const count = view.problems.filter(isNote).length
+  setText(notes.querySelector('summary'), human.plural(count, 'note'))
+  notes.hidden = !count
 }
 
-function showAffected(item, problem, view) {
-  const all = problem.gateways, shown = expanded.has(problem.code) ? all : all.slice(0, namesMax)
-  list(item.querySelector('ul'), shown, g => `${g.site}/${g.name}`, 'affected', (line, g) => {
-    const link = field(line, 'gateway')
-    setText(link, view.site || !g.name ? g.name : `${g.site}/${g.name}`)
-    if (view.gateway && g.name) link.href = gatewayLink(g.name)
-    fill(line, {since: g.since ? `for ${human.since(g.since)}` : '', detail: g.detail})
-  })
-  const more = item.querySelector('.more')
-  showText(more, all.length > shown.length && `and ${human.plural(all.length - shown.length, 'more gateway')}`)
-  more.onclick = () => {
-    expanded.add(problem.code)
-    showAffected(item, problem, view)
+function showProblem(item, problem) {
+  item.dataset.severity = problem.severity
+  fill(item, {headline: problem.headline, age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
+  list(item.querySelector('.consequences'), problem.consequences ?? [], c => c.code, 'line', (line, c) => setProse(line, consequenceText(c)))
+  const facts = item.querySelector('.facts'), [first, ...more] = problem.facts
+  facts.hidden = !first
+  setProse(facts.firstElementChild, first ?? '')
+  list(facts.lastElementChild, more, (_, i) => i, 'line', setProse)
+  setProse(field(item, 'advice'), problem.advice)
+  const command = field(item, 'command')
+  setText(command, problem.command)
+  command.parentElement.hidden = !problem.command
+  command.nextElementSibling.onclick = event => copy(command, event.target)
+}
+
+// consequenceText has the cure only for an error. Otherwise that of the cause is enough.
+function consequenceText({headline, facts, severity, advice}) {
+  return `${headline}${facts.length ? ': ' : ''}${facts.join('; ')}. ${severity === 'error' ? advice : ''}`
+}
+
+// copy puts a command on the clipboard. Browsers allow that only with HTTPS, or at localhost. Elsewhere it selects the command.
+async function copy(command, button) {
+  try {
+    await navigator.clipboard.writeText(command.textContent)
+    setText(button, 'Copied')
+  } catch {
+    getSelection().selectAllChildren(command)
+    setText(button, 'Selected')
   }
-}
-
-// gatewayLink returns the address of a gateway's details on this page.
-export function gatewayLink(name) {
-  return `#${new URLSearchParams({gateway: name})}`
-}
-
-// announce reads out new problems, but not their details, which change all the time.
-function announce(problems) {
-  const texts = problems.map(p => [p.title, ...p.gateways.map(g => g.name).slice(0, namesMax)].join(', '))
-  const fresh = texts.filter(t => !announced?.includes(t))
-  if (announced && fresh.length) setText(document.getElementById('news'), fresh.join('. '))
-  if (announced?.length && !texts.length) setText(document.getElementById('news'), 'All problems are solved.')
-  announced = texts
+  setTimeout(() => setText(button, 'Copy'), copiedTime)
 }

@@ -36,19 +36,20 @@ async function request(path, options) {
 // A request takes at most this part of the time, so that a slow connection is not kept busy.
 const busyShare = 1 / 4
 
-// repeat runs a task now and again, the next time interval milliseconds after its end. A hidden page
-// waits. The returned function runs the task at once.
-export function repeat(interval, task) {
+// repeat runs a task now and again, the next time interval milliseconds after its end. A hidden page waits for hiddenInterval,
+// or until it is shown. The returned function runs the task at once.
+export function repeat(interval, task, hiddenInterval) {
   let timer, isRunning = false, isDue = false
   async function run() {
     clearTimeout(timer)
     isDue = isRunning
-    if (isRunning || document.hidden) return
+    if (isRunning || document.hidden && !hiddenInterval) return
     isRunning = true
     const began = performance.now()
     await task()
     isRunning = false
-    timer = setTimeout(run, isDue ? 0 : Math.max(interval, (performance.now() - began) / busyShare))
+    const pause = Math.max(document.hidden && hiddenInterval || interval, (performance.now() - began) / busyShare)
+    timer = setTimeout(run, isDue ? 0 : pause)
   }
   document.addEventListener('visibilitychange', run)
   run()

@@ -1,0 +1,71 @@
+package fleet
+
+import (
+	"slices"
+	"time"
+
+	"cistern/agent/status"
+)
+
+// Members returns the gateways of a site with their states from gossip, which knows more than their reports. A member that is alive
+// and not in reported is silent. isFormed means that members without an ID were removed, or have not joined yet.
+func Members(site string, members []status.Member, isFormed bool, reported []Gateway) (all []Gateway) {
+	for _, m := range members {
+		g := Gateway{Site: site, Name: m.Name, State: Silent, SeenSeconds: -1}
+		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
+			g = reported[i]
+		} else if m.ID == 0 && !m.Self && isFormed {
+			continue
+		}
+		switch {
+		case m.State == status.MemberLeft:
+			g.State, g.Report = Left, withoutBacklog(g.Report)
+		case m.IsDead():
+			g.State = Dead
+		case g.State != Alive:
+			g.State = Silent
+		}
+		if (g.State == Left || m.State == status.MemberDead) && !m.Since.IsZero() {
+			g.SeenSeconds = time.Since(m.Since).Seconds()
+		}
+		all = append(all, g)
+	}
+	return all
+}
+
+// withoutBacklog returns a copy of the report of a gateway that has stopped. Others lead its partitions now.
+func withoutBacklog(r *status.Report) *status.Report {
+	if r == nil {
+		return nil
+	}
+	left := *r
+	left.Backlog, left.Streams = status.Backlog{OldestSeconds: -1}, nil
+	return &left
+}
+
+// SiteView returns the view of a site from the documents of its gateways. own is that of the gateway that knows the members.
+func SiteView(own *status.Document, others []*status.Document) View {
+	return viewOf(own, others, func(*status.Member) bool { return true })
+}
+
+// OwnSummary returns the verdict of one gateway's document. It knows only those other gateways that are away.
+func OwnSummary(d *status.Document) status.Summary {
+	return viewOf(d, nil, func(m *status.Member) bool { return m.IsDead() || m.State == status.MemberLeft }).Summary
+}
+
+func viewOf(own *status.Document, others []*status.Document, isShown func(*status.Member) bool) View {
+	site := own.Gateway.Site
+	var all []Gateway
+	for _, d := range append(others, own) {
+		r := status.NewReport(d, time.Minute)
+		r.Warnings, r.MoreWarnings = d.Health, 0
+		all = append(all, Gateway{Site: site, Name: d.Gateway.Name, State: Alive, Report: r})
+	}
+	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // the members of a removed gateway are out of date
+		members := slices.DeleteFunc(slices.Clone(s.Members), func(m status.Member) bool { return !m.Self && !isShown(&m) })
+		all = Members(site, members, s.Formed, all)
+	}
+	v := NewView(time.Now(), site, all)
+	v.Gateway = own.Gateway.Name
+	return v
+}

@@ -1,0 +1,304 @@
+package fleet
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/human"
+	"cistern/gossip/metadata"
+)
+
+// scope has the gateways that a text speaks about.
+type scope struct {
+	now      time.Time
+	isSite   bool // they are of one site, which needs no name
+	gateways []Gateway
+	sums     Sums
+}
+
+const (
+	// causeMax is the length up to which the verdict names two problems.
+	causeMax = 64
+	// waitingMin is the age in seconds from which on the verdict counts waiting messages. Younger ones come and go all the time.
+	waitingMin = 60
+)
+
+// verdict returns the worst problem, and what the problems mean for messages. They are sorted.
+func (s scope) verdict(problems []Problem) status.Summary {
+	n := 0
+	for n < len(problems) && problems[n].Severity != status.Info {
+		n++
+	}
+	switch {
+	case len(s.gateways) == 0 && n == 0:
+		return status.Summary{Text: "No gateway has reported yet.", Severity: status.Warn}
+	case n == 0 && s.sums.Alive == 0:
+		return status.Summary{Text: "All gateways are stopped.", Severity: status.Warn}
+	case n == 0:
+		return status.Summary{Text: "All is well. " + s.progress(), IsWell: true}
+	}
+	cause := s.headline(&problems[0], capital)
+	if n > 1 {
+		second := ", and " + s.headline(&problems[1], asItIs)
+		if n > 2 || len(cause+second) > causeMax {
+			second = ", and " + human.Plural(n-1, "more problem")
+		}
+		cause += second
+	}
+	return status.Summary{Text: cause + ". " + s.effect(problems), Severity: problems[0].Severity}
+}
+
+// progress describes the messages of gateways without a problem.
+func (s scope) progress() string {
+	switch b := s.sums.Backlog; {
+	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != drain.UplinkNone }):
+		return "Messages are safe here, but no centre is configured."
+	case b.Records == 1 && b.OldestSeconds >= waitingMin:
+		return "1 message is waiting."
+	case b.Records > 0 && b.OldestSeconds >= waitingMin:
+		return human.Plural(b.Records, "message") + " are waiting."
+	}
+	return "All messages are safe."
+}
+
+// effect returns the worst that the problems mean for messages. It says that nothing is lost only if all gateways are known.
+func (s scope) effect(problems []Problem) string {
+	isAway := s.sums.Alive < s.sums.Gateways
+	switch {
+	case hasAny(problems, status.LossCodes):
+		return "Messages were lost."
+	case hasAny(problems, status.RiskCodes):
+		return "Messages may be lost."
+	case hasAny(problems, status.RefusalCodes):
+		return "New messages are refused."
+	case hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
+		return "The state is not fully known."
+	case hasAny(problems, status.OutOfReachCodes), isAway && (s.sums.Alive == 0 || s.any((*Gateway).hasOutOfReach)):
+		return "Some messages are out of reach."
+	case hasAny(problems, status.IntakeCodes):
+		return "Stored messages are safe."
+	}
+	return "Nothing is lost."
+}
+
+func (s scope) any(holds func(*Gateway) bool) bool {
+	for i := range s.gateways {
+		if holds(&s.gateways[i]) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasUnlisted reports whether the gateway's report may have left out a loss.
+func (g *Gateway) hasUnlisted() bool {
+	r := g.Report
+	return r != nil && r.MoreWarnings > 0 && len(r.Warnings) > 0 && r.Warnings[len(r.Warnings)-1].Code.Rank() < status.RecordsDropped.Rank()
+}
+
+// hasOutOfReach reports whether the gateway is away with records that no other one has, or knows of such records.
+func (g *Gateway) hasOutOfReach() bool {
+	if g.State == Alive {
+		return g.Report != nil && g.Report.Leaderless > 0
+	}
+	return g.warns(status.RecordsParked)
+}
+
+// predicates replace the titles of the problems whose subject is a gateway: for one gateway, and for several.
+var predicates = map[status.Code][2]string{
+	status.GatewayDead:  {" is down", " are down"},
+	stoppedGateway.Code: {" is stopped", " are stopped"},
+	silentGateway.Code:  {" does not report", " do not report"},
+}
+
+// headline returns the title of a problem with its subject and its place. begin is applied to a title, but not to a name.
+func (s scope) headline(p *Problem, begin func(string) string) string {
+	first, n := &p.Gateways[0], len(p.Gateways)
+	place := ""
+	if sites := countSites(p.Gateways); !s.isSite && sites > 1 {
+		place = " (" + human.Plural(sites, "site") + ")"
+	} else if !s.isSite && first.Site != "" {
+		place = " (" + first.Site + ")"
+	}
+	predicate, isOfState := predicates[p.Code]
+	switch {
+	case isOfState && n == 1:
+		return first.Name + predicate[0] + place
+	case isOfState:
+		return scope{isSite: countSites(p.Gateways) == 1}.subject(p.Gateways) + predicate[1] + place
+	case p.Code == status.DevicesRefused && first.device != "" && p.hasOneDevice():
+		return first.device + " is refused" + place
+	case s.isNamed(p):
+		place = " (" + s.subject(p.Gateways) + ")"
+	}
+	return begin(p.Title) + place
+}
+
+// isNamed reports whether the headline of a problem on a site names its gateways. It does not if all have the problem, or merely
+// notice it.
+func (s scope) isNamed(p *Problem) bool {
+	_, isOfState := predicates[p.Code]
+	return s.isSite && p.Gateways[0].Name != "" && (isOfState || isOfGateway(p.Code) && len(p.Gateways) < s.sums.Alive)
+}
+
+// subject returns the names of one or two gateways of a site, or else the number of gateways.
+func (s scope) subject(all []Affected) string {
+	if len(all) > 2 || !s.isSite {
+		return human.Plural(len(all), "gateway")
+	}
+	if len(all) == 2 {
+		return all[0].Name + " and " + all[1].Name
+	}
+	return all[0].Name
+}
+
+func (p *Problem) hasOneDevice() bool {
+	first := &p.Gateways[0]
+	return !slices.ContainsFunc(p.Gateways, func(a Affected) bool { return a.device != first.device || a.user != first.user })
+}
+
+// countSites returns the number of sites of sorted gateways.
+func countSites(all []Affected) (n int) {
+	for i := range all {
+		if i == 0 || all[i].Site != all[i-1].Site {
+			n++
+		}
+	}
+	return n
+}
+
+func capital(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
+
+func asItIs(s string) string { return s }
+
+// lastCommand matches the end of an advice that is a command.
+var lastCommand = regexp.MustCompile(": `([^`]+)`\\.$")
+
+// plainName matches the names that can stand in a command line. Devices and reports may have any others.
+var plainName = regexp.MustCompile(`^\w[\w.@-]*$`)
+
+// describe sets the texts of a problem and its consequences.
+func (s scope) describe(p *Problem) {
+	p.Headline, p.Seconds, p.Facts = s.headline(p, capital), s.age(p), s.facts(p, true)
+	for i := range p.Consequences {
+		c := &p.Consequences[i]
+		c.Headline, c.Seconds, c.Facts = capital(c.Title), s.age(c), s.facts(c, false)
+	}
+	m := lastCommand.FindStringSubmatch(p.Advice)
+	if m == nil {
+		return
+	}
+	p.Advice = strings.TrimSuffix(p.Advice, m[0]) + ":"
+	var names []string
+	if countSites(p.Gateways) == 1 {
+		for _, a := range p.Gateways {
+			names = append(names, a.Name)
+		}
+	}
+	values := map[string][]string{"NAMES": names}
+	if len(names) == 1 {
+		values["NAME"] = names
+	}
+	if p.hasOneDevice() {
+		values["USER"] = []string{p.Gateways[0].user}
+	}
+	p.Command = fillIn(m[1], values)
+}
+
+// age returns Problem.Seconds.
+func (s scope) age(p *Problem) float64 {
+	seconds := -1.0
+	for _, a := range p.Gateways {
+		if !a.Since.IsZero() {
+			seconds = max(seconds, 0, s.now.Sub(a.Since).Seconds())
+		}
+	}
+	return seconds
+}
+
+// fillIn replaces the words of a command by their values, if these are plain names.
+func fillIn(command string, values map[string][]string) string {
+	words := strings.Fields(command)
+	for i, word := range words {
+		if v := values[word]; len(v) > 0 && !slices.ContainsFunc(v, func(name string) bool { return !plainName.MatchString(name) }) {
+			words[i] = strings.Join(v, " ")
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+const (
+	factsMax = 4 // lines of a problem
+	namesMax = 3 // gateways that a line names
+)
+
+// facts returns the details of a problem. Gateways of a site with the same detail share a line.
+func (s scope) facts(p *Problem, isCause bool) []string {
+	var groups [][]Affected
+	more := 0
+	for _, a := range p.Gateways {
+		switch i := slices.IndexFunc(groups, func(g []Affected) bool { return g[0].Site == a.Site && g[0].Detail == a.Detail }); {
+		case i >= 0:
+			groups[i] = append(groups[i], a)
+		case len(groups) < factsMax:
+			groups = append(groups, []Affected{a})
+		default:
+			more++
+		}
+	}
+	lines := []string{}
+	for _, g := range groups {
+		isSaid := s.isNamed(p) && len(p.Gateways) == 1 // by the headline
+		if !isCause {
+			isSaid = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
+		}
+		var parts []string
+		if !isSaid && g[0].Name != "" && (!s.isSite || len(s.gateways) > 1) {
+			parts = append(parts, s.names(g))
+		}
+		if g[0].Detail != "" {
+			parts = append(parts, plainTables(g[0].Detail))
+		}
+		if len(parts) > 0 {
+			lines = append(lines, strings.Join(parts, ": "))
+		}
+	}
+	if more > 0 {
+		lines = append(lines, "and "+human.Plural(more, "more gateway"))
+	}
+	return lines
+}
+
+// names returns the names of gateways of one site, with the site if the scope has several.
+func (s scope) names(all []Affected) string {
+	var names []string
+	for _, a := range all[:min(len(all), namesMax)] {
+		names = append(names, a.Name)
+	}
+	text := strings.Join(names, ", ")
+	if len(all) > namesMax {
+		text += fmt.Sprintf(" and %d more", len(all)-namesMax)
+	}
+	if !s.isSite {
+		return all[0].Site + "/" + text
+	}
+	return text
+}
+
+// tableName matches the name of a table's partition.
+var tableName = regexp.MustCompile(regexp.QuoteMeta(metadata.TablePrefix) + `([\w-]+)(/0)?`)
+
+// tableContents has the contents of the tables whose names do not say them.
+var tableContents = strings.NewReplacer("retained", "retained messages", "publishers", "QoS 2 states", "shares", "shared subscriptions", "offsets", "consumer offsets")
+
+// plainTables replaces the names of tables in a text by their contents.
+func plainTables(text string) string {
+	return tableName.ReplaceAllStringFunc(text, func(name string) string {
+		return "the " + tableContents.Replace(tableName.FindStringSubmatch(name)[1])
+	})
+}

@@ -1,0 +1,223 @@
+package fleet
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+)
+
+func warnings(codes ...status.Code) (all []status.ActiveWarning) {
+	for _, c := range codes {
+		all = append(all, status.ActiveWarning{Warning: c.Warning()})
+	}
+	return all
+}
+
+// site is the gateways g1, g2 and g3 of a test.
+type site []Gateway
+
+func newTestSite(name string) (s site) {
+	for _, gateway := range []string{"g1", "g2", "g3"} {
+		r := report(name, gateway, 0)
+		r.Uplink, r.Centre, r.Devices = drain.UplinkUp, "kafka", 2
+		s = append(s, Gateway{Site: name, Name: gateway, State: Alive, Report: r})
+	}
+	return s
+}
+
+// warn adds a warning to gateways, by their numbers.
+func (s site) warn(c status.Code, subject status.Subject, numbers ...int) {
+	for _, n := range numbers {
+		r := s[n-1].Report
+		r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: c.Warning(), Subject: subject})
+	}
+}
+
+var own status.Subject
+
+func about(gateways ...string) status.Subject { return status.Subject{About: gateways} }
+
+func (s site) kill() {
+	s[2].State = Dead
+	s.warn(status.GatewayDead, own, 1, 2)
+	s.warn(status.UnderReplicated, about("g3"), 1, 2)
+}
+
+func (s site) refuse(user string) {
+	s.warn(status.DevicesRefused, status.Subject{Device: "valve-3", User: user}, 2)
+}
+
+func (s site) cut() {
+	for _, g := range s {
+		g.Report.Uplink = drain.UplinkDown
+	}
+	s.warn(status.UplinkDown, own, 1, 2, 3)
+}
+
+// sketch returns what a view marks: its boxes with their consequences and commands, its gateways, and the stages of its way.
+func sketch(v *View) string {
+	var all []string
+	for _, p := range v.Problems {
+		text := fmt.Sprint(p.Severity, " ", p.Code)
+		for _, c := range p.Consequences {
+			text += " +" + string(c.Code)
+		}
+		if p.Command != "" {
+			text += " $ " + p.Command
+		}
+		all = append(all, text)
+	}
+	for _, g := range v.Gateways {
+		if g.Severity != "" {
+			all = append(all, fmt.Sprint(g.Name, " ", g.Severity))
+		}
+	}
+	way := ""
+	for _, s := range []Stage{v.Way.Devices, v.Way.In, v.Way.Gateways, v.Way.Out, v.Way.Centre} {
+		way += map[status.Severity]string{"": ".", status.Info: "-", status.Warn: "!", status.Failing: "x"}[s.Severity]
+	}
+	return strings.Join(append(all, way), "; ")
+}
+
+func TestVerdict(t *testing.T) {
+	const dead = "warning GATEWAY_DEAD +UNDER_REPLICATED $ cistern site remove g3; "
+	for name, test := range map[string]struct {
+		change          func(site)
+		verdict, sketch string
+	}{
+		"healthy": {func(site) {}, "All is well. All messages are safe.", "....."},
+		"a note":  {func(s site) { s.warn(status.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
+		"catching up": {func(s site) { s[0].Report.Backlog = status.Backlog{Records: 3600, OldestSeconds: 61} },
+			"All is well. 3,600 messages are waiting.", "....."},
+		"no centre": {func(s site) {
+			for _, g := range s {
+				g.Report.Uplink = drain.UplinkNone
+			}
+		}, "All is well. Messages are safe here, but no centre is configured.", "...--"},
+		"dead": {site.kill, "g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
+		"dead, and another one lags": {func(s site) { s.kill(); s.warn(status.UnderReplicated, about("g2"), 1) },
+			"g3 is down, and replicas are out of sync (g2). Nothing is lost.", dead + "warning UNDER_REPLICATED; g2 warning; g3 warning; ..!.."},
+		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(status.UnderReplicated, own, 1, 2) },
+			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
+		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
+		"dead with parked records":   {func(s site) { s.kill(); s.warn(status.RecordsParked, own, 3) }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
+		"dead after a loss": {func(s site) { s.kill(); s.warn(status.RecordsLost, own, 3) },
+			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST; g3 warning; ..!.."},
+		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(status.SiteNoQuorum, own, 1) },
+			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site remove g2 g3; g2 error; g3 error; ..x.."},
+		"stopped": {func(s site) { s[2].State = Left; s.warn(status.UnderReplicated, about("g3"), 1, 2) },
+			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED $ cistern site remove g3; g3 warning; ..!.."},
+		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
+		"refused": {func(s site) { s.refuse("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
+		"refused, with a script for a name": {func(s site) { s.refuse("$(reboot)") },
+			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
+		"dead and refused": {func(s site) { s.kill(); s.refuse("--file") },
+			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REFUSED $ cistern user add USER; g3 warning; !.!.."},
+		"uplink": {func(s site) { s.cut(); s.warn(status.DiskNearlyFull, own, 1) },
+			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
+		"full": {func(s site) { s.warn(status.DiskFullRefusing, own, 2); s.warn(status.MessagesUnconfirmed, own, 1, 2) },
+			"The card is full (g2). New messages are refused.", "error DISK_FULL_REFUSING +MESSAGES_UNCONFIRMED; g2 error; .xx.."},
+		"a neighbour's slow card": {func(s site) { s.warn(status.CardSlow, about("g2"), 1, 2, 3) },
+			"A card needs seconds for a flush (g2). Nothing is lost.", "warning CARD_SLOW; g2 warning; ..!.."},
+		"a report that is cut short": {func(s site) { s.warn(status.CardFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
+			"The card is worn out or refuses writes. The state is not fully known.", "warning CARD_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
+	} {
+		s := newTestSite("a")
+		test.change(s)
+		v := NewView(start, "a", s)
+		if got := sketch(&v); v.Summary.Text != test.verdict || got != test.sketch || v.Sites[0].Summary != v.Summary {
+			t.Errorf("%s:\n got %q, %q\nwant %q, %q", name, v.Summary.Text, got, test.verdict, test.sketch)
+		}
+	}
+}
+
+// TestEachWarningAtANeighbour: no warning of any gateway leaves the site well, and each makes a short verdict in the severity's colour.
+func TestEachWarningAtANeighbour(t *testing.T) {
+	for _, w := range status.Warnings {
+		if w.Severity == status.Info || w.Code == status.GatewayDead {
+			continue
+		}
+		s := newTestSite("a")
+		s.warn(w.Code, own, 2)
+		v := NewView(start, "a", s)
+		p := v.Problems[0]
+		if v.Summary.IsWell || v.Summary.Severity != w.Severity || len(v.Summary.Text) > 90 || !strings.Contains(fmt.Sprint(p.Headline, p.Facts), "g2") {
+			t.Errorf("%s: got %+v, with the facts %q", w.Code, v.Summary, p.Facts)
+		}
+	}
+}
+
+// A cause at one site explains nothing at another one.
+func TestCausesStayAtTheirSite(t *testing.T) {
+	a, b := newTestSite("a"), newTestSite("b")
+	a.kill()
+	b.warn(status.UnderReplicated, about("g3"), 1, 2, 3)
+	v := NewView(start, "", slices.Concat(a, b, newTestSite("0")))
+	var got []string
+	for _, s := range v.Sites {
+		got = append(got, s.Name+": "+s.Summary.Text)
+	}
+	want := []string{"a: g3 is down. Nothing is lost.", "b: Replicas are out of sync (g3). Nothing is lost.", "0: All is well. All messages are safe."}
+	if !slices.Equal(got, want) || v.Summary.Text != "g3 is down (a), and replicas are out of sync (b). Nothing is lost." {
+		t.Errorf("got %q, with the sites %q", v.Summary.Text, got)
+	}
+}
+
+func TestFacts(t *testing.T) {
+	s := newTestSite("a")
+	for i, detail := range []string{"cistern.table.retained/0, mqtt/1", "cistern.table.retained/0, mqtt/1", "cistern.table.users/0"} {
+		r := s[i].Report
+		r.Time = time.Unix(0, 0) // a wrong clock
+		r.Warnings = []status.ActiveWarning{{Warning: status.PartitionLeaderless.Warning(), Since: r.Time.Add(-time.Duration(i) * time.Hour), Detail: detail}}
+	}
+	p := NewView(start, "a", s).Problems[0]
+	if want := []string{"g1, g2: the retained messages, mqtt/1", "g3: the users"}; !slices.Equal(p.Facts, want) || p.Seconds != 7200 {
+		t.Errorf("got %q for %g s, want %q for two hours", p.Facts, p.Seconds, want)
+	}
+}
+
+// Anybody who may write reports can forge their words. They are never shown as the verdict or the advice of this program.
+func TestForgedWords(t *testing.T) {
+	for _, code := range []status.Code{status.CardWorn, "UNKNOWN"} {
+		s := newTestSite("a")
+		s[0].Report.Warnings = []status.ActiveWarning{{Warning: status.Warning{Code: code, Title: "evil", Advice: "Run: `evil`."}}}
+		v := NewView(start, "a", s)
+		if p := v.Problems[0]; v.Summary.IsWell || strings.Contains(v.Summary.Text+p.Headline+p.Advice+p.Command, "evil") {
+			t.Errorf("got %+v, %+v", v.Summary, p)
+		}
+	}
+}
+
+func TestEmptySeconds(t *testing.T) {
+	gateway := func(name, state, uplink string, codes ...status.Code) Gateway {
+		r := report("a", name, 100)
+		r.Uplink, r.Rates = uplink, status.Rates{Received: 5, Drained: 10}
+		for _, c := range codes {
+			r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: c.Warning()})
+		}
+		return Gateway{Site: "a", Name: name, State: state, Report: r}
+	}
+	up := gateway("g", Alive, drain.UplinkUp)
+	for name, test := range map[string]struct {
+		other                Gateway
+		seconds, siteSeconds float64
+		received             float64 // of the site
+	}{
+		"up":          {gateway("h", Alive, drain.UplinkUp), 10, 10, 10},
+		"uplink down": {gateway("h", Alive, drain.UplinkDown, status.UplinkDown), -1, 20, 10},
+		"paused":      {gateway("h", Alive, drain.UplinkUp, status.DrainPaused), -1, -1, 10},
+		"stopped":     {gateway("h", Alive, drain.UplinkUp, status.DrainStopped), -1, -1, 10},
+		"silent":      {gateway("h", Silent, drain.UplinkUp), -1, 20, 5},
+		"dead":        {gateway("h", Dead, drain.UplinkUp), -1, 10, 5},
+	} {
+		v := NewView(start, "a", []Gateway{up, test.other})
+		if s := v.Sites[0]; v.Gateways[1].EmptySeconds != test.seconds || s.EmptySeconds != test.siteSeconds || s.Rates.Received != test.received {
+			t.Errorf("%s: got %g seconds, and the site %+v; want %+v", name, v.Gateways[1].EmptySeconds, s, test)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/human"
+)
+
+// Way is the way of the messages from the devices to the centre, for people.
+type Way struct {
+	Devices  Stage `json:"devices"`
+	In       Stage `json:"in"`
+	Gateways Stage `json:"gateways"`
+	Out      Stage `json:"out"`
+	Centre   Stage `json:"centre"`
+}
+
+// Stage is a station or a link of a Way.
+type Stage struct {
+	Text     string          `json:"text"`               // such as "7 devices", or the rate of a link
+	Note     string          `json:"note,omitempty"`     // of a station
+	Severity status.Severity `json:"severity,omitempty"` // of its worst problem; Info if it is not in use; "" if it works
+}
+
+var centreNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
+
+func (s scope) way(problems []Problem) Way {
+	sums := &s.sums
+	w := Way{
+		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, status.IntakeCodes)},
+		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, status.RefusalCodes)},
+		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},
+		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, status.UplinkCodes)},
+		Centre:   s.centre(problems),
+	}
+	if w.Devices.Severity != "" {
+		w.Devices.Note = "connected, some refused"
+	}
+	if sums.Alive < sums.Gateways {
+		w.Gateways.Text = fmt.Sprintf("%s of %s", human.Count(sums.Alive), w.Gateways.Text)
+	}
+	for i := range problems {
+		if p := &problems[i]; p.Severity != status.Info && isOfGateway(p.Code) {
+			w.Gateways.Severity = worse(w.Gateways.Severity, p.Severity)
+		}
+	}
+	if w.Centre.Severity != "" { // the rate is a mean, which stays above zero for a while
+		w.Out = Stage{Text: "0/s", Severity: worse(w.Out.Severity, w.Centre.Severity)}
+	}
+	return w
+}
+
+// centre returns the last station. It works if any gateway is connected to it.
+func (s scope) centre(problems []Problem) Stage {
+	kind, isConfigured := "", false
+	for i := range s.gateways {
+		g := &s.gateways[i]
+		if g.Report == nil || g.Report.Uplink == drain.UplinkNone {
+			continue
+		}
+		kind, isConfigured = cmp.Or(centreNames[g.Report.Centre], kind), true
+		if g.State == Alive && g.Report.Uplink == drain.UplinkUp {
+			return Stage{Text: cmp.Or(kind, "Centre"), Note: "connected"}
+		}
+	}
+	if !isConfigured {
+		return Stage{"No centre", "configured", status.Info}
+	}
+	return Stage{cmp.Or(kind, "Centre"), "not connected", cmp.Or(worstOf(problems, status.UplinkCodes), status.Info)}
+}

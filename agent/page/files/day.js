@@ -1,0 +1,52 @@
+// The messages of the last day, and those that are waiting now.
+
+import {field, fill, list, showText} from './dom.js'
+import {get, repeat} from './server.js'
+import * as human from './human.js'
+import {plot} from './plot.js'
+
+const section = document.getElementById('day')
+
+let latest  // the fleet.View that is shown
+let history // the fleet.History of its site
+let update  // asks for that at once
+
+export function showDay(view) {
+  const isOther = latest?.site !== view.site
+  latest = view
+  section.hidden = !view.total.gateways
+  if (!update) update = repeat(60_000, getHistory)
+  else if (isOther) {
+    history = undefined
+    update()
+  }
+  draw()
+
+  const {backlog, empty_seconds: left} = view.total
+  const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= 60) : []
+  showText(field(section, 'progress'), streams.length && left > 0 && `At this rate the ${human.plural(backlog.records, 'waiting message')} are sent in ${human.seconds(left)}.`)
+  list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
+    name, records: human.count(backlog.records), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
+  }))
+}
+
+async function getHistory() {
+  const site = latest.site
+  try {
+    const answer = await get('fleet/history', {site})
+    if (site === latest.site) history = answer
+    draw()
+  } catch {
+    // the page shows already that the server does not answer
+  }
+}
+
+// draw draws the history, with the present as its last point.
+function draw() {
+  if (!history) return
+  const {rates, backlog} = latest.total
+  const now = Math.max(Date.parse(latest.time) / 1000, history.times.at(-1) + 1)
+  plot(section.querySelector('figure'), [
+    [...history.times, now], [...history.records, backlog.records], [...history.in, rates.received], [...history.out, rates.drained],
+  ])
+}
