@@ -34,11 +34,11 @@ func TestWriteMetrics(t *testing.T) {
 			t.Errorf("there is no line %s in\n%s", want, b.String())
 		}
 	}
-	docs, err := os.ReadFile("../../docs/fleet.md")
+	docs, err := os.ReadFile("../../docs/metrics.md")
 	await.NoError(t, err)
 	for _, m := range regexp.MustCompile(`(?m)^# HELP (\w+)`).FindAllStringSubmatch(b.String(), -1) {
 		if !strings.Contains(string(docs), "`"+m[1]+"`") {
-			t.Errorf("docs/fleet.md lacks %s", m[1])
+			t.Errorf("docs/metrics.md lacks %s", m[1])
 		}
 	}
 }

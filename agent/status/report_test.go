@@ -142,7 +142,7 @@ func TestReportIsSmall(t *testing.T) {
 
 // The example in the documentation has the fields of a report, and each field is explained or in the example.
 func TestReportDocs(t *testing.T) {
-	text, err := os.ReadFile("../../docs/fleet.md")
+	text, err := os.ReadFile("REPORT.md")
 	await.NoError(t, err)
 	_, section, _ := strings.Cut(string(text), "\n## The report\n")
 	section, _, _ = strings.Cut(section, "\n## ")

@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestDocumentedRequests: docs/kafka.md lists the requests that the server offers, with their versions.
+// TestDocumentedRequests: REQUESTS.md lists the requests that the server offers, with their versions.
 func TestDocumentedRequests(t *testing.T) {
 	s := New(Config{Listener: Listener{Address: "127.0.0.1:0"}, Image: metadata.NewImage, Self: func() metadata.NodeID { return 1 }, Logger: slog.New(slog.DiscardHandler)})
 	if err := s.Listen(); err != nil {
@@ -44,15 +44,14 @@ func TestDocumentedRequests(t *testing.T) {
 		}
 		offered = append(offered, fmt.Sprintf("| %s | %s |", kmsg.Key(k.ApiKey).Name(), versions))
 	}
-	page, err := os.ReadFile("../../docs/kafka.md")
+	page, err := os.ReadFile("REQUESTS.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(page), "\n## Requests\n")
-	documented := regexp.MustCompile(`(?m)^\| [A-Za-z]+ \| [0-9–]+ \|`).FindAllString(section, -1)
+	documented := regexp.MustCompile(`(?m)^\| [A-Za-z]+ \| [0-9–]+ \|`).FindAllString(string(page), -1)
 	slices.Sort(offered)
 	slices.Sort(documented)
 	if !slices.Equal(offered, documented) {
-		t.Errorf("docs/kafka.md lists\n%s\nthe server offers\n%s", strings.Join(documented, "\n"), strings.Join(offered, "\n"))
+		t.Errorf("REQUESTS.md lists\n%s\nthe server offers\n%s", strings.Join(documented, "\n"), strings.Join(offered, "\n"))
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The broker and the password in the first section of docs/uplink.md.
+// The broker and the password in the first section of docs/centre.md.
 const pageBroker, pagePassword = "kafka.example.com:9093", "PASSWORD"
 
 // secureBroker is a broker with TLS, SCRAM and ACLs. Its plain listener is for the administrator.
@@ -122,7 +122,7 @@ func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig
 func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
 	t.Helper()
 	if !strings.Contains(page, text) {
-		t.Errorf("docs/uplink.md does not have %q", text)
+		t.Errorf("docs/centre.md does not have %q", text)
 	}
 	var last string
 	if !await.Until(func() bool {
@@ -135,12 +135,12 @@ func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
 	}
 }
 
-// The first section of docs/uplink.md works with its configuration and its commands for the administrator. For each usual
+// The first section of docs/centre.md works with its configuration and its commands for the administrator. For each usual
 // mistake, the status has the words in the page's table. (60 s)
 func TestUplinkPage(t *testing.T) {
-	text, err := os.ReadFile("../../docs/uplink.md")
+	text, err := os.ReadFile("../../docs/centre.md")
 	must(t, err)
-	page, _, _ := strings.Cut(string(text), "\n## Choose")
+	page, _, _ := strings.Cut(string(text), "\n## What is promised")
 	uplink := regexp.MustCompile("(?s)```toml\n(.*?)```").FindStringSubmatch(page)[1]
 	s := startSecureBroker(t)
 	s.runScripts(t, page, "kafka-configs.sh")

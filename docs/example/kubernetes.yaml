@@ -1,4 +1,4 @@
-# A site of three gateways: see ../container.md.
+# A site of three gateways: see ../install.md#a-container.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: cistern}

@@ -28,7 +28,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// row is a table row of docs/centre.md: an error code and its effect.
+// row is a table row of ANSWERS.md: an error code and its effect.
 type row struct {
 	line    string
 	codes   []string   // empty for any code
@@ -50,7 +50,7 @@ var sequenceRequests = []kmsg.Key{kmsg.Produce, kmsg.Metadata, kmsg.InitProducer
 // readRows returns the rows about Kafka that TestAnswers tests.
 func readRows(t *testing.T) (rows []row) {
 	t.Helper()
-	document, err := os.ReadFile("../../../docs/centre.md")
+	document, err := os.ReadFile("../ANSWERS.md")
 	await.NoError(t, err)
 	_, document, _ = bytes.Cut(document, []byte("\n## Kafka\n"))
 	document, _, _ = bytes.Cut(document, []byte("\n## "))
@@ -118,7 +118,7 @@ func namesOf(holds func(*kerr.Error) bool) (names []string) {
 }
 
 func TestDocumentedTestsExist(t *testing.T) {
-	document, err := os.ReadFile("../../../docs/centre.md")
+	document, err := os.ReadFile("../ANSWERS.md")
 	await.NoError(t, err)
 	sinks, err := filepath.Glob("../*sink/*_test.go")
 	await.NoError(t, err)
@@ -132,12 +132,12 @@ func TestDocumentedTestsExist(t *testing.T) {
 	}
 	for _, name := range regexp.MustCompile("`(Test[A-Za-z0-9]+)").FindAllSubmatch(document, -1) {
 		if !bytes.Contains(tests, fmt.Appendf(nil, "func %s(", name[1])) {
-			t.Errorf("docs/centre.md names %s, which does not exist", name[1])
+			t.Errorf("ANSWERS.md names %s, which does not exist", name[1])
 		}
 	}
 }
 
-// TestAnswers compares the effect of each error code with docs/centre.md. The centre
+// TestAnswers compares the effect of each error code with ANSWERS.md. The centre
 // returns the code to one type of request for some time. In the end, all records
 // that the centre accepts have arrived once, in order and with their original time.
 func TestAnswers(t *testing.T) {
@@ -147,7 +147,7 @@ func TestAnswers(t *testing.T) {
 		for i, e := range codes() {
 			found := rowsFor(rows, key, e.Message)
 			if len(found) == 0 {
-				t.Errorf("docs/centre.md has no row for %s to %s", e.Message, key.Name())
+				t.Errorf("ANSWERS.md has no row for %s to %s", e.Message, key.Name())
 			}
 			isQuick := !isThorough && (testing.Short() || key != kmsg.Produce)
 			for _, r := range found {
