@@ -112,7 +112,7 @@ libraries: ## build/clients: these libraries, and the example's Telegraf and Kaf
 test-example: ## docs/example with Kafka, Telegraf, PostgreSQL, InfluxDB and Kafka Connect (root, make libraries)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/example
 
-test-nats: ## the recipe of docs/uplink.md for a nats-server as the centre, with a real one
+test-nats: ## the recipe of docs/centre.md for a nats-server as the centre, with a real one
 	cd cross/peers && $(GO) test -count=1 -run TestNATS -v .
 
 UPLOT        = 1.6.32

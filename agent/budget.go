@@ -9,7 +9,7 @@ import (
 )
 
 // The budget "auto" spreads the life of a card over cardYears. Cards don't report their endurance, so these are the figures
-// of a high endurance card: see docs/site-planning.md.
+// of a high endurance card: see docs/limits.md.
 const (
 	cardYears         = 8
 	cardEraseCycles   = 3000

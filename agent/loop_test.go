@@ -206,7 +206,7 @@ func TestBridgeOfSource(t *testing.T) {
 	})
 }
 
-// With retained = "ingest" (docs/external-brokers.md), the retained messages of a Mosquitto are retained at the gateway, also when
+// With retained = "ingest" (docs/devices.md), the retained messages of a Mosquitto are retained at the gateway, also when
 // the source is removed.
 func TestRetainedMessagesComeAlong(t *testing.T) {
 	t.Parallel()

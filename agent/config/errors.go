@@ -72,7 +72,7 @@ const unknownKey = "unknown key"
 
 // removed has the keys and the values that earlier versions had, each with its replacement.
 var removed = map[string]string{
-	"uplink.nats":                   `a nats-server takes records over MQTT: write [uplink.mqtt] with url = "mqtt://HOST:1883", see docs/uplink.md`,
+	"uplink.nats":                   `a nats-server takes records over MQTT: write [uplink.mqtt] with url = "mqtt://HOST:1883", see docs/centre.md`,
 	"uplink.kafka.mode=transaction": `write mode = "sequence", which also stores each record once, and needs the right READ on the topics`,
 }
 

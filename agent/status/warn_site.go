@@ -237,7 +237,7 @@ func (d *Document) slowCards() (all []string) {
 }
 
 // roundTripMax is the longest round trip between gateways with which a site works well, and some margin: see
-// docs/site-planning.md.
+// docs/limits.md.
 const roundTripMax = 600 * time.Millisecond
 
 // warnOfLinks sets and clears the warnings about the network between gateways that are alive.

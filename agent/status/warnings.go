@@ -65,7 +65,7 @@ var (
 	CertificateUnusable = define(mqtt.CertificateUnusable, Failing, "devices can't connect with TLS: a listener's certificate can't be used",
 		"Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once.")
 	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern found a fault in itself: records may be lost, or arrive twice",
-		"Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/support.md. The warning ends with a restart.")
+		"Run `cistern bundle` on each gateway of the site, and send the files with a bug report: docs/monitor.md. The warning ends with a restart.")
 	DataInMemory = define("DATA_IN_MEMORY", Warn, "the data folder is in memory, and a power cut deletes its records",
 		"Put the data folder on a card or disk: mount one there, or change data in [gateway]. On a Raspberry Pi, switch the overlay file system off: `sudo raspi-config nonint disable_overlayfs`, and reboot.")
 	DataInContainer = define("DATA_IN_CONTAINER", Warn, "the data folder is in a container, and is deleted with it",
@@ -97,7 +97,7 @@ var (
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "this gateway's data about the site is out of date",
 		"Correct the reason that is named. Until then this gateway does not count towards the site's majority.")
 	SiteKeyDiffers = define("SITE_KEY_DIFFERS", Warn, "a gateway has another site key",
-		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/security.md.")
+		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/secure.md.")
 	SiteConflict = define("SITE_CONFLICT", Warn, "two sites have the same key",
 		"Move the gateways of one site to the other: stop them, run `cistern site forget` on each, and start them. Or give one site a key of its own.")
 	RecordsStranded = define("RECORDS_STRANDED", Warn, "records of an earlier site have no uplink to the centre",
@@ -125,9 +125,9 @@ var (
 	UnderVoltage = define("UNDER_VOLTAGE", Warn, "the board's supply voltage is too low",
 		"Use a power supply made for this board and a short cable, and unplug USB devices that need much power. A card that is written at low voltage can lose its data.")
 	CardWorn = define("CARD_WORN", Warn, "the card is almost worn out",
-		"Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/site-planning.md shows how long cards last.")
+		"Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/limits.md shows how long cards last.")
 	CardWritesHigh = define("CARD_WRITES_HIGH", Warn, "more is written to the card than its daily budget",
-		"Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/site-planning.md helps to choose daily_write_budget.")
+		"Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/limits.md helps to choose daily_write_budget.")
 	BoardHot = define("BOARD_HOT", Warn, "the board is too hot",
 		"Give it air or a heat sink, or move it out of the sun. A hot board is slower, and its flash ages faster.")
 	BoardPart = define("BOARD_PART", Warn, "a part of the board does not work",
@@ -187,7 +187,7 @@ var (
 	UpdateRolledBack = define("UPDATE_ROLLED_BACK", Warn, "the last update failed and was rolled back",
 		"Correct the reason that is named, and apply the update again or another one. The gateway runs its former version without faults.")
 	WriteBudgetSpent = define("WRITE_BUDGET_SPENT", Info, "confirmations wait for the write budget",
-		"This makes the card last: more records share a commit. For more speed, let devices send several messages at once, or raise daily_write_budget in [storage] (docs/site-planning.md).")
+		"This makes the card last: more records share a commit. For more speed, let devices send several messages at once, or raise daily_write_budget in [storage] (docs/limits.md).")
 	UpdateOnTrial = define("UPDATE_ON_TRIAL", Info, "an update is on trial",
 		"There is nothing to do. The update stays if the gateway is back in its site in time; otherwise the gateway returns to its former version by itself.")
 	SettingsOnTrial = define("SETTINGS_ON_TRIAL", Info, "new settings are on trial",
@@ -205,7 +205,7 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
 		"Check with `timedatectl` that a time service runs. If the time is wrong, records that are still here get their right times when the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no uplink: buffering",
-		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/uplink.md. By default records are kept until they are drained, and new messages are refused when flash is full.")
+		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/centre.md. By default records are kept until they are drained, and new messages are refused when flash is full.")
 	ReportsRefused = define("REPORTS_REFUSED", Info, "the centre does not take the reports of this gateway's state",
 		"Allow them as shown, so that `cistern fleet` has this gateway; or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimesNotKept = define("TIMES_NOT_KEPT", Info, "a topic at the centre does not keep the timestamps of all records",

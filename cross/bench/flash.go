@@ -105,7 +105,7 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 	return err
 }
 
-// planning measures how many bytes a gateway writes in a day, for docs/site-planning.md.
+// planning measures how many bytes a gateway writes in a day, for docs/limits.md.
 func planning(ctx context.Context, p *plan, disk *rig.Disk) error {
 	const size, pace = 256, 2 // bytes of a message; seconds between two of a device, more than all windows
 	t := newTable(p.out, "GB that a gateway writes in a day", "Counted by a loop device with ext4. One partition, JSON of 256 bytes.",

@@ -1,5 +1,5 @@
 // Command bench measures the speed of the journal (segstore) and of the drain, and prints the
-// tables of docs/performance.md.
+// tables of README.md.
 //
 // It compares the journal with a baseline on the same device. The baseline, "ring", is the
 // simplest durable journal: a preallocated file, with one write and one fdatasync

@@ -182,7 +182,7 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 		addIf(isRefused && stored[r] == 0, "refused, and not stored")
 		addIf(!isRefused && stored[r] == 0, "missing")
 		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "confirmed, but missing")
-		mayBeTwice := fault == "paused" && n < readingsBefore // the paused gateway stores it when it continues, see docs/devices.md
+		mayBeTwice := fault == "paused" && n < readingsBefore // the paused gateway stores it when it continues, see docs/mqtt.md
 		addIf(isQoS2 && stored[r] > 1 && !mayBeTwice, "stored twice")
 		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")
 		addIf(isQoS2 && stored[r] == 1 && c.count("got", r) > 1, "received twice")

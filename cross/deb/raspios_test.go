@@ -66,7 +66,7 @@ const (
 	deskAddress = "10.7.0.1"
 )
 
-// newDesk makes the folder of a site, as docs/install-pi.md does. The user press-7 gets the password "secret".
+// newDesk makes the folder of a site, as docs/install.md does. The user press-7 gets the password "secret".
 func newDesk(t *testing.T, gateways int, deb string) *desk {
 	t.Helper()
 	d := &desk{t, filepath.Join(t.TempDir(), siteFolder), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}

@@ -34,7 +34,7 @@ func ageSetting() string {
 	return "message.timestamp.before.max.ms"
 }
 
-// The drain handles error codes of a real broker as described in docs/centre.md.
+// The drain handles error codes of a real broker as described in bridge/drain/ANSWERS.md.
 func TestErrorCodesAreHandled(t *testing.T) {
 	b := sharedBroker(t)
 	for code, setting := range map[string][2]string{

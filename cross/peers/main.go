@@ -1,5 +1,5 @@
 // Command peers compares Cistern with other MQTT servers under the same load. The gateway has its default
-// configuration, and each cell takes a minute. The output is the Markdown tables of docs/performance.md, and
+// configuration, and each cell takes a minute. The output is the Markdown tables of cross/bench/README.md, and
 // a last line with all cells in which Cistern was behind. Begin with table.go.
 //
 // A PUBACK does not mean the same on all servers. Cistern and NATS have synced the message to flash. Mosquitto

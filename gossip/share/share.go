@@ -1,6 +1,6 @@
 // Package share decides which client gives way when something that all clients use is at its limit: connections,
 // memory, entries of a table, flash. [Limit] is the main type. [Pool] is for things that clients wait for, and [Flash] for
-// records, which can't be taken back. docs/limits.md lists all limits.
+// records, which can't be taken back. docs/limits.md lists the limits that users meet.
 //
 // Each use is a [Claim] of a [Holder]. Below the limit nobody is counted. At the limit the holder with the most gives way:
 // its new claim is refused, or some of its claims end. All other holders notice nothing.

@@ -5,7 +5,7 @@
 //
 // Begin with [Sink]: Open returns a sender for a partition, and Run keeps the uplink. [ModeAuto] chooses
 // sequence or at_least_once from the requests that the brokers support. DESIGN.md compares the modes.
-// docs/centre.md has the effect of each error code of Kafka.
+// bridge/drain/ANSWERS.md has the effect of each error code of Kafka.
 //
 // # Sequence mode
 //

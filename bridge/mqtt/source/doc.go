@@ -48,7 +48,7 @@
 //
 // # Settings of the broker
 //
-// The broker can lose messages before the gateway gets them. docs/external-brokers.md has the settings to
+// The broker can lose messages before the gateway gets them. docs/devices.md has the settings to
 // change. If the broker has lost the session, Status.SessionsLost counts this.
 //
 // Only one gateway may use a client id: a broker closes the older of two connections with the same one.
