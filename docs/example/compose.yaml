@@ -31,7 +31,7 @@ services:
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@localhost:9093
       KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: "1"
       KAFKA_LOG_DIRS: /var/lib/kafka/data # the default is outside the volume
-      KAFKA_LOG_RETENTION_HOURS: "2160" # 90 days from a reading's own time; the default of 7 would delete an older backlog
+      KAFKA_LOG_RETENTION_HOURS: "2160" # 90 days from a reading's own time; the default of 7 would delete older records of an outage
     volumes: ["kafka:/var/lib/kafka/data"]
     restart: unless-stopped
 
