@@ -32,7 +32,7 @@ func newAgent(t *testing.T, toml string) *Agent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Gateway.MemoryLimit = 0 // it would apply to the whole test
+	c.Internal.MemoryLimit = 0 // it would apply to the whole test
 	c.MQTT.ConnectTime = await.Limit
 	if c.Gateway.Data, err = os.MkdirTemp("", "a"); err != nil {
 		t.Fatal(err)

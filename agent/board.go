@@ -108,6 +108,9 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 	return process.ErrRestart
 }
 
+// watchdogTimeout is the longest timeout of a Raspberry Pi's watchdog.
+const watchdogTimeout = 15 * time.Second
+
 // openWatchdog starts the configured hardware watchdog. It returns nil if none is configured, or if it
 // can't be opened.
 func (a *Agent) openWatchdog() *watchdog.Watchdog {
@@ -115,7 +118,7 @@ func (a *Agent) openWatchdog() *watchdog.Watchdog {
 	if c.Watchdog == "" {
 		return nil
 	}
-	w, err := watchdog.Open(c.Watchdog, c.WatchdogTimeout)
+	w, err := watchdog.Open(c.Watchdog, watchdogTimeout)
 	if err != nil {
 		a.board.SetProblem("watchdog: "+err.Error(), true)
 		return nil

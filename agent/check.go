@@ -49,7 +49,7 @@ func Check(c config.Config) (warnings []string, err error) {
 	if warning := report.ZoneWarning(&c.Uplink); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	warnings = append(warnings, exposedFiles(&c)...)
+	warnings = slices.Concat(warnings, exposedFiles(&c), c.Ignored())
 	if c.MQTT.ACLFile != "" {
 		if problem := access.Open(c.MQTT.ACLFile).Problem(); problem != nil {
 			warnings = append(warnings, problem.Error())
@@ -144,7 +144,7 @@ func (a *Agent) checkStore() (running bool, err error) {
 	if err := a.putStreams(); err != nil {
 		return running, err
 	}
-	least := config.SegmentsMin*a.config.Storage.SegmentBytes - a.store.Stats().TotalBytes
+	least := config.SegmentsMin*a.config.Internal.SegmentBytes - a.store.Stats().TotalBytes
 	free, err := vfs.OS.Free(a.config.Gateway.Data)
 	if err != nil || free >= least {
 		return running, err

@@ -68,7 +68,7 @@ func TestNamesakesAtMQTTCentre(t *testing.T) {
 	centre.wait(centre.client.Subscribe("cistern.status/default/+", 1, func(_ paho.Client, m paho.Message) { topics <- m.Topic() }))
 	ids, seen := map[string]bool{}, map[string]bool{}
 	for range 2 {
-		a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nramp_up = false\nmqtt.url = 'mqtt://%s'", broker))
+		a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'pi'\n[internal]\nramp_up = false\n[uplink]\nmqtt.url = 'mqtt://%s'", broker))
 		a.config.Status.Report = 200 * time.Millisecond
 		run(t, a)
 		observe(t, a.awaitMQTT(t)).publish("x")

@@ -79,7 +79,7 @@ func TestPicturesOnSite(t *testing.T) {
 			o.expect(picture)
 		}
 	}
-	const cure = "g1 has segments of 2.0M: remove segment_bytes"
+	const cure = "g1 has segments of 2.0M: its [storage] needs max_bytes of 48MiB"
 	if err := g.site.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +93,7 @@ func TestPicturesOnSite(t *testing.T) {
 // Each record that ingest takes fits a segment. The smallest segments take those of streams that drain.
 func TestLargestRecordFitsSegment(t *testing.T) {
 	for segment, size := range map[string]int{"2MiB": 1 << 20, "3MiB": 2 << 20, "4MiB": metadata.LargeBatchBytesMax} {
-		a, p := open(t, localStream+"[storage]\nsegment_bytes = '"+segment+"'"), metadata.PartitionID{Stream: "local"}
+		a, p := open(t, localStream+"[internal]\nsegment_bytes = '"+segment+"'"), metadata.PartitionID{Stream: "local"}
 		value := noise(size)
 		a.append(t, p, batch.Record{Value: value[100:]})
 		if err := a.ingest.Append(t.Context(), p, &batch.Record{Value: value}, nil, 0); !errors.Is(err, ingest.ErrTooLarge) {

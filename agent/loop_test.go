@@ -133,7 +133,7 @@ func TestCentreIsAlsoSource(t *testing.T) {
 			if c.hasOtherPort {
 				source = broker
 			}
-			a, address := startReading(t, source, fmt.Sprintf("[uplink]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", uplink))
+			a, address := startReading(t, source, fmt.Sprintf("[internal]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", uplink))
 			centre, device := observe(t, broker), observe(t, address)
 			device.publish("x", "x")
 			centre.publish("open", "x")
@@ -160,7 +160,7 @@ func TestBridgeBringsRecordsBack(t *testing.T) {
 	broker := mosquittotest.Start(t, bridgeTo(address, "topic plant/# out 1\nbridge_protocol_version mqttv50"))
 	broker.Stop(syscall.SIGKILL) // until the gateway listens: a bridge waits for seconds after a failure
 	next := fakeManager(t)
-	a := newAgent(t, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'\n[uplink]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", address, broker.Address))
+	a := newAgent(t, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'\n[internal]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", address, broker.Address))
 	run(t, a)
 	next()
 	broker.Restart()

@@ -52,7 +52,7 @@ func TestDamagedJournal(t *testing.T) {
 	const records = 100
 	p := metadata.PartitionID{Stream: metadata.DefaultStream}
 	whole := newAgent(t, "")
-	whole.config.Storage.SegmentBytes = segstore.SegmentBytesMin
+	whole.config.Internal.SegmentBytes = segstore.SegmentBytesMin
 	stop := run(t, whole)
 	whole.awaitMQTT(t)
 	for range records {
@@ -74,7 +74,7 @@ func TestDamagedJournal(t *testing.T) {
 		t.Run(damage.name, func(t *testing.T) {
 			cluster := newCentre(t, 1)
 			a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\ntopic = '{stream}'\n", cluster.ListenAddrs()[0]))
-			a.config.Storage.SegmentBytes = segstore.SegmentBytesMin
+			a.config.Internal.SegmentBytes = segstore.SegmentBytesMin
 			if err := os.CopyFS(a.config.Gateway.Data, os.DirFS(whole.config.Gateway.Data)); err != nil {
 				t.Fatal(err)
 			}

@@ -28,7 +28,7 @@ import (
 
 func (a *Agent) storeConfig() segstore.Config {
 	c := &a.config.Storage
-	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: c.SegmentBytes, Logger: a.log, Version: a.version, FS: vfs.OS}
+	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: a.config.Internal.SegmentBytes, Logger: a.log, Version: a.version, FS: vfs.OS}
 }
 
 func (a *Agent) openStore() error {

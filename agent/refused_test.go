@@ -61,7 +61,7 @@ func TestRefusedMessages(t *testing.T) {
 
 // TestRefusedMessagesAreBounded: the stream of refused messages stays small while other records are not drained.
 func TestRefusedMessagesAreBounded(t *testing.T) {
-	a := open(t, "[storage]\nsegment_bytes = '2MiB'\n")
+	a := open(t, "[internal]\nsegment_bytes = '2MiB'\n")
 	a.publish(t, 0, "a/x", "not drained")
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)

@@ -49,9 +49,12 @@ func Run(ctx context.Context, c config.Config, folder *settings.Folder, version 
 // run runs the gateway until ctx ends or a part fails. It returns nil after a clean stop.
 func (a *Agent) run(ctx context.Context) error {
 	a.started = time.Now()
-	process.LimitMemory(a.config.Gateway.MemoryLimit)
+	process.LimitMemory(a.config.Internal.MemoryLimit)
 	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
 		"data", a.config.Gateway.Data, "pid", os.Getpid())
+	for _, line := range a.config.Ignored() {
+		a.log.Warn(line)
+	}
 	a.heartbeat.Expect(process.OpenMax, "the start")
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
@@ -68,7 +71,7 @@ func (a *Agent) run(ctx context.Context) error {
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
 		"mqtt", a.mqttAddresses(), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
-	if a.config.Gateway.MemoryLimit > 0 {
+	if a.config.Internal.MemoryLimit > 0 {
 		process.UnmapProgram()
 	}
 

@@ -104,7 +104,7 @@ func TestOneDeviceNeverHarmsTheOthers(t *testing.T) {
 const fairDevices = 50
 
 func testGreed(t *testing.T, greed greed, user string) {
-	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\nsegment_bytes = '2MiB'\n[mqtt]\nconnections_max = 200\n")
+	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\n[internal]\nsegment_bytes = '2MiB'\n[mqtt]\nconnections_max = 200\n")
 	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
 	end := run(t, a)
 	address := a.awaitMQTT(t)

@@ -54,8 +54,6 @@ listen = %q
 bootstrap_expect = 1
 [site.timing]
 raft_heartbeat = '200ms'
-raft_election = '200ms'
-raft_lease = '100ms'
 [uplink.kafka]
 brokers = ['127.0.0.1:%d']
 topic = '{stream}'

@@ -13,7 +13,6 @@ import (
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
-	"cistern/segstore/forward"
 )
 
 // TestThiefCantDeleteRecords: the gateway of a stolen card changes the site's streams so that records are deleted before
@@ -72,29 +71,6 @@ func TestElectEvacuated(t *testing.T) {
 	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
 	if answer, err := a.site.Elect(await.Context(t), order); err == nil || !strings.Contains(err.Error(), "--undo") {
 		t.Errorf("after it: got %+v, %v, want an error with the cure", answer, err)
-	}
-}
-
-// TestParkAfter: a batch waits for its leader for park_after before it is parked.
-func TestParkAfter(t *testing.T) {
-	for _, test := range []struct {
-		toml string
-		want time.Duration
-	}{
-		{"", forward.ParkAfterDefault},
-		{"park_after = 'auto'", forward.ParkAfterDefault},
-		{"park_after = '2s'", 2 * time.Second},
-	} {
-		now, newNumber := time.Now(), func() int64 { return 1 }
-		parkAfter := newAgent(t, "[site]\nkey_file = 'k'\n"+test.toml).config.Site.ParkAfter
-		q := forward.NewQueue(metadata.PartitionID{Stream: "mqtt"}, parkAfter, newNumber, func(metadata.Acks) bool { return true }, 0, 0, forward.Remap{}, now)
-		b := batch.NewBuilder(metadata.CodecNone)
-		b.Append(new(batch.Record))
-		one, _ := b.AppendTo(nil, batch.NoProducer)
-		e := q.Submit(now, &forward.Item{Data: one, Records: 1})
-		if len(e.Send) != 1 || len(e.Park) != 0 || e.Wake.Sub(now) != test.want {
-			t.Errorf("%q: got %d batches sent, %d parked at once, the next parked after %s; want 1, 0, %s", test.toml, len(e.Send), len(e.Park), e.Wake.Sub(now), test.want)
-		}
 	}
 }
 

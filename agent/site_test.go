@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
 	"cistern/agent/config"
 	"cistern/agent/status"
@@ -45,18 +44,16 @@ listen = %q
 join = ['127.0.0.1:%d']
 bootstrap_expect = 2
 replica_lag_max = '1m'
+timing.raft_heartbeat = '30s'
+[internal]
 park_after = '1m'
-[site.timing]
 probe_interval = '1m'
 probe_timeout = '1m'
-raft_heartbeat = '30s'
-raft_election = '30s'
-raft_lease = '30s'
+rebalance_after = '1ms'
 [[stream]]
 name = 'mqtt'
 partitions = 4
 `, i, keyFile, ports[i], porttest.Reserve(t), ports[1-i])).config
-		configs[i].Site.RebalanceAfter = time.Millisecond
 	}
 	return configs
 }

@@ -70,7 +70,7 @@ func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) {
 
 // checkLarge implements ingest.Config.CheckLarge.
 func (a *Agent) checkLarge(batchBytes int) error {
-	if err := site.CheckSegment(a.config.Gateway.Name, a.config.Storage.SegmentBytes, batchBytes); err != nil || a.site == nil {
+	if err := site.CheckSegment(a.config.Gateway.Name, a.config.Internal.SegmentBytes, batchBytes); err != nil || a.site == nil {
 		return err
 	}
 	return a.site.CheckLarge(batchBytes)

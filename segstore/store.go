@@ -140,7 +140,7 @@ func (c *Config) setDefaults() error {
 	}
 	c.SegmentBytes = cmp.Or(c.SegmentBytes, SegmentBytesDefault)
 	if c.SegmentBytes < SegmentBytesMin || c.SegmentBytes > SegmentBytesMax || c.SegmentBytes%segment.PageSize != 0 {
-		return fmt.Errorf("store: segment_bytes is %d, allowed are multiples of %d from %d to %d",
+		return fmt.Errorf("store: the size of segments is %d, allowed are multiples of %d from %d to %d",
 			c.SegmentBytes, segment.PageSize, SegmentBytesMin, SegmentBytesMax)
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))

@@ -251,7 +251,7 @@ func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 	memory := paceMemory{o.store.State(), o.log}
 	return pace.New(pace.Config{
 		BytesPerSecond: u.BytesPerSecond, Weights: u.Weights, LiveFirst: u.Order == config.OrderLiveFirst,
-		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: u.RampUp,
+		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: o.config.Internal.RampUp,
 		Load: memory.load, Save: memory.save, Wire: o.meter.counts, Now: o.cfg.Now,
 		Uplink: func() (time.Time, bool) {
 			s := sink.Uplink()

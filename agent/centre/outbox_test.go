@@ -48,7 +48,7 @@ func open(t *testing.T, toml string) *gateway { return openWith(t, newConfig(t, 
 // openWith opens a gateway until the end of the test. Its drain does not run.
 func openWith(t *testing.T, c *config.Config) *gateway {
 	t.Helper()
-	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Storage.SegmentBytes, FS: vfs.OS, Logger: sinktest.Logger(),
+	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Internal.SegmentBytes, FS: vfs.OS, Logger: sinktest.Logger(),
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}} // a store sleeps with a lock, which stops virtual time
 	store, err := segstore.Open(journal)
 	if err != nil {
@@ -131,7 +131,7 @@ mode = "at_least_once"
 		t.Errorf("\n got %+v\nwant %+v", s, want)
 	}
 	k, err := a.kafkaConfig()
-	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != 1<<20 {
+	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != metadata.BatchBytesMax {
 		t.Errorf("Kafka configuration: got %+v, %v; want mode %v", k, err, kafkasink.ModeAtLeastOnce)
 	}
 }

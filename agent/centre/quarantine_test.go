@@ -230,7 +230,7 @@ func TestTailFollowsQuarantine(t *testing.T) {
 // The quarantine takes the largest record, and little flash, whatever the size of the journal's segments is now.
 func TestQuarantineSegments(t *testing.T) {
 	for _, size := range []string{"2MiB", "16MiB"} {
-		a := open(t, fmt.Sprintf("[storage]\nsegment_bytes = %q", size))
+		a := open(t, fmt.Sprintf("[internal]\nsegment_bytes = %q", size))
 		a.quarantine.mustAdd(t, refusedRecord(t, 0, 3_000_000))
 		if used := a.quarantine.store.Stats().UsedBytes; used > 2*segstore.SegmentBytesDefault {
 			t.Errorf("segments of %s: the quarantine takes %d bytes, want two segments of the default size at most", size, used)

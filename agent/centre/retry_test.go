@@ -49,8 +49,9 @@ type retrySetup struct {
 }
 
 const plantTOML = `
-[storage]
+[internal]
 segment_bytes = "2MiB"
+[storage]
 max_bytes = "16MiB"
 [[stream]]
 name = "mqtt"

@@ -53,7 +53,8 @@ func (o *Outbox) kafkaConfig() (kafkasink.Config, error) {
 	return kafkasink.Config{
 		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, Mode: mode,
 		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetOf,
-		RequestBytes: k.RequestBytes, Logger: o.log,
+		Logger:       o.log,
+		RequestBytes: metadata.BatchBytesMax, // some services close the connection after a request of 1 MiB
 	}, err
 }
 

@@ -79,7 +79,7 @@ func writeFolder(t *testing.T, kind string) *script {
 	s := newScript(t)
 	s.write("users", "")
 	s.write("cistern.toml", "[gateway]\nname = 'gateway-1'\n"+folderKinds[kind]+listener+"anonymous = true\n"+
-		"[storage]\nsegment_bytes = '2MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[[stream]]\nname = 'local'\npartitions = 1\ndrain = false\n"+
+		"[internal]\nsegment_bytes = '2MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[[stream]]\nname = 'local'\npartitions = 1\ndrain = false\n"+
 		"[[mqtt.route]]\nfilter = '+'\nstream = 'local'\n")
 	s.run(kind, "cistern site init --key site.key") // also makes the operator's key, for the settings
 	s.run(kind, "start\ncistern user add press-7 --generate\ncistern config set log.level=warn --unchecked")

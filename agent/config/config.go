@@ -27,8 +27,11 @@ type Config struct {
 	Board   Board                   `toml:"board"`
 	Machine card.Machine            `toml:"machine"`
 
-	stamps map[string]string // size and time of the files, by key; see namedFile.isStamped
-	from   origin
+	Internal Internal `toml:"internal"`
+
+	stamps  map[string]string // size and time of the files, by key; see namedFile.isStamped
+	from    origin
+	ignored []string // see Ignored
 }
 
 // origin has the names of the files of a configuration; "" for none.
@@ -36,18 +39,15 @@ type origin struct{ file, overlay string }
 
 // Gateway has the names of the gateway and its site, and its data folder.
 type Gateway struct {
-	Name        string `toml:"name"` // "" for the host name
-	Site        string `toml:"site"`
-	Data        string `toml:"data"`
-	MemoryLimit int64  `toml:"memory_limit"`
+	Name string `toml:"name"` // "" for the host name
+	Site string `toml:"site"`
+	Data string `toml:"data"`
 }
 
 // Storage has the limits of the journal on flash.
 type Storage struct {
-	MaxBytes         int64         `toml:"max_bytes"`
-	SegmentBytes     int64         `toml:"segment_bytes"`
-	DailyWriteBudget int64         `toml:"daily_write_budget"` // in bytes; 0 for no budget, or BudgetAuto
-	ScrubEvery       time.Duration `toml:"scrub_every"`        // 0 for never
+	MaxBytes         int64 `toml:"max_bytes"`
+	DailyWriteBudget int64 `toml:"daily_write_budget"` // in bytes; 0 for no budget, or BudgetAuto
 }
 
 // BudgetAuto is daily_write_budget = "auto": the budget depends on the disk.
@@ -95,9 +95,7 @@ type Log struct {
 // Board has the hardware of the board that the gateway uses.
 type Board struct {
 	board.Config
-	InspectInterval time.Duration `toml:"look_every"`
-	Watchdog        string        `toml:"watchdog"` // device; "" for none
-	WatchdogTimeout time.Duration `toml:"watchdog_timeout"`
+	Watchdog string `toml:"watchdog"` // device; "" for none
 }
 
 // Stream returns the configuration of a stream, and whether it is declared.

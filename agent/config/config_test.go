@@ -13,10 +13,8 @@ import (
 	"cistern/bridge/drain/shape"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
-	"cistern/firmware/watchdog"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 )
 
 // Removing the # from the lines of the sample changes nothing.
@@ -56,25 +54,18 @@ func TestSampleHasEveryKey(t *testing.T) {
 func TestLimitsInSample(t *testing.T) {
 	for _, test := range []struct {
 		table, key string
-		low, high  any
+		low, high  int64
 	}{
 		{"site", "bootstrap_expect", 1, metadata.MembersMax},
-		{"storage", "segment_bytes", 2 << 20, segstore.SegmentBytesMax},
 		{"[stream]", "partitions", 1, metadata.PartitionsMax},
-		{"[stream]", "commit_bytes", 1, metadata.CommitBytesMax},
 		{"[stream]", "replicas", 0, metadata.ReplicasMax},
 		{"[stream]", "min_insync", 0, metadata.ReplicasMax},
 		{"[mqtt.source]", "window", 1, source.WindowMax},
 		{"uplink.rebatch", "bytes", shape.BytesMin, metadata.BatchBytesMax},
-		{"uplink.kafka", "request_bytes", metadata.BatchBytesMax, 64 << 20},
-		{"kafka", "client_bytes_per_second", 1 << 10, int64(1 << 40)},
-		{"board", "watchdog_timeout", watchdog.TimeoutMin, watchdog.TimeoutMax},
+		{"kafka", "client_bytes_per_second", 1 << 10, 1 << 40},
 	} {
-		for value, allowed := range map[any]bool{test.low: true, test.high: true, step(test.low, -1): false, step(test.high, 1): false} {
+		for value, allowed := range map[int64]bool{test.low: true, test.high: true, test.low - 1: false, test.high + 1: false} {
 			text := fmt.Sprintf("[%s]\n%s = %v", test.table, test.key, value)
-			if _, isDuration := value.(time.Duration); isDuration {
-				text = fmt.Sprintf("[%s]\n%s = '%v'", test.table, test.key, value)
-			}
 			_, err := Parse("f", []byte(text))
 			if refused := err != nil && strings.Contains(err.Error(), "; allowed are"); refused == allowed {
 				t.Errorf("%s: got %v, want allowed: %t", text, err, allowed)
@@ -83,17 +74,9 @@ func TestLimitsInSample(t *testing.T) {
 	}
 }
 
-// step returns n+by, for a number or a duration.
-func step(n any, by int) any {
-	if d, ok := n.(time.Duration); ok {
-		return d + time.Duration(by)
-	}
-	return reflect.ValueOf(n).Int() + int64(by)
-}
-
 func TestStreamsAndRoutes(t *testing.T) {
 	const text = `
-gateway = { name = "g1", site = "plant-7", data = "/data", memory_limit = "64MiB" }
+gateway = { name = "g1", site = "plant-7", data = "/data" }
 storage.max_bytes = "1.5GiB"
 
 [[stream]]
@@ -104,7 +87,6 @@ acks = 1
 codec = "lz4"
 commit_window = "20ms"
 commit_latency_max = "1s"
-commit_bytes = 4096
 retention = "2w"
 retention_bytes = "2GiB"
 drop_undrained = true
@@ -135,7 +117,7 @@ ca_file = "ca.pem"
 	await.NoError(t, err)
 	want := metadata.StreamConfig{
 		Name: "alarms", Partitions: 3, Lane: "alarm", Acks: metadata.AcksLeader, Codec: metadata.CodecLZ4,
-		CommitWindow: 20 * time.Millisecond, CommitLatencyMax: time.Second, CommitBytes: 4096,
+		CommitWindow: 20 * time.Millisecond, CommitLatencyMax: time.Second, CommitBytes: metadata.CommitBytesDefault,
 		RetentionTime: 14 * day, RetentionBytes: 2 << 30, DropUndrained: true, WhenFull: metadata.DropOldest,
 	}
 	if got := c.Streams[0]; got != want {
@@ -210,20 +192,20 @@ func TestErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
 		"syntax":              {"[log]\nlevel = debug", `f:2:9: `},
 		"unknown section":     {"[storge]", `f:1:2: storge: unknown key (did you mean "storage"?)`},
-		"unknown key":         {"[storage]\nsegment_byte = 4", `f:2:1: storage.segment_byte: unknown key (did you mean "segment_bytes"?)`},
+		"unknown key":         {"[storage]\nmax_byte = 4", `f:2:1: storage.max_byte: unknown key (did you mean "max_bytes"?)`},
 		"swapped letters":     {"log.lvele = 'info'", `f:1:5: log.lvele: unknown key (did you mean "level"?)`},
 		"nothing like it":     {"[log]\nbanana = 1", `f:2:1: log.banana: unknown key (known here: level, format)`},
+		"no hint at internal": {"[log]\nramp_up = true", `log.ramp_up: unknown key (known here: level, format)`},
 		"wrong type":          {"[gateway]\nname = 4", `f:2:1: gateway.name: is 4; must look like name = "..."`},
 		"wrong word":          {"[log]\nlevel = 'INFO'", `f:2:1: log.level: is "INFO"; allowed are "debug", "info", "warn", "error" (did you mean "info"?)`},
 		"range":               {"[[stream]]\nname = 'a'\npartitions = 0", `f:3:1: stream[0].partitions: is 0; allowed are 1 to 1024`},
 		"range in the 2nd":    {"[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n  partitions = 1025", `f:5:3: stream[1].partitions: is 1025`},
 		"float":               {"[[stream]]\nname = 'a'\npartitions = 1.5", `f:3:1: stream[0].partitions: is 1.5; allowed are 1 to 1024 (for example partitions = 1)`},
-		"size range":          {"storage.segment_bytes = '1MiB'", `f:1:9: storage.segment_bytes: is "1MiB"; allowed are 2MiB to 64MiB`},
+		"size range":          {"mqtt.packet_bytes_max = '4MiB'", `f:1:6: mqtt.packet_bytes_max: is "4MiB"; allowed are 128B to 3MB`},
 		"negative size":       {"storage.max_bytes = -1", `allowed are 0 to 1024TiB`},
-		"odd segment":         {"storage.segment_bytes = 4194305", `must be a multiple of 4096`},
 		"shared source":       {"[[mqtt.source]]\nurl='mqtt://h:1883'\nclient_id='c'\ntopics=['$share/a/#']", `"$share/a/#" is a shared subscription, with which messages stay at the broker`},
 		"no size":             {"storage.max_bytes = 'lots'", `"lots" is not a size; sizes look like`},
-		"too few segments":    {"storage.max_bytes = '5MiB'", `at least 4 segments of 4.0M must fit`},
+		"too few segments":    {"storage.max_bytes = '5MiB'", `is 5.0M; the journal needs 8.0M at least`},
 		"no duration":         {"[[stream]]\nname = 'a'\nretention = '7 days'", `f:3:1: stream[0].retention: "7 days" is not a duration`},
 		"acks":                {"[[stream]]\nname = 'a'\nacks = 2", `f:3:1: stream[0].acks: is 2; allowed are "all", 1, 0`},
 		"window":              {"[[stream]]\nname = 'a'\ncommit_window = '2m'", `is "2m"; allowed are "auto", 0s to 1m`},

@@ -11,6 +11,9 @@
 // uplink.go, or in the struct of the package that uses it, such as mqtt.Limits. A rule for several keys
 // goes into validate.go. A key that differs between the gateways of a site goes into ownKeys.
 //
+// A key needs a reason why an operator knows its value better than the gateway. Values that only tests
+// change are in [Internal]. Keys that a release had go into retired.go, so that its files still load.
+//
 // Reading is strict. An unknown key, a wrong type and a value out of range are errors. An [Error] has
 // the file, line, column and key, and the allowed values or a similar key. All errors of a file are
 // returned together.

@@ -85,7 +85,9 @@ func (d *document) failKey(table, key string, known []declaration) {
 	}
 	var names []string
 	for _, k := range known {
-		names = append(names, k.key)
+		if k.key != internalTable {
+			names = append(names, k.key)
+		}
 	}
 	if slices.Contains(names, key+"_file") {
 		d.fail(join(table, key), "put it in a file with mode 0600 and name that with "+key+"_file", "secrets don't belong in the configuration")
@@ -94,7 +96,7 @@ func (d *document) failKey(table, key string, known []declaration) {
 	var elsewhere []string
 	all, _ := readSample()
 	for _, k := range all {
-		if k.key == key {
+		if k.key == key && k.table != internalTable {
 			elsewhere = append(elsewhere, k.table)
 		}
 	}

@@ -25,7 +25,7 @@ gateway = { name = "nobody", site = "plant-7" }
 key_file = "site.key"
 join = ["10.0.0.5:7610", "10.0.0.6:7610"]
 zone = "hall-1"
-timing.suspicion_mult = 3
+timing.drain_after = "3s"
 [[stream]]
 name = "alarms"
 [[mqtt.route]]
@@ -41,7 +41,7 @@ storage = { max_bytes = "1GiB" }
 zone = "hall-2"
 join = ["10.0.0.9:7610"]
 [site.timing]
-probe_interval = "2s"
+raft_heartbeat = "2s"
 `
 	const merged = `
 gateway = { name = "gateway-7", site = "plant-7" }
@@ -50,8 +50,8 @@ storage = { max_bytes = "1GiB" }
 key_file = "site.key"
 join = ["10.0.0.9:7610"]
 zone = "hall-2"
-timing.suspicion_mult = 3
-timing.probe_interval = "2s"
+timing.drain_after = "3s"
+timing.raft_heartbeat = "2s"
 [[stream]]
 name = "alarms"
 [[mqtt.route]]

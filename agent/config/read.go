@@ -120,10 +120,13 @@ func readWith(settings *input, inputs ...input) (Config, *document) {
 	}
 	c := d.defaults
 	for i, in := range inputs {
-		maps.Copy(d.at, positions(in))
+		at := positions(in)
+		maps.Copy(d.at, at)
+		c.ignored = append(c.ignored, d.findRetired(at)...)
 		d.readTable("", tables[i], reflect.ValueOf(&c).Elem())
 	}
 	if settings != nil && len(d.errors) == 0 {
+		c.ignored = append(c.ignored, d.findRetired(positions(*settings))...)
 		d.addSettings(*settings, own, tables)
 		d.readTable("", own, reflect.ValueOf(&c).Elem())
 	}

@@ -27,7 +27,7 @@ type declaration struct {
 
 // readSample returns the declarations in the order of the sample, and the defaults.
 var readSample = sync.OnceValues(func() (declarations []declaration, defaults map[string]any) {
-	text := regexp.MustCompile(`(?m)^# `).ReplaceAllString(Sample, "")
+	text := regexp.MustCompile(`(?m)^# `).ReplaceAllString(Sample+internalKeys, "")
 	if err := toml.Unmarshal([]byte(text), &defaults); err != nil {
 		panic("config: sample.toml: " + err.Error())
 	}

@@ -26,24 +26,14 @@ type Site struct {
 	BootstrapExpect int           `toml:"bootstrap_expect"`
 	Profile         string        `toml:"profile"`
 	ReplaceAfter    time.Duration `toml:"replace_after"`
-	RebalanceAfter  time.Duration `toml:"rebalance_after"`
 	ReplicaLagMax   time.Duration `toml:"replica_lag_max"`
-	ParkAfter       time.Duration `toml:"park_after"` // -1 for forward.ParkAfterDefault
 	Timing          Timing        `toml:"timing"`
 }
 
-// Timing overrides single values of the profile. 0 keeps the value of the profile.
+// Timing overrides single times. 0 keeps the usual one.
 type Timing struct {
-	ProbeInterval    time.Duration `toml:"probe_interval"`
-	ProbeTimeout     time.Duration `toml:"probe_timeout"`
-	SuspicionMult    int           `toml:"suspicion_mult"`
-	SuspicionMaxMult int           `toml:"suspicion_max_mult"`
-	GossipInterval   time.Duration `toml:"gossip_interval"`
-	RaftHeartbeat    time.Duration `toml:"raft_heartbeat"`
-	RaftElection     time.Duration `toml:"raft_election"`
-	RaftLease        time.Duration `toml:"raft_lease"`
-	DrainAfter       time.Duration `toml:"drain_after"` // see controller.Policy
-	DrainBackAfter   time.Duration `toml:"drain_back_after"`
+	DrainAfter    time.Duration `toml:"drain_after"`    // see controller.Policy
+	RaftHeartbeat time.Duration `toml:"raft_heartbeat"` // also the election timeout and the lease; see quorum.Profile
 }
 
 // Values of Site.Profile.

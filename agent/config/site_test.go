@@ -28,15 +28,11 @@ weight = 2
 bootstrap_expect = 5
 profile = "wifi"
 replace_after = "1h"
-rebalance_after = "10m"
 replica_lag_max = "5s"
-park_after = "300ms"
 
 [site.timing]
-probe_interval = "500ms"
-probe_timeout = "200ms"
-suspicion_mult = 3
-raft_lease = "250ms"
+drain_after = "1m"
+raft_heartbeat = "2s"
 
 [[stream]]
 name = "mqtt"
@@ -57,8 +53,8 @@ topics = ["#"]
 	want := Site{
 		KeyFile: "site.key", Gossip: "10.0.0.4:7610", Listen: "10.0.0.4:7611", Advertise: "gateway-1.plant.example",
 		Join: []string{"10.0.0.5:7610", "gateway-3:7610"}, MDNS: true, Zone: "hall-2", Weight: 2, BootstrapExpect: 5, Profile: ProfileWiFi,
-		ReplaceAfter: time.Hour, RebalanceAfter: 10 * time.Minute, ReplicaLagMax: 5 * time.Second, ParkAfter: 300 * time.Millisecond,
-		Timing: Timing{ProbeInterval: 500 * time.Millisecond, ProbeTimeout: 200 * time.Millisecond, SuspicionMult: 3, RaftLease: 250 * time.Millisecond},
+		ReplaceAfter: time.Hour, ReplicaLagMax: 5 * time.Second,
+		Timing: Timing{DrainAfter: time.Minute, RaftHeartbeat: 2 * time.Second},
 	}
 	if !reflect.DeepEqual(c.Site, want) || !c.IsSite() {
 		t.Errorf("site:\n got %+v\nwant %+v", c.Site, want)
@@ -84,9 +80,6 @@ func TestSiteErrors(t *testing.T) {
 		"join port 0":       {withKey + "join = ['10.0.0.5:0']", `is not an address to connect to`},
 		"advertise a port":  {withKey + "advertise = '10.0.0.5:7610'", `f:3:1: site.advertise: is "10.0.0.5:7610"; must be the IP address or host name that others connect to (the ports are`},
 		"advertise all":     {withKey + "advertise = '::'", `f:3:1: site.advertise: is "::"; must be`},
-		"park":              {withKey + "park_after = 'soon'", `f:3:1: site.park_after: "soon" is not a duration`},
-		"long probe":        {withKey + "timing = { probe_interval = '1s', probe_timeout = '2s' }", `f:3:35: site.timing.probe_timeout: is 2s; at most 1s is allowed, which is probe_interval`},
-		"long lease":        {withKey + "[site.timing]\nraft_heartbeat = '1s'\nraft_lease = '2s'", `f:5:1: site.timing.raft_lease: is 2s; at most 1s is allowed, which is raft_heartbeat`},
 		"gateway's name":    {"[gateway]\nname = 'hall 2'\n" + withKey, `f:2:1: gateway.name: gateway name "hall 2": needs`},
 		"min_insync":        {"[[stream]]\nname = 'a'\nreplicas = 2\nmin_insync = 3", `f:4:1: stream[0].min_insync: is 3; at most 2 is allowed, which is replicas`},
 		"one partition":     {"[[stream]]\nname = 'a'\npartitioner = 'gateway'", `f:3:1: stream[0].partitioner: is "gateway", which needs more than one partition`},

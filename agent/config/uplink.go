@@ -19,7 +19,6 @@ type Uplink struct {
 	DailyBytes     int64          `toml:"daily_bytes"`      // limit for a day of local time; 0 for none
 	Hours          []string       `toml:"schedule"`
 	Schedule       []pace.Window  // parsed from Hours
-	RampUp         bool           `toml:"ramp_up"`
 	Weights        map[string]int `toml:"weights"` // of the lanes, by name
 	Rebatch        shape.Rebatch  `toml:"rebatch"` // merges batches unless Bytes is 0
 	Proxy          Proxy          `toml:"proxy"`
@@ -77,7 +76,6 @@ type Kafka struct {
 	Mode         string        `toml:"mode"` // see kafkasink.ParseMode
 	TLS          certs.Client  `toml:"tls"`
 	SASL         SASL          `toml:"sasl"`
-	RequestBytes int           `toml:"request_bytes"`
 	Timeout      time.Duration `toml:"timeout"`
 }
 

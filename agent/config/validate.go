@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"cistern/agent/login"
 	"cistern/agent/operator"
@@ -24,7 +23,6 @@ import (
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/sitekey"
-	"cistern/segstore/segment"
 )
 
 // validate checks the rules that the sample can't declare, and sets defaults that depend on other keys.
@@ -34,6 +32,7 @@ func (d *document) validate(c *Config) {
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
 	d.validateRoutes(c)
+	d.validateStorage(c)
 	d.validateSources(c)
 	d.validateUplink(&c.Uplink)
 	d.validateProxy(&c.Uplink.Proxy)
@@ -99,12 +98,25 @@ func (d *document) validateGateway(c *Config) {
 	err = validateSocket(c.Status.Socket)
 	d.require(err == nil, "status.socket", "", "%s", err)
 
-	s := &c.Storage
-	d.require(s.SegmentBytes%segment.PageSize == 0, "storage.segment_bytes", "", "is %d; must be a multiple of %d", s.SegmentBytes, segment.PageSize)
-	d.require(s.MaxBytes == 0 || s.MaxBytes >= SegmentsMin*s.SegmentBytes, "storage.max_bytes", "0 takes 80 % of the file system",
-		"is %s; at least %d segments of %s must fit", human.Bytes(s.MaxBytes), SegmentsMin, human.Bytes(s.SegmentBytes))
-
 	c.Machine.Check(func(key, problem string) { d.fail("machine."+key, "", "%s", problem) })
+}
+
+// smallSegmentBytes is the size of segments if max_bytes is too small for the usual ones.
+const smallSegmentBytes = 2 << 20
+
+// validateStorage chooses a size of segments with which each lane has enough of them.
+func (d *document) validateStorage(c *Config) {
+	const least = SegmentsMin * smallSegmentBytes
+	lanes := map[string]bool{metadata.DefaultLane: true}
+	for _, s := range c.Streams {
+		lanes[s.Lane] = true
+	}
+	limit := c.Storage.MaxBytes
+	if limit == 0 || limit >= int64(len(lanes))*SegmentsMin*c.Internal.SegmentBytes {
+		return
+	}
+	c.Internal.SegmentBytes = smallSegmentBytes
+	d.require(limit >= least, "storage.max_bytes", "0 takes 80 % of the file system", "is %s; the journal needs %s at least", human.Bytes(limit), human.Bytes(least))
 }
 
 func (d *document) validateSite(s *Site) {
@@ -127,19 +139,6 @@ func (d *document) validateSite(s *Site) {
 	}
 	isAddress := s.Advertise == "" || !isWildcard(s.Advertise) && (!strings.ContainsAny(s.Advertise, ": ") || net.ParseIP(s.Advertise) != nil)
 	d.require(isAddress, "site.advertise", "the ports are those of gossip and listen", "is %q; must be the IP address or host name that others connect to", s.Advertise)
-
-	t := &s.Timing
-	for _, order := range []struct {
-		short, long string
-		low, high   time.Duration
-	}{
-		{"probe_timeout", "probe_interval", t.ProbeTimeout, t.ProbeInterval},
-		{"raft_heartbeat", "raft_election", t.RaftHeartbeat, t.RaftElection},
-		{"raft_lease", "raft_heartbeat", t.RaftLease, t.RaftHeartbeat},
-	} {
-		d.require(order.high == 0 || order.low <= order.high, "site.timing."+order.short, "",
-			"is %s; at most %s is allowed, which is %s", order.low, order.high, order.long)
-	}
 }
 
 func (d *document) validateStreams(streams []metadata.StreamConfig) {

@@ -23,6 +23,7 @@ func (d *document) readTable(path string, values map[string]any, into reflect.Va
 	for key, v := range values {
 		i := slices.IndexFunc(known, func(k declaration) bool { return k.key == key })
 		switch {
+		case i < 0 && IsRetired(join(path, key)): // see Config.Ignored
 		case i < 0:
 			d.failKey(path, key, known)
 		case into.Kind() == reflect.Map:
@@ -127,6 +128,9 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
 		if isList(into) {
 			d.readTable(p, entryDefaults(p), entry)
+		}
+		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream {
+			s.CommitBytes = metadata.CommitBytesDefault // it has no key
 		}
 		d.readValue(p, v, entry, k)
 		into.Set(reflect.Append(into, entry))

@@ -55,7 +55,7 @@ var reasons = map[string]string{
 	"max_topic_alias":                 "not needed: clients may use topic aliases",
 	"max_topic_alias_broker":          "not needed: clients may use topic aliases",
 	"maximum_qos":                     "QoS 0, 1 and 2 are always allowed",
-	"memory_limit":                    "the counterpart is memory_limit in [gateway], whose default is right for most machines",
+	"memory_limit":                    "not needed: messages in memory take an eighth of the machine's, and 64MiB at most",
 	"mount_point":                     "the gateway can't add a prefix to topics: let the devices publish with it",
 	"persistence":                     keptAnyway,
 	"persistence_file":                keptAnyway,

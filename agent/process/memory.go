@@ -21,10 +21,10 @@ import (
 // work. Go's own memory limit has no lower bound for the growth: near the limit the collector runs without a pause.
 const (
 	heapGrowthMax = 100 // Go's default
-	heapGrowthMin = 50  // above memory_limit
+	heapGrowthMin = 50  // above the limit
 )
 
-// heapLimit changes the growth of the heap, so that the process stays below memory_limit. If the live heap is too large for
+// heapLimit changes the growth of the heap, so that the process stays below a limit. If the live heap is too large for
 // that, the growth is heapGrowthMin.
 type heapLimit struct {
 	bytes   uint64

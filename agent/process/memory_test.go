@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/await"
 )
 
-// TestHeapGrowth: the growth is smaller near memory_limit, but never below heapGrowthMin.
+// TestHeapGrowth: the growth is smaller near the limit, but never below heapGrowthMin.
 func TestHeapGrowth(t *testing.T) {
 	for _, c := range []struct{ limit, live, others, want uint64 }{
 		{28 << 20, 4 << 20, 6 << 20, 100},

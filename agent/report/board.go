@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"time"
 
 	"cistern/agent/status"
 	"cistern/firmware/board"
@@ -12,7 +13,7 @@ import (
 	"cistern/gossip/retry"
 )
 
-// inspectBoard updates the board's report at each interval until ctx ends.
+// inspectBoard updates the board's report every minute until ctx ends.
 func (r *Reporter) inspectBoard(ctx context.Context) error {
 	dataDisk, powerFail := r.cfg.DataDisk.Device, LastPowerFail(r.config.Gateway.Data)
 	journal, wasUnderVoltage := int64(0), false
@@ -31,7 +32,7 @@ func (r *Reporter) inspectBoard(ctx context.Context) error {
 			report.Supply.UnderVoltageOnce = wasUnderVoltage
 		}
 		r.lastBoard.Store(&status.Board{Report: *report, DataOn: dataDisk, PowerFail: powerFail})
-		if retry.Sleep(ctx, r.config.Board.InspectInterval) != nil {
+		if retry.Sleep(ctx, time.Minute) != nil {
 			return nil
 		}
 	}

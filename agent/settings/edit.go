@@ -63,6 +63,9 @@ func (d *Draft) Set(path, value string) error {
 	if err != nil {
 		return err
 	}
+	if first, _, _ := strings.Cut(path, "."); config.IsRetired(path) || first == "stream" && config.IsRetired("stream."+key) {
+		return fmt.Errorf("%s %w: the gateway chooses this value", path, config.ErrRetired)
+	}
 	parsed := parseValue(value)
 	if name, isText := parsed.(string); isText && config.IsFileKey(key) && name != "" {
 		delete(table, key)

@@ -134,7 +134,7 @@ func (s *Site) open() error {
 		return err
 	}
 	s.invitations = &invite.Host{Port: s.Port, Address: s.Address, Offer: s.offer, Logger: s.log}
-	gossipProfile, raftProfile := profiles(c, host)
+	gossipProfile, raftProfile := profiles(s.config, host)
 	if err := s.openQuorum(raftProfile); err != nil {
 		return err
 	}
@@ -142,14 +142,14 @@ func (s *Site) open() error {
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
 		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
 		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, Expect: s.expect(), Formed: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
-			SegmentBytes: s.config.Storage.SegmentBytes},
+			SegmentBytes: s.config.Internal.SegmentBytes},
 	}); err != nil {
 		return listen.Explain(listen.KeyGossip, err)
 	}
 	policy := controller.DefaultPolicy()
-	policy.ReplaceAfter, policy.RebalanceAfter = c.ReplaceAfter, c.RebalanceAfter
+	policy.ReplaceAfter, policy.RebalanceAfter = c.ReplaceAfter, s.config.Internal.RebalanceAfter
 	override(&policy.DrainAfter, c.Timing.DrainAfter)
-	override(&policy.DrainBackAfter, c.Timing.DrainBackAfter)
+	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
 	s.keeper = &quorum.Keeper{Quorum: s.Quorum, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
 	s.openReplicas()
 	return nil
@@ -214,40 +214,35 @@ func (s *Site) openReplicas() {
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.Replicas = replica.NewManager(replica.Config{
 		Store: s.store, Peers: s.peers, Controller: s.Quorum, MinInsync: controller.MinInsync, Settings: s.SettingsHere,
-		ReplicaLagMax: s.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Storage.ScrubEvery, Logger: s.log,
+		ReplicaLagMax: s.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery, Logger: s.log,
 	})
 	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: s.peers, Logger: s.log})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	s.Forward = forward.New(forward.Config{
 		Store: s.store, Leader: s.Replicas, Image: s.Image, Changed: s.Replicas.Watch, MinInsync: s.minInsync, Logger: s.log,
-		ParkAfter: s.config.Site.ParkAfter,
+		ParkAfter: s.config.Internal.ParkAfter,
 	})
 }
 
 // profiles returns the timings of gossip and raft for the configured kind of network, or that of the host's interface. Timings
 // in the configuration override them.
-func profiles(c *config.Site, host string) (gossip.Profile, quorum.Profile) {
+func profiles(c *config.Config, host string) (gossip.Profile, quorum.Profile) {
 	name, g := gossip.ProfileOf(host)
-	switch c.Profile {
+	switch c.Site.Profile {
 	case config.ProfileWired:
-		name, g = c.Profile, gossip.Wired()
+		name, g = c.Site.Profile, gossip.Wired()
 	case config.ProfileWiFi:
-		name, g = c.Profile, gossip.Wifi()
+		name, g = c.Site.Profile, gossip.Wifi()
 	}
 	q := quorum.Wired()
 	if name == config.ProfileWiFi {
 		q = quorum.Wifi()
 	}
-	t := &c.Timing
-	override(&g.ProbeInterval, t.ProbeInterval)
-	override(&g.ProbeTimeout, t.ProbeTimeout)
-	override(&g.SuspicionMult, t.SuspicionMult)
-	override(&g.SuspicionMaxMult, t.SuspicionMaxMult)
-	override(&g.GossipInterval, t.GossipInterval)
-	override(&q.Heartbeat, t.RaftHeartbeat)
-	override(&q.Election, t.RaftElection)
-	override(&q.Lease, t.RaftLease)
-	q.Lease = min(q.Lease, q.Heartbeat)
+	override(&g.ProbeInterval, c.Internal.ProbeInterval)
+	override(&g.ProbeTimeout, c.Internal.ProbeTimeout)
+	if t := c.Site.Timing.RaftHeartbeat; t > 0 {
+		q.Heartbeat, q.Election, q.Lease = t, t, t
+	}
 	return g, q
 }
 

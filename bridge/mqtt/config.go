@@ -139,8 +139,8 @@ type Limits struct {
 	Connections  int           `toml:"connections_max"` // of clients; as many again may be logging in
 	FailureRate  int           // failed connections per second from one address (IPv6: /64)
 	FailureBurst int           // failed connections at once, above FailureRate
-	ConnectTime  time.Duration `toml:"connect_timeout"` // from accept to the end of the CONNECT
-	KeepAlive    time.Duration `toml:"keep_alive_max"`  // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
+	ConnectTime  time.Duration // from accept to the end of the CONNECT
+	KeepAlive    time.Duration `toml:"keep_alive_max"` // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
 	PacketTime   time.Duration // an incomplete packet has to grow by progress.BytesMin within this time
 	PacketBytes  int           `toml:"packet_bytes_max"` // size of any packet but CONNECT
 	WriteTime    time.Duration // a client that receives no byte of its output for so long counts as gone

@@ -85,7 +85,7 @@ func (d *demo) rejoin(ctx context.Context) error {
 	}
 	d.screen.note("process %d answered after %d ms; all its replicas were in sync after %d ms",
 		g.Process().PID(), answered.Milliseconds(), time.Since(start).Milliseconds())
-	d.screen.note("it leads %s now, and its former ones again after 5 minutes (rebalance_after)", human.Plural(countOf(v.Leaders(), g.Name), "partition"))
+	d.screen.note("it leads %s now, and its former ones again after 5 minutes", human.Plural(countOf(v.Leaders(), g.Name), "partition"))
 	if err := d.watch(ctx, rejoinTime); err != nil {
 		return err
 	}

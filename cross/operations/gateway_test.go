@@ -18,6 +18,8 @@ import (
 const settings = `
 [storage]
 max_bytes = "64MiB"
+
+[internal]
 segment_bytes = "2MiB"
 scrub_every = "0s"
 

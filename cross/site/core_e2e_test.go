@@ -10,21 +10,17 @@ import (
 // The tests of this file run for every change. Confirmed records must survive crashes of gateways
 // and cuts between them. No test measures time.
 
-// longTimeouts is configuration with timeouts that are long enough for a busy machine.
-const longTimeouts = `replica_lag_max = "10s"
-[site.timing]
-probe_interval = "500ms"
-probe_timeout = "400ms"
-raft_heartbeat = "1s"
-raft_election = "1s"
-raft_lease = "1s"
-`
+// Timeouts for [site] and for [internal] that are long enough for a busy machine.
+const (
+	longTimeouts = "replica_lag_max = '10s'\ntiming.raft_heartbeat = '1s'\n"
+	longProbes   = "probe_interval = '500ms'\nprobe_timeout = '400ms'\n"
+)
 
 // startWithLongTimeouts starts a site with long timeouts, which does not move leaders back after a
 // restart.
 func startWithLongTimeouts(t *testing.T, n int, toml string) *Site {
 	t.Helper()
-	return startSiteWith(t, n, &Site{toml: toml, siteTOML: longTimeouts, rebalanceAfter: "1h"})
+	return startSiteWith(t, n, &Site{toml: toml, siteTOML: longTimeouts, internalTOML: longProbes, rebalanceAfter: "1h"})
 }
 
 // slowInterval is the interval between two messages of a device.

@@ -27,8 +27,8 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 		t.Skip("no loop-mounted disk here: ", err)
 	}
 	t.Cleanup(d.Close)
-	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\nsegment_bytes = \"2MiB\"\n%s", maxBytes, toml)
-	s := startSiteWith(t, 1, &Site{alone: true, data: filepath.Join(d.Dir, "data"), toml: toml})
+	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\n%s", maxBytes, toml)
+	s := startSiteWith(t, 1, &Site{alone: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
 	s.Uplink.Cut()
 	return s, d
 }

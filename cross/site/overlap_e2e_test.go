@@ -17,7 +17,7 @@ const overlapMax = 12 * time.Second
 // so that its partitions move to another gateway and back. Last, a gateway is cut off from the
 // other gateways, but not from the centre. (4 min)
 func TestDrainersOverlapBriefly(t *testing.T) {
-	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: Stream(3, 2), uplinkTOML: "timeout = \"10s\"\n", siteTOML: "[site.timing]\ndrain_back_after = \"45s\"\n"})
+	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: Stream(3, 2), uplinkTOML: "timeout = \"10s\"\n", internalTOML: "drain_back_after = '45s'"})
 	ctx := t.Context()
 	g := s.Gateways[0]
 	s.Listener.SetRate(slowUplink)

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -26,7 +25,7 @@ const damageInterval = 7
 // partitions themselves, even if their uplink is down for long.
 func startWithUplinkCut(t *testing.T, n int) *Site {
 	s := startSiteWith(t, n, &Site{
-		toml:     strings.Replace(Stream(2, 1), "4MiB", "2MiB", 1),
+		toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'",
 		siteTOML: "[site.timing]\ndrain_after = \"1h\"\n",
 	})
 	s.Uplink.Cut()
@@ -254,7 +253,7 @@ func TestMendingWaitsForReplica(t *testing.T) {
 // Records on the flash of a leader are damaged while the uplink is cut, so the drain does not read
 // them. The scrub finds them, and mends each record once. (25 s)
 func TestScrubMendsRecords(t *testing.T) {
-	s := startSiteWith(t, 2, &Site{toml: strings.Replace(Stream(2, 1), "4MiB\"\n", "2MiB\"\nscrub_every = \"3s\"\n", 1)})
+	s := startSiteWith(t, 2, &Site{toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'\nscrub_every = '3s'"})
 	s.Uplink.Cut()
 	publish(t, s, 30_000)
 	g := s.Gateways[0]

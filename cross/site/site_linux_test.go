@@ -47,13 +47,15 @@ type Site struct {
 	// Options
 	toml           string // for every gateway, before its section [site]
 	siteTOML       string // for the end of every section [site]
+	internalTOML   string // for the section [internal]
+	isFormer       bool   // the program is a release that may not know [internal]
 	uplinkTOML     string // for the uplink
 	alone          bool   // the gateway has no section [site]
 	data           string // the data folder of a gateway that is alone; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
 	joinEarlier    bool   // site.join has only gateways with a lower number
-	rebalanceAfter string // if "", 10s, the lowest value allowed
+	rebalanceAfter string // if "", 10s
 }
 
 // start starts a site of n gateways with the options in s. It returns when all replicas
@@ -159,11 +161,13 @@ join = [%s]
 bootstrap_expect = %d
 profile = "wired"
 replace_after = "1m"
-rebalance_after = %q
 %s
-`, s.toml, filepath.Join(g.dir, "site.key"), h.IP, gossipPort, h.IP, sitePort, strings.Join(join, ", "), expect, cmp.Or(s.rebalanceAfter, "10s"), siteTOML)
+`, s.toml, filepath.Join(g.dir, "site.key"), h.IP, gossipPort, h.IP, sitePort, strings.Join(join, ", "), expect, siteTOML)
 	if s.alone {
 		toml = s.toml
+	}
+	if !s.isFormer {
+		toml += fmt.Sprintf("\n[internal]\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
 	}
 	uplink := ""
 	if name != s.noUplink {
@@ -181,7 +185,7 @@ rebalance_after = %q
 
 // Stream returns TOML with the storage and the stream.
 func Stream(replicas, minInsync int) string {
-	return fmt.Sprintf("[storage]\nmax_bytes = \"512MiB\"\nsegment_bytes = \"4MiB\"\n\n[[stream]]\nname = %q\npartitions = %d\nreplicas = %d\nmin_insync = %d\n",
+	return fmt.Sprintf("[storage]\nmax_bytes = \"512MiB\"\n\n[[stream]]\nname = %q\npartitions = %d\nreplicas = %d\nmin_insync = %d\n",
 		metadata.DefaultStream, partitions, replicas, minInsync)
 }
 

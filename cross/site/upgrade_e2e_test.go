@@ -58,13 +58,13 @@ func TestUpgradeAndBack(t *testing.T) {
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")
 		must(t, os.WriteFile(users, nil, 0o600))
-		s, err := start(t.Context(), former, 1, &Site{alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
+		s, err := start(t.Context(), former, 1, &Site{isFormer: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
 		must(t, err)
 		closeAtEnd(t, s)
 		checkCentre(t, s, upgradeAndBack(t, s, "--file", users))
 	})
 	t.Run("site", func(t *testing.T) {
-		s, err := start(t.Context(), former, 3, &Site{toml: Stream(3, 2) + loginListener})
+		s, err := start(t.Context(), former, 3, &Site{isFormer: true, toml: Stream(3, 2) + loginListener, siteTOML: "rebalance_after = '10s'"}) // a retired key
 		must(t, err)
 		closeAtEnd(t, s)
 		finishAndCheck(t, s, upgradeAndBack(t, s))

@@ -37,8 +37,10 @@ type PowerFail struct {
 // Button is a line that is active while the button is pressed.
 type Button struct {
 	Line
-	Hold time.Duration `toml:"hold"` // how long it must be pressed
 }
+
+// buttonHold is how long the button must be pressed.
+const buttonHold = 3 * time.Second
 
 // LED is the status LED: a named LED of the kernel, or a line.
 type LED struct {
@@ -95,7 +97,7 @@ func open(c Config, root string, openLine lineOpener) *Board {
 		b.openInput("power fail", c.PowerFail.Line, openLine, func(in *input) { in.watchPower(c.PowerFail.Settle) })
 	}
 	if c.Button.Chip != "" {
-		b.openInput("button", c.Button.Line, openLine, func(in *input) { in.watchButton(c.Button.Hold) })
+		b.openInput("button", c.Button.Line, openLine, func(in *input) { in.watchButton(buttonHold) })
 	}
 	if c.LED != (LED{}) {
 		b.openLED(c.LED, root, openLine)

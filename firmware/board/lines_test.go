@@ -93,7 +93,7 @@ func powerFail() Config {
 }
 
 func button() Config {
-	return Config{Button: Button{Line: Line{Chip: "fake", Offset: 7, ActiveLow: true, Pull: "up"}, Hold: 2 * time.Second}}
+	return Config{Button: Button{Line: Line{Chip: "fake", Offset: 7, ActiveLow: true, Pull: "up"}}}
 }
 
 func TestPowerFailEvents(t *testing.T) {
@@ -225,17 +225,17 @@ func TestButtonMustBeHeld(t *testing.T) {
 		b := f.openBoard(button())
 		for range 3 { // released too early
 			f.setLevel(7, gpio.Low)
-			expectNoEvent(t, b, 1900*ms)
+			expectNoEvent(t, b, buttonHold-100*ms)
 			f.setLevel(7, gpio.High)
 			expectNoEvent(t, b, 10*time.Second)
 		}
 		f.setLevel(7, gpio.Low)
-		expectEvent(t, b, ButtonHeld, 2*time.Second) // while it is still pressed
-		expectNoEvent(t, b, time.Minute)             // only one event
+		expectEvent(t, b, ButtonHeld, buttonHold) // while it is still pressed
+		expectNoEvent(t, b, time.Minute)          // only one event
 		f.setLevel(7, gpio.High)
 		expectNoEvent(t, b, time.Minute)
 		f.setLevel(7, gpio.Low)
-		expectEvent(t, b, ButtonHeld, 2*time.Second)
+		expectEvent(t, b, ButtonHeld, buttonHold)
 	})
 }
 
@@ -255,7 +255,7 @@ func TestButtonPressedAtStartIsIgnored(t *testing.T) {
 			t.Fatalf("got problems %v, want none", p)
 		}
 		f.setLevel(7, gpio.Low)
-		expectEvent(t, b, ButtonHeld, 2*time.Second)
+		expectEvent(t, b, ButtonHeld, buttonHold)
 	})
 }
 
@@ -272,7 +272,7 @@ func TestMissingPartsAreProblems(t *testing.T) {
 		}
 		expectNoEvent(t, b, time.Second)
 		f.setLevel(7, gpio.Low)
-		expectEvent(t, b, ButtonHeld, 2*time.Second)
+		expectEvent(t, b, ButtonHeld, buttonHold)
 	})
 }
 

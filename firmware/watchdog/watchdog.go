@@ -14,12 +14,8 @@ import (
 	"time"
 )
 
-// Limits of a timeout. Hardware may support less. A Raspberry Pi's watchdog supports
-// 15 s. For a longer timeout, the kernel feeds the watchdog in between.
-const (
-	TimeoutMin = 2 * time.Second
-	TimeoutMax = 10 * time.Minute
-)
+// TimeoutMin is the shortest timeout that is useful.
+const TimeoutMin = 2 * time.Second
 
 // ErrKeepsRunning is returned by Close if the watchdog can't be stopped. It will then
 // reset the computer.

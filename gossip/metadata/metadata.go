@@ -27,7 +27,8 @@ const (
 	// LargeBatchBytesMax is the size of the largest batch of all. A batch above ClientBatchBytesMax has one record, such as
 	// a picture. It is only made while its stream does not drain.
 	LargeBatchBytesMax = 3 << 20
-	CommitBytesMax     = 1 << 20 // the largest commit_bytes
+	CommitBytesDefault = 256 << 10
+	CommitBytesMax     = 1 << 20
 )
 
 // Lanes are the retention priorities, the highest first. Each lane has its own
@@ -135,7 +136,7 @@ type StreamConfig struct {
 	// it has CommitBytes.
 	CommitWindow     time.Duration `toml:"commit_window"`
 	CommitLatencyMax time.Duration `toml:"commit_latency_max"`
-	CommitBytes      int           `toml:"commit_bytes"`
+	CommitBytes      int           // CommitBytesDefault, unless a gateway of version 0.9.0 has set it
 
 	// SiteOnly means that the records never go to the centre: drain = false. Retention then
 	// needs no drain position.
@@ -204,7 +205,7 @@ func DefaultStreamConfig(name string) StreamConfig {
 		Codec:            CodecGzip,
 		CommitWindow:     WindowAuto,
 		CommitLatencyMax: 50 * time.Millisecond,
-		CommitBytes:      256 << 10,
+		CommitBytes:      CommitBytesDefault,
 		RetentionTime:    7 * 24 * time.Hour,
 	}
 }
@@ -228,7 +229,7 @@ func (c StreamConfig) Validate() error {
 	case c.CommitLatencyMax < 0 || c.CommitLatencyMax > time.Minute:
 		return fmt.Errorf("stream %q: commit_latency_max is %s, allowed are 0s to 1m", c.Name, c.CommitLatencyMax)
 	case c.CommitBytes < 1 || c.CommitBytes > CommitBytesMax:
-		return fmt.Errorf("stream %q: commit_bytes is %d, allowed are 1 to %d", c.Name, c.CommitBytes, CommitBytesMax)
+		return fmt.Errorf("stream %q: a commit has up to %d bytes, allowed are 1 to %d", c.Name, c.CommitBytes, CommitBytesMax)
 	case c.RetentionTime < 0:
 		return fmt.Errorf("stream %q: retention is %s, it can't be negative", c.Name, c.RetentionTime)
 	case c.RetentionBytes < 0:

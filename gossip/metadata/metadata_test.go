@@ -73,7 +73,7 @@ func TestValidate(t *testing.T) {
 		"negative window":     {func(c *StreamConfig) { c.CommitWindow = -2 }, "commit_window"},
 		"long window":         {func(c *StreamConfig) { c.CommitWindow = time.Hour }, "commit_window"},
 		"long latency limit":  {func(c *StreamConfig) { c.CommitLatencyMax = time.Hour }, "commit_latency_max"},
-		"no commit bytes":     {func(c *StreamConfig) { c.CommitBytes = 0 }, "commit_bytes"},
+		"no commit bytes":     {func(c *StreamConfig) { c.CommitBytes = 0 }, "a commit has up to 0 bytes"},
 		"negative retention":  {func(c *StreamConfig) { c.RetentionTime = -1 }, "retention"},
 		"negative bytes":      {func(c *StreamConfig) { c.RetentionBytes = -1 }, "retention_bytes"},
 	} {

@@ -41,7 +41,7 @@ type Config struct {
 	// acks=all. If this is 1, parked records are confirmed.
 	MinInsync func(metadata.PartitionID) int
 	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
-	// wait that long for a confirmation. 0 or less stands for ParkAfterDefault ("auto" in a configuration file is -1).
+	// wait that long for a confirmation. 0 stands for ParkAfterDefault.
 	ParkAfter time.Duration
 	Logger    *slog.Logger
 }

@@ -162,7 +162,7 @@ func uncompressed(c metadata.StreamConfig) metadata.StreamConfig {
 	return c
 }
 
-// A commit begins before the end of its window if commit_bytes are waiting.
+// A commit begins before the end of its window if CommitBytes are waiting.
 func TestCommitBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := uncompressed(stream("a", 1, time.Minute))

@@ -18,7 +18,7 @@ import (
 // one instead: see submit.go.
 //
 // The next group is sealed when the previous one was answered and the group-commit delay is over. If
-// commit_bytes are waiting, it is sealed while the previous one is still being written.
+// CommitBytes are waiting, it is sealed while the previous one is still being written.
 type collector struct {
 	acc *Accumulator
 
@@ -30,7 +30,7 @@ type collector struct {
 	waiting     []*waitingBatch      // open and full batches, in order of their first record
 	deadline    time.Time            // the earliest end of a commit window of the waiting batches
 	bytes       int                  // in waiting
-	commitBytes int                  // the smallest commit_bytes of the waiting batches
+	commitBytes int                  // the smallest CommitBytes of the waiting batches
 	records     int                  // in waiting
 	held        int                  // bytes in waiting and in batches without an answer
 	overdraft   overdraft            // the part of held that was added beyond the limit

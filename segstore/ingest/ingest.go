@@ -4,7 +4,7 @@
 // Records that wait for the same partition become one batch, which is compressed
 // here, once. The batches of all partitions of a lane become one commit, with one
 // write and one flush. A commit starts when its first record has waited for its
-// stream's commit window and the previous commit has ended, or when commit_bytes
+// stream's commit window and the previous commit has ended, or when CommitBytes
 // are waiting.
 //
 //	Append ──▶ open batches ──▶ sealer: build ──▶ lane: write, sync ──▶ finisher: Complete …, Flush

@@ -139,7 +139,7 @@ var (
 	ErrProducerFenced     = errors.New("the producer has begun a newer epoch")                                                          // INVALID_PRODUCER_EPOCH
 	ErrUnknownPartition   = errors.New("unknown stream or partition")                                                                   // UNKNOWN_TOPIC_OR_PARTITION
 	ErrCorrupt            = errors.New("corrupt batch")                                                                                 // CORRUPT_MESSAGE
-	ErrTooLarge           = errors.New("the batch is larger than a segment: set [storage] segment_bytes to one value on all gateways")  // MESSAGE_TOO_LARGE
+	ErrTooLarge           = errors.New("the batch is larger than a segment: each gateway needs max_bytes of 48MiB in [storage]")        // MESSAGE_TOO_LARGE
 	ErrFull               = errors.New("its flash is full: bring the uplink back, or give [storage] max_bytes more room")               // POLICY_VIOLATION
 	ErrJournal            = errors.New("its journal accepts no records now: `cistern status` there shows the reason")                   // KAFKA_STORAGE_ERROR
 	ErrUnreachable        = errors.New("no answer")                                                                                     // not used between gateways; a batch may have been appended

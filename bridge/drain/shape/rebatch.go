@@ -14,7 +14,7 @@ type Rebatch struct {
 	// BytesDefault.
 	Bytes int `toml:"bytes"`
 	// Level is the level of gzip; 0: LevelDefault.
-	Level int `toml:"level"`
+	Level int
 	// Linger is the maximum time that a record waits for others to merge.
 	Linger time.Duration `toml:"linger"`
 }

@@ -16,7 +16,7 @@ const (
 	proposeTimeout = 2 * time.Second
 	controlEvery   = 200 * time.Millisecond
 	rebalanceAfter = 5 * time.Second
-	// stallsFor is how long a gateway that can't lead is not elected again. On real sites that is rebalance_after. A drain
+	// stallsFor is how long a gateway that can't lead is not elected again. On real sites that is RebalanceAfter. A drain
 	// needs one leader for drain.QuietTime to pass a gap.
 	stallsFor = 2 * drain.QuietTime
 

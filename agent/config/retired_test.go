@@ -1,0 +1,49 @@
+package config
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/gossip/await"
+)
+
+// Each retired key is named, and changes nothing.
+func TestRetiredKeysAreIgnored(t *testing.T) {
+	const usual = "site.key_file = 'k'\nboard.button.chip = 'c'\nboard.button.line = 1\n"
+	want, err := Parse("f", []byte(usual))
+	await.NoError(t, err)
+	for _, key := range retired {
+		got, err := Parse("f", []byte(usual+strings.Replace(key, "stream.", "[[stream]]\nname = 'mqtt'\n", 1)+" = 7"))
+		await.NoError(t, err)
+		if _, name := split(key); len(got.Ignored()) != 1 || !strings.Contains(got.Ignored()[0], name+": has no effect") {
+			t.Errorf("%s: got %q, want one line about it", key, got.Ignored())
+		}
+		if got.ignored = nil; !reflect.DeepEqual(got, want) {
+			t.Errorf("%s has an effect:\n got %+v\nwant %+v", key, got, want)
+		}
+	}
+}
+
+func TestRetiredKeyInFileAndSettings(t *testing.T) {
+	c, d := readWith(&input{"settings", []byte("uplink.ramp_up = false")}, input{"f", []byte("[uplink]\nramp_up = false")})
+	await.NoError(t, d.err())
+	const rest = ": uplink.ramp_up: has no effect in versions after 0.9.0 (remove it)"
+	if want := []string{"f:2:1" + rest, "the site's settings" + rest}; !slices.Equal(c.Ignored(), want) {
+		t.Errorf("got %q, want %q", c.Ignored(), want)
+	}
+}
+
+// Version 0.9.0 worked with a small max_bytes if segment_bytes was small too. With too few segments a lane takes no records.
+func TestSegmentsFitMaxBytes(t *testing.T) {
+	const alarms = "\n[[stream]]\nname = 'a'\nlane = 'alarm'"
+	for limit, want := range map[string]int64{
+		"0": 4 << 20, "'16MiB'": 4 << 20, "'15MiB'": 2 << 20, "'8MiB'": 2 << 20, "'32MiB'" + alarms: 4 << 20, "'31MiB'" + alarms: 2 << 20,
+	} {
+		c, err := Parse("f", []byte("[storage]\nsegment_bytes = '2MiB'\nmax_bytes = "+limit))
+		if err != nil || c.Internal.SegmentBytes != want {
+			t.Errorf("max_bytes = %s: got segments of %d bytes, %v; want %d", limit, c.Internal.SegmentBytes, err, want)
+		}
+	}
+}
