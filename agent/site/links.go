@@ -18,8 +18,10 @@ const linkTimeout = 3500 * time.Millisecond
 
 // reportLinks probes the site ports of gateways that gossip calls alive, if there is a doubt. It reports the results by
 // gossip, since that may be the only way left. Then the raft leader moves leaders away from a gateway that is cut off.
+// It also passes the round trip to the forwarder.
 func (s *Site) reportLinks(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
+		s.Forward.SetRoundTrip(s.longestRoundTrip())
 		doubtful := s.doubtfulMembers()
 		links := make([]port.Link, len(doubtful))
 		var probes sync.WaitGroup
@@ -45,6 +47,14 @@ func (s *Site) reportLinks(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// longestRoundTrip returns the longest round trip to another gateway that is present.
+func (s *Site) longestRoundTrip() (longest time.Duration) {
+	for _, m := range s.presentMembers() {
+		longest = max(longest, m.RoundTrip)
+	}
+	return longest
 }
 
 // isUnreached reports whether this gateway can't connect to another one that is alive.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -30,7 +31,7 @@ func (s *Simulation) clockTime() time.Time { return time.Unix(1e6, 0).Add(s.now)
 
 func (in *ingress) open(g *gateway) {
 	p := &g.card.parked
-	parkAfter := g.s.ParkAfter
+	parkAfter := func() time.Duration { return cmp.Or(g.s.ParkAfter, forward.ParkAfterDefault) }
 	newID := func() int64 { g.s.producers++; return 1<<62 | g.s.producers }
 	*in = ingress{g: g, leader: metadata.NoNode,
 		queue: forward.NewQueue(partition, parkAfter, newID, func(metadata.Acks) bool { return g.s.MinInsync == 1 }, p.pos, p.end, p.remap, g.s.clockTime())}

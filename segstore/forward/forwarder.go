@@ -41,7 +41,7 @@ type Config struct {
 	// acks=all. If this is 1, parked records are confirmed.
 	MinInsync func(metadata.PartitionID) int
 	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
-	// wait that long for a confirmation. 0 stands for ParkAfterDefault.
+	// wait that long for a confirmation. 0 stands for ParkAfterDefault. See also Forwarder.SetRoundTrip.
 	ParkAfter time.Duration
 	Logger    *slog.Logger
 }
@@ -64,6 +64,8 @@ type Forwarder struct {
 	mu      sync.RWMutex
 	routes  map[metadata.PartitionID]*route
 	stopped atomic.Bool
+
+	roundTrip atomic.Int64 // a time.Duration
 }
 
 var _ ingest.Journal = (*Forwarder)(nil)
@@ -76,6 +78,16 @@ func New(cfg Config) *Forwarder {
 	f.jobs.init()
 	f.findParked()
 	return f
+}
+
+// SetRoundTrip sets the longest round trip to another gateway. Batches then wait for a distant leader that works. Otherwise
+// each of them would be parked.
+func (f *Forwarder) SetRoundTrip(d time.Duration) { f.roundTrip.Store(int64(d)) }
+
+// parkAfter returns how long a batch waits for its answer before it is parked.
+func (f *Forwarder) parkAfter() time.Duration {
+	distant := min(parkRoundTrips*time.Duration(f.roundTrip.Load()), parkAfterMax)
+	return max(cmp.Or(f.cfg.ParkAfter, ParkAfterDefault), distant)
 }
 
 // Run sends batches until ctx ends. Then it answers the remaining ones with

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/ingest"
@@ -36,6 +37,31 @@ func TestParking(t *testing.T) {
 	for _, err := range []error{replica.ErrNoLeader, replica.ErrNotEnoughReplicas, errNoAnswer} {
 		t.Run(err.Error(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { parkWhileLeaderFails(t, err) })
+		})
+	}
+}
+
+// A batch waits longer for a distant leader. A round trip that is measured later counts for partitions in use, too.
+func TestParkAfterRoundTrips(t *testing.T) {
+	const ms = time.Millisecond
+	for roundTrip, want := range map[time.Duration]time.Duration{0: 250 * ms, 50 * ms: 250 * ms, 400 * ms: 1200 * ms, time.Minute: 2000 * ms} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				g, c := newGateway(t, 1, "s"), &answers{}
+				g.publish(p0, 1, 1, c)
+				g.await("the first answer", c.reached(1))
+				g.f.SetRoundTrip(roundTrip)
+				g.setLeaderError(errNoAnswer)
+				g.publish(p0, 2, 2, c)
+				time.Sleep(want - ms)
+				if c.reached(2)() {
+					t.Fatalf("the record was parked before %s", want)
+				}
+				time.Sleep(2 * ms)
+				if !c.reached(2)() {
+					t.Errorf("the record was not parked after %s", want)
+				}
+			})
 		})
 	}
 }

@@ -5,6 +5,8 @@ import "time"
 // Timeouts and limits.
 const (
 	ParkAfterDefault = 250 * time.Millisecond
+	parkAfterMax     = 2 * time.Second       // however long the round trip is
+	parkRoundTrips   = 3                     // an answer takes two: to the leader, and from there to its followers
 	RefuseAfter      = 5 * time.Second       // how long a batch waits in memory if it can't be parked
 	BackoffMin       = 20 * time.Millisecond // between attempts
 	BackoffMax       = time.Second

@@ -99,7 +99,7 @@ func (m *model) newID() int64 { m.ids++; return 1<<62 | m.ids }
 
 // open starts a process with the durable state.
 func (m *model) open() {
-	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, 0, m.newID, func(metadata.Acks) bool { return m.confirmsParked }, m.durable, m.end, m.remap, m.now)
+	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, func() time.Duration { return ParkAfterDefault }, m.newID, func(metadata.Acks) bool { return m.confirmsParked }, m.durable, m.end, m.remap, m.now)
 	m.apply(m.q.Tick(m.now))
 }
 

@@ -20,7 +20,7 @@ func (q *Queue) park(now time.Time) {
 		return
 	}
 	atOnce := q.pos < q.end && q.cause != nil
-	if !atOnce && now.Before((*waiting)[0].since.Add(q.parkAfter)) {
+	if !atOnce && now.Before((*waiting)[0].since.Add(q.parkAfter())) {
 		return
 	}
 	if !slices.ContainsFunc(q.waiting(), func(it *Item) bool { return q.confirmsParked(it.Acks) }) {

@@ -13,7 +13,7 @@ import (
 // the Effects that the caller has to carry out. Only one goroutine may use it at a time.
 type Queue struct {
 	partition metadata.PartitionID
-	parkAfter time.Duration // see Config.ParkAfter
+	parkAfter func() time.Duration // see Config.ParkAfter
 	numberer  numberer
 	effects   Effects // of the last event
 
@@ -75,10 +75,7 @@ type Effects struct {
 // NewQueue returns a queue. The parked batches with the offsets pos to end-1 are not handed over
 // yet. newID returns a new, unique producer id. confirmsParked reports whether a batch with the given acks
 // may be confirmed when it is parked.
-func NewQueue(p metadata.PartitionID, parkAfter time.Duration, newID func() int64, confirmsParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
-	if parkAfter <= 0 {
-		parkAfter = ParkAfterDefault
-	}
+func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, confirmsParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
 	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, confirmsParked: confirmsParked, pos: pos, end: end, remap: remap, since: now}
 }
 
@@ -264,7 +261,7 @@ func (q *Queue) nextTick() (at time.Time) {
 	}
 	if waiting := q.oldest(); len(*waiting) > 0 && len(q.parking) == 0 {
 		since := (*waiting)[0].since
-		due := since.Add(q.parkAfter)
+		due := since.Add(q.parkAfter())
 		if due.Before(q.parkAgain) {
 			due = q.parkAgain
 		}

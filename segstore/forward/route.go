@@ -51,7 +51,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	if r.hadParked = pos < end; r.hadParked {
 		f.log.Warn("forward: found parked batches of an earlier process", "partition", id, "records", end-pos)
 	}
-	r.q = NewQueue(id, f.cfg.ParkAfter, newProducerID, func(acks metadata.Acks) bool { return f.ConfirmsParked(id, acks) }, pos, end, remap, time.Now())
+	r.q = NewQueue(id, f.parkAfter, newProducerID, func(acks metadata.Acks) bool { return f.ConfirmsParked(id, acks) }, pos, end, remap, time.Now())
 	r.timer = time.AfterFunc(time.Hour, r.wake)
 	r.timer.Stop()
 	f.routes[id] = r
