@@ -21,7 +21,7 @@ hardware.
 
 Board changes nothing, requests no GPIO line, and needs no running gateway. It
 shows the bytes written to a card since boot; ` + "`cistern status`" + ` shows those of
-the last day. ` + "`cistern config`" + ` prints the keys of [board].
+the last day. ` + "`cistern config --all`" + ` prints the keys of [board].
 `
 
 // hardware is the output of --json. Fields may be added, but never renamed.

@@ -10,9 +10,8 @@ import (
 	"cistern/agent/status"
 )
 
-const configHelp = `Config prints a sample configuration: every key with its meaning and its
-default. A line that begins with a single # shows a default, so removing the #
-changes nothing.
+const configHelp = `Config prints a sample configuration: the 20 keys that a usual site needs, each
+with its meaning and its default. With --all it prints every key.
 
     $ cistern config > cistern.toml
 
@@ -30,15 +29,20 @@ another machine with --gateway:
 `
 
 func newConfig() *cobra.Command {
+	all := false
 	c := &cobra.Command{
 		Use:   "config",
 		Short: "print a sample, check a file, or change all gateways",
 		Long:  configHelp,
 		Args:  subcommands,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return printf(c, "%s", config.Sample)
+			if all {
+				return printf(c, "%s", config.Sample)
+			}
+			return printf(c, "%s", config.ShortSample())
 		},
 	}
+	c.Flags().BoolVar(&all, "all", false, "print the rarely needed keys too")
 	c.AddCommand(newConfigCheck(), newConfigShow(), newConfigSet(), newConfigUnset(), newConfigEdit(), newConfigApply(), newConfigCancel())
 	return c
 }

@@ -52,7 +52,7 @@ func newConfigEdit() *cobra.Command {
 }
 
 // emptySettings is the text in the editor if there are no settings yet.
-const emptySettings = `# These settings override cistern.toml on all gateways. "cistern config" prints all keys.
+const emptySettings = `# These settings override cistern.toml on all gateways. "cistern config --all" prints all keys.
 # An example:
 #
 #   [[mqtt.listener]]

@@ -22,7 +22,7 @@ command confirms the change. Otherwise, and after --within at the latest, every
 gateway returns to its former settings by itself. If devices were connected, at
 least one has to connect again before that.
 
-The keys are those of the configuration; ` + "`cistern config`" + ` prints them. Write
+The keys are those of the file; ` + "`cistern config --all`" + ` prints them. Write
 stream.NAME.KEY for a key of a stream. If a key names a file, its content is
 sent. To change lists, such as routes and listeners: "config edit".
 

@@ -73,7 +73,7 @@ func classify(err error) *exitError {
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
 	case errors.As(err, &wrong):
-		return &exitError{err, "`cistern config` prints every key with its meaning, its default and the allowed values", exitUsage}
+		return &exitError{err, "`cistern config --all` prints every key with its meaning, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):
 		return &exitError{err, obstacle.Cure, exitFailed}
 	case errors.Is(err, status.ErrNotRunning):

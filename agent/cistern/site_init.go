@@ -41,7 +41,7 @@ operator show", --update-pub with the file of "cistern update keygen".
 `
 
 // siteConfig is the configuration of all gateways of a new site.
-const siteConfig = `# The same file on all gateways of this site. To list every key: cistern config
+const siteConfig = `# The same file on all gateways of this site. Other keys: cistern config --all
 # Keys of a single gateway go into gateway.toml beside it.
 
 [gateway]

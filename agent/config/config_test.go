@@ -21,7 +21,7 @@ import (
 func TestSampleHasTheDefaults(t *testing.T) {
 	single := regexp.MustCompile(`(?m)^# `)
 	uncommented := single.ReplaceAllString(Sample, "")
-	for name, text := range map[string]string{"empty": "", "sample": Sample, "uncommented": uncommented} {
+	for name, text := range map[string]string{"empty": "", "sample": Sample, "short": ShortSample(), "uncommented": uncommented} {
 		got, err := Parse(name, []byte(text))
 		await.NoError(t, err)
 		if want := Default(); !reflect.DeepEqual(got, want) {
@@ -30,6 +30,44 @@ func TestSampleHasTheDefaults(t *testing.T) {
 	}
 	if got, want := Default().Streams, []metadata.StreamConfig{metadata.DefaultStreamConfig(metadata.DefaultStream)}; !slices.Equal(got, want) {
 		t.Errorf("streams of the sample:\n got %+v\nwant %+v", got, want)
+	}
+}
+
+// The short sample has the 20 keys of a usual site, and fits two screens.
+func TestShortSample(t *testing.T) {
+	const usualSite = `
+gateway = { name = "gateway-1", site = "plant-7", data = "/var/lib/cistern" }
+site = { key_file = "site.key", operators = [], bootstrap_expect = 2, join = ["10.0.0.11:7610"] }
+status.http = "127.0.0.1:8080"
+[mqtt]
+password_file = "users"
+acl_file = "acl"
+[[mqtt.listener]]
+address = ":8883"
+cert_file = "gateway.pem"
+key_file = "gateway.key"
+[uplink.kafka]
+brokers = ["kafka:9093"]
+topic = "{site}"
+tls.ca_file = "ca.pem"
+sasl = { mechanism = "PLAIN", user = "plant-7", password_file = "password" }
+`
+	short := ShortSample()
+	uncommented := input{"short", regexp.MustCompile(`(?m)^(# |##   )`).ReplaceAll([]byte(short), nil)}
+	_, d := read(uncommented)
+	await.NoError(t, d.err())
+	if keys := regexp.MustCompile(`(?m)^\w+ = `).FindAll(uncommented.text, -1); len(keys) != 20 {
+		t.Errorf("got %d keys, want 20: %q", len(keys), keys)
+	}
+	_, site := read(input{"site", []byte(usualSite)})
+	await.NoError(t, site.err())
+	for path := range site.at {
+		if !d.isSet(path) {
+			t.Errorf("the short sample lacks %s", path)
+		}
+	}
+	if wide := regexp.MustCompile(`.{81,}`).FindString(short); wide != "" || strings.Count(short, "\n") > 70 {
+		t.Errorf("got %d lines, and the wide one %q; want 70 lines of 80 columns at most", strings.Count(short, "\n"), wide)
 	}
 }
 

@@ -4,8 +4,9 @@
 // Every key has a default, so a gateway also works without a file: it accepts MQTT clients on the
 // loopback address, stores its data in ./cistern-data, and has no uplink.
 //
-// The file sample.toml, which `cistern config` prints, declares the keys: each with its meaning, its
-// default and the allowed values. This package reads the defaults and the allowed values from there.
+// The file sample.toml, which `cistern config --all` prints, declares the keys: each with its meaning,
+// its default and the allowed values. This package reads the defaults and the allowed values from there.
+// [ShortSample] is an extract with the usual keys.
 //
 // A new key needs a line in sample.toml, and a field with the key as its tag: in config.go, site.go or
 // uplink.go, or in the struct of the package that uses it, such as mqtt.Limits. A rule for several keys

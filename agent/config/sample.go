@@ -11,10 +11,23 @@ import (
 )
 
 // Sample documents and declares all keys. Lines with ## are comments. Lines with a single # have a key
-// with its default, and at the end the allowed values.
+// with its default, and at the end the allowed values. Two empty lines end a section.
 //
 //go:embed sample.toml
 var Sample string
+
+// ShortSample returns the keys that a usual site needs: the part of each section before its line "Rarely needed", without the
+// allowed values. It leaves out sections without that line.
+func ShortSample() string {
+	var short strings.Builder
+	for section := range strings.SplitSeq(Sample, "\n\n\n") {
+		if usual, _, found := strings.Cut(section, "## Rarely needed:\n"); found {
+			short.WriteString(usual)
+		}
+	}
+	short.WriteString("## Streams, limits, an MQTT centre and all other keys: cistern config --all\n")
+	return regexp.MustCompile(`  +# .*`).ReplaceAllString(short.String(), "")
+}
 
 // declaration is a key or a table that the sample declares.
 type declaration struct {
