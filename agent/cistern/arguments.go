@@ -32,7 +32,7 @@ func arguments(low, high int, words string) cobra.PositionalArgs {
 			return nil
 		}
 		hint := "see `" + c.CommandPath() + " --help`"
-		if last := len(args) - 1; last >= high && strings.HasSuffix(args[last], ".toml") && c.Flags().Lookup("config") != nil {
+		if last := len(args) - 1; last >= high && strings.HasSuffix(args[last], ".toml") && c.LocalFlags().Lookup("config") != nil {
 			hint = "name the configuration with --config " + args[last]
 		}
 		return usageError(hint, "%s takes %s", c.CommandPath(), words)
@@ -68,11 +68,4 @@ func parseSelection(args []string) (stream string, partition int32, err error) {
 func parseOffset(s string) (int64, error) {
 	n, err := strconv.ParseUint(strings.ReplaceAll(s, ",", ""), 10, 63)
 	return int64(n), err
-}
-
-// commandGroup returns a command that only has subcommands. Without one it prints its help.
-func commandGroup(use, short, long string, commands ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: short, Long: long, Args: subcommands, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
-	c.AddCommand(commands...)
-	return c
 }

@@ -32,7 +32,7 @@ func (s *script) everySecret() (toml string, secrets []string) {
 		"uplink.proxy":      "url = 'http://127.0.0.1:1'\nuser = 'proxy-user'",
 		"status":            "http = '127.0.0.1:0'",
 	}
-	s.must("site", "init", "--key", "site.key")
+	s.must("site", "init", "--key-file", "site.key")
 	s.stdin = "password-of-press-7"
 	s.must("user", "add", "press-7", "--file", "users")
 	toml = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n"
@@ -131,7 +131,7 @@ func TestBundleHasNoSecrets(t *testing.T) {
 			}
 		}
 	}
-	s.must("config", "check", "cistern.toml", "--elsewhere")
+	s.must("check", "cistern.toml", "--elsewhere")
 	await.NoError(t, s.start(nil))
 	check("running.tar.gz", "status.json", "log.txt", "config.txt", "system.txt", "files.txt", "metrics.txt", "goroutines.txt")
 	await.NoError(t, s.end(syscall.SIGTERM))

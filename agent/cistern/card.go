@@ -21,7 +21,7 @@ const cardHelp = `Card adds Cistern to a card with Raspberry Pi OS Lite. The nex
 the gateway, without a network, and deletes the keys from the card's drive.
 
     $ cistern card new plant-7
-    $ cistern card plant-7 --gateway plant-7/gateway-2.toml /media/anna/bootfs
+    $ cistern card plant-7 --overlay plant-7/gateway-2.toml /media/anna/bootfs
 
 Flash the card first; Raspberry Pi Imager sets user, WiFi, SSH and time zone.
 DRIVE is then its drive "bootfs": /media/NAME/bootfs, /Volumes/bootfs or E:\.
@@ -31,11 +31,11 @@ These files of SITE-FOLDER are copied, and no others:
 
     cistern*.deb      the package: arm64, or armhf for a 32-bit system, or both
     cistern.toml      the site's configuration, and the files that it names
-    update.pub        the key for "cistern site update"; optional
+    update.pub        the key for "cistern update"; optional
     user-data         replaces the settings of Imager (cloud-init); optional
     *.nmconnection    WiFi or a modem (NetworkManager); optional
 
-The file in --gateway has the keys that differ between gateways, such as
+The file in --overlay has the keys that differ between gateways, such as
 hostname and address in [machine]. It becomes /etc/cistern/gateway.toml.
 
 On the card of an installed gateway, the command changes configuration and
@@ -52,7 +52,7 @@ func newCard() *cobra.Command {
 		Args:  arguments(2, 2, "a SITE-FOLDER and a DRIVE"),
 		RunE:  func(c *cobra.Command, args []string) error { return writeCard(c, args[0], overlay, args[1], downgrade) },
 	}
-	c.Flags().StringVar(&overlay, "gateway", "", "the `FILE` with the keys of this gateway")
+	takeString(c, "overlay", &overlay)
 	downgradeFlag(c, &downgrade)
 	c.AddCommand(newCardNew(), newCardMachine())
 	return c
@@ -86,7 +86,7 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
 	}
 	if files[update.PublicFile] == "" {
-		writeLine(&b, "Warning: without %s the gateway accepts no `cistern site update`; `cistern update keygen %s` makes it.", update.PublicFile, folder)
+		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", update.PublicFile, folder)
 	}
 	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
 		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
@@ -99,7 +99,7 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 	return printf(c, "%s", b.String())
 }
 
-// checkForCard is "config check --elsewhere" for a site's folder. It prints the warnings, and returns the results of
+// checkForCard is "check --elsewhere" for a site's folder. It prints the warnings, and returns the results of
 // config.LoadForCard.
 func checkForCard(c *cobra.Command, folder, overlay string) (config.Config, map[string]string, error) {
 	conf, files, err := config.LoadForCard(folder, overlay)

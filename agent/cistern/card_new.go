@@ -37,7 +37,7 @@ const cardUsers = `
 password_file = "users"
 `
 
-const gatewayConfig = `# The keys of one gateway, for cistern card --gateway. Any key of cistern.toml may
+const gatewayConfig = `# The keys of one gateway, for cistern card --overlay. Any key of cistern.toml may
 # be here too, and takes precedence.
 
 [machine]
@@ -72,7 +72,7 @@ const cardNewNext = `%[1]s is ready. Next:
   3. Copy the package cistern_VERSION_arm64.deb into %[1]s.
   4. Copy %[1]s/gateway-1.toml for each gateway, and change its hostname.
   5. For each gateway, flash a card with Raspberry Pi OS Lite, and run:
-     cistern card %[1]s --gateway %[1]s/gateway-N.toml DRIVE
+     cistern card %[1]s --overlay %[1]s/gateway-N.toml DRIVE
 
 Keep a copy of the folder in a safe place, and of your operator's key:
 %[2]s

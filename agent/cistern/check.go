@@ -3,7 +3,9 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -13,17 +15,23 @@ import (
 	"cistern/segstore"
 )
 
-const checkHelp = `Check reads every record of a store, and lists missing and damaged ones. It
-changes nothing. Stop the gateway first: it writes to its newest segment as long
-as it runs.
+const checkHelp = `Check looks for errors in the configuration of the gateway on this machine. If
+the gateway is stopped, it then reads all its records. It changes nothing. With
+a FILE it checks only that configuration, with a DIR only those records.
 
-    $ cistern check
+    $ sudo cistern check
+    $ cistern check cistern.toml
+    $ cistern check cistern.toml --elsewhere
     $ cistern check /var/lib/cistern --json
 
-START is the first offset that should be stored, END the offset of the next
-record. MISSING counts the records between them that flash has lost. Some of
-these may already be at the centre: ` + "`cistern status`" + ` counts the ones that are
-lost for good. Losses that the gateway has already reported are listed as well.
+The configuration is fine if a gateway could start with it on this machine: its
+data folder can be used, its addresses are free, and others can't read its
+secrets. A file in /etc/cistern is checked with the rights of the service.
+
+For the records, START is the first offset that should be stored, END the next
+one. MISSING counts the records between them that flash has lost. Some of these
+may already be at the centre: "cistern status" counts those that are lost for
+good. --json prints only this part.
 
 If there is damage, the exit status is 4. The other records are intact. On a
 site, the gateway fetches missing records from another gateway; check lists them
@@ -33,52 +41,81 @@ does not have.
 `
 
 func newCheck() *cobra.Command {
-	c := localCommand(&cobra.Command{
-		Use:   "check [DIR]",
-		Short: "read every record of a store, and list missing ones",
+	var elsewhere bool
+	c := localCommand(withJSON(&cobra.Command{
+		Use:   "check [FILE|DIR]",
+		Short: "look for errors in the configuration and the records",
 		Long:  checkHelp,
-		Args:  arguments(0, 1, "one DIR at most"),
-	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
-		n, _, err := gateway.openStore(args)
-		if err != nil {
-			return err
+		Args:  arguments(0, 1, "one FILE or DIR at most"),
+	}), func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+		if len(args) > 0 {
+			if gateway.config+gateway.data != "" {
+				return errNamedTwice(args[0])
+			}
+			if info, err := os.Stat(args[0]); err == nil && info.IsDir() {
+				gateway.data = args[0]
+			} else {
+				gateway.config = args[0]
+			}
 		}
-		r, err := n.Verify(showProgress(c.ErrOrStderr()))
-		if errors.Is(err, segstore.ErrInUse) {
-			return withHint(errors.New("a gateway is running on this store"), "stop it first; `cistern status` and `cistern dump` also work while it runs")
-		}
-		if err != nil {
-			return err
-		}
-		if err := printResult(c, &r, showCheck); err != nil {
-			return err
-		}
-		if len(r.Problems) > 0 {
-			return &exitError{errors.New("the store is damaged"), "", exitDamaged}
-		}
-		return nil
+		return check(c, gateway, len(args) > 0 || elsewhere, elsewhere)
 	})
-	c.Flags().Bool("json", false, "print the result as JSON")
+	c.Flags().BoolVar(&elsewhere, "elsewhere", false, "the file is for another machine: check only the file")
 	return c
 }
 
-// openStore opens a store for reading: the folder in args, or else the one that the flags name.
-func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, error) {
-	dir := ""
-	if len(args) > 0 {
-		dir = args[0]
-	} else {
-		c, err := f.loadExisting()
-		if err != nil {
-			return nil, "", err
-		}
-		dir = c.Gateway.Data
-	}
-	n, err := segstore.Inspect(dir)
+// check checks the configuration of a gateway, if it has one, and then its records. With onlyOne a configuration is all that it checks.
+func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) error {
+	conf, err := gateway.loadExisting()
 	if err != nil {
-		return nil, "", withHint(err, "name the gateway's data folder, or its configuration with --config")
+		return err
 	}
-	return n, dir, nil
+	asJSON, _ := c.Flags().GetBool("json")
+	withConfig := gateway.config != "" && !asJSON
+	switch {
+	case asJSON && onlyOne && gateway.config != "":
+		return usageError("remove --json, or name a data folder", "--json is only for the check of records")
+	case elsewhere && !withConfig:
+		return usageError("name the FILE", "--elsewhere needs a configuration")
+	case withConfig:
+		err := checkConfig(c.OutOrStdout(), gateway.config, gateway.overlay, conf, elsewhere)
+		if err != nil || onlyOne {
+			return err
+		}
+	}
+	n, err := segstore.Inspect(conf.Gateway.Data)
+	switch {
+	case withConfig && errors.Is(err, fs.ErrNotExist):
+		return writeLine(c.OutOrStdout(), "There are no records yet.")
+	case withConfig && err == nil && n.InUse:
+		return writeLine(c.OutOrStdout(), "Not checked: the records, since the gateway is running.")
+	case err != nil:
+		return withHint(err, "name a configuration, or the gateway's data folder")
+	}
+	return checkRecords(c, n)
+}
+
+// checkRecords reads all records of a store, and prints the result.
+func checkRecords(c *cobra.Command, n *segstore.Inspector) error {
+	r, err := n.Verify(showProgress(c.ErrOrStderr()))
+	if errors.Is(err, segstore.ErrInUse) {
+		return withHint(errors.New("a gateway is running on this store"), "stop it first; `cistern status` and `cistern dump` also work while it runs")
+	}
+	if err != nil {
+		return err
+	}
+	if err := printResult(c, &r, showCheck); err != nil {
+		return err
+	}
+	if len(r.Problems) > 0 {
+		return &exitError{errors.New("the store is damaged"), "", exitDamaged}
+	}
+	return nil
+}
+
+// errNamedTwice returns the error for an argument that stands for --config or --data, beside one of these.
+func errNamedTwice(arg string) error {
+	return usageError("remove the flag, or the argument", "%s can't be combined with --config or --data", arg)
 }
 
 func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {

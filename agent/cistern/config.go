@@ -16,11 +16,7 @@ changes nothing.
 
     $ cistern config > cistern.toml
 
-"config check" lists the errors of a file, and everything else on this machine
-that would keep "run" from starting with it:
-
-    $ cistern config check cistern.toml
-    cistern.toml is fine
+"cistern check" lists the errors of such a file.
 
 The other commands change settings of all gateways of a site at once, also from
 another machine with --gateway:
@@ -32,14 +28,14 @@ another machine with --gateway:
 func newConfig() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "config",
-		Short: "print a sample, check a file, or change all gateways",
+		Short: "print a sample configuration, or change all gateways",
 		Long:  configHelp,
 		Args:  subcommands,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return printf(c, "%s", config.Sample)
 		},
 	}
-	c.AddCommand(newConfigCheck(), newConfigShow(), newConfigSet(), newConfigUnset(), newConfigEdit(), newConfigApply(), newConfigCancel())
+	c.AddCommand(newConfigShow(), newConfigSet(), newConfigUnset(), newConfigEdit(), newConfigApply(), newConfigCancel())
 	return c
 }
 

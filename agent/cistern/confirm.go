@@ -42,6 +42,6 @@ func confirm(c *cobra.Command, word string) error {
 
 // withYes adds the flag --yes to c, for confirm.
 func withYes(c *cobra.Command) *cobra.Command {
-	c.Flags().Bool("yes", false, "don't ask for confirmation")
+	takeBool(c, "yes", new(bool))
 	return c
 }

@@ -53,7 +53,7 @@ func TestGatewayEnvironment(t *testing.T) {
 	}{
 		"no flags":        {gatewayFlags{}, "10.0.0.11"},
 		"another gateway": {gatewayFlags{remote: remote{gateway: "10.0.0.12"}}, "10.0.0.12"},
-		"a socket":        {gatewayFlags{socket: "s"}, ""},
+		"a data folder":   {gatewayFlags{data: "d"}, ""},
 	} {
 		_, err := test.flags.client()
 		if err != nil || test.flags.remote.gateway != test.want {

@@ -17,19 +17,19 @@ import (
 	"cistern/gossip/retry"
 )
 
-const drainHelp = `Drain shows how the running gateway sends its records to the centre: the backlog
-and the rate of each partition, and the reason if its drain is held up.
+const drainHelp = `Drain shows how the running gateway sends its records to the centre: for each
+partition the waiting records, the rate, and the reason if it is held up.
 
     $ cistern drain
     $ cistern drain --watch
     $ cistern drain --until-empty && poweroff
 
-Rates are averages of the last 30 seconds. TIME LEFT is the time that the
-present backlog takes at that rate. --wide adds NEXT, the offset of the next
-record to send, and TARGET, its destination.
+Rates are averages of the last 30 seconds. DONE IN is the time that the waiting
+records take at that rate. --wide adds NEXT, the offset of the next record to
+send, and TARGET, its destination.
 
 --watch repeats the output every second, until Ctrl-C. --until-empty does so
-until the backlog is empty, and then exits with 0. --json prints one line each
+until no record is waiting, and then exits with 0. --json prints one line each
 time.
 
 These commands control the drain:
@@ -39,7 +39,7 @@ These commands control the drain:
     $ cistern drain skip mqtt/3 --to 4711
     $ cistern drain retry mqtt/3
 
-On a site each partition is drained by one gateway. If that is not the queried
+On a site one gateway sends each partition. If that is not the queried
 one, STATE names it: "at gateway-2". All gateways show if a partition is paused.
 `
 
@@ -58,8 +58,8 @@ func newDrain() *cobra.Command {
 	}, v.run)
 	wideFlag(c, &v.wide)
 	c.Flags().BoolVar(&v.watch, "watch", false, "repeat the output every second")
-	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until the backlog is empty, then exit")
-	c.Flags().BoolVar(&v.json, "json", false, "print JSON, one line each time")
+	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until no record is waiting, then exit")
+	takeBool(c, "json", &v.json)
 	c.AddCommand(pauseCommand("pause", drainPauseHelp, true), pauseCommand("resume", drainResumeHelp, false), newDrainSkip(), newDrainRetry())
 	return c
 }
@@ -99,7 +99,7 @@ func (v *drainView) run(c *cobra.Command, client *status.Client, _ []string) err
 // backlog.
 func (v *drainView) interrupted() error {
 	if v.untilEmpty {
-		return errors.New("interrupted before everything was drained")
+		return errors.New("interrupted while records are waiting")
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func (v *drainView) show(w io.Writer, d *status.Document, screen bool) error {
 		showDrain(&b, newColors(w), d, v.wide)
 		return redraw(w, b.String())
 	case v.watch || v.untilEmpty: // not on a terminal: one line each time
-		fmt.Fprintf(&b, "%s  uplink %s  backlog %s\n", time.Now().Format(time.TimeOnly), d.Uplink.State, drainBacklogLine(d))
+		fmt.Fprintf(&b, "%s  uplink %s  waiting %s\n", time.Now().Format(time.TimeOnly), d.Uplink.State, drainBacklogLine(d))
 	default:
 		showDrain(&b, newColors(w), d, v.wide)
 	}
@@ -193,7 +193,7 @@ func checkOtherDrainers(d *status.Document) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return withHint(errors.New("nothing is left here, but "+strings.Join(others, ", ")), "run `cistern drain` there as well, or with --gateway")
+	return withHint(errors.New("nothing is waiting here, but "+strings.Join(others, ", ")), "run `cistern drain` there as well, or with --gateway")
 }
 
 // showDrain prints the drain for people, in wide output also offsets and targets.
@@ -206,13 +206,13 @@ func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
 	if d.Uplink.Pacing != nil {
 		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
 	}
-	t.add("backlog", drainBacklogLine(d))
+	t.add("waiting", drainBacklogLine(d))
 	if d.Quarantine != nil && d.Quarantine.Records > 0 {
 		t.add("refused", quarantineLine(d.Quarantine))
 	}
 	t.write(b, p)
 	b.WriteByte('\n')
-	columns := []string{"BACKLOG", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "TIME LEFT", "STATE"}
+	columns := []string{"WAITING", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "DONE IN", "STATE"}
 	if wide {
 		columns = append(columns, "NEXT", "TARGET")
 	}
@@ -249,7 +249,7 @@ func drainState(d *status.Document, p *partitionJSON) string {
 	case p.Drainer != "":
 		return "at " + p.Drainer
 	}
-	return "not drained"
+	return "no gateway"
 }
 
 // drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
@@ -260,7 +260,10 @@ func drainBacklogLine(d *status.Document) string {
 	}
 	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(left.Records, "record"), human.Bytes(left.Bytes), rateText(u.RecordsPerSecond))
 	if u.RecordsPerSecond > 0 {
-		line += fmt.Sprintf(", %s/s; time left %s", human.Bytes(int64(u.BytesPerSecond)), timeText(localSecondsLeft(d)))
+		line += fmt.Sprintf(", %s/s", human.Bytes(int64(u.BytesPerSecond)))
+	}
+	if seconds := localSecondsLeft(d); seconds != nil {
+		line += "; done in " + human.Seconds(*seconds)
 	}
 	return line
 }
@@ -274,9 +277,9 @@ func drainNote(_ *status.Document, r *partitionJSON) string {
 	var notes []string
 	if len(r.Flows) > 1 {
 		for _, f := range r.Flows {
-			note := fmt.Sprintf("%s %s left", f.Kind, human.Count(f.Lag))
+			note := fmt.Sprintf("%s %s waiting", f.Kind, human.Count(f.Lag))
 			if f.Kind == drain.Backfill {
-				note = fmt.Sprintf("%s from %s: %s left", f.Kind, human.Count(f.Position), human.Count(f.Lag))
+				note = fmt.Sprintf("%s from %s: %s waiting", f.Kind, human.Count(f.Position), human.Count(f.Lag))
 			}
 			if f.State != "" && f.State != r.State {
 				note += " (" + f.State + ")"

@@ -67,7 +67,7 @@ func checkFailed(failed []status.DrainedAt, command string) error {
 	}
 	var reasons human.Groups
 	for _, f := range failed {
-		reason := "drained by " + cmp.Or(f.Gateway, "no gateway now")
+		reason := "sent by " + cmp.Or(f.Gateway, "no gateway now")
 		if f.Error != "" {
 			reason += ": " + f.Error
 		}

@@ -23,7 +23,7 @@ times. Records that the centre refuses again return to the quarantine. "cistern
 status" shows how many are left. Retry continues after a restart until all were
 sent.
 
-On a site each gateway keeps the records that were refused when it drained, and
+On a site each gateway keeps the records that the centre refused from it, and
 all of them send these again.
 `
 

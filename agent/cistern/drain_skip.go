@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const drainSkipHelp = `Skip gives up undrained records of a partition: those below an offset, or all
+const drainSkipHelp = `Skip gives up waiting records of a partition: those below an offset, or all
 that are confirmed now. The gateway will never send them to the centre. They
 stay on flash until retention deletes them; until then "cistern export --from"
 can export them.
@@ -32,7 +32,7 @@ func newDrainSkip() *cobra.Command {
 	o := status.SkipOrder{}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "skip STREAM/PARTITION --to OFFSET|end",
-		Short: "give up undrained records",
+		Short: "give up waiting records",
 		Long:  drainSkipHelp,
 		Args:  arguments(1, 1, "one STREAM/PARTITION"),
 	}, func(c *cobra.Command, client *status.Client, args []string) error {

@@ -36,7 +36,7 @@ func TestDrainOutput(t *testing.T) {
 	var screen, piped, lines bytes.Buffer
 	await.NoError(t, v.show(&screen, d, true))
 	for _, want := range []string{
-		`^\x1b\[H`, `backlog  9,900 records, 967K; 100 records/s, 9\.8K/s; time left 1m\x1b\[K\n`,
+		`^\x1b\[H`, `waiting  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\n`,
 		`mqtt/0 .* 100 +9\.8K +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
 	} {
 		if !regexp.MustCompile(want).MatchString(screen.String()) {
@@ -44,7 +44,7 @@ func TestDrainOutput(t *testing.T) {
 		}
 	}
 	await.NoError(t, v.show(&piped, d, false))
-	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "backlog 9,900 records, 967K; 100 records/s, 9.8K/s; time left 1m") {
+	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "waiting 9,900 records, 967K; 100 records/s, 9.8K/s; done in 1m") {
 		t.Errorf("without a terminal: got %q, want one line with the backlog", s)
 	}
 	v.json = true
@@ -62,7 +62,7 @@ func TestTimeLeft(t *testing.T) {
 	d := draining()
 	p := &d.Streams[0].Partitions[0]
 	p.State = drain.StatePaused
-	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s; time left unknown"; got != want {
+	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
 		t.Errorf("paused drain, with the mean rate of the last seconds: got %q, want %q", got, want)
 	}
 	p.State, d.Uplink.Throughput = drain.StateDraining, drain.Throughput{}

@@ -24,7 +24,8 @@ import (
 
 const dumpHelp = `Dump prints the contents of journal files. Without an argument, or with a data
 folder, it lists the segments. With a segment it lists the commits and their
-batches. --records adds every record.
+batches. --records adds every record. --json prints an array of segments, or a
+line for each commit.
 
     $ cistern dump
     $ cistern dump /var/lib/cistern
@@ -75,14 +76,36 @@ func newDump() *cobra.Command {
 		return d.out.Flush()
 	})
 	c.Flags().BoolVar(&d.records, "records", false, "print every record")
-	c.Flags().BoolVar(&d.json, "json", false, "print JSON: an array of segments, or a line per commit")
+	takeBool(c, "json", &d.json)
 	return c
+}
+
+// openStore opens a store for reading: the folder in args, or else the one that the flags name.
+func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, error) {
+	dir := ""
+	if len(args) > 0 {
+		dir = args[0]
+	} else {
+		c, err := f.loadExisting()
+		if err != nil {
+			return nil, "", err
+		}
+		dir = c.Gateway.Data
+	}
+	n, err := segstore.Inspect(dir)
+	if err != nil {
+		return nil, "", withHint(err, "name the gateway's data folder, or its configuration with --config")
+	}
+	return n, dir, nil
 }
 
 func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 	file := ""
 	if len(args) > 0 {
 		file = args[0]
+	}
+	if file != "" && *gateway != (gatewayFlags{}) {
+		return errNamedTwice(file)
 	}
 	switch filepath.Ext(file) {
 	case batchSuffix, exportedSuffix:

@@ -26,6 +26,10 @@ const (
 	exitNoRestart = 78 // only of the service: RestartPreventExitStatus in its unit
 )
 
+// remoteHint names at once everything that a command needs on another machine than the gateway.
+const remoteHint = "for a gateway on another machine add --gateway HOST --key-file site.key, with a copy of its " + config.PackageFolder + "/site.key. " +
+	"Changes also need the operator's key from `cistern site init`: --operator-key FILE"
+
 // exitError is an error with an exit code, and a hint for the operator.
 type exitError struct {
 	err  error
@@ -77,11 +81,11 @@ func classify(err error) *exitError {
 	case errors.As(err, &obstacle):
 		return &exitError{err, obstacle.Cure, exitFailed}
 	case errors.Is(err, status.ErrNotRunning):
-		hint := "start one with `cistern run`, or name a running one with --data, --config, --socket or --gateway"
+		hint := "start one with `cistern run`, or name a running one with --data or --config"
 		if _, err := os.Stat(packagedConfig); err == nil {
 			hint = "`sudo systemctl start cistern` starts the installed gateway, `journalctl -u cistern` shows why it ended; name another gateway with --data or --config"
 		}
-		return &exitError{err, hint, exitNotRunning}
+		return &exitError{err, hint + "\nhint: " + remoteHint, exitNotRunning}
 	case errors.Is(err, status.ErrUnreachable):
 		return &exitError{err, "check that this gateway is on, its address, and whether a firewall lets you reach the port; " +
 			"`cistern site` at another gateway shows whether it is alive", exitNotRunning}

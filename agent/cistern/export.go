@@ -14,7 +14,7 @@ import (
 )
 
 const exportHelp = `Export writes records of a gateway to files, to carry them by hand when there is
-no uplink. By default it exports the undrained records of all streams.
+no uplink. By default it exports the waiting records of all streams.
 
     $ cistern export --out /media/usb/plant-7
     $ cistern export --out /media/usb/plant-7 --move
@@ -44,7 +44,6 @@ type exportFlags struct {
 	gateway  gatewayFlags
 	out      string
 	from, to string
-	live     bool
 	query    export.Query
 }
 
@@ -70,22 +69,21 @@ func newExport() *cobra.Command {
 	flags := c.Flags()
 	flags.StringVar(&f.out, "out", "", "the `FOLDER` to write to")
 	flags.StringVar(&f.query.Stream, "stream", "", "export only this `STREAM`")
-	flags.StringVar(&f.from, "from", "undrained", "first `OFFSET`, or beginning")
+	flags.StringVar(&f.from, "from", "waiting", "first `OFFSET`, or beginning")
 	flags.StringVar(&f.to, "to", "", "stop before this `OFFSET` (default: at the end)")
 	flags.BoolVar(&f.query.Move, "move", false, "don't let the gateway drain the exported records")
-	flags.BoolVar(&f.live, "live", false, "fail if the gateway is not running")
 	return c
 }
 
 func (f *exportFlags) check() (err error) {
 	q := &f.query
 	switch f.from {
-	case "undrained":
+	case "waiting":
 		q.From = export.Undrained
 	case "beginning":
 	default:
 		if q.From, err = parseOffset(f.from); err != nil {
-			return usageError("", "--from is %q; allowed are undrained, beginning, and offsets", f.from)
+			return usageError("", "--from is %q; allowed are waiting, beginning, and offsets", f.from)
 		}
 	}
 	if f.to != "" {
@@ -97,7 +95,7 @@ func (f *exportFlags) check() (err error) {
 	case f.out == "":
 		return usageError("name an empty or a new folder", "--out is missing")
 	case q.Move && q.From != export.Undrained:
-		return usageError("remove --from", "--move exports undrained records only; others would reach the centre twice")
+		return usageError("remove --from", "--move exports waiting records only; others would reach the centre twice")
 	}
 	return nil
 }
@@ -109,7 +107,7 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 	if err == nil {
 		_, err = running.Status(c.Context())
 	}
-	if !errors.Is(err, status.ErrNotRunning) || f.live || f.gateway.socket != "" {
+	if !errors.Is(err, status.ErrNotRunning) {
 		return running, func() error { return nil }, err
 	}
 	config, err := f.gateway.loadExisting()
@@ -147,7 +145,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source) error {
 			writeLine(out, "note: the last request of the drain of %s was not answered: some records from offset %d on may already be at the centre", p.ID(), p.FirstOffset)
 		}
 		for _, d := range p.Drained {
-			writeLine(out, "note: this gateway drained %s offsets %d to %d meanwhile: an import skips them", p.ID(), d.FirstOffset, d.LastOffset)
+			writeLine(out, "note: this gateway sent %s offsets %d to %d meanwhile: an import skips them", p.ID(), d.FirstOffset, d.LastOffset)
 		}
 		for _, l := range p.Lost {
 			writeLine(out, "lost: %s offsets %d to %d: %s", p.ID(), l.FirstOffset, l.LastOffset, printable(l.Cause))

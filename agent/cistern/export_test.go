@@ -99,7 +99,7 @@ func TestExportedRecordsArriveOnce(t *testing.T) {
 			a.publishMany(0, n, topics)
 			a.run("a", how+"\ncistern export --out carried --move\nstdout '^exported "+fmt.Sprint(n)+" records of 4 partitions'\nstdout 'will not drain them'\n")
 			b.run("b", fmt.Sprintf("start --config linked.toml\ncistern import %s/carried\nstdout '^imported %d records$'\n"+
-				"cistern drain --until-empty\nstdout '  backlog none$'\n", a.dir, n))
+				"cistern drain --until-empty\nstdout '  waiting none$'\n", a.dir, n))
 			checkCentre(t, address, n, n, topics)
 
 			a.run("a again", "start --config linked.toml\n")
@@ -150,7 +150,7 @@ func TestMoveFromRunningGateway(t *testing.T) {
 	b.write("up.toml", listener+uplinkTo(address))
 	a.run("a", "start --config down.toml\n")
 	a.publishMany(0, n, topics)
-	a.run("a", "cistern export --live --out carried --move\nstdout '^exported 300 records of 1 partition'\ncistern status\n! stdout DRAIN_PAUSED\n")
+	a.run("a", "cistern export --out carried --move\nstdout '^exported 300 records of 1 partition'\ncistern status\n! stdout DRAIN_PAUSED\n")
 	a.publishMany(n, topics, topics)
 	b.run("b", fmt.Sprintf("start --config up.toml\ncistern import %s/carried\ncistern drain --until-empty\n", a.dir))
 	a.run("a", "stop\nstart --config up.toml\ncistern drain --until-empty\n")
@@ -179,9 +179,9 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 			a.write("carried/manifest.json", strings.Replace(string(m), `"partitions"`, `"move": "pending", "partitions"`, 1))
 			a.run("a", "start --config up.toml\ncistern drain --until-empty\n")
 			if how == "live" {
-				a.run("a", "cistern export --live --move --out carried\nstdout '^note: .* drained .* meanwhile'\n! stdout 'was not answered'\ncistern status\n! stdout DRAIN_PAUSED\n")
+				a.run("a", "cistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'was not answered'\ncistern status\n! stdout DRAIN_PAUSED\n")
 			} else {
-				a.run("a", "stop\ncistern export --move --out carried\nstdout '^note: .* drained .* meanwhile'\n! stdout 'was not answered'\n")
+				a.run("a", "stop\ncistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'was not answered'\n")
 			}
 			b.run("b", fmt.Sprintf("start --config up.toml\ncistern import %s/carried\nstdout '^imported 0 records'\ncistern drain --until-empty\n", a.dir))
 			checkCentre(t, address, n, n, topics)

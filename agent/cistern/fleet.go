@@ -63,7 +63,7 @@ Other machines can reach the page only with a login. This needs a certificate
 and a file with users:
 
     $ cistern user add anna --file users
-    $ cistern fleet --config fleet.toml --serve 0.0.0.0:8443 --cert-file fleet.pem --key-file fleet.key --users-file users
+    $ cistern fleet --config fleet.toml --serve 0.0.0.0:8443 --cert-file fleet.pem --cert-key fleet.key --users-file users
 `
 
 // fleetCommand holds the flags of `cistern fleet`.
@@ -105,7 +105,7 @@ func newFleet() *cobra.Command {
 	flags.StringVar(&f.serve, "serve", "", "serve the web page at this `ADDRESS`")
 	flags.StringSliceVar(&f.hosts, "hosts", nil, "the page's `NAMES` besides localhost, as for a proxy")
 	flags.StringVar(&f.login.CertFile, "cert-file", "", "the `FILE` with the page's certificate")
-	flags.StringVar(&f.login.KeyFile, "key-file", "", "the `FILE` with the certificate's key")
+	flags.StringVar(&f.login.KeyFile, "cert-key", "", "the `FILE` with the certificate's key")
 	flags.StringVar(&f.login.PasswordFile, "users-file", "", "the `FILE` with the page's users")
 	return c
 }
@@ -313,11 +313,11 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	case f.login != login.Files{}:
 		guard, err := login.Open(f.login)
 		if err != nil {
-			return usageError("the page needs --cert-file, --key-file and --users-file", "%w", err)
+			return usageError("the page needs --cert-file, --cert-key and --users-file", "%w", err)
 		}
 		l, url = guard.Protect(&server, l), "https://"+l.Addr().String()
 	case !isLocal:
-		return usageError("name --cert-file, --key-file and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
+		return usageError("name --cert-file, --cert-key and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
 	default:
 		log := slog.New(slog.NewTextHandler(c.ErrOrStderr(), nil))
 		server.Handler = admission.Hosts{Address: l.Addr().String(), Names: f.hosts}.Protect(server.Handler, "--hosts", log)

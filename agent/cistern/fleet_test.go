@@ -165,7 +165,7 @@ func TestFleetPage(t *testing.T) {
 	if metrics.Body.Close(); err != nil || !strings.Contains(string(text), "\ncistern_gateways{condition=\"alive\"} 2\n") {
 		t.Errorf("metrics: got %v\n%s", err, text)
 	}
-	public := url(runFleet(t, "--brokers", address, "--serve", "127.0.0.1:0", "--cert-file", certFile, "--key-file", keyFile, "--users-file", usersFile))
+	public := url(runFleet(t, "--brokers", address, "--serve", "127.0.0.1:0", "--cert-file", certFile, "--cert-key", keyFile, "--users-file", usersFile))
 	if code, _ := get(public, "wrong"); code != http.StatusUnauthorized {
 		t.Errorf("wrong password: got %d", code)
 	}

@@ -58,7 +58,7 @@ func TestFoldersOfReleases(t *testing.T) {
 			s, centre := newScript(t), startCentre(t)
 			unpackFolder(t, file, s.dir)
 			s.write("uplink.toml", readFiles(t, s.dir)["cistern.toml"]+uplinkTo(centre))
-			s.run(file, "cistern check\nstart\ncistern user list\nstdout '^press-7$'\ncistern config show\nstdout 'level = .warn.'")
+			s.run(file, "cistern check\nstart\ncistern user\nstdout '^press-7$'\ncistern config show\nstdout 'level = .warn.'")
 			s.awaitBacklog(folderRecords)
 			if got := s.receive("panel", "lamp"); got != "on" {
 				t.Errorf("got the retained message %q, want on", got)
@@ -81,8 +81,8 @@ func writeFolder(t *testing.T, kind string) *script {
 	s.write("cistern.toml", "[gateway]\nname = 'gateway-1'\n"+folderKinds[kind]+listener+"anonymous = true\n"+
 		"[storage]\nsegment_bytes = '2MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[[stream]]\nname = 'local'\npartitions = 1\ndrain = false\n"+
 		"[[mqtt.route]]\nfilter = '+'\nstream = 'local'\n")
-	s.run(kind, "cistern site init --key site.key") // also makes the operator's key, for the settings
-	s.run(kind, "start\ncistern user add press-7 --generate\ncistern config set log.level=warn --unchecked")
+	s.run(kind, "cistern site init --key-file site.key") // also makes the operator's key, for the settings
+	s.run(kind, "start\ncistern user add press-7 --generate\ncistern config set log.level=warn --force")
 	valve := s.session("valve", nil)
 	s.mustAnswer(valve.Subscribe("valve", 1, nil))
 	valve.Disconnect(0)
@@ -192,7 +192,7 @@ func TestLaterFormatIsRefused(t *testing.T) {
 	s.write("cistern-data/settings.json", "a start would repair this")
 	s.write("cistern-data/settings/site.toml", "")
 	before := readFiles(t, s.dir)
-	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "export --out out", "site recover --yes", "site forget --yes", "config check cistern.toml"} {
+	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "export --out out", "site remove gone --yes", "site remove --yes", "check cistern.toml"} {
 		s.run(command, "! cistern "+command+"\nstderr 'Cistern 7.1.0 wrote the folder, and can open it$'\nstderr 'nothing was changed. Install that version'")
 		if after := readFiles(t, s.dir); !maps.Equal(before, after) {
 			t.Fatalf("%s has changed the folder: %s", command, strings.Join(slices.Sorted(maps.Keys(after)), " "))

@@ -26,7 +26,7 @@ func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *status.
 // readCommand is gatewayCommand for a command that can also show another gateway of the site.
 func readCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
 	var of string
-	c.Flags().StringVar(&of, "of", "", "show another gateway of the site: its `NAME`")
+	takeString(c, "of", &of)
 	return gatewayCommand(c, func(c *cobra.Command, client *status.Client, args []string) error {
 		return run(c, client.Of(of), args)
 	})

@@ -19,18 +19,14 @@ import (
 
 // gatewayFlags holds the flags that name the gateway of a command.
 type gatewayFlags struct {
-	config, overlay, data, socket string
-	remote                        remote
+	config, overlay, data string
+	remote                remote
 }
 
 func (f *gatewayFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&f.config, "config", "", "the gateway's configuration `FILE`")
-	overlayFlag(c, &f.overlay)
-	c.Flags().StringVar(&f.data, "data", "", "the gateway's data `FOLDER` (default ./cistern-data)")
-}
-
-func overlayFlag(c *cobra.Command, overlay *string) {
-	c.Flags().StringVar(overlay, "overlay", "", "a `FILE` whose keys override the configuration's")
+	takeString(c, "config", &f.config)
+	takeString(c, "overlay", &f.overlay)
+	takeString(c, "data", &f.data)
 }
 
 // load reads the configuration that the flags name. The flag --data overrides the file's data
@@ -66,9 +62,6 @@ func (f *gatewayFlags) loadExisting() (config.Config, error) {
 
 // findSocket returns the path of the gateway's status socket.
 func (f *gatewayFlags) findSocket() (string, error) {
-	if f.socket != "" {
-		return f.socket, nil
-	}
 	c, err := f.loadExisting()
 	if err == nil {
 		return c.SocketPath()
@@ -98,15 +91,14 @@ const (
 // addClientFlags adds the flags of commands that need a running gateway.
 func (f *gatewayFlags) addClientFlags(c *cobra.Command) {
 	f.addFlags(c)
-	c.Flags().StringVar(&f.socket, "socket", "", "the gateway's status `SOCKET`")
-	c.Flags().StringVar(&f.remote.gateway, "gateway", "", "the site port of a remote gateway: `HOST[:PORT]`")
-	c.Flags().StringVar(&f.remote.keyFile, "key-file", "", "the `FILE` with the site's key, for --gateway")
+	takeString(c, "gateway", &f.remote.gateway)
+	takeString(c, "key-file", &f.remote.keyFile)
 	f.remote.operator.add(c)
 }
 
 // client returns a client for the running gateway.
 func (f *gatewayFlags) client() (*status.Client, error) {
-	if f.socket == "" && f.data == "" && f.config == "" {
+	if f.data == "" && f.config == "" {
 		f.remote.gateway = cmp.Or(f.remote.gateway, os.Getenv(gatewayEnv))
 	}
 	if f.remote.gateway != "" {
@@ -124,8 +116,8 @@ func (f *gatewayFlags) client() (*status.Client, error) {
 
 // remoteClient returns a client for a gateway on another machine.
 func (f *gatewayFlags) remoteClient() (*status.Client, error) {
-	if f.socket != "" || f.data != "" {
-		return nil, usageError("remove --gateway for a gateway on this machine", "--gateway names another machine, --socket and --data this one")
+	if f.data != "" {
+		return nil, usageError("remove --gateway for a gateway on this machine", "--gateway names another machine, --data this one")
 	}
 	address, err := siteAddress(f.remote.gateway)
 	if err != nil {
@@ -150,7 +142,7 @@ func (f *gatewayFlags) dialer() (*port.Dialer, error) {
 		file = c.Site.KeyFile
 	}
 	if file = cmp.Or(file, os.Getenv(keyFileEnv)); file == "" {
-		return nil, usageError("name the key file with --key-file; every gateway of the site has a copy", "the site's key is missing")
+		return nil, usageError("name the key file with --key-file; every gateway has it, as "+config.PackageFolder+"/site.key", "the site's key is missing")
 	}
 	keys, err := sitekey.LoadAll(file)
 	if err != nil {

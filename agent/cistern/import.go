@@ -17,7 +17,6 @@ header, cistern.imported, has the origin of the record
 (site/stream/partition/offset/gateway). The streams must exist.
 
     $ cistern import /media/usb/plant-7
-    $ cistern import /media/usb/plant-7 --socket /run/cistern.sock
 
 Import verifies each file before it imports the records, and imports each record
 once. If an import was interrupted, also by a power cut, run the same command
@@ -28,19 +27,19 @@ Import saves its progress in the export's folder. The gateway remembers it as
 well, for up to 2,048 partitions of exports.
 
 Imported records of a device keep their order. Records of the same device that
-are drained by another gateway may reach the centre before them.
+another gateway sends may reach the centre before them.
 `
 
 func newImport() *cobra.Command {
 	var gateway gatewayFlags
-	var anyway bool
+	var force bool
 	c := &cobra.Command{
 		Use:   "import DIR",
 		Short: "store the records of an export in the gateway",
 		Long:  importHelp,
 		Args:  arguments(1, 1, "one DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
-			m, err := readExport(args[0], anyway)
+			m, err := readExport(args[0], force)
 			if err != nil {
 				return err
 			}
@@ -55,20 +54,20 @@ func newImport() *cobra.Command {
 		},
 	}
 	gateway.addClientFlags(c)
-	c.Flags().BoolVar(&anyway, "anyway", false, "even if the records may reach the centre twice")
+	c.Flags().BoolVar(&force, "force", false, "even if the records may reach the centre twice")
 	return c
 }
 
-func readExport(dir string, anyway bool) (*export.Manifest, error) {
+func readExport(dir string, force bool) (*export.Manifest, error) {
 	m, err := export.ReadManifest(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, withHint(fmt.Errorf("%s is not an export: it has no %s", dir, export.ManifestName), "`cistern export` makes one")
 	case err != nil:
 		return nil, err
-	case m.Move == export.Pending && !anyway:
+	case m.Move == export.Pending && !force:
 		return nil, withHint(fmt.Errorf("%s: the move is not complete: the exporting gateway may still drain these records", dir),
-			"complete it at that gateway with `cistern export --move` and the same --out, or add --anyway")
+			"complete it at that gateway with `cistern export --move` and the same --out, or add --force")
 	}
 	return m, nil
 }

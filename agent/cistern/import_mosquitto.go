@@ -37,7 +37,7 @@ uses Mosquitto's files where they are. The steps that are left to you are at its
 top. Stop Mosquitto before you start a gateway with it.
 
     $ cistern import-mosquitto /etc/mosquitto/mosquitto.conf > cistern.toml
-    $ cistern config check cistern.toml
+    $ cistern check cistern.toml
 `
 
 func newImportMosquitto() *cobra.Command {
@@ -74,7 +74,7 @@ func newImportMosquitto() *cobra.Command {
 	}
 	c.Flags().BoolVar(&install, "install", false, "replace the Mosquitto by the package's service")
 	c.Flags().BoolVar(&undo, "undo", false, "bring the Mosquitto back")
-	c.Flags().BoolVar(&o.LoseRetained, "lose-retained", false, "go on if retained messages can't come along")
+	c.Flags().BoolVar(&o.LoseRetained, "force", false, "go on if retained messages can't come along")
 	return c
 }
 
@@ -124,7 +124,7 @@ func explainTakeover(err error) error {
 	hint := ""
 	switch {
 	case errors.Is(err, service.ErrRetained):
-		hint = "correct that; or add --lose-retained to go on without them"
+		hint = "correct that; or add --force to go on without them"
 	case errors.Is(err, service.ErrNotConverted):
 		hint = "change that in Mosquitto's configuration; or leave --install out, and complete the printed configuration by hand"
 	case errors.Is(err, service.ErrWaiting):

@@ -89,9 +89,9 @@ func storedSiteID(c *config.Config) string {
 
 // errOtherSite returns the error for a gateway that has to forget its site first.
 func (g *localGateway) errOtherSite(problem string) error {
-	forget := "stop it, run `cistern site forget --config " + g.file + "`"
+	forget := "stop it, run `cistern site remove --config " + g.file + "`"
 	if g.service != nil {
-		forget = "run `sudo systemctl stop cistern && sudo cistern site forget`"
+		forget = "run `sudo systemctl stop cistern && sudo cistern site remove`"
 	}
 	return withHint(errors.New(problem+"; nothing was changed"), forget+", and then this command again. Its records are kept")
 }

@@ -142,7 +142,7 @@ func (u *userStore) putRow(ctx context.Context, name, hash string) error {
 func (u *userStore) operator() (*operator.Key, error) {
 	k, err := u.site.remote.operator.load()
 	if err == nil && k == nil {
-		hint := "name the file of your operator's key with --operator-key"
+		hint := operator.WhereIsKey
 		if u.site.remote.gateway == "" {
 			hint = "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key"
 		}
@@ -227,7 +227,7 @@ const defaultPasswordFile = "users"
 func (u *userStore) find(ctx context.Context, user string) {
 	f := &u.site
 	isNamed := f.config != "" || f.data != ""
-	if f.remote.gateway != "" || f.socket != "" || !isNamed && u.file == "" && os.Getenv(gatewayEnv) != "" {
+	if f.remote.gateway != "" || !isNamed && u.file == "" && os.Getenv(gatewayEnv) != "" {
 		u.askLogins(ctx, user)
 		return
 	}

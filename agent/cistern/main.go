@@ -8,6 +8,7 @@
 //
 //	gateway_*.go, local_gateway.go, service.go      find a gateway, running or stopped
 //	arguments.go, confirm.go, terminal*.go          input
+//	global_flags.go, help.go                        the flags that all commands share; the form of each help
 //	output*.go, exit.go, permission.go              tables, progress, errors with hints
 //	logins.go, package_file.go, settings_trial.go   the work that the commands for users, updates or settings share
 //

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,14 +14,14 @@ import (
 	"cistern/gossip/atomicfile"
 )
 
-const operatorHelp = `Operator manages the key with which you operate gateways from your machine.
+const operatorHelp = `Operator prints the public part of the key with which you operate gateways from
+your machine. If you have no key yet, it makes one.
+
+    $ cistern operator
 
 The site's key lies on every card, so the thief of a card has it. It is not
 enough to update or configure other gateways, or to add users. That needs an
-operator's key, which lies on no card:
-
-    $ cistern operator init     # make a key
-    $ cistern operator show     # print its public key
+operator's key, which lies on no card.
 
 Add the public key to operators in [site] on every gateway, and restart them one
 after the other. Several operators have a key each. To lock one out, remove its
@@ -36,6 +37,7 @@ its public key to the configuration of each gateway:
 
     [site]
     operators = ["%s"]
+
 `
 
 // operatorKeyEnv is the environment variable with the path of the operator's key.
@@ -44,9 +46,7 @@ const operatorKeyEnv = "CISTERN_OPERATOR_KEY"
 // operatorFlag is the flag for the file with the operator's key.
 type operatorFlag struct{ file string }
 
-func (f *operatorFlag) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.file, "operator-key", "", "the `FILE` with your operator's key")
-}
+func (f *operatorFlag) add(c *cobra.Command) { takeString(c, "operator-key", &f.file) }
 
 // find returns the path of the key file, and whether the user has named it.
 func (f *operatorFlag) find() (path string, isNamed bool) {
@@ -70,7 +70,7 @@ func (f *operatorFlag) load() (*operator.Key, error) {
 	case !isNamed && errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	}
-	return nil, usageError("`cistern operator init` makes a key", "%w", err)
+	return nil, usageError("`cistern operator` makes a key", "%w", err)
 }
 
 // loadOrMake returns the operator's key and its path. If there is no key, it makes one.
@@ -90,34 +90,20 @@ func (f *operatorFlag) loadOrMake() (k *operator.Key, path string, err error) {
 }
 
 func newOperator() *cobra.Command {
-	c := commandGroup("operator", "make the key with which you operate gateways", operatorHelp)
-	c.AddCommand(newOperatorCommand("init", "make your operator's key", func(c *cobra.Command, f *operatorFlag) error {
-		k, path, err := f.loadOrMake()
-		if err != nil {
-			return err
-		}
-		return printf(c, operatorNext, path, k.Public())
-	}), newOperatorCommand("show", "print your public key", func(c *cobra.Command, f *operatorFlag) error {
-		k, err := f.load()
-		if err == nil && k == nil {
-			err = withHint(errors.New("you have no operator's key"), "`cistern operator init` makes one; --operator-key names its file")
-		}
-		if err != nil {
-			return err
-		}
-		return printf(c, "%s\n", k.Public())
-	}))
-	return c
-}
-
-func newOperatorCommand(use, short string, run func(*cobra.Command, *operatorFlag) error) *cobra.Command {
 	var flag operatorFlag
 	c := &cobra.Command{
-		Use:   use,
-		Short: short,
+		Use:   "operator",
+		Short: "print or make the key with which you operate gateways",
 		Long:  operatorHelp,
 		Args:  arguments(0, 0, "no arguments"),
-		RunE:  func(c *cobra.Command, _ []string) error { return run(c, &flag) },
+		RunE: func(c *cobra.Command, _ []string) error {
+			k, path, err := flag.loadOrMake()
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(c.ErrOrStderr(), operatorNext, path, k.Public())
+			return printf(c, "%s\n", k.Public())
+		},
 	}
 	flag.add(c)
 	return c

@@ -156,9 +156,7 @@ func printable(s string) string {
 	return strings.ReplaceAll(q[1:len(q)-1], `\"`, `"`)
 }
 
-func wideFlag(c *cobra.Command, wide *bool) {
-	c.Flags().BoolVar(wide, "wide", false, "print more columns, in lines of any length")
-}
+func wideFlag(c *cobra.Command, wide *bool) { takeBool(c, "wide", wide) }
 
 // printf prints a result of a command. Unlike writeLine it does not wrap.
 func printf(c *cobra.Command, format string, args ...any) error {
@@ -168,7 +166,7 @@ func printf(c *cobra.Command, format string, args ...any) error {
 
 // withJSON adds the flag --json to c, for printResult.
 func withJSON(c *cobra.Command) *cobra.Command {
-	c.Flags().Bool("json", false, "print everything as JSON")
+	takeBool(c, "json", new(bool))
 	return c
 }
 

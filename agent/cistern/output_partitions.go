@@ -68,7 +68,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"END":        func(p *partitionJSON) string { return human.Count(p.EndOffset) },
 	"NEXT":       func(p *partitionJSON) string { return human.Count(p.Cursor) },
 	"TARGET":     func(p *partitionJSON) string { return printable(p.Target) },
-	"BACKLOG":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
+	"WAITING":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
 	"SIZE":       func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
 	"OLDEST":     func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
 	"QUARANTINE": func(p *partitionJSON) string { return human.Count(p.InQuarantine) },
@@ -76,7 +76,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"LOST":       lostCell,
 	"RECORDS/S":  func(p *partitionJSON) string { return rateText(p.RecordsPerSecond) },
 	"BYTES/S":    func(p *partitionJSON) string { return human.Bytes(int64(p.BytesPerSecond)) },
-	"TIME LEFT":  func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
+	"DONE IN":    func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
 }
 
 // Kinds of columns.
@@ -86,7 +86,7 @@ var (
 	// Every gateway of the site knows siteColumns, and only the gateway that drains a partition knows
 	// its drainColumns. Each gateway with a replica knows the other columns.
 	siteColumns  = []string{"STATE", "LEADER", "REPLICAS", "ISR", "IN SYNC", "EPOCH"}
-	drainColumns = []string{"NEXT", "TARGET", "RECORDS/S", "BYTES/S", "TIME LEFT"}
+	drainColumns = []string{"NEXT", "TARGET", "RECORDS/S", "BYTES/S", "DONE IN"}
 )
 
 // showPartitions prints a table of partitions with these columns, and below it the note of each

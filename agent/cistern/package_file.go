@@ -17,18 +17,6 @@ import (
 	"cistern/gossip/human"
 )
 
-// updateFlags are the flags of the commands that install a package.
-type updateFlags struct {
-	gatewayFlags
-	key, downgrade string
-}
-
-func (f *updateFlags) add(c *cobra.Command) {
-	f.addClientFlags(c)
-	c.Flags().StringVar(&f.key, "update-key", "", "sign the package with this key `FILE`")
-	downgradeFlag(c, &f.downgrade)
-}
-
 // updateFile is a package with its signature. The gateway verifies the signature, since it has the public key.
 type updateFile struct {
 	update.Package

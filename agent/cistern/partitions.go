@@ -81,7 +81,7 @@ func partitionNote(d *status.Document, p *partitionJSON) string {
 		notes = append(notes, fmt.Sprintf("confirms nothing: min_insync is %d", p.MinInsync))
 	}
 	if p.Drainer != "" && p.Drainer != p.Leader {
-		notes = append(notes, "drained by "+p.Drainer)
+		notes = append(notes, "sent to the centre by "+p.Drainer)
 	}
 	if p.Unclean > 0 {
 		notes = append(notes, human.Plural(p.Unclean, "unclean election"))

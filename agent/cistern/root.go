@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 )
@@ -13,35 +14,40 @@ type stdio struct {
 	out, err io.Writer
 }
 
-const rootHelp = `Cistern is a buffer between MQTT devices and a central Kafka cluster. It stores
-each message on flash, confirms it to the device, and sends it to the centre
-once and in order.
+const rootHelp = `Cistern is a buffer between MQTT devices and a central Kafka cluster. A gateway
+needs no configuration: "cistern run" starts one.
+`
 
-A gateway needs no configuration:
-
-    $ cistern run
-    $ mosquitto_pub -q 1 -t plant/line3/temp -m '{"c":71.3}'
-    $ cistern tail 'plant/#' --from beginning
-    $ cistern status
-
-To change the defaults, begin with the sample configuration:
-
-    $ cistern config > cistern.toml
-    $ cistern config check cistern.toml
-    $ cistern run
-
-Commands for a running gateway also work from another machine, if it can reach
-the gateway's site port and has the site's key. Commands that operate a gateway
-need your operator's key as well: see "cistern operator".
-
-    $ cistern status --gateway 10.0.0.11 --key-file site.key
-
+// rootHelpEnd follows the commands and the global flags.
+const rootHelpEnd = `
+"cistern completion" prints a script that completes commands in your shell.
 Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
 3 no running gateway; 4 damage found by check or dump.
 `
 
+// renamed has the commands and flags of 0.9.0 that have another name now. A flag stands behind the last word of its command.
+var renamed = map[string]string{
+	"config check":  "`cistern check`",
+	"operator init": "`cistern operator`",
+	"operator show": "`cistern operator`",
+	"site forget":   "`cistern site remove`, without a name",
+	"site recover":  "`cistern site remove GONE-GATEWAY...`",
+	"site update":   "`cistern update`",
+	"update apply":  "`cistern update FILE --only`",
+	"update status": "`cistern update`",
+	"user list":     "`cistern user`",
+
+	"init --key": "--key-file", "add --key": "--key-file", "drop --key": "--key-file",
+	"set --unchecked": "--force", "unset --unchecked": "--force", "edit --unchecked": "--force", "apply --unchecked": "--force",
+	"import --anyway": "--force", "import-mosquitto --lose-retained": "--force",
+	"card --gateway": "--overlay", "fleet --key-file": "--cert-key",
+}
+
 // execute runs one command line and returns the exit code.
 func execute(ctx context.Context, args []string, s stdio) int {
+	if old := strings.Join(args[:min(2, len(args))], " "); renamed[old] != "" {
+		return printError(s.err, usageError("", "`%s` is now %s", old, renamed[old]))
+	}
 	root := newRoot()
 	root.SetArgs(args)
 	root.SetIn(s.in)
@@ -66,11 +72,25 @@ func newRoot() *cobra.Command {
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
+	root.SetUsageFunc(printUsage)
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if flag, isUnknown := strings.CutPrefix(err.Error(), "unknown flag: "); isUnknown {
+			return errNoFlag(c, flag)
+		}
 		return usageError("see `"+c.CommandPath()+" --help`", "%w", err)
 	})
-	root.AddCommand(newRun(), newConfig(), newStatus(), newFleet(), newTail(), newDevices(), newSite(), newPartitions(),
-		newDrain(), newExport(), newImport(), newImportMosquitto(), newUser(), newOperator(), newDump(), newCheck(), newCard(), newUpdate(), newBoard(), newBundle(), newVersion())
+	addGlobalFlags(root)
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title})
+		for _, c := range commands {
+			c.GroupID = title
+			root.AddCommand(c)
+		}
+	}
+	group("Every day", newStatus(), newDevices(), newTail(), newFleet())
+	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
+	group("Maintain", newUpdate(), newDrain(), newPartitions(), newExport(), newImport())
+	group("Find a fault", newBundle(), newBoard(), newDump(), newVersion())
 	for _, more := range taggedCommands {
 		root.AddCommand(more())
 	}

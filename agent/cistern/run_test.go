@@ -14,18 +14,18 @@ import (
 	"cistern/gossip/porttest"
 )
 
-// If an address is in use, run and config check name the process that listens there. In a check the
+// If an address is in use, run and check name the process that listens there. In a check the
 // addresses of the running gateway itself count as free.
 func TestErrorNamesProcessWithAddress(t *testing.T) {
 	s := newScript(t)
 	s.unpack(fmt.Sprintf("-- a.toml --\n[gateway]\ndata = 'a'\n%[1]s-- b.toml --\n[gateway]\ndata = 'b'\n%[1]s",
 		"[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n"))
 	await.NoError(t, s.start([]string{"--config", "a.toml"}))
-	if err := s.cistern(succeeds, []string{"config", "check", "a.toml"}); err != nil || !strings.Contains(s.stdout, "The gateway is running.") {
+	if err := s.cistern(succeeds, []string{"check", "a.toml"}); err != nil || !strings.Contains(s.stdout, "The gateway is running.") {
 		t.Errorf("check with the gateway's own address: got %v, want no error\n%s%s", err, s.stdout, s.stderr)
 	}
 	want := fmt.Sprintf("(process %d) listens there", s.agent.Process.Pid)
-	for _, args := range [][]string{{"config", "check", "b.toml"}, {"run", "--config", "b.toml"}} {
+	for _, args := range [][]string{{"check", "b.toml"}, {"run", "--config", "b.toml"}} {
 		if err := s.cistern(fails, args); err != nil || !strings.Contains(s.stderr, want) || !strings.Contains(s.stderr, "each needs addresses of its own") {
 			t.Errorf("%s: %v, no %q in\n%s", args[0], err, want, s.stderr)
 		}
@@ -66,7 +66,7 @@ func TestDataFolderInMemory(t *testing.T) {
 ! cistern run --config c.toml
 stderr 'is in memory, on tmpfs: a power cut would delete confirmed records'
 stderr 'hint: Put the data folder on a card'
-cistern config check c.toml
+cistern check c.toml
 stdout 'Warning: .* is in memory, on tmpfs'
 -- c.toml --
 gateway.data = '`+data+`'
@@ -129,7 +129,7 @@ listener = []
 		c.Dir, c.Env = s.dir, environment()
 		return c
 	}
-	if out, err := cistern("site", "init", "--key", "site.key").CombinedOutput(); err != nil {
+	if out, err := cistern("site", "init", "--key-file", "site.key").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	gateway := cistern("run", "--config", "c.toml")

@@ -30,7 +30,7 @@ func serviceOf(file string) *service.Service {
 // It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
 	isDenied := errors.Is(err, fs.ErrPermission) && os.Geteuid() != 0
-	if !isDenied && !errors.Is(err, status.ErrNotRunning) || f.socket != "" || f.data != "" || f.remote.gateway != "" {
+	if !isDenied && !errors.Is(err, status.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
 		return err
 	}
 	s := serviceOf(f.config)
@@ -46,7 +46,7 @@ func (f *gatewayFlags) explainService(err error) error {
 		if s.State(service.Unit).Active == "active" {
 			err = errors.New("the service runs, and answers only to root")
 		}
-		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`")
+		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`\nhint: "+remoteHint)
 	}
 	if obstacle := s.FindObstacle(); obstacle != nil {
 		return &exitError{wrapLines(fmt.Errorf("the service does not run, and %w", asObstacles(obstacle))), "", exitNotRunning}

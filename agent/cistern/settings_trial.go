@@ -24,13 +24,13 @@ import (
 // settingsCommand returns c as a command that changes the site's settings.
 func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.Draft, now *settings.Document, args []string) error) *cobra.Command {
 	var within time.Duration
-	var unchecked bool
+	var force bool
 	var gateway gatewayFlags
 	gateway.addClientFlags(c)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		client, err := gateway.client()
 		if err != nil {
-			return err
+			return gateway.explainService(err)
 		}
 		key, err := gateway.remote.operator.load()
 		if err != nil {
@@ -38,7 +38,7 @@ func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.D
 		}
 		site, err := status.GetSettings.Send(c.Context(), client)
 		if err != nil {
-			return err
+			return gateway.explainService(err)
 		}
 		now := cmp.Or(site.Confirmed, new(settings.Document))
 		if err := confirmForeign(c, now, key); err != nil {
@@ -63,13 +63,13 @@ func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.D
 			return printf(c, "nothing to change: the site has these settings already\n")
 		}
 		t := &settingsTrial{client: client, key: key, document: next, progress: newProgress(c), printed: map[string]string{}}
-		if !unchecked {
+		if !force {
 			t.before = t.countConnected(c.Context(), site)
 		}
 		return t.run(c.Context())
 	}
 	c.Flags().DurationVar(&within, "within", settings.TrialDefault, "the longest `TIME` of the trial")
-	c.Flags().BoolVar(&unchecked, "unchecked", false, "confirm though no device or centre is connected")
+	c.Flags().BoolVar(&force, "force", false, "confirm though no device or centre is connected")
 	return withYes(c)
 }
 
@@ -247,7 +247,7 @@ func (c connected) missing(now connected) string {
 func (t *settingsTrial) printWait(reason string) {
 	if reason != t.waitsFor {
 		t.waitsFor = reason
-		t.progress.printLine("waiting: %s (--unchecked skips this check)", reason)
+		t.progress.printLine("waiting: %s (--force skips this check)", reason)
 	}
 }
 

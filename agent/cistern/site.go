@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"time"
@@ -18,15 +19,6 @@ state, the partitions that each leads and replicates, and the quorum.
     $ cistern site --json | jq '.members[] | select(.state != "alive") | .name'
 
 "site init" makes a new site, and "site invite" with "site join" adds a gateway.
-The other commands are for maintenance:
-
-    $ cistern site key add --key /etc/cistern/site.key
-    $ cistern site evacuate gateway-2
-    $ cistern site evacuate gateway-2 --undo
-    $ cistern site remove gateway-2
-    $ cistern site apply
-    $ cistern site update cistern-1.3-pi.update --gateway 10.0.0.11 --key-file site.key
-    $ cistern site recover --config cistern.toml
 
 The STATE of a gateway is one of these:
 
@@ -49,7 +41,7 @@ func newSite() *cobra.Command {
 		Long:  siteHelp,
 		Args:  subcommands,
 	}, chooseSite, showSite)
-	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply(), newSiteUpdate(), newSiteRecover(), newSiteForget())
+	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply())
 	return c
 }
 
@@ -58,6 +50,26 @@ func chooseSite(d *status.Document, _ []string) (*status.Site, error) {
 		return nil, status.ErrNoSite
 	}
 	return d.Site, nil
+}
+
+// siteStatus returns the status of a running gateway that has a site.
+func siteStatus(ctx context.Context, client *status.Client) (*status.Document, error) {
+	d, err := client.Status(ctx)
+	if err == nil && d.Site == nil {
+		return nil, status.ErrNoSite
+	}
+	return d, err
+}
+
+func findMember(s *status.Site, name string) (*status.Member, error) {
+	if m := s.Member(name); m != nil {
+		return m, nil
+	}
+	return nil, errNoMember(name, s.Names(func(*status.Member) bool { return true }))
+}
+
+func errNoMember(name string, members []string) error {
+	return withHint(fmt.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
 }
 
 func showSite(b *strings.Builder, p colors, d *status.Document, s *status.Site, wide bool) {

@@ -17,7 +17,7 @@ configuration can't undo a change.
 The number of partitions never changes, because that would break the order of a
 device's records. Streams that are not in the configuration are not changed.
 
-    $ cistern config check /etc/cistern/cistern.toml
+    $ cistern check /etc/cistern/cistern.toml
     $ systemctl restart cistern
     $ cistern site apply
 `

@@ -38,7 +38,11 @@ func newSiteEvacuate() *cobra.Command {
 		Long:  siteEvacuateHelp,
 		Args:  arguments(1, 1, "one NAME"),
 	}, func(c *cobra.Command, client *status.Client, args []string) error {
-		if _, err := findMember(c.Context(), client, args[0]); err != nil {
+		d, err := siteStatus(c.Context(), client)
+		if err != nil {
+			return err
+		}
+		if _, err := findMember(d.Site, args[0]); err != nil {
 			return err
 		}
 		if err := status.Evacuate.Send(c.Context(), client, status.MemberOrder{Name: args[0], On: !undo}); err != nil {

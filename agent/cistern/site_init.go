@@ -23,21 +23,22 @@ import (
 
 const siteInitHelp = `Init makes the key of a new site. Run it once for a site, in one of two ways.
 
-On your own machine it writes site.key, and prints the configuration for all
-gateways. The next steps go to stderr. It changes no existing file.
+On your own machine it writes site.key, or the file in --key-file, and prints
+the configuration for all gateways. It changes no existing file.
 
     $ cistern site init --site plant-7 --gateways 3 > cistern.toml
 
 On a gateway, --install adds the site to the existing configuration, restarts
 the gateway, and prints the command for the other gateways. Devices can connect
 again at once, without these. Retained messages stay; sessions of devices end.
+Without the package, --config names the gateway's configuration.
 
     $ sudo cistern site init --install --site plant-7
 
 Init makes your operator's key if you have none, and --install also the key that
 signs updates. They should not stay on a card. To make them on your own machine
 instead, give --install their public keys: --operator with the line of "cistern
-operator show", --update-pub with the file of "cistern update keygen".
+operator", --update-pub with the file of "cistern update keygen".
 `
 
 // siteConfig is the configuration of all gateways of a new site.
@@ -49,7 +50,7 @@ site = %q
 
 [site]
 key_file = %q
-# Who may update gateways and add users: cistern operator show
+# Who may update gateways and add users: cistern operator
 operators = [%q]
 # The site starts when this many gateways have found each other.
 bootstrap_expect = %d
@@ -131,11 +132,12 @@ func newSiteInit() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.name, "site", "", "the site's `NAME`, which the centre sees")
 	c.Flags().IntVar(&f.gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
-	c.Flags().StringVar(&f.keyFile, "key", siteKeyFile, "the `FILE` to make")
+	f.keyFile = siteKeyFile
+	takeString(c, "key-file", &f.keyFile)
 	f.key.add(c)
 	c.Flags().StringVar(&f.operator, "operator", "", "the operator's public `KEY`")
 	c.Flags().BoolVar(&f.install, "install", false, "make this gateway the first of the site")
-	c.Flags().StringVar(&f.config, "config", "", "for --install without the package: its `FILE`")
+	takeString(c, "config", &f.config)
 	c.Flags().StringVar(&f.updatePub, "update-pub", "", "for --install: the `FILE` update.pub")
 	return c
 }
@@ -143,13 +145,13 @@ func newSiteInit() *cobra.Command {
 // check checks the flags, before a key is made.
 func (i *siteInit) check(c *cobra.Command) error {
 	switch {
-	case i.install && c.Flags().Changed("key"):
-		return usageError("remove --key", "--install puts the key beside the configuration")
+	case i.install && c.Flags().Changed("key-file"):
+		return usageError("remove --key-file", "--install puts the key beside the configuration")
 	case !i.install && i.config+i.updatePub != "":
 		return usageError("add --install", "--config and --update-pub change a gateway")
 	}
 	if _, err := operator.ParsePublic(i.operator); err != nil && i.operator != "" {
-		return usageError("`cistern operator show` prints it; put it in quotes", "--operator: %w", err)
+		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)
 	}
 	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(i.name, "default"), i.gateways))
 	if wrong, ok := errors.AsType[config.Errors](err); ok {
@@ -182,7 +184,7 @@ func (i *siteInit) print(c *cobra.Command) error {
 		return err
 	}
 	if err := k.Save(i.keyFile); errors.Is(err, fs.ErrExist) {
-		return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key")
+		return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key-file")
 	} else if err != nil {
 		return err
 	}

@@ -76,7 +76,7 @@ func newSiteJoin() *cobra.Command {
 			return j.join(c, name)
 		},
 	}
-	c.Flags().StringVar(&file, "config", "", "without the package: the gateway's configuration `FILE`")
+	takeString(c, "config", &file)
 	c.Flags().StringVar(&name, "name", "", "this gateway's `NAME` (default: the host name)")
 	return c
 }

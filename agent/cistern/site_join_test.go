@@ -90,7 +90,7 @@ func (s *script) awaitInSync(gateways int) {
 }
 
 // Two gateways on their own become a site, with their retained messages. They find each other without mDNS and without join,
-// also after a restart. An empty one replaces a third.
+// also after a restart. An empty one replaces a third. In the end one remains.
 func TestInitAndJoin(t *testing.T) {
 	t.Parallel()
 	const listener = "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n"
@@ -145,6 +145,12 @@ func TestInitAndJoin(t *testing.T) {
 	a.run("a", "stop\nstart")
 	b.run("b", "! "+join+"\nstderr 'the invitation has expired, or its gateway was restarted'\nstart")
 	b.awaitInSync(2)
+
+	// Without b there is no majority. The recovered site keeps its records.
+	b.run("b", "stop")
+	a.run("a", "stop\ncistern site remove b --yes\nstdout 'the only voter a'\nstart")
+	await.True(t, func() bool { return a.cistern(succeeds, []string{"site", "remove", "b"}) == nil }, "b to be removed")
+	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
 }
 
 // A user in a copied password file is only removed when no gateway has it any more.
@@ -170,7 +176,7 @@ listener = []
 	a.run("a", "! cistern user remove press\nstderr 'no such user'")
 }
 
-// The printed configuration works as it is. A gateway leaves its site for another only after site forget.
+// The printed configuration works as it is. A gateway leaves its site for another only after site remove.
 func TestInitPrintsConfiguration(t *testing.T) {
 	t.Parallel()
 	a, other := newMember(t, "a"), newMember(t, "other")
@@ -185,7 +191,7 @@ func TestInitPrintsConfiguration(t *testing.T) {
 		s.run("", "start\n-- cistern.toml --\n"+s.stdout+"[mqtt]\nlistener = []\n")
 	}
 	join := a.invitation() + " --config cistern.toml"
-	other.run("other", "! "+join+"\nstderr 'belongs to another site'\nstop\n! "+join+"\nstderr 'cistern site forget'\ncistern site forget --yes\n"+join+"\nstart")
+	other.run("other", "! "+join+"\nstderr 'belongs to another site'\nstop\n! "+join+"\nstderr 'cistern site remove'\ncistern site remove --yes\n"+join+"\nstart")
 	other.awaitInSync(2) // although bootstrap_expect = 1 would let it form a site of its own
 }
 

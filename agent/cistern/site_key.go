@@ -13,12 +13,12 @@ import (
 const siteKeyHelp = `Key lists the site keys that each gateway accepts, by the first letters of their
 fingerprints. Its subcommands replace the key of a running site. A key file can
 have several keys, the newest first. Two gateways work together if they have one
-key in common.
+key in common. "add" and "drop" change site.key, or the file in --key-file.
 
-    $ cistern site key add --key site.key     # add a new key before the old one
+    $ cistern site key add      # add a new key before the old one
       copy the file to every gateway, and restart them, one after the other
-    $ cistern site key                        # does every gateway have the new key?
-    $ cistern site key drop --key site.key    # remove the old key
+    $ cistern site key          # does every gateway have the new key?
+    $ cistern site key drop     # remove the old key
       copy the file to every gateway, and restart them, one after the other
 
 Each step can wait for days. The old key gives access until the last gateway has
@@ -36,12 +36,18 @@ Copy the file to every gateway, and restart them, one after the other.
 `
 
 func newSiteKey() *cobra.Command {
-	c := statusCommand(&cobra.Command{
+	c := readCommand(withJSON(&cobra.Command{
 		Use:   "key",
 		Short: "list the keys that gateways accept, and change them",
 		Long:  siteKeyHelp,
 		Args:  subcommands,
-	}, chooseSite, showKeys)
+	}), func(c *cobra.Command, client *status.Client, _ []string) error {
+		d, err := siteStatus(c.Context(), client)
+		if err != nil {
+			return err
+		}
+		return printResult(c, d.Site, showKeys)
+	})
 	c.AddCommand(
 		newKeyOrder("add", "add a new key to a key file, before the old ones", func(path string) (string, error) {
 			k, err := sitekey.Add(path)
@@ -59,7 +65,7 @@ func newSiteKey() *cobra.Command {
 
 // newKeyOrder returns a command that changes a key file and prints the next step.
 func newKeyOrder(use, short string, change func(path string) (next string, err error)) *cobra.Command {
-	path := "site.key"
+	path := siteKeyFile
 	c := &cobra.Command{
 		Use:   use,
 		Short: short,
@@ -73,11 +79,11 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 			return printf(c, "%s", next)
 		},
 	}
-	c.Flags().StringVar(&path, "key", path, "the key `FILE`")
+	takeString(c, "key-file", &path)
 	return c
 }
 
-func showKeys(b *strings.Builder, _ colors, _ *status.Document, s *status.Site, _ bool) {
+func showKeys(b *strings.Builder, _ colors, s *status.Site) {
 	var t table
 	t.row("GATEWAY", "STATE", "KEYS")
 	for i := range s.Members {

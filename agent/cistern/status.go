@@ -58,7 +58,7 @@ func showStatus(b *strings.Builder, p colors, d, _ *status.Document, wide bool) 
 	writeLine(b, "%s of site %s, cistern %s, up %s", p.bold(g.Name), g.Site, g.Version, human.Seconds(g.UptimeSeconds))
 	showHealth(b, p, d.Health)
 	b.WriteByte('\n')
-	columns := []string{"BACKLOG", "SIZE", "OLDEST", "QUARANTINE", "DROPPED", "LOST", "STATE"}
+	columns := []string{"WAITING", "SIZE", "OLDEST", "QUARANTINE", "DROPPED", "LOST", "STATE"}
 	if wide {
 		columns = slices.Insert(columns, 0, "START", "HW", "END", "NEXT")
 	}

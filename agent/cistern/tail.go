@@ -29,8 +29,8 @@ publish there, or it is too large. The stream cistern.quarantine has the records
 that the centre has refused from this gateway, each with its partition and the
 reason.
 
-Records of a partition are printed in order, but not those of different
-partitions. All printed records are on flash and confirmed. On a site these are
+Records are printed by time, except that those of one commit are grouped by
+partition. All printed records are on flash and confirmed. On a site these are
 the records of all gateways.
 
 With --json each line is a record with stream, partition, offset, time, topic,
@@ -60,7 +60,7 @@ func newTail() *cobra.Command {
 	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
 	c.Flags().Int64VarP(&q.Count, "number", "n", 0, "stop after `N` records (0: never)")
 	c.Flags().BoolVar(&q.Follow, "follow", true, "wait for more records at the end")
-	c.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per record")
+	takeBool(c, "json", &asJSON)
 	return c
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,26 +13,89 @@ import (
 	"cistern/gossip/atomicfile"
 )
 
-const updateHelp = `Update installs another version of the Debian package on a running gateway, on
-trial. The version stays when the gateway has accepted devices, with all of its
-replicas in sync, for 30 seconds. If that does not happen within 5 minutes, or
-the power fails, the gateway goes back to the former version by itself.
-
-A gateway only accepts packages that are signed with your key for updates. Make
-the key once, and copy update.pub to /etc/cistern on each gateway. A folder from
-"cistern card new" has both files, and its cards get update.pub.
+const updateHelp = `Update installs the Debian package in FILE on a gateway, or on all gateways of
+its site. Without FILE it shows the version, and the result of the last update.
 
     $ cistern update keygen
-    $ cistern update sign cistern_1.3_arm64.deb
-    $ cistern update apply cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
+    $ cistern update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
+    $ cistern update --json | jq .last
 
-"cistern site update" updates every gateway of a site, one after the other.
+A gateway only accepts packages that are signed with your key for updates: see
+"cistern update keygen". The signature is FILE.sig from "cistern update sign".
+Without that file, the command signs with update.key beside the site's key.
+
+Each gateway runs the new version on trial. The version stays when the gateway
+has accepted devices, with all of its replicas in sync, for 30 seconds. If that
+does not happen within 5 minutes, or the power fails, the gateway goes back to
+the former version by itself. Ctrl-C does not stop a trial.
+
+A site is updated zone by zone, the gateway in --gateway last. This machine must
+reach the site ports of all. A gateway hands over the partitions that it leads,
+and is only restarted while all others are alive and every replica is in sync.
+The command waits for that: 30 seconds at first, later up to 30 minutes.
+
+The rollout stops at the first failure. Run the same command again to continue.
+It skips gateways that already run the version, that have another architecture,
+or that do not run from the package.
 `
 
 func newUpdate() *cobra.Command {
-	c := commandGroup("update", "install another version on a gateway, on trial", updateHelp, newUpdateApply(), newUpdateStatus(), newUpdateKeygen(), newUpdateSign())
+	var f updateFlags
+	c := withJSON(&cobra.Command{
+		Use:   "update [FILE]",
+		Short: "install another version on a gateway or its whole site",
+		Long:  updateHelp,
+		Args:  arguments(0, 1, "one FILE at most"),
+		RunE:  f.run,
+	})
+	f.addClientFlags(c)
+	c.Flags().StringVar(&f.key, "update-key", "", "sign the package with this key `FILE`")
+	downgradeFlag(c, &f.downgrade)
+	c.Flags().BoolVar(&f.dry, "dry-run", false, "show the order, and change nothing")
+	c.Flags().BoolVar(&f.only, "only", false, "only this gateway, whatever the state of its site")
+	c.AddCommand(newUpdateKeygen(), newUpdateSign())
 	c.AddCommand(installerCommands()...)
 	return c
+}
+
+// updateFlags holds the flags of `cistern update`.
+type updateFlags struct {
+	gatewayFlags
+	key, downgrade string
+	dry, only      bool
+}
+
+func (f *updateFlags) run(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return f.explainService(f.showState(c))
+	}
+	if c.Flags().Changed("json") {
+		return usageError("`cistern update --json` shows the result afterwards", "an update prints no JSON")
+	}
+	file, err := f.read(args[0])
+	if err != nil {
+		return err
+	}
+	client, err := f.client()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(c.OutOrStdout(), file)
+	if !f.only {
+		d, err := client.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		if d.Site != nil && len(d.Site.Members) > 1 {
+			return f.updateSite(c, client, file)
+		}
+	}
+	s, err := status.GetUpdateState.Send(c.Context(), client)
+	if err != nil {
+		return err
+	}
+	up := &updater{name: printable(s.Gateway), client: client, file: file, progress: newProgress(c), dry: f.dry}
+	return up.apply(c.Context(), s)
 }
 
 // installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
@@ -64,7 +128,8 @@ const updateKeygenHelp = `Keygen makes the key for updates in a folder; the defa
 
 update.key signs packages. A package can do all that root can, so keep this file
 secret, and never on a gateway. update.pub belongs into /etc/cistern on each
-gateway. It may have several keys, one on each line.
+gateway. It may have several keys, one on each line. A folder from "cistern card
+new" has both files, and its cards get update.pub.
 `
 
 func newUpdateKeygen() *cobra.Command {

@@ -11,19 +11,20 @@ import (
 	"cistern/agent/update"
 )
 
-const updateStatusHelp = `Status shows the installed version, and the result of the last update.
-
-    $ cistern update status --gateway 10.0.0.11 --key-file site.key
-    $ cistern update status --json | jq .last
-`
-
-func newUpdateStatus() *cobra.Command {
-	return queryCommand(&cobra.Command{
-		Use:   "status",
-		Short: "show the installed version, and the last update",
-		Long:  updateStatusHelp,
-		Args:  arguments(0, 0, "no arguments"),
-	}, status.GetUpdateState, showUpdateState)
+// showState is `cistern update` without a package.
+func (f *updateFlags) showState(c *cobra.Command) error {
+	if f.key+f.downgrade != "" || f.dry || f.only {
+		return usageError("name the package", "--update-key, --downgrade, --dry-run and --only need a FILE")
+	}
+	client, err := f.client()
+	if err != nil {
+		return err
+	}
+	s, err := status.GetUpdateState.Send(c.Context(), client)
+	if err != nil {
+		return err
+	}
+	return printResult(c, s, showUpdateState)
 }
 
 func showUpdateState(b *strings.Builder, p colors, s *status.UpdateState) {

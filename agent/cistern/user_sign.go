@@ -58,7 +58,7 @@ func (u *userStore) sign(c *cobra.Command, names []string) error {
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(site.Users, func(user status.SiteUser) bool { return user.Name == name }) {
-			return withHint(fmt.Errorf("there is no user %q", name), "`cistern user list` lists them")
+			return withHint(fmt.Errorf("there is no user %q", name), "`cistern user` lists them")
 		}
 	}
 	unsigned, ignored := unsignedUsers(site, k, names)

@@ -44,7 +44,7 @@ func TestSignForFalseGateway(t *testing.T) {
 	await.NoError(t, err)
 	ben, err := operator.Generate("ben")
 	await.NoError(t, err)
-	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "s")
+	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "cistern.sock")
 	await.NoError(t, anna.Save(keyFile))
 	user := func(k *operator.Key, name, hash string, revision uint64) status.SiteUser {
 		row := operator.Row{Table: users.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
@@ -79,7 +79,7 @@ func TestSignForFalseGateway(t *testing.T) {
 	} {
 		gateway.users, gateway.got = test.users, map[string]string{}
 		var out, stderr bytes.Buffer
-		args := append(strings.Fields(test.args), "--socket", socket, "--operator-key", keyFile)
+		args := append(strings.Fields(test.args), "--data", dir, "--operator-key", keyFile)
 		execute(await.Context(t), args, stdio{strings.NewReader(test.answer), &out, &stderr})
 		var signed []string
 		for name, value := range gateway.got {

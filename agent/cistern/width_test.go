@@ -107,7 +107,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
 		}),
-		"site update": text((&rollout{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show),
+		"update": text((&rollout{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show),
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer

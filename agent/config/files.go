@@ -56,7 +56,7 @@ func (f *namedFile) missingHint() string {
 	case f.key == "mqtt.password_file", f.key == "status.password_file":
 		return "`cistern user add NAME --file " + *f.path + "` creates it"
 	case f.key == "site.key_file":
-		return "copy it from another gateway of the site; for a new site `cistern site init --key " + *f.path + "` creates it"
+		return "copy it from another gateway of the site; for a new site `cistern site init --key-file " + *f.path + "` creates it"
 	case strings.HasSuffix(f.key, ".password_file"):
 		return "write the password into this file, and set its mode to 0600"
 	}
@@ -125,7 +125,7 @@ func (c *Config) validateFiles(d *document) {
 				c.stamps[f.key] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 			}
 			if err := sys.CheckRead(*f.path); err != nil {
-				d.fail(f.key, "it has to belong to the user that the gateway runs as; `sudo cistern config check` prints the command", "%s can't be read: %s", *f.path, err)
+				d.fail(f.key, "it has to belong to the user that the gateway runs as; `sudo cistern check` prints the command", "%s can't be read: %s", *f.path, err)
 			}
 		}
 	}

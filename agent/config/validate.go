@@ -118,7 +118,7 @@ func (d *document) validateSite(s *Site) {
 	}
 	d.completeSite(s)
 	_, err := operator.ParseAll(s.Operators)
-	d.require(err == nil, "site.operators", "`cistern operator show` prints the line for this list", "%s", err)
+	d.require(err == nil, "site.operators", "`cistern operator` prints the line for this list", "%s", err)
 	const example = "10.0.0.5:7610"
 	d.validateAddress("site.gossip", s.Gossip, example)
 	d.validateAddress("site.listen", s.Listen, example)

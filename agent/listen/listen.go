@@ -120,7 +120,7 @@ func Explain(key string, err error) error {
 		o.Err = fmt.Errorf("%s: ports below 1024 are for root (%w)", op.Addr, syscall.EACCES)
 		o.Cure = "write a port from 1024 on"
 		if process.IsService() {
-			o.Cure += "; `sudo cistern config check` shows how to allow this one"
+			o.Cure += "; `sudo cistern check` shows how to allow this one"
 		}
 	}
 	return o

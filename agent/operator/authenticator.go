@@ -15,8 +15,11 @@ import (
 )
 
 // ErrNoKey is the error of Admit for a client that only has the site's key.
-var ErrNoKey = errors.New("only an operator may do this, and the site's key is not enough: name the file of an operator's key with --operator-key; " +
-	"`cistern operator init` makes one")
+var ErrNoKey = errors.New("only an operator may do this, and the site's key is not enough: " + WhereIsKey)
+
+// WhereIsKey tells a user without the right operator's key how to get it. A new key would not help: gateways don't know it.
+const WhereIsKey = "name an operator's key with --operator-key. The first one is ~/.config/cistern/operator.key " +
+	"of the user who ran `cistern site init` or `cistern card new`, on that machine"
 
 // Authenticator decides who may operate this gateway through its site port.
 //
@@ -46,7 +49,8 @@ func (a *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 		}
 		labels = append(labels, p.Label())
 	}
-	return PublicKey{}, fmt.Errorf("the operator's key %s is not one of this gateway's (%s): add it to operators in [site] there", client.ID(), strings.Join(labels, ", "))
+	return PublicKey{}, fmt.Errorf("the operator's key %s is not one of this gateway's (%s): %s. Or add yours to operators in [site] of each gateway",
+		client.ID(), strings.Join(labels, ", "), WhereIsKey)
 }
 
 // known returns the keys that may operate. If there are none, it stores first.

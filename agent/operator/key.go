@@ -91,7 +91,7 @@ type PublicKey struct {
 func ParsePublic(line string) (PublicKey, error) {
 	line, name, _ := strings.Cut(strings.TrimSpace(line), " ")
 	if strings.HasPrefix(line, privateFormat.Prefix) {
-		return PublicKey{}, errors.New("this is an operator's secret key, which does not belong here; `cistern operator show` prints the public one")
+		return PublicKey{}, errors.New("this is an operator's secret key, which does not belong here; `cistern operator` prints the public one")
 	}
 	b, err := publicFormat.Decode(line)
 	if err != nil {

@@ -43,7 +43,7 @@ func TestSaveAndLoad(t *testing.T) {
 			t.Errorf("ParsePublic(String()) = %v, %v; want the same key", parsed, err)
 		}
 		if line, _ := os.ReadFile(path); true {
-			if _, err := ParsePublic(string(line)); err == nil || !strings.Contains(err.Error(), "cistern operator show") {
+			if _, err := ParsePublic(string(line)); err == nil || !strings.Contains(err.Error(), "cistern operator") {
 				t.Errorf("ParsePublic of the secret key: %v, want the command that prints the public one", err)
 			}
 		}

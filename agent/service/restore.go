@@ -57,7 +57,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 			fate = "It keeps sending them."
 		}
 	}
-	r.done("The gateway's records stay in %s. Not at the centre yet: %s. %s", c.Gateway.Data, backlog, fate)
+	r.done("The gateway's records stay in %s. Waiting for the centre: %s. %s", c.Gateway.Data, backlog, fate)
 	r.done("The Mosquitto has the users that it had when it was stopped, and with persistence the retained messages of that time.")
 	return r, nil
 }

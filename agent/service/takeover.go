@@ -152,7 +152,7 @@ func (t *takeover) isComplete(ctx context.Context) bool {
 func (t *takeover) addLastSteps() {
 	t.step("See that your devices come back: `sudo cistern devices`. They have new sessions, and have to subscribe again.")
 	if t.config.Uplink.Centre() == config.CentreNone {
-		t.step("Name the centre: add [uplink.kafka] to %s, then `sudo cistern config check` and `sudo systemctl restart cistern`. "+
+		t.step("Name the centre: add [uplink.kafka] to %s, then `sudo cistern check` and `sudo systemctl restart cistern`. "+
 			"Until then the gateway stores the records.", t.s.ConfigFile())
 	}
 	if t.config.IsSite() {

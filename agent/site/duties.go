@@ -158,7 +158,7 @@ func (s *Site) noteRemoved() {
 		s.log.Warn("the removal from the site can't be stored", "error", err)
 	}
 	if isNew {
-		s.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site forget` and start it")
+		s.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site remove` without a name, and start it")
 	}
 }
 

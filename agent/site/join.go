@@ -64,7 +64,7 @@ func (j *joinState) reason() string {
 	case j.site == "" && len(j.members) >= metadata.MembersMax:
 		return fmt.Sprintf("the site has %d gateways, and %d is the limit; remove one that is gone for good: `cistern site remove NAME`", len(j.members), metadata.MembersMax)
 	case j.site == "" && len(j.members) > 0 && j.noMajority:
-		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are gone for good, or have lost the site's metadata: `cistern site recover` at one that has it", j.names())
+		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are gone for good, or have lost the site's metadata: run `cistern site remove NAME...` with their names at one that has it", j.names())
 	case j.site == "" && len(j.members) > 0:
 		return fmt.Sprintf("it sees %s, but has not joined their site yet. If this lasts: they need TCP to this gateway at %s; check the firewall, and listen and advertise in [site]", j.names(), j.siteAddress)
 	case j.site == "":

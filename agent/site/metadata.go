@@ -151,7 +151,7 @@ func (s *Site) CheckMajority() error {
 		return nil
 	}
 	if reason := s.status(s.Image()).NoMajority(); reason != "" {
-		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are gone for good: stop this gateway, run `cistern site recover` and start it", quorum.ErrNoLeader, reason)
+		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are gone for good: stop this gateway, and run `cistern site remove NAME...` with their names", quorum.ErrNoLeader, reason)
 	}
 	return nil
 }

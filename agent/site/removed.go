@@ -28,7 +28,7 @@ type removal struct {
 	gone    chan struct{} // closed when the site removes the gateway while this process runs
 }
 
-// newRemoval loads the state. site is the site in the quorum's file. It is "" after `cistern site forget`: then the
+// newRemoval loads the state. site is the site in the quorum's file. It is "" after Folder.Forget: then the
 // gateway may join the same site again.
 func newRemoval(state *segstore.State, site string) (*removal, error) {
 	r := &removal{state: state, gone: make(chan struct{})}
@@ -49,7 +49,7 @@ func (r *removal) isRemoved() bool {
 }
 
 // remove notes that site has removed this gateway, and reports whether that is new. The note is durable at once:
-// without it, `cistern site forget` would keep logs that the site has gone on without.
+// without it, Folder.Forget would keep logs that the site has gone on without.
 func (r *removal) remove(site string, isClean bool) (isNew bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -247,7 +247,7 @@ func awaited(p *metadata.PartitionState, image *metadata.Image) string {
 		return "records that the flash of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
 	case image.IsSetAside(logs): // replicas that are not in touch may have more records than the others
 		nodes = slices.DeleteFunc(slices.Clone(p.Replicas), func(n metadata.NodeID) bool { return !image.Members[n].Fenced })
-		return strings.Join(image.NamesOf(nodes), ", ") + ", or until `cistern site remove`"
+		return strings.Join(image.NamesOf(nodes), ", ") + ", or until `cistern site remove NAME`"
 	case len(p.ISR) == 0:
 		return "the former card of " + strings.Join(image.NamesOf(p.LastISR), ", ")
 	}

@@ -58,7 +58,7 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}}, 0, "g3"},
 		{empty, 0, "the former card of g1"},
 		{empty, 1, "the former card of g1"},
-		{empty, 2, "g3, or until `cistern site remove`"},
+		{empty, 2, "g3, or until `cistern site remove NAME`"},
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the flash of g1 lost"},
 	} {
 		m := image.Members[2]

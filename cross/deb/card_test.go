@@ -40,7 +40,7 @@ func TestCard(t *testing.T) {
 	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
 	c.boot(true)
 	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
-	c.checkOutput(awaitReady+"; cistern update status; dpkg --audit", "version 1.0.0")
+	c.checkOutput(awaitReady+"; cistern update; dpkg --audit", "version 1.0.0")
 	c.publish(1)
 
 	t.Log("another address, without cloud-init")
@@ -57,7 +57,7 @@ func TestCard(t *testing.T) {
 		c.card(step.flag)
 		c.boot(true)
 		c.awaitReady()
-		c.checkOutput("cistern update status", "version "+step.want)
+		c.checkOutput("cistern update", "version "+step.want)
 	}
 	c.checkRecords(3)
 }
@@ -78,7 +78,7 @@ func TestInterruptedSetup(t *testing.T) {
 	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "cistern-")
 }
 
-// Three gateways get new versions from "cistern site update". Each kind of broken package is rolled back.
+// Three gateways get new versions from "cistern update". Each kind of broken package is rolled back.
 func TestSiteUpdate(t *testing.T) {
 	deb := debFile(t, older, "amd64")
 	d := newDesk(t, 3, deb)
@@ -95,7 +95,7 @@ func TestSiteUpdate(t *testing.T) {
 	first := site[1] // of a rollout through gateway-1
 	configuration := first.run("sha256sum /etc/cistern/*.toml")
 	update := func(version, script string) string {
-		return "cistern site update --gateway 10.7.0.11 " + variant(t, deb, version, script)
+		return "cistern update --gateway 10.7.0.11 " + variant(t, deb, version, script)
 	}
 	first.run("echo Environment=TRIAL_SECONDS=20 >>/etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
 	for script, want := range map[string]string{
@@ -118,7 +118,7 @@ func TestSiteUpdate(t *testing.T) {
 		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
 		first.checkOutput(`cd /run/cistern; rm -f update.deb /var/lib/cistern-update/last; `+file+` update.deb
 echo '`+signatureOf(d, deb)+`' >update.deb.sig; touch install
-until grep -qs rolled /var/lib/cistern-update/last; do sleep 0.2; done; cistern update status --json`, `"version": "1.2.0"`, `"why": "not installed`)
+until grep -qs rolled /var/lib/cistern-update/last; do sleep 0.2; done; cistern update --json`, `"version": "1.2.0"`, `"why": "not installed`)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestImageOnARM64(t *testing.T) {
 	putFiles(t, d.site, map[string]string{"gateway-1.toml": "board.button = { chip = 'none', line = 1 }\n[machine]\nhostname = 'gateway-1'\naddress = '10.0.2.15/24'\n"})
 	// Without a cable, a gateway starts only if its address for other gateways is on loopback.
 	d.run(`sed -i '/^bootstrap_expect/a gossip = "127.0.0.1:7610"\nlisten = "0.0.0.0:7611"' plant-7/cistern.toml`)
-	d.run("cistern card plant-7 --gateway plant-7/gateway-1.toml " + image)
+	d.run("cistern card plant-7 --overlay plant-7/gateway-1.toml " + image)
 	key, err := os.ReadFile(filepath.Join(d.site, "site.key"))
 	must(t, err)
 	hasKey := func() bool {
@@ -184,19 +184,19 @@ func TestImageOnARM64(t *testing.T) {
 	b.checkOutput(awaitReady+"; hostname; nmcli -g NAME connection show --active", "gateway-1\n", "cistern\n")
 	b.publish("secret", 0, 20)
 	apply := func(version, script string) string {
-		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern update apply --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
+		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern update --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
 	}
 	d.runFailing(apply("1.1.0", endsAtOnce), "gateway-1 went back to version 1.0.0: it has ended 5 times")
 
 	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
 	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))
 	must(t, interrupted.Start())
-	b.run("until cistern update status 2>&1 | grep -q 'has version 1.2.0'; do sleep 1; done")
+	b.run("until cistern update 2>&1 | grep -q 'has version 1.2.0'; do sleep 1; done")
 	b.cutPower(2)
 	must(t, interrupted.Process.Kill())
 	_ = interrupted.Wait()
 	b.boot()
-	b.checkOutput("until cistern update status 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern update status; cistern update status --json",
+	b.checkOutput("until cistern update 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern update; cistern update --json",
 		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
 	b.checkRecords(20)
 

@@ -92,7 +92,7 @@ func checkUnit(g *guest) {
 // configure adds a listener and a user. Root makes the files, the service must be able to read them.
 func configure(g *guest) {
 	password = strings.TrimSpace(g.run("cistern user add press-7 --generate --file " + etc + "/users 2>/dev/null"))
-	g.run("cistern site init --key " + etc + "/site.key")
+	g.run("cistern site init --key-file " + etc + "/site.key")
 	g.checkOutput("stat -c '%U %a' "+etc+"/users "+etc+"/site.key", "cistern 600\ncistern 600\n")
 	g.run("cat >>" + etc + `/cistern.toml <<'END'
 [[mqtt.listener]]
@@ -100,7 +100,7 @@ address = ":1883"
 [mqtt]
 password_file = "users"
 END
-cistern config check ` + etc + `/cistern.toml
+cistern check ` + etc + `/cistern.toml
 systemctl restart cistern`)
 	g.publish(password, 0, beforeUpgrade)
 	g.checkRecords(beforeUpgrade)

@@ -119,7 +119,7 @@ func takeOverPlant(p plant) {
 	if out := p.checkOutput(takeOver, "1,101 retained messages", "not needed"); !strings.HasPrefix(out, "Left for you") {
 		p.t.Errorf("the steps are not first:\n%s", out)
 	}
-	p.checkOutput(unitStates+"; cat /etc/cistern/bridge-password; cistern config check", "cistern active enabled", "mosquitto inactive disabled", "s3cret", "is fine")
+	p.checkOutput(unitStates+"; cat /etc/cistern/bridge-password; cistern check", "cistern active enabled", "mosquitto inactive disabled", "s3cret", "is fine")
 	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status", "1101\n", "backlog  none")
 	p.runFailing("mosquitto_pub -u press -P wrong -t plant/1 -m x")
 	p.run(pressPublishes + "-q 1 -h localhost -p 443 --cafile /etc/mosquitto/certs/gw.pem -t plant/1 -m new")
@@ -138,11 +138,11 @@ func checkWithServiceEyes(p plant) {
 	} {
 		p.runFailing(c.mistake + "; systemctl restart cistern")
 		p.checkFailure("cistern status", c.problem)
-		cure := strings.Split(p.checkFailure("cistern config check", c.problem), "`")[1]
-		p.run(cure + "; cistern config check; systemctl restart cistern")
+		cure := strings.Split(p.checkFailure("cistern check", c.problem), "`")[1]
+		p.run(cure + "; cistern check; systemctl restart cistern")
 	}
 	p.checkOutput(`cp -p /root/cistern.toml /etc/cistern/; cd /etc/cistern; chown root:cistern users gw.key bridge-password; chmod 640 users gw.key bridge-password
-cd /; systemctl restart cistern; cistern config check | grep -c 'read it' || true; chmod 600 /etc/cistern/users; chown cistern /etc/cistern/users`, "0\n")
+cd /; systemctl restart cistern; cistern check | grep -c 'read it' || true; chmod 600 /etc/cistern/users; chown cistern /etc/cistern/users`, "0\n")
 	p.runFailing("echo wrong >>/etc/cistern/cistern.toml; systemctl restart cistern")
 	p.checkOutput("systemctl show -p ActiveState cistern", "activating") // it keeps trying
 	p.checkFailure("cistern status", "cistern.toml:")
@@ -151,7 +151,7 @@ cd /; systemctl restart cistern; cistern config check | grep -c 'read it' || tru
 
 // undoTakeover brings the Mosquitto back. Its messages are the newer ones at the next takeover.
 func undoTakeover(p plant) {
-	p.checkOutput("cistern import-mosquitto --undo | tr -s ' \n' ' '; ls /etc/cistern | tr '\n' /", "Not at the centre yet: 1 record.", " cistern.toml/")
+	p.checkOutput("cistern import-mosquitto --undo | tr -s ' \n' ' '; ls /etc/cistern | tr '\n' /", "Waiting for the centre: 1 record.", " cistern.toml/")
 	p.checkOutput(portUser+";"+unitStates, `"mosquitto"`, "mosquitto active enabled")
 	p.run(pressPublishes + "-q 1 -t plant/1 -m newest;" + pressPublishes + "-q 1 -t plant/2 -n;" + takeOver)
 	p.checkOutput(panelReads+"-t plant/2 -t plant/1 -C 1", "plant/1 newest") // the deleted one would come first

@@ -40,7 +40,7 @@ func seed(t *testing.T) uint64 {
 // startGateway boots a Debian, and installs a package as a site of one gateway.
 func startGateway(t *testing.T, deb string, c *centre) *board {
 	b := startDebian(t, map[string]string{"p.deb": deb})
-	b.run(dpkgInstall + "p.deb; systemctl stop cistern; rm -r /var/lib/cistern; cistern site init --key " + etc + "/site.key; cat >" + etc + `/cistern.toml <<'END'
+	b.run(dpkgInstall + "p.deb; systemctl stop cistern; rm -r /var/lib/cistern; cistern site init --key-file " + etc + "/site.key; cat >" + etc + `/cistern.toml <<'END'
 site = { key_file = "site.key", bootstrap_expect = 1 }
 mqtt.listener = [{ address = ":1883", anonymous = true }]
 uplink.kafka.brokers = ["` + vm.Host + ":" + c.port + `"]

@@ -137,7 +137,7 @@ func (c *container) drive() string { return filepath.Join(c.root, "boot/firmware
 // card runs "cistern card" for this gateway.
 func (c *container) card(flags ...string) {
 	c.t.Helper()
-	c.desk.run(fmt.Sprintf("cistern card plant-7 --gateway plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
+	c.desk.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
 }
 
 // boot starts the container again. With a cable it is in the desk's network, and otherwise it has none.

@@ -15,7 +15,7 @@ func (w *walk) key(site string) (string, error) {
 	if _, err := os.Stat(file); err == nil {
 		return file, nil
 	}
-	out, err := exec.Command(w.programs.Cistern, "site", "init", "--key", file, "--operator-key", filepath.Join(w.dir, "operator.key")).CombinedOutput()
+	out, err := exec.Command(w.programs.Cistern, "site", "init", "--key-file", file, "--operator-key", filepath.Join(w.dir, "operator.key")).CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("cistern site init: %w\n%s", err, out)
 	}

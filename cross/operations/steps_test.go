@@ -49,9 +49,9 @@ var operations = []operation{
 		return g.start(ctx)
 	}},
 	{"form-site", 2, "all gateways form the site %s, and each confirms a record", newSites, formSite},
-	{"join-site", 3, "gateway %s forgets its site if it has one (cistern site forget), and gets the [site] table and the key of site %s", joiners, join},
+	{"join-site", 3, "gateway %s forgets its site if it has one (cistern site remove), and gets the [site] table and the key of site %s", joiners, join},
 	{"leave-site", 1, "the [site] table is removed from the configuration of gateway %s", members, each(leave)},
-	{"forget-site", 1, "cistern site forget is run on gateway %s", members, each(forget)},
+	{"forget-site", 1, "cistern site remove is run on gateway %s", members, each(forget)},
 	{"delete-raft", 1, "quorum/raft.db is deleted from the card of gateway %s", members, each(removeRaft)},
 	{"back-up-centre", 2, "a backup of the centre is made", always, backUp},
 	{"restore-centre", 2, "the centre is restored from its backup", whenBackedUp, restoreCentre},

@@ -23,7 +23,7 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	for _, a := range d.Health {
 		switch a.Code {
 		case status.GatewayRemoved:
-			g.w.note("%s was removed from its site: cistern site forget", g.Name)
+			g.w.note("%s was removed from its site: cistern site remove", g.Name)
 			return forget(ctx, g)
 		case status.SiteNoQuorum:
 			if g.seesAll(d.Site) {
@@ -42,8 +42,8 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 				g.w.note("%s waits for the site of a gateway that has left: restart", g.Name)
 				return g.restart(ctx)
 			}
-			if strings.Contains(d.Site.WaitsFor, "cistern site forget") && slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) {
-				g.w.note("%s began to form a site with a gateway that has left: cistern site forget", g.Name)
+			if strings.Contains(d.Site.WaitsFor, "`cistern site remove` without a name") && slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) {
+				g.w.note("%s began to form a site with a gateway that has left: cistern site remove", g.Name)
 				return forget(ctx, g)
 			}
 		}
@@ -100,10 +100,10 @@ func (g *gateway) seesAll(s *status.Site) bool {
 	return true
 }
 
-// recoverSite runs cistern site recover on the gateway with the newest raft log, and cistern
-// site forget on the others. A gateway that was still joining can't recover the site.
+// recoverSite removes all other gateways at the one with the newest raft log. The others
+// forget the site. A gateway that was still joining can't recover the site.
 func (w *walk) recoverSite(ctx context.Context, site string) error {
-	w.note("site %s has no majority: cistern site recover", site)
+	w.note("site %s has no majority: cistern site remove NAME...", site)
 	var best *gateway
 	var newest quorum.Report
 	members := w.members(site)
@@ -122,7 +122,7 @@ func (w *walk) recoverSite(ctx context.Context, site string) error {
 			if err := g.forgetSite(); err != nil {
 				return err
 			}
-		} else if _, err := g.Run("site", "recover", "--yes"); err != nil {
+		} else if err := g.recoverAlone(newest.Servers); err != nil {
 			return err
 		}
 	}
@@ -134,10 +134,25 @@ func (w *walk) recoverSite(ctx context.Context, site string) error {
 	return nil
 }
 
-// forgetSite runs cistern site forget. It is no error if the gateway has no site, or was never started with its card.
+// recoverAlone makes a stopped gateway the only voter among servers, unless it is that already.
+func (g *gateway) recoverAlone(servers []quorum.Server) error {
+	var others []string
+	for _, s := range servers {
+		if s.Voter && s.Name != g.Name {
+			others = append(others, s.Name)
+		}
+	}
+	if len(others) == 0 {
+		return nil
+	}
+	_, err := g.Run(append([]string{"site", "remove", "--yes"}, others...)...)
+	return err
+}
+
+// forgetSite runs cistern site remove without a name. It is no error if the gateway has no site, or was never started with its card.
 func (g *gateway) forgetSite() error {
 	g.recordSiteChange()
-	_, err := g.Run("site", "forget", "--yes")
+	_, err := g.Run("site", "remove", "--yes")
 	if err != nil && (strings.Contains(err.Error(), "does not belong to a site") || strings.Contains(err.Error(), "holds no store")) {
 		return nil
 	}

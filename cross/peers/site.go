@@ -32,7 +32,7 @@ func freeAddresses(n int) (all []string, err error) {
 func cisternSite(name string, partitions int, partitioner string) server {
 	return server{name, cistern, func(ctx context.Context, p *processes) error {
 		key := filepath.Join(p.dir, "site.key")
-		out, err := exec.Command(p.binary, "site", "init", "--key", key, "--operator-key", filepath.Join(p.dir, "operator.key")).CombinedOutput()
+		out, err := exec.Command(p.binary, "site", "init", "--key-file", key, "--operator-key", filepath.Join(p.dir, "operator.key")).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("cistern site init: %w: %s", err, out)
 		}

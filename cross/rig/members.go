@@ -29,7 +29,7 @@ func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, e
 }
 
 func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string) error {
-	if out, err := command(p.Cistern, "site", "init", "--key", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
+	if out, err := command(p.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)
 	}
 	for number := range min(joinMax, n) {

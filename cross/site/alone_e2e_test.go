@@ -23,7 +23,7 @@ func restartAlone(t *testing.T, rounds int, interval time.Duration) {
 		t.Helper()
 		must(t, g.Process().Stop(signal))
 		g.ended = true
-		if out, err := g.Run("check"); err != nil {
+		if out, err := g.Run("check", "--json"); err != nil {
 			t.Errorf("cistern check: %v\n%s", err, out)
 		}
 	}

@@ -12,7 +12,7 @@ func TestChangeKeyLosesNothing(t *testing.T) {
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)
 	for _, command := range []string{"add", "drop"} {
-		must(t, run("", s.programs.Cistern, "site", "key", command, "--key", s.key()))
+		must(t, run("", s.programs.Cistern, "site", "key", command, "--key-file", s.key()))
 		for _, g := range s.Gateways {
 			awaitConfirmed(t, s, 100)
 			must(t, s.copyKey(g))

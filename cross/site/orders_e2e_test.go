@@ -36,7 +36,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 
 	run("site", "evacuate", a.Gateway.Name)
 	run("site", "evacuate", s.Gateways[1].Gateway.Name)
-	run("config", "set", "stream.mqtt.replicas=1", "--unchecked") // the uplink is down
+	run("config", "set", "stream.mqtt.replicas=1", "--force") // the uplink is down
 	awaitPartition(func(p *status.Partition) bool { return slices.Equal(p.Replicas, []string{lost.Gateway.Name}) })
 	lost.Kill()
 	awaitPartition(func(p *status.Partition) bool { return p.Leader == "" })

@@ -192,11 +192,11 @@ func TestMembersChangeDuringCut(t *testing.T) {
 		return removed || isNewMember(of)
 	}))
 	t.Logf("d has learned that it was removed: %v", removed)
-	if removed { // after "site forget" it can join again, and keeps its records
+	if removed { // after "site remove" it can join again, and keeps its records
 		must(t, d.Terminate())
-		out, err = d.Run("site", "forget", "--yes")
+		out, err = d.Run("site", "remove", "--yes")
 		if err != nil {
-			t.Fatalf("site forget: %v\n%s", err, out)
+			t.Fatalf("site remove: %v\n%s", err, out)
 		}
 		must(t, d.Start(ctx))
 		must(t, d.AwaitStatus(await.Context(t), isNewMember))

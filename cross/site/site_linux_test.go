@@ -110,7 +110,7 @@ func (s *Site) prepare(p rig.Programs) (err error) {
 		return err
 	}
 	s.Uplink.Restore(s.Centre.Address())
-	return run("", s.programs.Cistern, "site", "init", "--key", s.key(), "--operator-key", s.operatorKey())
+	return run("", programs.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", s.operatorKey())
 }
 
 func (s *Site) key() string { return filepath.Join(s.dir, "site.key") }

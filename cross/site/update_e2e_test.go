@@ -120,11 +120,11 @@ func (ps *packageSite) takeRestarts() (restarts, problems []string) {
 	return restarts, problems
 }
 
-// update runs "cistern site update" through gateway-1, and returns its output and exit code.
+// update runs "cistern update" through gateway-1, and returns its output and exit code.
 func (ps *packageSite) update(t *testing.T, file string, flags ...string) (string, int) {
 	t.Helper()
 	s := ps.site
-	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "site", "update", file, "--gateway", s.Gateways[0].IP,
+	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "update", file, "--gateway", s.Gateways[0].IP,
 		"--key-file", s.key(), "--operator-key", s.operatorKey(), "--update-key", filepath.Join(ps.keys, update.PrivateFile))
 	line = append(line, flags...)
 	out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
@@ -151,7 +151,7 @@ func checkRestarts(t *testing.T, ps *packageSite, want ...string) {
 	}
 }
 
-// "cistern site update" updates one gateway after the other while devices publish. No record
+// "cistern update" updates one gateway after the other while devices publish. No record
 // is lost. The rollout stops if a gateway rolls back, and continues with the next call. (35 s)
 func TestRolloutLosesNothing(t *testing.T) {
 	ps := startPackages(t)

@@ -107,7 +107,7 @@ func awaitCentre(t *testing.T, s *Site) {
 	}, "%d records at the centre", confirmed)
 }
 
-// changeProgram restarts a gateway with another program, in the steps of `cistern site update`.
+// changeProgram restarts a gateway with another program, in the steps of `cistern update`.
 func changeProgram(t *testing.T, s *Site, g *Gateway, program string) {
 	t.Helper()
 	if !s.alone {
@@ -115,7 +115,7 @@ func changeProgram(t *testing.T, s *Site, g *Gateway, program string) {
 	}
 	must(t, g.Terminate())
 	g.SetProgram(program)
-	if out, err := g.Run("check"); err != nil {
+	if out, err := g.Run("check", "--json"); err != nil {
 		t.Errorf("%s: %v\n%s", g.Gateway.Name, err, out)
 	}
 	must(t, g.Start(t.Context()))

@@ -50,7 +50,7 @@ func awaitUsers(t *testing.T, s *Site, want string) {
 	for _, g := range s.Gateways {
 		await.True(t, func() bool {
 			var names []string
-			out, err := g.Run("user", "list", "--json")
+			out, err := g.Run("user", "--json")
 			return err == nil && json.Unmarshal([]byte(out), &names) == nil && slices.Equal(names, strings.Fields(want))
 		}, "%s to list the users %s", g.Gateway.Name, strings.Fields(want))
 	}

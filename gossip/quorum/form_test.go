@@ -47,7 +47,7 @@ func TestFounderLeaves(t *testing.T) {
 	})
 }
 
-// A gateway that has a site is away, perhaps for `cistern site recover`. The others form no second site, and name it.
+// A gateway that has a site is away, perhaps for Recover. The others form no second site, and name it.
 func TestSiteIsAway(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 1)

@@ -155,7 +155,7 @@ func (k *Keeper) lead(ctx context.Context) bool {
 		}
 		k.leading = time.Now()
 		if q.raft.CurrentTerm()/eraTerms > erasMax {
-			k.Logger.Warn("this site has started so often that a card restored from an image can cost records; `cistern site forget` on all gateways ends that", "starts", erasMax)
+			k.Logger.Warn("this site has started so often that a card restored from an image can cost records; `cistern site remove` without a name on all gateways ends that", "starts", erasMax)
 		}
 	}
 	return ctx.Err() == nil

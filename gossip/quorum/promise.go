@@ -72,7 +72,7 @@ func (k *promiseKeeper) give(p *promise) error {
 
 // errPromised says that a gateway can form a site only with these members.
 func errPromised(members []string) error {
-	return fmt.Errorf("it has promised to form a site with %s: start these gateways, or stop this one and run `cistern site forget`", strings.Join(members, ", "))
+	return fmt.Errorf("it has promised to form a site with %s: start these gateways, or stop this one and run `cistern site remove` without a name", strings.Join(members, ", "))
 }
 
 // includes reports whether this gateway has promised to form a site with another one.

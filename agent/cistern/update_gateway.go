@@ -6,28 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"cistern/agent/status"
 	"cistern/agent/update"
 	"cistern/gossip/human"
 	"cistern/gossip/retry"
 )
-
-const updateApplyHelp = `Apply sends a package to one gateway, installs it on trial, and waits until it
-is good or was rolled back. To update a whole site use "cistern site update".
-
-    $ cistern update apply cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
-
-The signature is FILE.sig from "cistern update sign". Without that file, the
-command signs with update.key beside the site's key. Devices can't connect while
-the gateway restarts; on a site the other gateways take over.
-
-The gateway refuses a version that is older than the running one. To go back to
-it, name it: --downgrade 1.2
-
-Ctrl-C does not stop a trial; "cistern update status" shows its result.
-`
 
 const (
 	updatePoll = 500 * time.Millisecond
@@ -35,41 +18,13 @@ const (
 	trialTimeout = 20 * time.Minute
 )
 
-func newUpdateApply() *cobra.Command {
-	var flags updateFlags
-	c := &cobra.Command{
-		Use:   "apply FILE",
-		Short: "install a package on one gateway, on trial",
-		Long:  updateApplyHelp,
-		Args:  arguments(1, 1, "one FILE"),
-		RunE: func(c *cobra.Command, args []string) error {
-			file, err := flags.read(args[0])
-			if err != nil {
-				return err
-			}
-			client, err := flags.client()
-			if err != nil {
-				return err
-			}
-			fmt.Fprintln(c.OutOrStdout(), file)
-			s, err := status.GetUpdateState.Send(c.Context(), client)
-			if err != nil {
-				return err
-			}
-			up := &updater{name: printable(s.Gateway), client: client, file: file, progress: newProgress(c)}
-			return up.apply(c.Context(), s)
-		},
-	}
-	flags.add(c)
-	return c
-}
-
 // updater installs a package on one gateway.
 type updater struct {
 	name     string
 	client   *status.Client
 	file     *updateFile
 	progress *progress
+	dry      bool // stop before the package is sent
 	// beforeRestart is called when the gateway has the package; nil for none.
 	beforeRestart func(context.Context) error
 }
@@ -82,12 +37,15 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 	case isTrying && s.Last.Version == u.file.Version:
 		return u.awaitResult(ctx, "")
 	case isTrying:
-		return withHint(fmt.Errorf("%s has version %s on trial", u.name, printable(s.Last.Version)), "wait until it is good or was rolled back: `cistern update status`")
+		return withHint(fmt.Errorf("%s has version %s on trial", u.name, printable(s.Last.Version)), "wait until it is good or was rolled back: `cistern update`")
 	case s.Version == u.file.Version:
 		u.progress.printLine("%s runs this version already", u.name)
 		return nil
 	}
 	u.progress.printLine("%s runs version %s", u.name, printable(s.Version))
+	if u.dry {
+		return nil
+	}
 	meter := &upload{progress: u.progress, name: u.name, size: u.file.size}
 	err := u.file.send(ctx, u.client, meter)
 	meter.end()
@@ -153,5 +111,5 @@ func (u *updater) installError(ctx context.Context, err error) error {
 		return withHint(fmt.Errorf("%s: %w", u.name, err), "the package was not installed; run the same command again")
 	}
 	return withHint(fmt.Errorf("interrupted while %s tries version %s", u.name, u.file.Version),
-		"the gateway ends the trial by itself, and keeps the version or goes back; `cistern update status` shows the result")
+		"the gateway ends the trial by itself, and keeps the version or goes back; `cistern update` shows the result")
 }

@@ -18,52 +18,70 @@ import (
 	"cistern/segstore"
 )
 
-// One gateway of a site of three remains. `cistern site recover` lists the partitions that were in
-// sync at the others only, and makes it the only voter. `cistern site forget` removes the site.
-func TestRecoverAndForget(t *testing.T) {
+// One gateway of a site of three remains, and is stopped. It recovers the site only if the majority is gone, and lists the
+// partitions that were in sync at the others only. Without a name it leaves the site.
+func TestRemoveAtStoppedGateway(t *testing.T) {
 	s := newScript(t)
 	data := filepath.Join(s.dir, "cistern-data")
 	store, err := segstore.Open(segstore.Config{Dir: data, MaxBytes: 32 << 20, SegmentBytes: 4 << 20})
 	await.NoError(t, err)
 	makeSite(t, filepath.Join(data, quorumFolder))
-	s.run("running", "! cistern site recover\nstderr 'a gateway is running on this store'\n! cistern site forget\nstderr 'a gateway is running'\n")
-	await.NoError(t, store.Close())
-	s.run("stopped", strings.TrimLeft(`
-! cistern site recover
-exit 1
-stderr 'the site has no gateway "'
-stderr '^hint: it has gateway-1; name this gateway.s configuration with --config. If this gateway was still joining'
-
-cistern site recover --config c.toml --dry-run
-stdout '^gateway-1 has the metadata of the site plant-7 \(id [0-9a-f]{16}\) up to log entry \d+ of term \d+\.$'
-stdout '^Voters so far: gateway-1\. Only voter after this: gateway-1\.$'
-stdout '^Partitions in sync here, which stay available: 1 of 3\.$'
-stdout '^    [abc]/0  gateway-2$'
-stdout '^    [abc]/0  gateway-3$'
-! stdout '^    [abc]/0  gateway-1$'
-! cistern site recover --config c.toml
-exit 1
-stderr '^Type plant-7 to confirm: $'
-stderr '^cistern: nothing was changed$'
-stdin word
-cistern site recover --config c.toml
-stdout '^The site now has the id [0-9a-f]{16} and the only voter gateway-1\. Start the gateway\.$'
-
-cistern site forget --config c.toml --yes
-stdout '^gateway-1 will leave the site plant-7'
-stdout '^Done'
-! cistern site recover --config c.toml
-stderr 'does not belong to a site'
-! cistern site forget --config c.toml --yes
-stderr 'does not belong to a site'
-! cistern site recover --data nowhere
-exit 1
--- word --
-plant-7
+	s.run("running", `! cistern site remove gateway-2 --yes
+		stderr 'a gateway is running on this store'
+		! cistern site remove --yes
+		stderr 'a gateway is running on this store'
 -- c.toml --
 [gateway]
 name = "gateway-1"
 site = "plant-7"
+`)
+	await.NoError(t, store.Close())
+	s.run("with a majority", `! cistern site remove gateway-2 gateway-3 --config c.toml --yes
+		exit 3
+		stderr 'its site keeps a majority: gateway-1$'`)
+	_, err = quorum.Recover(filepath.Join(data, quorumFolder), quorum.Server{Name: "gateway-2", Address: "10.0.0.1:7611"})
+	await.NoError(t, err)
+	s.run("gateway-2 is the only voter", strings.TrimLeft(`
+! cistern site remove gateway-2
+exit 1
+stderr 'the site has no gateway "'
+stderr '^hint: it has gateway-1, gateway-2, gateway-3; name this gateway.s configuration with --config. If this gateway was still joining'
+! cistern site remove gateway-2 gateway-9 --config c.toml --yes
+stderr 'the site has no gateway "gateway-9"'
+! cistern site remove gateway-2 gateway-1 --config c.toml --yes
+stderr 'gateway-1 is this gateway'
+! cistern site remove gateway-3 --config c.toml --yes
+stderr 'its site keeps a majority: gateway-2$'
+
+cistern site remove gateway-2 --config c.toml --dry-run
+stdout '^gateway-1 has the metadata of the site plant-7 \(id [0-9a-f]{16}\) up to log entry \d+ of term \d+\.$'
+stdout '^Voters so far: gateway-2\. Only voter after this: gateway-1\.$'
+stdout '^Partitions in sync here, which stay available: 1 of 3\.$'
+stdout '^    [abc]/0  gateway-2$'
+stdout '^    [abc]/0  gateway-3$'
+! stdout '^    [abc]/0  gateway-1$'
+! cistern site remove gateway-2 --config c.toml
+exit 1
+stderr '^Type plant-7 to confirm: $'
+stderr '^cistern: nothing was changed$'
+stdin word
+cistern site remove gateway-2 --config c.toml
+stdout '^The site now has the id [0-9a-f]{16} and the only voter gateway-1\. Start the gateway, and run'
+
+cistern site remove --config c.toml --dry-run
+! cistern site remove gateway-1 --config c.toml
+stderr '^Type gateway-1 to confirm: $'
+cistern site remove --config c.toml --yes
+stdout '^gateway-1 will leave the site plant-7'
+stdout '^Done'
+! cistern site remove gateway-2 --config c.toml
+stderr 'does not belong to a site'
+! cistern site remove --config c.toml --yes
+stderr 'does not belong to a site'
+! cistern site remove --data nowhere
+exit 1
+-- word --
+plant-7
 `, "\n"))
 }
 

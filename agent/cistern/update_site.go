@@ -18,74 +18,30 @@ import (
 	"cistern/gossip/retry"
 )
 
-const siteUpdateHelp = `Update installs the Debian package in FILE on every gateway of the site, one
-after the other. "cistern update" explains the signature and the trial.
-
-    $ cistern site update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key --dry-run
-    $ cistern site update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
-
-The rollout goes zone by zone, and ends with the gateway in --gateway. A gateway
-is only updated while all others are alive and every replica is in sync. It gets
-the package, hands over the partitions that it leads, and starts the new version
-on trial. When the update is good, and all replicas are in sync again, the next
-gateway follows.
-
-The rollout stops at the first failure. Run the same command again to continue.
-It skips gateways that already run the version, that have another architecture,
-or that do not run from the package.
-
---dry-run shows the order, and exits with 1 if the rollout can't start now. If a
-problem may end by itself, such as a replica that is behind, the command waits:
-up to 30 seconds before the rollout, and up to 30 minutes during it.
-
-The command connects to the site port of every gateway, so this machine must be
-able to reach them all.
-`
-
-func newSiteUpdate() *cobra.Command {
-	var gateway updateFlags
-	var dry bool
-	c := &cobra.Command{
-		Use:   "update FILE",
-		Short: "install another version on every gateway, one by one",
-		Long:  siteUpdateHelp,
-		Args:  arguments(1, 1, "one FILE"),
-		RunE: func(c *cobra.Command, args []string) error {
-			file, err := gateway.read(args[0])
-			if err != nil {
-				return err
-			}
-			fmt.Fprintln(c.OutOrStdout(), file)
-			r := &rollout{file: file, progress: newProgress(c)}
-			dialer, err := gateway.dialer()
-			if err != nil {
-				return err
-			}
-			client, err := gateway.client()
-			if err != nil {
-				return err
-			}
-			if err := r.plan(c.Context(), client, dialer.Dial, planWaitMax); err != nil {
-				return err
-			}
-			var order strings.Builder
-			r.show(&order)
-			if err := printf(c, "%s", &order); err != nil {
-				return err
-			}
-			if r.blocker != "" {
-				return withHint(fmt.Errorf("the rollout can't start now: %s", r.blocker),
-					"nothing was changed; every gateway has to be alive and every replica in sync: see `cistern site` and `cistern partitions`")
-			}
-			if dry {
-				return nil
-			}
-			return r.run(c.Context())
-		},
+// updateSite installs a package on every gateway of the client's site.
+func (f *updateFlags) updateSite(c *cobra.Command, client *status.Client, file *updateFile) error {
+	dialer, err := f.dialer()
+	if err != nil {
+		return err
 	}
-	gateway.add(c)
-	c.Flags().BoolVar(&dry, "dry-run", false, "show the order, and change nothing")
-	return c
+	r := &rollout{file: file, progress: newProgress(c)}
+	if err := r.plan(c.Context(), client, dialer.Dial, planWaitMax); err != nil {
+		return err
+	}
+	var order strings.Builder
+	r.show(&order)
+	if err := printf(c, "%s", &order); err != nil {
+		return err
+	}
+	if r.blocker != "" {
+		return withHint(fmt.Errorf("the rollout can't start now: %s", r.blocker),
+			"nothing was changed; every gateway has to be alive and every replica in sync: see `cistern site` and `cistern partitions`. "+
+				"--only updates one gateway nevertheless")
+	}
+	if f.dry {
+		return nil
+	}
+	return r.run(c.Context())
 }
 
 // target is one gateway of a rollout.
@@ -122,12 +78,9 @@ func (r *rollout) plan(ctx context.Context, client *status.Client, to dial, wait
 // planNow is plan without waiting. isLasting reports whether waiting would not help, because a
 // gateway is dead or was stopped.
 func (r *rollout) planNow(ctx context.Context, client *status.Client, to dial) (isLasting bool, err error) {
-	d, err := client.Status(ctx)
+	d, err := siteStatus(ctx, client)
 	if err != nil {
 		return false, err
-	}
-	if d.Site == nil {
-		return false, withHint(status.ErrNoSite, "`cistern update apply` updates a single gateway")
 	}
 	r.targets, r.blocker = nil, findBlocker(d, nil)
 	isLasting = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m status.Member) bool {
