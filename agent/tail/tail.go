@@ -18,7 +18,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-const readBytes = 64 << 10
+// A tail holds the next batches of each partition. It divides readBytesTotal among them.
+const readBytesMin, readBytesMax, readBytesTotal = 4 << 10, 64 << 10, 1 << 20
 
 // Emit takes one record. An error ends the tail.
 type Emit = func(*status.TailRecord) error
@@ -37,7 +38,6 @@ type tail struct {
 	filter string
 	emit   Emit
 	logs   []*Range
-	buf    []byte
 	retry  <-chan time.Time // when to read again after an error; nil without one
 }
 
@@ -47,6 +47,10 @@ type Range struct {
 	Partition metadata.PartitionID
 	Next      int64
 	End       int64 // the tail stops there; -1 if it follows the log
+
+	roundEnd int64  // a round of tail.run reads nothing from this offset on
+	batches  []byte // that were read, from Next on
+	time     int64  // of the first record in batches, ms since 1970
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -181,19 +185,12 @@ func forwardSignals(ctx context.Context, from <-chan struct{}, to chan<- struct{
 	}
 }
 
-// run reads from the partitions in turn.
+// run emits the records in rounds. Records that arrive during a round wait for the next, so a busy partition delays no other.
 func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) error {
 	for {
-		progress := false
-		for _, l := range t.logs {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			before := l.Next
-			if err := t.readOnce(l); err != nil {
-				return err
-			}
-			progress = progress || l.Next != before
+		progress, err := t.round(ctx)
+		if err != nil {
+			return err
 		}
 		if progress {
 			continue
@@ -210,39 +207,75 @@ func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) er
 	}
 }
 
-// readOnce reads once from a partition, and emits the records. It skips records that retention has deleted or flash has
-// lost.
-func (t *tail) readOnce(l *Range) error {
-	if l.End >= 0 && l.Next >= l.End || l.Next >= l.Log.HighWatermark() {
-		return nil
+// round emits the batches that the partitions have now, the oldest first. It reports whether there were any.
+func (t *tail) round(ctx context.Context) (progress bool, err error) {
+	for _, l := range t.logs {
+		if l.roundEnd = l.Log.HighWatermark(); l.End >= 0 {
+			l.roundEnd = min(l.roundEnd, l.End)
+		}
 	}
-	buf, err := l.Log.Read(l.Next, t.buf[:0], readBytes)
-	var lost *segstore.CorruptError
-	switch {
-	case errors.Is(err, segstore.ErrOffsetOutOfRange):
-		l.Next = max(l.Next, l.Log.StartOffset())
-		return nil
-	case errors.As(err, &lost):
-		l.Next = lost.LastOffset + 1
-		return nil
-	case err != nil && l.End < 0 && l.isSiteLog():
-		t.retry = time.After(retryPause)
-		return nil
-	case err != nil:
-		return err
-	}
-	t.buf = buf
-	for len(buf) > 0 {
-		one, rest, err := batch.Next(buf)
+	for ctx.Err() == nil {
+		var oldest *Range
+		for _, l := range t.logs {
+			if err := t.read(l); err != nil {
+				return false, err
+			}
+			if len(l.batches) > 0 && (oldest == nil || l.time < oldest.time) {
+				oldest = l
+			}
+		}
+		if oldest == nil {
+			return progress, nil
+		}
+		one, rest, err := batch.Next(oldest.batches)
+		if err == nil {
+			err = t.emitBatch(oldest, one)
+		}
+		if err == nil {
+			err = oldest.setBatches(rest)
+		}
 		if err != nil {
-			return err
+			return false, err
 		}
-		if err := t.emitBatch(l, one); err != nil {
+		progress = true
+	}
+	return false, ctx.Err()
+}
+
+// read reads the next batches of a partition, unless it has some. It skips records that retention has deleted or flash has
+// lost.
+func (t *tail) read(l *Range) error {
+	for len(l.batches) == 0 && l.Next < l.roundEnd {
+		before := l.Next
+		buf, err := l.Log.Read(l.Next, nil, min(max(readBytesTotal/len(t.logs), readBytesMin), readBytesMax))
+		var lost *segstore.CorruptError
+		switch {
+		case errors.Is(err, segstore.ErrOffsetOutOfRange):
+			l.Next = max(l.Next, l.Log.StartOffset())
+		case errors.As(err, &lost):
+			l.Next = lost.LastOffset + 1
+		case err != nil && l.End < 0 && l.isSiteLog():
+			t.retry = time.After(retryPause)
+		case err != nil:
 			return err
+		case len(buf) > 0:
+			return l.setBatches(buf)
 		}
-		buf = rest
+		if l.Next == before {
+			l.roundEnd = l.Next
+		}
 	}
 	return nil
+}
+
+func (r *Range) setBatches(b []byte) error {
+	if len(b) == 0 {
+		r.batches = nil // frees the buffer
+		return nil
+	}
+	h, err := batch.ParseHeader(b)
+	r.batches, r.time = b, h.BaseTimestamp
+	return err
 }
 
 // emitBatch emits the records of a batch that match the filter.
