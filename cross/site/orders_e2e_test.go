@@ -60,4 +60,8 @@ func TestOrdersWithoutMajority(t *testing.T) {
 			t.Errorf("%s: got %v, want that the site has no majority", order, err)
 		}
 	}
+	must(t, last.AwaitStatus(await.Context(t), func(d *status.Document) bool { return len(d.Site.Alive()) == 1 }))
+	if _, err := last.Run("site", "remove", "gateway-2", "--yes"); err == nil || !strings.Contains(err.Error(), "stop this gateway, and run `cistern site remove gateway-2 gateway-3`") {
+		t.Errorf("site remove: got %v, want the steps of a recovery", err)
+	}
 }
