@@ -17,13 +17,13 @@ import (
 // mention matches a command line in a message or a help text: between quotes, or after a prompt. It ends before a pipe or the like.
 var mention = regexp.MustCompile(`(?m)(?:\x60|(?:^|[\w.:] )"|\$ |sudo )cistern ([a-z][^\x60"|&<>#;%\\\n]*)`)
 
-// Every command that the program's texts or the package's files name exists, and has the flags that they name.
+// Every command that the program's texts, the package's files or the guides name exists, and has the flags that they name.
 func TestMentionedCommandsExist(t *testing.T) {
 	root, mentions := newRoot(), 0
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	check := func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains([]string{".go", ".toml", ".service", ""}, filepath.Ext(path)) {
+		if err != nil || d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains([]string{".go", ".md", ".toml", ".service", ""}, filepath.Ext(path)) {
 			return err
 		}
 		text, err := os.ReadFile(path)
@@ -35,7 +35,7 @@ func TestMentionedCommandsExist(t *testing.T) {
 		}
 		return err
 	}
-	for _, folder := range []string{"agent", "bridge", "firmware", "gossip", "segstore", "cross/deb/package"} {
+	for _, folder := range []string{"agent", "bridge", "firmware", "gossip", "segstore", "cross/deb/package", "docs", "README.md"} {
 		await.NoError(t, filepath.WalkDir("../../"+folder, check))
 	}
 	if mentions < 100 {
