@@ -75,7 +75,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"LOST":       lostCell,
 	"RECORDS/S":  func(p *partitionJSON) string { return human.Rate(p.RecordsPerSecond) },
 	"BYTES/S":    func(p *partitionJSON) string { return human.Bytes(int64(p.BytesPerSecond)) },
-	"TIME LEFT":  func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
+	"DONE IN":    func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
 }
 
 // Kinds of columns.
@@ -85,7 +85,7 @@ var (
 	// Every gateway of the site knows siteColumns, and only the gateway that drains a partition knows
 	// its drainColumns. Each gateway with a replica knows the other columns.
 	siteColumns  = []string{"STATE", "LEADER", "REPLICAS", "ISR", "IN SYNC", "EPOCH"}
-	drainColumns = []string{"NEXT", "TARGET", "RECORDS/S", "BYTES/S", "TIME LEFT"}
+	drainColumns = []string{"NEXT", "TARGET", "RECORDS/S", "BYTES/S", "DONE IN"}
 )
 
 // showPartitions prints a table of partitions with these columns, and below it the note of each

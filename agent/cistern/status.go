@@ -52,12 +52,12 @@ func newStatus() *cobra.Command {
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(d *status.Document, v *fleet.View) (any, error) {
 		d.Summary = v.Summary
-		return siteStatus{d, v.Problems, v.Gateways}, nil
+		return statusJSON{d, v.Problems, v.Gateways}, nil
 	}, showStatus)
 }
 
-// siteStatus is the JSON of `cistern status`: the document of one gateway, with the summary, problems and gateways of its site.
-type siteStatus struct {
+// statusJSON is the JSON of `cistern status`: the document of one gateway, with the summary, problems and gateways of its site.
+type statusJSON struct {
 	*status.Document
 	Problems []fleet.Problem `json:"problems"`
 	Gateways []fleet.Gateway `json:"gateways"`

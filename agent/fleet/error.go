@@ -112,7 +112,7 @@ func unreadable(err error) Problem {
 // createTime returns the problem that the topic has the times of producers.
 func (r *Reader) createTime() Problem {
 	return ofTopic(status.Warning{
-		Code: reportTimes, Severity: status.Warn, Title: "the reports have the times of the gateways, not of their arrival",
+		Code: reportTimes, Severity: status.Info, Title: "the reports have the times of the gateways, not of their arrival",
 		Advice: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
 			r.config.Brokers[0], r.topic),
 	}, "")

@@ -28,7 +28,7 @@ type Problem struct {
 type Affected struct {
 	Site   string    `json:"site"`
 	Name   string    `json:"name"`
-	Since  time.Time `json:"since"` // zero if it is unknown
+	Since  time.Time `json:"since,omitzero"` // zero if it is unknown
 	Detail string    `json:"detail,omitempty"`
 
 	device, user string // see status.Subject
@@ -319,10 +319,10 @@ func lastBacklog(g *Gateway) string {
 	return human.Plural(g.Report.Backlog.Records, "record") + " waiting at its last report"
 }
 
-// sortProblems sorts by severity, then in the order of status.Warnings. Those of this package come first.
+// sortProblems sorts by severity, then in the order of status.Warnings. Those of this package have the rank -1, and come last.
 func sortProblems(all []Problem) {
 	slices.SortFunc(all, func(a, b Problem) int {
-		return cmp.Or(cmp.Compare(severityRank(a.Severity), severityRank(b.Severity)), cmp.Compare(a.Code.Rank(), b.Code.Rank()), cmp.Compare(a.Code, b.Code))
+		return cmp.Or(cmp.Compare(severityRank(a.Severity), severityRank(b.Severity)), cmp.Compare(uint(a.Code.Rank()), uint(b.Code.Rank())), cmp.Compare(a.Code, b.Code))
 	})
 	for i := range all {
 		slices.SortFunc(all[i].Gateways, func(a, b Affected) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })

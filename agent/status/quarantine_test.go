@@ -37,7 +37,7 @@ func TestQuarantineDetail(t *testing.T) {
 	detail("")
 	d.Site = &Site{Members: []Member{{Name: "gateway-1", Self: true, State: MemberAlive, Meta: gossip.Meta{HasQuarantine: true}},
 		{Name: "gateway-2", State: MemberAlive, Meta: gossip.Meta{HasQuarantine: true}}, {Name: "gateway-3", State: MemberDead, Meta: gossip.Meta{HasQuarantine: true}}}}
-	detail("records at gateway-2: `cistern status` there shows more")
+	detail("at gateway-2")
 }
 
 // With many reasons only refusalsMax entries are kept, and their sum has all records.

@@ -74,7 +74,7 @@ func (s *Site) mendingTexts() (all []string) {
 func (m *Mending) cure() string {
 	var all []string
 	if len(m.Awaits) > 0 {
-		all = append(all, "bring "+strings.Join(m.Awaits, " or ")+" back; `cistern site remove` if one is gone for good")
+		all = append(all, "bring "+strings.Join(m.Awaits, " or ")+" back; `cistern site remove NAME` if one is gone for good")
 	}
 	if len(m.Unproven) > 0 {
 		all = append(all, "let "+strings.Join(m.Unproven, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")

@@ -210,7 +210,7 @@ func TestDrainStoppedElsewhere(t *testing.T) {
 	j := new(Warner)
 	j.Warn(&h, d)
 	a := h.Active()
-	if len(a) != 1 || a[0].Code != DrainStopped || a[0].Detail != "records that gateway-2 drains: `cistern status` there shows the reason" {
+	if len(a) != 1 || a[0].Code != DrainStopped || a[0].Detail != "at gateway-2" || a[0].About[0] != "gateway-2" {
 		t.Errorf("got %+v, want DRAIN_STOPPED with gateway-2", a)
 	}
 	if j.Stopped() {

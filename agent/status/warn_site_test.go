@@ -47,11 +47,11 @@ func TestSiteWarnings(t *testing.T) {
 		detail string
 	}{
 		{"under-replicated within the grace period", func(d *Document) { d.Site.Mended = 0 }, nil, ""},
-		{"under-replicated", func(*Document) { now = now.Add(electionGrace) }, []Code{UnderReplicated}, "c lacks mqtt/0"},
+		{"under-replicated", func(*Document) { now = now.Add(electionGrace) }, []Code{UnderReplicated}, "1 on c, until it is back or replaced"},
 		{"this gateway is out of sync as well", func(d *Document) {
 			p := &d.Streams[0].Partitions[0]
 			p.ISR, p.FetchError = []string{"b"}, "gateway b: its flash is full"
-		}, []Code{UnderReplicated}, "a lacks mqtt/0 (gateway b: its flash is full); c lacks mqtt/0"},
+		}, []Code{UnderReplicated}, "1 on a (gateway b: its flash is full); 1 on c, until it is back or replaced"},
 		{"all in sync", func(d *Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
 		{"starved replica", func(d *Document) { d.Streams[0].Partitions[0].Starved = &replica.Starved{First: 70, Last: 79} }, []Code{ReplicaStarved}, "mqtt/0 offsets 70 to 79"},
 		{"starved replica goes on", func(d *Document) { d.Streams[0].Partitions[0].Starved = nil }, nil, ""},
@@ -64,7 +64,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"records to be restored", func(d *Document) {
 			d.Site.Mended = 0
 			d.Site.Mending = []Mending{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}}}
-		}, []Code{MendingWaits}, "mqtt/0 offsets 20 to 29: bring b or c back; `cistern site remove` if one is gone for good"},
+		}, []Code{MendingWaits}, "mqtt/0 offsets 20 to 29: bring b or c back; `cistern site remove NAME` if one is gone for good"},
 		{"all restored", func(d *Document) { d.Site.Mending = nil }, nil, ""},
 		{"parked records", func(d *Document) { d.Streams[0].Parked = &Parked{Records: 5, Held: 2, OldestSeconds: 60} }, []Code{RecordsParked}, "5 records of mqtt"},
 		{"messages that wait for an election", func(d *Document) {
@@ -128,7 +128,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"slow card after the grace period", func(d *Document) { now = now.Add(electionGrace) }, []Code{CardSlow}, "the card of b needs 4 s for a flush, and it leads the quorum and 3 partitions"},
 		{"card replaced", func(d *Document) { d.Site.Members[1].FlushSeconds = 0 }, nil, ""},
 		{"another gateway not registered yet", func(d *Document) { d.Site.Members[1].ID = 0 }, nil, ""},
-		{"not registered after the grace period", func(*Document) { now = now.Add(electionGrace) }, []Code{GatewayUnregistered}, "b: `cistern status` there shows the reason"},
+		{"not registered after the grace period", func(*Document) { now = now.Add(electionGrace) }, []Code{GatewayUnregistered}, "at b"},
 		{"this gateway not registered", func(d *Document) { d.Site.WaitsFor = "open TCP" }, []Code{GatewayUnregistered}, "open TCP"},
 		{"this gateway can't join its site", func(d *Document) { d.Site.Formed = false }, nil, ""},
 		{"this gateway can't join its site for long", func(*Document) { now = now.Add(electionGrace) }, []Code{SiteForming}, "open TCP"},
@@ -221,7 +221,7 @@ func TestMendingTexts(t *testing.T) {
 	}{
 		{"gateways not in touch", Mending{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
 		{"records that may differ", Mending{Unproven: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
-		{"both", Mending{Awaits: []string{"b"}, Unproven: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove` if one is gone for good; let c lead"},
+		{"both", Mending{Awaits: []string{"b"}, Unproven: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is gone for good; let c lead"},
 		{"no gateway can help", Mending{Reason: "patches are full"}, "patches are full: replace the card"},
 	} {
 		c.m.Stream, c.m.First, c.m.Last = "mqtt", 20, 29

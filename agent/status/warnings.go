@@ -56,7 +56,7 @@ var (
 	SiteNoQuorum = define("SITE_NO_QUORUM", Failing, "the site has no majority",
 		"Bring gateways back, or the network between them: until then, the site may confirm and send nothing. If they are gone for good, run `cistern site remove` with their names.")
 	DrainStopped = define("DRAIN_STOPPED", Failing, "the centre answers, but takes no records",
-		"Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash: `cistern drain`.")
+		"Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash, and other partitions go on.")
 	PartitionLeaderless = define("PARTITION_LEADERLESS", Failing, "a partition has no leader",
 		"Bring back the gateway or card that is named: it may have records that no other gateway has. If it is gone for good, give these records up: `cistern partitions elect --unclean`.")
 	MendingWaits = define("MENDING_WAITS", Failing, "a card lost records, which are not restored yet",
@@ -102,7 +102,7 @@ var (
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "a gateway's data about the site is out of date",
 		"Correct the reason that is named. Until then this gateway does not count towards the site's majority.")
 	SiteKeyDiffers = define("SITE_KEY_DIFFERS", Warn, "a gateway has another site key",
-		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/security.md.")
+		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/secure.md.")
 	SiteConflict = define("SITE_CONFLICT", Warn, "two sites have the same key",
 		"Move the gateways of one site to the other: stop them, run `cistern site remove` on each, and start them. Or give one site a key of its own.")
 	RecordsStranded = define("RECORDS_STRANDED", Warn, "records of an earlier site have no uplink to the centre",
@@ -130,9 +130,9 @@ var (
 	UnderVoltage = define("UNDER_VOLTAGE", Warn, "the board's supply voltage is too low",
 		"Use a power supply made for this board and a short cable, and unplug USB devices that need much power. A card that is written at low voltage can lose its data.")
 	CardWorn = define("CARD_WORN", Warn, "the card is almost worn out",
-		"Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/site-planning.md shows how long cards last.")
+		"Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/limits.md shows how long cards last.")
 	CardWritesHigh = define("CARD_WRITES_HIGH", Warn, "more is written to the card than its daily budget",
-		"Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/site-planning.md helps to choose daily_write_budget.")
+		"Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/limits.md helps to choose daily_write_budget.")
 	BoardHot = define("BOARD_HOT", Warn, "the board is too hot",
 		"Give it air or a heat sink, or move it out of the sun. A hot board is slower, and its flash ages faster.")
 	BoardPart = define("BOARD_PART", Warn, "a part of the board does not work",
@@ -192,7 +192,7 @@ var (
 	UpdateRolledBack = define("UPDATE_ROLLED_BACK", Warn, "the last update failed and was rolled back",
 		"Correct the reason that is named, and apply the update again or another one. The gateway runs its former version without faults.")
 	WriteBudgetSpent = define("WRITE_BUDGET_SPENT", Info, "confirmations wait for the write budget",
-		"This makes the card last: more records share a commit. For more speed, let devices send several messages at once, or raise daily_write_budget in [storage] (docs/site-planning.md).")
+		"This makes the card last: more records share a commit. For more speed, let devices send several messages at once, or raise daily_write_budget in [storage] (docs/limits.md).")
 	UpdateOnTrial = define("UPDATE_ON_TRIAL", Info, "an update is on trial",
 		"There is nothing to do. The update stays if the gateway is back in its site in time; otherwise the gateway returns to its former version by itself.")
 	SettingsOnTrial = define("SETTINGS_ON_TRIAL", Info, "new settings are on trial",
@@ -210,7 +210,7 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
 		"Check with `timedatectl` that a time service runs. If the time is wrong, records that are still here get their right times when the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no centre is configured",
-		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/uplink.md. By default records are waiting until then, and new messages are refused when flash is full.")
+		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/centre.md. By default records are waiting until then, and new messages are refused when flash is full.")
 	ReportsRefused = define("REPORTS_REFUSED", Info, "the centre does not take the gateway's reports",
 		"Allow them as shown, so that `cistern fleet` has this gateway; or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimesNotKept = define("TIMES_NOT_KEPT", Info, "a topic at the centre does not keep the timestamps of all records",

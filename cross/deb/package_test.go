@@ -47,7 +47,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 		"-rwxr-xr-x root/root ", "/usr/bin/cistern\n", "/lib/systemd/system/cistern.service\n", "/usr/lib/sysusers.d/cistern.conf\n",
 		"./etc/cistern/cistern.toml\n", "/man1/cistern.1.gz\n", "/man1/cistern-site-init.1.gz\n", "/man5/cistern.toml.5.gz\n",
 		"/completions/cistern\n", "/_cistern\n", "/cistern.fish\n", "/examples/gpio.conf\n", "/doc/cistern/copyright\n",
-		"/doc/cistern/licences.txt\n", "/doc/cistern/docs/sites.md\n", "/system/cistern-update.path\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
+		"/doc/cistern/licences.txt\n", "/doc/cistern/docs/operate.md\n", "/system/cistern-update.path\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
 	} {
 		if !strings.Contains(list, want) {
 			t.Errorf("%q is not in the package:\n%s", want, list)
@@ -95,7 +95,7 @@ func TestArmhfPackageRunsOnARMv6(t *testing.T) {
 	if err != nil || !strings.Contains(string(out), " "+older) || !strings.Contains(string(out), "linux/arm ") {
 		t.Fatalf("cistern version: got %v and the output below, want version %s for linux/arm\n%s", err, older, out)
 	}
-	if out, err := try("config", "check", "--elsewhere", filepath.Join(root, "etc/cistern/cistern.toml")); err != nil {
+	if out, err := try("check", "--elsewhere", filepath.Join(root, "etc/cistern/cistern.toml")); err != nil {
 		t.Errorf("checking the packaged configuration: %v\n%s", err, out)
 	}
 

@@ -66,7 +66,7 @@ const (
 	deskAddress = "10.7.0.1"
 )
 
-// newDesk makes the folder of a site, as docs/install-pi.md does. The user press-7 gets the password "secret".
+// newDesk makes the folder of a site, as docs/install.md does. The user press-7 gets the password "secret".
 func newDesk(t *testing.T, gateways int, deb string) *desk {
 	t.Helper()
 	d := &desk{t, filepath.Join(t.TempDir(), siteFolder), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
@@ -137,7 +137,7 @@ func (c *container) drive() string { return filepath.Join(c.root, "boot/firmware
 // card runs "cistern card" for this gateway.
 func (c *container) card(flags ...string) {
 	c.t.Helper()
-	c.desk.run(fmt.Sprintf("cistern card plant-7 --gateway plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
+	c.desk.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
 }
 
 // boot starts the container again. With a cable it is in the desk's network, and otherwise it has none.

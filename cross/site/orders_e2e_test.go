@@ -36,7 +36,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 
 	run("site", "evacuate", a.Gateway.Name)
 	run("site", "evacuate", s.Gateways[1].Gateway.Name)
-	run("config", "set", "stream.mqtt.replicas=1", "--unchecked") // the uplink is down
+	run("config", "set", "stream.mqtt.replicas=1", "--force") // the uplink is down
 	awaitPartition(func(p *status.Partition) bool { return slices.Equal(p.Replicas, []string{lost.Gateway.Name}) })
 	lost.Kill()
 	awaitPartition(func(p *status.Partition) bool { return p.Leader == "" })
@@ -59,5 +59,9 @@ func TestOrdersWithoutMajority(t *testing.T) {
 		if _, err := last.Run(strings.Fields(order)...); err == nil || !strings.Contains(err.Error(), "the site has no raft leader, since it has no majority") {
 			t.Errorf("%s: got %v, want that the site has no majority", order, err)
 		}
+	}
+	must(t, last.AwaitStatus(await.Context(t), func(d *status.Document) bool { return len(d.Site.Alive()) == 1 }))
+	if _, err := last.Run("site", "remove", "gateway-2", "--yes"); err == nil || !strings.Contains(err.Error(), "stop this gateway, and run `cistern site remove gateway-2 gateway-3`") {
+		t.Errorf("site remove: got %v, want the steps of a recovery", err)
 	}
 }
