@@ -117,7 +117,7 @@ func TestFleetWatch(t *testing.T) {
 	if err := json.Unmarshal([]byte(runFleet(t, "--brokers", address, "--watch", "--json")), &v); err != nil || len(v.Gateways) != 3 {
 		t.Errorf("got %+v, %v", v, err)
 	}
-	if got := runFleet(t, "--brokers", address, "--watch", "--topic", "later"); !strings.HasSuffix(got, "No gateway has reported yet.") {
+	if got := runFleet(t, "--brokers", address, "--watch", "--topic", "later"); !strings.Contains(got, "The reports can't be read") {
 		t.Errorf("without the topic: got %q", got)
 	}
 }

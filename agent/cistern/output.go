@@ -92,7 +92,7 @@ func (t *table) write(w io.Writer) {
 	}
 }
 
-// pairs prints labels and texts, such as "backlog  none". All texts begin in the same column.
+// pairs prints labels and texts, such as "waiting  none". All texts begin in the same column.
 type pairs []struct{ label, text string }
 
 func (p *pairs) add(label, text string) {

@@ -65,7 +65,7 @@ func TestDataFolderInMemory(t *testing.T) {
 	s.run("service", `
 ! cistern run --config c.toml
 stderr 'is in memory, on tmpfs: a power cut would delete confirmed records'
-stderr 'hint: Put the data folder on a card'
+stderr 'hint: A power cut deletes its records'
 cistern check c.toml
 stdout 'Warning: .* is in memory, on tmpfs'
 -- c.toml --
@@ -182,7 +182,7 @@ func TestRetiredKey(t *testing.T) {
 	s := newScript(t)
 	s.write("cistern.toml", "storage.scrub_every = '1d'\n"+listener)
 	const want = "cistern.toml:1:9: storage.scrub_every: has no effect in versions"
-	s.run("retired", "cistern config check\nstdout '^Warning: "+want+"'\nstart\nstop")
+	s.run("retired", "cistern check\nstdout '^Warning: "+want+"'\nstart\nstop")
 	if !strings.Contains(s.log.String(), want) {
 		t.Errorf("the log lacks %q", want)
 	}

@@ -26,9 +26,9 @@ func (v *View) WriteMetrics(w io.Writer) {
 	}
 	for i := range v.Sites {
 		s := &v.Sites[i]
-		e.Add("cistern_backlog_records", "Records confirmed and not drained.", s.Backlog.Records, "site", s.Name)
-		e.Add("cistern_backlog_bytes", "Stored bytes confirmed and not drained.", s.Backlog.Bytes, "site", s.Name)
-		e.Add("cistern_backlog_oldest_seconds", "Age of the oldest record not drained; -1 if all are drained.", s.Backlog.OldestSeconds, "site", s.Name)
+		e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", s.Backlog.Records, "site", s.Name)
+		e.Add("cistern_backlog_bytes", "Stored bytes of the waiting records.", s.Backlog.Bytes, "site", s.Name)
+		e.Add("cistern_backlog_oldest_seconds", "Age of the oldest waiting record; -1 without any.", s.Backlog.OldestSeconds, "site", s.Name)
 	}
 	e.Write(w)
 }

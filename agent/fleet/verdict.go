@@ -42,9 +42,12 @@ func (s scope) verdict(problems []Problem) status.Summary {
 	case n == 0:
 		return status.Summary{Text: "All is well. " + s.progress(), IsWell: true}
 	}
-	cause := s.headline(&problems[0], capital)
+	cause := s.headline(&problems[0])
+	if strings.HasPrefix(cause, problems[0].Title) { // not a name
+		cause = strings.ToUpper(cause[:1]) + cause[1:]
+	}
 	if n > 1 {
-		second := ", and " + s.headline(&problems[1], asItIs)
+		second := ", and " + s.headline(&problems[1])
 		if n > 2 || len(cause+second) > causeMax {
 			second = ", and " + human.Plural(n-1, "more problem")
 		}
@@ -116,10 +119,9 @@ var predicates = map[status.Code][2]string{
 	silentGateway.Code:  {" does not report", " do not report"},
 }
 
-// headline returns the title of a problem with its subject and its place. begin is applied to a title, but not to a name.
-func (s scope) headline(p *Problem, begin func(string) string) string {
-	first, n := &p.Gateways[0], len(p.Gateways)
-	place := ""
+// headline returns the title of a problem with its subject and its place.
+func (s scope) headline(p *Problem) string {
+	first, place := &p.Gateways[0], ""
 	if sites := countSites(p.Gateways); !s.isSite && sites > 1 {
 		place = " (" + human.Plural(sites, "site") + ")"
 	} else if !s.isSite && first.Site != "" {
@@ -127,16 +129,14 @@ func (s scope) headline(p *Problem, begin func(string) string) string {
 	}
 	predicate, isOfState := predicates[p.Code]
 	switch {
-	case isOfState && n == 1:
-		return first.Name + predicate[0] + place
 	case isOfState:
-		return scope{isSite: countSites(p.Gateways) == 1}.subject(p.Gateways) + predicate[1] + place
+		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
 	case p.Code == status.DevicesRefused && first.device != "" && p.hasOneDevice():
 		return first.device + " is refused" + place
 	case s.isNamed(p):
-		place = " (" + s.subject(p.Gateways) + ")"
+		place = " (" + subject(p.Gateways) + ")"
 	}
-	return begin(p.Title) + place
+	return p.Title + place
 }
 
 // isNamed reports whether the headline of a problem on a site names its gateways. It does not if all have the problem, or merely
@@ -147,8 +147,8 @@ func (s scope) isNamed(p *Problem) bool {
 }
 
 // subject returns the names of one or two gateways of a site, or else the number of gateways.
-func (s scope) subject(all []Affected) string {
-	if len(all) > 2 || !s.isSite {
+func subject(all []Affected) string {
+	if len(all) > 2 || countSites(all) > 1 {
 		return human.Plural(len(all), "gateway")
 	}
 	if len(all) == 2 {
@@ -172,10 +172,6 @@ func countSites(all []Affected) (n int) {
 	return n
 }
 
-func capital(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
-
-func asItIs(s string) string { return s }
-
 // lastCommand matches the end of an advice that is a command.
 var lastCommand = regexp.MustCompile(": `([^`]+)`\\.$")
 
@@ -184,10 +180,10 @@ var plainName = regexp.MustCompile(`^\w[\w.@-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {
-	p.Headline, p.Seconds, p.Facts = s.headline(p, capital), s.age(p), s.facts(p, true)
+	p.Headline, p.Seconds, p.Facts = s.headline(p), s.age(p), s.facts(p, true)
 	for i := range p.Consequences {
 		c := &p.Consequences[i]
-		c.Headline, c.Seconds, c.Facts = capital(c.Title), s.age(c), s.facts(c, false)
+		c.Headline, c.Seconds, c.Facts = c.Title, s.age(c), s.facts(c, false)
 	}
 	m := lastCommand.FindStringSubmatch(p.Advice)
 	if m == nil {

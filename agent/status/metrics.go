@@ -116,8 +116,8 @@ func (e *exposition) sources(all []Source) {
 }
 
 func (e *exposition) partition(p *Partition, labels []string) {
-	e.Add("cistern_records_dropped_total", "Records dropped by policy before they were drained.", p.Dropped, labels...)
-	e.Add("cistern_records_lost_total", "Records that flash lost before they were drained, and that no other gateway has.", p.Lost, labels...)
+	e.Add("cistern_records_dropped_total", "Records dropped by policy while they were waiting.", p.Dropped, labels...)
+	e.Add("cistern_records_lost_total", "Records that flash lost while they were waiting, and that no other gateway has.", p.Lost, labels...)
 	e.Add("cistern_records_quarantined_total", "Records put in quarantine: refused by the centre or damaged.", p.Quarantined, labels...)
 	e.Add("cistern_start_offset", "First offset that is still stored.", p.StartOffset, labels...)
 	e.Add("cistern_high_watermark", "Offset below which every record is confirmed.", p.HighWatermark, labels...)
@@ -125,9 +125,9 @@ func (e *exposition) partition(p *Partition, labels []string) {
 
 func (e *exposition) backlog(p *Partition, labels []string) {
 	e.Add("cistern_drained_offset", "Offset below which every record has reached the centre; -1 if this gateway does not drain the partition.", p.Cursor, labels...)
-	e.Add("cistern_backlog_records", "Records confirmed and not drained.", p.Backlog.Records, labels...)
-	e.Add("cistern_backlog_bytes", "Stored bytes confirmed and not drained.", p.Backlog.Bytes, labels...)
-	e.Add("cistern_backlog_oldest_seconds", "Age of the oldest record not drained; -1 if all are drained.", p.Backlog.OldestSeconds, labels...)
+	e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", p.Backlog.Records, labels...)
+	e.Add("cistern_backlog_bytes", "Stored bytes of the waiting records.", p.Backlog.Bytes, labels...)
+	e.Add("cistern_backlog_oldest_seconds", "Age of the oldest waiting record; -1 without any.", p.Backlog.OldestSeconds, labels...)
 }
 
 // drain adds the metrics of a partition that this gateway drains.

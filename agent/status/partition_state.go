@@ -59,7 +59,7 @@ func partitionState(d *Document, s *Stream, p *Partition) string {
 	case p.Reason != "":
 		return "failed"
 	}
-	return "buffering"
+	return "no uplink"
 }
 
 // isKept reports whether the stream has messages of devices that never go to the centre.

@@ -52,6 +52,10 @@ func TestSiteWarnings(t *testing.T) {
 			p := &d.Streams[0].Partitions[0]
 			p.ISR, p.FetchError = []string{"b"}, "gateway b: its flash is full"
 		}, []Code{UnderReplicated}, "1 on a (gateway b: its flash is full); 1 on c, until it is back or replaced"},
+		{"a spare gateway", func(d *Document) {
+			d.Streams[0].Partitions[0].Replicas = []string{"b", "c"}
+			d.Site.ReplaceSeconds, d.Site.Members[2].Since = 900, now.Add(-time.Minute)
+		}, []Code{UnderReplicated}, "1 on c, which other gateways take over in 14m"},
 		{"all in sync", func(d *Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
 		{"starved replica", func(d *Document) { d.Streams[0].Partitions[0].Starved = &replica.Starved{First: 70, Last: 79} }, []Code{ReplicaStarved}, "mqtt/0 offsets 70 to 79"},
 		{"starved replica goes on", func(d *Document) { d.Streams[0].Partitions[0].Starved = nil }, nil, ""},

@@ -104,7 +104,7 @@ cistern check ` + etc + `/cistern.toml
 systemctl restart cistern`)
 	g.publish(password, 0, beforeUpgrade)
 	g.checkRecords(beforeUpgrade)
-	g.checkOutput(status, "backlog  20 records")
+	g.checkOutput(status, "waiting  20 records")
 	g.run(`systemctl reload cistern
 until journalctl -u cistern | grep -q "SIGHUP: log level, users"; do sleep 1; done`)
 	g.checkOutput("systemctl is-active cistern", "active")
@@ -163,7 +163,7 @@ systemctl daemon-reload && systemctl restart cistern`)
 
 // remove removes the package. Records, configuration and secrets must stay.
 func remove(g *guest) {
-	g.checkOutput("dpkg -r cistern", "records on this gateway that are not at the centre: 40 records", "they stay in /var/lib/cistern")
+	g.checkOutput("dpkg -r cistern", "records that are waiting on this gateway: 40 records", "they stay in /var/lib/cistern")
 	g.runFailing("pidof cistern")
 	g.runFailing("test -e /usr/bin/cistern")
 	g.checkOutput("ls "+etc, "cistern.toml", "site.key", "users")
@@ -181,7 +181,7 @@ func installAgain(g *guest) {
 
 // purge purges the package. Nothing must be left but the user.
 func purge(g *guest) {
-	g.checkOutput("dpkg -P cistern", "deleting records that are not at the centre: 41 records", "deleting /var/lib/cistern: ", "deleting /etc/cistern: ", "site.key")
+	g.checkOutput("dpkg -P cistern", "deleting records that are waiting: 41 records", "deleting /var/lib/cistern: ", "deleting /etc/cistern: ", "site.key")
 	g.run("test ! -e " + etc + " && test ! -e /var/lib/cistern && test ! -e /var/lib/misc/cistern.undrained && test ! -e /lib/systemd/system/cistern.service")
 	if out := g.run("find /etc/systemd /var/lib/systemd /usr -xdev -name '*cistern*'; systemctl --failed --plain --no-legend"); out != "" {
 		g.t.Errorf("left behind: %s", out)

@@ -83,11 +83,11 @@ const undrained = "var/lib/misc/cistern.undrained"
 
 func TestPurgeReportsDeletedRecords(t *testing.T) {
 	r := newFakeRoot(t)
-	r.replace("cistern", `echo "backlog  40 records"`)
-	r.checkOutput(r.run("prerm", "remove"), "not at the centre: 40 records")
+	r.replace("cistern", `echo "waiting  40 records"`)
+	r.checkOutput(r.run("prerm", "remove"), "waiting on this gateway: 40 records")
 	r.run("postrm", "remove")
 	out := r.run("postrm", "purge")
-	r.checkOutput(out, "deleting records that are not at the centre: 40 records")
+	r.checkOutput(out, "deleting records that are waiting: 40 records")
 	r.checkOutput(out, "etc/cistern: site.key")
 	r.checkDeleted("var/lib/cistern", "etc/cistern", undrained)
 	r.run("postrm", "purge") // again
@@ -96,7 +96,7 @@ func TestPurgeReportsDeletedRecords(t *testing.T) {
 func TestRemoveReportsBacklog(t *testing.T) {
 	r := newFakeRoot(t)
 	r.checkOutput(r.run("prerm", "remove"), "unknown, because the agent was not running")
-	r.replace("cistern", `echo "backlog  none"`)
+	r.replace("cistern", `echo "waiting  none"`)
 	if out := r.run("prerm", "remove"); out != "" {
 		t.Errorf("without a backlog: got output %q", out)
 	}
@@ -122,7 +122,7 @@ func TestRemoveFollowsNoLinkOfService(t *testing.T) {
 func TestRemoveAndPurgeIgnoreFileErrors(t *testing.T) {
 	r := newFakeRoot(t)
 	r.must(os.RemoveAll(r.path("var/lib/misc"))) // writing fails, as on a full disk
-	r.checkOutput(r.run("prerm", "remove"), "not at the centre")
+	r.checkOutput(r.run("prerm", "remove"), "are waiting")
 	r.replace("rm", `case "$*" in -f*) exec /bin/rm "$@" ;; esac; echo "rm: Device or resource busy" >&2; exit 1`)
 	r.checkOutput(r.run("postrm", "purge"), "var/lib/cistern could not be deleted")
 }

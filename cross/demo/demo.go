@@ -143,13 +143,13 @@ func (d *demo) normal(ctx context.Context) error {
 }
 
 func (d *demo) cutUplink(ctx context.Context) error {
-	d.screen.heading("The uplink is cut: the gateways still confirm messages, and the backlog grows")
+	d.screen.heading("The uplink is cut: the gateways still confirm messages, which are waiting")
 	d.site.Uplink.Cut()
 	return d.watch(ctx, cutTime)
 }
 
 func (d *demo) restoreUplink(ctx context.Context) error {
-	d.screen.heading("The uplink works again: the backlog goes to the centre, and the devices still publish")
+	d.screen.heading("The uplink works again: the waiting messages go to the centre, and the devices still publish")
 	d.site.Uplink.Restore(d.site.Centre.Address())
 	d.showProgress = true
 	return d.watch(ctx, restoredTime)
@@ -157,7 +157,7 @@ func (d *demo) restoreUplink(ctx context.Context) error {
 
 // drain waits until the backlog is at the centre.
 func (d *demo) drain(ctx context.Context) error {
-	d.screen.heading("The devices are stopped: waiting for the rest of the backlog")
+	d.screen.heading("The devices are stopped: the last waiting messages are sent")
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	_, err := d.site.AwaitView(ctx, refreshInterval/4, (*rig.View).Drained, func(now *rig.View) { d.show(ctx, now) })
@@ -198,7 +198,7 @@ func (d *demo) show(ctx context.Context, now *rig.View) {
 	if n, err := d.site.Centre.Count(ctx, metadata.DefaultStream); err == nil {
 		d.centre = n
 	}
-	line := fmt.Sprintf("%5.1f s   confirmed %7s   backlog %6s   at the centre %7s",
+	line := fmt.Sprintf("%5.1f s   confirmed %7s   waiting %6s   at the centre %7s",
 		time.Since(d.began).Seconds(), count(d.ledger.Tally().Confirmed), count(now.Backlog()), count(d.centre))
 	if !d.showProgress {
 		d.screen.live(line)

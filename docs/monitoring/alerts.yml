@@ -85,7 +85,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the centre answers, but takes no records"
-          description: "Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash: `cistern drain`. `cistern status` has the details."
+          description: "Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash, and other partitions go on. `cistern status` has the details."
       - alert: CisternPartitionLeaderless
         expr: cistern_warning{code="PARTITION_LEADERLESS"} == 1
         for: 5m
@@ -246,7 +246,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway has another site key"
-          description: "Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/security.md. `cistern status` has the details."
+          description: "Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/secure.md. `cistern status` has the details."
       - alert: CisternSiteConflict
         expr: cistern_warning{code="SITE_CONFLICT"} == 1
         for: 15m
@@ -344,14 +344,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the card is almost worn out"
-          description: "Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/site-planning.md shows how long cards last. `cistern status` has the details."
+          description: "Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/limits.md shows how long cards last. `cistern status` has the details."
       - alert: CisternCardWritesHigh
         expr: cistern_warning{code="CARD_WRITES_HIGH"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: more is written to the card than its daily budget"
-          description: "Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/site-planning.md helps to choose daily_write_budget. `cistern status` has the details."
+          description: "Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/limits.md helps to choose daily_write_budget. `cistern status` has the details."
       - alert: CisternBoardHot
         expr: cistern_warning{code="BOARD_HOT"} == 1
         for: 15m

@@ -18,7 +18,7 @@ export function showProblems(view) {
 
 function showProblem(item, problem) {
   item.dataset.severity = problem.severity
-  fill(item, {headline: problem.headline, age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
+  fill(item, {headline: headline(problem), age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
   list(item.querySelector('.consequences'), problem.consequences ?? [], c => c.code, 'line', (line, c) => setProse(line, consequenceText(c)))
   const facts = item.querySelector('.facts'), [first, ...more] = problem.facts
   facts.hidden = !first
@@ -31,9 +31,15 @@ function showProblem(item, problem) {
   command.nextElementSibling.onclick = event => copy(command, event.target)
 }
 
+// headline returns the headline of a problem with a capital, unless it begins with a name.
+function headline({headline, title}) {
+  return headline.startsWith(title) ? headline[0].toUpperCase() + headline.slice(1) : headline
+}
+
 // consequenceText has the cure only for an error. Otherwise that of the cause is enough.
-function consequenceText({headline, facts, severity, advice}) {
-  return `${headline}${facts.length ? ': ' : ''}${facts.join('; ')}. ${severity === 'error' ? advice : ''}`
+function consequenceText(problem) {
+  const {facts, severity, advice} = problem
+  return `${headline(problem)}${facts.length ? ': ' : ''}${facts.join('; ')}. ${severity === 'error' ? advice : ''}`
 }
 
 // copy puts a command on the clipboard. Browsers allow that only with HTTPS, or at localhost. Elsewhere it selects the command.
