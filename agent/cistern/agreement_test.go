@@ -126,7 +126,7 @@ func withoutTimes(v any) any {
 	switch v := v.(type) {
 	case map[string]any:
 		maps.DeleteFunc(v, func(key string, _ any) bool {
-			return strings.Contains(key, "second") || slices.Contains([]string{"process", "storage", "board", "seen", "since", "time", "rate", "rates", "free_bytes", "celsius"}, key)
+			return strings.Contains(key, "second") || slices.Contains([]string{"process", "storage", "board", "seen", "since", "time", "rate", "report"}, key)
 		})
 		for key := range v {
 			v[key] = withoutTimes(v[key])

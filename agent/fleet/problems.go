@@ -44,7 +44,7 @@ var (
 	}
 	stoppedGateway = status.Warning{
 		Code: "GATEWAY_STOPPED", Severity: status.Info, Title: "a gateway is stopped",
-		Advice: "Start it again. Only if it is gone for good: `cistern site remove NAMES`.",
+		Advice: "Start it again, or replace it: see docs/replace.md.",
 	}
 	sameName = status.Warning{
 		Code: "GATEWAYS_SAME_NAME", Severity: status.Warn, Title: "gateways have the same name",

@@ -58,7 +58,7 @@ func viewOf(own *status.Document, others []*status.Document, isShown func(*statu
 	var all []Gateway
 	for _, d := range append(others, own) {
 		r := status.NewReport(d, time.Minute)
-		r.Warnings, r.MoreWarnings = d.Health, 0
+		r.Warnings, r.MoreWarnings = d.Warnings(), 0
 		all = append(all, Gateway{Site: site, Name: d.Gateway.Name, State: Alive, Report: r})
 	}
 	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // the members of a removed gateway are out of date

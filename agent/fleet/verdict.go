@@ -189,21 +189,13 @@ func (s scope) describe(p *Problem) {
 	if m == nil {
 		return
 	}
-	p.Advice = strings.TrimSuffix(p.Advice, m[0]) + ":"
-	var names []string
-	if countSites(p.Gateways) == 1 {
-		for _, a := range p.Gateways {
-			names = append(names, a.Name)
-		}
+	p.Advice, p.Command = strings.TrimSuffix(p.Advice, m[0])+":", m[1]
+	if name := p.Gateways[0].Name; len(p.Gateways) == 1 && plainName.MatchString(name) {
+		p.Command = strings.Replace(p.Command, " NAME", " "+name, 1)
 	}
-	values := map[string][]string{"NAMES": names}
-	if len(names) == 1 {
-		values["NAME"] = names
+	if user := p.Gateways[0].user; p.hasOneDevice() && plainName.MatchString(user) {
+		p.Command = strings.Replace(p.Command, " USER", " "+user, 1)
 	}
-	if p.hasOneDevice() {
-		values["USER"] = []string{p.Gateways[0].user}
-	}
-	p.Command = fillIn(m[1], values)
 }
 
 // age returns Problem.Seconds.
@@ -215,17 +207,6 @@ func (s scope) age(p *Problem) float64 {
 		}
 	}
 	return seconds
-}
-
-// fillIn replaces the words of a command by their values, if these are plain names.
-func fillIn(command string, values map[string][]string) string {
-	words := strings.Fields(command)
-	for i, word := range words {
-		if v := values[word]; len(v) > 0 && !slices.ContainsFunc(v, func(name string) bool { return !plainName.MatchString(name) }) {
-			words[i] = strings.Join(v, " ")
-		}
-	}
-	return strings.Join(words, " ")
 }
 
 const (

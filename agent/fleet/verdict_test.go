@@ -85,13 +85,15 @@ func sketch(v *View) string {
 }
 
 func TestVerdict(t *testing.T) {
-	const dead = "warning GATEWAY_DEAD +UNDER_REPLICATED $ cistern site remove g3; "
+	const dead = "warning GATEWAY_DEAD +UNDER_REPLICATED $ cistern site invite; "
 	for name, test := range map[string]struct {
 		change          func(site)
 		verdict, sketch string
 	}{
 		"healthy": {func(site) {}, "All is well. All messages are safe.", "....."},
 		"a note":  {func(s site) { s.warn(status.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
+		"evacuated": {func(s site) { s.warn(status.GatewayEvacuated, own, 2) },
+			"All is well. All messages are safe.", "info GATEWAY_EVACUATED $ cistern site evacuate g2 --undo; ....."},
 		"catching up": {func(s site) { s[0].Report.Backlog = status.Backlog{Records: 3600, OldestSeconds: 61} },
 			"All is well. 3,600 messages are waiting.", "....."},
 		"no centre": {func(s site) {
@@ -109,9 +111,9 @@ func TestVerdict(t *testing.T) {
 		"dead after a loss": {func(s site) { s.kill(); s.warn(status.RecordsLost, own, 3) },
 			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST; g3 warning; ..!.."},
 		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(status.SiteNoQuorum, own, 1) },
-			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site remove g2 g3; g2 error; g3 error; ..x.."},
+			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(status.UnderReplicated, about("g3"), 1, 2) },
-			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED $ cistern site remove g3; g3 warning; ..!.."},
+			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
 		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
 		"refused": {func(s site) { s.refuse("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
 		"refused, with a script for a name": {func(s site) { s.refuse("$(reboot)") },
@@ -219,5 +221,18 @@ func TestEmptySeconds(t *testing.T) {
 		if s := v.Sites[0]; v.Gateways[1].EmptySeconds != test.seconds || s.EmptySeconds != test.siteSeconds || s.Rates.Received != test.received {
 			t.Errorf("%s: got %g seconds, and the site %+v; want %+v", name, v.Gateways[1].EmptySeconds, s, test)
 		}
+	}
+}
+
+// TestSiteView has the documents of a site whose other gateway does not answer, and of one that has just started without a site.
+func TestSiteView(t *testing.T) {
+	d := &status.Document{Gateway: status.Gateway{Site: "a", Name: "g1"}, Site: &status.Site{Formed: true, Members: []status.Member{
+		{Name: "g1", Self: true, ID: 1, State: status.MemberAlive}, {Name: "g2", ID: 2, State: status.MemberAlive}}}}
+	if got, want := SiteView(d, nil).Summary.Text, "g2 does not report. The state is not fully known."; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	d.Site.Formed = false
+	if got, want := OwnSummary(d).Text, "The site is not formed yet. New messages are refused."; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -39,6 +39,9 @@ func (s scope) way(problems []Problem) Way {
 	if w.Devices.Severity != "" {
 		w.Devices.Note = "connected, some refused"
 	}
+	if sums.Backlog.OldestSeconds >= waitingMin && sums.EmptySeconds > 0 {
+		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)
+	}
 	if sums.Alive < sums.Gateways {
 		w.Gateways.Text = fmt.Sprintf("%s of %s", human.Count(sums.Alive), w.Gateways.Text)
 	}

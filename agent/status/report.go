@@ -111,14 +111,24 @@ func NewReport(d *Document, next time.Duration) *Report {
 	r.Left = d.Site.Names(func(m *Member) bool { return m.State == MemberLeft })
 	r.Away = d.Site.Names((*Member).IsDead)
 	r.addBoard(d.Board)
-	r.Warnings = slices.Clone(d.Health[:min(len(d.Health), ReportWarningsMax)])
-	r.MoreWarnings = len(d.Health) - len(r.Warnings)
+	all := d.Warnings()
+	r.Warnings = slices.Clone(all[:min(len(all), ReportWarningsMax)])
+	r.MoreWarnings = len(all) - len(r.Warnings)
 	for i := range r.Warnings {
 		w := &r.Warnings[i]
 		w.Since = w.Since.UTC().Truncate(time.Second)
 		w.Detail = shorten(w.Detail, reportDetailMax)
 	}
 	return r
+}
+
+// Warnings returns the warnings for a verdict. Those are Health, and SiteForming already within its grace period: that spares
+// logs and alerts at a start, but devices can't connect meanwhile.
+func (d *Document) Warnings() []ActiveWarning {
+	if d.Site == nil || d.Site.Formed || slices.ContainsFunc(d.Health, func(a ActiveWarning) bool { return a.Code == SiteForming }) {
+		return d.Health
+	}
+	return append([]ActiveWarning{{Warning: SiteForming.Warning(), Detail: d.Site.WaitsFor, Since: d.Gateway.Started}}, d.Health...)
 }
 
 // addStreams sums the partitions that the gateway answers for, by the streams' names at the centre.

@@ -21,7 +21,7 @@ type Code string
 
 // Warning describes a fault that a gateway can detect. Title is the fault in a few words, since it may be the first line of the
 // page. Advice is its cure. If the advice ends with a colon and a command, the page offers to copy that command. There NAME stands
-// for the gateway with the fault, NAMES for one or several, and USER for Subject.User.
+// for the gateway with the fault, and USER for Subject.User.
 type Warning struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
@@ -50,7 +50,7 @@ var (
 	StoreLatched = define("STORE_LATCHED", Failing, "a write to the card has failed",
 		"Replace the card if this lasts or comes again; the kernel's log has the errors. No record is confirmed until the end of the journal can be read back, which the gateway tries every few seconds.")
 	DiskFullRefusing = define("DISK_FULL_REFUSING", Failing, "the card is full",
-		"Devices keep their messages and send them again. Bring the uplink back, or give Cistern more room: raise max_bytes in [storage], or use a larger card.")
+		"Bring the uplink back, or raise max_bytes in [storage] if the card has room; devices send their messages again. Leave the card in: it has the waiting records.")
 	MessagesUnconfirmed = define("MESSAGES_UNCONFIRMED", Failing, "devices get no confirmation",
 		"Bring back the gateways that are named, or correct the reason. Until then the messages wait in memory, and devices send them again.")
 	SiteNoQuorum = define("SITE_NO_QUORUM", Failing, "the site has no majority",
@@ -76,7 +76,7 @@ var (
 	DataInContainer = define("DATA_IN_CONTAINER", Warn, "the data folder is in a container",
 		"It is deleted with the container: start that with a volume, such as `-v cistern:/data`. Remove this container only when `cistern status` shows that no records are waiting.")
 	GatewayDead = define("GATEWAY_DEAD", Warn, "a gateway is down",
-		"Check its power, its card and its network; its devices have to use the other gateways. Only if it is gone for good: `cistern site remove NAMES`.")
+		"Check its power, its card and its network; its devices have to use the other gateways. If it is broken, start a new one under its name, with a code from: `cistern site invite`.")
 	LinkBroken = define("LINK_BROKEN", Warn, "gateways can't connect to each other",
 		"Allow TCP to the address that is named, in both directions. If large packets vanish, correct the MTU of the tunnel or router, and let ICMP pass.")
 	LargePacketsLost = define("LARGE_PACKETS_LOST", Warn, "large packets vanish between gateways",
@@ -146,7 +146,7 @@ var (
 	DrainPaused = define("DRAIN_PAUSED", Warn, "the drain is paused",
 		"Records are waiting on flash. To send them: `cistern drain resume`.")
 	DevicesRefused = define(mqtt.DevicesRefused, Warn, "devices are refused",
-		"Correct the device's login: the warning ends when it connects, or ten minutes after its last attempt. If the device is yours, you can give its user a new password: `cistern user add USER`.")
+		"Correct the device's login; the warning ends when it connects, or after ten minutes. If its password is lost, make a new one, which locks out all that use the old one: `cistern user add USER`.")
 	AccessEnded = define(mqtt.AccessEnded, Warn, "devices lost their login",
 		"Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users can't log in: no operator has signed them",

@@ -64,7 +64,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the card is full"
-          description: "Devices keep their messages and send them again. Bring the uplink back, or give Cistern more room: raise max_bytes in [storage], or use a larger card. `cistern status` has the details."
+          description: "Bring the uplink back, or raise max_bytes in [storage] if the card has room; devices send their messages again. Leave the card in: it has the waiting records. `cistern status` has the details."
       - alert: CisternMessagesUnconfirmed
         expr: cistern_warning{code="MESSAGES_UNCONFIRMED"} == 1
         for: 5m
@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway is down"
-          description: "Check its power, its card and its network; its devices have to use the other gateways. Only if it is gone for good: `cistern site remove NAMES`. `cistern status` has the details."
+          description: "Check its power, its card and its network; its devices have to use the other gateways. If it is broken, start a new one under its name, with a code from: `cistern site invite`. `cistern status` has the details."
       - alert: CisternLinkBroken
         expr: cistern_warning{code="LINK_BROKEN"} == 1
         for: 15m
@@ -400,7 +400,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
-          description: "Correct the device's login: the warning ends when it connects, or ten minutes after its last attempt. If the device is yours, you can give its user a new password: `cistern user add USER`. `cistern status` has the details."
+          description: "Correct the device's login; the warning ends when it connects, or after ten minutes. If its password is lost, make a new one, which locks out all that use the old one: `cistern user add USER`. `cistern status` has the details."
       - alert: CisternAccessEnded
         expr: cistern_warning{code="ACCESS_ENDED"} == 1
         for: 15m

@@ -1,9 +1,11 @@
 // The messages of the last day, and those that are waiting now.
 
-import {field, fill, list, showText} from './dom.js'
+import {fill, list} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
 import {plot} from './plot.js'
+
+const waitingMin = 60 // seconds after which a stream with waiting messages is listed
 
 const section = document.getElementById('day')
 
@@ -22,9 +24,7 @@ export function showDay(view) {
   }
   draw()
 
-  const {backlog, empty_seconds: left} = view.total
-  const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= 60) : []
-  showText(field(section, 'progress'), streams.length && left > 0 && `At this rate the ${human.plural(backlog.records, 'waiting message')} are sent in ${human.seconds(left)}.`)
+  const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= waitingMin) : []
   list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
     name, records: human.count(backlog.records), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
   }))

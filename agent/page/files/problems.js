@@ -19,8 +19,9 @@ export function showProblems(view) {
 function showProblem(item, problem) {
   item.dataset.severity = problem.severity
   fill(item, {headline: headline(problem), age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
-  list(item.querySelector('.consequences'), problem.consequences ?? [], c => c.code, 'line', (line, c) => setProse(line, consequenceText(c)))
-  const facts = item.querySelector('.facts'), [first, ...more] = problem.facts
+  const consequences = problem.consequences ?? []
+  list(item.querySelector('.consequences'), consequences, c => c.code, 'line', (line, c) => setProse(line, consequenceText(c)))
+  const facts = item.querySelector('.facts'), [first, ...more] = [...problem.facts, ...consequences.filter(c => !isShort(c)).flatMap(c => c.facts)]
   facts.hidden = !first
   setProse(facts.firstElementChild, first ?? '')
   list(facts.lastElementChild, more, (_, i) => i, 'line', setProse)
@@ -36,10 +37,15 @@ function headline({headline, title}) {
   return headline.startsWith(title) ? headline[0].toUpperCase() + headline.slice(1) : headline
 }
 
+// isShort reports whether the facts of a consequence fit into its line. Others are at the end of the box.
+function isShort({facts}) {
+  return facts.length === 1 && facts[0].length <= 80
+}
+
 // consequenceText has the cure only for an error. Otherwise that of the cause is enough.
 function consequenceText(problem) {
   const {facts, severity, advice} = problem
-  return `${headline(problem)}${facts.length ? ': ' : ''}${facts.join('; ')}. ${severity === 'error' ? advice : ''}`
+  return `${headline(problem)}${isShort(problem) ? `: ${facts[0]}` : ''}. ${severity === 'error' ? advice : ''}`
 }
 
 // copy puts a command on the clipboard. Browsers allow that only with HTTPS, or at localhost. Elsewhere it selects the command.
