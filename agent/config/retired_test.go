@@ -36,10 +36,11 @@ func TestRetiredKeyInFileAndSettings(t *testing.T) {
 }
 
 // Version 0.9.0 worked with a small max_bytes if segment_bytes was small too. With too few segments a lane takes no records.
+// Small segments take no large messages, so they are only chosen then.
 func TestSegmentsFitMaxBytes(t *testing.T) {
 	const alarms = "\n[[stream]]\nname = 'a'\nlane = 'alarm'"
 	for limit, want := range map[string]int64{
-		"0": 4 << 20, "'16MiB'": 4 << 20, "'15MiB'": 2 << 20, "'8MiB'": 2 << 20, "'32MiB'" + alarms: 4 << 20, "'31MiB'" + alarms: 2 << 20,
+		"0": 4 << 20, "'16MiB'": 4 << 20, "'15MiB'": 2 << 20, "'8MiB'": 2 << 20, "'20MiB'" + alarms: 4 << 20, "'19MiB'" + alarms: 2 << 20,
 	} {
 		c, err := Parse("f", []byte("[storage]\nsegment_bytes = '2MiB'\nmax_bytes = "+limit))
 		if err != nil || c.Internal.SegmentBytes != want {

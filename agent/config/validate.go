@@ -112,7 +112,8 @@ func (d *document) validateStorage(c *Config) {
 		lanes[s.Lane] = true
 	}
 	limit := c.Storage.MaxBytes
-	if limit == 0 || limit >= int64(len(lanes))*SegmentsMin*c.Internal.SegmentBytes {
+	segments := int64(SegmentsMin + len(lanes) - 1) // each further lane keeps one open
+	if limit == 0 || limit >= segments*c.Internal.SegmentBytes {
 		return
 	}
 	c.Internal.SegmentBytes = smallSegmentBytes
