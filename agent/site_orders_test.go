@@ -55,6 +55,22 @@ func TestThiefCantDeleteRecords(t *testing.T) {
 	w.checkCentre()
 }
 
+// TestCommitBytesOfOldSite: version 0.9.0 has stored commit_bytes in the site's metadata. No file can agree with it any more.
+func TestCommitBytesOfOldSite(t *testing.T) {
+	t.Parallel()
+	a, stop := newMoveTest(t).newGateway().start()
+	defer stop()
+	await.True(t, func() bool { return a.site.Image().Streams["mqtt"] != nil }, "the stream")
+	c := a.site.Image().Streams["mqtt"].Config
+	c.CommitBytes = 4 << 10
+	_, err := a.site.Order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
+	await.NoError(t, err)
+	await.True(t, func() bool { return a.site.Image().Streams["mqtt"].Config == c }, "the change")
+	if got := a.Status().Site.ConfigDiffs; len(got) > 0 {
+		t.Errorf("streams that differ: got %q, want none", got)
+	}
+}
+
 // TestElectEvacuated: an operator can't make an evacuated gateway the leader, since it would lose the leadership at once.
 func TestElectEvacuated(t *testing.T) {
 	t.Parallel()

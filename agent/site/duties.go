@@ -295,7 +295,7 @@ func (s *Site) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
 		own, ok := s.config.Stream(name)
-		own.FirstTarget = st.Config.FirstTarget
+		own.FirstTarget, own.CommitBytes = st.Config.FirstTarget, st.Config.CommitBytes // they have no keys
 		if !ok {
 			own = s.SettingsHere(st.Config)
 		}
