@@ -140,7 +140,7 @@ func TestInitAndJoin(t *testing.T) {
 		}, "c to be away")
 	}
 
-	a.run("a", "cistern site remove c")
+	a.run("a", "cistern site remove c --yes")
 	b.run("b", "stop")
 	a.run("a", "stop\nstart")
 	b.run("b", "! "+join+"\nstderr 'the invitation has expired, or its gateway was restarted'\nstart")
@@ -149,7 +149,7 @@ func TestInitAndJoin(t *testing.T) {
 	// Without b there is no majority. The recovered site keeps its records.
 	b.run("b", "stop")
 	a.run("a", "stop\ncistern site remove b --yes\nstdout 'the only voter a'\nstart")
-	await.True(t, func() bool { return a.cistern(succeeds, []string{"site", "remove", "b"}) == nil }, "b to be removed")
+	await.True(t, func() bool { return a.cistern(succeeds, []string{"site", "remove", "b", "--yes"}) == nil }, "b to be removed")
 	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
 }
 

@@ -65,6 +65,10 @@ func removeCommand(names []string) string {
 	return "`cistern site remove " + strings.Join(names, " ") + "`"
 }
 
+// removalNotice precedes the question at a running gateway. The page offers the command as soon as a gateway is down.
+const removalNotice = "%s may only be restarting. A removed gateway does not come back by itself: it takes no devices, and " +
+	"records that only it has wait, until `cistern site remove` is run on it."
+
 // run asks the running gateway to remove the others. Only a stopped gateway can leave or recover its site.
 func (r *removal) run(c *cobra.Command) error {
 	if len(r.names) == 0 {
@@ -91,11 +95,14 @@ func (r *removal) run(c *cobra.Command) error {
 	if err := r.check(d.Site); err != nil {
 		return err
 	}
+	writeLine(c.OutOrStdout(), removalNotice, strings.Join(r.names, " and "))
+	if r.dry {
+		return nil
+	}
+	if err := confirm(c, strings.Join(r.names, " ")); err != nil {
+		return err
+	}
 	for _, name := range r.names {
-		if r.dry {
-			writeLine(c.OutOrStdout(), "%s can be removed", name)
-			continue
-		}
 		if err := status.RemoveMember.Send(c.Context(), client, status.MemberOrder{Name: name}); err != nil {
 			return err
 		}

@@ -65,7 +65,7 @@ func (g *gateway) removeFormerMembers(s *status.Site) {
 		if !g.hasLeft(m.Name) || m.ID == 0 || m.State == status.MemberAlive {
 			continue
 		}
-		if _, err := g.Run("site", "remove", m.Name); err == nil { // after an error, the next call tries again
+		if _, err := g.Run("site", "remove", m.Name, "--yes"); err == nil { // after an error, the next call tries again
 			g.w.note("%s has left site %s: cistern site remove", m.Name, g.site)
 		}
 	}

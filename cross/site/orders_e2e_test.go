@@ -41,7 +41,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	lost.Kill()
 	awaitPartition(func(p *status.Partition) bool { return p.Leader == "" })
 	run("partitions", "elect", "mqtt/0", "--unclean", "--yes")
-	run("site", "remove", lost.Gateway.Name)
+	run("site", "remove", lost.Gateway.Name, "--yes")
 	checkCentre(t, s, f)
 }
 

@@ -166,7 +166,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	must(t, b.Start(ctx))
 	var out string
 	for try := 0; ; try++ { // refused until the others have detected that d is down
-		if out, err = c.Run("site", "remove", d.Gateway.Name); err == nil || try > 200 {
+		if out, err = c.Run("site", "remove", d.Gateway.Name, "--yes"); err == nil || try > 200 {
 			break
 		}
 		time.Sleep(50 * time.Millisecond)
