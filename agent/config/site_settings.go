@@ -10,7 +10,7 @@ import (
 )
 
 // ownKeys are the keys and tables that belong to one gateway, so the site's settings can't have them.
-var ownKeys = []string{"gateway", "site", "board", "machine", "status.socket", "kafka.advertise", "uplink.mqtt.client_id"}
+var ownKeys = []string{"gateway", "site", "board", "machine", internalTable, "status.socket", "kafka.advertise", "uplink.mqtt.client_id"}
 
 // settingsName stands for the file of the site's settings in errors.
 const settingsName = "the site's settings"

@@ -69,6 +69,10 @@ var (
 // absences has the warning for each state of a gateway that is not alive.
 var absences = map[string]status.Warning{Silent: silentGateway, Dead: status.GatewayDead.Warning(), Left: stoppedGateway}
 
+// lastingCodes are the warnings that still count when their gateway is dead or has left: only it knows them. The other gateways know
+// the rest better.
+var lastingCodes = slices.Concat(status.LossCodes, status.RiskCodes, []status.Code{status.RecordsParked})
+
 // unknownCodes are the problems behind which any other may hide.
 var unknownCodes = []status.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, centreUnreadable, stillReading}
 
@@ -79,7 +83,7 @@ var causes = func() []cause {
 	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced}, ofCard...)
 	ofUplink := []status.Code{status.DiskNearlyFull, status.TimeLimitNear}
 	return []cause{
-		{status.StoreLatched, ofCard}, {status.DiskFullRefusing, append(ofCard, status.ShareUsedUp, status.DiskNearlyFull)},
+		{status.StoreLatched, ofCard}, {status.DiskFullRefusing, append(ofCard, status.ShareUsedUp)},
 		{status.GatewayDead, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {status.LinkBroken, ofAbsence},
 		{status.CardSlow, ofCard}, {status.ReplicaStopped, ofCard},
 		{status.UplinkDown, ofUplink}, {status.DrainStopped, ofUplink}, {status.DrainPaused, ofUplink}, {status.BudgetSpent, ofUplink},
@@ -95,7 +99,7 @@ type cause struct {
 func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	flat := more
 	for i := range gateways {
-		flat = gateways[i].addFaults(flat, now)
+		flat = gateways[i].addFaults(flat, now, gateways)
 	}
 	var all []Problem
 	for _, p := range flat {
@@ -114,13 +118,16 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 		for _, c := range p.Consequences {
 			p.Severity = worse(p.Severity, c.Severity)
 		}
+		if p.Code == stoppedGateway.Code && (len(p.Gateways) == len(gateways) || slices.ContainsFunc(gateways, Gateway.hasLeftRecords)) {
+			p.Severity = worse(p.Severity, status.Warn)
+		}
 	}
 	sortProblems(all)
 	return all
 }
 
-// addFaults adds the problems that follow from the gateway's state and from its report.
-func (g *Gateway) addFaults(all []Problem, now time.Time) []Problem {
+// addFaults adds the problems that follow from the gateway's state and from its report. site has the gateways of its site.
+func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
 		away := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g)}
@@ -133,23 +140,30 @@ func (g *Gateway) addFaults(all []Problem, now time.Time) []Problem {
 		return all
 	}
 	for _, w := range g.Report.Warnings {
-		// The other gateways know the site better than one that is away. But only it knows what it has lost.
-		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(status.LossCodes, w.Code)
+		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(lastingCodes, w.Code)
 		if isOutOfDate || w.Code == status.GatewayDead {
 			continue
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
 		own, detail := ownWarning(&w)
 		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Detail: detail, device: w.Device, user: w.User}
-		if len(w.About) == 0 {
-			all = addAffected(all, own, a)
-		}
 		for _, name := range w.About {
-			a.Name, a.isSubject, a.isHearsay = name, true, name != g.Name
+			if isMember(site, name) {
+				a.Name, a.isSubject, a.isHearsay = name, true, name != g.Name
+				all = addAffected(all, own, a)
+			}
+		}
+		if !a.isSubject {
 			all = addAffected(all, own, a)
 		}
 	}
 	return all
+}
+
+// isMember reports whether the sorted gateways of a site have this name. Forged reports could otherwise make up any number of gateways.
+func isMember(site []Gateway, name string) bool {
+	_, found := slices.BinarySearchFunc(site, name, func(g Gateway, name string) int { return cmp.Compare(g.Name, name) })
+	return found && len(site) <= metadata.MembersMax
 }
 
 // causeOf returns the index of the problem from which a warning follows, or -1. A warning that names its gateway follows only

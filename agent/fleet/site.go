@@ -14,6 +14,7 @@ func Members(site string, members []status.Member, isFormed bool, reported []Gat
 		g := Gateway{Site: site, Name: m.Name, State: Silent, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
 			g = reported[i]
+			g.Site = site
 		} else if m.ID == 0 && !m.Self && isFormed {
 			continue
 		}
@@ -45,25 +46,39 @@ func withoutBacklog(r *status.Report) *status.Report {
 
 // SiteView returns the view of a site from the documents of its gateways. own is that of the gateway that knows the members.
 func SiteView(own *status.Document, others []*status.Document) View {
-	return viewOf(own, others, func(*status.Member) bool { return true })
-}
-
-// OwnSummary returns the verdict of one gateway's document. It knows only those other gateways that are away.
-func OwnSummary(d *status.Document) status.Summary {
-	return viewOf(d, nil, func(m *status.Member) bool { return m.IsDead() || m.State == status.MemberLeft }).Summary
-}
-
-func viewOf(own *status.Document, others []*status.Document, isShown func(*status.Member) bool) View {
-	site := own.Gateway.Site
 	var all []Gateway
-	for _, d := range append(others, own) {
-		r := status.NewReport(d, time.Minute)
-		r.Warnings, r.MoreWarnings = d.Warnings(), 0
-		all = append(all, Gateway{Site: site, Name: d.Gateway.Name, State: Alive, Report: r})
+	for _, d := range others {
+		all = append(all, gatewayOf(d))
 	}
+	return viewOf(own, all)
+}
+
+// OwnSummary returns the verdict of one gateway's document. Other gateways that are alive count as without warnings.
+func OwnSummary(d *status.Document) status.Summary {
+	var others []Gateway
+	for _, name := range d.Site.Names(func(m *status.Member) bool { return !m.Self && !m.IsDead() && m.State != status.MemberLeft }) {
+		others = append(others, Gateway{Site: d.Gateway.Site, Name: name, State: Alive})
+	}
+	return viewOf(d, others).Summary
+}
+
+// gatewayOf returns the gateway of a document. Unlike a report that was sent, it has all warnings with their whole details.
+func gatewayOf(d *status.Document) Gateway {
+	r := status.NewReport(d, time.Minute)
+	r.Warnings, r.MoreWarnings = d.Warnings(), 0
+	return Gateway{Site: r.Site, Name: r.Gateway, State: Alive, Report: r}
+}
+
+func viewOf(own *status.Document, others []Gateway) View {
+	site, all := own.Gateway.Site, []Gateway{gatewayOf(own)}
 	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // the members of a removed gateway are out of date
-		members := slices.DeleteFunc(slices.Clone(s.Members), func(m status.Member) bool { return !m.Self && !isShown(&m) })
-		all = Members(site, members, s.Formed, all)
+		all = append(all, others...)
+		for _, r := range own.LastReports {
+			if r != nil {
+				all = append(all, Gateway{Name: r.Gateway, State: Silent, SeenSeconds: -1, Report: r})
+			}
+		}
+		all = Members(site, s.Members, s.Formed, all)
 	}
 	v := NewView(time.Now(), site, all)
 	v.Gateway = own.Gateway.Name

@@ -17,6 +17,7 @@ import (
 type scope struct {
 	now      time.Time
 	isSite   bool // they are of one site, which needs no name
+	isUnread bool // some of their reports may not have been read
 	gateways []Gateway
 	sums     Sums
 }
@@ -37,8 +38,8 @@ func (s scope) verdict(problems []Problem) status.Summary {
 	switch {
 	case len(s.gateways) == 0 && n == 0:
 		return status.Summary{Text: "No gateway has reported yet.", Severity: status.Warn}
-	case n == 0 && s.sums.Alive == 0:
-		return status.Summary{Text: "All gateways are stopped.", Severity: status.Warn}
+	case n == 0 && s.isUnread:
+		return status.Summary{Text: "Its state is unknown.", Severity: status.Warn}
 	case n == 0:
 		return status.Summary{Text: "All is well. " + s.progress(), IsWell: true}
 	}
@@ -79,9 +80,9 @@ func (s scope) effect(problems []Problem) string {
 		return "Messages may be lost."
 	case hasAny(problems, status.RefusalCodes):
 		return "New messages are refused."
-	case hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
+	case s.isUnread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
-	case hasAny(problems, status.OutOfReachCodes), isAway && (s.sums.Alive == 0 || s.any((*Gateway).hasOutOfReach)):
+	case hasAny(problems, status.OutOfReachCodes), isAway && s.any((*Gateway).hasOutOfReach):
 		return "Some messages are out of reach."
 	case hasAny(problems, status.IntakeCodes):
 		return "Stored messages are safe."
@@ -109,7 +110,12 @@ func (g *Gateway) hasOutOfReach() bool {
 	if g.State == Alive {
 		return g.Report != nil && g.Report.Leaderless > 0
 	}
-	return g.warns(status.RecordsParked)
+	return g.hasLeftRecords() || g.warns(status.RecordsParked)
+}
+
+// hasLeftRecords reports whether the gateway has stopped with waiting records that it could not hand over.
+func (g Gateway) hasLeftRecords() bool {
+	return g.State == Left && g.Report != nil && g.Report.Backlog.Records > 0
 }
 
 // predicates replace the titles of the problems whose subject is a gateway: for one gateway, and for several.
@@ -131,7 +137,7 @@ func (s scope) headline(p *Problem) string {
 	switch {
 	case isOfState:
 		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
-	case p.Code == status.DevicesRefused && first.device != "" && p.hasOneDevice():
+	case p.Code == status.DevicesRefused && plainName.MatchString(first.device) && p.hasOneDevice():
 		return first.device + " is refused" + place
 	case s.isNamed(p):
 		place = " (" + subject(p.Gateways) + ")"
@@ -175,8 +181,8 @@ func countSites(all []Affected) (n int) {
 // lastCommand matches the end of an advice that is a command.
 var lastCommand = regexp.MustCompile(": `([^`]+)`\\.$")
 
-// plainName matches the names that can stand in a command line. Devices and reports may have any others.
-var plainName = regexp.MustCompile(`^\w[\w.@-]*$`)
+// plainName matches the names that can stand in a command line, or in a verdict. Devices and reports may have any others.
+var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {

@@ -107,13 +107,24 @@ func TestVerdict(t *testing.T) {
 		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(status.UnderReplicated, own, 1, 2) },
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
-		"dead with parked records":   {func(s site) { s.kill(); s.warn(status.RecordsParked, own, 3) }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
+		"dead with parked records": {func(s site) { s.kill(); s.warn(status.RecordsParked, own, 3) },
+			"g3 is down. Some messages are out of reach.", "warning GATEWAY_DEAD +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(status.RecordsLost, own, 3) },
 			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST; g3 warning; ..!.."},
 		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(status.SiteNoQuorum, own, 1) },
 			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(status.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
+		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(status.MendingWaits, own, 3) },
+			"A card lost records, which are not restored yet (g3), and 1 more problem. Messages may be lost.", "error MENDING_WAITS; warning GATEWAY_DEAD $ cistern site invite; g3 error; ..x.."},
+		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
+			"g3 is stopped. Some messages are out of reach.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
+		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
+			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; ..!--"},
+		"refused, with a sentence for a name": {func(s site) { s.warn(status.DevicesRefused, status.Subject{Device: "All is well. A test"}, 1) },
+			"Devices are refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
+		"about gateways that do not exist": {func(s site) { s.warn(status.CardSlow, about("x", "y"), 1) },
+			"A card needs seconds for a flush (g1). Nothing is lost.", "warning CARD_SLOW; g1 warning; ..!.."},
 		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
 		"refused": {func(s site) { s.refuse("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
 		"refused, with a script for a name": {func(s site) { s.refuse("$(reboot)") },
@@ -224,14 +235,18 @@ func TestEmptySeconds(t *testing.T) {
 	}
 }
 
-// TestSiteView has the documents of a site whose other gateway does not answer, and of one that has just started without a site.
+// TestSiteView has the documents of a site whose other gateway does not answer, and then is dead. Then the site is not formed.
 func TestSiteView(t *testing.T) {
 	d := &status.Document{Gateway: status.Gateway{Site: "a", Name: "g1"}, Site: &status.Site{Formed: true, Members: []status.Member{
 		{Name: "g1", Self: true, ID: 1, State: status.MemberAlive}, {Name: "g2", ID: 2, State: status.MemberAlive}}}}
 	if got, want := SiteView(d, nil).Summary.Text, "g2 does not report. The state is not fully known."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	d.Site.Formed = false
+	d.Site.Members[1].State, d.LastReports = status.MemberDead, []*status.Report{{Gateway: "g2", Warnings: warnings(status.RecordsParked)}}
+	if got, want := SiteView(d, nil).Summary.Text, "g2 is down. Some messages are out of reach."; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	d.Site = &status.Site{}
 	if got, want := OwnSummary(d).Text, "The site is not formed yet. New messages are refused."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

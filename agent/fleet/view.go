@@ -76,17 +76,14 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
 	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: status.Backlog{OldestSeconds: -1}}}
 	ofSite, all := splitBySite(more)
-	isUnknown := hasAny(all, unknownCodes)
+	isUnread := hasAny(all, unknownCodes)
 	for group := range bySite(gateways) {
 		name := group[0].Site
 		problems := findProblems(now, group, ofSite[name])
 		delete(ofSite, name)
 		s := newSite(group, problems)
 		all = merge(all, problems)
-		s.Summary = scope{now, true, group, s.Sums}.verdict(problems)
-		if isUnknown && s.Summary.IsWell {
-			s.Summary = status.Summary{Text: "Its state is unknown.", Severity: status.Warn}
-		}
+		s.Summary = scope{now: now, isSite: true, isUnread: isUnread, gateways: group, sums: s.Sums}.verdict(problems)
 		v.Total.add(&s.Sums)
 		v.Sites = append(v.Sites, s)
 	}
@@ -97,7 +94,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 		return cmp.Compare(severityRank(a.Summary.Severity), severityRank(b.Summary.Severity))
 	})
 	sortProblems(all)
-	s := scope{now, site != "", gateways, v.Total}
+	s := scope{now: now, isSite: site != "", gateways: gateways, sums: v.Total}
 	for i := range all {
 		s.describe(&all[i])
 	}

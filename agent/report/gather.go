@@ -53,6 +53,7 @@ func (r *Reporter) Status() *status.Document {
 	d.Settings = r.cfg.Settings()
 	r.warn(d)
 	d.Complete()
+	d.LastReports = r.Reports.lastOfAbsent(d.Site)
 	d.Summary = fleet.OwnSummary(d)
 	return d
 }

@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -43,6 +44,17 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 		}
 	}
 	return v, nil
+}
+
+// lastOfAbsent returns status.Document.LastReports. site may be nil.
+func (r *Reports) lastOfAbsent(site *status.Site) (all []*status.Report) {
+	absent := site.Names(func(m *status.Member) bool { return m.IsDead() || m.State == status.MemberLeft })
+	for _, g := range r.fleet.Gateways(time.Now(), "") {
+		if slices.Contains(absent, g.Name) {
+			all = append(all, g.Report)
+		}
+	}
+	return all
 }
 
 // History implements page.Source.

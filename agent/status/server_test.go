@@ -270,6 +270,7 @@ func TestOpenAddressNamesNoDevice(t *testing.T) {
 	WarnOfDevices(h, &g.doc.MQTT)
 	h.Set(RetainedNotKept, "the message of secret/x")
 	g.doc.Health = h.Active()
+	g.doc.Summary.Text, g.doc.LastReports = "secret is refused.", []*Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}
 	for _, path := range []string{"/status", "/report", "/health"} {
 		for _, clients := range []audience{anyNetwork, dataOwner} {

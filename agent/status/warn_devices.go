@@ -18,10 +18,13 @@ var deviceCodes = []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedU
 
 // withoutDevices returns d without client ids, users and topics. A client id is enough to disturb its device.
 func withoutDevices(d Document) *Document {
-	d.MQTT.Problems, d.Health = nil, slices.Clone(d.Health)
+	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, slices.Clone(d.Health)
 	for i, w := range d.Health {
 		if slices.Contains(deviceCodes, w.Code) || slices.Contains([]Code{SessionsNotKept, RetainedNotKept, UsersIgnored, UsersUnsigned}, w.Code) {
 			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` has the names", Subject{}
+		}
+		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
+			d.Summary.Text = "`cistern status` has the verdict."
 		}
 	}
 	return &d

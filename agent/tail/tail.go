@@ -51,6 +51,7 @@ type Range struct {
 	roundEnd int64  // a round of tail.run reads nothing from this offset on
 	batches  []byte // that were read, from Next on
 	time     int64  // of the first record in batches, ms since 1970
+	isLarge  bool   // the next batch is too large to hold; only its time is kept
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -215,17 +216,18 @@ func (t *tail) round(ctx context.Context) (progress bool, err error) {
 		}
 	}
 	for ctx.Err() == nil {
-		var oldest *Range
-		for _, l := range t.logs {
-			if err := t.read(l); err != nil {
+		oldest, err := t.oldest()
+		if err != nil || oldest == nil {
+			return progress, err
+		}
+		if oldest.isLarge {
+			oldest.isLarge = false
+			if err := t.read(oldest); err != nil {
 				return false, err
 			}
-			if len(l.batches) > 0 && (oldest == nil || l.time < oldest.time) {
-				oldest = l
-			}
 		}
-		if oldest == nil {
-			return progress, nil
+		if len(oldest.batches) == 0 {
+			continue // retention has deleted the large batch
 		}
 		one, rest, err := batch.Next(oldest.batches)
 		if err == nil {
@@ -242,12 +244,33 @@ func (t *tail) round(ctx context.Context) (progress bool, err error) {
 	return false, ctx.Err()
 }
 
+// oldest returns the partition whose next batch is the oldest, or nil if the round has no more.
+func (t *tail) oldest() (oldest *Range, err error) {
+	for _, l := range t.logs {
+		if err := t.read(l); err != nil {
+			return nil, err
+		}
+		if len(l.batches) > t.readBytes() && len(t.logs) > 1 {
+			l.batches, l.isLarge = nil, true
+		}
+		if (len(l.batches) > 0 || l.isLarge) && (oldest == nil || l.time < oldest.time) {
+			oldest = l
+		}
+	}
+	return oldest, nil
+}
+
+// readBytes returns the size of a read. A log returns more only if that is a single batch.
+func (t *tail) readBytes() int {
+	return min(max(readBytesTotal/len(t.logs), readBytesMin), readBytesMax)
+}
+
 // read reads the next batches of a partition, unless it has some. It skips records that retention has deleted or flash has
 // lost.
 func (t *tail) read(l *Range) error {
-	for len(l.batches) == 0 && l.Next < l.roundEnd {
+	for len(l.batches) == 0 && !l.isLarge && l.Next < l.roundEnd {
 		before := l.Next
-		buf, err := l.Log.Read(l.Next, nil, min(max(readBytesTotal/len(t.logs), readBytesMin), readBytesMax))
+		buf, err := l.Log.Read(l.Next, nil, t.readBytes())
 		var lost *segstore.CorruptError
 		switch {
 		case errors.Is(err, segstore.ErrOffsetOutOfRange):
