@@ -39,7 +39,7 @@ func (r *Reporter) warnOfGateway(d *status.Document) {
 	h, s := r.health, &d.Storage
 	h.Update(status.StoreLatched, s.Latched, "%s", s.LatchCause)
 	isFull := s.Full || r.cfg.Flash.IsFull()
-	h.Update(status.DiskFullRefusing, isFull, "%s of %s are used, the rest is a reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(status.DiskFullRefusing, isFull, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(status.DiskNearlyFull, !isFull && backlogShare(d) > nearlyFull,
 		"waiting records take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
 	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))

@@ -27,13 +27,13 @@ func newPlant(gateways int) *plant { return &plant{gateways: gateways, started: 
 
 func (p *plant) isFleet() bool { return p.gateways > perSite }
 
-// backlog returns the backlog of a gateway at a time. The uplink was down for hours, and is up for minutes.
+// backlog returns the backlog of a gateway at a time. The uplink of the first site was down for hours, and is up for minutes.
 func (p *plant) backlog(number int, at time.Time) int64 {
 	const outage, up = 6 * time.Hour, 18 * time.Minute
 	const received, drained = 4.2, 38 // records a second
 	recovered := p.started.Add(-up)
 	waiting := 20 + 10*math.Sin(float64(at.Unix())/7+float64(number))
-	if down := at.Sub(recovered.Add(-outage)); down > 0 {
+	if down := at.Sub(recovered.Add(-outage)); down > 0 && number < perSite {
 		waiting += received*min(down, outage).Seconds() - drained*max(0, at.Sub(recovered).Seconds())
 	}
 	return int64(max(waiting, float64(number%7)))
@@ -69,7 +69,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		Version: status.ReportVersion, Site: site, Gateway: fmt.Sprintf("gateway-%d", n%perSite+1), Software: "1.4.2",
 		Time: now, Clock: "synced", NextSeconds: 60, Started: p.started.Add(-76 * time.Hour),
 		Backlog: b, Streams: []status.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
-		Rates: status.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(120 + n%50),
+		Rates: status.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
 		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []status.ActiveWarning{},
 	}
 	warn := func(c status.Code, detail string) {
@@ -79,9 +79,12 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		warn(status.DrainPaused, fmt.Sprintf("alarms/%d, mqtt/%d", n%perSite, n%perSite))
 		r.Rates.Drained = 0
 	}
+	if n >= perSite {
+		r.Rates.Drained = r.Rates.Received
+	}
 	g := fleet.Gateway{Site: site, Name: r.Gateway, State: fleet.Alive, SeenSeconds: float64(n % 50), Report: r}
 	switch {
-	case n == 1:
+	case n == 0:
 		warn(status.DevicesRefused, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
 		r.Warnings[len(r.Warnings)-1].Subject = status.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
@@ -100,7 +103,7 @@ func (p *plant) History(_ context.Context, site string) (h fleet.History, _ erro
 		gateways = min(gateways, perSite)
 	}
 	for at := now.Add(-24 * time.Hour); at.Before(now); at = at.Add(fleet.HistoryStep) {
-		records, before := int64(gateways)*p.backlog(0, at), int64(gateways)*p.backlog(0, at.Add(-fleet.HistoryStep))
+		records, before := perSite*p.backlog(0, at), perSite*p.backlog(0, at.Add(-fleet.HistoryStep))
 		in := float32(gateways) * float32(4.2+math.Sin(float64(at.Unix())/9000)/3)
 		out := max(0, in-float32(records-before)/float32(fleet.HistoryStep.Seconds()))
 		h.Times, h.Records, h.In, h.Out = append(h.Times, at.Unix()), append(h.Records, &records), append(h.In, &in), append(h.Out, &out)
@@ -147,7 +150,7 @@ func (p *plant) Status() *status.Document {
 func (p *plant) Devices(filter string) *status.DeviceList {
 	now := time.Now()
 	return status.ListDevices(func(yield func(mqtt.Device) bool) {
-		for n := range 120 {
+		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := mqtt.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
 			if !d.Connected {

@@ -5,8 +5,8 @@ import (
 	"crypto/rand"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,7 +24,7 @@ import (
 type site struct {
 	*rig.Site
 	*tab
-	press mqtt.Client // press-1
+	sendsPictures atomic.Bool // all devices do, in place of readings
 }
 
 // siteConfig has a small card. An idle gateway notices a cut uplink only when it is asked to drain, so that happens early.
@@ -48,10 +48,10 @@ func startSite(t *testing.T) *site {
 	s.Site, err = rig.StartMembers(t.Context(), programs, 3, fmt.Sprintf(siteConfig, passwords))
 	rigtest.Must(t, err)
 	t.Cleanup(s.Close)
-	for i := 7; i > 0; i-- {
-		s.press, err = connect(t, s.Gateways[(i-1)%3], fmt.Sprint("press-", i), "")
+	for i := range 7 {
+		press, err := connect(t, s.Gateways[i%3], fmt.Sprint("press-", i+1), "")
 		rigtest.Must(t, err)
-		go publish(t.Context(), s.press, fmt.Sprintf("plant/line%d/temp", i))
+		go s.publish(t.Context(), press, fmt.Sprintf("plant/line%d/temp", i+1))
 	}
 	s.tab = open(t, s.Gateway.Page)
 	return s
@@ -94,11 +94,7 @@ func TestSite(t *testing.T) {
 	s.Uplink.Cut()
 	s.expect("uplink-down", "The centre can't be reached. Nothing is lost.", "warning", "", "out", "centre")
 
-	noise := make([]byte, 256<<10)
-	for range 100 {
-		rand.Read(noise)
-		s.press.Publish("plant/camera", 1, false, slices.Clone(noise))
-	}
+	s.sendsPictures.Store(true)
 	s.awaitText("#gateways tbody", "error")
 	s.await(`document.querySelector("h1").innerText.match(/^The card is full.*\. New messages are refused\.$/)`)
 	s.shoot("full-card")
@@ -136,9 +132,14 @@ func (s *site) expect(name, verdict, severity, gateway string, stages ...string)
 }
 
 // publish lets a device send two messages a second.
-func publish(ctx context.Context, device mqtt.Client, topic string) {
+func (s *site) publish(ctx context.Context, device mqtt.Client, topic string) {
 	for tick := time.Tick(500 * time.Millisecond); ctx.Err() == nil; <-tick {
-		device.Publish(topic, 1, false, "<b>71.3</b>")
+		payload := []byte("<b>71.3</b>")
+		if s.sendsPictures.Load() {
+			payload = make([]byte, 200<<10)
+			rand.Read(payload)
+		}
+		device.Publish(topic, 1, false, payload)
 	}
 }
 
