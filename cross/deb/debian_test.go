@@ -64,7 +64,7 @@ func install(g *guest) {
 	g.run(dpkgInstall + "older.deb")
 	g.checkOutput("systemctl is-active cistern; systemctl is-enabled cistern", "active\nenabled")
 	g.checkOutput("cistern version", "cistern "+older)
-	g.checkOutput(status, "backlog")
+	g.checkOutput(status, "waiting  none")
 	g.checkOutput("stat -c '%U:%G %a %n' /etc/cistern /etc/cistern/cistern.toml /var/lib/cistern /var/lib/cistern/cistern.sock",
 		"cistern:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
 }

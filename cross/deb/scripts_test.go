@@ -96,7 +96,7 @@ func TestPurgeReportsDeletedRecords(t *testing.T) {
 func TestRemoveReportsBacklog(t *testing.T) {
 	r := newFakeRoot(t)
 	r.checkOutput(r.run("prerm", "remove"), "unknown, because the agent was not running")
-	r.replace("cistern", `echo "waiting  none"`)
+	r.replace("cistern", `printf 'waiting for another gateway. Nothing is lost.\nwaiting  none\n'`)
 	if out := r.run("prerm", "remove"); out != "" {
 		t.Errorf("without a backlog: got output %q", out)
 	}
