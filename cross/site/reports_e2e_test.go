@@ -143,8 +143,14 @@ func TestFleetAtTheCentre(t *testing.T) {
 	start := time.Now()
 	out, err := s.Gateway.Run("fleet") // with the [uplink.kafka] of this gateway
 	took := time.Since(start)
-	if want := fmt.Sprintf("gateways  %d at %d sites: 1 silent, %d alive\n", simulated+5, (simulated+2)/3+3, simulated+4); err != nil || !strings.Contains(out, want) {
-		t.Errorf("got %v, want %q in\n%.3000s", err, want, out)
+	for _, want := range []string{
+		fmt.Sprintf("gateway-%d does not report (plant-%d)", (simulated-1)%3+1, (simulated-1)/3),
+		fmt.Sprintf("%d of %d gateways", simulated+4, simulated+5),
+		fmt.Sprintf("gateways  %d at %d sites\n", simulated+5, (simulated+2)/3+3),
+	} {
+		if err != nil || !strings.Contains(out, want) {
+			t.Errorf("got %v, want %q in\n%.3000s", err, want, out)
+		}
 	}
 
 	// The first report of a gateway may be from before its site has formed. The centre can't tell then that the others miss it.
