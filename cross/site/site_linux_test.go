@@ -14,6 +14,7 @@ import (
 	"cistern/agent/status"
 	"cistern/cross/rig"
 	"cistern/gossip/metadata"
+	"cistern/gossip/sitekey"
 )
 
 // Ports of the gateways and of the uplink.
@@ -112,14 +113,14 @@ func (s *Site) prepare(p rig.Programs) (err error) {
 		return err
 	}
 	s.Uplink.Restore(s.Centre.Address())
-	return run("", programs.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", s.operatorKey())
+	key, err := sitekey.Generate() // not by `cistern site init`, whose flags depend on the version
+	if err != nil {
+		return err
+	}
+	return key.Save(s.key())
 }
 
 func (s *Site) key() string { return filepath.Join(s.dir, "site.key") }
-
-// operatorKey returns the path of the operator's key. The gateways' configuration has no operators, so they take it when
-// they see it first.
-func (s *Site) operatorKey() string { return filepath.Join(s.dir, "operator.key") }
 
 // copyKey copies the site's key file to a gateway.
 func (s *Site) copyKey(g *Gateway) error {

@@ -40,6 +40,7 @@ func startPackages(t *testing.T) *packageSite {
 	closeAtEnd(t, ps.site)
 	must(t, ps.site.prepare(programs))
 	must(t, update.WriteKeys(ps.keys))
+	must(t, run("", programs.Cistern, "operator", "--operator-key", ps.operatorKey()))
 	ctx := t.Context()
 	for i, zone := range []string{"north", "south", "north"} {
 		g, err := ps.site.Add(3, fmt.Sprintf("zone = %q", zone))
@@ -54,6 +55,10 @@ func startPackages(t *testing.T) *packageSite {
 	must(t, ps.site.AwaitInSync(ctx))
 	return ps
 }
+
+// operatorKey returns the path of the operator's key. The gateways' configuration has no operators, so they take it when
+// they see it first.
+func (ps *packageSite) operatorKey() string { return filepath.Join(ps.keys, "operator.key") }
 
 // try checks the site and restarts gateway i. It returns why its trial of a version fails, or "".
 func (ps *packageSite) try(ctx context.Context, i int, version string) (why string) {
@@ -125,7 +130,7 @@ func (ps *packageSite) update(t *testing.T, file string, flags ...string) (strin
 	t.Helper()
 	s := ps.site
 	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "update", file, "--gateway", s.Gateways[0].IP,
-		"--key-file", s.key(), "--operator-key", s.operatorKey(), "--update-key", filepath.Join(ps.keys, update.PrivateFile))
+		"--key-file", s.key(), "--operator-key", ps.operatorKey(), "--update-key", filepath.Join(ps.keys, update.PrivateFile))
 	line = append(line, flags...)
 	out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 	t.Logf("%s", out)
