@@ -65,7 +65,7 @@ func removeCommand(names []string) string {
 	return "`cistern site remove " + strings.Join(names, " ") + "`"
 }
 
-// removalNotice precedes the question at a running gateway. The page offers the command as soon as a gateway is down.
+// removalNotice precedes the question at a running gateway.
 const removalNotice = "%s may only be restarting. A removed gateway does not come back by itself: it takes no devices, and " +
 	"records that only it has wait, until `cistern site remove` is run on it."
 

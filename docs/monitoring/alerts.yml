@@ -23,12 +23,12 @@ groups:
           description: "Check its power, its network and its uplink. Records that it has confirmed are on its flash, and reach the centre when it is back."
 
       - alert: CisternReportsUnreadable
-        expr: cistern_warning{code="CENTRE_UNREADABLE"} == 1
+        expr: cistern_warning{code=~"CENTRE_UNREADABLE|REPORTS_UNREAD|REPORTS_BEHIND|REPORT_INVALID|WARNING_UNKNOWN"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: `cistern fleet` can't read the reports of the gateways"
-          description: "Until it can, its metrics show the last known state. Its page has the reason and the cure."
+          summary: "{{ $labels.instance }}: `cistern fleet` can't read all reports of the gateways"
+          description: "Until it can, its metrics are old or incomplete. Its page has the reason and the cure."
 
       - alert: CisternGatewayRestarts
         expr: changes(process_start_time_seconds{job="cistern"}[1h]) > 4
