@@ -3,6 +3,7 @@
 package site
 
 import (
+	"strings"
 	"testing"
 	"time"
 )
@@ -17,7 +18,9 @@ const overlapMax = 12 * time.Second
 // so that its partitions move to another gateway and back. Last, a gateway is cut off from the
 // other gateways, but not from the centre. (4 min)
 func TestDrainersOverlapBriefly(t *testing.T) {
-	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: Stream(3, 2), uplinkTOML: "timeout = \"10s\"\n", internalTOML: "drain_back_after = '45s'"})
+	// The check at the end reads all records from flash. At worst each takes a page: 2.3 GB.
+	toml := strings.Replace(Stream(3, 2), "512MiB", "4GiB", 1)
+	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: toml, uplinkTOML: "timeout = \"10s\"\n", internalTOML: "drain_back_after = '45s'"})
 	ctx := t.Context()
 	g := s.Gateways[0]
 	s.Listener.SetRate(slowUplink)
