@@ -96,3 +96,7 @@ type Producer struct {
 
 // NoProducer is the producer of batches that are not idempotent.
 var NoProducer = Producer{ID: -1, Epoch: -1, Sequence: -1}
+
+// Conditional is the producer of a batch that a leader appends only at the base offset in its header (like Kafka's KIP-27).
+// So of several writers that have read the same end of a log, one succeeds.
+var Conditional = Producer{ID: -2, Epoch: -1, Sequence: -1}

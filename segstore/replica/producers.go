@@ -100,6 +100,14 @@ func (ps *Producers) checkSequence(h *batch.Header) error {
 	return fmt.Errorf("producer %d: sequence %d, %d expected: %w", h.Producer.ID, first, next, ErrOutOfOrderSequence)
 }
 
+// checkBase returns ErrOffsetOutOfRange for a batch of batch.Conditional that is not meant for the offset base.
+func checkBase(h *batch.Header, base int64) error {
+	if h.Producer == batch.Conditional && h.BaseOffset != base {
+		return fmt.Errorf("the batch is for offset %d, the log ends at %d: %w", h.BaseOffset, base, ErrOffsetOutOfRange)
+	}
+	return nil
+}
+
 // hasNewerEpoch reports whether a Kafka client has begun a newer epoch.
 func (ps *Producers) hasNewerEpoch(id int64) bool {
 	for other := range ps.byID {

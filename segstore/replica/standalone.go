@@ -98,7 +98,7 @@ func (l *standaloneLog) replay() {
 // admit is called by the lane right before it places a batch.
 func (l *standaloneLog) admit(h *batch.Header, base int64) (epoch int32, err error) {
 	if h.Producer.ID < 0 {
-		return l.log.Epoch(), nil
+		return l.log.Epoch(), checkBase(h, base)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
