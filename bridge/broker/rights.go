@@ -69,6 +69,9 @@ func (s *Server) mayRead(c *client, stream string) bool {
 
 // mayReceiveRouted reports whether rights include each topic that the routes send to a stream.
 func mayReceiveRouted(rights mqtt.Rights, routes []mqtt.Route, stream string) bool {
+	if metadata.IsOfDownlink(stream) { // their records may be about any topic
+		return rights.MayReceiveAll("#")
+	}
 	var earlier []string // filters of topics that go to other streams, with any payload
 	isRouted := false
 	for _, r := range routes {

@@ -35,6 +35,15 @@ const (
 	reservedRoom = len(ForeignPrefix) + foreignDigits + 1 + len(ParkedPrefix)
 )
 
+// Streams of the downlink, with one partition each. They are ordinary streams of the site, but only gateways write to them.
+const (
+	OrdersStream   = "cistern-orders"   // messages from the centre for devices; never drained
+	ReceiptsStream = "cistern-receipts" // answers to their senders
+)
+
+// IsOfDownlink reports whether name is OrdersStream or ReceiptsStream.
+func IsOfDownlink(name string) bool { return name == OrdersStream || name == ReceiptsStream }
+
 // IsReserved reports whether name is that of an internal stream.
 func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefix) }
 
