@@ -101,6 +101,8 @@ type Config struct {
 	Sessions session.Store                                  // nil if sessions end with this process
 	Access   Access                                         // nil if every client may use every topic
 
+	Orders Orders // nil if records of metadata.OrdersStream are like all others
+
 	Flash *share.Flash // nil if each client may fill the flash
 
 	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.

@@ -28,6 +28,7 @@ type deliveries struct {
 	lastID   uint16
 
 	hasSession bool // the session stays after the connection
+	awaitsTime bool // see mustAwaitTime
 	held       held
 
 	aliases    map[string]uint32 // topic aliases towards the client
@@ -64,7 +65,7 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.deliveries
-	if d == nil || c.ended.Load() {
+	if d == nil || c.ended.Load() || c.mustAwaitTime(m, delivery) {
 		return false
 	}
 	q, ok := queued{}, len(d.queue) == 0 || len(d.queue) < c.s.limits.QueueMessages && d.bytes+m.Size <= queueBytesMax
@@ -218,16 +219,18 @@ func (c *conn) send(q queued) (id uint16) {
 	if q.delivery.QoS > 0 {
 		id = c.deliveries.nextID() // also for an expired message, as Mosquitto's test suite expects
 	}
-	if m.Expired(time.Now()) {
+	if c.isExpired(m) {
 		c.s.large.release(q.large)
 		return 0
 	}
 	if !c.writePublish(q, id, false) {
 		return 0
 	}
+	u := session.Delivery{PacketID: id, QoS: q.delivery.QoS, Retain: q.delivery.Retain, Partition: m.Partition, Offset: m.Offset}
 	if id != 0 {
-		u := session.Delivery{PacketID: id, QoS: q.delivery.QoS, Retain: q.delivery.Retain, Partition: m.Partition, Offset: m.Offset}
 		c.deliveries.addUnacked(u, q.delivery.Retained)
+	} else {
+		c.noteOrder(&u, packet.Success)
 	}
 	c.s.count.delivered.Inc()
 	return id
@@ -331,12 +334,14 @@ func (d *deliveries) find(id uint16) int {
 // receivedBefore handles a PUBREC for a delivery of an earlier connection that is not sent again yet. It returns false if
 // there is no such delivery. Some clients send the PUBREC only at their next connection. If they got the PUBLISH again after
 // the PUBREL, they would take it for a new message.
-func (d *deliveries) receivedBefore(id uint16) bool {
+func (c *conn) receivedBefore(p *packet.Ack) bool {
+	d := c.deliveries
 	if d == nil {
 		return false
 	}
-	i := slices.IndexFunc(d.unsent, func(u session.Delivery) bool { return u.PacketID == id && u.QoS == 2 })
+	i := slices.IndexFunc(d.unsent, func(u session.Delivery) bool { return u.PacketID == p.PacketID && u.QoS == 2 })
 	if i >= 0 {
+		c.noteOrder(&d.unsent[i], p.Reason)
 		d.unsent[i].Received = true // resend sends the PUBREL
 	}
 	return i >= 0
@@ -355,7 +360,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 		i = d.find(p.PacketID)
 	}
 	if i < 0 {
-		if t == packet.TypePubrec && !d.receivedBefore(p.PacketID) {
+		if t == packet.TypePubrec && !c.receivedBefore(&p) {
 			c.ack(packet.TypePubrel, p.PacketID, packet.PacketIdentifierNotFound)
 		}
 		return nil
@@ -364,6 +369,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 	if t != u.Expected() && !(t == packet.TypePubrec && u.Received) {
 		return &packet.Error{Reason: packet.ProtocolError, Detail: t.String() + " for a delivery that expects " + u.Expected().String()}
 	}
+	c.noteOrder(u, p.Reason)
 	if t == packet.TypePubrec && !p.Reason.Failed() {
 		switch {
 		case !u.Received:

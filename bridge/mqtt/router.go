@@ -108,7 +108,7 @@ func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
 	}
 	if packet.ValidTopic(filter) { // the filter is a topic
 		if d := r.resolve(filter, ""); d.route != nil && d.other == nil && d.route.keyIsTopic && len(d.route.Partitions) == 0 {
-			return []metadata.PartitionID{d.partition}
+			return r.withOrders(d.partition)
 		}
 	}
 	seen := map[string]bool{}
@@ -122,6 +122,14 @@ func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
 		}
 	}
 	return ids
+}
+
+// withOrders returns a topic's partition, and that of the orders if a route names their stream. An order may have any topic.
+func (r *Router) withOrders(p metadata.PartitionID) []metadata.PartitionID {
+	if slices.ContainsFunc(r.routes, func(r *route) bool { return r.Stream == metadata.OrdersStream }) {
+		return []metadata.PartitionID{p, {Stream: metadata.OrdersStream}}
+	}
+	return []metadata.PartitionID{p}
 }
 
 // destinations is a direct-mapped cache for the destinations of a client's topics. With it, publishing to a known topic

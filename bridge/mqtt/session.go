@@ -155,7 +155,8 @@ func (c *conn) canRepeat() bool {
 }
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
-// deleted, or if the client has lost the right to its topic. While the log can't be read, it waits. resend calls it.
+// deleted, if the client has lost the right to its topic, or if it is an order that has expired. While the log can't be read,
+// it waits. resend calls it.
 func (c *conn) readAgain(d session.Delivery) *message.Message {
 	if d.Received {
 		return nil
@@ -163,7 +164,7 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
 		m, err := c.s.fanout.Find(d.Partition, d.Offset)
-		if m != nil && !c.mayReceive(m.Topic) {
+		if m != nil && (!c.mayReceive(m.Topic) || c.s.isOrder(m.Partition) && c.isExpired(m)) {
 			return nil
 		}
 		if err == nil || errors.Is(err, segstore.ErrUnknownStream) || pause.Sleep(c.ctx) != nil {

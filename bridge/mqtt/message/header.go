@@ -14,7 +14,7 @@ import (
 
 // Headers that Mapper sets. A header with its default value is left out.
 const (
-	headerQoS             = "mqtt.qos"    // when not 1
+	HeaderQoS             = "mqtt.qos"    // when not 1
 	HeaderRetain          = "mqtt.retain" // "1" when set
 	headerDup             = "mqtt.dup"    // "1" when set
 	HeaderTopic           = "mqtt.topic"  // may be left out if the key is the topic
@@ -23,7 +23,7 @@ const (
 	headerPayloadFormat   = "mqtt.payload-format"
 	headerResponseTopic   = "mqtt.response-topic"
 	headerCorrelationData = "mqtt.correlation-data"
-	headerExpiry          = "mqtt.expiry" // seconds
+	HeaderExpiry          = "mqtt.expiry" // seconds
 	headerContentType     = "content-type"
 	HeaderRefused         = "cistern.refused" // why the message was refused; only refused messages have this and cistern.size
 	headerUser            = "cistern.user"    // of a refused message; the holder of a retained one
@@ -41,6 +41,13 @@ const (
 	HeaderTime     = "cistern.time"     // when the record was stored, in ms since 1970
 )
 
+// Headers of orders from the centre: see package downlink.
+const (
+	HeaderReceipt = "cistern.receipt" // the sender's id for the order; it asks for receipts, which have this header too
+	HeaderDevice  = "cistern.device"  // the client id whose deliveries get receipts; all if it is missing
+	HeaderOrder   = "cistern.order"   // the order's place at the centre; only the site sets it
+)
+
 // User properties of messages to an MQTT centre, beside the headers.
 const (
 	PropertyKey    = "cistern.key"    // the record's key, if the topic does not contain it
@@ -50,7 +57,7 @@ const (
 // propertyHeaders are the headers that stand for a property of a PUBLISH.
 var propertyHeaders = map[string]packet.Property{
 	headerContentType: packet.ContentType, headerResponseTopic: packet.ResponseTopic, headerCorrelationData: packet.CorrelationData,
-	headerPayloadFormat: packet.PayloadFormatIndicator, headerExpiry: packet.MessageExpiryInterval,
+	headerPayloadFormat: packet.PayloadFormatIndicator, HeaderExpiry: packet.MessageExpiryInterval,
 }
 
 // PropertyOf returns the property of a PUBLISH that a record's header stands for, or 0.
@@ -79,7 +86,7 @@ func isText(b []byte) bool { return utf8.Valid(b) && bytes.IndexByte(b, 0) < 0 }
 func IsRetained(r *batch.Record) bool { return header(r, HeaderRetain) != nil }
 
 // IsUnconfirmed reports whether a record was published at QoS 0.
-func IsUnconfirmed(r *batch.Record) bool { return string(header(r, headerQoS)) == "0" }
+func IsUnconfirmed(r *batch.Record) bool { return string(header(r, HeaderQoS)) == "0" }
 
 // header returns the value of the first header with this name, or nil.
 func header(r *batch.Record, name string) []byte {
@@ -91,9 +98,9 @@ func header(r *batch.Record, name string) []byte {
 	return nil
 }
 
-// isReserved reports whether only Cistern may set a header. User properties of that name are
+// IsReserved reports whether only Cistern may set a header. User properties of that name are
 // dropped.
-func isReserved(name string) bool {
+func IsReserved(name string) bool {
 	return strings.HasPrefix(name, "mqtt.") || strings.HasPrefix(name, "cistern.")
 }
 
@@ -102,12 +109,12 @@ func isReserved(name string) bool {
 // The header with that name is true for each record here, and so does not count.
 func IsGatewayHeader(h *batch.RecordHeader, site string) bool {
 	switch h.Key {
-	case HeaderTopic, headerQoS, HeaderRetain, headerDup:
+	case HeaderTopic, HeaderQoS, HeaderRetain, headerDup:
 		return false
 	case HeaderSite:
 		return string(h.Value) != site
 	}
-	return isReserved(h.Key) && PropertyOf(h.Key) == 0
+	return IsReserved(h.Key) && PropertyOf(h.Key) == 0
 }
 
 // UnsafeString and UnsafeBytes convert between strings and bytes without a copy. The result is

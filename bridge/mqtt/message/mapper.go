@@ -101,9 +101,9 @@ func (m *Mapper) Reuse(r *batch.Record) { m.record.Headers = r.Headers }
 func (m *Mapper) addFlags(p *packet.Publish) {
 	switch p.QoS {
 	case 0:
-		m.add(headerQoS, valueZero)
+		m.add(HeaderQoS, valueZero)
 	case 2:
-		m.add(headerQoS, valueTwo)
+		m.add(HeaderQoS, valueTwo)
 	}
 	if p.Retain {
 		m.add(HeaderRetain, valueOne)
@@ -149,10 +149,10 @@ func (m *Mapper) addProperties(p *packet.Properties) {
 		m.add(headerPayloadFormat, valueOne)
 	}
 	if p.Has(packet.MessageExpiryInterval) {
-		m.add(headerExpiry, strconv.AppendUint(m.number[:0], uint64(p.Number(packet.MessageExpiryInterval, 0)), 10))
+		m.add(HeaderExpiry, strconv.AppendUint(m.number[:0], uint64(p.Number(packet.MessageExpiryInterval, 0)), 10))
 	}
 	for name, value := range p.Users() {
-		if key := UnsafeString(name); isReserved(key) {
+		if key := UnsafeString(name); IsReserved(key) {
 			m.Dropped++
 		} else {
 			m.add(key, value)

@@ -96,7 +96,7 @@ func (m *Message) setHeader(name string, value []byte) {
 		return
 	}
 	switch name {
-	case headerQoS:
+	case HeaderQoS:
 		if len(value) == 1 {
 			m.QoS = min(2, value[0]-'0')
 		}
@@ -109,7 +109,7 @@ func (m *Message) setHeader(name string, value []byte) {
 	case headerAddress:
 		m.Holder.Address = string(value)
 	default:
-		if !isReserved(name) && len(name) <= packet.StringBytesMax && len(value) <= packet.StringBytesMax && isText(UnsafeBytes(name)) && isText(value) {
+		if !IsReserved(name) && len(name) <= packet.StringBytesMax && len(value) <= packet.StringBytesMax && isText(UnsafeBytes(name)) && isText(value) {
 			m.Properties.AddUser(name, string(value))
 		}
 	}

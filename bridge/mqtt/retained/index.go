@@ -56,7 +56,7 @@ type Config struct {
 	// Only Run uses these.
 	Store *segstore.Store                 // the logs on this gateway
 	Leads func(metadata.PartitionID) bool // reports whether this gateway leads a partition; nil if it leads all
-	// IsSplit reports whether the payload of a message decides its stream, for one topic; nil if it never does.
+	// IsSplit reports whether the messages of a topic may be in several streams; nil if they never are.
 	IsSplit func(topic string) bool
 
 	Report  func(share.Shortage) // nil if shortages are only counted
