@@ -78,12 +78,22 @@ func (c *Client) Connect(ctx context.Context, node int32) (*Conn, error) {
 	return conn, err
 }
 
-// dropUnsent makes a close of the connection drop its unsent bytes. nc may wrap the TCP connection.
+// dropUnsent makes a close of the connection drop its unsent bytes.
 func dropUnsent(nc net.Conn) error {
+	return withTCP(nc, func(c *net.TCPConn) error { return c.SetLinger(0) })
+}
+
+// StopKeepAlive ends TCP's probes of an idle connection. They only cost bytes if a request with a timeout is always pending.
+func (c *Conn) StopKeepAlive() error {
+	return withTCP(c.nc, func(c *net.TCPConn) error { return c.SetKeepAlive(false) })
+}
+
+// withTCP calls f with the TCP connection that nc is or wraps, if there is one.
+func withTCP(nc net.Conn, f func(*net.TCPConn) error) error {
 	for {
 		switch c := nc.(type) {
 		case *net.TCPConn:
-			return c.SetLinger(0)
+			return f(c)
 		case interface{ NetConn() net.Conn }:
 			nc = c.NetConn()
 		default:

@@ -196,6 +196,10 @@ func (c *Conn) push(req kmsg.Request, extra time.Duration, done func(kmsg.Respon
 // Do sends req when the broker's throttle time is over, and waits for the response. If ctx ends first, the
 // response is dropped on arrival. The connection can still be used then, unless ctx ended during the write.
 func (c *Conn) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	var wait time.Duration // for which the broker holds the request
+	if fetch, ok := req.(*kmsg.FetchRequest); ok {
+		wait = time.Duration(fetch.MaxWaitMillis) * time.Millisecond
+	}
 	if err := retry.Sleep(ctx, c.Throttled()); err != nil {
 		return nil, err
 	}
@@ -205,7 +209,7 @@ func (c *Conn) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) 
 	}
 	answered := make(chan answer, 1)
 	stop := context.AfterFunc(ctx, func() { c.nc.SetWriteDeadline(time.Unix(1, 0)) })
-	err := c.Start(req, func(resp kmsg.Response, err error) { answered <- answer{resp, err} })
+	err := c.start(req, wait, time.Time{}, func(resp kmsg.Response, err error) { answered <- answer{resp, err} })
 	stop()
 	if err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -61,6 +62,10 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 type Fetched struct {
 	Batches       []byte // the last one may be incomplete
 	HighWatermark int64
+
+	// Only Poll sets these.
+	Partition int32
+	Aborted   []kmsg.FetchResponseTopicPartitionAbortedTransaction // the transactions in Batches that readers have to skip
 }
 
 // Fetch returns batches from offset up to the high watermark, at most bytesMax bytes. A first batch that is
@@ -91,4 +96,40 @@ func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partitio
 		}
 	}
 	return Fetched{}, missing("Fetch", topic, partition)
+}
+
+// readCommitted is the isolation level at which a Fetch ends before the first open transaction.
+const readCommitted = 1
+
+// Poll returns batches from these offsets of a topic's partitions, as Fetch does, but none of open transactions. If there are
+// none, the broker waits for them. Other requests on the connection wait as long. HighWatermark is the last stable offset.
+func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, bytesMax int32) ([]Fetched, error) {
+	req := kmsg.NewPtrFetchRequest()
+	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait.Milliseconds()), 1, min(bytesMax, FetchBytesMax)
+	req.SessionEpoch, req.IsolationLevel = -1, readCommitted
+	t := kmsg.FetchRequestTopic{Topic: topic}
+	for partition, offset := range offsets { // in a random order, so that a busy partition does not starve the others
+		p := kmsg.NewFetchRequestTopicPartition()
+		p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, req.MaxBytes
+		t.Partitions = append(t.Partitions, p)
+	}
+	req.Topics = []kmsg.FetchRequestTopic{t}
+	resp, err := do[*kmsg.FetchResponse](ctx, c, req)
+	if err != nil {
+		return nil, fmt.Errorf("fetching %s: %w", topic, err)
+	}
+	var all []Fetched
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			offset, isAsked := offsets[p.Partition]
+			if !isAsked {
+				continue
+			}
+			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, p.Partition, offset); err != nil {
+				return nil, err
+			}
+			all = append(all, Fetched{Batches: p.RecordBatches, HighWatermark: p.LastStableOffset, Partition: p.Partition, Aborted: p.AbortedTransactions})
+		}
+	}
+	return all, codeError(resp.ErrorCode, "fetching %s", topic)
 }

@@ -32,6 +32,8 @@ type centreClock struct {
 	learnedAt time.Time // zero: never
 	guess     int       // hours by which time was guessed; 0: the centre has reported it
 	isTested  bool      // the centre has reported time, or has stored a batch since the guess
+	arrival   int64     // of the last post, by the centre's clock, in ms since 1970
+	arrivalAt time.Time // when its answer came; zero: never
 }
 
 // ahead returns by how much the gateway's clock is ahead of the centre's, or 0 if that is not known. isTested is false
@@ -68,10 +70,22 @@ func (c *centreClock) set(ms int64) {
 // noteArrival learns from the time of arrival of a post. The answer may have taken some seconds, so a small difference
 // is ignored.
 func (c *centreClock) noteArrival(ms int64) {
+	c.mu.Lock()
+	c.arrival, c.arrivalAt = ms, time.Now()
+	c.mu.Unlock()
 	by, _ := c.ahead()
 	if by.Abs() >= time.Minute || c.own().Sub(time.UnixMilli(ms)).Abs() >= time.Minute {
 		c.set(ms)
 	}
+}
+
+// CentreTime returns the time of the centre, from the arrival of the last post. It is behind by the time that the answer took.
+// ok is false before the first post of this process.
+func (s *Sink) CentreTime() (now time.Time, ok bool) {
+	c := &s.clock
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.UnixMilli(c.arrival).Add(time.Since(c.arrivalAt)), !c.arrivalAt.IsZero()
 }
 
 // noteStored notes that the centre has stored a batch.

@@ -122,3 +122,9 @@ func (s *Sink) Uplink() drain.Uplink {
 
 // RetryNow ends a back-off, and makes Run request metadata.
 func (s *Sink) RetryNow() { s.uplink.RetryNow() }
+
+// Client returns the sink's client, so that other requests to the centre need no connections of their own. Run closes it.
+func (s *Sink) Client() *kafka.Client { return s.client }
+
+// NoteAnswer notes that a broker has answered a request of another package. That answer replaces a probe.
+func (s *Sink) NoteAnswer() { s.uplink.Answered() }

@@ -1,0 +1,63 @@
+package kafkasource
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/downlink"
+	"cistern/bridge/kafka"
+	"cistern/segstore/batch"
+)
+
+// records yields the fetched records from an offset on. isOrder is false for offsets that only move the position: aborted
+// transactions, their markers, and records that compaction has removed. A batch that can't be read yields one refused order.
+func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Order, bool] {
+	return func(yield func(o *downlink.Order, isOrder bool) bool) {
+		aborted := slices.Clone(f.Aborted)
+		for rest := f.Batches; ; {
+			h, encoded, after, err := batch.Cut(rest)
+			if err != nil { // the last batch may be incomplete
+				return
+			}
+			rest = after
+			isAborted := checkAborted(&aborted, &h)
+			if _, err = batch.Verify(encoded); err == nil && !h.Control() && !isAborted {
+				for r, decodeErr := range batch.Records(encoded, batch.DecodedBytesMax) {
+					if err = decodeErr; err != nil || r.Offset < from {
+						continue
+					}
+					from = r.Offset + 1
+					origin := downlink.Origin{Partition: f.Partition, Next: from, Time: r.Timestamp, Sum: downlink.SumOf(&r)}
+					if !yield(&downlink.Order{Record: r, Origin: origin}, true) {
+						return
+					}
+				}
+			}
+			if from >= h.NextOffset() {
+				continue
+			}
+			o := &downlink.Order{Origin: downlink.Origin{Partition: f.Partition, Next: h.NextOffset(), Time: h.MaxTimestamp, Sum: uint64(h.CRC) + 1}}
+			if err != nil {
+				o.Refusal = fmt.Errorf("the records at offsets %d to %d of partition %d can't be read: %w", from, h.LastOffset(), f.Partition, err)
+			}
+			from = h.NextOffset()
+			if !yield(o, err != nil) {
+				return
+			}
+		}
+	}
+}
+
+// checkAborted reports whether a batch belongs to one of the aborted transactions. It removes a transaction at its marker.
+func checkAborted(aborted *[]kmsg.FetchResponseTopicPartitionAbortedTransaction, h *batch.Header) bool {
+	i := slices.IndexFunc(*aborted, func(t kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+		return h.Transactional() && t.ProducerID == h.Producer.ID && t.FirstOffset <= h.LastOffset()
+	})
+	if i >= 0 && h.Control() {
+		*aborted = slices.Delete(*aborted, i, i+1)
+	}
+	return i >= 0
+}
