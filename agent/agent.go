@@ -23,6 +23,7 @@ import (
 	"cistern/agent/trial"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
+	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt/access"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
@@ -68,6 +69,7 @@ type Agent struct {
 	access      *access.File    // nil if every client may use every topic
 	kafka       kafkaServer
 	outbox      *centre.Outbox
+	downlink    *downlink.Downlink
 	reporter    *report.Reporter
 	status      *status.Server
 

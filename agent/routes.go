@@ -52,13 +52,17 @@ func (a *Agent) routes() []mqtt.Route {
 		}
 		routes = append(routes, r)
 	}
+	// Subscribers also get orders, and messages from streams that only other gateways have a route to. Messages that arrive
+	// here match an earlier route.
+	if c := a.stream(metadata.OrdersStream); c.Partitions > 0 {
+		routes = append(routes, mqtt.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
+	}
 	if a.site == nil {
 		return routes
 	}
-	// Subscribers also get messages from streams that only other gateways have a route to. Messages that arrive here match
-	// an earlier route.
 	for _, c := range a.site.Streams() {
-		if !metadata.IsReserved(c.Name) && !slices.ContainsFunc(routes, func(r mqtt.Route) bool { return r.Stream == c.Name }) {
+		isRouted := slices.ContainsFunc(routes, func(r mqtt.Route) bool { return r.Stream == c.Name })
+		if !isRouted && !metadata.IsReserved(c.Name) && c.Name != metadata.ReceiptsStream {
 			routes = append(routes, mqtt.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
 		}
 	}

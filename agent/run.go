@@ -102,6 +102,7 @@ func (a *Agent) open() error {
 		a.openUsers,
 		a.openKafka,
 		a.openOutbox,
+		a.openDownlink,
 		a.openReporter,
 		a.openStatus,
 		a.findPoweroff,
@@ -168,6 +169,9 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if a.site != nil {
 		parts.start("users", a.site.Users.CountChanges)
 	}
+	parts.start("orders", a.site.WhileMember(a.downlink.Read))
+	parts.start("ledger of orders", a.downlink.KeepLedger)
+	parts.start("receipts", a.downlink.WriteReceipts)
 	parts.start("sessions", a.sessions.Run)
 	parts.start("mqtt", a.site.WhileMember(server.Run)) // without a site it always runs
 	parts.start("external brokers", a.site.WhileMember(a.readBrokers))

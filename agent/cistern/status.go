@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/fleet"
 	"cistern/agent/status"
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/gossip/human"
 )
@@ -142,6 +143,9 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 	for _, s := range d.Sources {
 		t.add("source", sourceLine(&s, d.Gateway.Name))
 	}
+	if d.Downlink != nil {
+		t.add("orders", ordersLine(d.Downlink))
+	}
 	if s := d.Settings; s != nil && s.Revision > 0 {
 		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
 	}
@@ -229,6 +233,21 @@ func mqttLine(m *status.MQTT) string {
 	}
 	return fmt.Sprintf("%s; %s; %s, %s confirmed, %s refused",
 		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Refused))
+}
+
+func ordersLine(s *downlink.Status) string {
+	line := fmt.Sprintf("%s stored, %s refused, %s expired; %s waiting for devices",
+		human.Count(s.Stored), human.Count(s.Refused), human.Count(s.Expired), human.Count(s.Waiting))
+	if s.Withheld > 0 {
+		line += fmt.Sprintf("; %s too late for a device here", human.Count(s.Withheld))
+	}
+	switch {
+	case s.IsReading:
+		line += "; this gateway reads them"
+	case s.Error != "":
+		line += "; " + printable(s.Error)
+	}
+	return line
 }
 
 func sourceLine(s *status.Source, gateway string) string {

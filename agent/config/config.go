@@ -15,17 +15,18 @@ import (
 
 // Config is the configuration of a gateway. sample.toml documents its keys.
 type Config struct {
-	Gateway Gateway                 `toml:"gateway"`
-	Site    Site                    `toml:"site"`
-	Storage Storage                 `toml:"storage"`
-	Streams []metadata.StreamConfig `toml:"stream"`
-	MQTT    MQTT                    `toml:"mqtt"`
-	Kafka   broker.Listener         `toml:"kafka"`
-	Uplink  Uplink                  `toml:"uplink"`
-	Status  Status                  `toml:"status"`
-	Log     Log                     `toml:"log"`
-	Board   Board                   `toml:"board"`
-	Machine card.Machine            `toml:"machine"`
+	Gateway  Gateway                 `toml:"gateway"`
+	Site     Site                    `toml:"site"`
+	Storage  Storage                 `toml:"storage"`
+	Streams  []metadata.StreamConfig `toml:"stream"`
+	MQTT     MQTT                    `toml:"mqtt"`
+	Kafka    broker.Listener         `toml:"kafka"`
+	Uplink   Uplink                  `toml:"uplink"`
+	Downlink Downlink                `toml:"downlink"`
+	Status   Status                  `toml:"status"`
+	Log      Log                     `toml:"log"`
+	Board    Board                   `toml:"board"`
+	Machine  card.Machine            `toml:"machine"`
 
 	Internal Internal `toml:"internal"`
 

@@ -8,6 +8,7 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/packet"
 )
 
 // Uplink configures the drain to the centre, which is a Kafka cluster or an MQTT broker. Without one the
@@ -104,6 +105,20 @@ type CentralMQTT struct {
 	QoS          byte         `toml:"qos"`
 	Window       int          `toml:"window"` // largest number of unconfirmed messages
 	TLS          certs.Client `toml:"tls"`    // Enabled is set from the URL
+}
+
+// Downlink configures the orders that the site reads at the centre of its Uplink.
+type Downlink struct {
+	Topic string   `toml:"topic"` // at the centre, see TopicOf; "" for no downlink
+	Allow []string `toml:"allow"` // filters of the MQTT topics that orders may have
+}
+
+// TopicOf returns the topic at the centre with the orders for a site.
+func (d *Downlink) TopicOf(site string) string { return strings.ReplaceAll(d.Topic, "{site}", site) }
+
+// Allows reports whether orders may have an MQTT topic.
+func (d *Downlink) Allows(topic string) bool {
+	return slices.ContainsFunc(d.Allow, func(filter string) bool { return packet.Match(filter, topic) })
 }
 
 // LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.

@@ -32,6 +32,7 @@ func (d *document) validate(c *Config) {
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
 	d.validateRoutes(c)
+	d.validateDownlink(c)
 	d.validateStorage(c)
 	d.validateSources(c)
 	d.validateUplink(&c.Uplink)
@@ -213,6 +214,7 @@ func (d *document) validateRoutes(c *Config) {
 		d.require(!strings.HasPrefix(r.Filter, "$"), path+".filter", "", "is %q; topics that start with $ are never stored", r.Filter)
 		hint := cmp.Or(didYouMean(r.Stream, names), fmt.Sprintf("add [[stream]] with name = %q", r.Stream))
 		d.require(slices.Contains(names, r.Stream), path+".stream", hint, "stream %q is not declared", r.Stream)
+		d.require(!metadata.IsOfDownlink(r.Stream), path+".stream", "", "is %q; only [downlink] writes to this stream", r.Stream)
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
 			"would delete nothing at the centre: partitioner = \"gateway\" puts the records of one key into several partitions")
@@ -271,6 +273,37 @@ func (d *document) validateUplink(u *Uplink) {
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
 		"is %q; a topic must not contain + or #, and not begin with $", u.MQTT.Prefix)
 	d.require(!strings.ContainsAny(u.MQTT.Space, "+#\x00"), "uplink.mqtt.space", "", "is %q; a topic must not contain + or #", u.MQTT.Space)
+}
+
+// validateDownlink also declares the streams of the downlink. The operator may declare them, to change their retention or lane.
+func (d *document) validateDownlink(c *Config) {
+	const example = `for example topic = "cistern.orders.{site}"`
+	down := &c.Downlink
+	for _, filter := range down.Allow {
+		d.validateFilter("downlink.allow", filter)
+	}
+	if down.Topic == "" {
+		d.require(len(down.Allow) == 0, "downlink.allow", example, "has no effect without the topic at the centre")
+		return
+	}
+	switch topic := down.TopicOf(c.Gateway.Site); c.Uplink.Centre() {
+	case CentreNone:
+		d.fail("downlink.topic", "set the centre in [uplink.kafka] or [uplink.mqtt]", "needs a centre to read from")
+	case CentreKafka:
+		err := metadata.ValidateStreamName(topic)
+		d.require(err == nil, "downlink.topic", example, "%q is no name of a Kafka topic: %s", topic, err)
+	case CentreMQTT:
+		d.require(packet.ValidTopic(topic) && topic[0] != '$', "downlink.topic", example, "is %q; a topic must not contain + or #, and not begin with $", topic)
+	}
+	for _, name := range []string{metadata.OrdersStream, metadata.ReceiptsStream} {
+		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
+		if i < 0 {
+			i, c.Streams = len(c.Streams), append(c.Streams, metadata.DefaultStreamConfig(name))
+		}
+		s := &c.Streams[i]
+		d.require(s.Partitions == 1, fmt.Sprintf("stream[%d].partitions", i), "", "is %d; the streams of [downlink] have one partition", s.Partitions)
+		s.SiteOnly, s.Acks = name == metadata.OrdersStream, metadata.AcksAll
+	}
 }
 
 func (d *document) validateProxy(p *Proxy) {

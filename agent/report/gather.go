@@ -50,7 +50,7 @@ func (r *Reporter) Status() *status.Document {
 	}
 	d.CountLost()
 	d.Board = r.describeBoard()
-	d.Settings = r.cfg.Settings()
+	d.Settings, d.Downlink = r.cfg.Settings(), r.cfg.Downlink()
 	r.warn(d)
 	d.Complete()
 	d.LastReports = r.Reports.lastOfAbsent(d.Site)

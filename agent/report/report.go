@@ -20,6 +20,7 @@ import (
 	"cistern/agent/update"
 	"cistern/bridge/broker"
 	"cistern/bridge/certs"
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/retained"
@@ -61,7 +62,8 @@ type Config struct {
 	Servers  func() *Servers // nil until devices can connect
 
 	Settings   func() *status.SettingsState // nil without settings of the site
-	LastUpdate func() update.Attempt        // is nil if the gateway does not run from the Debian package
+	Downlink   func() *downlink.Status
+	LastUpdate func() update.Attempt // is nil if the gateway does not run from the Debian package
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.

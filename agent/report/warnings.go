@@ -30,6 +30,7 @@ func (r *Reporter) warn(d *status.Document) {
 		status.WarnOfUpdate(h, r.cfg.LastUpdate())
 	}
 	status.WarnOfSettings(h, d.Settings)
+	status.WarnOfDownlink(h, d)
 	status.WarnOfDevices(h, &d.MQTT)
 	d.Health = h.Active()
 }

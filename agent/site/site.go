@@ -309,12 +309,15 @@ func (s *Site) Await(ctx context.Context) error {
 	}
 }
 
-// missingStream returns the first stream of a route that the site does not have, or "" if it has all.
+// missingStream returns the first stream for devices that the site does not have, or "" if it has all.
 func (s *Site) missingStream() string {
 	for _, r := range s.config.MQTT.Routes {
 		if _, ok := s.Stream(r.Stream); !ok {
 			return r.Stream
 		}
+	}
+	if _, ok := s.Stream(metadata.OrdersStream); !ok && s.config.Downlink.Topic != "" { // a connection keeps its routes
+		return metadata.OrdersStream
 	}
 	return ""
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/agent/settings"
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
@@ -29,8 +30,9 @@ type Document struct {
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
 	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
 
-	Settings   *SettingsState `json:"settings,omitempty"`  // nil if the site has no settings of its own
-	Quarantine *Quarantine    `json:"set_aside,omitempty"` // nil if the quarantine is empty
+	Downlink   *downlink.Status `json:"downlink,omitempty"`  // nil without [downlink]
+	Settings   *SettingsState   `json:"settings,omitempty"`  // nil if the site has no settings of its own
+	Quarantine *Quarantine      `json:"set_aside,omitempty"` // nil if the quarantine is empty
 
 	LastReports []*Report `json:"last_reports,omitempty"` // of the gateways that are dead or have left, if this one has them
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/metric"
 	"cistern/firmware/board"
@@ -24,6 +25,7 @@ func WriteMetrics(w io.Writer, d *Document, sets ...*metrics.Set) error {
 	e.gateway(d)
 	e.uplink(&d.Uplink)
 	e.sources(d.Sources)
+	e.downlink(d.Downlink)
 	for _, s := range d.Streams {
 		for i := range s.Partitions {
 			p := &s.Partitions[i]
@@ -113,6 +115,19 @@ func (e *exposition) sources(all []Source) {
 		e.Add(lost, help, s.DroppedQoS0, "url", s.URL, "reason", "qos0")
 		e.Add(lost, help, s.SkippedRetained, "url", s.URL, "reason", "retained")
 	}
+}
+
+func (e *exposition) downlink(s *downlink.Status) {
+	if s == nil {
+		return
+	}
+	const orders, help = "cistern_orders_total", "Orders from the centre that the site has stored or refused, or that have expired. All its gateways have the same numbers."
+	e.Add(orders, help, s.Stored, "state", "stored")
+	e.Add(orders, help, s.Refused, "state", "refused")
+	e.Add(orders, help, s.Expired, "state", "expired")
+	e.Add("cistern_orders_waiting", "Orders whose senders wait for the receipt of a device.", s.Waiting)
+	e.Add("cistern_orders_withheld_total", "Deliveries that this gateway has left out, since the order had expired.", s.Withheld)
+	e.Add("cistern_orders_reading", "1 while this gateway reads the orders at the centre.", s.IsReading)
 }
 
 func (e *exposition) partition(p *Partition, labels []string) {

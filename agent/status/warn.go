@@ -10,6 +10,8 @@ import (
 
 	"cistern/agent/settings"
 	"cistern/agent/update"
+	"cistern/bridge/downlink"
+	"cistern/bridge/drain"
 	"cistern/gossip/human"
 )
 
@@ -81,6 +83,24 @@ func WarnOfSettings(h *Health, s *SettingsState) {
 	h.Update(SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsOnTrial, s.Trial, "revision %d", s.Revision)
+}
+
+// Times of the warnings about the downlink, in seconds.
+const (
+	ordersFailingMin = 20 // a change of leaders, here or at the centre, takes less
+	ordersRefusedFor = 3600
+	ordersGapFor     = 24 * 3600
+)
+
+// WarnOfDownlink sets and clears the warnings about orders from the centre.
+func WarnOfDownlink(h *Health, d *Document) {
+	s := cmp.Or(d.Downlink, new(downlink.Status))
+	refusal, gap := cmp.Or(s.LastRefusal, new(downlink.Event)), cmp.Or(s.LastGap, new(downlink.Event))
+	h.Update(OrdersNotRead, s.FailingSeconds >= ordersFailingMin && d.Uplink.State == drain.UplinkUp, "%s", s.Error)
+	h.Update(OrdersRefused, refusal.Text != "" && refusal.AgeSeconds < ordersRefusedFor, "%s so far; the last one, to %s", human.Plural(s.Refused, "order"), refusal.Text)
+	h.Update(OrdersMissing, gap.Text != "" && gap.AgeSeconds < ordersGapFor, "%s", gap.Text)
+	h.Update(OrdersAwaitTime, s.AwaitsTime, "the clock is %s, and the centre has not reported its time", d.Gateway.Clock)
+	h.Update(ReceiptsDropped, s.ReceiptsDropped > 0, "%s", human.Plural(s.ReceiptsDropped, "receipt"))
 }
 
 // WarnOfUpdate sets and clears the warnings about the last update.

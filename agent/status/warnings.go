@@ -173,6 +173,16 @@ var (
 		"Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use.")
 	CertificateExpires = define(mqtt.CertificateExpires, Warn, "a listener's certificate expires soon",
 		"Replace the files by the new certificate and its key. New connections use it at once, and open ones stay.")
+	OrdersNotRead = define("ORDERS_NOT_READ", Warn, "orders from the centre are not read",
+		"Correct the reason that is named. Until then the orders wait at the centre, as long as it keeps them.")
+	OrdersAwaitTime = define("ORDERS_AWAIT_TIME", Warn, "orders wait, since the time is not known",
+		"An order with an expiry might be late, so it waits with all orders behind it. Bring the uplink back, or set the clock: `sudo timedatectl set-ntp true`.")
+	OrdersMissing = define("ORDERS_MISSING", Warn, "orders from the centre may be missing",
+		"Send again the orders that have no receipt. The warning ends after a day.")
+	OrdersRefused = define("ORDERS_REFUSED", Warn, "orders from the centre are refused",
+		"Correct the sender, or allow in [downlink]; the warning ends after an hour. To see the orders with the reasons: `cistern tail --stream cistern-orders --from beginning`.")
+	ReceiptsDropped = define("RECEIPTS_DROPPED", Warn, "receipts for orders were dropped",
+		"The site took no records for too long. Senders may be told that orders have expired which devices have taken. The warning ends with a restart.")
 	SourceDown = define("SOURCE_DOWN", Warn, "nothing is read from an external MQTT broker",
 		"Check [[mqtt.source]] and the broker. It keeps messages for this gateway up to its own limits.")
 	SourceLoop = define("SOURCE_LOOP", Warn, "records may come back from an external MQTT broker",

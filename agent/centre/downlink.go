@@ -1,0 +1,45 @@
+package centre
+
+import (
+	"time"
+
+	"cistern/bridge/downlink"
+	"cistern/bridge/downlink/kafkasource"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/gossip/metadata"
+)
+
+// OrderSource returns the reader of the orders at the centre, or nil without [downlink]. It does not connect yet.
+func (o *Outbox) OrderSource() (downlink.Source, error) {
+	site := o.config.Gateway.Site
+	topic := o.config.Downlink.TopicOf(site)
+	if topic == "" {
+		return nil, nil
+	}
+	switch sink := o.sink.(type) {
+	case *kafkasink.Sink:
+		c, err := o.kafkaConfig()
+		return &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: "cistern-orders-" + site, CreatesTopic: c.CreateTopics,
+			Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}, err
+	}
+	return nil, nil
+}
+
+// MayReadOrders implements downlink.Config.MayRead. The gateway that drains the receipts reads the orders. It does so outside of
+// the uplink's hours too, but not beyond its daily bytes.
+func (o *Outbox) MayReadOrders() bool {
+	if o.site != nil && o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
+		return false
+	}
+	state, pacing := o.sink.Uplink().State, o.limiter.Status()
+	return state != drain.UplinkDown && state != drain.UplinkOff && !pacing.IsSpent()
+}
+
+// CentreTime returns the time of the centre. ok is false if it has not reported its time to this process.
+func (o *Outbox) CentreTime() (now time.Time, ok bool) {
+	if sink, ok := o.sink.(*kafkasink.Sink); ok {
+		return sink.CentreTime()
+	}
+	return now, false
+}
