@@ -22,6 +22,8 @@ const (
 	exitUsage      = 2 // wrong flags, arguments or configuration
 	exitNotRunning = 3
 	exitDamaged    = 4 // check found damage
+	exitRefused    = 5 // an order has expired, or was refused
+	exitWaiting    = 6 // an order has no result yet
 
 	exitNoRestart = 78 // only of the service: RestartPreventExitStatus in its unit
 )

@@ -64,9 +64,7 @@ and a file with users:
 
 // fleetCommand holds the flags of `cistern fleet`.
 type fleetCommand struct {
-	config, user, passwordFile, caFile, proxy string
-	brokers                                   []string
-	tls                                       bool
+	centre centreFlags
 
 	topic, site       string
 	json, wide, watch bool
@@ -85,14 +83,8 @@ func newFleet() *cobra.Command {
 		Args:  arguments(0, 0, "no arguments"),
 		RunE:  func(c *cobra.Command, _ []string) error { return f.run(c) },
 	}
+	f.centre.add(c)
 	flags := c.Flags()
-	flags.StringSliceVar(&f.brokers, "brokers", nil, "the `ADDRESSES` of the cluster: HOST:PORT,...")
-	flags.BoolVar(&f.tls, "tls", false, "connect with TLS")
-	flags.StringVar(&f.caFile, "ca-file", "", "the `FILE` with the cluster's authority, for TLS")
-	flags.StringVar(&f.user, "user", "", "the `NAME` of a user there (SCRAM-SHA-512)")
-	flags.StringVar(&f.passwordFile, "password-file", "", "the `FILE` with the user's password")
-	flags.StringVar(&f.proxy, "proxy", "", "the `URL` of a proxy: http://... or socks5://...")
-	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all settings")
 	flags.StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic")
 	flags.StringVar(&f.site, "site", "", "show only the site with this `NAME`")
 	flags.BoolVar(&f.watch, "watch", false, "repeat the output")
@@ -147,61 +139,18 @@ func fleetError(err error) error {
 
 // client returns the settings of the connections to the centre.
 func (f *fleetCommand) client() (kafka.Config, error) {
-	u, err := f.uplink()
+	c, err := f.centre.find(func(file string) (c config.Config, err error) {
+		c.Uplink, err = config.LoadKafka(file)
+		return c, err
+	})
 	if err != nil {
 		return kafka.Config{}, err
 	}
-	if f.proxy != "" {
-		u.Proxy = config.Proxy{URL: f.proxy}
-	}
-	client, err := centre.KafkaClient(&u, "fleet")
+	client, err := centre.KafkaClient(&c.Uplink, "fleet")
 	if err != nil {
 		return client, usageError("", "%w", err)
 	}
 	return client, nil
-}
-
-func (f *fleetCommand) uplink() (config.Uplink, error) {
-	if len(f.brokers) == 0 && (f.tls || f.caFile+f.user+f.passwordFile != "") {
-		return config.Uplink{}, usageError("name --brokers, too, or write these settings into [uplink.kafka] of the file", "--tls, --ca-file, --user and --password-file need --brokers")
-	}
-	if len(f.brokers) == 0 {
-		return f.kafkaFromFile()
-	}
-	if f.config != "" {
-		return config.Uplink{}, usageError("write brokers into [uplink.kafka] of the file, or use only flags", "--brokers and --config exclude each other")
-	}
-	u := config.Default().Uplink
-	k := &u.Kafka
-	for _, b := range f.brokers {
-		if _, _, err := net.SplitHostPort(b); err != nil {
-			return u, usageError("addresses look like kafka.example.com:9092", "--brokers has %q, which is not an address", b)
-		}
-	}
-	k.Brokers = f.brokers
-	k.TLS.Enabled, k.TLS.CAFile = f.tls || f.caFile != "", f.caFile
-	if (f.user == "") != (f.passwordFile == "") {
-		return u, usageError("a login needs both", "one of --user and --password-file is missing")
-	}
-	if f.user != "" {
-		k.SASL = config.SASL{Mechanism: kafka.ScramSHA512, User: f.user, PasswordFile: f.passwordFile}
-	}
-	return u, nil
-}
-
-// kafkaFromFile reads the file in --config, or else the configuration of this machine's gateway.
-func (f *fleetCommand) kafkaFromFile() (config.Uplink, error) {
-	files := []string{f.config}
-	if f.config == "" {
-		files = []string{config.MainFile, packagedConfig}
-	}
-	for _, file := range files {
-		u, err := config.LoadKafka(file)
-		if err == nil || f.config != "" || !errors.Is(err, config.ErrNoFile) {
-			return u, err
-		}
-	}
-	return config.Uplink{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "the address of the central Kafka cluster is missing")
 }
 
 // pipeInterval is the interval of --watch if the output is no terminal.

@@ -7,6 +7,7 @@
 // in testdata test it. The other files serve several commands:
 //
 //	gateway_*.go, local_gateway.go, service.go      find a gateway, running or stopped
+//	centre_flags.go                                 find the centre
 //	arguments.go, confirm.go, terminal*.go          input
 //	global_flags.go, help.go                        the flags that all commands share; the form of each help
 //	output*.go, exit.go, permission.go              tables, progress, errors with hints

@@ -22,7 +22,7 @@ needs no configuration: "cistern run" starts one.
 const rootHelpEnd = `
 "cistern completion" prints a script that completes commands in your shell.
 Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
-3 no running gateway; 4 damage found by check or dump.
+3 no running gateway; 4 damage found by check or dump; 5 and 6 see send.
 `
 
 // renamed has the commands and flags of 0.9.0 that have another name now. A flag stands behind the last word of its command.
@@ -87,7 +87,7 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	group("Every day", newStatus(), newDevices(), newTail(), newFleet())
+	group("Every day", newStatus(), newDevices(), newTail(), newFleet(), newSend())
 	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
 	group("Maintain", newUpdate(), newDrain(), newPartitions(), newExport(), newImport())
 	group("Find a fault", newBundle(), newBoard(), newDump(), newVersion())

@@ -124,18 +124,29 @@ func (d *Downlink) Allows(topic string) bool {
 // LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.
 // So the file of a gateway can be used on a machine that lacks the files and addresses in them.
 func LoadKafka(file string) (Uplink, error) {
-	inputs, err := readInputs(file)
+	c, err := loadSections([]string{file}, CentreKafka, "uplink.kafka", "uplink.proxy")
+	return c.Uplink, err
+}
+
+// LoadCentre is LoadKafka for a sender of orders. It reads [uplink] with a centre of any kind, [downlink] and the site's name.
+func LoadCentre(file string) (Config, error) {
+	return loadSections([]string{file, DefaultOverlay(file)}, CentreNone, "uplink", "downlink", "gateway.site")
+}
+
+// loadSections reads files, and ignores the errors in keys without one of the prefixes. It requires a centre: of a kind, or any for CentreNone.
+func loadSections(files []string, kind string, prefixes ...string) (Config, error) {
+	inputs, err := readInputs(files...)
 	if err != nil {
-		return Uplink{}, err
+		return Config{}, err
 	}
 	c, d := read(inputs...)
 	c.resolve(d)
 	c.validateFiles(d)
 	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool {
-		return e.Key != "" && !strings.HasPrefix(e.Key, "uplink.kafka") && !strings.HasPrefix(e.Key, "uplink.proxy")
+		return e.Key != "" && !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(e.Key, p) })
 	})
-	if len(d.errors) == 0 && len(c.Uplink.Kafka.Brokers) == 0 {
+	if has := c.Uplink.Centre(); len(d.errors) == 0 && (has == CentreNone || kind != CentreNone && has != kind) {
 		d.fail("uplink.kafka.brokers", "the addresses of the central Kafka cluster, such as [\"kafka.example.com:9092\"]", "is missing")
 	}
-	return c.Uplink, d.err()
+	return c, d.err()
 }

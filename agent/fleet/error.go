@@ -43,9 +43,11 @@ func isTransient(err error) bool {
 }
 
 // explain returns err as an *Error, or nil for nil.
-func (r *Reader) explain(err error) error {
+func (r *Reader) explain(err error) error { return Explain(&r.config, r.topic, err) }
+
+// Explain returns an error in reading a topic with c as an *Error, or nil for nil.
+func Explain(c *kafka.Config, topic string, err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
-	c := &r.config
 	server, fault, cure := c.Brokers[0], "", ""
 	user, principal := c.Principal()
 	op, isDial := errors.AsType[*net.OpError](err)
@@ -54,11 +56,11 @@ func (r *Reader) explain(err error) error {
 	case err == nil:
 		return nil
 	case is(ErrNoTopic):
-		fault = fmt.Sprintf("topic %q does not exist at the centre: no gateway has reported yet", r.topic)
-		cure = "gateways create it with their first report; if they may not create topics, do it with `" + kafkasink.CreatePostsCommand(server, r.topic) + "`"
+		fault = fmt.Sprintf("topic %q does not exist at the centre: no gateway has reported yet", topic)
+		cure = "gateways create it with their first report; if they may not create topics, do it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
 	case is(kerr.TopicAuthorizationFailed):
-		fault = fmt.Sprintf("no right to read topic %q at the centre for %s", r.topic, user)
-		cure = fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, r.topic)
+		fault = fmt.Sprintf("no right to read topic %q at the centre for %s", topic, user)
+		cure = fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic)
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		fault, cure = "the centre refuses the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):

@@ -85,9 +85,9 @@ const (
 
 // Limits of an order.
 const (
-	idBytesMax    = 200 // of the headers cistern.receipt and cistern.device
-	quotedMax     = 200 // bytes of a topic in receipts and in the status
-	orderBytesMax = metadata.BatchBytesMax - 128<<10
+	idBytesMax    = 200                              // of the headers cistern.receipt and cistern.device
+	quotedMax     = 200                              // bytes of a topic in receipts and in the status
+	OrderBytesMax = metadata.BatchBytesMax - 128<<10 // of the record
 )
 
 // isForOtherSite reports whether the header cistern.site of an order names another site.
@@ -132,8 +132,8 @@ func (o *Order) parse(c *Config) (p parsed, err error) {
 		return p, errors.New("it has no topic: set its key, or the header mqtt.topic")
 	case !message.IsTopic(topic):
 		return p, errors.New("its topic is not valid: it must be text without + and #")
-	case size > orderBytesMax:
-		return p, fmt.Errorf("it has %s bytes, at most %s are allowed", human.Count(size), human.Count(orderBytesMax))
+	case size > OrderBytesMax:
+		return p, fmt.Errorf("it has %s bytes, at most %s are allowed", human.Count(size), human.Count(OrderBytesMax))
 	case strings.HasPrefix(topic, RequestPrefix) && c.Answer != nil:
 	case topic[0] == '$':
 		return p, errors.New("topics that begin with $ are the gateway's")

@@ -69,7 +69,7 @@ func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) string {
 	if metadata.IsForeign(p.Stream) && c.Target.Topic != "" {
 		return c.Target.Topic
 	}
-	return expand(s.cfg.Topic, s.cfg.Site, metadata.Origin(p.Stream))
+	return TopicName(s.cfg.Topic, s.cfg.Site, metadata.Origin(p.Stream))
 }
 
 // prepare sets the cursor's producer id and position for a mode.

@@ -106,7 +106,7 @@ func TestTopicTemplate(t *testing.T) {
 			t.Errorf("checkTemplate(%q): got %v, want valid = %t", template, err, ok)
 		}
 	}
-	if got := expand("{site}.{stream}", "plant", "alarms"); got != "plant.alarms" {
+	if got := TopicName("{site}.{stream}", "plant", "alarms"); got != "plant.alarms" {
 		t.Errorf("expand: got %q, want plant.alarms", got)
 	}
 }

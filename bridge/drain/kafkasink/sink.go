@@ -96,14 +96,15 @@ func checkTemplate(template, site string) error {
 	if !strings.Contains(template, "{stream}") {
 		return fmt.Errorf("uplink topic %q has no {stream}: all streams would share one topic", template)
 	}
-	topic := expand(template, site, "s")
+	topic := TopicName(template, site, "s")
 	if err := metadata.ValidateStreamName(topic); err != nil {
 		return fmt.Errorf("uplink topic %q gives an invalid topic name, such as %q: %w", template, topic, err)
 	}
 	return nil
 }
 
-func expand(template, site, stream string) string {
+// TopicName returns the topic of a stream at the centre. See Config.Topic for the template.
+func TopicName(template, site, stream string) string {
 	return strings.NewReplacer("{site}", site, "{stream}", stream).Replace(template)
 }
 

@@ -1,0 +1,117 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	paho "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/agent/desk"
+	"cistern/bridge/downlink"
+	"cistern/gossip/await"
+)
+
+// expectRun runs a command in this process. output is a regular expression for stdout and stderr together.
+func expectRun(t *testing.T, stdin string, exit int, output string, args ...string) {
+	t.Helper()
+	var out bytes.Buffer
+	got := execute(await.Context(t), args, stdio{strings.NewReader(stdin), &out, &out})
+	if got != exit || !regexp.MustCompile(output).MatchString(out.String()) {
+		t.Fatalf("%q: got exit code %d\n%s\nwant %d, %s", args, got, &out, exit, output)
+	}
+}
+
+// startWithDownlink runs the gateway of a site plant-7 with a centre. more is added to its configuration.
+func startWithDownlink(t *testing.T, s *script, more string) (file string) {
+	file = filepath.Join(s.dir, "cistern.toml")
+	text := fmt.Sprintf("[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n[uplink]\nenvelope = true\n"+
+		"[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n", startCentre(t))
+	await.NoError(t, os.WriteFile(file, []byte(text+more), 0o644))
+	await.NoError(t, s.start(nil))
+	await.True(t, func() bool {
+		return s.cistern(succeeds, []string{"status", "--json"}) == nil && strings.Contains(s.stdout, `"reading": true`)
+	}, "the gateway to read orders")
+	return file
+}
+
+func TestSend(t *testing.T) {
+	t.Parallel()
+	s := newScript(t)
+	file := startWithDownlink(t, s, "")
+	send := func(exit int, output string, args ...string) {
+		t.Helper()
+		expectRun(t, "from stdin", exit, output, append([]string{"send", "--config", file}, args...)...)
+	}
+	got := make(chan string, 10)
+	address := regexp.MustCompile(`"address": "(127[^"]+)"`).FindStringSubmatch(s.stdout)[1]
+	press := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address).SetClientID("press-7").SetAutoReconnect(false))
+	await.Value(t, press.Connect().Done(), "the connection")
+	defer press.Disconnect(0)
+	await.Value(t, press.Subscribe("press-7/set", 1, func(_ paho.Client, m paho.Message) { got <- string(m.Payload()) }).Done(), "the subscription")
+
+	send(0, `^at the centre for plant-7, with the id \w{16}\n$`, "press-7/set", "1", "--wait", "0")
+	send(0, `(?m)^taken by press-7 [-\d: ]+\n\z`, "press-7/set", "-", "--device", "press-7")
+	send(0, `(?m)^{"id":"\w+","site":"plant-7","topic":"press-7/set","state":"sent","client":"press-7",.*}\n\z`, "press-7/set", "3", "--qos", "0", "--json")
+	for _, want := range []string{"1", "from stdin", "3"} {
+		if payload := await.Value(t, got, "order %s", want); payload != want {
+			t.Errorf("the device got %q, want %q", payload, want)
+		}
+	}
+	send(exitRefused, `^note: allow .*\nrefused by plant-7 .*\ncistern: the order is refused: its topic matches no filter`, "door/open", "")
+	send(exitFailed, `no topic "cistern.orders.plant" for the orders of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
+	send(exitUsage, `"a/#" is not a topic`, "a/#", "")
+	send(exitUsage, `--expiry is 0s`, "a/set", "", "--expiry", "0")
+	await.NoError(t, s.end(os.Interrupt))
+	send(exitWaiting, `^cistern: no receipt yet: the order stays at the centre until plant-7 fetches it\nhint: .* expires 1h0m after`, "a/set", "", "--wait", "1ms", "--expiry", "1h")
+}
+
+// receipts is a centre that has these receipts, and then no more.
+type receipts struct {
+	desk.Centre
+	all []downlink.Receipt
+}
+
+func (c *receipts) Receipt(context.Context) (r downlink.Receipt, err error) {
+	if len(c.all) == 0 {
+		return r, context.DeadlineExceeded
+	}
+	r, c.all = c.all[0], c.all[1:]
+	return r, nil
+}
+
+func TestReceiptLine(t *testing.T) {
+	at := time.Date(2020, 1, 2, 14, 2, 11, 0, time.Local)
+	stored := downlink.Receipt{Site: "plant-7", State: downlink.Stored, Time: at}
+	taken := downlink.Receipt{Site: "plant-7", State: downlink.Taken, Client: "press-7", Time: at.Add(time.Second)}
+	expired := downlink.Receipt{Site: "plant-7", State: downlink.Expired, Time: at}
+	const both = "at plant-7 14:02:11 · taken by press-7 14:02:12"
+	for name, test := range map[string]struct {
+		all  []downlink.Receipt
+		line string
+		exit int
+	}{
+		"repeated":  {[]downlink.Receipt{stored, stored, {State: "of a later version"}, taken}, both, exitOK},
+		"overtaken": {[]downlink.Receipt{taken, taken, stored}, both, exitOK},
+		"lost":      {[]downlink.Receipt{taken}, "taken by press-7 14:02:12", exitOK},
+		"expired":   {[]downlink.Receipt{stored, expired}, "at plant-7 14:02:11 · expired at plant-7 14:02:11", exitRefused},
+		"waiting":   {[]downlink.Receipt{stored}, "at plant-7 14:02:11", exitWaiting},
+	} {
+		var b strings.Builder
+		l := &receiptLine{w: &b, site: "plant-7", isTerminal: true}
+		exit := printError(new(strings.Builder), l.follow(t.Context(), &receipts{all: test.all}, new(desk.Order)))
+		l.end()
+		if got := strings.ReplaceAll(b.String(), "2020-01-02 ", ""); exit != test.exit || !strings.HasSuffix(got, "\r"+test.line+"\x1b[K\n") {
+			t.Errorf("%s: got exit code %d and %q", name, exit, got)
+		}
+	}
+	if got := describeReceipt(&taken, at); got != "taken by press-7 14:02:12" {
+		t.Errorf("today: got %q", got)
+	}
+}
