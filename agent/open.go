@@ -98,7 +98,8 @@ func (a *Agent) openIngest() error {
 }
 
 func (a *Agent) openTrials() error {
-	g := trial.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log}
+	g := trial.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
+		Now: a.reliableTime, Connections: a.connections}
 	if a.site != nil {
 		g.Site = a.site
 	}

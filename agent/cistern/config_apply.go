@@ -27,7 +27,7 @@ func newConfigApply() *cobra.Command {
 		Short: "replace the settings of all gateways by a file",
 		Long:  configApplyHelp,
 		Args:  arguments(1, 1, "one FILE"),
-	}, func(_ *cobra.Command, d *settings.Draft, _ *settings.Document, args []string) error {
+	}, new(throughCentre), func(_ *cobra.Command, d settings.Editor, _ *settings.Document, args []string) error {
 		text, err := textfile.Read(args[0], settingsBytesMax)
 		if err != nil {
 			return err

@@ -29,7 +29,7 @@ func newConfigEdit() *cobra.Command {
 		Short: "edit the settings of all gateways",
 		Long:  configEditHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, d *settings.Draft, now *settings.Document, _ []string) (err error) {
+	}, nil, func(c *cobra.Command, d settings.Editor, now *settings.Document, _ []string) (err error) {
 		if dir, err = os.MkdirTemp("", "cistern-"); err != nil {
 			return err
 		}

@@ -30,6 +30,14 @@ sent. To change lists, such as routes and listeners: "config edit".
 
 Keys that differ between gateways, such as those of [gateway], [site] and
 [board], stay in their files.
+
+--through-centre sends the change as an order, like "cistern send": --config
+names the centre. The site may be offline. It tries the change by itself, and
+keeps it only if it then reads orders again. "cistern fleet --site NAME" shows
+the result. You need the site's key, and the key of one of its operators.
+The exit status is that of "send"; 0 means that the change is on trial.
+
+    $ cistern config set log.level=debug --through-centre --site plant-7
 `
 
 func newConfigSet() *cobra.Command {
@@ -38,7 +46,7 @@ func newConfigSet() *cobra.Command {
 		Short: "change settings of all gateways",
 		Long:  configSetHelp,
 		Args:  arguments(1, 1000, "one or more KEY=VALUE"),
-	}, func(_ *cobra.Command, d *settings.Draft, _ *settings.Document, args []string) error {
+	}, new(throughCentre), func(_ *cobra.Command, d settings.Editor, _ *settings.Document, args []string) error {
 		for _, arg := range args {
 			key, value, ok := strings.Cut(arg, "=")
 			if !ok {
@@ -65,7 +73,7 @@ func newConfigUnset() *cobra.Command {
 		Short: "remove settings, so that the gateways' files apply again",
 		Long:  configUnsetHelp,
 		Args:  arguments(1, 1000, "one or more KEYs"),
-	}, func(_ *cobra.Command, d *settings.Draft, _ *settings.Document, args []string) error {
+	}, new(throughCentre), func(_ *cobra.Command, d settings.Editor, _ *settings.Document, args []string) error {
 		for _, key := range args {
 			if err := d.Unset(key); err != nil {
 				return withHint(err, "`cistern config show` prints the site's settings")

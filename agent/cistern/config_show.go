@@ -63,3 +63,12 @@ func describeReport(r settings.Report) string {
 	}
 	return text
 }
+
+// describeOutcome returns the state of a change through the centre.
+func describeOutcome(o settings.Outcome) string {
+	text := fmt.Sprintf("revision %d is %s", o.Revision, printable(o.State))
+	if o.Reason != "" {
+		text += ": " + printable(human.OneLine(o.Reason))
+	}
+	return text
+}

@@ -11,7 +11,7 @@
 //	arguments.go, confirm.go, terminal*.go          input
 //	global_flags.go, help.go                        the flags that all commands share; the form of each help
 //	output*.go, exit.go, permission.go              tables, progress, errors with hints
-//	logins.go, package_file.go, settings_trial.go   the work that the commands for users, updates or settings share
+//	logins.go, package_file.go, settings_*.go       the work that the commands for users, updates or settings share
 //
 // Results go to stdout. Errors go to stderr, with a hint for the operator. Output for people may
 // change; with --json it is a stable interface for scripts. Colours appear on terminals only, and

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"cistern/agent/fleet"
+	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip/human"
 )
@@ -109,8 +110,27 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	var t pairs
 	t.add("gateways", fmt.Sprintf("%s at %s", human.Count(v.Total.Gateways), human.Plural(len(v.Sites), "site")))
 	t.add("versions", versionCounts(v))
+	if v.Site != "" {
+		for _, o := range latestChanges(v.Gateways) {
+			t.add("settings", describeOutcome(o))
+		}
+	}
 	t.add("reports", "by "+v.ReportedBy)
 	t.write(b, p)
+}
+
+// latestChanges returns the changes through the centre from the latest report of a site.
+func latestChanges(gateways []fleet.Gateway) []settings.Outcome {
+	var latest *fleet.Gateway
+	for i, g := range gateways {
+		if g.Report != nil && (latest == nil || g.SeenSeconds < latest.SeenSeconds) {
+			latest = &gateways[i]
+		}
+	}
+	if latest == nil {
+		return nil
+	}
+	return latest.Report.Changes
 }
 
 // sitesMax is the number of sites that are listed. siteMax is the number of characters of their names.

@@ -30,8 +30,9 @@ func expectRun(t *testing.T, stdin string, exit int, output string, args ...stri
 
 // startWithDownlink runs the gateway of a site plant-7 with a centre. more is added to its configuration.
 func startWithDownlink(t *testing.T, s *script, more string) (file string) {
+	t.Helper()
 	file = filepath.Join(s.dir, "cistern.toml")
-	text := fmt.Sprintf("[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n[uplink]\nenvelope = true\n"+
+	text := fmt.Sprintf("[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\nreport = '1s'\n[uplink]\nenvelope = true\n"+
 		"[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n", startCentre(t))
 	await.NoError(t, os.WriteFile(file, []byte(text+more), 0o644))
 	await.NoError(t, s.start(nil))

@@ -21,13 +21,27 @@ import (
 	"cistern/gossip/retry"
 )
 
-// settingsCommand returns c as a command that changes the site's settings.
-func settingsCommand(c *cobra.Command, edit func(c *cobra.Command, d *settings.Draft, now *settings.Document, args []string) error) *cobra.Command {
+// editFunc makes the changes of a command. now is the site's document, or nil for a change through the centre.
+type editFunc func(c *cobra.Command, d settings.Editor, now *settings.Document, args []string) error
+
+// settingsCommand returns c as a command that changes the site's settings. centre is nil if edit needs the site's document.
+func settingsCommand(c *cobra.Command, centre *throughCentre, edit editFunc) *cobra.Command {
 	var within time.Duration
 	var force bool
 	var gateway gatewayFlags
 	gateway.addClientFlags(c)
+	if centre != nil {
+		centre.add(c)
+		c.PreRunE = func(c *cobra.Command, _ []string) error { return centre.checkFlags(c) }
+	}
 	c.RunE = func(c *cobra.Command, args []string) error {
+		if centre != nil && centre.isSet {
+			o := &settings.Order{Change: settings.Change{Trial: within, Force: force}}
+			if err := edit(c, o, nil, args); err != nil {
+				return err
+			}
+			return centre.send(c, &gateway, o)
+		}
 		client, err := gateway.client()
 		if err != nil {
 			return gateway.explainService(err)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -139,7 +140,8 @@ func (r *Reports) check(d *status.Document) {
 	retry.Wake(r.wake)
 }
 
-// signsOf returns the codes of the active warnings, whether records wait for the reason of one, and whether the uplink is up.
+// signsOf returns the codes of the active warnings, whether records wait for the reason of one, the outcomes of changes through the
+// centre, and whether the uplink is up.
 // Then it also has the gateway's ID, which changes when its site forms. Without a new report the centre would not know it as a member.
 func signsOf(d *status.Document) string {
 	var signs strings.Builder
@@ -149,6 +151,9 @@ func signsOf(d *status.Document) string {
 		if waits && slices.Contains(status.UplinkCodes, w.Code) {
 			signs.WriteString("waits ")
 		}
+	}
+	if d.Settings != nil {
+		fmt.Fprint(&signs, d.Settings.Changes)
 	}
 	if d.Uplink.State == drain.UplinkUp {
 		signs.WriteString(drain.UplinkUp + d.Gateway.ID)

@@ -27,7 +27,8 @@ type Document struct {
 	Text      string          `json:"text"`            // TOML; paths are names in Files
 	Files     map[string]File `json:"files,omitempty"` // by name
 
-	Signature string `json:"signature,omitempty"` // of an operator; see Sign
+	Signature string      `json:"signature,omitempty"` // of an operator; see Sign
+	Derived   *Derivation `json:"derived,omitempty"`   // in place of Signature, after a change through the centre
 }
 
 // File is a file that the settings name.
@@ -85,14 +86,19 @@ func (d *Document) Verify(operators operator.PublicKeys) error {
 	if len(operators) == 0 {
 		return nil
 	}
+	if d.Derived != nil {
+		return d.Derived.verify(d, operators)
+	}
 	_, err := operators.Verify(signatureContext, d.message(), d.Signature)
 	return err
 }
 
 // HasSameSettings reports whether two documents have the same text and files.
 func (d *Document) HasSameSettings(as *Document) bool {
-	return d.Text == as.Text && maps.EqualFunc(d.Files, as.Files, func(a, b File) bool { return a.SHA256 == b.SHA256 })
+	return d.Text == as.Text && maps.EqualFunc(d.Files, as.Files, isSameFile)
 }
+
+func isSameFile(a, b File) bool { return a.SHA256 == b.SHA256 }
 
 // Complete adds the contents that were left out, from documents that have the same files.
 func (d *Document) Complete(known ...*Document) {
@@ -133,10 +139,13 @@ func (d *Document) Validate() error {
 }
 
 // Pack returns the document for the site's table.
-func (d *Document) Pack() ([]byte, error) {
+func (d *Document) Pack() ([]byte, error) { return pack(d) }
+
+// pack returns v as compressed JSON.
+func pack(v any) ([]byte, error) {
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
-	if err := errors.Join(json.NewEncoder(w).Encode(d), w.Close()); err != nil {
+	if err := errors.Join(json.NewEncoder(w).Encode(v), w.Close()); err != nil {
 		return nil, err
 	}
 	if b.Len() > packedBytesMax {
@@ -148,15 +157,19 @@ func (d *Document) Pack() ([]byte, error) {
 
 // Unpack returns the document that Pack has packed.
 func Unpack(packed []byte) (*Document, error) {
-	r, err := gzip.NewReader(bytes.NewReader(packed))
-	if err != nil {
-		return nil, err
-	}
 	d := new(Document)
-	if err := json.NewDecoder(io.LimitReader(r, plainBytesMax)).Decode(d); err != nil {
+	if err := unpack(packed, d); err != nil {
 		return nil, err
 	}
 	return d, d.Validate()
+}
+
+func unpack(packed []byte, v any) error {
+	r, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return err
+	}
+	return json.NewDecoder(io.LimitReader(r, plainBytesMax)).Decode(v)
 }
 
 // IsNewer reports whether the document replaces another one, which may be nil. Revisions of different sites can't be

@@ -16,6 +16,13 @@ import (
 	"cistern/gossip/textfile"
 )
 
+// Editor takes an operator's changes. [Draft] implements it, and has the documentation.
+type Editor interface {
+	Set(path, value string) error
+	Unset(path string) error
+	Replace(text, dir string) error
+}
+
 // Draft is a document while an operator changes it.
 type Draft struct {
 	values map[string]any
@@ -25,9 +32,11 @@ type Draft struct {
 // ErrNotSet is the error of Unset for a key that the settings don't have.
 var ErrNotSet = errors.New("is not in the site's settings")
 
+func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]File{}} }
+
 // Edit returns a draft with the text and files of a document.
 func Edit(d *Document) (*Draft, error) {
-	draft := &Draft{values: map[string]any{}, files: map[string]File{}}
+	draft := newDraft()
 	maps.Copy(draft.files, d.Files)
 	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
 }
@@ -35,7 +44,7 @@ func Edit(d *Document) (*Draft, error) {
 // Replace replaces all values by those of a TOML text. Its keys may name files in dir, or else files that
 // the draft has.
 func (d *Draft) Replace(text, dir string) error {
-	next := &Draft{values: map[string]any{}, files: map[string]File{}}
+	next := newDraft()
 	if err := toml.Unmarshal([]byte(text), &next.values); err != nil {
 		return syntaxError(err)
 	}
@@ -59,22 +68,53 @@ func syntaxError(err error) error {
 // Set sets a key, such as mqtt.keep_alive_max or stream.NAME.commit_window. A value that is not valid TOML is a string. If the
 // key names a file, Set reads it.
 func (d *Draft) Set(path, value string) error {
-	table, key, err := d.find(path, true)
+	step, err := newStep(path, value)
 	if err != nil {
 		return err
 	}
-	if first, _, _ := strings.Cut(path, "."); config.IsRetired(path) || first == "stream" && config.IsRetired("stream."+key) {
-		return fmt.Errorf("%s %w: the gateway chooses this value", path, config.ErrRetired)
+	return d.apply(step)
+}
+
+// Step is a call of Set or Unset. Its effect must be the same in all versions: gateways check a Derivation by repeating it.
+type Step struct {
+	Path  string `json:"path"`
+	Value string `json:"value,omitempty"` // with File: its name
+	File  *File  `json:"file,omitempty"`
+	Unset bool   `json:"unset,omitempty"`
+}
+
+// newStep returns the step for Set. It reads the file that the value names.
+func newStep(path, value string) (Step, error) {
+	key := path[strings.LastIndex(path, ".")+1:]
+	if strings.HasPrefix(path, "stream.") && config.IsRetired("stream."+key) || config.IsRetired(path) {
+		return Step{}, fmt.Errorf("%s %w: the gateway chooses this value", path, config.ErrRetired)
 	}
-	parsed := parseValue(value)
-	if name, isText := parsed.(string); isText && config.IsFileKey(key) && name != "" {
-		delete(table, key)
-		d.dropUnused() // so that the new file can have the name of the old one
-		if parsed, err = d.addFile(name); err != nil {
-			return fmt.Errorf("%s: %w", path, err)
-		}
+	name, _ := parseValue(value).(string)
+	if name == "" || !config.IsFileKey(key) {
+		return Step{Path: path, Value: value}, nil
 	}
-	table[key] = parsed
+	content, err := textfile.Read(name, plainBytesMax)
+	if err != nil {
+		return Step{}, fmt.Errorf("%s: %w", path, err)
+	}
+	return Step{Path: path, Value: filepath.Base(name), File: new(NewFile(content))}, nil
+}
+
+func (d *Draft) apply(s Step) error {
+	if s.Unset {
+		return d.Unset(s.Path)
+	}
+	table, key, err := d.find(s.Path, true)
+	if err != nil {
+		return err
+	}
+	if s.File == nil {
+		table[key] = parseValue(s.Value)
+		return nil
+	}
+	delete(table, key)
+	d.dropUnused() // so that the new file can have the name of the old one
+	table[key] = d.nameFile(s.Value, *s.File)
 	return nil
 }
 

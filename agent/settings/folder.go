@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -300,7 +301,9 @@ func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
 			return false, err
 		}
 	}
-	needsRestart = f.needsRestart(&next)
+	// A wrong certificate shows only in a new connection, and nobody could correct it afterwards.
+	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, isSameFile)
+	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
 	s.Trial, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
 }

@@ -41,11 +41,31 @@ func (s *Site) Next(of *State) *Document {
 	if s.Confirmed.IsNewer(of.Current) && !of.Refused.isFinal(s.Confirmed) {
 		return s.Confirmed
 	}
-	p := s.Proposed
-	if p.IsNewer(s.Confirmed) && p.IsNewer(of.Current) && !of.Refused.isFinal(p) && s.Cancelled.Revision != p.Revision {
+	if p := s.Pending(); p.IsNewer(of.Current) && !of.Refused.isFinal(p) {
 		return p
 	}
 	return nil
+}
+
+// Pending returns the proposed document, unless it is confirmed or cancelled. Then it returns nil.
+func (s *Site) Pending() *Document {
+	if p := s.Proposed; p.IsNewer(s.Confirmed) && s.Cancelled.Revision != p.Revision {
+		return p
+	}
+	return nil
+}
+
+// Outcome returns the state of the last proposed document if it came through the centre, or else nil.
+func (s *Site) Outcome() *Outcome {
+	switch p := s.Proposed; {
+	case p == nil || p.Derived == nil:
+		return nil
+	case s.IsConfirmed(p):
+		return &Outcome{Revision: p.Revision, State: Kept}
+	case s.Pending() != nil:
+		return &Outcome{Revision: p.Revision, State: OnTrial}
+	}
+	return &Outcome{s.Proposed.Revision, TakenBack, s.Cancelled.Reason}
 }
 
 // isFinal reports whether the gateway does not try a document again. It tries a confirmed one several times, since

@@ -206,7 +206,8 @@ func (d *Document) BacklogTotal() Backlog {
 
 // SettingsState is the part of a status about the site's settings.
 type SettingsState struct {
-	Revision int64             `json:"revision"` // in effect on this gateway; 0 for none
-	Trial    bool              `json:"trial"`    // it is not confirmed yet
-	Refused  *settings.Refusal `json:"refused,omitempty"`
+	Revision int64              `json:"revision"` // in effect on this gateway; 0 for none
+	Trial    bool               `json:"trial"`    // it is not confirmed yet
+	Refused  *settings.Refusal  `json:"refused,omitempty"`
+	Changes  []settings.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/settings"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 )
@@ -59,6 +60,8 @@ type Report struct {
 	FreeBytes    int64    `json:"free_bytes"`               // of the file system with the journal
 	CardLifeUsed *float64 `json:"card_life_used,omitempty"` // percent; nil if the card does not report it
 	Celsius      *float64 `json:"celsius,omitempty"`        // of the hottest sensor; nil without a sensor
+
+	Changes []settings.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
 
 	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most ReportWarningsMax
 	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings that are left out
@@ -111,6 +114,10 @@ func NewReport(d *Document, next time.Duration) *Report {
 	r.Left = d.Site.Names(func(m *Member) bool { return m.State == MemberLeft })
 	r.Away = d.Site.Names((*Member).IsDead)
 	r.addBoard(d.Board)
+	for _, o := range cmp.Or(d.Settings, new(SettingsState)).Changes {
+		o.Reason = shorten(o.Reason, reportDetailMax)
+		r.Changes = append(r.Changes, o)
+	}
 	all := d.Warnings()
 	r.Warnings = slices.Clone(all[:min(len(all), ReportWarningsMax)])
 	r.MoreWarnings = len(all) - len(r.Warnings)

@@ -206,7 +206,7 @@ var (
 	UpdateOnTrial = define("UPDATE_ON_TRIAL", Info, "an update is on trial",
 		"There is nothing to do. The update stays if the gateway is back in its site in time; otherwise the gateway returns to its former version by itself.")
 	SettingsOnTrial = define("SETTINGS_ON_TRIAL", Info, "new settings are on trial",
-		"There is nothing to do. They stay if the command that has changed them can confirm them in time; otherwise the gateway returns to its former settings by itself.")
+		"There is nothing to do. They stay if the command that has changed them, or the site itself, can confirm them in time; otherwise the gateway returns to its former settings by itself.")
 	SettingsTakenBack = define("SETTINGS_TAKEN_BACK", Info, "the last change of the site's settings was taken back",
 		"The gateways run with their former settings. Correct the reason that is named; this note ends with the next change.")
 	GatewayEvacuated = define("GATEWAY_EVACUATED", Info, "a gateway is evacuated: it leads no partition",

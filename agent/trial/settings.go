@@ -52,12 +52,13 @@ type Settings struct {
 	table     *table.Table
 	operators operator.PublicKeys // none: everybody with the site's key may change settings
 
-	began    time.Time          // of the trial in this process; with the monotonic clock
-	settle   time.Duration      // 0 if the trial needed no restart
-	checked  *settings.Document // the last document that passed check
-	altered  []string           // streams whose settings the site may not have yet
-	accepted time.Time          // when altered was set
-	altering atomic.Bool        // altered has streams
+	began    time.Time                          // of the trial in this process; with the monotonic clock
+	settle   time.Duration                      // 0 if the trial needed no restart
+	checked  *settings.Document                 // the last document that passed check
+	altered  []string                           // streams whose settings the site may not have yet
+	accepted time.Time                          // when altered was set
+	altering atomic.Bool                        // altered has streams
+	outcomes atomic.Pointer[[]settings.Outcome] // see noteOutcomes
 
 	proposing sync.Mutex // one order at a time
 }
@@ -78,10 +79,11 @@ func (s *Settings) choose(key string, old, new []byte) table.Choice {
 	if err != nil || s.verify(next) != nil {
 		return table.Keep
 	}
-	if last, err := settings.Unpack(old); err == nil && s.verify(last) == nil && !next.IsNewer(last) {
-		return table.Keep
+	last, err := settings.Unpack(old)
+	if err != nil || s.verify(last) != nil || next.IsNewer(last) && (key == keyProposed || next.Continues(last)) {
+		return table.Replace
 	}
-	return table.Replace
+	return table.Keep
 }
 
 // siteID returns the ID of the site. It is "" for a gateway on its own, and before a gateway has joined.
@@ -109,6 +111,9 @@ func (s *Settings) site() (site *settings.Site, ok bool) {
 	site.Confirmed, site.Proposed = s.document(keyConfirmed), s.document(keyProposed)
 	if own := s.folder.State().Current; site.Confirmed == nil && own != nil && own.Site == site.ID {
 		site.Confirmed = own // its signature became invalid when an operator was removed from the configuration
+	}
+	if p := site.Proposed; p.IsNewer(site.Confirmed) && !p.Continues(site.Confirmed) {
+		site.Proposed = nil
 	}
 	if value, ok := s.table.Get(keyCancelled); ok {
 		_ = json.Unmarshal(value, &site.Cancelled)
@@ -150,7 +155,13 @@ func (s *Settings) verify(d *settings.Document) error {
 	if d.Site != s.siteID() {
 		return errors.New("these settings are for another site")
 	}
-	return d.Verify(s.operators)
+	if err := d.Verify(s.operators); err != nil || d.Derived == nil {
+		return err
+	}
+	if len(s.operators) == 0 || d.Derived.Last().Site != s.gateway.Config.Gateway.Site {
+		return operator.ErrSignature
+	}
+	return nil
 }
 
 // Run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
@@ -191,6 +202,10 @@ func (s *Settings) Run(ctx context.Context) error {
 func (s *Settings) step(ctx context.Context) (isIdle bool, err error) {
 	site, isKnown := s.site()
 	state := s.folder.State()
+	s.noteOutcomes(site)
+	if err := s.judge(ctx, site, state.Trial); err != nil && ctx.Err() == nil {
+		s.gateway.Logger.Warn("the result of the trial is not stored yet", "error", err)
+	}
 	if state.Trial != nil {
 		err = s.followTrial(site, &state)
 	} else if next := site.Next(&state); isKnown && next != nil {
@@ -203,7 +218,9 @@ func (s *Settings) step(ctx context.Context) (isIdle bool, err error) {
 	s.altering.Store(len(s.altered) > 0)
 	state = s.folder.State()
 	isReported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
-	return isReported && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
+	o := site.Outcome()
+	isJudged := o == nil || o.State != settings.OnTrial
+	return isReported && isJudged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
 }
 
 // missing returns the reasons why this gateway does not work yet with the settings on trial, or "".
@@ -232,6 +249,8 @@ func (s *Settings) followTrial(site *settings.Site, state *settings.State) error
 		return s.refuse(trial, cmp.Or(site.Cancelled.Reason, "the change was cancelled"))
 	case time.Since(s.began) < trial.Trial:
 		return nil
+	case trial.Derived != nil && site.Pending().Has(trial.Derived.Last()):
+		return nil // judge ends it in the next step, with a better reason
 	case missing != "":
 		return s.refuse(trial, fmt.Sprintf("it did not work within %s: %s", human.Age(trial.Trial), missing))
 	}
@@ -346,6 +365,10 @@ func (s *Settings) check(d *settings.Document) error {
 	if err != nil {
 		return err
 	}
+	// The trial would not find a misspelt topic: the site creates it, and reads it.
+	if site := next.Gateway.Site; d.Derived != nil && !d.Confirmed && next.Downlink.TopicOf(site) != s.gateway.Config.Downlink.TopicOf(site) {
+		return errors.New("downlink.topic can't be changed through the centre: a mistake would cut the site off")
+	}
 	for name, keys := range d.Streams() {
 		was := s.gateway.Stream(name)
 		if was.Partitions == 0 {
@@ -399,10 +422,13 @@ func (s *Settings) Describe() *status.SettingsState {
 	}
 	state := s.folder.State()
 	d := state.InEffect()
-	if d == nil && state.Refused == nil {
+	out := &status.SettingsState{Trial: state.Trial != nil, Refused: state.Refused}
+	if outcomes := s.outcomes.Load(); outcomes != nil {
+		out.Changes = *outcomes
+	}
+	if d == nil && state.Refused == nil && out.Changes == nil {
 		return nil
 	}
-	out := &status.SettingsState{Trial: state.Trial != nil, Refused: state.Refused}
 	if d != nil {
 		out.Revision = d.Revision
 	}
@@ -417,11 +443,13 @@ func (s *Settings) HandleOrders(server *status.Server) {
 	status.CancelSettings.Handle(server, s.cancel)
 }
 
+var errNotInTouch = errors.New("this gateway is not in touch with its site yet")
+
 // get carries out status.GetSettings.
 func (s *Settings) get(context.Context) (*settings.Site, error) {
 	site, ok := s.site()
 	if !ok {
-		return nil, errors.New("this gateway is not in touch with its site yet")
+		return nil, errNotInTouch
 	}
 	if site.Confirmed != nil {
 		site.Confirmed = site.Confirmed.WithoutContent()
@@ -443,7 +471,7 @@ func (s *Settings) propose(ctx context.Context, d *settings.Document) error {
 	if next := site.NextRevision(); d.Revision != next {
 		return fmt.Errorf("%w: the next revision is %d, not %d", errOtherSettings, next, d.Revision)
 	}
-	if p := site.Proposed; p != nil && (site.Confirmed == nil || p.Revision > site.Confirmed.Revision) && site.Cancelled.Revision != p.Revision && s.isOnTrial(site, p) {
+	if p := site.Pending(); p != nil && s.isOnTrial(site, p) {
 		return fmt.Errorf("revision %d is on trial: wait for its end, or cancel it with `cistern config cancel`", p.Revision)
 	}
 	d.Confirmed = false

@@ -8,8 +8,10 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip/metadata"
 )
@@ -22,6 +24,10 @@ type Gateway struct {
 	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
 	IsListening func() bool                             // for devices
 	Logger      *slog.Logger
+
+	// For changes through the centre.
+	Now         func() (now time.Time, isKnown bool)
+	Connections func(context.Context) settings.Connections // of all gateways that answer in time
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.

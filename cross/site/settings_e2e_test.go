@@ -3,12 +3,14 @@
 package site
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"cistern/agent/operator"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip/await"
@@ -117,6 +119,61 @@ func TestSettings(t *testing.T) {
 	s.awaitRevision(5, a, b, c)
 
 	awaitConfirmed(t, s.Site, 100)
+	must(t, f.Stop())
+	must(t, s.AwaitInSync(await.Context(t)))
+	checkCentre(t, s.Site, f)
+}
+
+// TestSettingsThroughCentre: nobody confirms the changes of this site of three. One that cuts the uplink is taken back. One
+// that works is kept, also with another that joins its trial. No message is lost. (1 min)
+func TestSettingsThroughCentre(t *testing.T) {
+	t.Parallel()
+	key, err := operator.Generate("anna")
+	must(t, err)
+	keyFile := filepath.Join(t.TempDir(), "operator.key")
+	must(t, key.Save(keyFile))
+	s := &settingsSite{startSiteWith(t, 3, &Site{siteTOML: fmt.Sprintf("operators = [%q]", key.Public()),
+		toml: Stream(3, 1) + "[downlink]\ntopic = 'cistern.orders.{site}'\n"}), t}
+	a := s.Gateways[0]
+	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
+	awaitConfirmed(t, s.Site, 100)
+	set := func(args ...string) (revision int64) {
+		t.Helper()
+		await.True(t, func() bool { // until the site has created its topic
+			out, _ := a.Run(append([]string{"config", "set", "--through-centre", "--operator-key", keyFile, "--wait", "0"}, args...)...)
+			_, err := fmt.Sscanf(out, "revision %d", &revision)
+			return err == nil
+		}, "the centre to take the change")
+		return revision
+	}
+	awaitOutcome := func(revision int64, state string) (o *settings.Outcome) {
+		t.Helper()
+		await.True(t, func() bool {
+			o = s.settings(a).Outcome()
+			return o != nil && o.Revision == revision && o.State != settings.OnTrial
+		}, "the end of the trial")
+		if o.State != state {
+			t.Fatalf("got %+v, want %s", o, state)
+		}
+		return o
+	}
+	first := set("uplink.bytes_per_second=1MiB")
+	awaitOutcome(first, settings.Kept)
+	s.awaitRevision(first, s.Gateways...)
+
+	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--within", "30s"), settings.TakenBack)
+	if !strings.Contains(o.Reason, "no gateway read orders") {
+		t.Errorf("the reason is %q", o.Reason)
+	}
+	s.awaitRevision(first, s.Gateways...)
+
+	set("uplink.bytes_per_second=2MiB")
+	last := set("stream.mqtt.min_insync=2") // it joins the trial
+	awaitOutcome(last, settings.Kept)
+	s.awaitRevision(last, s.Gateways...)
+	if text := s.settings(a).Confirmed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
+		t.Errorf("the site has the settings\n%s", text)
+	}
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))
 	checkCentre(t, s.Site, f)

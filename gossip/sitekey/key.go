@@ -7,6 +7,7 @@
 // HKDF derives the other secrets from the key, each with its own label:
 //
 //	site key ─┬─ Gossip       the key that encrypts gossip
+//	          ├─ Seal         encrypts settings that come through the centre
 //	          ├─ Fingerprint  not secret: shown to operators, and sent by mDNS
 //	          └─ a certificate authority (Ed25519)
 //	               └─ TLS     mutual TLS 1.3, a new certificate per process
@@ -19,6 +20,8 @@
 package sitekey
 
 import (
+	"crypto/aes"
+	"crypto/cipher"
 	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
@@ -89,4 +92,19 @@ func Parse(line string) (Key, error) {
 		return Key{}, err
 	}
 	return Key(b), nil
+}
+
+// Seal encrypts and authenticates a message that others carry to the site (AES-256-GCM with a random nonce).
+func (k Key) Seal(message []byte) []byte { return k.aead().Seal(nil, nil, message, nil) }
+
+// Open returns the message that Seal has encrypted. ok is false if it was changed, or sealed with another key.
+func (k Key) Open(sealed []byte) (message []byte, ok bool) {
+	message, err := k.aead().Open(nil, nil, sealed, nil)
+	return message, err == nil
+}
+
+func (k Key) aead() cipher.AEAD {
+	block, _ := aes.NewCipher(k.derive("seal", 32)) // the size is valid
+	aead, _ := cipher.NewGCMWithRandomNonce(block)  // the block is AES
+	return aead
 }
