@@ -5,7 +5,9 @@ package site
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -137,13 +139,20 @@ func TestSettingsThroughCentre(t *testing.T) {
 	a := s.Gateways[0]
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
 	awaitConfirmed(t, s.Site, 100)
+	await.True(t, func() bool {
+		return slices.ContainsFunc(s.Gateways, func(g *Gateway) bool {
+			d, err := g.Status(t.Context())
+			return err == nil && d.Downlink.IsReading
+		})
+	}, "the site to create its topic")
 	set := func(args ...string) (revision int64) {
 		t.Helper()
-		await.True(t, func() bool { // until the site has created its topic
-			out, _ := a.Run(append([]string{"config", "set", "--through-centre", "--operator-key", keyFile, "--wait", "0"}, args...)...)
-			_, err := fmt.Sscanf(out, "revision %d", &revision)
-			return err == nil
-		}, "the centre to take the change")
+		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--through-centre", "--wait", "0",
+			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the centre
+		out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
+		if _, scanErr := fmt.Sscanf(string(out), "revision %d", &revision); err != nil || scanErr != nil {
+			t.Fatalf("%v: %v\n%s", args, err, out)
+		}
 		return revision
 	}
 	awaitOutcome := func(revision int64, state string) (o *settings.Outcome) {
