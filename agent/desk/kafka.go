@@ -34,7 +34,7 @@ type kafkaCentre struct {
 	orders, receipts string // topics
 
 	id         string                 // of the watched order
-	partitions []kafka.TopicPartition // of receipts; nil if they have to be requested
+	partitions []kafka.TopicPartition // of receipts; none if they have to be requested
 	next       map[int32]int64        // offsets in them; a partition without one is read from its start
 	found      []downlink.Receipt     // not returned yet
 }
@@ -180,7 +180,7 @@ func (k *kafkaCentre) Receipt(ctx context.Context) (r downlink.Receipt, err erro
 
 // poll reads all partitions of the receipts to their ends.
 func (k *kafkaCentre) poll(ctx context.Context) (err error) {
-	if k.partitions == nil {
+	if len(k.partitions) == 0 {
 		if k.partitions, err = k.partitionsOf(ctx, k.receipts); err != nil {
 			return err
 		}

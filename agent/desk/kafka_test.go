@@ -131,6 +131,9 @@ func TestReceiptsAreFound(t *testing.T) {
 	const topic = "plant-7.cistern-receipts"
 	k, ctx := newKafka(t), await.Context(t)
 	await.NoError(t, k.Watch(ctx, "1"))
+	if err := k.poll(ctx); !errors.Is(err, kerr.UnknownTopicOrPartition) {
+		t.Fatalf("without the topic: got %v", err)
+	}
 	_, err := kadm.NewClient(k.other).CreateTopic(ctx, 3, 1, nil, topic)
 	await.NoError(t, err)
 	write := func(site, id, value string) {
