@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -12,6 +14,7 @@ import (
 	paho "github.com/eclipse/paho.mqtt.golang"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/agent/clock"
 	"cistern/agent/config"
@@ -19,6 +22,7 @@ import (
 	"cistern/bridge/downlink"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 const ordersTopic = "cistern.orders.default"
@@ -26,6 +30,7 @@ const ordersTopic = "cistern.orders.default"
 // desk is a centre, with a sender of orders who reads the receipts.
 type desk struct {
 	t        *testing.T
+	centre   *kfake.Cluster
 	address  string
 	client   *kgo.Client
 	receipts map[string][]string // by id: the states, each with its client or reason
@@ -33,7 +38,7 @@ type desk struct {
 
 func newDesk(t *testing.T, partitions int32) *desk {
 	centre := newCentre(t, 1, kfake.SeedTopics(partitions, ordersTopic), kfake.SeedTopics(1, metadata.ReceiptsStream))
-	d := &desk{t: t, address: centre.ListenAddrs()[0], receipts: map[string][]string{}}
+	d := &desk{t: t, centre: centre, address: centre.ListenAddrs()[0], receipts: map[string][]string{}}
 	d.client = newClient(t, d.address, kgo.ConsumeTopics(metadata.ReceiptsStream), kgo.FetchMaxWait(100*time.Millisecond))
 	return d
 }
@@ -251,6 +256,16 @@ func TestOrderWaitsForTheTime(t *testing.T) {
 func TestCentreHasTheTime(t *testing.T) {
 	t.Parallel()
 	d := newDesk(t, 1)
+	d.centre.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		d.centre.KeepControl()
+		// kfake ignores a topic's LogAppendTime, and obeys that of a batch.
+		b := r.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records
+		if h, _, _, _ := batch.Cut(b); h.Producer == batch.NoProducer { // a report
+			b[22] |= 8
+			binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+		}
+		return nil, nil, false
+	})
 	a, _ := runWithClock(t, newAgent(t, d.toml()).config, new(atomic.Bool))
 	p := newPress(t, a, "door", "door/set", 1)
 	d.send(newOrder("door/set", "1", "mqtt.expiry=3600"))

@@ -30,7 +30,8 @@
 //   - Receipts are written before the checkpoint, so a crash may repeat some. A receipt for a delivery is lost if its gateway
 //     fails in the moment after the PUBACK. Usually the device then gets the order again, and confirms it again.
 //   - An order with an expiry waits while the time is not known, and so do the orders behind it. A door that opens hours late
-//     is worse.
+//     is worse. At the centre it is refused after five minutes; on site it waits until it has certainly expired. So a site
+//     that never learns the time gets only orders without an expiry.
 //   - Orders don't pin flash. They share segments with all other records, so one order for a dead device would keep megabytes.
 //     An order that retention deletes gets the receipt "expired".
 //   - The site has one queue of orders. A slow device does not delay the others, since each session has its own position.

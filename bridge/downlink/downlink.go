@@ -55,6 +55,7 @@ type Downlink struct {
 	c          Config
 	deliveries deliveries
 	limiter    *admission.LogLimiter
+	timeWaited time.Duration // see Inbox.awaitTime
 
 	mu           sync.Mutex
 	isReading    bool

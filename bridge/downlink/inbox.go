@@ -119,7 +119,11 @@ func (in *Inbox) Add(ctx context.Context, o *Order) error {
 	}
 	now, _ := in.d.c.Now()
 	if p.hasExpiry {
-		if now, err = in.awaitTime(ctx); err != nil {
+		now, err = in.awaitTime(ctx)
+		if errors.Is(err, errNoTime) {
+			return in.addNote(ctx, keyRefused+quoted(topic), err.Error(), o.Origin, receipt)
+		}
+		if err != nil {
 			return err
 		}
 		end := o.expiresAt(p.expiry, now)
@@ -161,14 +165,24 @@ func (in *Inbox) add(ctx context.Context, r *batch.Record, o Origin) error {
 	return err
 }
 
-// awaitTime stores the orders that were added, if the time is not known, and waits for it.
+// timeWaitMax is how long a gateway that reaches the centre waits for its time service. The orders behind wait too.
+const timeWaitMax = 5 * time.Minute
+
+var errNoTime = errors.New("it has an expiry, and the site does not know the time: give the gateways a time server")
+
+// awaitTime stores the orders that were added, if the time is not known, and waits for it. All orders of a process together
+// wait for timeWaitMax. After that it returns errNoTime.
 func (in *Inbox) awaitTime(ctx context.Context) (time.Time, error) {
-	for {
-		if now, isKnown := in.d.Now(); isKnown {
+	for ; ; in.d.timeWaited += checkInterval {
+		now, isKnown := in.d.Now()
+		if isKnown {
 			return now, nil
 		}
+		if in.d.timeWaited >= timeWaitMax {
+			return now, errNoTime
+		}
 		if err := errors.Join(in.Commit(ctx), retry.Sleep(ctx, checkInterval)); err != nil {
-			return time.Time{}, err
+			return now, err
 		}
 	}
 }

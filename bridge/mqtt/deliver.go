@@ -28,8 +28,12 @@ type deliveries struct {
 	lastID   uint16
 
 	hasSession bool // the session stays after the connection
-	awaitsTime bool // see mustAwaitTime
 	held       held
+
+	// See mustAwaitTime.
+	awaitsTime   bool  // a timer runs
+	awaited      int64 // the order's offset
+	awaitedSince time.Time
 
 	aliases    map[string]uint32 // topic aliases towards the client
 	aliasBytes int               // size of aliases, reserved from memory.queues

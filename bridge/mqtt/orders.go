@@ -43,7 +43,8 @@ func (s *Server) isOrder(p metadata.PartitionID) bool {
 }
 
 // mustAwaitTime reports whether m is an order with an expiry, and the time is not known. Then the client's reader offers it
-// again later. A retained order does not wait, since it would delay all other messages. mu is held.
+// again later, until it has waited for its whole expiry. A retained order does not wait, since it would delay all other
+// messages. mu is held.
 func (c *conn) mustAwaitTime(m *message.Message, delivery fanout.Delivery) bool {
 	if m.Expires.IsZero() || delivery.Retained || !c.s.isOrder(m.Partition) {
 		return false
@@ -51,7 +52,14 @@ func (c *conn) mustAwaitTime(m *message.Message, delivery fanout.Delivery) bool 
 	if _, isKnown := c.s.config.Orders.Now(); isKnown {
 		return false
 	}
-	if d := c.deliveries; !d.awaitsTime {
+	d := c.deliveries
+	if d.awaitedSince.IsZero() || d.awaited != m.Offset {
+		d.awaited, d.awaitedSince = m.Offset, time.Now()
+	}
+	if time.Since(d.awaitedSince) >= m.Expires.Sub(m.Time) {
+		return false
+	}
+	if !d.awaitsTime {
 		d.awaitsTime = true
 		time.AfterFunc(timeInterval, func() {
 			c.mu.Lock()

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/metadata"
 )
 
 // kafkaCentre is a Kafka broker in memory. It remembers producers, and refuses wrong sequence numbers.
@@ -28,7 +29,8 @@ func newCentre(s *site) *kafkaCentre {
 	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // without zstd, whose encoders can't be used in another bubble
 	c := &kafkaCentre{s: s}
 	var err error
-	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions), kfake.SeedTopics(s.stream.Partitions, s.stream.Name))
+	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
+		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, ordersTopic), kfake.SeedTopics(1, metadata.ReceiptsStream))
 	c.must(err)
 	return c
 }
@@ -81,13 +83,13 @@ func (c *kafkaCentre) client(opts ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// read returns all records of the topic, in order for each partition.
-func (c *kafkaCentre) read() (all []*kgo.Record) {
+// read returns all records of a topic, in order for each partition.
+func (c *kafkaCentre) read(topic string) (all []*kgo.Record) {
 	ctx, cancel := context.WithTimeout(c.s.t.Context(), time.Minute)
 	defer cancel()
-	client := c.client(kgo.ConsumeTopics(c.s.stream.Name))
+	client := c.client(kgo.ConsumeTopics(topic))
 	defer client.Close()
-	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, c.s.stream.Name)
+	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, topic)
 	c.must(err)
 	total := 0
 	ends.Each(func(o kadm.ListedOffset) { total += int(o.Offset) })
@@ -99,13 +101,22 @@ func (c *kafkaCentre) read() (all []*kgo.Record) {
 	return all
 }
 
-// recreate deletes the topic, and creates it again.
-func (c *kafkaCentre) recreate() {
+func (c *kafkaCentre) produce(records ...*kgo.Record) {
+	client := c.client(kgo.ProducerBatchCompression(kgo.NoCompression()))
+	defer client.Close()
+	for _, r := range records {
+		r.Context = c.s.t.Context() // a record that was read has one that has ended
+	}
+	c.must(client.ProduceSync(c.s.t.Context(), records...).FirstErr())
+}
+
+// recreate deletes a topic, and creates it again.
+func (c *kafkaCentre) recreate(topic string) {
 	client := c.client()
 	defer client.Close()
 	admin := kadm.NewClient(client)
-	_, err := admin.DeleteTopic(c.s.t.Context(), c.s.stream.Name)
+	_, err := admin.DeleteTopic(c.s.t.Context(), topic)
 	c.must(err)
-	_, err = admin.CreateTopic(c.s.t.Context(), c.s.stream.Partitions, -1, nil, c.s.stream.Name)
+	_, err = admin.CreateTopic(c.s.t.Context(), c.s.stream.Partitions, -1, nil, topic)
 	c.must(err)
 }

@@ -58,7 +58,7 @@ func (s *site) whyBusy() error {
 	if !s.isInSync() {
 		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
 	}
-	var errs []error
+	errs := []error{s.whyOrdersWait()}
 	for _, g := range s.gateways {
 		p := g.running()
 		if p == nil {
@@ -93,7 +93,7 @@ func indexOf(value []byte) int {
 func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
-	arrived := s.centre.read()
+	arrived := s.centre.read(s.stream.Name)
 	if s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone) {
 		return // segstore/replica/DESIGN.md 11: confirmed records may be lost. A client repeats one that the centre has already.
 	}

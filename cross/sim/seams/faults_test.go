@@ -38,6 +38,7 @@ var faults = []fault{
 	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
 	{"leader moved", time.Second, (*site).moveLeader},
 	{centreLost, 15 * time.Second, (*site).loseCentre},
+	{"orders from a backup", 10 * time.Second, (*site).restoreOrders},
 }
 
 const faultStep = 100 * time.Millisecond
@@ -226,8 +227,8 @@ func (s *site) moveLeader(g *gateway) func() {
 func (s *site) loseCentre(*gateway) func() {
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // requests in flight arrive
-	s.centre.lost = append(s.centre.lost, s.centre.read()...)
-	s.centre.recreate()
+	s.centre.lost = append(s.centre.lost, s.centre.read(s.stream.Name)...)
+	s.centre.recreate(s.stream.Name)
 	reconnect()
 	time.Sleep(s.upTo(2 * time.Second))
 	return s.cutUplinks(s.gateways...)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"cistern/agent/centre"
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/sinktest"
@@ -24,6 +25,7 @@ import (
 	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 	"cistern/segstore/replica/repair"
+	"cistern/segstore/replica/sitelog"
 	"cistern/segstore/table"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -75,6 +77,9 @@ type process struct {
 	table      *table.Table
 	cursors    *centre.Cursors
 	drain      *drain.Drainer
+	logs       *sitelog.Logs // nil without orders, like downlink
+	downlink   *downlink.Downlink
+	parts      []func(context.Context) error
 
 	storeID  string
 	start    uint64
@@ -110,7 +115,11 @@ func (g *gateway) boot() {
 	p.log.Info("boots")
 	p.openStore(mustAside)
 	p.openReplicas()
-	p.openDrain()
+	sink := p.openDrain()
+	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.follow}
+	if s.hasOrders {
+		p.parts = append(p.parts, p.openDownlink(sink)...)
+	}
 	s.mu.Lock()
 	g.process = p
 	s.mu.Unlock()
@@ -164,8 +173,12 @@ func (p *process) minInsync(id metadata.PartitionID) int {
 	return p.s.stream.MinInsync
 }
 
-func (p *process) openDrain() {
-	sink, err := kafkasink.New(kafkasink.Config{Client: kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}, Logger: p.log})
+func (p *process) centreLogin() kafka.Config {
+	return kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}
+}
+
+func (p *process) openDrain() *kafkasink.Sink {
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Logger: p.log})
 	p.must(err)
 	p.cursors = centre.NewCursors(centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
@@ -182,12 +195,13 @@ func (p *process) openDrain() {
 			p.must(centre.RestoreReleased(p.store, log))
 		}
 	}
+	return sink
 }
 
 // run runs all parts until the process ends.
 func (p *process) run() {
 	var parts sync.WaitGroup
-	for _, part := range []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.follow} {
+	for _, part := range p.parts {
 		parts.Go(func() { p.must(part(p.ctx)) })
 	}
 	parts.Wait()

@@ -22,6 +22,7 @@ type options struct {
 	stream    metadata.StreamConfig
 	flash     int64         // bytes of each card
 	delay     time.Duration // of a message, at most
+	hasOrders bool
 	faultTime time.Duration
 	intervals map[string]time.Duration // between faults of a kind, average; kinds without one never occur
 
@@ -52,7 +53,7 @@ func randomOptions(seed uint64) options {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
-	o.stream = c
+	o.stream, o.hasOrders = c, o.flash > 1<<20 && r.IntN(2) == 0 // a small card deletes orders that wait
 	return o
 }
 
@@ -64,6 +65,7 @@ type site struct {
 	quorum   quorum
 	centre   *kafkaCentre
 	ledger   ledger
+	desk     desk
 	log      *slog.Logger
 	running  sync.WaitGroup // all goroutines that close waits for
 
@@ -85,6 +87,10 @@ func run(t *testing.T, seed uint64, isTraced bool) *site {
 
 	clients, stopClients := context.WithCancel(ctx)
 	s.startClients(clients)
+	if s.hasOrders {
+		s.desk.busy = make(chan struct{}, 1)
+		s.startOrders(ctx, clients)
+	}
 	s.injectFaults()
 	s.repair()
 	stopClients()
@@ -93,6 +99,7 @@ func run(t *testing.T, seed uint64, isTraced bool) *site {
 		return s
 	}
 	s.check()
+	s.checkOrders()
 	return s
 }
 
@@ -111,9 +118,12 @@ func (s *site) form(ctx context.Context) {
 	for len(s.image().Members) < len(s.gateways) {
 		time.Sleep(10 * time.Millisecond)
 	}
-	values := table.Stream(tableName)
-	values.Codec = metadata.CodecNone
-	for _, c := range []metadata.StreamConfig{s.stream, values} {
+	streams := []metadata.StreamConfig{s.stream, table.Stream(tableName)}
+	if s.hasOrders {
+		streams = append(streams, s.orderStreams()...)
+	}
+	for _, c := range streams {
+		c.Codec = metadata.CodecNone
 		if r := s.commit(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
 			s.t.Fatal(r.Err())
 		}
