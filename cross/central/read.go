@@ -29,7 +29,7 @@ func NewReader(address string) *Reader { return &Reader{address} }
 
 // Count returns the number of records in a topic, or 0 if there is no such topic.
 func (r *Reader) Count(ctx context.Context, topic string) (int64, error) {
-	client, err := r.client()
+	client, err := r.Client()
 	if err != nil {
 		return 0, err
 	}
@@ -45,7 +45,7 @@ func (r *Reader) Count(ctx context.Context, topic string) (int64, error) {
 // Each calls visit for every record that is in the topic now. Within a partition, records come in
 // the order of their offsets.
 func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) error {
-	client, err := r.client()
+	client, err := r.Client()
 	if err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 
 // Delete deletes a topic. It is no error if there is no such topic.
 func (r *Reader) Delete(ctx context.Context, topic string) error {
-	client, err := r.client()
+	client, err := r.Client()
 	if err != nil {
 		return err
 	}
@@ -100,15 +100,16 @@ func (r *Reader) Delete(ctx context.Context, topic string) error {
 	return nil
 }
 
-func (r *Reader) client() (*kgo.Client, error) {
-	client, err := kgo.NewClient(
+// Client returns a new client for the broker. The caller closes it.
+func (r *Reader) Client(options ...kgo.Opt) (*kgo.Client, error) {
+	client, err := kgo.NewClient(append(options,
 		kgo.SeedBrokers(r.address),
 		kgo.FetchMaxBytes(16<<20),
 		kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
 			var d net.Dialer
 			return d.DialContext(ctx, network, r.address)
 		}),
-	)
+	)...)
 	if err != nil {
 		return nil, fmt.Errorf("central: %w", err)
 	}
