@@ -8,7 +8,8 @@ import (
 	"cistern/segstore/table"
 )
 
-// openDownlink makes the way down from the centre. Without [downlink] it reads nothing, but still serves the orders on site.
+// openDownlink makes the way down from the centre. Without [downlink] it reads nothing, but still writes receipts
+// for the orders that other gateways have read.
 func (a *Agent) openDownlink() (err error) {
 	c := downlink.Config{
 		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, MayRead: a.outbox.MayReadOrders,

@@ -54,8 +54,8 @@ func (a *Agent) routes() []mqtt.Route {
 	}
 	// Subscribers also get orders, and messages from streams that only other gateways have a route to. Messages that arrive
 	// here match an earlier route.
-	if c := a.stream(metadata.OrdersStream); c.Partitions > 0 {
-		routes = append(routes, mqtt.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
+	if a.config.Downlink.Topic != "" {
+		routes = append(routes, mqtt.Route{Filter: "#", Stream: metadata.OrdersStream, Acks: metadata.AcksAll})
 	}
 	if a.site == nil {
 		return routes
