@@ -252,6 +252,34 @@ func TestOrderWaitsForTheTime(t *testing.T) {
 	p.expect("2", "3")
 }
 
+// TestWaitForTheTimeEnds: an order that has waited for its whole expiry has expired. The next one arrives.
+func TestWaitForTheTimeEnds(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t, 1)
+	c := newAgent(t, d.toml()+"[status]\nreport = '0s'").config
+	a, stop := runWithClock(t, c, synced())
+	newPress(t, a, "door", "door/set", 1).off()
+	d.send(newOrder("door/set", "1", "mqtt.expiry=2"), newOrder("door/set", "2"))
+	d.expect("2", "stored")
+	stop()
+	a, _ = runWithClock(t, c, new(atomic.Bool))
+	newPress(t, a, "door", "", 1).expect("2")
+}
+
+// TestRetainedOrderExpires: a device that subscribes later gets only the retained order that has not expired.
+func TestRetainedOrderExpires(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t, 1)
+	a, _ := runWithClock(t, newAgent(t, d.toml()).config, synced())
+	d.send(newOrder("door/set", "open", "mqtt.retain=1", "mqtt.expiry=1"), newOrder("lamp/set", "on", "mqtt.retain=1", "mqtt.expiry=3600"))
+	d.expect("open", "expired")
+	d.expect("on", "stored")
+	p := newPress(t, a, "late", "door/set", 1)
+	p.wait(p.Subscribe("lamp/set", 1, nil))
+	p.expect("on")
+	d.expect("on", "taken late")
+}
+
 // TestCentreHasTheTime: a gateway without a time service takes the time of the centre.
 func TestCentreHasTheTime(t *testing.T) {
 	t.Parallel()

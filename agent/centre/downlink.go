@@ -20,7 +20,7 @@ func (o *Outbox) OrderSource() (downlink.Source, error) {
 	switch sink := o.sink.(type) {
 	case *kafkasink.Sink:
 		c, err := o.kafkaConfig()
-		return &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: "cistern-orders-" + site, CreatesTopic: c.CreateTopics,
+		return &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: "cistern/orders:" + site, CreatesTopic: c.CreateTopics,
 			Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}, err
 	}
 	return nil, nil

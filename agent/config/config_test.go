@@ -271,6 +271,18 @@ func TestErrors(t *testing.T) {
 	})
 }
 
+func TestDownlinkErrors(t *testing.T) {
+	const centre = "[uplink.kafka]\nbrokers = ['kafka:9092']\n"
+	checkErrors(t, map[string]wrong{
+		"no centre":  {"[downlink]\ntopic = 'o'\nallow = ['#']", `f:2:1: downlink.topic: needs a centre`},
+		"no topic":   {centre + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the topic`},
+		"bad topic":  {centre + "[downlink]\ntopic = 'o/{site}'", `"o/default" is no name of a Kafka topic`},
+		"bad filter": {centre + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
+		"partitions": {centre + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
+		"route":      {"[[stream]]\nname = 'cistern-orders'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-orders'", `only [downlink] writes to this stream`},
+	})
+}
+
 func TestByteOrderMarkIsIgnored(t *testing.T) {
 	if _, err := Parse("cistern.toml", []byte("\ufeff[machine]\r\nhostname = \"press-7\"\r\n")); err != nil {
 		t.Error(err)

@@ -182,7 +182,7 @@ var (
 	OrdersRefused = define("ORDERS_REFUSED", Warn, "orders from the centre are refused",
 		"Correct the sender, or allow in [downlink]; the warning ends after an hour. To see the orders with the reasons: `cistern tail --stream cistern-orders --from beginning`.")
 	ReceiptsDropped = define("RECEIPTS_DROPPED", Warn, "receipts for orders were dropped",
-		"The site took no records for too long. Senders may be told that orders have expired which devices have taken. The warning ends with a restart.")
+		"The site took no records for too long, so senders may get no receipt for orders that devices have taken. The warning ends with a restart.")
 	SourceDown = define("SOURCE_DOWN", Warn, "nothing is read from an external MQTT broker",
 		"Check [[mqtt.source]] and the broker. It keeps messages for this gateway up to its own limits.")
 	SourceLoop = define("SOURCE_LOOP", Warn, "records may come back from an external MQTT broker",

@@ -256,6 +256,14 @@ func TestRightsBehindRouteByPayload(t *testing.T) {
 	}
 }
 
+// An order may have any topic, whatever the routes are.
+func TestRightsToOrders(t *testing.T) {
+	routes := []mqtt.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.OrdersStream}}
+	if mayReceiveRouted(allButSecret{}, routes, metadata.OrdersStream) {
+		t.Error("a user without the right to secret/# may read the orders")
+	}
+}
+
 // raw is a connection of a client that keeps to no rules.
 type raw struct {
 	t *testing.T

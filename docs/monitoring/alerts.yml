@@ -526,7 +526,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: receipts for orders were dropped"
-          description: "The site took no records for too long. Senders may be told that orders have expired which devices have taken. The warning ends with a restart. `cistern status` has the details."
+          description: "The site took no records for too long, so senders may get no receipt for orders that devices have taken. The warning ends with a restart. `cistern status` has the details."
       - alert: CisternSourceDown
         expr: cistern_warning{code="SOURCE_DOWN"} == 1
         for: 15m

@@ -105,6 +105,26 @@ func TestStandaloneStoresBatchesOnce(t *testing.T) {
 	})
 }
 
+// Two writers have the same end of the log. Only the batch of the first one is stored, also before its commit.
+func TestStandaloneChecksConditionalBatches(t *testing.T) {
+	g := newStandaloneGateway(t)
+	defer g.store.Close()
+	b := batch.NewBuilder(metadata.CodecNone)
+	_, appendErr := b.Append(&batch.Record{Value: []byte("order")})
+	one, err := b.AppendTo(nil, batch.Conditional)
+	await.NoError(t, errors.Join(appendErr, err))
+	for end := range int64(2) {
+		batch.Stamp(one, end, -1)
+		first := g.deliver(one)
+		if err := g.deliverOne(one).Err; !errors.Is(err, ErrOffsetOutOfRange) {
+			t.Errorf("the second batch for offset %d: got %v, want %v", end, err, ErrOffsetOutOfRange)
+		}
+		if a := <-first; a.Err != nil || a.BaseOffset != end {
+			t.Errorf("got offset %d and %v, want offset %d", a.BaseOffset, a.Err, end)
+		}
+	}
+}
+
 // After a client's last batch, others write more than is read after a start. The stored table of producers has the client.
 func TestStandaloneStoresProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
