@@ -5,8 +5,10 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/downlink/kafkasource"
+	"cistern/bridge/downlink/mqttsource"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/mqttsink"
 	"cistern/gossip/metadata"
 )
 
@@ -22,6 +24,8 @@ func (o *Outbox) OrderSource() (downlink.Source, error) {
 		c, err := o.kafkaConfig()
 		return &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: "cistern-orders-" + site, CreatesTopic: c.CreateTopics,
 			Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}, err
+	case *mqttsink.Sink:
+		return &mqttsource.Source{Sink: sink, Site: site, Topic: topic}, nil
 	}
 	return nil, nil
 }

@@ -93,6 +93,7 @@ func (o *Outbox) newMQTTSink() (drain.Sink, error) {
 		return nil, err
 	}
 	c.Password, c.TLS = login.Password, login.TLS
+	o.meter.network.OmitsProbes = o.config.Downlink.Topic != "" // that saves more than the connection for orders costs
 	return mqttsink.New(c)
 }
 

@@ -72,27 +72,32 @@ func TestRelativePathsOfUplinks(t *testing.T) {
 
 func TestUplinkErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
-		"moved":            {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown key (it belongs in [uplink])`},
-		"tiny rate":        {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed are 0, 128B to 1TiB`},
-		"schedule word":    {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
-		"empty span":       {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
-		"schedule kind":    {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
-		"unknown lane":     {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown key (did you mean "normal"?)`},
-		"two ways":         {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
-		"the other one":    {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
-		"mqtt url":         {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
-		"mqtt secret":      {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
-		"mqtt prefix":      {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
-		"mqtt space":       {"[uplink.mqtt]\nspace = '+'", `f:2:1: uplink.mqtt.space: is "+"`},
-		"mqtt user":        {"[uplink.mqtt]\npassword_file = 'p'", `needs a user as well`},
-		"mqtt password":    {"[uplink.mqtt]\npassword = 'p'", `name that with password_file`},
-		"transaction":      {"[uplink.kafka]\nmode = 'transaction'", `f:2:1: uplink.kafka.mode: "transaction" was removed (write mode = "sequence"`},
-		"proxy kind":       {"[uplink.proxy]\nurl = 'ftp://h'", `must look like "http://host:3128" or "socks5://host:1080"`},
-		"proxy password":   {"[uplink.proxy]\nurl = 'http://u:p@h'", `secrets don't belong in the configuration`},
-		"no token":         {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'", `either token_file or token_url`},
-		"token with PLAIN": {"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\ntoken_file = 't'", `need mechanism = "OAUTHBEARER"`},
-		"extension":        {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\ntoken_file = 't'\nextensions = ['a']", `must look like "logicalCluster=`},
-		"nats":             {"[uplink.nats]\nurls = ['nats://h']", `uplink.nats: was removed (a nats-server takes records over MQTT: write [uplink.mqtt]`},
+		"moved":             {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown key (it belongs in [uplink])`},
+		"tiny rate":         {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed are 0, 128B to 1TiB`},
+		"schedule word":     {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
+		"empty span":        {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
+		"schedule kind":     {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
+		"unknown lane":      {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown key (did you mean "normal"?)`},
+		"two ways":          {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
+		"the other one":     {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
+		"mqtt url":          {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
+		"mqtt secret":       {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
+		"mqtt prefix":       {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
+		"orders, no prefix": {orders("", "orders/{site}"), `records go to the topics "#": a device could publish orders`},
+		"orders in prefix":  {orders("p7/", "p7/orders"), `a device could publish orders`},
+		"prefix in orders":  {orders("orders/p9/up/", "orders/{site}"), `a device could publish orders`},
+		"prefix of a level": {orders("o", "orders/{site}"), `a device could publish orders`},
+		"orders end with /": {orders("p7/", "orders/"), `or end with /`},
+		"mqtt space":        {"[uplink.mqtt]\nspace = '+'", `f:2:1: uplink.mqtt.space: is "+"`},
+		"mqtt user":         {"[uplink.mqtt]\npassword_file = 'p'", `needs a user as well`},
+		"mqtt password":     {"[uplink.mqtt]\npassword = 'p'", `name that with password_file`},
+		"transaction":       {"[uplink.kafka]\nmode = 'transaction'", `f:2:1: uplink.kafka.mode: "transaction" was removed (write mode = "sequence"`},
+		"proxy kind":        {"[uplink.proxy]\nurl = 'ftp://h'", `must look like "http://host:3128" or "socks5://host:1080"`},
+		"proxy password":    {"[uplink.proxy]\nurl = 'http://u:p@h'", `secrets don't belong in the configuration`},
+		"no token":          {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'", `either token_file or token_url`},
+		"token with PLAIN":  {"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\ntoken_file = 't'", `need mechanism = "OAUTHBEARER"`},
+		"extension":         {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\ntoken_file = 't'\nextensions = ['a']", `must look like "logicalCluster=`},
+		"nats":              {"[uplink.nats]\nurls = ['nats://h']", `uplink.nats: was removed (a nats-server takes records over MQTT: write [uplink.mqtt]`},
 	})
 }
 
@@ -121,4 +126,8 @@ func TestLoadKafka(t *testing.T) {
 	if _, err := LoadKafka(filepath.Join(dir, "none")); !errors.Is(err, ErrNoFile) {
 		t.Errorf("without the file: got %v", err)
 	}
+}
+
+func orders(prefix, topic string) string {
+	return "[uplink.mqtt]\nurl = 'mqtt://h'\nprefix = '" + prefix + "'\n[downlink]\ntopic = '" + topic + "'"
 }

@@ -293,7 +293,7 @@ func (d *document) validateDownlink(c *Config) {
 		err := metadata.ValidateStreamName(topic)
 		d.require(err == nil, "downlink.topic", example, "%q is no name of a Kafka topic: %s", topic, err)
 	case CentreMQTT:
-		d.require(packet.ValidTopic(topic) && topic[0] != '$', "downlink.topic", example, "is %q; a topic must not contain + or #, and not begin with $", topic)
+		d.validateOrdersAtBroker(c)
 	}
 	for _, name := range []string{metadata.OrdersStream, metadata.ReceiptsStream} {
 		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
@@ -304,6 +304,26 @@ func (d *document) validateDownlink(c *Config) {
 		d.require(s.Partitions == 1, fmt.Sprintf("stream[%d].partitions", i), "", "is %d; the streams of [downlink] have one partition", s.Partitions)
 		s.SiteOnly, s.Acks = name == metadata.OrdersStream, metadata.AcksAll
 	}
+}
+
+// validateOrdersAtBroker checks that the drain can't publish among the orders of any site. Devices choose the topics behind its prefix.
+func (d *document) validateOrdersAtBroker(c *Config) {
+	const example = `for example topic = "orders/{site}" in [downlink], and prefix = "plant-7/" in [uplink.mqtt]`
+	topic, m := c.Downlink.TopicOf(c.Gateway.Site), &c.Uplink.MQTT
+	if !packet.ValidTopic(topic) || topic[0] == '$' || strings.HasSuffix(topic, "/") {
+		d.fail("downlink.topic", example, "is %q; the topic must not contain + or #, begin with $, or end with /", topic)
+		return
+	}
+	levels := strings.Split(c.Downlink.Topic, "/")
+	for i, level := range levels {
+		if strings.Contains(level, "{site}") {
+			levels[i] = "+"
+		}
+	}
+	prefix := strings.ReplaceAll(m.Prefix, " ", cmp.Or(m.Space, " "))
+	drained := prefix[:strings.LastIndex(prefix, "/")+1] + "#"
+	d.require(!packet.Overlap(drained, strings.Join(levels, "/")+"/#"), "downlink.topic", example,
+		"is %q, and the site's records go to the topics %q: a device could publish orders", c.Downlink.Topic, drained)
 }
 
 func (d *document) validateProxy(p *Proxy) {

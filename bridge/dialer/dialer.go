@@ -30,6 +30,8 @@ const (
 // Dialer opens connections. The zero value connects directly. Its methods may be called from any goroutine.
 type Dialer struct {
 	Proxy *Proxy // nil for none
+	// OmitsProbes turns TCP's keep-alive probes off, for a protocol that has its own. They take 25 kB an hour for each connection.
+	OmitsProbes bool
 
 	mu         sync.Mutex
 	stalledAt  time.Time // the end of the first stalled connection within stallsWithin
@@ -46,6 +48,9 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 
 func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
 	dialer := net.Dialer{Control: port.LimitSegments}
+	if d.OmitsProbes {
+		dialer.KeepAlive = -1
+	}
 	if d.LosesLarge() {
 		dialer.Control = port.SmallSegments
 	}

@@ -19,6 +19,7 @@ type negotiated struct {
 	messages int           // number of messages that may be unanswered
 	retains  bool          // the broker supports retained messages
 	ping     time.Duration // time without a packet of the broker until PINGREQ
+	resumes  bool          // the broker had a session for the client id
 }
 
 // errNoV5 reports that the broker has refused MQTT 5.
@@ -81,9 +82,14 @@ func (s *Sink) connectWith(ctx context.Context, v packet.Version) (*conn, error)
 }
 
 func (s *Sink) connectPacket(v packet.Version, password string) *packet.Connect {
-	p := &packet.Connect{Version: v, CleanStart: true, KeepAlive: uint16(KeepAlive / time.Second), ClientID: []byte(s.cfg.ClientID),
+	p := &packet.Connect{Version: v, CleanStart: !s.keepsSession, KeepAlive: uint16(KeepAlive / time.Second), ClientID: []byte(s.cfg.ClientID),
 		HasUserName: s.cfg.User != "", UserName: []byte(s.cfg.User), HasPassword: password != "", Password: []byte(password)}
-	if v == packet.V5 {
+	switch {
+	case v != packet.V5:
+	case s.keepsSession: // without a largest size: the broker would drop larger messages, and nobody would know
+		p.Properties.SetNumber(packet.SessionExpiryInterval, math.MaxUint32) // never, as in MQTT 3.1.1
+		p.Properties.SetNumber(packet.ReceiveMaximum, receiveMax)
+	default:
 		p.Properties.SetNumber(packet.MaximumPacketSize, inBytesMax)
 	}
 	return p
@@ -118,6 +124,7 @@ func (c *conn) readConnack() error {
 	if p.Reason != packet.Success {
 		return newRefusal(h.Type, p.Reason, &p.Properties)
 	}
+	c.resumes = p.SessionPresent
 	return c.negotiate(&p.Properties)
 }
 

@@ -7,7 +7,8 @@
 // device has published. If that is not a valid topic, the record goes to prefix + stream + "/" + partition:
 // if the key is missing or empty, contains +, # or a control character, is too long, has too many levels, or
 // begins with $ without a prefix. Keys that begin with cistern.status/ don't become topics, either: these have
-// the reports of gateways, see [Sink.Post]. The payload is the value. No message is retained.
+// the reports of gateways, see [Sink.Post]. Only receipts of orders get topics that contain cistern-receipts/. The
+// payload is the value. No message is retained.
 //
 // In MQTT 5 the user properties have the rest of the record: its headers, cistern.time (ms since 1970),
 // cistern.id (see [message.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
@@ -53,4 +54,6 @@
 //
 // All flows share one connection ([conn]). Each flow has a [queue] and a [publisher], which publishes its records in order
 // and waits for the answers. At most Window messages and [WindowBytesMax] bytes are unacknowledged.
+//
+// Reports have a second connection. Orders from the centre have a third one: see [Link].
 package mqttsink

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/packet"
@@ -29,12 +28,7 @@ type posts struct {
 	reading sync.WaitGroup  // goroutines of the connections
 }
 
-func newPosts(s *Sink) *posts {
-	own := &Sink{cfg: s.cfg, broker: s.broker, timing: s.timing}
-	own.cfg.ClientID += postsClient
-	own.uplink.Init(time.Now, s.cfg.Logger, drain.Uplink{})
-	return &posts{sink: own}
-}
+func newPosts(s *Sink) *posts { return &posts{sink: s.withClientID(s.cfg.ClientID + postsClient)} }
 
 func (p *posts) start(ctx context.Context) {
 	p.mu.Lock()

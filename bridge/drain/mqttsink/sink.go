@@ -63,6 +63,7 @@ type Sink struct {
 
 	cfg          Config
 	broker       pahoconn.Config // the settings at the start
+	keepsSession bool            // see Resume
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
 	unsubscribed unsubscribed

@@ -18,7 +18,9 @@ func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
 		if s.cfg.Space != "" {
 			topic = strings.ReplaceAll(topic, " ", s.cfg.Space)
 		}
-		if isTopic(topic) {
+		// The sender of an order trusts these topics. The key may also contain the prefix of another site.
+		isForged := strings.Contains(topic, metadata.ReceiptsStream+"/") && metadata.Origin(p.Stream) != metadata.ReceiptsStream
+		if isTopic(topic) && !isForged {
 			return topic
 		}
 	}

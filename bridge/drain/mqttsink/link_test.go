@@ -1,0 +1,34 @@
+package mqttsink
+
+import (
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A link sends one PINGREQ in each interval. A slow message is as good as PINGRESP. Silence ends the link.
+func TestLinkPings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		pings := make(chan []byte)
+		go func() {
+			b, _ := io.ReadAll(theirs)
+			pings <- b
+		}()
+		go func() {
+			for range 10 {
+				time.Sleep(19 * time.Second)
+				theirs.Write([]byte{0})
+			}
+		}()
+		began := time.Now()
+		b, err := io.ReadAll(&pingingReader{net: ours, interval: PingInterval, timeout: AnswerTimeout, due: began.Add(PingInterval)})
+		ours.Close()
+		if took, sent := time.Since(began), len(<-pings)/2; len(b) != 10 || !errors.Is(err, errSilent) || took != 4*PingInterval+AnswerTimeout || sent != 4 {
+			t.Errorf("got %d bytes, and %v after %v and %d PINGREQs", len(b), err, took, sent)
+		}
+	})
+}
