@@ -38,7 +38,8 @@ ends the command. If there are several, name the one that counts with --device.
 The centre is found as by "cistern fleet". The file in --config may also have
 the site in [gateway], and [downlink] as the gateways have it. At Kafka the
 topic is otherwise cistern.orders.SITE. You need the rights to write this topic
-and to read cistern-receipts.
+and to read cistern-receipts. An MQTT centre needs MQTT 5, and a file with
+[uplink.mqtt] and [downlink].
 
 Exit status: 0 taken by a device, or with --wait 0 by the centre; 5 expired or
 refused; 6 no result yet, so the order may still arrive. After any other status

@@ -7,6 +7,8 @@
 //     other once, when the topic gets more partitions.
 //   - The desk creates no topic. A site creates its own, so a missing one usually means a misspelt site.
 //   - Receipts are found by reading those of all sites, from the moment before the order is sent. That needs no consumer group.
+//   - An MQTT broker has to support MQTT 5, since an order has its id in a user property.
+//   - At an MQTT broker the expiry counts by the desk's clock. The broker would delete an expired message without a receipt.
 package desk
 
 import (
@@ -41,8 +43,8 @@ var ErrUnclear = errors.New("the centre may have the order, but has not confirme
 
 // Open returns the centre of c.Uplink, for the site c.Gateway.Site. It does not connect yet.
 func Open(c *config.Config) (Centre, error) {
-	if c.Uplink.Centre() != config.CentreKafka {
-		return nil, errors.New("orders need [uplink.kafka] in the configuration")
+	if c.Uplink.Centre() == config.CentreMQTT {
+		return openMQTT(c)
 	}
 	return openKafka(c)
 }

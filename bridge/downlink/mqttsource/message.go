@@ -73,6 +73,9 @@ func (m *publish) addReserved(o *downlink.Order) {
 		switch name := string(key); name {
 		case message.HeaderReceipt, message.HeaderDevice, message.HeaderSite, message.HeaderExpiry:
 			o.Headers = append(o.Headers, batch.RecordHeader{Key: name, Value: value})
+		case message.HeaderQoS, message.HeaderRetain: // in place of the flag: a broker keeps no message with QoS 0
+			o.Headers = slices.DeleteFunc(o.Headers, func(h batch.RecordHeader) bool { return h.Key == name })
+			o.Headers = append(o.Headers, batch.RecordHeader{Key: name, Value: value})
 		case message.HeaderTime:
 			o.Origin.Time, _ = strconv.ParseInt(string(value), 10, 64) // order checks it, if it is needed
 		case message.HeaderID:

@@ -49,12 +49,13 @@ func TestHeaders(t *testing.T) {
 	}
 }
 
-// The sender's own expiry counts from its time, not from the arrival.
-func TestOwnExpiry(t *testing.T) {
-	p := newMessage("mqtt.expiry=60", "cistern.time=5000")
+// User properties replace flags and properties. Such an expiry counts from the sender's time, not from the arrival.
+func TestUserPropertiesWin(t *testing.T) {
+	p := newMessage("mqtt.expiry=60", "cistern.time=5000", "mqtt.qos=0")
+	p.QoS = 2
 	p.Properties.SetNumber(packet.MessageExpiryInterval, 3600)
 	o, _ := orderOf(t, p)
-	if got := fmt.Sprintf("%s", o.Headers); got != "[{mqtt.expiry 60}]" || o.Origin.Time != 5000 || !o.Received.IsZero() || o.Refusal != nil {
+	if got := fmt.Sprintf("%s", o.Headers); got != "[{mqtt.expiry 60} {mqtt.qos 0}]" || o.Origin.Time != 5000 || !o.Received.IsZero() || o.Refusal != nil {
 		t.Errorf("got %+v", o)
 	}
 }

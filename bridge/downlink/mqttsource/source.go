@@ -56,6 +56,7 @@ func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
 		return err
 	}
 	defer link.Close()
+	defer context.AfterFunc(ctx, link.Close)()
 	link.SetSizeMax(metadata.BatchBytesMax)
 	c := &session{Source: s, link: link, in: in}
 	for err = c.begin(ctx); err == nil; {

@@ -82,12 +82,12 @@ func (s *Sink) connectWith(ctx context.Context, v packet.Version) (*conn, error)
 }
 
 func (s *Sink) connectPacket(v packet.Version, password string) *packet.Connect {
-	p := &packet.Connect{Version: v, CleanStart: !s.keepsSession, KeepAlive: uint16(KeepAlive / time.Second), ClientID: []byte(s.cfg.ClientID),
+	p := &packet.Connect{Version: v, CleanStart: s.sessionSeconds == 0, KeepAlive: uint16(KeepAlive / time.Second), ClientID: []byte(s.cfg.ClientID),
 		HasUserName: s.cfg.User != "", UserName: []byte(s.cfg.User), HasPassword: password != "", Password: []byte(password)}
 	switch {
 	case v != packet.V5:
-	case s.keepsSession: // without a largest size: the broker would drop larger messages, and nobody would know
-		p.Properties.SetNumber(packet.SessionExpiryInterval, math.MaxUint32) // never, as in MQTT 3.1.1
+	case s.sessionSeconds > 0: // without a largest size: the broker would drop larger messages, and nobody would know
+		p.Properties.SetNumber(packet.SessionExpiryInterval, s.sessionSeconds)
 		p.Properties.SetNumber(packet.ReceiveMaximum, receiveMax)
 	default:
 		p.Properties.SetNumber(packet.MaximumPacketSize, inBytesMax)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"os"
 	"time"
@@ -26,22 +27,34 @@ type Link struct {
 	Resumes bool // the broker had a session for the client id
 
 	net      net.Conn
-	stop     func() bool // ends the wait for the context
 	clientID string
 }
 
-// Resume waits until the uplink is up. Then it connects with a session that the broker keeps for ever. The link is closed when
-// ctx ends.
+// Resume waits until the uplink is up. Then it connects with a session that the broker keeps for ever.
 func (s *Sink) Resume(ctx context.Context, clientID string) (*Link, error) {
 	// The drain knows the broker's version. Attempts with this client id would hide that a session was lost.
 	up, err := s.uplink.Await(ctx)
 	if err != nil {
 		return nil, err
 	}
+	return s.openLink(ctx, clientID, up.version, math.MaxUint32)
+}
+
+// ResumeV5 connects with MQTT 5, and a session that outlasts the connection by expiry. It does not need Run.
+func (s *Sink) ResumeV5(ctx context.Context, clientID string, expiry time.Duration) (*Link, error) {
+	return s.openLink(ctx, clientID, packet.V5, uint32(expiry/time.Second))
+}
+
+func (s *Sink) openLink(ctx context.Context, clientID string, v packet.Version, sessionSeconds uint32) (*Link, error) {
 	own := s.withClientID(clientID)
-	own.keepsSession, own.cfg.QoS = true, 2
-	c, err := own.connectWith(ctx, up.version)
-	return own.newLink(ctx, c, err)
+	own.sessionSeconds, own.cfg.QoS = sessionSeconds, 2
+	c, err := own.connectWith(ctx, v)
+	if err != nil {
+		return nil, fmt.Errorf("connecting to %s as client %q: %w", s.broker.Address, clientID, err)
+	}
+	in := &pingingReader{net: c.net, interval: c.ping, timeout: s.timing.answer, due: time.Now().Add(c.ping)}
+	return &Link{Reader: packet.NewReader(io.MultiReader(c.in.Rest(), in), inBytesMax, nil), Version: v, QoS: c.qos, Resumes: c.resumes,
+		net: c.net, clientID: clientID}, nil
 }
 
 // withClientID returns a sink with the settings of s, for another connection. It is not run.
@@ -50,16 +63,6 @@ func (s *Sink) withClientID(id string) *Sink {
 	own.cfg.ClientID = id
 	own.uplink.Init(time.Now, s.cfg.Logger, drain.Uplink{})
 	return own
-}
-
-// newLink returns the link for the result of a dial.
-func (s *Sink) newLink(ctx context.Context, c *conn, err error) (*Link, error) {
-	if err != nil {
-		return nil, fmt.Errorf("connecting to %s as client %q: %w", s.broker.Address, s.cfg.ClientID, err)
-	}
-	in := &pingingReader{net: c.net, interval: c.ping, timeout: s.timing.answer, due: time.Now().Add(c.ping)}
-	return &Link{Reader: packet.NewReader(io.MultiReader(c.in.Rest(), in), inBytesMax, nil), Version: c.version, QoS: c.qos, Resumes: c.resumes,
-		net: c.net, stop: context.AfterFunc(ctx, func() { c.net.Close() }), clientID: s.cfg.ClientID}, nil
 }
 
 // Next is packet.Reader.Next. A DISCONNECT becomes an error with its reason.
@@ -83,11 +86,8 @@ func (l *Link) Send(packets []byte) error {
 	return err
 }
 
-// Close closes the connection.
-func (l *Link) Close() {
-	l.stop()
-	l.net.Close()
-}
+// Close closes the connection. Any goroutine may call it, to end Next or Send.
+func (l *Link) Close() { l.net.Close() }
 
 // pingingReader reads a connection, and sends PINGREQ after each interval. Any byte counts as an answer, since PINGRESP may wait
 // behind a large message for minutes.

@@ -61,16 +61,16 @@ type Config struct {
 type Sink struct {
 	Backoff retry.Backoff // between connections
 
-	cfg          Config
-	broker       pahoconn.Config // the settings at the start
-	keepsSession bool            // see Resume
-	uplink       drain.UplinkState[*conn]
-	suspects     suspects
-	unsubscribed unsubscribed
-	posts        *posts
-	places       places
-	queues       sync.WaitGroup                                         // their goroutines
-	timing       struct{ connect, answer, ping, suspect time.Duration } // tests set other values
+	cfg            Config
+	broker         pahoconn.Config // the settings at the start
+	sessionSeconds uint32          // of a Link: the session expiry interval; 0: a clean session
+	uplink         drain.UplinkState[*conn]
+	suspects       suspects
+	unsubscribed   unsubscribed
+	posts          *posts
+	places         places
+	queues         sync.WaitGroup                                         // their goroutines
+	timing         struct{ connect, answer, ping, suspect time.Duration } // tests set other values
 }
 
 // New returns a sink. It connects when Run is called.
