@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/desk"
 	"cistern/bridge/downlink"
+	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/await"
 )
 
@@ -114,4 +115,29 @@ func TestReceiptLine(t *testing.T) {
 	if got := describeReceipt(&taken, at); got != "taken by press-7 14:02:12" {
 		t.Errorf("today: got %q", got)
 	}
+}
+
+func TestSendToBroker(t *testing.T) {
+	t.Parallel()
+	s, broker := newScript(t), mosquittotest.Start(t, "")
+	file := filepath.Join(s.dir, "cistern.toml")
+	text := fmt.Sprintf("[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n[uplink]\nenvelope = true\n"+
+		"[uplink.mqtt]\nurl = 'mqtt://%s'\nprefix = 'plant-7/'\n[downlink]\ntopic = 'orders/{site}'\nallow = ['+/set']\n", broker.Address)
+	await.NoError(t, os.WriteFile(file, []byte(text), 0o644))
+	await.NoError(t, s.start(nil))
+	await.True(t, func() bool {
+		return s.cistern(succeeds, []string{"status", "--json"}) == nil && strings.Contains(s.stdout, `"reading": true`)
+	}, "the gateway to read orders")
+	address := regexp.MustCompile(`"address": "(127[^"]+)"`).FindStringSubmatch(s.stdout)[1]
+	press := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address).SetClientID("press-7").SetAutoReconnect(false))
+	await.Value(t, press.Connect().Done(), "the connection")
+	defer press.Disconnect(0)
+	await.Value(t, press.Subscribe("press-7/set", 1, func(paho.Client, paho.Message) {}).Done(), "the subscription")
+
+	other := filepath.Join(t.TempDir(), "plant-9.toml")
+	await.NoError(t, os.WriteFile(other, []byte(strings.ReplaceAll(text, "plant-7", "plant-9")), 0o644))
+	expectRun(t, "", 0, `(?m)^taken by press-7 `, "send", "--config", file, "press-7/set", "1")
+	expectRun(t, "", 0, `(?m)^sent with QoS 0 to press-7 `, "send", "--config", other, "--site", "plant-7", "press-7/set", "2", "--qos", "0")
+	expectRun(t, "", exitRefused, `the order is refused: its topic matches no filter`, "send", "--config", file, "door/open", "")
+	expectRun(t, "", exitFailed, `no site has subscribed to "orders/plant-9/#" at the broker\nhint: check --site`, "send", "--config", other, "a/set", "")
 }

@@ -24,6 +24,8 @@
 //   - A message that is too large crosses the uplink, and is refused then. With a limit in CONNECT the broker would drop it silently.
 //   - A record that any site has drained is refused, since a device chose its topic. MQTT 3.1.1 has no mark for it: there only the
 //     prefix of each site and the broker's access list keep records away from orders.
-//   - Without cistern.receipt one case stays open. A broker gives an order the packet id of an equal earlier one, and its first
+//   - An order without cistern.receipt arrives again after a backup, if the broker does not keep packet ids with its queue, or
+//     the queue begins with id 1. Mosquitto keeps them.
+//   - Without cistern.receipt another case stays open. A broker gives an order the packet id of an equal earlier one, and its first
 //     send is lost in a cut. Then it counts as a repeat. Mosquitto uses an id again only after 65,535 others, or after a backup.
 package mqttsource
