@@ -29,12 +29,21 @@ func expectRun(t *testing.T, stdin string, exit int, output string, args ...stri
 	}
 }
 
-// startWithDownlink runs the gateway of a site plant-7 with a centre. more is added to its configuration.
+// Sections with a new centre of each kind.
+func kafkaCentre(t *testing.T) string {
+	return fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", startCentre(t))
+}
+
+func mqttCentre(t *testing.T) string {
+	return fmt.Sprintf("[uplink.mqtt]\nurl = 'mqtt://%s'\nprefix = 'plant-7/'\n", mosquittotest.Start(t, "").Address)
+}
+
+// startWithDownlink runs the gateway of a site plant-7. more is added to its configuration, and has the centre.
 func startWithDownlink(t *testing.T, s *script, more string) (file string) {
 	t.Helper()
 	file = filepath.Join(s.dir, "cistern.toml")
-	text := fmt.Sprintf("[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\nreport = '1s'\n[uplink]\nenvelope = true\n"+
-		"[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n", startCentre(t))
+	text := "[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\nreport = '1s'\n[uplink]\nenvelope = true\n" +
+		"[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n"
 	await.NoError(t, os.WriteFile(file, []byte(text+more), 0o644))
 	await.NoError(t, s.start(nil))
 	await.True(t, func() bool {
@@ -46,7 +55,7 @@ func startWithDownlink(t *testing.T, s *script, more string) (file string) {
 func TestSend(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
-	file := startWithDownlink(t, s, "")
+	file := startWithDownlink(t, s, kafkaCentre(t))
 	send := func(exit int, output string, args ...string) {
 		t.Helper()
 		expectRun(t, "from stdin", exit, output, append([]string{"send", "--config", file}, args...)...)
@@ -120,25 +129,20 @@ func TestReceiptLine(t *testing.T) {
 
 func TestSendToBroker(t *testing.T) {
 	t.Parallel()
-	s, broker := newScript(t), mosquittotest.Start(t, "")
-	file := filepath.Join(s.dir, "cistern.toml")
-	text := fmt.Sprintf("[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n[uplink]\nenvelope = true\n"+
-		"[uplink.mqtt]\nurl = 'mqtt://%s'\nprefix = 'plant-7/'\n[downlink]\ntopic = 'orders/{site}'\nallow = ['+/set']\n", broker.Address)
-	await.NoError(t, os.WriteFile(file, []byte(text), 0o644))
-	await.NoError(t, s.start(nil))
-	await.True(t, func() bool {
-		return s.cistern(succeeds, []string{"status", "--json"}) == nil && strings.Contains(s.stdout, `"reading": true`)
-	}, "the gateway to read orders")
+	s := newScript(t)
+	file := startWithDownlink(t, s, mqttCentre(t))
 	address := regexp.MustCompile(`"address": "(127[^"]+)"`).FindStringSubmatch(s.stdout)[1]
 	press := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address).SetClientID("press-7").SetAutoReconnect(false))
 	await.Value(t, press.Connect().Done(), "the connection")
 	defer press.Disconnect(0)
 	await.Value(t, press.Subscribe("press-7/set", 1, func(paho.Client, paho.Message) {}).Done(), "the subscription")
 
+	text, err := os.ReadFile(file)
+	await.NoError(t, err)
 	other := filepath.Join(t.TempDir(), "plant-9.toml")
-	await.NoError(t, os.WriteFile(other, []byte(strings.ReplaceAll(text, "plant-7", "plant-9")), 0o644))
+	await.NoError(t, os.WriteFile(other, []byte(strings.ReplaceAll(string(text), "plant-7", "plant-9")), 0o644))
 	expectRun(t, "", 0, `(?m)^taken by press-7 `, "send", "--config", file, "press-7/set", "1")
 	expectRun(t, "", 0, `(?m)^sent with QoS 0 to press-7 `, "send", "--config", other, "--site", "plant-7", "press-7/set", "2", "--qos", "0")
 	expectRun(t, "", exitRefused, `the order is refused: its topic matches no filter`, "send", "--config", file, "door/open", "")
-	expectRun(t, "", exitFailed, `no site has subscribed to "orders/plant-9/#" at the broker\nhint: check --site`, "send", "--config", other, "a/set", "")
+	expectRun(t, "", exitFailed, `no site has subscribed to "cistern.orders.plant-9/#" at the broker\nhint: check --site`, "send", "--config", other, "a/set", "")
 }

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/settings"
 	"cistern/bridge/downlink"
 	"cistern/gossip/human"
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/gossip/sitekey"
 )
@@ -73,15 +74,21 @@ func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *setting
 	}
 	newProgress(c).printLine("revision %d is at the centre", o.Revision)
 	if t.desk.wait <= 0 {
-		return printf(c, "%s\n", whereResultIs(o.Site))
+		return printf(c, "%s\n", whereResultIs(&cfg))
 	}
-	return t.awaitAnswer(c, centre, o.Site)
+	return t.awaitAnswer(c, centre, &cfg)
 }
 
-func whereResultIs(site string) string { return "`cistern fleet --site " + site + "` shows the result" }
+func whereResultIs(cfg *config.Config) string {
+	if cfg.Uplink.Centre() == config.CentreMQTT { // `cistern fleet` reads only Kafka
+		return "the site's reports have the result: its topics with " + metadata.StatusStream + " at the broker"
+	}
+	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
+}
 
 // awaitAnswer prints the site's answer to the order.
-func (t *throughCentre) awaitAnswer(c *cobra.Command, centre desk.Centre, site string) error {
+func (t *throughCentre) awaitAnswer(c *cobra.Command, centre desk.Centre, cfg *config.Config) error {
+	site := cfg.Gateway.Site
 	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
 	defer cancel()
 	r, err := centre.Receipt(ctx)
@@ -89,18 +96,18 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre desk.Centre, site s
 		if errors.Is(err, ctx.Err()) {
 			err = fmt.Errorf("%s has not answered yet", site)
 		}
-		return &exitError{err, "the site fetches the change and tries it by itself; " + whereResultIs(site), exitWaiting}
+		return &exitError{err, "the site fetches the change and tries it by itself; " + whereResultIs(cfg), exitWaiting}
 	}
 	if err := failureOf(&r); err != nil {
 		return err
 	}
 	var outcome settings.Outcome
 	if err := json.Unmarshal(r.Answer, &outcome); err != nil {
-		return &exitError{errors.New("the site's answer can't be read"), whereResultIs(site), exitWaiting}
+		return &exitError{errors.New("the site's answer can't be read"), whereResultIs(cfg), exitWaiting}
 	}
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
 	case settings.OnTrial:
-		return printf(c, "%s\n%s\n", line, whereResultIs(site))
+		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
 	case settings.Kept: // a restart has delayed the answer
 		return printf(c, "%s\n", line)
 	default:

@@ -21,13 +21,13 @@ type remoteSite struct {
 	file string
 }
 
-func startRemoteSite(t *testing.T) *remoteSite {
+func startRemoteSite(t *testing.T, centre string) *remoteSite {
 	s := newScript(t)
 	key, err := operator.Generate("anna")
 	await.NoError(t, err)
 	await.NoError(t, key.Save(filepath.Join(s.dir, "operator.key")))
 	await.NoError(t, sitekey.Key{1}.Save(filepath.Join(s.dir, "site.key")))
-	return &remoteSite{s, startWithDownlink(t, s, fmt.Sprintf("[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:%d'\nlisten = %q\nbootstrap_expect = 1\noperators = [%q]\n",
+	return &remoteSite{s, startWithDownlink(t, s, centre+fmt.Sprintf("[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:%d'\nlisten = %q\nbootstrap_expect = 1\noperators = [%q]\n",
 		porttest.Number(t), porttest.Reserve(t), key.Public()))}
 }
 
@@ -50,7 +50,7 @@ func (s *remoteSite) awaitReport(outcome string) {
 // Two changes wait at the centre while the site is off. Nobody confirms them.
 func TestSettingsThroughCentreAreKept(t *testing.T) {
 	t.Parallel()
-	s := startRemoteSite(t)
+	s := startRemoteSite(t, kafkaCentre(t))
 	await.NoError(t, s.end(os.Interrupt))
 	rules := filepath.Join(t.TempDir(), "rules")
 	await.NoError(t, os.WriteFile(rules, []byte("topic readwrite a/#\n"), 0o600))
@@ -72,8 +72,18 @@ func TestSettingsThroughCentreAreKept(t *testing.T) {
 
 func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
 	t.Parallel()
-	s := startRemoteSite(t)
+	s := startRemoteSite(t, kafkaCentre(t))
 	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--within", "5s", "--wait", "0")
 	s.awaitReport("taken back: .*after 5s (no gateway read orders at the centre|.* did not run it)") // the latter on a busy machine
 	expectRun(t, "", exitRefused, "refused by plant-7", "send", "door/open", "", "--config", s.file)
+}
+
+func TestSettingsThroughBroker(t *testing.T) {
+	t.Parallel()
+	s := startRemoteSite(t, mqttCentre(t))
+	s.set(exitRefused, `the order is refused: downlink.topic can't be changed through the centre`, "downlink.topic=other")
+	s.set(exitOK, `plant-7: .*revision \d+`, "log.level=debug")
+	await.True(t, func() bool {
+		return s.cistern(succeeds, []string{"config", "show"}) == nil && strings.Contains(s.stdout, "level = 'debug'")
+	}, "the change to be confirmed")
 }

@@ -314,14 +314,15 @@ func (d *document) validateOrdersAtBroker(c *Config) {
 		d.fail("downlink.topic", example, "is %q; the topic must not contain + or #, begin with $, or end with /", topic)
 		return
 	}
-	levels := strings.Split(c.Downlink.Topic, "/")
-	for i, level := range levels {
-		if strings.Contains(level, "{site}") {
-			levels[i] = "+"
-		}
-	}
 	prefix := strings.ReplaceAll(m.Prefix, " ", cmp.Or(m.Space, " "))
 	drained := prefix[:strings.LastIndex(prefix, "/")+1] + "#"
+	levels, ofRecords := strings.Split(c.Downlink.Topic, "/"), strings.Split(drained, "/")
+	for i := range min(len(levels), len(ofRecords)) {
+		parts := strings.Split(levels[i], "{site}")
+		if len(parts) > 1 && strings.HasPrefix(ofRecords[i], parts[0]) && strings.HasSuffix(ofRecords[i], parts[len(parts)-1]) {
+			levels[i] = "+" // some site may have that name
+		}
+	}
 	d.require(!packet.Overlap(drained, strings.Join(levels, "/")+"/#"), "downlink.topic", example,
 		"is %q, and the site's records go to the topics %q: a device could publish orders", c.Downlink.Topic, drained)
 }
