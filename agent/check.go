@@ -49,7 +49,7 @@ func Check(c config.Config) (warnings []string, err error) {
 	if warning := report.ZoneWarning(&c.Uplink); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	warnings = slices.Concat(warnings, exposedFiles(&c), c.Ignored())
+	warnings = slices.Concat(warnings, site.FloatingWarnings(&c), exposedFiles(&c), c.Ignored())
 	if c.MQTT.ACLFile != "" {
 		if problem := access.Open(c.MQTT.ACLFile).Problem(); problem != nil {
 			warnings = append(warnings, problem.Error())

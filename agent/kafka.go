@@ -54,7 +54,7 @@ func (a *Agent) openKafka() error {
 		c.IsIdle = a.store.IsIdle
 	} else {
 		c.Image, c.Dial, c.Leader = a.site.Image, a.site.Port.Dial, a.site.Forward
-		c.Producers = a.site.Replicas.Producers
+		c.Producers, c.Floating = a.site.Replicas.Producers, a.config.Site.Floating().Addr()
 		c.Self = func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self }
 	}
 	if a.config.KafkaHasUsers() {

@@ -169,6 +169,9 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		parts.start("users", a.site.Users.CountChanges)
 	}
 	parts.start("sessions", a.sessions.Run)
+	if a.site != nil { // it stops after the MQTT server, so that devices still get the end of their connections
+		parts.start("floating address", a.site.Floating.Run)
+	}
 	parts.start("mqtt", a.site.WhileMember(server.Run)) // without a site it always runs
 	parts.start("external brokers", a.site.WhileMember(a.readBrokers))
 	return nil

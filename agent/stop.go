@@ -51,7 +51,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "reports") // no more records come in
 	var errs []error
 	stopServers := func() error {
-		return parts.stop(limits.part, "external brokers", "mqtt", "kafka", "sessions", "retained messages", "reports")
+		return parts.stop(limits.part, "external brokers", "mqtt", "floating address", "kafka", "sessions", "retained messages", "reports")
 	}
 	commit := func() error {
 		return within(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })

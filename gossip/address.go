@@ -51,7 +51,7 @@ func advertised(s string) (netip.Addr, error) {
 	if err != nil || !bind.Addr().IsUnspecified() {
 		return bind.Addr(), err
 	}
-	c, err := Choose(nil)
+	c, err := Choose(nil, netip.Addr{})
 	return c.Addr, err
 }
 

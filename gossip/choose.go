@@ -43,12 +43,13 @@ type candidate struct {
 // Choose returns the address of this machine that other gateways most likely reach: the one in the network of a peer, or
 // else that of a cable before WiFi before tunnels and modems. Among equal interfaces the default route decides. peers are
 // addresses of other gateways, as in Config.Join; host names are ignored. It returns an error if the machine has no address
-// yet, or several equal ones. It sends no packet.
-func Choose(peers []string) (Choice, error) {
+// yet, or several equal ones. It never returns floating, which may be zero. It sends no packet.
+func Choose(peers []string, floating netip.Addr) (Choice, error) {
 	all, err := candidates()
 	if err != nil {
 		return Choice{}, fmt.Errorf("can't list the addresses of this machine: %w", err)
 	}
+	all = slices.DeleteFunc(all, func(c candidate) bool { return c.prefix.Addr() == floating })
 	var others []netip.Addr
 	for _, s := range peers {
 		host, _, _ := splitAddr(s, 0)

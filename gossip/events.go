@@ -61,10 +61,14 @@ func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, 
 // AckPayload implements memberlist.PingDelegate. The payload identifies this process.
 func (e events) AckPayload() []byte { return e.m.restarts.own[:] }
 
-// NotifyMsg implements memberlist.Delegate. The only message is a heartbeat, which has the name of its sender.
-func (e events) NotifyMsg(name []byte) {
+// NotifyMsg implements memberlist.Delegate. A message is from Send, or a heartbeat with the name of its sender.
+func (e events) NotifyMsg(b []byte) {
+	if len(b) > 0 && b[0] == messageMark {
+		e.m.queueMessage(b[1:])
+		return
+	}
 	select {
-	case e.m.rest.heartbeats <- string(name):
+	case e.m.rest.heartbeats <- string(b):
 	default:
 	}
 }

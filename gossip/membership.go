@@ -51,6 +51,7 @@ type Membership struct {
 	keys      *keys
 	neighbors neighbors // found by mDNS
 	rest      rest
+	messages  chan []byte
 
 	ran       atomic.Bool
 	list      atomic.Pointer[memberlist.Memberlist] // nil unless Run is running
@@ -68,7 +69,7 @@ var ErrNotRunning = errors.New("gossip does not run")
 
 // New opens the sockets. No packet is sent or read before Run.
 func New(c Config) (*Membership, error) {
-	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1)}
+	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1), messages: make(chan []byte, messagesMax)}
 	m.rest.heartbeats = make(chan string, 4)
 	if err := m.prepare(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)

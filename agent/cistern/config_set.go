@@ -29,7 +29,7 @@ sent. To change lists, such as routes and listeners: "config edit".
     $ cistern config set stream.alarms.commit_window=5ms mqtt.acl_file=rules
 
 Keys that differ between gateways, such as those of [gateway], [site] and
-[board], stay in their files.
+[board], stay in their files. Only site.address can be set for all.
 `
 
 func newConfigSet() *cobra.Command {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"cistern/agent/fleet"
 	"cistern/agent/status"
+	"cistern/gossip/floating"
 	"cistern/gossip/human"
 )
 
@@ -78,6 +80,9 @@ func showSite(b *strings.Builder, p colors, d *status.Document, v *fleet.View, w
 	showVerdict(b, p, v)
 	b.WriteByte('\n')
 	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
+	if s.Address != nil {
+		writeLine(b, "address %s", addressLine(s.Address))
+	}
 	t := table{left: []int{1, 5, 7}}
 	head := []string{"GATEWAY", "STATE", "FOR", "LEADS", "REPLICAS", "UPLINK", "FREE", ""}
 	if wide {
@@ -135,6 +140,11 @@ func memberNotes(m *status.Member, all bool) []string {
 		}
 	}
 	return notes
+}
+
+// addressLine returns the site's address for devices, and its holder.
+func addressLine(a *floating.Status) string {
+	return printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
 }
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -19,6 +20,7 @@ type Site struct {
 	Gossip          string        `toml:"gossip"`    // host:port for UDP and TCP
 	Listen          string        `toml:"listen"`    // host:port for TCP
 	Advertise       string        `toml:"advertise"` // may be empty, see AdvertiseHost
+	Address         string        `toml:"address"`   // for devices; may be empty, see Floating
 	Join            []string      `toml:"join"`
 	MDNS            bool          `toml:"mdns"`
 	Zone            string        `toml:"zone"`
@@ -56,6 +58,54 @@ func (s *Site) OperatorKeys() operator.PublicKeys {
 		panic("config: " + err.Error()) // not reached: Load has checked them. An empty result would let everybody in
 	}
 	return all
+}
+
+// Floating returns the site's address for devices, with the prefix length of its network. It is zero if there is none.
+func (s *Site) Floating() netip.Prefix {
+	p, _ := netip.ParsePrefix(s.Address) // Load has checked it
+	return p
+}
+
+// ListensOnAll reports whether an MQTT listener is on all addresses of this machine, and so on the floating one.
+func (c *Config) ListensOnAll() bool {
+	return slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool { return isWildcard(hostOf(l.Address)) })
+}
+
+// hostOf returns the host of an address, which may have a port.
+func hostOf(address string) string {
+	if host, _, err := net.SplitHostPort(address); err == nil {
+		return host
+	}
+	return address
+}
+
+// validateFloating checks address in [site]. No other key may name that address, since a gateway has it only at times.
+func (d *document) validateFloating(c *Config) {
+	if c.Site.Address == "" {
+		return
+	}
+	p := c.Site.Floating()
+	a := p.Addr()
+	isBroadcast := a.Is4() && !p.Contains(a.Next())
+	if !a.IsGlobalUnicast() || a.Is4In6() || a == p.Masked().Addr() || isBroadcast || p.Bits() == 0 || p.Bits() > a.BitLen()-2 {
+		d.fail("site.address", `write it like "10.0.0.10/24" or "fd00::10/64"`, "is %q; must be a free address of the devices' network, with its prefix length", c.Site.Address)
+		return
+	}
+	refuse := func(key, value, cure string) {
+		own, _ := netip.ParseAddr(hostOf(value))
+		d.require(own != a, key, cure, "is %q; that is address in [site], which moves between the gateways", value)
+	}
+	const listenOnAll = "leave the host out, to listen on all addresses"
+	for i, l := range c.MQTT.Listeners {
+		refuse(fmt.Sprintf("mqtt.listener[%d].address", i), l.Address, listenOnAll)
+	}
+	refuse("kafka.listen", c.Kafka.Address, listenOnAll)
+	refuse("status.http", c.Status.HTTP, listenOnAll)
+	const nameOwn = "name an address of this gateway"
+	refuse("site.gossip", c.Site.Gossip, nameOwn)
+	refuse("site.listen", c.Site.Listen, nameOwn)
+	refuse("site.advertise", c.Site.Advertise, nameOwn)
+	refuse("kafka.advertise", c.Kafka.Advertise, nameOwn)
 }
 
 // NeedsSiteUsers reports whether devices need a user of the site: a listener requires users, and there

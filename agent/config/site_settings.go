@@ -45,8 +45,10 @@ func IsFileKey(key string) bool { return strings.HasSuffix(key, "_file") }
 // addSettings adds the site's settings to the values of the other files. It reports keys that belong to one gateway.
 func (d *document) addSettings(in input, settings map[string]any, others []map[string]any) {
 	at := positions(in)
+	site, _ := settings["site"].(map[string]any)
+	isOnlyAddress := len(site) == 1 && site["address"] != nil // the one key of [site] that is for the whole site
 	for _, key := range ownKeys {
-		if place, ok := at[key]; ok {
+		if place, ok := at[key]; ok && (key != "site" || !isOnlyAddress) {
 			d.at[key] = place
 			d.fail(key, "set it in the configuration file of each gateway", "belongs to one gateway, and can't be set for the site")
 		}

@@ -29,6 +29,7 @@ import (
 func (d *document) validate(c *Config) {
 	d.validateGateway(c)
 	d.validateSite(&c.Site)
+	d.validateFloating(c)
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
 	d.validateRoutes(c)

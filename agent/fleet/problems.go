@@ -80,7 +80,7 @@ var unknownCodes = []status.Code{silentGateway.Code, invalidReport.Code, unknown
 // is a consequence.
 var causes = func() []cause {
 	ofCard := []status.Code{status.MessagesUnconfirmed, status.RecordsParked, status.UnderReplicated}
-	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced}, ofCard...)
+	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced, status.AddressVacant}, ofCard...)
 	ofUplink := []status.Code{status.DiskNearlyFull, status.TimeLimitNear}
 	return []cause{
 		{status.StoreLatched, ofCard}, {status.DiskFullRefusing, append(ofCard, status.ShareUsedUp)},

@@ -69,7 +69,7 @@ func Host(c *config.Config) (host string, choice *gossip.Choice, err error) {
 	}
 	keys, _ := sitekey.LoadAll(c.Site.KeyFile) // Check reports an error
 	memory := loadMemory(c.Gateway.Data, keys)
-	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, memory.addresses()))
+	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, memory.addresses()), c.Site.Floating().Addr())
 	if err != nil {
 		return "", nil, err
 	}

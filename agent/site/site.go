@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/peer"
 	"cistern/gossip"
 	"cistern/gossip/controller"
+	"cistern/gossip/floating"
 	"cistern/gossip/metadata"
 	"cistern/gossip/port"
 	"cistern/gossip/quorum"
@@ -60,9 +61,10 @@ type Site struct {
 	Replicas *replica.Manager
 	Logs     *sitelog.Logs
 	Forward  *forward.Forwarder
-	Users    *Users // nil before OpenUsers
-	Address  string // of the site port, for other gateways
-	SaltKey  []byte // see users.Verifier
+	Floating *floating.Address // Start does not run it
+	Users    *Users            // nil before OpenUsers
+	Address  string            // of the site port, for other gateways
+	SaltKey  []byte            // see users.Verifier
 
 	cfg      Config
 	config   *config.Config
@@ -151,6 +153,7 @@ func (s *Site) open() error {
 	override(&policy.DrainAfter, c.Timing.DrainAfter)
 	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
 	s.keeper = &quorum.Keeper{Quorum: s.Quorum, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
+	s.Floating = floating.New(floating.Config{Name: s.name, Prefix: c.Floating(), Site: s, Transport: s.Gossip, Logger: s.log})
 	s.openReplicas()
 	return nil
 }

@@ -34,6 +34,7 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 	if err := s.Gossip.Search().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
 	}
+	d.Site.Address = s.floatingStatus()
 	d.Site.NoOperators = len(s.Users.operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.Users.unsigned()
 	if d.Site.Quorum.Removed {

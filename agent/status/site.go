@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/gossip"
+	"cistern/gossip/floating"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -22,6 +23,8 @@ type Site struct {
 	Formed  bool          `json:"formed"`
 	Members []Member      `json:"members"` // by name; this gateway is one of them
 	Quorum  quorum.Status `json:"quorum"`
+
+	Address *floating.Status `json:"address,omitempty"` // for devices; nil if this gateway knows of none
 
 	ReplaceSeconds float64 `json:"replace_seconds"` // a gateway may be away this long until others take its replicas over
 

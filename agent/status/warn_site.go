@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/floating"
 	"cistern/gossip/human"
 )
 
@@ -37,10 +38,21 @@ func warnOfSite(h *Health, d *Document) {
 	h.Update(UsersIgnored, len(s.UsersIgnored) > 0, "%s", joinNames(s.UsersIgnored))
 	h.Update(UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", joinNames(s.UsersUnsigned))
 	warnOfLinks(h, s, d.Gateway.Name)
+	warnOfAddress(h, s.Address)
 	warnOfParked(h, d)
 	warnOfReplicas(h, d)
 	h.Update(MendingWaits, len(s.Mending) > 0, "%s", joinNames(s.mendingTexts()))
 	h.Update(RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))
+}
+
+// vacantAfter is how long the site's address may have no holder. A move takes less time, also after a start.
+const vacantAfter = 5 * time.Second
+
+// warnOfAddress sets and clears the warnings about the site's address. a is nil if the site has none.
+func warnOfAddress(h *Health, a *floating.Status) {
+	a = cmp.Or(a, &floating.Status{})
+	h.Update(AddressVacant, a.VacantSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
+	h.Update(AddressUnusable, a.Unusable != "", "%s", a.Unusable)
 }
 
 // unconfirmedAfter is how long a message may wait for its confirmation. A partition gets another leader in less time.

@@ -81,6 +81,10 @@ var (
 		"Allow TCP to the address that is named, in both directions. If large packets vanish, correct the MTU of the tunnel or router, and let ICMP pass.")
 	LargePacketsLost = define("LARGE_PACKETS_LOST", Warn, "large packets vanish between gateways",
 		"Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower.")
+	AddressVacant = define("ADDRESS_VACANT", Warn, "no gateway holds the site's address",
+		"Devices that know only this address can't connect. Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it.")
+	AddressUnusable = define("ADDRESS_UNUSABLE", Warn, "a gateway can't hold the site's address",
+		"Correct the reason that is named. Until then only the other gateways can hold it: see docs/devices.md.")
 	LinkSlow = define("LINK_SLOW", Warn, "gateways are too far apart for one site",
 		"Check whether other traffic fills this link, or give each place a site of its own. With round trips above 0.5 s replicas fall out of sync, and devices wait long or get no confirmation.")
 	UDPBlocked = define("UDP_BLOCKED", Warn, "UDP does not pass between gateways",
@@ -234,7 +238,7 @@ var (
 	// OutOfReachCodes: confirmed messages may be only on gateways that are away.
 	OutOfReachCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaStarved}
 	// IntakeCodes: some devices can't deliver or receive their messages.
-	IntakeCodes = append([]Code{SourceDown}, deviceCodes...)
+	IntakeCodes = append([]Code{SourceDown, AddressVacant}, deviceCodes...)
 	// UplinkCodes: records are held up on their way to the centre.
 	UplinkCodes = []Code{DrainStopped, Quarantined, RecordsStranded, UplinkDown, BudgetSpent, ScheduleClosed, DrainPaused}
 )

@@ -79,8 +79,9 @@ func (s *Server) view(c *client, image *metadata.Image) *view {
 			v.addresses[id] = a
 		}
 	}
-	if _, ok := v.addresses[v.self]; !ok || s.cfg.Listener.Advertise == "" {
-		v.addresses[v.self], _ = parseAddress(c.NetConn().LocalAddr().String())
+	connected, _ := parseAddress(c.NetConn().LocalAddr().String())
+	if _, ok := v.addresses[v.self]; !ok || s.cfg.Listener.Advertise == "" && connected.host != s.cfg.Floating.String() {
+		v.addresses[v.self] = connected
 	}
 	return v
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -38,6 +39,8 @@ const (
 type Config struct {
 	Listener Listener
 	Site     string // its name, as in the header cistern.site
+	// Floating is the address that moves between the gateways, or zero. A client that connects to it gets this gateway's own.
+	Floating netip.Addr
 
 	// Image returns the site's metadata. On a gateway without a site, it has one member and the streams of this gateway.
 	Image func() *metadata.Image

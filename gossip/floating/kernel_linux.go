@@ -1,0 +1,158 @@
+package floating
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// announceEvery is the number of renewals between two gratuitous ARPs: a minute. A device may have missed the first ones.
+const announceEvery = 150
+
+// kernel implements network by netlink. It needs only CAP_NET_ADMIN: the kernel sends all probes and announcements.
+type kernel struct {
+	prefix   netip.Prefix
+	found    int // index of the interface, from the last check
+	held     int // index of the interface that has the address; 0: none has
+	renewals int // since the address was added
+}
+
+// CheckInterface returns an error with the cure if no interface of this machine can have the address. It needs no rights.
+func CheckInterface(prefix netip.Prefix) error {
+	_, err := findInterface(prefix)
+	return err
+}
+
+// findInterface returns the first working interface that has an address of its own in the network of prefix.
+func findInterface(prefix netip.Prefix) (found *net.Interface, err error) {
+	addresses, err := listAddresses(prefix.Addr())
+	if err != nil {
+		return nil, fmt.Errorf("can't list the addresses of this machine: %w", err)
+	}
+	err = fmt.Errorf("no interface has an address in %s: give it one, or correct address in [site]", prefix.Masked())
+	for _, a := range addresses {
+		isFloating := a.prefix.Addr() == prefix.Addr()
+		if isFloating && (a.isPermanent || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by hold or announce
+			return nil, fmt.Errorf("this machine has %s already: choose an address that no machine has, and stop keepalived", a.prefix)
+		}
+		if isFloating || found != nil || !prefix.Contains(a.prefix.Addr()) {
+			continue
+		}
+		switch i, _ := net.InterfaceByIndex(a.index); {
+		case i == nil: // it is gone
+		case i.Flags&net.FlagRunning == 0:
+			err = fmt.Errorf("%s has no link: check its cable", i.Name)
+		default:
+			found = i
+		}
+	}
+	if found == nil {
+		return nil, err
+	}
+	return found, nil
+}
+
+func (k *kernel) check() error {
+	i, err := findInterface(k.prefix)
+	if err != nil {
+		return err
+	}
+	k.found = i.Index
+	if k.held == k.found {
+		return nil
+	}
+	// The kernel checks the capability first, and then refuses the interface 0.
+	if err := changeNeighbour(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
+		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/devices.md")
+	}
+	if k.prefix.Addr().Is6() {
+		return enableAdvertisements(i.Name)
+	}
+	return nil
+}
+
+// enableAdvertisements lets the kernel send an unsolicited neighbour advertisement for each new address of an interface.
+func enableAdvertisements(name string) error {
+	path := "/proc/sys/net/ipv6/conf/" + name + "/ndisc_notify"
+	if value, _ := os.ReadFile(path); strings.TrimSpace(string(value)) == "1" {
+		return nil
+	}
+	if err := os.WriteFile(path, []byte("1"), 0); err != nil {
+		return fmt.Errorf("can't turn neighbour advertisements on (%w): `sysctl net/ipv6/conf/%s/ndisc_notify=1`", errors.Unwrap(err), name)
+	}
+	return nil
+}
+
+// probe lets the kernel send an ARP request or a neighbour solicitation for the address.
+func (k *kernel) probe() error {
+	k.forgetNeighbour()
+	if err := changeNeighbour(unix.RTM_NEWNEIGH, k.found, k.prefix.Addr()); err != nil {
+		return fmt.Errorf("can't ask the network for %s: %w", k.prefix.Addr(), err)
+	}
+	return nil
+}
+
+func (k *kernel) forgetNeighbour() {
+	_ = changeNeighbour(unix.RTM_DELNEIGH, k.found, k.prefix.Addr()) // there may be none
+}
+
+func (k *kernel) owner() (string, error) {
+	hardware, err := findNeighbour(k.found, k.prefix.Addr())
+	if err != nil {
+		return "", fmt.Errorf("can't list the neighbours of this machine: %w", err)
+	}
+	return hardware.String(), nil
+}
+
+// alone returns the address as a network of its own. So it is neither primary nor secondary to another address.
+func (k *kernel) alone() netip.Prefix {
+	return netip.PrefixFrom(k.prefix.Addr(), k.prefix.Addr().BitLen())
+}
+
+func (k *kernel) hold() error {
+	if k.held != k.found {
+		if err := k.drop(); err != nil {
+			return err
+		}
+		k.forgetNeighbour()
+		k.held, k.renewals = k.found, 0
+	}
+	err := changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, lifetime)
+	if err == nil && k.prefix.Addr().Is4() && (k.renewals < 4 || k.renewals%announceEvery == 0) {
+		err = k.announce()
+	}
+	k.renewals++
+	if err != nil {
+		return fmt.Errorf("can't add %s to its interface: %w", k.prefix.Addr(), err)
+	}
+	return nil
+}
+
+// announce lets the kernel send a gratuitous ARP: a request for the address, from the address. The kernel takes the sender of a
+// request from the first address whose network has the target, and addresses with link scope come first. So the address
+// gets such a twin for a moment. The twin can't stay, since it would become the source of multicasts.
+func (k *kernel) announce() error {
+	twin := netip.PrefixFrom(k.prefix.Addr(), 31)
+	if err := changeAddress(unix.RTM_NEWADDR, k.held, twin, unix.RT_SCOPE_LINK, lifetime); err != nil {
+		return err
+	}
+	defer k.forgetNeighbour() // otherwise the kernel repeats the request
+	return errors.Join(k.probe(), changeAddress(unix.RTM_DELADDR, k.held, twin, unix.RT_SCOPE_LINK, 0))
+}
+
+func (k *kernel) drop() error {
+	if k.held == 0 {
+		return nil
+	}
+	err := changeAddress(unix.RTM_DELADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0)
+	k.held = 0
+	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) { // it has expired, or its interface is gone
+		return fmt.Errorf("can't remove %s from its interface: %w", k.prefix.Addr(), err)
+	}
+	return nil
+}

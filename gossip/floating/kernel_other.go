@@ -1,0 +1,19 @@
+//go:build !linux
+
+package floating
+
+import (
+	"errors"
+	"net/netip"
+)
+
+// kernel can't hold an address: only Linux removes one by itself.
+type kernel struct {
+	network // never used, since check fails
+	prefix  netip.Prefix
+}
+
+func (*kernel) check() error { return CheckInterface(netip.Prefix{}) }
+
+// CheckInterface returns an error: only Linux can hold the address.
+func CheckInterface(netip.Prefix) error { return errors.New("only gateways with Linux can hold it") }
