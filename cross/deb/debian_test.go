@@ -69,11 +69,11 @@ func install(g *guest) {
 		"cistern:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
 }
 
-// checkRights checks that the service runs as its own user, without capabilities, and with a filter for
+// checkRights checks that the service runs as its own user, with only CAP_NET_ADMIN, and with a filter for
 // system calls.
 func checkRights(g *guest) {
 	g.checkOutput("pid=$("+mainPID+"); stat -c %U /proc/$pid; grep -E '^(Cap|NoNewPrivs|Seccomp:)' /proc/$pid/status",
-		"cistern\n", "CapPrm:\t0000000000000000", "CapEff:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2")
+		"cistern\n", "CapPrm:\t0000000000001000", "CapEff:\t0000000000001000", "CapBnd:\t0000000000001000", "NoNewPrivs:\t1", "Seccomp:\t2")
 	g.checkOutput("pid=$("+mainPID+"); grep -E ' (/|/etc|/usr) ' /proc/$pid/mountinfo", " ro,")
 	g.runFailing("test -e /proc/$(" + mainPID + ")/root/dev/vda")
 }
@@ -84,8 +84,8 @@ func checkUnit(g *guest) {
 		g.t.Errorf("systemd-analyze verify: %s", out)
 	}
 	out := g.checkOutput("systemd-analyze security --no-pager cistern.service | tail -1", "Overall exposure level for cistern.service: ")
-	if _, level, _ := strings.Cut(out, ": "); !strings.HasPrefix(level, "1.") {
-		g.t.Errorf("got exposure level %s, want 1.x", out)
+	if _, level, _ := strings.Cut(out, ": "); level >= "2.4" {
+		g.t.Errorf("got exposure level %s, want less than 2.4", out)
 	}
 }
 
