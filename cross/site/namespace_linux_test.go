@@ -71,7 +71,7 @@ func (n *namespace) do(f func() error) error {
 // dial connects from the namespace to an IP address and port.
 func (n *namespace) dial(ctx context.Context, address string) (c net.Conn, err error) {
 	err = n.do(func() error {
-		c, err = new(net.Dialer).DialContext(ctx, "tcp4", address)
+		c, err = new(net.Dialer).DialContext(ctx, "tcp", address)
 		return err
 	})
 	return c, err

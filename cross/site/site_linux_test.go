@@ -56,6 +56,7 @@ type Site struct {
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
 	joinEarlier    bool   // site.join has only gateways with a lower number
+	listensOnAll   bool   // the MQTT listener is on all addresses
 	rebalanceAfter string // if "", 10s
 }
 
@@ -174,7 +175,11 @@ replace_after = "1m"
 	if name != s.noUplink {
 		uplink, toml = s.Uplink.Address(), s.uplinkTOML+toml
 	}
-	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, net.JoinHostPort(h.IP, mqttPort), g.dir, cmp.Or(s.data, filepath.Join(g.dir, "data")), uplink, toml)
+	listener := net.JoinHostPort(h.IP, mqttPort)
+	if s.listensOnAll {
+		listener = ":" + mqttPort
+	}
+	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, listener, g.dir, cmp.Or(s.data, filepath.Join(g.dir, "data")), uplink, toml)
 	if err != nil {
 		return nil, err
 	}

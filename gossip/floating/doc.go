@@ -33,7 +33,8 @@
 //   - For 1.35 s after the holder's whole machine was suspended, since its clock has stood still.
 //
 // The kernel sends the probes and announcements, so CAP_NET_ADMIN is enough. CAP_NET_RAW would let the process read all traffic.
-// Cost: IPv6 needs the setting ndisc_notify, and announces once. A device that misses it finds the holder by its own probes.
+// Cost: IPv6 changes two settings of the interface for a moment, and announces only once. A device that misses it finds the holder by
+// its own probes. The package's service has the capability also where no address is configured, and so it has no user namespace.
 //
 // The address is added as /32 or /128, without a route. So the kernel does not choose it as a source, and its removal removes
 // no other address. Cost: the gateway needs an address of its own in that network.

@@ -125,6 +125,5 @@ func (a *Address) Status() *Status {
 	return s
 }
 
-// Check returns the reason why this process can't hold an address on this machine, with the cure. It returns nil if it can. For
-// IPv6 it turns the interface's announcements on.
+// Check returns the reason why this process can't hold an address on this machine, with the cure. It returns nil if it can.
 func Check(prefix netip.Prefix) error { return (&kernel{prefix: prefix}).check() }

@@ -6,7 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"strings"
+	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,10 +17,11 @@ const announceEvery = 150
 
 // kernel implements network by netlink. It needs only CAP_NET_ADMIN: the kernel sends all probes and announcements.
 type kernel struct {
-	prefix   netip.Prefix
-	found    int // index of the interface, from the last check
-	held     int // index of the interface that has the address; 0: none has
-	renewals int // since the address was added
+	prefix    netip.Prefix
+	found     int // index of the interface, from the last check
+	foundName string
+	held      int // index of the interface that has the address; 0: none has
+	renewals  int // since the address was added
 }
 
 // CheckInterface returns an error with the cure if no interface of this machine can have the address. It needs no rights.
@@ -37,7 +39,7 @@ func findInterface(prefix netip.Prefix) (found *net.Interface, err error) {
 	err = fmt.Errorf("no interface has an address in %s: give it one, or correct address in [site]", prefix.Masked())
 	for _, a := range addresses {
 		isFloating := a.prefix.Addr() == prefix.Addr()
-		if isFloating && (a.isPermanent || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by hold or announce
+		if isFloating && (a.flags&unix.IFA_F_PERMANENT != 0 || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by hold or announce
 			return nil, fmt.Errorf("this machine has %s already: choose an address that no machine has, and stop keepalived", a.prefix)
 		}
 		if isFloating || found != nil || !prefix.Contains(a.prefix.Addr()) {
@@ -62,7 +64,7 @@ func (k *kernel) check() error {
 	if err != nil {
 		return err
 	}
-	k.found = i.Index
+	k.found, k.foundName = i.Index, i.Name
 	if k.held == k.found {
 		return nil
 	}
@@ -70,22 +72,47 @@ func (k *kernel) check() error {
 	if err := changeNeighbour(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
 		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/devices.md")
 	}
-	if k.prefix.Addr().Is6() {
-		return enableAdvertisements(i.Name)
+	if path := ipv6Settings + i.Name; k.prefix.Addr().Is6() && isReadOnly(path) {
+		return fmt.Errorf("%s is read-only, so the address can't be announced: see docs/devices.md", path)
 	}
 	return nil
 }
 
-// enableAdvertisements lets the kernel send an unsolicited neighbour advertisement for each new address of an interface.
-func enableAdvertisements(name string) error {
-	path := "/proc/sys/net/ipv6/conf/" + name + "/ndisc_notify"
-	if value, _ := os.ReadFile(path); strings.TrimSpace(string(value)) == "1" {
-		return nil
+func isReadOnly(path string) bool {
+	var fs unix.Statfs_t
+	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.ST_RDONLY != 0
+}
+
+const ipv6Settings = "/proc/sys/net/ipv6/conf/"
+
+// advertiseTime limits the wait until the kernel has made a new IPv6 address usable. That usually takes a millisecond.
+const advertiseTime = 200 * time.Millisecond
+
+// addAdvertised adds an IPv6 address so that the kernel sends an unsolicited neighbour advertisement. The kernel does that when
+// a tentative address becomes usable. Duplicate address detection would take up to 2 s, and an address with IFA_F_NODAD is never
+// tentative. So the interface has other settings for a moment.
+func (k *kernel) addAdvertised() error {
+	for setting, value := range map[string]string{"ndisc_notify": "1", "accept_dad": "0"} {
+		path := ipv6Settings + k.foundName + "/" + setting
+		former, err := os.ReadFile(path)
+		if err == nil {
+			err = os.WriteFile(path, []byte(value), 0)
+		}
+		if err != nil {
+			return err
+		}
+		defer func() { _ = os.WriteFile(path, former, 0) }() // it has just been written
 	}
-	if err := os.WriteFile(path, []byte("1"), 0); err != nil {
-		return fmt.Errorf("can't turn neighbour advertisements on (%w): `sysctl net/ipv6/conf/%s/ndisc_notify=1`", errors.Unwrap(err), name)
+	if err := changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0); err != nil {
+		return err
 	}
-	return nil
+	for end := time.Now().Add(advertiseTime); time.Now().Before(end); time.Sleep(time.Millisecond) {
+		all, err := listAddresses(k.prefix.Addr())
+		if err != nil || slices.ContainsFunc(all, func(a ownAddress) bool { return a.prefix == k.alone() && a.flags&unix.IFA_F_TENTATIVE == 0 }) {
+			return err
+		}
+	}
+	return errors.New("it stays tentative: set net.ipv6.conf.all.accept_dad to 0, which is the default")
 }
 
 // probe lets the kernel send an ARP request or a neighbour solicitation for the address.
@@ -122,7 +149,12 @@ func (k *kernel) hold() error {
 		k.forgetNeighbour()
 		k.held, k.renewals = k.found, 0
 	}
-	err := changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, lifetime)
+	var err error
+	if k.prefix.Addr().Is6() && k.renewals == 0 {
+		err = k.addAdvertised()
+	} else {
+		err = changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, unix.IFA_F_NODAD)
+	}
 	if err == nil && k.prefix.Addr().Is4() && (k.renewals < 4 || k.renewals%announceEvery == 0) {
 		err = k.announce()
 	}
@@ -138,7 +170,7 @@ func (k *kernel) hold() error {
 // gets such a twin for a moment. The twin can't stay, since it would become the source of multicasts.
 func (k *kernel) announce() error {
 	twin := netip.PrefixFrom(k.prefix.Addr(), 31)
-	if err := changeAddress(unix.RTM_NEWADDR, k.held, twin, unix.RT_SCOPE_LINK, lifetime); err != nil {
+	if err := changeAddress(unix.RTM_NEWADDR, k.held, twin, unix.RT_SCOPE_LINK, 0); err != nil {
 		return err
 	}
 	defer k.forgetNeighbour() // otherwise the kernel repeats the request

@@ -19,15 +19,15 @@ func familyOf(a netip.Addr) uint8 {
 	return unix.AF_INET6
 }
 
-// changeAddress adds or renews (RTM_NEWADDR), or removes (RTM_DELADDR) an address of an interface. The address gets no route.
+// changeAddress adds or renews (RTM_NEWADDR), or removes (RTM_DELADDR) an address of an interface. It gets its lifetime, and no route.
 // It is deprecated from the beginning, so IPv6 does not choose it as a source.
-func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, valid time.Duration) error {
+func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, flags uint32) error {
 	b, _ := binary.Append(nil, native, unix.IfAddrmsg{Family: familyOf(p.Addr()), Prefixlen: uint8(p.Bits()), Scope: scope, Index: uint32(index)})
 	b = appendAttribute(b, unix.IFA_LOCAL, p.Addr().AsSlice())
 	b = appendAttribute(b, unix.IFA_ADDRESS, p.Addr().AsSlice()) // with it, a removal also compares the prefix length
 	if operation == unix.RTM_NEWADDR {
-		b = appendAttribute(b, unix.IFA_FLAGS, uint32(unix.IFA_F_NOPREFIXROUTE|unix.IFA_F_NODAD))
-		b = appendAttribute(b, unix.IFA_CACHEINFO, unix.IfaCacheinfo{Valid: uint32(valid / time.Second)})
+		b = appendAttribute(b, unix.IFA_FLAGS, unix.IFA_F_NOPREFIXROUTE|flags)
+		b = appendAttribute(b, unix.IFA_CACHEINFO, unix.IfaCacheinfo{Valid: uint32(lifetime / time.Second)})
 	}
 	return call(operation, b)
 }
@@ -96,9 +96,9 @@ func list[Header any](operation int, family uint8, visit func(Header, map[uint16
 
 // ownAddress is an address of this machine.
 type ownAddress struct {
-	prefix      netip.Prefix
-	index       int  // of its interface
-	isPermanent bool // it has no lifetime
+	prefix netip.Prefix
+	index  int   // of its interface
+	flags  uint8 // such as IFA_F_PERMANENT
 }
 
 // listAddresses returns the addresses of this machine that have the family of like.
@@ -108,7 +108,7 @@ func listAddresses(like netip.Addr) (all []ownAddress, err error) {
 		if !ok { // IPv6 has IFA_LOCAL only on a point-to-point link
 			a, _ = netip.AddrFromSlice(attributes[unix.IFA_ADDRESS])
 		}
-		all = append(all, ownAddress{netip.PrefixFrom(a, int(h.Prefixlen)), int(h.Index), h.Flags&unix.IFA_F_PERMANENT != 0})
+		all = append(all, ownAddress{netip.PrefixFrom(a, int(h.Prefixlen)), int(h.Index), h.Flags})
 	})
 	return all, err
 }
