@@ -102,6 +102,7 @@ func (a *Agent) open() error {
 		a.openUsers,
 		a.openKafka,
 		a.openOutbox,
+		a.openDownlink,
 		a.openReporter,
 		a.openStatus,
 		a.findPoweroff,
@@ -168,6 +169,9 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if a.site != nil {
 		parts.start("users", a.site.Users.CountChanges)
 	}
+	parts.start("orders", a.site.WhileMember(a.downlink.Read))
+	parts.start("ledger of orders", a.downlink.KeepLedger)
+	parts.start("receipts", a.downlink.WriteReceipts)
 	parts.start("sessions", a.sessions.Run)
 	if a.site != nil { // it stops after the MQTT server, so that devices still get the end of their connections
 		parts.start("floating address", a.site.Floating.Run)
