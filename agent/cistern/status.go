@@ -121,9 +121,9 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 	var t pairs
 	if d.Site != nil {
 		t.add("site", quorumLine(d.Site))
-	}
-	if d.Site != nil && d.Site.Address != nil {
-		t.add("address", addressLine(d.Site.Address))
+		if d.Site.Address != nil {
+			t.add("address", addressLine(d.Site.Address))
+		}
 		t.add("parked", parkedLine(d.ParkedTotal()))
 	}
 	t.add("waiting", backlogLine(d.BacklogTotal()))
