@@ -107,6 +107,7 @@ func TestSettingsErrors(t *testing.T) {
 		"[[stream]]\nname = 'values'\nreplicas = 2\nmin_insync = 3":         "the site's settings: stream[1].min_insync: is 3; at most 2",
 		"[[mqtt.route]]\nfilter = '#'\nstream = 'alarm'":                    `the site's settings: mqtt.route[0].stream: stream "alarm" is not declared (did you mean "alarms"?)`,
 		"[[mqtt.listener]]\naddress = '127.0.0.1:1'\ncert_file = 'missing'": "the site's settings: mqtt.listener[0]",
+		"[site]\naddress = '10.0.0.10/24'\nzone = 'x'":                      "the site's settings: site: belongs",
 		"log = [": "the site's settings: ",
 	} {
 		if _, err := loadWith(t, base, settings); err == nil || !strings.Contains(err.Error(), want) {

@@ -123,6 +123,10 @@ func (d *document) validateStorage(c *Config) {
 }
 
 func (d *document) validateSite(s *Site) {
+	if s.KeyFile == "" && s.Address != "" {
+		d.fail("site.address", "give this machine the address in its network settings, or make a site with `cistern site init`", "moves between the gateways of a site, and this gateway has no site")
+		return
+	}
 	if s.KeyFile == "" {
 		// Other keys show that the operator wants a site. Without a key each gateway would be on
 		// its own, and have the only replica of its records.

@@ -28,6 +28,15 @@ func FloatingWarnings(c *config.Config) (warnings []string) {
 	if c.Site.BootstrapExpect == 2 {
 		warnings = append(warnings, fmt.Sprintf("a site of two has its address %s only while both gateways run: add a third one", prefix.Addr()))
 	}
+	for _, l := range c.MQTT.Listeners {
+		if l.CertFile == "" {
+			continue
+		}
+		// A certificate with only host names is for devices that connect by name.
+		if cert, err := l.Server.Open().Certificate(); err == nil && len(cert.IPAddresses) > 0 && cert.VerifyHostname(prefix.Addr().String()) != nil {
+			warnings = append(warnings, fmt.Sprintf("%s lacks the site's address %s, so devices that connect by it refuse the certificate: see docs/secure.md", l.CertFile, prefix.Addr()))
+		}
+	}
 	return warnings
 }
 

@@ -33,6 +33,7 @@ func TestPackageInDebian(t *testing.T) {
 		{"upgrade", upgrade},
 		{"watchdog", checkWatchdog},
 		{"gpio", checkGPIO},
+		{"address", checkAddress},
 		{"remove", remove},
 		{"install again", installAgain},
 		{"purge", purge},
@@ -159,6 +160,23 @@ systemctl daemon-reload && systemctl restart cistern`)
 	g.run("test -c /proc/$(" + mainPID + ")/root/dev/gpiochip0")
 	g.checkRecords(beforeUpgrade + afterUpgrade)
 	g.run("rm -r /run/systemd/system/cistern.service.d /etc/systemd/system/cistern.service.d; systemctl daemon-reload")
+}
+
+// checkAddress checks that a site of one holds its address in the sandbox of the unit. The networks are the emulator's.
+func checkAddress(g *guest) {
+	g.run("cp -p " + etc + "/cistern.toml /root/")
+	for _, prefix := range []string{"10.0.2.100/24", "fec0::100/64"} {
+		address, _, _ := strings.Cut(prefix, "/")
+		g.checkOutput("cat >"+etc+`/cistern.toml <<'END'
+gateway.data = "/var/lib/cistern/site"
+mqtt.listener = [{address = ":1883", anonymous = true}]
+site = {key_file = "site.key", bootstrap_expect = 1, address = "`+prefix+`"}
+END
+systemctl restart cistern
+for i in $(seq 60); do (: </dev/tcp/`+address+`/1883) 2>/dev/null && echo connected && break; sleep 1; done
+`+status+" || true", "connected", address+", held by ")
+	}
+	g.run("systemctl stop cistern; rm -r /var/lib/cistern/site; cp -p /root/cistern.toml " + etc + "; systemctl start cistern")
 }
 
 // remove removes the package. Records, configuration and secrets must stay.

@@ -13,15 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
 	"cistern/gossip/await"
 )
 
-// The site's address in both families.
-var (
-	floating4 = netip.MustParsePrefix("10.77.0.100/24")
-	floating6 = netip.MustParsePrefix("fd77::100/64")
-)
+var floating4 = netip.MustParsePrefix("10.77.0.100/24")
 
 // prepareFloating makes a site of three with an address for devices, and does not start it. The gateways run as the user nobody, with
 // only CAP_NET_ADMIN.
@@ -35,7 +30,7 @@ func prepareFloating(t *testing.T, s *Site, prefix netip.Prefix) {
 	must(t, s.prepare(programs))
 	program, err := os.ReadFile(programs.Cistern)
 	must(t, err)
-	s.programs.Cistern = s.dir + "/cistern" // where nobody can read it
+	s.programs.Cistern = s.dir + "/cistern" // the user nobody can read it there
 	must(t, os.WriteFile(s.programs.Cistern, program, 0o755))
 	for range 3 {
 		g, err := s.Add(3, s.siteTOML+fmt.Sprintf("address = %q\n", prefix))
@@ -74,23 +69,6 @@ func (g *Gateway) has(a netip.Addr) bool {
 	}) == nil
 }
 
-// watchHolders fails the test if two gateways ever have an address at once.
-func watchHolders(t *testing.T, s *Site, a netip.Addr) {
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	t.Cleanup(func() { cancel(); <-done })
-	go func() {
-		defer close(done)
-		for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
-			all := slices.DeleteFunc(s.Others(), func(g *Gateway) bool { return !g.has(a) })
-			if len(all) > 1 && all[0].has(a) { // it has not moved between the first two looks
-				t.Errorf("%s and %s both have %s", all[0].Gateway.Name, all[1].Gateway.Name, a)
-				return
-			}
-		}
-	}()
-}
-
 // awaitHolder waits until one of these gateways has an address.
 func awaitHolder(t *testing.T, a netip.Addr, among ...*Gateway) (holder *Gateway) {
 	t.Helper()
@@ -101,12 +79,6 @@ func awaitHolder(t *testing.T, a netip.Addr, among ...*Gateway) (holder *Gateway
 		return holder != nil
 	}, "a gateway to have %s", a)
 	return holder
-}
-
-// cacheNeighbour gives a host a neighbour entry that only an announcement changes, unless the host sends to that address.
-func cacheNeighbour(t *testing.T, h *Host, a netip.Addr) {
-	t.Helper()
-	inHost(t, h, fmt.Sprintf("ip neighbour replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", a))
 }
 
 // awaitAnnouncement waits until the neighbour entry of the devices names one of these gateways, and that gateway has the address.
@@ -120,48 +92,35 @@ func awaitAnnouncement(t *testing.T, s *Site, a netip.Addr, among ...*Gateway) (
 	return holder
 }
 
-// awaitAddressWarning waits until one of these gateways has a warning with a text.
-func awaitAddressWarning(t *testing.T, code status.Code, text string, among ...*Gateway) {
-	t.Helper()
-	await.True(t, func() bool {
-		return slices.ContainsFunc(among, func(g *Gateway) bool {
-			d, err := g.quickStatus(t.Context())
-			return err == nil && slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code && strings.Contains(w.Detail, text) })
-		})
-	}, "%s with %q", code, text)
-}
-
-// The address leaves a gateway that hangs, and one that is cut off from the others but not from the devices. Two never have it. A busy
-// machine may move it at other times too, so the test does not rely on the holder that it has seen.
-func TestAddressMovesAndIsNeverTwice(t *testing.T) {
+// A gateway that hangs loses the address, and another one announces it. A busy machine may move the address at other times too, so
+// the test does not rely on a holder that it has seen.
+func TestAddressLeavesHangingGateway(t *testing.T) {
 	t.Parallel()
-	moveAddress(t, floating4)
+	s := &Site{siteTOML: longTimeouts, internalTOML: longProbes}
+	prepareFloating(t, s, floating4)
+	pauseHolder(t, s, floating4.Addr())
 }
 
-func moveAddress(t *testing.T, prefix netip.Prefix) {
-	s, a := &Site{siteTOML: longTimeouts, internalTOML: longProbes}, prefix.Addr()
-	prepareFloating(t, s, prefix)
-	watchHolders(t, s, a)
-	cacheNeighbour(t, s.DeviceHost, a)
+// pauseHolder starts a site, and pauses the holder of its address until a device has connected to the next one.
+func pauseHolder(t *testing.T, s *Site, a netip.Addr) {
+	// Only an announcement changes this entry, until the device sends to the address.
+	inHost(t, s.DeviceHost, fmt.Sprintf("ip neighbour replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", a))
 	startAll(t, s, s.Gateways...)
 	must(t, s.AwaitInSync(t.Context()))
 	first := awaitAnnouncement(t, s, a, s.Gateways...)
-	if route := inHost(t, first.Host, "ip route get "+a.Next().String()+"; ip route get 224.0.0.251 oif eth0"); strings.Contains(route, "src "+a.String()) {
-		t.Errorf("the holder sends from the site's address: %s", route)
-	}
-
 	must(t, first.Pause())
-	second := awaitAnnouncement(t, s, a, s.Others(first)...)
-	must(t, first.Resume())
-
-	must(t, s.Net.CutOff(second.Host, Hosts(s.Others(second)...)...))
-	awaitAnnouncement(t, s, a, s.Others(second)...)
+	awaitAnnouncement(t, s, a, s.Others(first)...)
+	await.True(t, func() bool { return !first.has(a) }, "the kernel to remove the address")
 	await.True(t, func() bool {
-		d, err := first.quickStatus(t.Context())
-		return err == nil && slices.ContainsFunc(s.Others(second), func(g *Gateway) bool { return g.Gateway.Name == d.Site.Address.Holder && g.has(a) })
+		holder := awaitHolder(t, a, s.Others(first)...)
+		text := fmt.Sprint(holder.Run("status")) // with warnings it fails, and the error has the output
+		return strings.Contains(text, a.String()+", held by "+holder.Gateway.Name)
 	}, "the status to name the holder")
 	await.True(t, func() bool {
-		c, err := s.DeviceHost.dial(t.Context(), net.JoinHostPort(a.String(), mqttPort))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		c, err := s.DeviceHost.dial(ctx, net.JoinHostPort(a.String(), mqttPort))
 		return err == nil && c.Close() == nil
 	}, "a device to connect to %s", a)
+	must(t, first.Resume())
 }

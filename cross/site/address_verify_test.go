@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"net/netip"
 	"net/url"
 	"os/exec"
 	"slices"
@@ -24,7 +25,71 @@ import (
 	"cistern/gossip/retry"
 )
 
-func TestAddressMovesWithIPv6(t *testing.T) { moveAddress(t, floating6) }
+// watchHolders fails the test if two gateways ever have an address at once.
+func watchHolders(t *testing.T, s *Site, a netip.Addr) {
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	t.Cleanup(func() { cancel(); <-done })
+	go func() {
+		defer close(done)
+		for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+			all := slices.DeleteFunc(s.Others(), func(g *Gateway) bool { return !g.has(a) })
+			if len(all) > 1 && all[0].has(a) { // it has not moved between the first two looks
+				t.Errorf("%s and %s both have %s", all[0].Gateway.Name, all[1].Gateway.Name, a)
+				return
+			}
+		}
+	}()
+}
+
+// awaitAddressWarning waits until one of these gateways has a warning with a text.
+func awaitAddressWarning(t *testing.T, code status.Code, text string, among ...*Gateway) {
+	t.Helper()
+	await.True(t, func() bool {
+		return slices.ContainsFunc(among, func(g *Gateway) bool {
+			d, err := g.quickStatus(t.Context())
+			return err == nil && slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code && strings.Contains(w.Detail, text) })
+		})
+	}, "%s with %q", code, text)
+}
+
+// The address leaves a gateway that hangs, and then one that is cut off from the others but not from the devices. No probe
+// passes the cut. Two gateways never have the address.
+func TestAddressIsNeverTwice(t *testing.T) {
+	for name, prefix := range map[string]netip.Prefix{"IPv4": floating4, "IPv6": netip.MustParsePrefix("fd77::100/64")} {
+		t.Run(name, func(t *testing.T) {
+			s, a := &Site{}, prefix.Addr()
+			prepareFloating(t, s, prefix)
+			watchHolders(t, s, a)
+			pauseHolder(t, s, a)
+			holder := awaitHolder(t, a, s.Gateways...)
+			await.True(t, func() bool { // it does for the moment of an announcement
+				routes := inHost(t, holder.Host, "ip route get "+a.Next().String()+"; ip route get 224.0.0.251 oif eth0")
+				return !strings.Contains(routes, "src "+a.String()) && holder.has(a)
+			}, "the holder not to send from the site's address")
+			must(t, s.Net.CutOff(holder.Host, Hosts(s.Others(holder)...)...))
+			awaitHolder(t, a, s.Others(holder)...)
+			awaitAddressWarning(t, status.AddressVacant, "", holder)
+		})
+	}
+}
+
+// An operator gives the site another address. Kafka clients may begin there, and then get the gateways' own addresses.
+func TestAddressIsSetForTheSite(t *testing.T) {
+	s, next := &Site{}, floating4.Addr().Next()
+	prepareFloating(t, s, floating4)
+	startAll(t, s, s.Gateways...)
+	must(t, s.AwaitInSync(t.Context()))
+	_, err := s.Gateways[0].Run("config", "set", "site.address="+next.String()+"/24", "kafka.listen=:9092", "kafka.anonymous=true")
+	must(t, err)
+	holder := awaitHolder(t, next, s.Gateways...)
+	if slices.ContainsFunc(s.Gateways, func(g *Gateway) bool { return g.has(floating4.Addr()) }) {
+		t.Error("a gateway still has the former address")
+	}
+	if brokers := inHost(t, s.DeviceHost, "kcat -L -b "+next.String()); !strings.Contains(brokers, " at "+holder.IP+":9092") {
+		t.Errorf("got %s, want the holder at %s", brokers, holder.IP)
+	}
+}
 
 // A foreign machine has the address, and two gateways could not hold it anyway. The third takes it when it is free.
 func TestAddressFaultsAreNamed(t *testing.T) {
@@ -73,6 +138,7 @@ func TestAddressFailoverTimes(t *testing.T) {
 		{"killed", func(g *Gateway) error { g.Kill(); return nil }, restart, moveMax},
 		{"power cut", func(g *Gateway) error { defer g.Kill(); return g.Unplug() }, func(g *Gateway) error { must(t, g.Plug()); return restart(g) }, moveMax},
 		{"hangs", (*Gateway).Pause, (*Gateway).Resume, moveMax},
+		{"cut off", func(g *Gateway) error { return s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...) }, func(*Gateway) error { return s.Net.EndCuts() }, moveMax},
 		{"stopped", (*Gateway).Terminate, restart, cleanMoveMax},
 	} {
 		times, r := map[string][]float64{}, newRand(38)
@@ -96,7 +162,7 @@ func TestAddressFailoverTimes(t *testing.T) {
 		}
 		for name, all := range times {
 			slices.Sort(all)
-			t.Logf("figure: holder %s, %s: median %.1f s, worst %.1f s of %d", fault.name, name, all[len(all)/2], slices.Max(all), len(all))
+			t.Logf("figure: holder %s, %s: median %.2f s, worst %.2f s of %d", fault.name, name, all[len(all)/2], slices.Max(all), len(all))
 		}
 		figure(t, "holder "+fault.name+": seconds until the address has moved", math.Round(100*slices.Max(times["the address"]))/100, fault.limit.Seconds())
 	}

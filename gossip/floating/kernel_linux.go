@@ -108,8 +108,11 @@ func (k *kernel) addAdvertised() error {
 	}
 	for end := time.Now().Add(advertiseTime); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		all, err := listAddresses(k.prefix.Addr())
-		if err != nil || slices.ContainsFunc(all, func(a ownAddress) bool { return a.prefix == k.alone() && a.flags&unix.IFA_F_TENTATIVE == 0 }) {
+		if err != nil {
 			return err
+		}
+		if slices.ContainsFunc(all, func(a ownAddress) bool { return a.prefix == k.alone() && a.flags&unix.IFA_F_TENTATIVE == 0 }) {
+			return k.renew() // it waits for a lock that the kernel holds until it has read ndisc_notify
 		}
 	}
 	return errors.New("it stays tentative: set net.ipv6.conf.all.accept_dad to 0, which is the default")
@@ -141,6 +144,11 @@ func (k *kernel) alone() netip.Prefix {
 	return netip.PrefixFrom(k.prefix.Addr(), k.prefix.Addr().BitLen())
 }
 
+// renew adds the address, or gives it a new lifetime.
+func (k *kernel) renew() error {
+	return changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, unix.IFA_F_NODAD)
+}
+
 func (k *kernel) hold() error {
 	if k.held != k.found {
 		if err := k.drop(); err != nil {
@@ -153,7 +161,7 @@ func (k *kernel) hold() error {
 	if k.prefix.Addr().Is6() && k.renewals == 0 {
 		err = k.addAdvertised()
 	} else {
-		err = changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, unix.IFA_F_NODAD)
+		err = k.renew()
 	}
 	if err == nil && k.prefix.Addr().Is4() && (k.renewals < 4 || k.renewals%announceEvery == 0) {
 		err = k.announce()
