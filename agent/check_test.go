@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"cistern/agent/config"
+	"cistern/bridge/certs/certstest"
 	"cistern/gossip/porttest"
 )
 
@@ -88,6 +89,23 @@ func TestCheckWarns(t *testing.T) {
 		warnings, err := Check(c)
 		if err != nil || (len(warnings) > 0) != (want != "") || !strings.Contains(strings.Join(warnings, "\n"), want) {
 			t.Errorf("%s: got %q, %v; want %q", toml, warnings, err, want)
+		}
+	}
+}
+
+func TestCheckWarnsOfSiteAddress(t *testing.T) {
+	cert, key := certstest.New(t, "plant").Issue("gateways") // for 127.0.0.1
+	for toml, want := range map[string]string{
+		"":                     "no MQTT listener is on all addresses",
+		"bootstrap_expect = 2": "only while both gateways run",
+		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the site's address 203.0.113.10",
+	} {
+		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\naddress = '203.0.113.10/24'\n%s", key, toml))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if warnings, _ := Check(c); !strings.Contains(strings.Join(warnings, "\n"), want) { // the error is about the site's key
+			t.Errorf("%s: got %q, want %q", toml, warnings, want)
 		}
 	}
 }

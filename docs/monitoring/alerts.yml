@@ -170,6 +170,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: large packets vanish between gateways"
           description: "Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower. `cistern status` has the details."
+      - alert: CisternAddressVacant
+        expr: cistern_warning{code="ADDRESS_VACANT"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: no gateway holds the site's address"
+          description: "Devices that know only this address can't connect. Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it. `cistern status` has the details."
+      - alert: CisternAddressUnusable
+        expr: cistern_warning{code="ADDRESS_UNUSABLE"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a gateway can't hold the site's address"
+          description: "Correct the reason that is named. Until then only the other gateways can hold it: see docs/devices.md. `cistern status` has the details."
       - alert: CisternLinkSlow
         expr: cistern_warning{code="LINK_SLOW"} == 1
         for: 15m
@@ -492,6 +506,41 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a listener's certificate expires soon"
           description: "Replace the files by the new certificate and its key. New connections use it at once, and open ones stay. `cistern status` has the details."
+      - alert: CisternOrdersNotRead
+        expr: cistern_warning{code="ORDERS_NOT_READ"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: orders from the centre are not read"
+          description: "Correct the reason that is named. Until then the orders wait at the centre, as long as it keeps them. `cistern status` has the details."
+      - alert: CisternOrdersAwaitTime
+        expr: cistern_warning{code="ORDERS_AWAIT_TIME"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: orders wait, since the time is not known"
+          description: "An order with an expiry might be late, so it waits with all orders behind it. Bring the uplink back, or set the clock: `sudo timedatectl set-ntp true`. `cistern status` has the details."
+      - alert: CisternOrdersMissing
+        expr: cistern_warning{code="ORDERS_MISSING"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: orders from the centre may be missing"
+          description: "Send again the orders that have no receipt. The warning ends after a day. `cistern status` has the details."
+      - alert: CisternOrdersRefused
+        expr: cistern_warning{code="ORDERS_REFUSED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: orders from the centre are refused"
+          description: "Correct the sender, or allow in [downlink]; the warning ends after an hour. To see the orders with the reasons: `cistern tail --stream cistern-orders --from beginning`. `cistern status` has the details."
+      - alert: CisternReceiptsDropped
+        expr: cistern_warning{code="RECEIPTS_DROPPED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: receipts for orders were dropped"
+          description: "The site took no records for too long. Senders may be told that orders have expired which devices have taken. The warning ends with a restart. `cistern status` has the details."
       - alert: CisternSourceDown
         expr: cistern_warning{code="SOURCE_DOWN"} == 1
         for: 15m
