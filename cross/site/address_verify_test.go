@@ -122,7 +122,7 @@ const (
 	cleanMoveMax = 500 * time.Millisecond
 )
 
-// TestAddressFailoverTimes measures the figures in docs/devices.md. (5 min)
+// TestAddressFailoverTimes measures the figures in docs/devices.md. (7 min)
 func TestAddressFailoverTimes(t *testing.T) {
 	s, a := &Site{}, floating4.Addr()
 	prepareFloating(t, s, floating4)
@@ -142,12 +142,12 @@ func TestAddressFailoverTimes(t *testing.T) {
 		{"stopped", (*Gateway).Terminate, restart, cleanMoveMax},
 	} {
 		times, r := map[string][]float64{}, newRand(38)
-		for range normalOrLong(7, 21) {
+		for range normalOrLong(11, 31) {
 			must(t, s.AwaitInSync(t.Context()))
 			time.Sleep(2*time.Second + time.Duration(r.Int64N(int64(time.Second)))) // a gateway that has started votes after 1.65 s
 			holder := awaitHolder(t, a, s.Gateways...)
-			for _, c := range clients {
-				c.awaitConfirmations(t)
+			for name, c := range clients {
+				c.awaitConfirmations(t, name)
 				c.longest.Store(0)
 			}
 			began := time.Now()
@@ -155,7 +155,7 @@ func TestAddressFailoverTimes(t *testing.T) {
 			awaitHolder(t, a, s.Others(holder)...)
 			times["the address"] = append(times["the address"], time.Since(began).Seconds())
 			for name, c := range clients {
-				c.awaitConfirmations(t)
+				c.awaitConfirmations(t, name)
 				times[name] = append(times[name], time.Duration(c.longest.Load()).Seconds())
 			}
 			must(t, fault.end(holder))
@@ -180,10 +180,10 @@ func (m *gapMeter) confirm() {
 	m.count.Add(1)
 }
 
-func (m *gapMeter) awaitConfirmations(t *testing.T) {
+func (m *gapMeter) awaitConfirmations(t *testing.T, client string) {
 	t.Helper()
 	want := m.count.Load() + 3
-	await.True(t, func() bool { return m.count.Load() >= want }, "confirmations")
+	await.True(t, func() bool { return m.count.Load() >= want }, "confirmations at %s", client)
 }
 
 // startAddressClients starts clients that know only the site's address. Each has a host of its own, and publishes ten messages a second.
@@ -216,7 +216,8 @@ const publishInterval = 100 * time.Millisecond
 // publishByPaho lets paho for Go connect again by itself.
 func publishByPaho(ctx context.Context, h *Host, m *gapMeter) error {
 	o := mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(floating4.Addr().String(), mqttPort)).SetClientID(h.IP).
-		SetKeepAlive(10 * time.Second).SetCleanSession(false).SetConnectRetry(true).SetConnectRetryInterval(time.Second)
+		SetKeepAlive(10 * time.Second).SetCleanSession(false).SetConnectRetry(true).SetConnectRetryInterval(time.Second).
+		SetMaxReconnectInterval(time.Second) // otherwise its pause doubles with each fault of the test
 	o.SetCustomOpenConnectionFn(func(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) { return h.dial(ctx, u.Host) })
 	client := mqtt.NewClient(o)
 	client.Connect()
