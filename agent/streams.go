@@ -40,7 +40,7 @@ func (a *Agent) stream(name string) metadata.StreamConfig {
 		return s
 	}
 	s, ok := a.config.Stream(name)
-	if !ok && a.store != nil { // Check opens no journal
+	if !ok {
 		s, _ = a.store.Stream(name)
 	}
 	return s
