@@ -82,7 +82,7 @@ var (
 	LargePacketsLost = define("LARGE_PACKETS_LOST", Warn, "large packets vanish between gateways",
 		"Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower.")
 	AddressVacant = define("ADDRESS_VACANT", Warn, "no gateway holds the site's address",
-		"Devices that know only this address can't connect. Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it.")
+		"Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it.")
 	AddressUnusable = define("ADDRESS_UNUSABLE", Warn, "a gateway can't hold the site's address",
 		"Correct the reason that is named. Until then only the other gateways can hold it: see docs/devices.md.")
 	LinkSlow = define("LINK_SLOW", Warn, "gateways are too far apart for one site",

@@ -176,7 +176,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: no gateway holds the site's address"
-          description: "Devices that know only this address can't connect. Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it. `cistern status` has the details."
+          description: "Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it. `cistern status` has the details."
       - alert: CisternAddressUnusable
         expr: cistern_warning{code="ADDRESS_UNUSABLE"} == 1
         for: 15m
