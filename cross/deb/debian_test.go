@@ -33,6 +33,7 @@ func TestPackageInDebian(t *testing.T) {
 		{"upgrade", upgrade},
 		{"watchdog", checkWatchdog},
 		{"gpio", checkGPIO},
+		{"address", checkAddress},
 		{"remove", remove},
 		{"install again", installAgain},
 		{"purge", purge},
@@ -69,11 +70,11 @@ func install(g *guest) {
 		"cistern:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
 }
 
-// checkRights checks that the service runs as its own user, without capabilities, and with a filter for
+// checkRights checks that the service runs as its own user, with only CAP_NET_ADMIN, and with a filter for
 // system calls.
 func checkRights(g *guest) {
 	g.checkOutput("pid=$("+mainPID+"); stat -c %U /proc/$pid; grep -E '^(Cap|NoNewPrivs|Seccomp:)' /proc/$pid/status",
-		"cistern\n", "CapPrm:\t0000000000000000", "CapEff:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2")
+		"cistern\n", "CapPrm:\t0000000000001000", "CapEff:\t0000000000001000", "CapBnd:\t0000000000001000", "NoNewPrivs:\t1", "Seccomp:\t2")
 	g.checkOutput("pid=$("+mainPID+"); grep -E ' (/|/etc|/usr) ' /proc/$pid/mountinfo", " ro,")
 	g.runFailing("test -e /proc/$(" + mainPID + ")/root/dev/vda")
 }
@@ -84,8 +85,8 @@ func checkUnit(g *guest) {
 		g.t.Errorf("systemd-analyze verify: %s", out)
 	}
 	out := g.checkOutput("systemd-analyze security --no-pager cistern.service | tail -1", "Overall exposure level for cistern.service: ")
-	if _, level, _ := strings.Cut(out, ": "); !strings.HasPrefix(level, "1.") {
-		g.t.Errorf("got exposure level %s, want 1.x", out)
+	if _, level, _ := strings.Cut(out, ": "); level >= "2.4" {
+		g.t.Errorf("got exposure level %s, want less than 2.4", out)
 	}
 }
 
@@ -159,6 +160,23 @@ systemctl daemon-reload && systemctl restart cistern`)
 	g.run("test -c /proc/$(" + mainPID + ")/root/dev/gpiochip0")
 	g.checkRecords(beforeUpgrade + afterUpgrade)
 	g.run("rm -r /run/systemd/system/cistern.service.d /etc/systemd/system/cistern.service.d; systemctl daemon-reload")
+}
+
+// checkAddress checks that a site of one holds its address in the sandbox of the unit. The networks are the emulator's.
+func checkAddress(g *guest) {
+	g.run("cp -p " + etc + "/cistern.toml /root/")
+	for _, prefix := range []string{"10.0.2.100/24", "fec0::100/64"} {
+		address, _, _ := strings.Cut(prefix, "/")
+		g.checkOutput("cat >"+etc+`/cistern.toml <<'END'
+gateway.data = "/var/lib/cistern/site"
+mqtt.listener = [{address = ":1883", anonymous = true}]
+site = {key_file = "site.key", bootstrap_expect = 1, address = "`+prefix+`"}
+END
+systemctl restart cistern
+for i in $(seq 60); do (: </dev/tcp/`+address+`/1883) 2>/dev/null && echo connected && break; sleep 1; done
+`+status+" || true", "connected", address+", held by ")
+	}
+	g.run("systemctl stop cistern; rm -r /var/lib/cistern/site; cp -p /root/cistern.toml " + etc + "; systemctl start cistern")
 }
 
 // remove removes the package. Records, configuration and secrets must stay.

@@ -32,7 +32,7 @@ func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 }
 
 // TestOrdersFromTheCentre: the reading gateway loses its uplink, is killed and hangs. The site loses its uplink, the device is
-// off, and the centre goes back to a backup. The device gets each order once and in order. (40 s)
+// off, and the centre goes back to a backup. The device gets each order once and in order. (60 s)
 func TestOrdersFromTheCentre(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
 		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})

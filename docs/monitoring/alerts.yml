@@ -170,6 +170,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: large packets vanish between gateways"
           description: "Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower. `cistern status` has the details."
+      - alert: CisternAddressVacant
+        expr: cistern_warning{code="ADDRESS_VACANT"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: no gateway holds the site's address"
+          description: "Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it. `cistern status` has the details."
+      - alert: CisternAddressUnusable
+        expr: cistern_warning{code="ADDRESS_UNUSABLE"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a gateway can't hold the site's address"
+          description: "Correct the reason that is named. Until then only the other gateways can hold it: see docs/devices.md. `cistern status` has the details."
       - alert: CisternLinkSlow
         expr: cistern_warning{code="LINK_SLOW"} == 1
         for: 15m
