@@ -337,7 +337,7 @@ func TestNewCardRepeatsNoOrder(t *testing.T) {
 	}
 	stop()
 	d.send(newOrder("a/set", "3"))
-	a, _ = runWithClock(t, newAgent(t, d.toml()).config, synced())
+	runWithClock(t, newAgent(t, d.toml()).config, synced())
 	d.expect("3", "stored")
 	if got := d.receipts["1"]; len(got) != 1 {
 		t.Errorf("the first order has the receipts %q, want one", got)
