@@ -185,6 +185,9 @@ func (s *Source) commitGroup(ctx context.Context, partition int32, offset int64)
 	limited, cancel := context.WithTimeout(ctx, groupTimeout)
 	defer cancel()
 	node, err := s.Client.Coordinator(limited, s.Group)
+	for errors.Is(err, kerr.CoordinatorNotAvailable) && retry.Sleep(limited, groupTimeout/10) == nil { // the cluster's first group
+		node, err = s.Client.Coordinator(limited, s.Group)
+	}
 	if err == nil {
 		err = s.Client.Commit(limited, kafka.GroupOffset{Group: s.Group, Node: node, Topic: s.Topic, Partition: partition, Offset: offset})
 	}
