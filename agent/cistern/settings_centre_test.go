@@ -47,7 +47,7 @@ func (s *remoteSite) awaitReport(outcome string) {
 	}, "the report to say %q", outcome)
 }
 
-// Two changes wait at the centre while the site is off. Nobody confirms them.
+// Two changes wait at the centre while the site is off. The site confirms them by itself.
 func TestSettingsThroughCentreAreKept(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaCentre(t))

@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/sitekey"
 )
 
-// Change is a change of the settings by an operator who can't ask the site for its document. It has no contents of files.
+// Change is a signed change of the settings, made without the site's document. It has no contents of files.
 type Change struct {
 	Site     string        `json:"site"`     // its name
 	Revision int64         `json:"revision"` // the time of the signature, in Unix seconds

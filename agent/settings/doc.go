@@ -20,14 +20,14 @@
 //
 // # Through the centre
 //
-// A site that nobody can reach may also be offline when the operator works. So the operator signs a [Change], not a document,
+// An unreachable site may also be offline when the operator works. So the operator signs a [Change], not a document,
 // and sends it as one [Order], encrypted with the site's key. The site applies it to its document. The result carries a
 // [Derivation]: the last signed document and the signed changes since. Each gateway checks that in place of a signature. The
 // site confirms the document itself, when all gateways run it and one of them reads orders again: see trial.Settings.TakeOrder.
 //
 //   - The revision of a change is the time of its signature, since the operator does not know the next number. A site takes
 //     only a higher one than all before, so an order that is repeated does nothing. The price: the desk needs a right clock.
-//   - A change names its site, since the operator does not know the ID. Sites with the same name and key can't be told apart.
+//   - A change names its site, since the operator does not know the ID. Sites with the same name and key can't be distinguished.
 //   - A change that arrives during the trial of another one joins it. Both are kept, or both are taken back.
 //   - No operator signs the confirmation. A stolen gateway can't make up or leave out settings, but it can confirm a change
 //     that has failed its trial.

@@ -301,7 +301,7 @@ func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
 			return false, err
 		}
 	}
-	// A wrong certificate shows only in a new connection, and nobody could correct it afterwards.
+	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
 	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, isSameFile)
 	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
 	s.Trial, s.Started = d, !needsRestart

@@ -126,7 +126,7 @@ func TestSettings(t *testing.T) {
 	checkCentre(t, s.Site, f)
 }
 
-// TestSettingsThroughCentre: nobody confirms the changes of this site of three. One that cuts the uplink is taken back. One
+// TestSettingsThroughCentre: a site of three ends each trial by itself. A change that cuts the uplink is taken back. A change
 // that works is kept, also with another that joins its trial. No message is lost. (1 min)
 func TestSettingsThroughCentre(t *testing.T) {
 	t.Parallel()

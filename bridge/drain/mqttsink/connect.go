@@ -86,7 +86,7 @@ func (s *Sink) connectPacket(v packet.Version, password string) *packet.Connect 
 		HasUserName: s.cfg.User != "", UserName: []byte(s.cfg.User), HasPassword: password != "", Password: []byte(password)}
 	switch {
 	case v != packet.V5:
-	case s.sessionSeconds > 0: // without a largest size: the broker would drop larger messages, and nobody would know
+	case s.sessionSeconds > 0: // without a largest size: the broker would drop larger messages without notice
 		p.Properties.SetNumber(packet.SessionExpiryInterval, s.sessionSeconds)
 		p.Properties.SetNumber(packet.ReceiveMaximum, receiveMax)
 	default:
