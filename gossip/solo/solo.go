@@ -1,0 +1,86 @@
+// Package solo keeps the metadata of a site of one: a gateway on its own. It needs no raft, no gossip and no port.
+//
+// [controller.Apply] makes each change, as on any site. The metadata has no file. The journal already stores the streams
+// and the last epoch of each log, and [New] makes the first image from these.
+package solo
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
+)
+
+// The node ID and the incarnation of the only member.
+const (
+	Node        metadata.NodeID = 1
+	Incarnation                 = 1
+)
+
+// Config of a Quorum.
+type Config struct {
+	Site    string                  // see metadata.Image
+	Name    string                  // of the gateway
+	Streams []metadata.StreamConfig // the stored ones
+	// Epoch returns a leader epoch above those of all records of a partition.
+	Epoch func(metadata.PartitionID) int32
+	// PutStream makes a new or changed stream durable.
+	PutStream func(metadata.StreamConfig) error
+}
+
+// Quorum implements metadata.Quorum. Only changes of streams outlast the process.
+type Quorum struct {
+	putStream func(metadata.StreamConfig) error
+	watchers  retry.Watchers
+
+	proposing sync.Mutex
+	image     atomic.Pointer[metadata.Image]
+}
+
+var _ metadata.Quorum = (*Quorum)(nil)
+
+// New returns a quorum whose member is registered, and leads all partitions.
+func New(c Config) *Quorum {
+	image, only := metadata.NewImage(), []metadata.NodeID{Node}
+	image.Index, image.Site = 1, c.Site
+	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Weight: 1, Incarnation: Incarnation}
+	for _, config := range c.Streams {
+		stream := &metadata.StreamState{Config: config}
+		for n := range config.Partitions {
+			epoch := c.Epoch(metadata.PartitionID{Stream: config.Name, Partition: n})
+			stream.Partitions = append(stream.Partitions, metadata.PartitionState{Replicas: only, ISR: only, Leader: Node, LeaderEpoch: epoch})
+		}
+		image.Streams[config.Name] = stream
+	}
+	q := &Quorum{putStream: c.PutStream}
+	q.image.Store(image)
+	return q
+}
+
+// Image implements metadata.Quorum.
+func (q *Quorum) Image() *metadata.Image { return q.image.Load() }
+
+// Watch implements metadata.Quorum.
+func (q *Quorum) Watch() (changed <-chan struct{}, cancel func()) { return q.watchers.Watch() }
+
+// Leader implements metadata.Quorum.
+func (q *Quorum) Leader() (name string, self bool) { return q.Image().NameOf(Node), true }
+
+// Propose implements metadata.Quorum. It returns the error of Config.PutStream.
+func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result, error) {
+	q.proposing.Lock()
+	defer q.proposing.Unlock()
+	before := q.Image()
+	image, r := controller.Apply(before, before.Index+1, c)
+	if c.PutStream != nil && r.Error == "" {
+		if err := q.putStream(image.Streams[c.PutStream.Config.Name].Config); err != nil {
+			return metadata.Result{}, err
+		}
+	}
+	q.image.Store(image)
+	q.watchers.Wake()
+	return r, nil
+}
