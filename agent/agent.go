@@ -55,10 +55,10 @@ type Agent struct {
 	flashShares *share.Flash
 	instanceID  string     // see newInstanceID
 	dataDisk    board.Disk // at the start
-	site        *site.Site // nil for a gateway on its own
+	site        *site.Site // a site of one without [site]
 	bootTimes   *clock.BootTimes
 	budget      *ingest.Budget      // nil without a write budget
-	ingest      *ingest.Accumulator // for the streams of the site, or of a gateway on its own
+	ingest      *ingest.Accumulator // for the streams of the site
 	ownIngest   *ingest.Accumulator // for streams that only this gateway has
 	refused     *refusedLog
 	tables      tables

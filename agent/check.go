@@ -141,8 +141,10 @@ func (a *Agent) checkStore() (running bool, err error) {
 		return running, err
 	}
 	defer a.store.Close()
-	if err := a.putStreams(); err != nil {
-		return running, err
+	if !a.config.IsSite() {
+		if err := a.dataFolder().PrepareAlone(); err != nil {
+			return running, err
+		}
 	}
 	least := config.SegmentsMin*a.config.Internal.SegmentBytes - a.store.Stats().TotalBytes
 	free, err := vfs.OS.Free(a.config.Gateway.Data)

@@ -43,7 +43,7 @@ func (a *Agent) prepareContainer() error {
 				"key", address.Key, "address", address.HostPort)
 		}
 	}
-	if a.site != nil && c.Site.Advertise == "" {
+	if a.hasPeers() && c.Site.Advertise == "" {
 		a.log.Info("other gateways have to reach this container's own address; behind published ports, set advertise in [site]",
 			"address", a.site.Address)
 	}

@@ -10,7 +10,6 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
-	"cistern/segstore/replica"
 	"cistern/segstore/table"
 )
 
@@ -19,11 +18,8 @@ import (
 func (a *Agent) openDownlink() (err error) {
 	c := downlink.Config{
 		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, MayRead: a.outbox.MayReadOrders,
-		Logs: a.findLog, Leader: replica.NewStandalone(a.store), Records: a.ingest, Table: a.openTable(table.Config{Name: downlink.TableName}),
+		Logs: a.findLog, Leader: a.site.Replicas, Records: a.ingest, Table: a.openTable(table.Config{Name: downlink.TableName}),
 		Now: a.reliableTime, ClockMark: a.clock.Mark, Answer: a.answer, Logger: a.log,
-	}
-	if a.site != nil {
-		c.Leader = a.site.Replicas
 	}
 	if c.Source, err = a.outbox.OrderSource(); err != nil {
 		return err

@@ -2,32 +2,25 @@ package agent
 
 import (
 	"context"
-	"fmt"
-	"sync"
-	"sync/atomic"
 
 	"cistern/agent/listen"
 	"cistern/bridge/broker"
 	"cistern/bridge/broker/group"
 	"cistern/bridge/drain/shape"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
-	"cistern/segstore/replica"
 	"cistern/segstore/table"
 )
 
-// kafkaServer serves Kafka clients. It is zero without a site and a listener for them.
+// kafkaServer serves Kafka clients. It is zero on a site of one without a listener for them.
 type kafkaServer struct {
 	*broker.Server
-	groups   *group.Coordinator
-	alone    atomic.Pointer[metadata.Image] // a gateway on its own, described as a site
-	creating sync.Mutex                     // held while createOwnStream runs
+	groups *group.Coordinator
 }
 
 // openKafka makes the server for Kafka clients. On a site each gateway has one, since it may coordinate the consumer groups
 // of clients at other gateways.
 func (a *Agent) openKafka() error {
-	if a.site == nil && a.config.Kafka.Address == "" {
+	if !a.hasPeers() && a.config.Kafka.Address == "" {
 		return nil
 	}
 	offsets := a.openTable(table.Config{Name: broker.OffsetsTable})
@@ -36,26 +29,20 @@ func (a *Agent) openKafka() error {
 		groups.Users = a.users
 	}
 	a.kafka.groups = group.New(groups)
-	standalone := replica.NewStandalone(a.store)
 	c := broker.Config{
-		Listener: a.config.Kafka,
-		Site:     a.config.Gateway.Site,
-		Image:    a.kafka.alone.Load,
-		Self:     func() metadata.NodeID { return ownNode },
-		Leader:   standalone, Producers: standalone.Producers,
-		Logs:   a.findKafkaLog,
+		Listener: a.config.Kafka, Site: a.config.Gateway.Site, Floating: a.config.Site.Floating().Addr(),
+		Image: a.site.Image, Leader: a.site.Forward, Producers: a.site.Replicas.Producers,
+		Self:   func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self },
+		Logs:   func(p metadata.PartitionID) (broker.Log, error) { return a.site.Logs.Open(p) },
 		Shaper: shape.New(shape.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
 		Groups: a.kafka.groups, Offsets: offsets,
 		CreateStream: a.createStream, Folder: a.config.Gateway.Data, Size: a.sizeOf,
 		Logger: a.log,
 	}
-	if a.site == nil {
-		a.kafka.alone.Store(a.describeAlone())
-		c.IsIdle = a.store.IsIdle
+	if a.hasPeers() {
+		c.Dial = a.site.Port.Dial
 	} else {
-		c.Image, c.Dial, c.Leader = a.site.Image, a.site.Port.Dial, a.site.Forward
-		c.Producers, c.Floating = a.site.Replicas.Producers, a.config.Site.Floating().Addr()
-		c.Self = func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self }
+		c.IsIdle = a.store.IsIdle
 	}
 	if a.config.KafkaHasUsers() {
 		c.Auth = a.users
@@ -77,7 +64,7 @@ func (a *Agent) startGroups(parts *supervisor) {
 		return
 	}
 	parts.start("consumer groups", a.kafka.groups.Run)
-	if a.site != nil {
+	if a.hasPeers() {
 		parts.start("forwarded requests", func(ctx context.Context) error {
 			return a.kafka.ServePeers(ctx, a.site.Port.Listener(broker.Protocol))
 		})
@@ -104,38 +91,4 @@ func (a *Agent) sizeOf(p metadata.PartitionID) (bytes int64, ok bool) {
 		return 0, false
 	}
 	return log.Bytes(), true
-}
-
-// findKafkaLog returns a partition's log for Kafka clients.
-func (a *Agent) findKafkaLog(p metadata.PartitionID) (broker.Log, error) {
-	if a.site != nil {
-		return a.site.Logs.Open(p)
-	}
-	if log := a.store.Log(p); log != nil {
-		return broker.OwnLog{Log: log}, nil
-	}
-	return nil, fmt.Errorf("%s: %w", p, segstore.ErrUnknownStream)
-}
-
-// ownNode is the node ID of a gateway without a site.
-const ownNode metadata.NodeID = 1
-
-// describeAlone describes a gateway without a site as a site with one member.
-func (a *Agent) describeAlone() *metadata.Image {
-	image := metadata.NewImage()
-	image.Site = fmt.Sprintf("%x", a.store.ID())
-	image.Members[ownNode] = metadata.Member{ID: ownNode, Name: a.config.Gateway.Name, Version: a.version}
-	only := []metadata.NodeID{ownNode}
-	for _, c := range a.store.Streams() {
-		stream := &metadata.StreamState{Config: c, Partitions: make([]metadata.PartitionState, c.Partitions)}
-		for i := range stream.Partitions {
-			p := &stream.Partitions[i]
-			p.Replicas, p.ISR, p.Leader = only, only, ownNode
-			if log := a.store.Log(metadata.PartitionID{Stream: c.Name, Partition: int32(i)}); log != nil {
-				p.LeaderEpoch = log.Epoch()
-			}
-		}
-		image.Streams[c.Name] = stream
-	}
-	return image
 }

@@ -83,7 +83,7 @@ func TestPicturesOnSite(t *testing.T) {
 	if err := g.site.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.checkLarge(len(picture))), cure) }, "g0 to say: %s", cure)
+	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.site.CheckLarge(len(picture))), cure) }, "g0 to say: %s", cure)
 	err := g.g0.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
 	if !errors.Is(err, ingest.ErrTooLarge) {
 		t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)

@@ -17,13 +17,13 @@ func (a *Agent) openUsers() (err error) {
 	if m.ACLFile != "" {
 		a.access = access.Open(m.ACLFile)
 	}
-	if m.PasswordFile == "" && a.site == nil {
+	if m.PasswordFile == "" && !a.hasPeers() {
 		return nil
 	}
 	if a.users, err = users.NewVerifier(m.PasswordFile); err != nil {
 		return err
 	}
-	if a.site != nil {
+	if a.hasPeers() {
 		a.users.Site, a.users.SaltKey = a.site.Users, a.site.SaltKey
 	}
 	a.users.Remember(filepath.Join(a.config.Gateway.Data, "passwords"))
@@ -35,7 +35,7 @@ func (a *Agent) accessRevision() (sum uint64) {
 	if a.users != nil {
 		sum += a.users.Revision()
 	}
-	if a.site != nil {
+	if a.hasPeers() {
 		sum += a.site.Users.Revision()
 	}
 	if a.access != nil {

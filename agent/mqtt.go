@@ -23,7 +23,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
 	}
 	c.Limits.MemoryBytes = process.DeviceMemory()
-	if a.site != nil {
+	if a.hasPeers() {
 		c.WasAway, c.IsAvailable = a.site.WasAway, a.site.IsAvailable
 	}
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
@@ -63,7 +63,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 		},
 		Live: func() map[metadata.PartitionID]int64 { return (*server).LivePositions() },
 	}
-	if a.site != nil {
+	if a.hasPeers() {
 		c.Parked, c.MayPark = a.tables.parkedSessions, a.site.ConfirmsParked
 		c.IsAlive = func(gateway string) bool {
 			m, ok := a.site.Image().Member(gateway)

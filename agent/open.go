@@ -41,9 +41,6 @@ func (a *Agent) openStore() error {
 	}
 	a.store, a.flashShares = store, share.NewFlash(store.Stats().MaxBytes, a.mqtt.reportShortage)
 	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskOf(a.config.Gateway.Data)
-	if err := a.putStreams(); err != nil {
-		return err
-	}
 	o := store.Opened()
 	a.log.Info("journal open", "segments", o.Segments, "scanned", o.Scanned, "damaged", o.Damaged, "clean", o.Clean,
 		"took", o.Took.String(), "max_bytes", store.Stats().MaxBytes)
@@ -59,9 +56,6 @@ func (a *Agent) dataFolder() *site.Folder {
 }
 
 func (a *Agent) openSite() (err error) {
-	if !a.config.IsSite() {
-		return nil
-	}
 	a.site, err = site.Open(site.Config{Folder: *a.dataFolder(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
 		OnChange:    func(before, image *metadata.Image) { a.outbox.Cursors.UpdateReleased(before, image) },
 		OnEvacuated: a.disconnectDevices,
@@ -74,10 +68,13 @@ func (a *Agent) openSite() (err error) {
 	return err
 }
 
+// hasPeers reports whether the gateway's site is open, and may have other gateways. Records take the same way in any case.
+func (a *Agent) hasPeers() bool { return a.site != nil && !a.site.IsAlone() }
+
 // openBootTimes loads the times of this computer's boots.
 func (a *Agent) openBootTimes() error {
 	var s clock.Site
-	if a.site != nil {
+	if a.hasPeers() {
 		s = a.site
 	}
 	a.bootTimes = clock.NewBootTimes(a.clock, a.store.State(), s, a.log)
@@ -87,20 +84,17 @@ func (a *Agent) openBootTimes() error {
 func (a *Agent) openIngest() error {
 	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.budget = ingest.NewBudget(a.store, daily)
-	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.checkLarge, Logger: a.log}
+	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.site.CheckLarge, Logger: a.log}
 	a.ownIngest = ingest.New(c)
-	a.ingest, a.refused = a.ownIngest, &refusedLog{store: a.store, records: a.ownIngest}
-	if a.site != nil {
-		c.Journal = a.site.Forward
-		a.ingest = ingest.New(c)
-	}
+	c.Journal = a.site.Forward
+	a.ingest, a.refused = ingest.New(c), &refusedLog{store: a.store, records: a.ownIngest}
 	return nil
 }
 
 func (a *Agent) openTrials() error {
 	g := trial.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Connections: a.connections}
-	if a.site != nil {
+	if a.hasPeers() {
 		g.Site = a.site
 	}
 	if a.settingsFolder != nil {
@@ -113,7 +107,7 @@ func (a *Agent) openTrials() error {
 // newOutbox returns the outbox of this gateway. It opens nothing yet.
 func (a *Agent) newOutbox() *centre.Outbox {
 	c := centre.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
-		Origin: a.origin, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, Logger: a.log}
+		Origin: a.origin, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, IsAlone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
 	}
@@ -140,7 +134,7 @@ func (a *Agent) openReporter() error {
 		},
 	}
 	c.WriteBudget, c.WriteBudgetWhy = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
-	if a.site != nil {
+	if a.hasPeers() {
 		c.Site = a.site
 	}
 	if a.updates != nil {
@@ -175,14 +169,14 @@ func (a *Agent) openStatus() error {
 	s.Transfer = struct {
 		*centre.Outbox
 		*export.Destination
-	}{a.outbox, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.site != nil}}
+	}{a.outbox, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
 	status.ForgetDevice.Handle(s, a.forgetDevice)
 	status.GetLogins.Handle(s, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
 		return ReadLogins(&a.config, q.User), nil
 	})
 	a.outbox.HandleOrders(s)
-	if a.site != nil {
+	if a.hasPeers() {
 		a.site.HandleOrders(s)
 	}
 	if a.settings != nil {
@@ -197,11 +191,8 @@ func (a *Agent) openStatus() error {
 
 // otherGateway returns a client for another gateway of the site, or nil for the name of this gateway.
 func (a *Agent) otherGateway(name string) (*status.Client, error) {
-	switch {
-	case name == a.config.Gateway.Name:
+	if name == a.config.Gateway.Name {
 		return nil, nil
-	case a.site == nil:
-		return nil, fmt.Errorf("%q: %w", name, status.ErrNoSite)
 	}
 	return a.site.Client(name)
 }

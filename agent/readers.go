@@ -61,12 +61,7 @@ func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter st
 func (a *Agent) readBrokers(ctx context.Context) error {
 	group, reading := errgroup.WithContext(ctx)
 	for _, r := range a.readers {
-		group.Go(func() error {
-			if a.site == nil {
-				return r.read(reading)
-			}
-			return a.site.WhileReader(reading, r.config.URL, r.read)
-		})
+		group.Go(func() error { return a.site.WhileReader(reading, r.config.URL, r.read) })
 	}
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return err
@@ -98,11 +93,7 @@ func (r *reader) status() source.Status {
 func (a *Agent) sourceStatus() []status.Source {
 	out := []status.Source{}
 	for _, r := range a.readers {
-		s := status.Source{Status: r.status()}
-		if a.site != nil {
-			s.Reader = a.site.Reader(r.config.URL)
-		}
-		out = append(out, s)
+		out = append(out, status.Source{Status: r.status(), Reader: a.site.Reader(r.config.URL)})
 	}
 	return out
 }

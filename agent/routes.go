@@ -47,7 +47,7 @@ func (a *Agent) routes() []mqtt.Route {
 	var routes []mqtt.Route
 	for _, r := range a.config.MQTT.Routes {
 		r.Acks, r.OmitsTopic = a.stream(r.Stream).Acks, !a.config.MQTT.TopicHeader
-		if a.site != nil {
+		if a.hasPeers() {
 			r.Partitions = a.site.PartitionsHere(r.Stream)
 		}
 		routes = append(routes, r)
@@ -57,7 +57,7 @@ func (a *Agent) routes() []mqtt.Route {
 	if a.config.Downlink.Topic != "" {
 		routes = append(routes, mqtt.Route{Filter: "#", Stream: metadata.OrdersStream, Acks: metadata.AcksAll})
 	}
-	if a.site == nil {
+	if !a.hasPeers() {
 		return routes
 	}
 	for _, c := range a.site.Streams() {

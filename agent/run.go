@@ -117,9 +117,7 @@ func (a *Agent) open() error {
 // start starts all parts but the servers for operators and devices, which serve starts.
 func (a *Agent) start(parts *supervisor) {
 	parts.start("journal", a.store.Run)
-	if a.site != nil {
-		a.site.Start(parts.start)
-	}
+	a.site.Start(parts.start)
 	parts.start("tables", a.tables.run)
 	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.store.Room) })
 	parts.start("retained messages", a.retained.Run)
@@ -145,10 +143,8 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if addr := a.status.Addr(); addr != nil {
 		a.log.Info("status: listening", "http", addr.String())
 	}
-	if a.site != nil {
-		if err := a.awaitSite(ctx, parts); err != nil {
-			return err
-		}
+	if err := a.awaitSite(ctx, parts); err != nil {
+		return err
 	}
 	if _, err := a.newRouter(); err != nil {
 		return err
@@ -166,17 +162,15 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		return err
 	}
 	a.mqtt.Store(server)
-	if a.site != nil {
-		parts.start("users", a.site.Users.CountChanges)
-	}
 	parts.start("orders", a.site.WhileMember(a.downlink.Read))
 	parts.start("ledger of orders", a.downlink.KeepLedger)
 	parts.start("receipts", a.downlink.WriteReceipts)
 	parts.start("sessions", a.sessions.Run)
-	if a.site != nil { // it stops after the MQTT server, so that devices still get the end of their connections
-		parts.start("floating address", a.site.Floating.Run)
+	if a.hasPeers() {
+		parts.start("users", a.site.Users.CountChanges)
+		parts.start("floating address", a.site.Floating.Run) // it stops after the MQTT server, so that devices get the end of their connections
 	}
-	parts.start("mqtt", a.site.WhileMember(server.Run)) // without a site it always runs
+	parts.start("mqtt", a.site.WhileMember(server.Run))
 	parts.start("external brokers", a.site.WhileMember(a.readBrokers))
 	return nil
 }

@@ -127,7 +127,7 @@ func (a *Agent) storeSeed(ctx context.Context, seed *Seed, path string) error {
 		m.Partition, _ = router.Map(m.Topic, m.Payload, m.QoS, true, false, new(batch.Record)) // without a route it has none
 	}
 	// On a site, other gateways have served devices all the time.
-	if err := a.retained.Seed(ctx, messages, seed.Replaces && a.site == nil); err != nil {
+	if err := a.retained.Seed(ctx, messages, seed.Replaces && !a.hasPeers()); err != nil {
 		return err
 	}
 	if err := a.retained.Import(ctx, seed.Own); err != nil {

@@ -13,6 +13,7 @@ import (
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
+	"cistern/gossip/quorum"
 	"cistern/gossip/sitekey"
 )
 
@@ -77,7 +78,7 @@ func electFirst(t *testing.T, g0 *Agent) *Agent {
 	await.True(t, func() bool { return len(g0.health.Active()) > 0 }, "g0 to be open")
 	s := g0.site
 	await.True(t, func() bool {
-		s.Quorum.Suspect("unknown")
+		s.Quorum.(*quorum.Quorum).Suspect("unknown")
 		_, leads := s.Quorum.Leader()
 		return leads
 	}, "g0 to lead")
@@ -96,7 +97,7 @@ func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)
-	await.True(t, func() bool { return len(s.Quorum.Servers()) == 1 }, "%s to be removed", name)
+	await.True(t, func() bool { return len(s.Quorum.(*quorum.Quorum).Servers()) == 1 }, "%s to be removed", name)
 }
 
 // restartedGateway is g1 of a site of two. The test stops and starts it. g0 is the raft leader.

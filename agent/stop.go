@@ -61,9 +61,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	} else {
 		errs = append(errs, stopServers(), commit())
 	}
-	if a.site != nil {
-		errs = append(errs, a.handOver(parts, limits))
-	}
+	errs = append(errs, a.handOver(parts, limits))
 	errs = append(errs, parts.stop(limits.part, "settings", "journal check", "board", "watch", "retries", "drain", "clock", "tables", "forwarder", "peer server", "replicas", "journal"))
 	closeErr := a.closeStore(limits.store)
 	took := time.Since(order.At)
@@ -78,10 +76,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 			return report.SavePowerFail(a.config.Gateway.Data, &status.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
 		}))
 	}
-	errs = append(errs, closeErr, parts.stop(normalStop.part))
-	if a.site != nil {
-		errs = append(errs, within(normalStop.part, "the site", a.site.Close))
-	}
+	errs = append(errs, closeErr, parts.stop(normalStop.part), within(normalStop.part, "the site", a.site.Close))
 	return errors.Join(errs...)
 }
 

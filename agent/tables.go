@@ -16,7 +16,7 @@ import (
 // tables are the tables of the MQTT server.
 type tables struct {
 	sessions       *table.Table
-	parkedSessions *table.Table // see session.Config.Parked; nil without a site
+	parkedSessions *table.Table // see session.Config.Parked; nil on a site of one
 	publishers     *table.Table // of client ids, see session.Registry
 	lastValues     *table.Table // of retained messages
 	shares         shares
@@ -27,7 +27,7 @@ type tables struct {
 func (a *Agent) openTables() (err error) {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
 	a.tables.publishers = a.openTable(table.Config{Name: "publishers", BytesMax: session.PublishersBytes})
-	if a.site != nil {
+	if a.hasPeers() {
 		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
 		if err := a.site.OpenUsers(a.openTable); err != nil {
 			return err
@@ -47,21 +47,16 @@ func (a *Agent) openRetained() {
 	c.IsSplit = func(topic string) bool {
 		return mqtt.IsSplit(a.config.MQTT.Routes, topic) || a.config.Downlink.Allows(topic)
 	}
-	if a.site != nil {
-		c.Leads = func(p metadata.PartitionID) bool {
-			_, leads := a.site.Replicas.Leads(p)
-			return leads
-		}
+	c.Leads = func(p metadata.PartitionID) bool {
+		_, leads := a.site.Replicas.Leads(p)
+		return leads
 	}
 	a.retained = retained.New(c)
 }
 
-// openTable opens a table of the site, or of a gateway without one. c has only the settings of this table. The table's
+// openTable opens a table of the site. c has only the settings of this table. The table's
 // stream is made with the first value.
 func (a *Agent) openTable(c table.Config) *table.Table {
-	if a.site == nil {
-		return a.openOwnTable(c)
-	}
 	c.Records, c.Replicas, c.Make = a.ingest, a.site.Replicas, a.site.MakeTable
 	return a.addTable(c)
 }
@@ -95,13 +90,8 @@ func (t *tables) run(ctx context.Context) error {
 type shares struct {
 	*table.Table
 	gateway string
-	site    *site.Site // nil for a gateway on its own
+	site    *site.Site
 }
 
 // Gateways implements fanout.Site.
-func (s shares) Gateways() (self string, alive []string) {
-	if s.site == nil {
-		return s.gateway, []string{s.gateway}
-	}
-	return s.gateway, s.site.Alive()
-}
+func (s shares) Gateways() (self string, alive []string) { return s.gateway, s.site.Alive() }

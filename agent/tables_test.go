@@ -41,7 +41,7 @@ func TestUsersStayInSite(t *testing.T) {
 			}
 		}
 		a, stop := w.start()
-		if a.site != nil {
+		if a.hasPeers() {
 			if _, hasUser := a.site.Users.Get("press-7"); hasUser != run.hasUser {
 				t.Errorf("run %d, %s: the site has the user: %v, want %v", i, run.change, hasUser, run.hasUser)
 			}
@@ -112,7 +112,7 @@ func wantNoTable(t *testing.T, a *Agent) {
 		t.Error(err)
 	}
 	isTable := func(s status.Stream) bool { return metadata.IsTable(s.Name) }
-	if a.site == nil && slices.ContainsFunc(a.Status().Streams, isTable) {
+	if a.site.IsAlone() && slices.ContainsFunc(a.Status().Streams, isTable) {
 		t.Error("the status of a gateway without a site has a table")
 	}
 	for _, log := range a.store.Logs() {

@@ -30,8 +30,7 @@ func (c *Cursors) Run(ctx context.Context) error {
 	defer tick.Stop()
 	defer c.ending.Wait()
 	for {
-		c.noteLeader(time.Now())
-		c.follow(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
+		c.update()
 		select {
 		case <-ctx.Done():
 			return nil
@@ -41,6 +40,12 @@ func (c *Cursors) Run(ctx context.Context) error {
 			c.writeDue(ctx)
 		}
 	}
+}
+
+// update begins and ends drains as the site has assigned them.
+func (c *Cursors) update() {
+	c.noteLeader(time.Now())
+	c.follow(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
 }
 
 // cutOffAfter is the time without a raft leader after which another gateway may drain this one's partitions.
@@ -89,7 +94,11 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 	}
 	c.mu.Unlock()
 	for _, log := range begun {
-		c.begin(log, drain.Tenure{Epoch: assigned[log.Partition()].leader, Seed: logSeed(image, log.Partition())})
+		tenure := drain.Tenure{Epoch: assigned[log.Partition()].leader}
+		if !c.isOwn(log.Partition()) { // copies of a card would share a seed
+			tenure.Seed = logSeed(image, log.Partition())
+		}
+		c.begin(log, tenure)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 )
 
 // emptyQuorum has no cursors.
-type emptyQuorum struct{ Quorum }
+type emptyQuorum struct{ metadata.Quorum }
 
 func (emptyQuorum) Image() *metadata.Image { return metadata.NewImage() }
 

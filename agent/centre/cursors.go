@@ -29,18 +29,11 @@ const (
 	cursorPause   = 10 * time.Second
 )
 
-// Quorum is the site's metadata. quorum.Quorum implements it.
-type Quorum interface {
-	Image() *metadata.Image
-	Watch() (changed <-chan struct{}, cancel func())
-	Leader() (name string, self bool) // of raft; "" if none is known
-}
-
 // CursorsConfig is the configuration of Cursors.
 type CursorsConfig struct {
 	Store    *segstore.Store
 	Replicas *replica.Manager
-	Quorum   Quorum
+	Quorum   metadata.Quorum
 	// Propose makes a change of the site's metadata. It returns an error if the change was refused, or may not be made.
 	Propose func(context.Context, metadata.Change) (metadata.Result, error)
 	// Settings returns the settings with which this gateway stores a stream of the site.
@@ -49,6 +42,7 @@ type CursorsConfig struct {
 	Add       func(drain.Log, drain.Tenure) error
 	Remove    func(metadata.PartitionID) (ended <-chan struct{})
 	LiveFirst bool // the drain has drain.OrderLiveFirst
+	IsAlone   bool // on a site of one
 	Logger    *slog.Logger
 }
 
@@ -58,6 +52,8 @@ type CursorsConfig struct {
 // PutSync proposes a change at once, with both epochs of the drainer: if two gateways drain a partition, the site refuses
 // the change of the former one. Put waits for the next write. Retention does not need these writes, since the replicas get
 // the released offset with each fetch.
+//
+// A log that no other gateway can ever drain has its cursor in the journal: see isOwn. There a write costs nothing.
 type Cursors struct {
 	cfg    CursorsConfig
 	ending sync.WaitGroup // drains that are being stopped
@@ -104,13 +100,18 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 	return metadata.PartitionID{Stream: stream, Partition: int32(n)}, nil
 }
 
+// isOwn reports whether the log of p was set aside, or belongs to a site of one.
+func (c *Cursors) isOwn(p metadata.PartitionID) bool {
+	return c.cfg.IsAlone || metadata.IsOfGateway(p.Stream)
+}
+
 // Get implements drain.State.
 func (c *Cursors) Get(key string) []byte {
 	p, err := partitionOf(key)
 	switch {
 	case err != nil:
 		return nil
-	case metadata.IsForeign(p.Stream): // the stream belongs to this gateway
+	case c.isOwn(p):
 		return c.cfg.Store.State().Get(key)
 	}
 	c.mu.Lock()
@@ -128,7 +129,7 @@ func (c *Cursors) Get(key string) []byte {
 // Put implements drain.State.
 func (c *Cursors) Put(key string, value []byte) {
 	p, err := partitionOf(key)
-	if metadata.IsForeign(p.Stream) {
+	if c.isOwn(p) {
 		c.cfg.Store.State().Put(key, value)
 		return
 	}
@@ -149,7 +150,7 @@ func (c *Cursors) PutSync(key string, value []byte) error {
 	if err != nil {
 		return err
 	}
-	if metadata.IsForeign(p.Stream) {
+	if c.isOwn(p) {
 		return c.cfg.Store.State().PutSync(key, value)
 	}
 	c.mu.Lock()

@@ -4,6 +4,6 @@
 // backlog (status.go), carries out the orders of operators (orders.go), and exports records to files (export.go). Records that
 // the centre refuses for good wait in the quarantine (quarantine.go) until an operator has them sent again (retry.go).
 //
-// On a site, [Cursors] starts and stops the drains of the partitions that the site assigns to this gateway, and keeps their
+// [Cursors] starts and stops the drains of the partitions that the site assigns to this gateway, and keeps their
 // cursors in the site's metadata.
 package centre

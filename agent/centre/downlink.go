@@ -33,7 +33,7 @@ func (o *Outbox) OrderSource() (downlink.Source, error) {
 // MayReadOrders implements downlink.Config.MayRead. The gateway that drains the receipts reads the orders. It does so outside of
 // the uplink's hours too, but not beyond its daily bytes.
 func (o *Outbox) MayReadOrders() bool {
-	if o.site != nil && o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
+	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
 		return false
 	}
 	state, pacing := o.sink.Uplink().State, o.limiter.Status()

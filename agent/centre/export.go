@@ -65,7 +65,7 @@ func (o *Outbox) exportOrigin() export.Origin {
 // rangesOf returns the ranges of a partition that q includes.
 func (o *Outbox) rangesOf(log *segstore.Log, q *export.Query) ([]drain.Range, error) {
 	p, to := log.Partition(), log.HighWatermark()
-	if o.site != nil && !metadata.IsOfGateway(p.Stream) {
+	if !o.Cursors.isOwn(p) {
 		if _, role := o.cfg.Replicas.RoleOf(p); role == replica.RoleIdle {
 			return nil, fmt.Errorf("%s has no replica here; `cistern partitions` shows where there is one", p)
 		}
@@ -102,9 +102,7 @@ func (o *Outbox) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, error
 	switch p := log.Partition(); {
 	case o.drainsHere(p):
 		return o.Drain, nil
-	case o.site == nil, metadata.IsOfGateway(p.Stream):
-		return storedDrainer(log, o.store.State(), drain.Tenure{Epoch: drain.EpochStored})
-	case move:
+	case move && !o.Cursors.isOwn(p):
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
 	return storedDrainer(log, o.Cursors, drain.Tenure{Epoch: drain.EpochStored})

@@ -50,9 +50,6 @@ func (o *Outbox) drainer(p metadata.PartitionID) string {
 	if o.drainsHere(p) {
 		return o.config.Gateway.Name
 	}
-	if o.site == nil {
-		return ""
-	}
 	image := o.site.Image()
 	if by, _, _ := image.Drainer(p); by != metadata.NoNode && o.cfg.Stream(p.Stream).Drains() {
 		return image.NameOf(by)
@@ -70,7 +67,8 @@ const (
 // PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
 // gateway takes over its drain.
 func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answer status.PauseAnswer, err error) {
-	if o.Drain == nil && (o.site == nil || order.Here) {
+	order.Here = order.Here || o.cfg.IsAlone
+	if o.Drain == nil && order.Here {
 		return answer, status.ErrNoUplink
 	}
 	left, err := o.drainedPartitions(order.Stream, order.Partition)
@@ -78,7 +76,7 @@ func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answe
 		return answer, err
 	}
 	tries := pauseTries
-	if o.site == nil || order.Here {
+	if order.Here {
 		tries = 1
 	}
 	hasUplink := func(d status.DrainedAt) bool { return d.Error != status.ErrNoUplink.Error() }
@@ -92,7 +90,7 @@ func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answe
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt can't do more
 		}
-		if err := o.checkMajority(); err != nil {
+		if err := o.site.CheckMajority(); err != nil {
 			if len(answer.Done) == 0 {
 				return answer, err
 			}
@@ -109,7 +107,7 @@ func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answe
 // pauseOnce tries once to pause or resume partitions, also at the other gateways of the site.
 func (o *Outbox) pauseOnce(ctx context.Context, order status.PauseOrder, all []metadata.PartitionID) (done []string, failed []status.DrainedAt) {
 	done, failed = o.pauseHere(ctx, all, order.On)
-	if o.site != nil && !order.Here {
+	if !order.Here {
 		var others []string
 		others, failed = o.pauseElsewhere(ctx, order, failed)
 		done = append(done, others...)
@@ -173,7 +171,7 @@ func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on b
 // pause pauses or resumes a partition that this gateway drains. The site stores that, which needs a majority.
 func (o *Outbox) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
 	if !metadata.IsForeign(p.Stream) {
-		if err := o.checkMajority(); err != nil {
+		if err := o.site.CheckMajority(); err != nil {
 			return err
 		}
 	}
@@ -199,7 +197,7 @@ func (o *Outbox) SkipDrain(ctx context.Context, order status.SkipOrder) (status.
 	}
 	log := o.store.Log(p)
 	switch {
-	case o.Drain == nil && (o.site == nil || o.drainer(p) == o.config.Gateway.Name):
+	case o.Drain == nil && (o.cfg.IsAlone || o.drainer(p) == o.config.Gateway.Name):
 		return status.SkipAnswer{}, status.ErrNoUplink
 	case !o.drainsHere(p) || log == nil:
 		return status.SkipAnswer{}, fmt.Errorf("%s; ask there", status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})

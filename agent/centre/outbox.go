@@ -33,10 +33,12 @@ type Config struct {
 	Now        func() time.Time // for the uplink's hours and daily bytes; nil: time.Now
 	Logger     *slog.Logger
 
-	// These are nil for a gateway on its own.
+	IsAlone bool // on a site of one
+
+	// These are nil for an Outbox that is not opened.
 	Site     Site
 	Replicas *replica.Manager
-	Quorum   Quorum
+	Quorum   metadata.Quorum
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.
@@ -54,7 +56,7 @@ type Site interface {
 // Outbox sends the records of a gateway to the centre. Without an uplink it only keeps their positions.
 type Outbox struct {
 	Drain   *drain.Drainer // nil without an uplink, and before Open
-	Cursors *Cursors       // nil without a site
+	Cursors *Cursors
 
 	cfg        Config
 	config     *config.Config
@@ -71,13 +73,15 @@ type Outbox struct {
 // New returns an Outbox. Before Open it can only export records, and check the uplink's configuration.
 func New(c Config) *Outbox {
 	o := &Outbox{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger}
-	if c.Site != nil {
-		o.Cursors = NewCursors(CursorsConfig{
-			Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Propose: c.Site.Propose, Settings: c.Site.SettingsHere, Logger: c.Logger,
-			Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
-			LiveFirst: c.File.Uplink.Order == config.OrderLiveFirst,
-		})
+	cursors := CursorsConfig{
+		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, IsAlone: c.IsAlone, Logger: c.Logger,
+		Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
+		LiveFirst: c.File.Uplink.Order == config.OrderLiveFirst,
 	}
+	if c.Site != nil {
+		cursors.Propose, cursors.Settings = c.Site.Propose, c.Site.SettingsHere
+	}
+	o.Cursors = NewCursors(cursors)
 	return o
 }
 
@@ -87,14 +91,13 @@ func (o *Outbox) Open() error {
 	journal := o.cfg.Journal
 	journal.SegmentBytes = segstore.SegmentBytesDefault // it holds any batch; three of the largest would take 192 MiB for one record
 	o.quarantine = openQuarantine(journal)
-	begin := o.openDrain
-	if o.config.Uplink.Centre() == config.CentreNone {
-		begin = o.beginTenures
-	}
-	if err := begin(); err != nil {
+	if err := o.beginTenures(); err != nil {
 		return err
 	}
-	return o.releaseDrained()
+	if err := o.releaseDrained(); err != nil || o.config.Uplink.Centre() == config.CentreNone {
+		return err
+	}
+	return o.openDrain()
 }
 
 func (o *Outbox) openDrain() error {
@@ -105,18 +108,8 @@ func (o *Outbox) openDrain() error {
 	o.sink, o.limiter = sink, o.newLimiter(sink)
 	o.Drain = drain.New(o.drainConfig())
 	o.advanceRetries() // before other logs can add to the quarantine: see removeUnpassed
-	if o.site != nil {
-		return o.drainForeignStreams() // the site assigns the other partitions later
-	}
-	for _, log := range o.store.Logs() {
-		if !o.isForCentre(log) {
-			continue
-		}
-		if err := o.AddLog(log); err != nil {
-			return err
-		}
-	}
-	return nil
+	o.Cursors.update() // a site of one has assigned its partitions already
+	return o.drainForeignStreams()
 }
 
 // Start calls start for each part of the outbox. Each runs until its context ends.
@@ -126,9 +119,7 @@ func (o *Outbox) Start(start func(name string, run func(context.Context) error))
 	}
 	start("drain", o.Drain.Run)
 	start("retries", o.retryQuarantined)
-	if o.site != nil {
-		start("drain assignments", o.Cursors.Run)
-	}
+	start("drain assignments", o.Cursors.Run)
 }
 
 // Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and drains streams that were set aside.
@@ -145,34 +136,6 @@ func (o *Outbox) SaveCounts() { o.limiter.Close() }
 // Close closes the quarantine.
 func (o *Outbox) Close() error { return o.quarantine.close() }
 
-// AddLog begins to drain a new log of a gateway on its own. Without an uplink it only begins the log's tenure.
-func (o *Outbox) AddLog(log *segstore.Log) error {
-	if o.Drain != nil {
-		return o.addDrain(log, o.tenure(log))
-	}
-	_, err := storedDrainer(log, o.store.State(), o.tenure(log))
-	return err
-}
-
-// isOutside reports whether this gateway is configured for a site, but has not joined one yet.
-func (o *Outbox) isOutside() bool { return o.site != nil && o.site.IsOutside() }
-
-// checkMajority returns nil for a gateway on its own.
-func (o *Outbox) checkMajority() error {
-	if o.site == nil {
-		return nil
-	}
-	return o.site.CheckMajority()
-}
-
-// drainState returns the storage for the drain's cursors.
-func (o *Outbox) drainState() drain.State {
-	if o.site != nil {
-		return o.Cursors
-	}
-	return o.store.State()
-}
-
 // isForCentre reports whether a log's records go to the centre.
 func (o *Outbox) isForCentre(log *segstore.Log) bool {
 	c, _ := o.store.Stream(log.Partition().Stream)
@@ -181,7 +144,7 @@ func (o *Outbox) isForCentre(log *segstore.Log) bool {
 
 // addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
 func (o *Outbox) addDrain(log drain.Log, tenure drain.Tenure) error {
-	if err := o.quarantine.removeUnpassed(log, o.drainState()); err != nil {
+	if err := o.quarantine.removeUnpassed(log, o.Cursors); err != nil {
 		o.log.Warn("a quarantined record may be sent twice", "partition", log.Partition(), "error", err)
 	}
 	return o.Drain.Add(log, tenure)
@@ -196,17 +159,18 @@ func (o *Outbox) tenure(log *segstore.Log) drain.Tenure {
 	return t
 }
 
-// beginTenures begins a tenure for each log of a gateway without a site and an uplink. An uplink may be configured after the
-// card was copied. Then all copies send the records that they share with the same producer ids.
+// beginTenures begins a tenure for each log of a site of one, before it takes records. The card may be a copy, whose new
+// records must not get the producer ids of another one. It does so without an uplink too: that may be configured after the card
+// was copied. Then all copies send the records that they share with the same producer ids.
 func (o *Outbox) beginTenures() error {
-	if o.site != nil {
+	if !o.cfg.IsAlone {
 		return nil
 	}
 	for _, log := range o.store.Logs() {
-		if metadata.IsTable(log.Partition().Stream) {
+		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsOfGateway(stream) {
 			continue
 		}
-		if err := o.AddLog(log); err != nil {
+		if _, err := storedDrainer(log, o.Cursors, o.tenure(log)); err != nil {
 			return err
 		}
 	}
@@ -215,33 +179,22 @@ func (o *Outbox) beginTenures() error {
 
 func (o *Outbox) drainConfig() drain.Config {
 	c := drain.Config{
-		Sink: o.sink, State: o.drainState(), Quarantine: o.quarantine, Limiter: o.limiter,
+		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
 		Shaper: o.newShaper(), Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
+		CutOff: o.Cursors.IsCutOff, Repairer: o.cfg.Replicas.Repairer(),
 		LaneOf: func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
 				o.quarantine.wake()
 				return
 			}
-			o.setCursor(o.store.Log(p), offset)
+			o.cfg.Replicas.SetCursor(o.store.Log(p), offset)
 		},
-	}
-	if o.site != nil {
-		c.CutOff, c.Repairer = o.Cursors.IsCutOff, o.cfg.Replicas.Repairer()
 	}
 	if o.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst
 	}
 	return c
-}
-
-// setCursor sets the released offset of a log from a cursor of the drain.
-func (o *Outbox) setCursor(log *segstore.Log, offset int64) {
-	if o.site == nil {
-		log.SetCursor(offset)
-		return
-	}
-	o.cfg.Replicas.SetCursor(log, offset)
 }
 
 // newLimiter returns the limiter of the uplink's rate, hours and daily bytes. It reads the sink's state for the
@@ -311,7 +264,7 @@ func (o *Outbox) releaseDrained() error {
 		if !o.isForCentre(log) {
 			continue
 		}
-		if p := log.Partition(); o.site != nil && !o.isOutside() && !metadata.IsForeign(p.Stream) {
+		if !o.Cursors.isOwn(log.Partition()) && !o.site.IsOutside() {
 			if err := RestoreReleased(o.store, log); err != nil {
 				return err
 			}
@@ -324,7 +277,7 @@ func (o *Outbox) releaseDrained() error {
 		next, _ := d.Cursor(log.Partition())
 		log.Release(next)
 	}
-	if o.site != nil {
+	if !o.cfg.IsAlone {
 		return nil
 	}
 	return o.store.SetWithoutSite()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/site"
 	"cistern/agent/status"
 	"cistern/bridge/certs"
 	"cistern/bridge/drain"
@@ -22,7 +23,7 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// gateway is an Outbox with a journal, and without a site.
+// gateway is an Outbox on a site of one.
 type gateway struct {
 	*Outbox
 	records *ingest.Accumulator
@@ -54,9 +55,14 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s, err := site.Open(site.Config{Folder: site.Folder{Config: c, Store: store, Logger: journal.Logger}})
+	if err != nil {
+		t.Fatal(err)
+	}
 	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Outbox: New(Config{
 		File: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
-		Stream: func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
+		Stream:  func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
+		IsAlone: true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
 		Origin: func() string { return "test" }, Now: func() time.Time { return today },
 	})}
 	g.close = sync.OnceFunc(func() {
@@ -67,10 +73,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 		}
 	})
 	t.Cleanup(g.close)
-	for _, s := range c.Streams {
-		err = errors.Join(err, store.PutStream(s))
-	}
-	if err := errors.Join(err, g.Open()); err != nil {
+	if err := g.Open(); err != nil {
 		t.Fatal(err)
 	}
 	return g

@@ -101,7 +101,7 @@ func (o *Outbox) advanceRetry(s *refusedSet) error {
 	q, state := o.quarantine, o.store.State()
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
-	if drain.IsPaused(o.drainState().Get(drain.StateKey(s.origin))) { // perhaps at another gateway
+	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps at another gateway
 		o.haltRetry(log)
 		return nil
 	}
@@ -157,7 +157,7 @@ func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
 		c.Producer = c.Seed
 	}
-	if live, err := drain.DecodeCursor(o.drainState().Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
+	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
 		c.Target = live.Target
 	}
 	return drain.EncodeCursor(c)
@@ -166,7 +166,7 @@ func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 // RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
 func (o *Outbox) RetryDrain(ctx context.Context, order status.RetryOrder) (answer status.RetryAnswer, err error) {
 	var others []string
-	if o.site != nil && !order.Here {
+	if !o.cfg.IsAlone && !order.Here {
 		others = o.site.WithQuarantine()
 	}
 	if o.Drain == nil && len(others) == 0 {

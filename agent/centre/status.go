@@ -1,6 +1,7 @@
 package centre
 
 import (
+	"slices"
 	"time"
 
 	"cistern/agent/status"
@@ -48,7 +49,7 @@ func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 	streams := []status.Stream{}
 	for _, c := range o.streams() {
 		s := o.streamStatus(c, drains, now)
-		if metadata.IsForeign(c.Name) || o.isOutside() {
+		if metadata.IsForeign(c.Name) || o.site.IsOutside() {
 			if s.Backlog.Records == 0 {
 				continue
 			}
@@ -59,22 +60,19 @@ func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 	return out, streams
 }
 
-// streams returns the streams of the site, or of a gateway without one. After these it returns streams that were set
+// streams returns the streams of the site. After these it returns streams that were set
 // aside, or will be when this gateway joins its site.
 func (o *Outbox) streams() (all []metadata.StreamConfig) {
-	var foreign []metadata.StreamConfig
+	all = o.site.Streams()
+	if o.cfg.IsAlone { // the status of a table is that of its replicas
+		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
+	}
 	for _, c := range o.store.Streams() {
-		switch {
-		case metadata.IsForeign(c.Name), o.isOutside() && !metadata.IsReserved(c.Name):
-			foreign = append(foreign, c)
-		case o.site == nil && !metadata.IsReserved(c.Name):
+		if metadata.IsForeign(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name) {
 			all = append(all, c)
 		}
 	}
-	if o.site != nil {
-		all = o.site.Streams()
-	}
-	return append(all, foreign...)
+	return all
 }
 
 func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]drain.PartitionStatus, now time.Time) status.Stream {
@@ -87,7 +85,7 @@ func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.Parti
 				p.PartitionStatus = d
 			}
 			p.StartOffset, p.HighWatermark, p.EndOffset = log.StartOffset(), log.HighWatermark(), log.EndOffset()
-			if o.isOutside() {
+			if o.site.IsOutside() {
 				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
 			}
 			p.Dropped, p.DroppedSeconds = log.Dropped(), log.SinceDrop().Seconds()

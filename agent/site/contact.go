@@ -43,6 +43,9 @@ func (s *Site) WasAway(since time.Time) bool { return s.contact.wasAway(since) }
 
 // Alive returns the names of the gateways that gossip calls alive or suspect, with this one.
 func (s *Site) Alive() (names []string) {
+	if s.IsAlone() {
+		return []string{s.name}
+	}
 	for _, m := range s.Gossip.Members() {
 		if m.State == gossip.Alive || m.State == gossip.Suspect {
 			names = append(names, m.Name)

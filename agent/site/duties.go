@@ -33,7 +33,7 @@ func (s *Site) run(ctx context.Context) error {
 	defer tick.Stop()
 	before := metadata.NewImage()
 	for {
-		if s.Quorum.Removed() { // while this gateway was not in touch
+		if s.raft.Removed() { // while this gateway was not in touch
 			s.noteRemoved()
 		}
 		if image := s.Quorum.Image(); image.Site != "" {
@@ -62,8 +62,8 @@ func (s *Site) run(ctx context.Context) error {
 
 // apply passes a change of the site's metadata on to the parts of this gateway.
 func (s *Site) apply(before, image *metadata.Image) {
-	s.noteReplicaError(s.Replicas.Apply(image))
-	s.dropFenced(before, image) // after Apply, so that requests which it ends are retried at the new leader
+	_ = s.applyToReplicas(image) // run tries again
+	s.dropFenced(before, image)  // after Apply, so that requests which it ends are retried at the new leader
 	s.cfg.OnChange(before, image)
 	was, isKnown := before.Member(s.name)
 	if now, _ := image.Member(s.name); isKnown && !was.Evacuated && now.Evacuated {
@@ -74,8 +74,9 @@ func (s *Site) apply(before, image *metadata.Image) {
 	}
 }
 
-// noteReplicaError notes the error for a replica that can't be stored here, and logs it once.
-func (s *Site) noteReplicaError(err error) {
+// applyToReplicas applies the metadata to the replicas. It notes the error for one that can't be stored here, and logs it once.
+func (s *Site) applyToReplicas(image *metadata.Image) error {
+	err := s.Replicas.Apply(image)
 	reason := ""
 	if err != nil {
 		reason = err.Error()
@@ -83,6 +84,7 @@ func (s *Site) noteReplicaError(err error) {
 	if s.replicaError.Swap(reason) != reason && err != nil {
 		s.log.Error("a replica can't be stored here", "error", err)
 	}
+	return err
 }
 
 // dropFenced ends requests to and from gateways that were just fenced. Otherwise they would wait for a timeout.
@@ -153,7 +155,7 @@ func (s *Site) mustRegister() bool {
 
 // noteRemoved notes that the site has removed this gateway.
 func (s *Site) noteRemoved() {
-	isNew, err := s.removal.remove(s.ID(), s.Quorum.RemovedCleanly())
+	isNew, err := s.removal.remove(s.ID(), s.raft.RemovedCleanly())
 	if err != nil {
 		s.log.Warn("the removal from the site can't be stored", "error", err)
 	}
@@ -314,7 +316,7 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if it is not known
 	free = free >> flashFreeShift << flashFreeShift
 	stats := s.store.Stats()
-	flush := int(max(stats.FlushSeconds, s.Quorum.FlushTime().Seconds()))
+	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed, noMajority := s.ID(), s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
 		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.HasQuarantine

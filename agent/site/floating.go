@@ -42,12 +42,12 @@ func FloatingWarnings(c *config.Config) (warnings []string) {
 
 // Voters implements floating.Site.
 func (s *Site) Voters() (site string, names []string) {
-	for _, server := range s.Quorum.Servers() {
+	for _, server := range s.raft.Servers() {
 		if server.Voter {
 			names = append(names, server.Name)
 		}
 	}
-	return s.Quorum.Site(), names
+	return s.raft.Site(), names
 }
 
 // CheckServing implements floating.Site. The agent runs Floating only together with the MQTT server.
@@ -55,7 +55,7 @@ func (s *Site) CheckServing() error {
 	switch m, isMember := s.Quorum.Image().Member(s.name); {
 	case !s.config.ListensOnAll():
 		return errNoListener
-	case !isMember || m.Fenced || s.Quorum.Removed():
+	case !isMember || m.Fenced || s.raft.Removed():
 		return errors.New("this gateway is not registered with the site")
 	case m.Evacuated:
 		return errors.New("this gateway is evacuated")

@@ -69,8 +69,26 @@ func (o *logOwner) save(state *segstore.State) error {
 	return state.PutSync(ownerKey, b)
 }
 
-// ClaimLogsWithoutSite makes a gateway without a site the owner of its logs. It sets the logs of a former site aside.
-func (f *Folder) ClaimLogsWithoutSite() error {
+// PrepareAlone prepares the journal for a site of one. It stores the streams of the configuration, whose settings replace the
+// stored ones.
+func (f *Folder) PrepareAlone() error {
+	if err := f.claimLogsAlone(); err != nil {
+		return err
+	}
+	for _, s := range f.Config.Streams {
+		s.FirstTarget = f.Config.FirstTarget(&s)
+		if known, ok := f.Store.Stream(s.Name); ok {
+			s.FirstTarget = known.FirstTarget
+		}
+		if err := f.Store.PutStream(s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// claimLogsAlone makes a site of one the owner of the logs. It sets the logs of a former site aside.
+func (f *Folder) claimLogsAlone() error {
 	state := f.Store.State()
 	o, err := loadOwner(state)
 	if err != nil || !o.IsSite {

@@ -10,8 +10,11 @@ import (
 // segmentReserve is the part of a segment that is left for its snapshot of the journal's state, and for its footer.
 const segmentReserve = 1 << 20
 
-// CheckLarge returns an error if a gateway of the site can't take a batch. Each of them may get a replica.
+// CheckLarge implements ingest.Config.CheckLarge. It returns an error if a gateway of the site can't take a batch. Each of them may get a replica.
 func (s *Site) CheckLarge(batchBytes int) error {
+	if err := checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes); err != nil || s.IsAlone() {
+		return err
+	}
 	for _, m := range s.Quorum.Image().Members {
 		if err := s.checkSegmentsOf(m.Name, batchBytes); err != nil {
 			return err
@@ -24,14 +27,14 @@ func (s *Site) CheckLarge(batchBytes int) error {
 func (s *Site) checkSegmentsOf(gateway string, batchBytes int) error {
 	for _, m := range s.Gossip.Members() {
 		if m.Name == gateway {
-			return CheckSegment(gateway, m.Meta.SegmentBytes, batchBytes)
+			return checkSegment(gateway, m.Meta.SegmentBytes, batchBytes)
 		}
 	}
 	return nil
 }
 
-// CheckSegment returns an error if a large batch does not fit the segments of a gateway.
-func CheckSegment(gateway string, segmentBytes int64, batchBytes int) error {
+// checkSegment returns an error if a large batch does not fit the segments of a gateway.
+func checkSegment(gateway string, segmentBytes int64, batchBytes int) error {
 	if segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.SegmentBytesDefault) {
 		return fmt.Errorf("gateway %s has segments of %s: its [storage] needs max_bytes of 48MiB, and no segment_bytes", gateway, human.Bytes(segmentBytes))
 	}

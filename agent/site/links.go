@@ -103,7 +103,7 @@ func (s *Site) isSlow(n metadata.NodeID) bool {
 // has its own goroutine, since run may wait for the card.
 func (s *Site) reportStalls(ctx context.Context) error {
 	for {
-		stalls := s.store.FlushStalls() || s.Quorum.FlushStalls() || s.Replicas.GaveUpLead(s.config.Internal.RebalanceAfter)
+		stalls := s.store.FlushStalls() || s.raft.FlushStalls() || s.Replicas.GaveUpLead(s.config.Internal.RebalanceAfter)
 		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls = stalls }) // run logs an error
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
 			return nil

@@ -13,16 +13,16 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// ID returns the random ID of the site. It is "" before this gateway has joined one.
+// ID returns the random ID of the site. It is "" before this gateway has joined one, and on a site of one.
 func (s *Site) ID() string {
-	if s == nil {
+	if s.IsAlone() {
 		return ""
 	}
-	return s.Quorum.Site()
+	return s.raft.Site()
 }
 
 // IsOutside reports whether this gateway is configured for a site, but has not joined one yet.
-func (s *Site) IsOutside() bool { return s != nil && s.ID() == "" }
+func (s *Site) IsOutside() bool { return !s.IsAlone() && s.ID() == "" }
 
 // Registration returns the node ID and the incarnation that the site has given this process, or zeros.
 func (s *Site) Registration() (node metadata.NodeID, incarnation uint64) {
@@ -144,9 +144,6 @@ func (s *Site) Order(ctx context.Context, c metadata.Change) (r metadata.Result,
 
 // CheckMajority returns quorum.ErrNoLeader with a cure if the site has no majority.
 func (s *Site) CheckMajority() error {
-	if s == nil {
-		return nil
-	}
 	if leader, _ := s.Quorum.Leader(); leader != "" {
 		return nil
 	}

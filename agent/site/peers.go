@@ -16,6 +16,9 @@ import (
 
 // Client returns a client for the site port of a member that is in touch.
 func (s *Site) Client(name string) (*status.Client, error) {
+	if s.IsAlone() {
+		return nil, fmt.Errorf("%q: %w", name, status.ErrNoSite)
+	}
 	m, err := s.member(name)
 	if err != nil {
 		return nil, err
@@ -59,7 +62,7 @@ func (s *Site) checkPeer(to metadata.Member, _ error) {
 		}
 		level := s.endedLevel(to)
 		s.log.Log(ctx, level, "a gateway's process has ended", "gateway", to.Name, "incarnation", to.Incarnation)
-		s.Quorum.Suspect(to.Name)
+		s.raft.Suspect(to.Name)
 		if m := s.Quorum.Image().Members[to.ID]; m.Fenced || m.Incarnation != to.Incarnation {
 			return
 		}

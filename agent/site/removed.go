@@ -84,9 +84,6 @@ func (r *removal) clear() {
 // WhileMember returns a part that calls run, and stops it when the site removes this gateway. So devices connect to
 // another one.
 func (s *Site) WhileMember(run func(context.Context) error) func(context.Context) error {
-	if s == nil {
-		return run
-	}
 	return func(ctx context.Context) error {
 		serving, stop := context.WithCancel(ctx)
 		defer stop()

@@ -98,7 +98,7 @@ func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
 		}
 		isNewRemoval(t, r, isClean)
 		owner := logOwner{IsSite: true, Site: "x"}
-		if err := errors.Join(owner.save(state), f.ClaimLogsWithoutSite()); err != nil {
+		if err := errors.Join(owner.save(state), f.claimLogsAlone()); err != nil {
 			t.Fatal(err)
 		}
 		if !metadata.IsForeign(log.Partition().Stream) || log.EndOffset() != want {

@@ -51,16 +51,17 @@ type DrainState struct {
 	HasQuarantine bool
 }
 
-// Site is a gateway as a member of its site. ID, IsOutside, CheckMajority, WhileMember and Close also work for nil, which
-// stands for a gateway on its own.
+// Site is a gateway as a member of its site.
 type Site struct {
 	// The parts that the gateway connects with its others. They don't change after Open.
-	Port     *port.Port
-	Quorum   *quorum.Quorum
-	Gossip   *gossip.Membership
+	Quorum   metadata.Quorum
 	Replicas *replica.Manager
 	Logs     *sitelog.Logs
 	Forward  *forward.Forwarder
+
+	// A site of one has none of these.
+	Port     *port.Port
+	Gossip   *gossip.Membership
 	Floating *floating.Address // Start does not run it
 	Users    *Users            // nil before OpenUsers
 	Address  string            // of the site port, for other gateways
@@ -71,6 +72,7 @@ type Site struct {
 	name     string // of this gateway
 	store    *segstore.Store
 	log      *slog.Logger
+	raft     *quorum.Quorum // Quorum, or nil on a site of one
 	keeper   *quorum.Keeper
 	peers    *peer.Peers
 	server   *peer.Server
@@ -114,7 +116,11 @@ func Open(c Config) (*Site, error) {
 	s := &Site{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger,
 		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, ended: map[metadata.NodeID]uint64{}}
 	s.replicaError.Store("")
-	if err := s.open(); err != nil {
+	open := s.open
+	if !c.Config.IsSite() {
+		open = s.openAlone
+	}
+	if err := open(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
@@ -152,9 +158,13 @@ func (s *Site) open() error {
 	policy.ReplaceAfter, policy.RebalanceAfter = c.ReplaceAfter, s.config.Internal.RebalanceAfter
 	override(&policy.DrainAfter, c.Timing.DrainAfter)
 	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
-	s.keeper = &quorum.Keeper{Quorum: s.Quorum, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
+	s.keeper = &quorum.Keeper{Quorum: s.raft, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
 	s.Floating = floating.New(floating.Config{Name: s.name, Prefix: c.Floating(), Site: s, Transport: s.Gossip, Logger: s.log})
-	s.openReplicas()
+	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
+	s.openReplicas(
+		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, ReplicaLagMax: c.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},
+		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter})
+	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	return nil
 }
 
@@ -183,12 +193,12 @@ func (s *Site) openQuorum(profile quorum.Profile) (err error) {
 	if err := s.cfg.forgetFormerName(); err != nil {
 		return err
 	}
-	if s.Quorum, err = quorum.Open(quorum.Config{
+	if s.raft, err = quorum.Open(quorum.Config{
 		Dir: s.cfg.quorumDir(), Name: s.name, Address: s.Address, Port: s.Port, Profile: profile, Logger: s.log, RareHeartbeats: s.allowsRareHeartbeats(),
 	}); err != nil {
 		return err
 	}
-	s.lastStop = s.Quorum.Hint()
+	s.Quorum, s.lastStop = s.raft, s.raft.Hint()
 	if err := s.claimLogs(); err != nil {
 		return err
 	}
@@ -212,19 +222,13 @@ func (s *Site) newActivity() func() bool {
 // notice at once that it is cut off; see centre.CursorsConfig.LiveFirst.
 func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != config.OrderLiveFirst }
 
-// openReplicas makes the parts that replicate records.
-func (s *Site) openReplicas() {
-	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
-	s.Replicas = replica.NewManager(replica.Config{
-		Store: s.store, Peers: s.peers, Controller: s.Quorum, MinInsync: controller.MinInsync, Settings: s.SettingsHere,
-		ReplicaLagMax: s.config.Site.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery, Logger: s.log,
-	})
-	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: s.peers, Logger: s.log})
-	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
-	s.Forward = forward.New(forward.Config{
-		Store: s.store, Leader: s.Replicas, Image: s.Image, Changed: s.Replicas.Watch, MinInsync: s.minInsync, Logger: s.log,
-		ParkAfter: s.config.Internal.ParkAfter,
-	})
+// openReplicas makes the parts that each record passes. r and f have the settings that concern other gateways.
+func (s *Site) openReplicas(r replica.Config, f forward.Config) {
+	r.Store, r.Controller, r.Settings, r.Logger = s.store, s.Quorum, s.SettingsHere, s.log
+	s.Replicas = replica.NewManager(r)
+	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
+	f.Store, f.Leader, f.Image, f.Changed, f.Logger = s.store, s.Replicas, s.Image, s.Replicas.Watch, s.log
+	s.Forward = forward.New(f)
 }
 
 // profiles returns the timings of gossip and raft for the configured kind of network, or that of the host's interface. Timings
@@ -258,6 +262,12 @@ func override[T comparable](value *T, by T) {
 
 // Start calls start for each part of the site. Each runs until its context ends.
 func (s *Site) Start(start func(name string, run func(context.Context) error)) {
+	if s.IsAlone() {
+		start("replicas", s.Replicas.Run)
+		start("forwarder", s.Forward.Run)
+		start("site", s.runAlone)
+		return
+	}
 	start("site port", s.Port.Run)
 	start("quorum", s.runQuorum)
 	start("gossip", s.Gossip.Run)
@@ -276,7 +286,7 @@ func (s *Site) Start(start func(name string, run func(context.Context) error)) {
 
 // runQuorum runs the quorum. If raft does not stop in time that is no error, since all agreed changes are on flash.
 func (s *Site) runQuorum(ctx context.Context) error {
-	err := s.Quorum.Run(ctx)
+	err := s.raft.Run(ctx)
 	switch {
 	case errors.Is(err, quorum.ErrDiverged):
 		return errors.Join(err, s.restartWithoutLogs())
@@ -328,6 +338,9 @@ func (s *Site) missingStream() string {
 // Leave saves the drain's cursors, and hands over the partitions that this gateway leads. It waits for the site until limit.
 // The part "site" must have ended, since it would register this gateway again.
 func (s *Site) Leave(limit time.Duration) {
+	if s.IsAlone() {
+		return
+	}
 	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site {
 		s.cfg.saveCursors(metadata.NewImage(), image)
 	}
@@ -342,7 +355,7 @@ func (s *Site) Leave(limit time.Duration) {
 	}
 }
 
-// Close closes the ports and the quorum's file.
+// Close closes the ports and the quorum's file. s may be nil.
 func (s *Site) Close() error {
 	if s == nil {
 		return nil
@@ -351,8 +364,8 @@ func (s *Site) Close() error {
 	if s.Gossip != nil {
 		errs = append(errs, s.Gossip.Close())
 	}
-	if s.Quorum != nil {
-		errs = append(errs, s.Quorum.Close())
+	if s.raft != nil {
+		errs = append(errs, s.raft.Close())
 	}
 	if s.Port != nil {
 		s.Port.Close()

@@ -44,7 +44,7 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 func (s *Site) isAssignedReader(url string) bool {
 	node, ok := s.Quorum.Image().Sources[url]
 	self, _ := s.Replicas.Self()
-	return ok && node == self
+	return ok && node == self || s.IsAlone()
 }
 
 // Reader returns the name of the gateway that reads an external broker, or "" if none does.

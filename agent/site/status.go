@@ -47,7 +47,7 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 
 // status returns the site's members, and the state of the quorum.
 func (s *Site) status(image *metadata.Image) *status.Site {
-	q := s.Quorum.Status()
+	q := s.raft.Status()
 	q.Removed = s.removal.isRemoved()
 	return &status.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
 		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason(),
@@ -82,7 +82,7 @@ func (s *Site) nameConflict() string {
 }
 
 // Members returns the site's gateways by name, with their states from gossip.
-func (s *Site) Members() []status.Member { return s.members(s.Image(), s.Quorum.Status()) }
+func (s *Site) Members() []status.Member { return s.members(s.Image(), s.raft.Status()) }
 
 // WithQuarantine returns the names of the other gateways that have quarantined records.
 func (s *Site) WithQuarantine() []string { return s.status(s.Image()).GatewaysWithQuarantine() }

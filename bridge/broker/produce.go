@@ -23,8 +23,7 @@ const (
 	producePartitionsMax = metadata.PartitionsMax // of one request
 )
 
-// Leader sends finished batches to the leaders of their partitions. forward.Forwarder implements it, and
-// replica.Standalone on a gateway without a site.
+// Leader sends finished batches to the leaders of their partitions. forward.Forwarder implements it.
 type Leader interface {
 	// Deliver does not wait for the leader. Each Append is answered once. Batches of one partition keep their order.
 	// Each gets at least the acks of its stream, so a client's record survives the same failures as an MQTT message.

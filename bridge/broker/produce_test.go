@@ -20,6 +20,7 @@ import (
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/gossip/solo"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -28,7 +29,7 @@ import (
 
 const produceStream = "orders"
 
-// produceGateway is a gateway without a site, with a stream of two partitions.
+// produceGateway is a site of one, with a stream of two partitions.
 type produceGateway struct {
 	*Server
 	store *segstore.Store
@@ -45,16 +46,14 @@ func newProduceGateway(t *testing.T, leader Leader) *produceGateway {
 	if err := store.PutStream(c); err != nil {
 		t.Fatal(err)
 	}
+	image := solo.New(solo.Config{Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 0 }}).Image()
 	if leader == nil {
-		leader = replica.NewStandalone(store)
+		replicas := replica.NewManager(replica.Config{Store: store, IsAlone: true})
+		await.NoError(t, errors.Join(replicas.Registered(solo.Node, solo.Incarnation), replicas.Apply(image)))
+		leader = replicas
 	}
-	image := metadata.NewImage()
-	image.Members[1] = metadata.Member{ID: 1}
-	only := []metadata.NodeID{1}
-	p := metadata.PartitionState{Replicas: only, ISR: only, Leader: 1}
-	image.Streams[produceStream] = &metadata.StreamState{Config: c, Partitions: []metadata.PartitionState{p, p}}
 	g := &produceGateway{store: store, Server: New(Config{
-		Listener: Listener{Address: "127.0.0.1:0"}, Image: func() *metadata.Image { return image }, Self: func() metadata.NodeID { return 1 },
+		Listener: Listener{Address: "127.0.0.1:0"}, Image: func() *metadata.Image { return image }, Self: func() metadata.NodeID { return solo.Node },
 		Leader: leader, Logger: slog.New(slog.DiscardHandler),
 	})}
 	t.Cleanup(func() { store.Close() })

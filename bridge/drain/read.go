@@ -92,7 +92,7 @@ func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 		if err != nil {
 			break // nextStored reports the error
 		}
-		if h.BaseOffset >= a.end || h.LeaderEpoch > a.tenure.Epoch && !a.tenure.Alone {
+		if h.BaseOffset >= a.end || h.LeaderEpoch > a.tenure.Epoch {
 			return buf[:len(buf)-len(rest)], h.BaseOffset < a.end
 		}
 		if _, rest, err = batch.Next(rest); err != nil {

@@ -24,8 +24,7 @@ type Tenure struct {
 	// tenures.
 	Epoch int32
 	// Alone: the log has no other replicas. Then each start of the process begins a new tenure, whatever the
-	// epoch is, since the card may be a copy or an older image. The tenure lasts until the process ends, even if
-	// the epoch rises.
+	// epoch is, since the card may be a copy or an older image.
 	Alone bool
 	// Seed is a number that all replicas of the log share; 0: there are no other replicas. The producer id of
 	// each leader epoch is derived from it. So a gateway that has left its site sends the records on its card

@@ -43,10 +43,13 @@ type Config struct {
 	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
 	// wait that long for a confirmation. 0 stands for ParkAfterDefault. See also Forwarder.SetRoundTrip.
 	ParkAfter time.Duration
-	Logger    *slog.Logger
+	// IsAlone is set on a site of one. Parking would write to the same card, so batches are never parked. No other leader
+	// can follow, so batches are refused at once if the journal fails. MinInsync is not used.
+	IsAlone bool
+	Logger  *slog.Logger
 }
 
-// Forwarder implements ingest.Journal for a gateway of a site: a [Queue] for
+// Forwarder implements ingest.Journal: a [Queue] for
 // each partition, joined with the leader, the store and the clock.
 //
 // Goroutines: Run has one for changes of the site's metadata, and one for parked logs,
@@ -159,6 +162,9 @@ func (f *Forwarder) Stream(name string) (metadata.StreamConfig, bool) {
 	return s.Config, true
 }
 
+// IsLocal implements ingest.Journal.
+func (f *Forwarder) IsLocal() bool { return f.cfg.IsAlone }
+
 // LeaderID implements ingest.Journal.
 func (f *Forwarder) LeaderID(p metadata.PartitionID) int32 {
 	if state := f.cfg.Image().Partition(p); state != nil {
@@ -171,6 +177,9 @@ func (f *Forwarder) LeaderID(p metadata.PartitionID) int32 {
 func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	if f.stopped.Load() {
 		return ingest.ErrUnavailable
+	}
+	if f.cfg.IsAlone {
+		return ingest.CheckLog(f.cfg.Store.Log(p))
 	}
 	return f.route(p).checkWritable()
 }
@@ -187,7 +196,7 @@ func (f *Forwarder) Submit(batches []*ingest.Batch) {
 // gateway only.
 func (f *Forwarder) ConfirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
 	_, known := f.Stream(p.Stream)
-	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
+	return known && !f.cfg.IsAlone && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }
 
 // newProducerID returns a random id of 62 bits, with the bit above them set. The ids that the

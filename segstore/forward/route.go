@@ -1,6 +1,8 @@
 package forward
 
 import (
+	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -158,6 +160,9 @@ func (r *route) wake() {
 
 // handleAnswer passes the leader's answer to an attempt to the queue.
 func (r *route) handleAnswer(a *Attempt) {
+	if r.f.cfg.IsAlone && errors.Is(a.Err, replica.ErrJournal) {
+		a.Err = fmt.Errorf("%w, %w", a.Err, errAlone)
+	}
 	r.step(func(q *Queue, now time.Time) *Effects { return q.Answered(now, a, a.BaseOffset, a.Err) })
 }
 

@@ -20,17 +20,17 @@ const (
 	PendingBytesDefault = 8 << 20 // of one lane, uncompressed; Append blocks at this limit
 	outstandingMax      = 2       // unfinished commits of one lane
 
-	journalCollectorsMax = 8               // of one lane, with a Journal
-	journalPendingShare  = 4               // each collector may hold PendingBytesMax divided by this
-	journalRoomWait      = 5 * time.Second // how long Append waits for room, since a leader may be unreachable for days
+	// For leaders on other gateways:
+	collectorsMax = 8               // of one lane
+	pendingShare  = 4               // each collector may hold PendingBytesMax divided by this
+	roomWaitMax   = 5 * time.Second // how long Append waits for room, since a leader may be unreachable for days
 )
 
 // Config of an Accumulator.
 type Config struct {
-	Store *segstore.Store
-
-	// Journal takes the batches on a site of several gateways. Without it, the Store takes them.
+	// Journal takes the batches. If it is nil, they are written to the logs of Store, which have to belong to no site.
 	Journal Journal
+	Store   *segstore.Store
 
 	// PendingBytesMax limits the records of one lane that wait for a commit or its answer; 0 is
 	// PendingBytesDefault. Append blocks at this limit.
@@ -61,7 +61,6 @@ type Accumulator struct {
 // collector's lock.
 type partition struct {
 	id        metadata.PartitionID
-	log       *segstore.Log // nil when there is a Journal
 	collector *collector
 
 	config metadata.StreamConfig
@@ -73,6 +72,9 @@ type partition struct {
 func New(cfg Config) *Accumulator {
 	cfg.PendingBytesMax = cmp.Or(cfg.PendingBytesMax, PendingBytesDefault)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Journal == nil {
+		cfg.Journal = direct{cfg.Store}
+	}
 	return &Accumulator{
 		cfg:        cfg,
 		partitions: map[metadata.PartitionID]*partition{},
@@ -83,8 +85,8 @@ func New(cfg Config) *Accumulator {
 // Append adds a record to a partition. c.Complete(seq, …) is called when the record is durable, or
 // can't become durable; c may be nil. The record and its slices may be reused when Append returns.
 //
-// Append blocks while the limit PendingBytesMax is reached, until there is room or ctx ends; with a
-// Journal for journalRoomWait at most. A [Sender] blocks later. After an error (ErrFull, ErrTooLarge, ErrUnavailable,
+// Append blocks while the limit PendingBytesMax is reached, until there is room or ctx ends: see also
+// Journal.IsLocal. A [Sender] blocks later. After an error (ErrFull, ErrTooLarge, ErrUnavailable,
 // ErrUnknownPartition, or ctx's) the record was not taken.
 func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *batch.Record, c Completion, seq uint64) error {
 	p, err := a.partition(id)
@@ -96,14 +98,6 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 			return err
 		}
 	}
-	if p.log != nil {
-		switch p.log.Condition() {
-		case segstore.Full:
-			return fmt.Errorf("%s: %w", id, ErrFull)
-		case segstore.Latched:
-			return fmt.Errorf("%s: %w", id, ErrUnavailable)
-		}
-	}
 	return p.collector.append(ctx, p, r, c, seq)
 }
 
@@ -113,7 +107,7 @@ type Imported struct{ context.Context }
 
 // checkLarge returns ErrTooLarge, with the cure, unless a partition takes a record above metadata.BatchBytesMax.
 func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, size int) error {
-	c, _, err := a.lookUp(id)
+	c, err := a.lookUp(id)
 	_, isImported := ctx.(Imported)
 	switch {
 	case err != nil:
@@ -146,7 +140,7 @@ func (a *Accumulator) partition(id metadata.PartitionID) (*partition, error) {
 }
 
 func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) {
-	config, log, err := a.lookUp(id)
+	config, err := a.lookUp(id)
 	if err != nil {
 		return nil, err
 	}
@@ -165,62 +159,43 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 		a.collectors[name] = u
 		a.wg.Add(2)
 		go u.seal()
-		if a.cfg.Journal == nil {
-			go u.finish()
-		} else {
-			go u.answer()
-		}
+		go u.answer()
 	}
-	p := &partition{id: id, log: log, collector: u, config: config}
+	p := &partition{id: id, collector: u, config: config}
 	a.partitions[id] = p
 	return p, nil
 }
 
-// collectorName returns the name of a partition's collector. Without a Journal there is one collector for each
-// lane, since all partitions of a lane share its commits. With a Journal there is one for each
-// leading gateway, so that a slow leader does not delay the partitions of other leaders. A partition
-// keeps its collector when its leader changes. Then a slow leader may delay partitions of others.
+// collectorName returns the name of a partition's collector. Each lane has one for each leading gateway, so that a slow
+// leader does not delay the partitions of other leaders. A partition keeps its collector when its leader changes. Then a
+// slow leader may delay partitions of others.
 func (a *Accumulator) collectorName(p metadata.PartitionID, lane string) string {
-	if a.cfg.Journal == nil {
-		return lane
-	}
-	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%journalCollectorsMax)
+	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%collectorsMax)
 }
 
 // pendingMax returns the memory limit of one collector. The limits of a lane's collectors add up to more than
 // PendingBytesMax, since they are rarely all full at once.
 func (a *Accumulator) pendingMax() int {
-	if a.cfg.Journal == nil {
+	if a.cfg.Journal.IsLocal() {
 		return a.cfg.PendingBytesMax
 	}
-	return a.cfg.PendingBytesMax / journalPendingShare
+	return a.cfg.PendingBytesMax / pendingShare
 }
 
-// lookUp returns a partition's settings and its log; log is nil if there is a Journal.
-func (a *Accumulator) lookUp(id metadata.PartitionID) (c metadata.StreamConfig, log *segstore.Log, err error) {
-	known := false
-	if a.cfg.Journal != nil {
-		c, known = a.cfg.Journal.Stream(id.Stream)
-		known = known && id.Partition >= 0 && id.Partition < c.Partitions
-	} else {
-		log = a.cfg.Store.Log(id)
-		c, known = a.cfg.Store.Stream(id.Stream)
-		known = known && log != nil
+// lookUp returns a partition's settings.
+func (a *Accumulator) lookUp(id metadata.PartitionID) (metadata.StreamConfig, error) {
+	c, known := a.cfg.Journal.Stream(id.Stream)
+	if !known || id.Partition < 0 || id.Partition >= c.Partitions {
+		return c, fmt.Errorf("%s: %w", id, ErrUnknownPartition)
 	}
-	if !known {
-		return c, nil, fmt.Errorf("%s: %w", id, ErrUnknownPartition)
-	}
-	return c, log, nil
+	return c, nil
 }
 
 // refreshConfig updates a partition's settings from the site, once per batch. It returns an error
 // if the partition takes no records now.
 func (a *Accumulator) refreshConfig(p *partition) (err error) {
-	if a.cfg.Journal == nil {
-		return nil
-	}
 	lane := p.config.Lane
-	if p.config, _, err = a.lookUp(p.id); err != nil {
+	if p.config, err = a.lookUp(p.id); err != nil {
 		return err
 	}
 	p.config.Lane = lane // the lane of this collector does not change
@@ -231,7 +206,7 @@ func (a *Accumulator) refreshConfig(p *partition) (err error) {
 }
 
 // Close commits the waiting records, answers them, and returns when all goroutines have ended.
-// Later calls of Append fail with ErrUnavailable. A Journal has closeWait to answer; after that its
+// Later calls of Append fail with ErrUnavailable. Other gateways have closeWait to answer. After that,
 // unconfirmed records fail with ErrUnavailable.
 func (a *Accumulator) Close() {
 	a.mu.Lock()

@@ -210,7 +210,7 @@ func TestAppendBlocksAtTheLimit(t *testing.T) {
 		acc := New(Config{Store: openStore(t, cfg), PendingBytesMax: 8 << 10})
 		defer acc.Close()
 		p := metadata.PartitionID{Stream: "a"}
-		for acc.held(cfg.Lane) < 8<<10 {
+		for acc.held(cfg.Lane+"/0") < 8<<10 {
 			if err := acc.Append(t.Context(), p, &batch.Record{Value: make([]byte, 1<<10)}, nil, 0); err != nil {
 				t.Fatal(err)
 			}

@@ -16,7 +16,7 @@ func (c *collector) answer() {
 	timer := time.NewTimer(idleWait)
 	defer timer.Stop()
 	var closing <-chan time.Time
-	sealed := c.done
+	sealed := c.sealed
 	for {
 		wait, unanswered := c.handleEvents()
 		if sealed == nil && unanswered == 0 {

@@ -13,9 +13,8 @@ import (
 )
 
 // collector moves the records of one lane into commits. append adds records to open batches. The
-// sealer puts the batches into a group when a commit is due. The finisher answers the records when
-// the group is on flash. On a site of several gateways the batches of a group are answered one by
-// one instead: see submit.go.
+// sealer puts the batches into a group when a commit is due. The answering goroutine confirms the records of each batch when
+// the Journal has answered it: see submit.go.
 //
 // The next group is sealed when the previous one was answered and the group-commit delay is over. If
 // CommitBytes are waiting, it is sealed while the previous one is still being written.
@@ -25,7 +24,7 @@ type collector struct {
 	// mu guards the fields of this block, and config, open and late of the collector's partitions. It is never held while a
 	// batch is compressed or a Completion is called. bytes and records are the sums over waiting, and held is at least
 	// bytes. The open batch of a partition is in waiting or in deferred. A batch that collect has taken belongs to its
-	// group until release. outstanding is outstandingMax at most, so a send to done never blocks.
+	// group until release.
 	mu          sync.Mutex
 	waiting     []*waitingBatch      // open and full batches, in order of their first record
 	deadline    time.Time            // the earliest end of a commit window of the waiting batches
@@ -43,10 +42,10 @@ type collector struct {
 	freeGroups  []*group
 	clocks      clocks
 
-	flushes []Completion // their Flush has to be called; only the finisher or the answering goroutine uses it
+	flushes []Completion // their Flush has to be called; only the answering goroutine uses it
 
-	wake chan struct{} // wakes the sealer
-	done chan *group   // from the journal to the finisher; closed when the sealer has ended
+	wake   chan struct{} // wakes the sealer
+	sealed chan struct{} // closed when the sealer has ended
 
 	journalState
 }
@@ -60,7 +59,6 @@ type waitingBatch struct {
 	producer      batch.Producer // identifies the clock if it is not set, see clocks
 	waiters       []waiter
 	draws         []*draw
-	data          []byte // the finished batch; the buffer is reused
 	bytes         int
 	deferredUntil time.Time // zero unless the batch is in journalState.deferred
 }
@@ -72,16 +70,11 @@ type waiter struct {
 
 // group has the batches of one commit.
 type group struct {
-	segstore.Group
-	batches []*waitingBatch
-	bytes   int
-
+	batches   []*waitingBatch
 	records   int
 	submitted time.Time
-
-	// On a site of several gateways:
-	sent    []*sent
-	pending int // batches that the group still waits for
+	sent      []*sent
+	pending   int // batches that the group still waits for
 }
 
 const (
@@ -92,7 +85,7 @@ const (
 )
 
 func newCollector(a *Accumulator) *collector {
-	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, room: make(chan struct{}), wake: make(chan struct{}, 1), done: make(chan *group, outstandingMax)}
+	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, room: make(chan struct{}), wake: make(chan struct{}, 1), sealed: make(chan struct{})}
 	u.unanswered, u.signal = map[*sent]struct{}{}, make(chan struct{}, 1)
 	return u
 }
@@ -153,8 +146,8 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 	var tooLong <-chan time.Time
 	for c.held >= c.limit(p) && !c.stopped {
-		if tooLong == nil && c.acc.cfg.Journal != nil {
-			tooLong = time.After(journalRoomWait)
+		if tooLong == nil && !c.acc.cfg.Journal.IsLocal() {
+			tooLong = time.After(roomWaitMax)
 		}
 		room := c.room
 		c.blocked++
@@ -257,9 +250,6 @@ func (c *collector) release(b *waitingBatch) {
 	clear(b.waiters)
 	c.overdraft.add(-1, b.draws...)
 	b.waiters, b.draws, b.bytes = b.waiters[:0], nil, 0
-	if cap(b.data) > batchDataKeep {
-		b.data = nil
-	}
 	if cap(b.waiters) > waitersKeep {
 		b.waiters = nil
 	}

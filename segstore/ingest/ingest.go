@@ -7,16 +7,13 @@
 // stream's commit window and the previous commit has ended, or when CommitBytes
 // are waiting.
 //
-//	Append ──▶ open batches ──▶ sealer: build ──▶ lane: write, sync ──▶ finisher: Complete …, Flush
-//
-// On a site of several gateways a [Journal] takes the batches in place of the
-// lane. It sends them to the leaders of their partitions, and answers each batch
-// separately, so that a slow leader does not delay the others:
+// A [Journal] takes the batches to the leaders of their partitions. It answers each
+// batch separately, so that a slow leader does not delay the others.
 //
 //	Append ──▶ open batches ──▶ sealer: build ──▶ Journal ──▶ answers: Complete …, Flush
 //
 // Every Append that returned nil is answered by exactly one Complete, after the
-// record is on flash. Only records of streams with acks = 0 behind a Journal are
+// record is on flash. Only records of streams with acks = 0 are
 // answered earlier.
 package ingest
 

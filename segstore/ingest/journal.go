@@ -2,9 +2,13 @@ package ingest
 
 import "cistern/gossip/metadata"
 
-// Journal takes finished batches on a site of several gateways, where this gateway may have no
-// replica of a partition. forward.Forwarder implements it. None of its methods blocks.
+// Journal takes finished batches to the leaders of their partitions. forward.Forwarder implements it. None of its
+// methods blocks.
 type Journal interface {
+	// IsLocal reports whether all leaders are on this gateway, for good. Then no batch is ever late, and Append waits for
+	// room without a time limit.
+	IsLocal() bool
+
 	// Stream returns the site's settings of a stream.
 	Stream(name string) (metadata.StreamConfig, bool)
 

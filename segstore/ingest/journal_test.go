@@ -38,6 +38,8 @@ func (j *fakeJournal) Stream(name string) (metadata.StreamConfig, bool) {
 	return c, ok
 }
 
+func (j *fakeJournal) IsLocal() bool { return false }
+
 func (j *fakeJournal) LeaderID(metadata.PartitionID) int32 { return 0 }
 
 func (j *fakeJournal) CheckWritable(metadata.PartitionID) error {
@@ -226,11 +228,11 @@ func TestLatePartitionGetsFewBatches(t *testing.T) {
 }
 
 // While a leader is unreachable, its records wait in memory. When the memory is full, Append fails after
-// journalRoomWait.
+// roomWaitMax.
 func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
 	j.answersAtOnce[1] = true
-	inBubble(t, Config{PendingBytesMax: journalPendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	inBubble(t, Config{PendingBytesMax: pendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		c, began, n := &answers{}, time.Now(), uint64(1)
 		put(t, acc, 0, 0, c)
 		time.Sleep(2 * groupWaitMax) // the batch is late now
@@ -241,8 +243,8 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if took := time.Since(began); took != journalRoomWait {
-			t.Errorf("refused after %s, want %s", took, journalRoomWait)
+		if took := time.Since(began); took != roomWaitMax {
+			t.Errorf("refused after %s, want %s", took, roomWaitMax)
 		}
 		put(t, acc, 1, 0, nil) // the other partition still takes records
 		for _, b := range j.take() {
@@ -266,7 +268,7 @@ func TestMemoryOfLatePartition(t *testing.T) {
 	cfg := stream("a", 2, 0)
 	j := newFakeJournal(cfg)
 	j.answersAtOnce[1] = true
-	inBubble(t, Config{PendingBytesMax: journalPendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	inBubble(t, Config{PendingBytesMax: pendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		p := metadata.PartitionID{Stream: "a"}
 		put(t, acc, 0, 0, nil)
 		time.Sleep(2 * groupWaitMax) // the batch is late now
@@ -306,8 +308,8 @@ func TestAcksNone(t *testing.T) {
 			b.Done(b)
 		}
 		synctest.Wait()
-		if c.count() != 1 || acc.held(cfg.Lane) != 0 {
-			t.Errorf("%d answers, %d bytes in memory; want 1, 0", c.count(), acc.held(cfg.Lane))
+		if c.count() != 1 || acc.held(cfg.Lane+"/0") != 0 {
+			t.Errorf("%d answers, %d bytes in memory; want 1, 0", c.count(), acc.held(cfg.Lane+"/0"))
 		}
 	})
 }

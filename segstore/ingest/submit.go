@@ -29,10 +29,10 @@ const (
 	batchOverhead = 256 // memory that is pending for each batch besides its records
 )
 
-// journalState is the state of a collector that only a Journal needs.
+// journalState is the state of the batches that a collector has submitted.
 type journalState struct {
 	// The collector's mu guards these fields:
-	groups     []*group        // unfinished groups, oldest first
+	groups     []*group        // unfinished groups that may become late, oldest first
 	deferred   []*waitingBatch // oldest first; not in waiting, bytes and records of the collector
 	unanswered map[*sent]struct{}
 	freeSent   []*sent // for reuse
@@ -158,14 +158,20 @@ func (c *collector) trackGroup(g *group) {
 		c.endGroup(g)
 		return
 	}
-	c.groups = append(c.groups, g)
-	retry.Wake(c.signal) // the answering goroutine has to end the wait for this group in time
+	if !c.acc.cfg.Journal.IsLocal() {
+		c.groups = append(c.groups, g)
+		retry.Wake(c.signal) // the answering goroutine has to end the wait for this group in time
+	}
 }
 
-// endGroup ends the wait for a group. mu is held.
+// endGroup ends the wait for a group, and keeps its memory for another. mu is held.
 func (c *collector) endGroup(g *group) {
 	clear(g.sent)
-	c.retire(g)
+	clear(g.batches)
+	c.outstanding--
+	if len(c.freeGroups) < outstandingMax {
+		c.freeGroups = append(c.freeGroups, g)
+	}
 	retry.Wake(c.wake)
 }
 

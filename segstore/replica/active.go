@@ -40,19 +40,3 @@ func (m *Manager) Producers(p metadata.PartitionID) (all []ActiveProducer, ok bo
 	defer l.mu.Unlock()
 	return l.p.producers.active(), true
 }
-
-// Producers returns the active producers of a partition.
-func (s *Standalone) Producers(p metadata.PartitionID) (all []ActiveProducer, ok bool) {
-	log := s.store.Log(p)
-	if log == nil {
-		return nil, false
-	}
-	l := s.log(log)
-	l.load.Do(l.replay)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.producers == nil {
-		return nil, true
-	}
-	return l.producers.active(), true
-}

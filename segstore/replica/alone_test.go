@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -12,61 +11,77 @@ import (
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/gossip/solo"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs/vfstest"
 )
 
-// standaloneGateway is a gateway without a site.
-type standaloneGateway struct {
-	t     *testing.T
-	flash *vfstest.PowerCut
-	store *segstore.Store
-	s     *Standalone
+// loneGateway is a site of one.
+type loneGateway struct {
+	t      *testing.T
+	flash  *vfstest.PowerCut
+	faults *vfstest.Faulty
+	store  *segstore.Store
+	s      *Manager
+	stop   func()
 }
 
-func newStandaloneGateway(t *testing.T) *standaloneGateway {
-	g := &standaloneGateway{t: t, flash: vfstest.NewPowerCut()}
-	g.open()
-	if err := g.store.PutStream(metadata.DefaultStreamConfig(testPartition.Stream)); err != nil {
-		t.Fatal(err)
-	}
+func newLoneGateway(t *testing.T) *loneGateway {
+	g := &loneGateway{t: t, flash: vfstest.NewPowerCut()}
+	g.openStore()
+	g.start()
+	t.Cleanup(func() { g.stop() })
 	return g
 }
 
-func (g *standaloneGateway) open() {
-	var err error
-	if g.store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.flash, MaxBytes: 64 << 20}); err != nil {
-		g.t.Fatal(err)
+func (g *loneGateway) openStore() {
+	g.faults = vfstest.NewFaulty(g.flash)
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.faults, MaxBytes: 128 << 20,
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}}) // a store sleeps with a lock, which stops virtual time
+	await.NoError(g.t, err)
+	g.store = store
+	await.NoError(g.t, g.store.PutStream(metadata.DefaultStreamConfig(testPartition.Stream)))
+}
+
+func (g *loneGateway) start() {
+	q := solo.New(solo.Config{Streams: g.store.Streams(), Epoch: func(p metadata.PartitionID) int32 { return g.store.Log(p).Epoch() }})
+	g.s = NewManager(Config{Store: g.store, Controller: q, IsAlone: true})
+	await.NoError(g.t, errors.Join(g.s.Registered(solo.Node, solo.Incarnation), g.s.Apply(q.Image())))
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	for _, run := range []func(context.Context) error{g.store.Run, g.s.Run} {
+		running.Go(func() { run(ctx) })
 	}
-	g.s = NewStandalone(g.store)
+	g.stop = func() { cancel(); running.Wait(); g.store.Close() }
 }
 
 // cutPower restarts the gateway after a power cut.
-func (g *standaloneGateway) cutPower(seed uint64) {
+func (g *loneGateway) cutPower(seed uint64) {
 	g.flash.CutAfter(0) // first: a commit behind Crash would be confirmed and lost
 	after := g.flash.Crash(seed, vfstest.Tear{Unsynced: vfstest.Mixed})
-	g.store.Close()
+	g.stop()
 	g.flash = after
-	g.open()
+	g.openStore()
+	g.start()
 }
 
 // deliver appends a batch, and returns the channel for its answer.
-func (g *standaloneGateway) deliver(one []byte) <-chan *Append {
+func (g *loneGateway) deliver(one []byte) <-chan *Append {
 	done := make(chan *Append, 1)
 	g.s.Deliver([]*Append{{Partition: testPartition, Batch: bytes.Clone(one), Acks: metadata.AcksAll, Done: func(a *Append) { done <- a }}})
 	return done
 }
 
-func (g *standaloneGateway) deliverOne(one []byte) *Append {
+func (g *loneGateway) deliverOne(one []byte) *Append {
 	return await.Value(g.t, g.deliver(one), "an answer to a batch")
 }
 
-// The power of a gateway without a site is cut while a client has up to five unanswered batches. The client sends them
+// The power of a site of one is cut while a client has up to five unanswered batches. The client sends them
 // again. The log has each record once, and in order.
-func TestStandaloneStoresBatchesOnce(t *testing.T) {
+func TestAloneStoresBatchesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newStandaloneGateway(t)
+		g := newLoneGateway(t)
 		d, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
 		for round := range 40 {
 			var batches [][]byte
@@ -101,14 +116,12 @@ func TestStandaloneStoresBatchesOnce(t *testing.T) {
 		if next != d.next {
 			t.Errorf("the log has %d records of the client, want %d", next, d.next)
 		}
-		g.store.Close()
 	})
 }
 
 // Two writers have the same end of the log. Only the batch of the first one is stored, also before its commit.
-func TestStandaloneChecksConditionalBatches(t *testing.T) {
-	g := newStandaloneGateway(t)
-	defer g.store.Close()
+func TestAloneChecksConditionalBatches(t *testing.T) {
+	g := newLoneGateway(t)
 	b := batch.NewBuilder(metadata.CodecNone)
 	_, appendErr := b.Append(&batch.Record{Value: []byte("order")})
 	one, err := b.AppendTo(nil, batch.Conditional)
@@ -126,28 +139,16 @@ func TestStandaloneChecksConditionalBatches(t *testing.T) {
 }
 
 // After a client's last batch, others write more than is read after a start. The stored table of producers has the client.
-func TestStandaloneStoresProducers(t *testing.T) {
+func TestAloneStoresProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newStandaloneGateway(t)
+		g := newLoneGateway(t)
 		d := &fakeProducer{id: NewClientID()}
 		last := d.batch(t, 3)
 		if a := g.deliverOne(last); a.Err != nil || a.BaseOffset != 0 {
 			t.Fatalf("offset %d, error %v", a.BaseOffset, a.Err)
 		}
 		time.Sleep(2 * checkpointInterval)
-		builder := batch.NewBuilder(metadata.CodecNone)
-		if _, err := builder.Append(&batch.Record{Value: make([]byte, metadata.BatchBytesMax/2)}); err != nil {
-			t.Fatal(err)
-		}
-		large, err := builder.AppendTo(nil, batch.NoProducer)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for range 2 * replayTailBytes / len(large) {
-			if a := g.deliverOne(large); a.Err != nil {
-				t.Fatal(a.Err)
-			}
-		}
+		g.fill(func(large []byte) error { return g.deliverOne(large).Err })
 		g.cutPower(0)
 		if a := g.deliverOne(last); a.Err != nil || a.BaseOffset != 0 {
 			t.Errorf("repeated batch: offset %d, error %v, want offset 0", a.BaseOffset, a.Err)
@@ -159,56 +160,67 @@ func TestStandaloneStoresProducers(t *testing.T) {
 		if a := g.deliverOne(unknown.batch(t, 1)); !errors.Is(a.Err, ErrUnknownProducer) {
 			t.Errorf("unknown producer: %v, want ErrUnknownProducer", a.Err)
 		}
-		g.store.Close()
 	})
 }
 
-// A commit with a client's batch fails, and records of devices get its offsets. The client's retry is no duplicate.
-func TestStandaloneForgetsFailedBatch(t *testing.T) {
+// fill stores twice as much as is read after a start.
+func (g *loneGateway) fill(store func(large []byte) error) {
+	builder := batch.NewBuilder(metadata.CodecNone)
+	_, appendErr := builder.Append(&batch.Record{Value: make([]byte, metadata.BatchBytesMax/2)})
+	large, err := builder.AppendTo(nil, batch.NoProducer)
+	await.NoError(g.t, errors.Join(appendErr, err))
+	for range 2 * replayTailBytes / len(large) {
+		await.NoError(g.t, store(large))
+	}
+}
+
+// Version 0.9 wrote a backlog without a checkpoint. The start reads only its tail, and finds the client there.
+func TestAloneReadsTailOfOldBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		flash := vfstest.NewFaulty(vfstest.NewPowerCut())
-		store, err := segstore.Open(segstore.Config{Dir: "store", FS: flash, MaxBytes: 64 << 20})
-		if err == nil {
-			err = store.PutStream(metadata.DefaultStreamConfig(testPartition.Stream))
+		g := &loneGateway{t: t, flash: vfstest.NewPowerCut()}
+		g.openStore()
+		commit := func(one []byte) error {
+			_, err := g.store.Commit(segstore.Entry{Log: g.store.Log(testPartition), Batch: bytes.Clone(one)})
+			return err
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, stop := context.WithCancel(t.Context())
-		var running sync.WaitGroup
-		defer func() { stop(); running.Wait(); store.Close() }()
-		running.Go(func() { store.Run(ctx) })
-		g, log := &standaloneGateway{t: t, store: store, s: NewStandalone(store)}, store.Log(testPartition)
-		client, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
-		g.deliverOne(client.batch(t, 1))
-		synctest.Wait()
-		second := client.batch(t, 1)
-		flash.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Fail: 1})
-		if a := g.deliverOne(second); !errors.Is(a.Err, ErrJournal) {
-			t.Fatalf("while the sync fails: %v, want ErrJournal", a.Err)
-		}
-		await.True(t, func() bool { return log.Condition() == segstore.Ready }, "the repair of the journal")
-		g.deliverOne(device.batch(t, 5))
-		if a := g.deliverOne(second); a.Err != nil || a.BaseOffset != 6 {
-			t.Errorf("the retry has offset %d, error %v; want offset 6", a.BaseOffset, a.Err)
+		early, late := &fakeProducer{id: NewClientID()}, &fakeProducer{id: NewClientID()}
+		await.NoError(t, commit(early.batch(t, 1)))
+		g.fill(commit)
+		await.NoError(t, errors.Join(commit(late.batch(t, 1)), g.store.Close()))
+		g.openStore()
+		g.start()
+		defer g.stop()
+		if got, _ := g.s.Producers(testPartition); len(got) != 1 || g.deliverOne(late.batch(t, 1)).Err != nil {
+			t.Errorf("got the producers %+v, want only the one in the tail", got)
 		}
 	})
 }
 
-// A stored table has all batches below its end, also if a commit ends while it is made.
-func TestStandaloneSavesDuringCommits(t *testing.T) {
-	g := newStandaloneGateway(t)
-	defer g.store.Close()
-	d := &fakeProducer{id: NewClientID()}
-	g.deliverOne(d.batch(t, 1))
-	l := g.s.log(g.store.Log(testPartition))
-	for range 5000 {
-		for done := g.deliver(d.batch(t, 1)); len(done) == 0; runtime.Gosched() {
-			l.save()
-			c, _ := loadCheckpoint(g.store.State(), testPartition)
-			if p, err := DecodeProducers(c.producers); err != nil || p.byID[d.id].lastEnd() != p.End() {
-				t.Fatalf("the stored table lacks a batch below its end: %+v, %v", p, err)
+// A commit fails with a client's batch and its retry, and records of devices get their offsets. Neither is confirmed, and
+// the next retry is no duplicate.
+func TestAloneForgetsFailedBatch(t *testing.T) {
+	for _, acks := range []metadata.Acks{metadata.AcksAll, metadata.AcksLeader} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newLoneGateway(t)
+			client, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
+			g.deliverOne(client.batch(t, 1))
+			synctest.Wait()
+			second, answers := client.batch(t, 1), make(chan error, 2)
+			attempt := func() *Append {
+				return &Append{Partition: testPartition, Batch: bytes.Clone(second), Acks: acks, Done: func(a *Append) { answers <- a.Err }}
 			}
-		}
+			g.faults.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Fail: 1})
+			g.s.Deliver([]*Append{attempt(), attempt()})
+			await.True(t, func() bool { return len(answers) > 0 && g.store.Log(testPartition).Condition() == segstore.Ready }, "the repair of the journal")
+			g.deliverOne(device.batch(t, 5))
+			for range 2 {
+				if err := <-answers; !errors.Is(err, ErrJournal) {
+					t.Errorf("acks %d, while the sync fails: %v, want ErrJournal", acks, err)
+				}
+			}
+			if a := g.deliverOne(second); a.Err != nil || a.BaseOffset != 6 {
+				t.Errorf("the retry has offset %d, error %v; want offset 6", a.BaseOffset, a.Err)
+			}
+		})
 	}
 }

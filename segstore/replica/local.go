@@ -1,13 +1,16 @@
 package replica
 
 import (
+	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica/repair"
@@ -61,15 +64,19 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	if err != nil {
 		return nil, err
 	}
-	log.Replicate(l.placed)
+	if !m.cfg.IsAlone {
+		log.Replicate(l.placed)
+	}
 	self, incarnation := m.Self()
-	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached, IsNeeded: l.isStillNeeded})
+	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached,
+		IsNeeded: l.isStillNeeded, IsAlone: m.cfg.IsAlone})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
 	}
 	log.BeforeFree(l.saveBelow)
 	log.SetHighWatermark(l.p.HighWatermark())
+	retry.Wake(m.busy)
 	l.mustRepair = repair.MayLackRecords(m.cfg.Store.State(), id)
 	return l, nil
 }
@@ -91,7 +98,11 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	drainer, _, _ := image.Drainer(l.id)
 	l.setDrainer(drainer)
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
-		l.m.log.Info("partition has another leader, epoch or role", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
+		level := slog.LevelInfo
+		if l.m.cfg.IsAlone {
+			level = slog.LevelDebug
+		}
+		l.m.log.Log(context.Background(), level, "partition has another leader, epoch or role", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
 		if l.p.Role() == RoleLeader {
 			l.m.counts.elections.Add(1)
 		}
@@ -127,6 +138,8 @@ func (l *local) placed() {
 func (l *local) appended(a *Append, e *segstore.Entry) {
 	var dup *DuplicateError
 	switch {
+	case errors.As(e.Err, &dup) && dup.End > l.log.PlacedOffset(): // its first copy was in the same commit, which has failed
+		a.fail(ErrJournal)
 	case errors.As(e.Err, &dup):
 		l.wait(a, dup.Base, dup.End)
 	case errors.Is(e.Err, segstore.ErrLatched), errors.Is(e.Err, segstore.ErrEpochSpent):
@@ -168,8 +181,7 @@ func (l *local) synced() {
 	l.finish(l.p.Synced(l.m.now()))
 }
 
-// failed is called when placed batches could not be written. Followers may have them already, so
-// this gateway must not lead any longer in this epoch.
+// failed is called when placed batches could not be written.
 func (l *local) failed() {
 	l.mu.Lock()
 	l.finish(l.p.Failed(l.m.now()))
@@ -203,6 +215,7 @@ func (l *local) tick() {
 func (l *local) endQuiet() {
 	if l.isQuiet.Swap(false) {
 		l.p.noteCaughtUp(l.m.now())
+		retry.Wake(l.m.busy)
 	}
 }
 

@@ -49,7 +49,10 @@ type Config struct {
 	Slow          func(metadata.NodeID) bool // see Options
 	Unreached     func(metadata.NodeID) bool // see Options
 	ScrubEvery    time.Duration              // how long a scrub of all replicas takes; 0: no scrubbing
-	Logger        *slog.Logger
+	// IsAlone is set on a site of one, where no follower can ever have a batch. Its logs are not replicated, it ignores
+	// MinInsync, and it needs no Peers.
+	IsAlone bool
+	Logger  *slog.Logger
 }
 
 // Manager runs the protocol for every partition that has a replica on this gateway. It connects the
@@ -63,6 +66,7 @@ type Manager struct {
 	start   time.Time
 	alters  chan struct{} // semaphore for open ISR changes
 	stopped chan struct{} // closed when Run ends
+	busy    chan struct{} // gets a value when a replica is no longer quiet
 
 	rounds  map[string]*rounds       // by lane
 	fetches sessions[FetchPartition] // of followers
@@ -99,8 +103,11 @@ func NewManager(cfg Config) *Manager {
 	if cfg.Settings == nil {
 		cfg.Settings = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
 	}
+	if cfg.IsAlone {
+		cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
+	}
 	m := &Manager{
-		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, altersMax), stopped: make(chan struct{}),
+		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, altersMax), stopped: make(chan struct{}), busy: make(chan struct{}, 1),
 		self: metadata.NoNode, image: metadata.NewImage(),
 		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*local{}, fetchers: map[metadata.NodeID]*fetcher{},
 	}
@@ -133,20 +140,22 @@ func (m *Manager) Run(ctx context.Context) error {
 	m.wg.Go(func() { m.repairer.Run(ctx) })
 	m.wg.Go(func() { m.repairer.Scrub(ctx, m.cfg.ScrubEvery) })
 	m.mu.Unlock()
-	tick := retry.NewTicker(tickInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			m.stop()
-			return nil
-		case <-tick.C:
-			for _, l := range m.all() {
-				l.tick()
+	for retry.Sleep(ctx, retry.UntilNext(tickInterval)) == nil {
+		maySleep := m.cfg.IsAlone // the readers of other sites need their updates
+		for _, l := range m.all() {
+			l.tick()
+			maySleep = maySleep && l.isQuiet.Load()
+		}
+		m.currentReaders().Update()
+		if maySleep {
+			select {
+			case <-ctx.Done():
+			case <-m.busy:
 			}
-			m.currentReaders().Update()
 		}
 	}
+	m.stop()
+	return nil
 }
 
 // stop ends the fetchers, and fails the appends that still wait: it is unknown whether they will be
@@ -298,7 +307,7 @@ func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*l
 		return nil, err
 	}
 	stream, state := binary.BigEndian.AppendUint64(nil, s.ID), m.cfg.Store.State()
-	if !bytes.Equal(state.Get(streamKey(id)), stream) {
+	if !m.cfg.IsAlone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a site of one never deletes a stream
 		if err := state.PutSync(streamKey(id), stream); err != nil {
 			return nil, err
 		}

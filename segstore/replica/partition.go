@@ -31,6 +31,8 @@ type Options struct {
 	// IsNeeded reports whether partitions need this gateway as their last in-sync replica for long, so that it can't set its
 	// logs aside. Then it truncates confirmed records after an unclean election. nil: it is needed.
 	IsNeeded func() bool
+	// IsAlone: see Config.
+	IsAlone bool
 	// Without switches rules off, so that the simulator can show that each is needed.
 	// It is 0 in production.
 	Without Rules
@@ -235,6 +237,9 @@ func (p *Partition) Synced(now time.Duration) Effects { return p.act(now, Effect
 func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
 	p.producers.Rollback(p.log.PlacedOffset())
+	if p.opt.IsAlone {
+		return p.act(now, Effects{})
+	}
 	return p.Resign(now)
 }
 

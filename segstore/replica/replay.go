@@ -9,7 +9,12 @@ import (
 	"cistern/segstore/batch"
 )
 
-const replayBytes = 1 << 20 // in one read
+const (
+	replayBytes = 1 << 20 // in one read
+	// replayTailBytes limits the part of a log that a site of one reads at its start. Version 0.9 stored the table of
+	// producers only a second after a batch of a Kafka client, so a whole backlog may be behind it.
+	replayTailBytes = 16 << 20
+)
 
 // replay restores the table of producers from the stored one and all later batches. Batches that
 // flash lost are added when they are repaired.
@@ -31,7 +36,11 @@ func (l *local) replay(stored []byte) error {
 	if err := l.replayPatches(known); err != nil {
 		return err
 	}
-	err := l.eachBatch(max(known.End(), l.log.StartOffset()), l.log.EndOffset, func(h *batch.Header) {
+	from := max(known.End(), l.log.StartOffset())
+	if l.m.cfg.IsAlone {
+		from = max(from, l.log.TailOffset(replayTailBytes))
+	}
+	err := l.eachBatch(from, l.log.EndOffset, func(h *batch.Header) {
 		known.Observe(h, h.BaseOffset)
 	})
 	if err == nil {

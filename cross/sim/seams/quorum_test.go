@@ -132,7 +132,7 @@ func (p *process) receive(image *metadata.Image) {
 	}
 }
 
-// Image, Watch and Leader implement centre.Quorum.
+// Image, Watch, Leader and Propose implement metadata.Quorum.
 func (p *process) Image() *metadata.Image {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,0 +1,45 @@
+package ingest
+
+import (
+	"slices"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// direct is the Journal for logs that belong to no site, such as that of refused messages. It writes to the store.
+type direct struct{ *segstore.Store }
+
+func (d direct) IsLocal() bool { return true }
+
+func (d direct) LeaderID(metadata.PartitionID) int32 { return 0 }
+
+func (d direct) CheckWritable(p metadata.PartitionID) error { return CheckLog(d.Log(p)) }
+
+func (d direct) Submit(batches []*Batch) {
+	g := &segstore.Group{}
+	for _, b := range batches {
+		g.Entries = append(g.Entries, segstore.Entry{Log: d.Log(b.Partition), Batch: b.Data})
+	}
+	batches = slices.Clone(batches) // the caller reuses the list
+	g.Done = func(g *segstore.Group) {
+		for i, b := range batches {
+			b.BaseOffset, b.Err = g.Entries[i].BaseOffset, cause(g.Entries[i].Err)
+			b.Done(b)
+		}
+	}
+	d.Store.Submit(g)
+}
+
+// CheckLog implements Journal.CheckWritable for a partition that has only this log.
+func CheckLog(log *segstore.Log) error {
+	switch {
+	case log == nil:
+		return ErrUnknownPartition
+	case log.Condition() == segstore.Full:
+		return ErrFull
+	case log.Condition() == segstore.Latched:
+		return ErrUnavailable
+	}
+	return nil
+}
