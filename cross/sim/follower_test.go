@@ -54,7 +54,9 @@ func (g *gateway) serve(node metadata.NodeID, incarnation uint64, r replica.Fetc
 	}
 	a, read, fx := g.part.Fetch(g.s.now, node, incarnation, &r)
 	g.applyEffects(fx)
-	if read {
+	if read && g.card.log.lost(r.Offset) {
+		a.Records = g.s.findBatch(r.Offset)
+	} else if read {
 		a.Records = g.card.log.read(r.Offset, fetchBatches)
 	}
 	if read || a.Err != nil || a.Diverging != nil || a.HighWatermark > r.HighWatermark || g.s.now >= until {

@@ -38,7 +38,7 @@ type Options struct {
 
 	Intervals [faultKinds]time.Duration // between faults of each kind, average; if 0, never
 
-	Repair   repair        // how batches that flash has lost are repaired; if 0, flash loses none
+	Rot      rot           // batches that flash loses
 	Rules    replica.Rules // rules of the protocol that are switched off
 	Mutation Mutation      // rule outside the protocol that is switched off
 }

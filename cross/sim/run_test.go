@@ -43,7 +43,8 @@ type Simulation struct {
 	faultsEnded          time.Duration // end of the phase with faults; 0 before
 	leaderSeen           time.Duration // last time when the partition had a leader
 	cardsLost            bool
-	cutPowerWhenISRGrows bool // see leaderPowerCut
+	rotten               []int64 // offsets of the batches that a card has lost
+	cutPowerWhenISRGrows bool    // see leaderPowerCut
 	traced               func(string)
 }
 
@@ -68,10 +69,13 @@ func Run(seed uint64, o Options, traced func(string)) Report {
 	for f := range fault(faultKinds) {
 		s.schedule(f)
 	}
-	if o.Repair > 0 {
-		s.loseBatches(o.Repair, map[int64]bool{})
+	if o.Rot.Interval > 0 {
+		s.loseBatches(s.now + o.FaultTime)
 	}
 	s.until(s.now+o.FaultTime, hasViolation)
+	if o.Rot.Cards > 0 {
+		s.loseCards()
+	}
 	if !hasViolation() {
 		s.end()
 	}
