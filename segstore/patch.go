@@ -13,8 +13,8 @@ import (
 // batches without a gap. Patch leaves out batches that can be read here or have expired. kept is the
 // number of records that are on flash again.
 //
-// Errors: ErrForeignBatch if the log never had a batch with this offset and leader epoch. After any other error, such as ErrPatchesFull, the first of the lost records can be read
-// from memory: see IsInMemory.
+// Errors: ErrForeignBatch if the log never had a batch with this offset and leader epoch. After any other
+// error, such as ErrPatchesFull, the first of the lost records can be read from memory: see IsInMemory.
 func (l *Log) Patch(raw []byte) (kept int64, err error) {
 	set := &l.store.patches
 	set.making.Lock()
@@ -55,14 +55,12 @@ func (s *patchSet) keepInMemory(g *Log, p *patch) {
 
 // findLost verifies the batches in raw. It returns patches with those that can't be read on this gateway.
 func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
-	var buf []byte
 	next := int64(-1)
 	for at := 0; at < len(raw); {
-		one, _, err := batch.Next(raw[at:])
-		if err != nil {
-			return nil, l.foreignError("%v", err)
+		h, one, _, err := batch.Cut(raw[at:])
+		if err == nil {
+			_, err = batch.Verify(one)
 		}
-		h, err := batch.Verify(one)
 		if err != nil {
 			return nil, l.foreignError("%v", err)
 		}
@@ -70,14 +68,14 @@ func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 			return nil, l.foreignError("it begins at %d, the one before it ends at %d", h.BaseOffset, next-1)
 		}
 		next = h.NextOffset()
-		var isLost bool
-		if isLost, buf, err = l.isLost(h, one, buf); err != nil {
+		at += len(one)
+		isLost, err := l.isLost(h, one)
+		if err != nil {
 			return nil, err
 		}
 		if isLost {
-			lost = l.addLost(lost, h, raw[:at+len(one)], len(one))
+			lost = l.addLost(lost, h, raw[:at])
 		}
-		at += len(one)
 	}
 	return lost, nil
 }
@@ -87,30 +85,30 @@ func (l *Log) foreignError(format string, args ...any) error {
 }
 
 // isLost reports whether a batch is one that this log held and can't read any more.
-func (l *Log) isLost(h batch.Header, one, buf []byte) (bool, []byte, error) {
+func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 	b := l.synced()
 	switch {
 	case h.NextOffset() <= b.start:
-		return false, buf, nil
+		return false, nil
 	case h.BaseOffset < b.start || h.NextOffset() > b.limit:
-		return false, buf, l.foreignError("it has offsets %d to %d, the log %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
+		return false, l.foreignError("it has offsets %d to %d, the log %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
 	}
 	if !l.hasEpochOf(h) {
-		return false, buf, l.foreignError("it has offsets %d to %d of leader epoch %d, in the log they are of another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
+		return false, l.foreignError("it has offsets %d to %d of leader epoch %d, in the log they are of another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
 	}
-	buf, err := l.readTo(l.synced, h.BaseOffset, buf[:0], len(one))
-	c := (*CorruptError)(nil)
+	buf, err := l.readTo(l.synced, h.BaseOffset, nil, len(one))
+	c, isCorrupt := errors.AsType[*CorruptError](err)
 	switch {
 	case err == nil && bytes.HasPrefix(buf, one), errors.Is(err, ErrOffsetOutOfRange):
-		return false, buf, nil
+		return false, nil
 	case err == nil:
-		return false, buf, l.foreignError("the batch at %d can be read here, and differs", h.BaseOffset)
-	case !errors.As(err, &c):
-		return false, buf, err
+		return false, l.foreignError("the batch at %d can be read here, and differs", h.BaseOffset)
+	case !isCorrupt:
+		return false, err
 	case c.LastOffset < h.LastOffset():
-		return false, buf, l.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), c.FirstOffset, c.LastOffset)
+		return false, l.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), c.FirstOffset, c.LastOffset)
 	}
-	return true, buf, nil
+	return true, nil
 }
 
 // hasEpochOf reports whether the log has the batch's leader epoch at its offsets. If flash has
@@ -164,13 +162,13 @@ func (l *Log) epochMayBe(offset int64, epoch int32) bool {
 
 // addLost adds the last batch of raw to the last patch, or to a new one. The batches of a patch have one leader
 // epoch and no gap. A patch is small, since it is verified each time it is read.
-func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte, size int) []*patch {
-	if n := len(lost); n > 0 {
-		p := lost[n-1]
-		if size += len(p.batches); p.next == h.BaseOffset && p.epoch == h.LeaderEpoch && size <= patchFileBytes {
-			p.next, p.batches, p.bytes = h.NextOffset(), raw[len(raw)-size:], patchHeaderLen+int64(size)
-			return lost
-		}
+func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte) []*patch {
+	n := len(lost) - 1
+	if n < 0 || lost[n].next != h.BaseOffset || lost[n].epoch != h.LeaderEpoch || len(lost[n].batches)+h.Size() > patchFileBytes {
+		lost = append(lost, &patch{log: l, epoch: h.LeaderEpoch, first: h.BaseOffset})
 	}
-	return append(lost, &patch{log: l, epoch: h.LeaderEpoch, first: h.BaseOffset, next: h.NextOffset(), batches: raw[len(raw)-h.Size():], bytes: patchHeaderLen + int64(h.Size())})
+	p := lost[len(lost)-1]
+	size := len(p.batches) + h.Size()
+	p.next, p.batches, p.bytes = h.NextOffset(), raw[len(raw)-size:], patchHeaderLen+int64(size)
+	return lost
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -214,25 +215,37 @@ func (l *Log) IsInMemory(offset int64) bool {
 	})
 }
 
-// patched returns the batches of the patch that holds offset, or nil if no patch does or it is
-// damaged. An error means that the patch can't be read now.
+// patched returns the batches of a patch, from the one that holds offset on. It returns nil if no patch
+// holds offset, or if that patch is damaged. An error means that the patch can't be read now.
 func (l *Log) patched(offset int64) (batches []byte, err error) {
 	for _, p := range l.store.patches.patchesOf(l) {
 		if offset < p.first || offset >= p.next {
 			continue
 		}
 		if p.batches != nil {
-			return p.batches, nil
+			return p.batches[sizeBelow(p.batches, offset, math.MaxInt):], nil
 		}
 		_, _, batches, failure := l.store.readPatch(p.number, true)
 		if failure == nil {
-			return batches, nil
+			return batches[sizeBelow(batches, offset, math.MaxInt):], nil
 		}
 		if !isFlashDamage(failure) && !errors.Is(failure, fs.ErrNotExist) {
 			err = failure
 		}
 	}
 	return nil, err
+}
+
+// sizeBelow returns the bytes of the first batches whose records are all below limit. Only a single batch
+// may exceed sizeMax.
+func sizeBelow(batches []byte, limit int64, sizeMax int) (size int) {
+	for {
+		h, _, _, err := batch.Cut(batches[size:])
+		if err != nil || h.NextOffset() > limit || size > 0 && size+h.Size() > sizeMax {
+			return size
+		}
+		size += h.Size()
+	}
 }
 
 // readPatched reads records that the journal has lost from a patch. Without a patch for offset it returns
@@ -242,26 +255,15 @@ func (l *Log) readPatched(offset, limit int64, c *CorruptError, buf []byte, size
 	if err != nil {
 		return buf, err
 	}
-	if rest == nil {
-		for _, p := range l.store.patches.patchesOf(l) {
-			if p.next <= offset {
-				c.FirstOffset = max(c.FirstOffset, p.next)
-			} else if p.first > offset {
-				c.LastOffset = min(c.LastOffset, p.first-1)
-			}
-		}
-		return buf, c
+	if rest != nil {
+		return append(buf, rest[:sizeBelow(rest, limit, sizeMax)]...), nil
 	}
-	start := len(buf)
-	for len(rest) > 0 {
-		h, err := batch.ParseHeader(rest) // all were verified
-		if err != nil || h.NextOffset() > limit || len(buf) > start && len(buf)-start+h.Size() > sizeMax {
-			break
+	for _, p := range l.store.patches.patchesOf(l) {
+		if p.next <= offset {
+			c.FirstOffset = max(c.FirstOffset, p.next)
+		} else if p.first > offset {
+			c.LastOffset = min(c.LastOffset, p.first-1)
 		}
-		if h.NextOffset() > offset {
-			buf = append(buf, rest[:h.Size()]...)
-		}
-		rest = rest[h.Size():]
 	}
-	return buf, nil
+	return buf, c
 }

@@ -124,14 +124,11 @@ func (l *Log) batchAt(offset int64) (int64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("find the batch: %w", err)
 	}
-	for len(rest) > 0 {
-		h, err := batch.ParseHeader(rest)
-		if err != nil || h.NextOffset() > offset {
-			return h.BaseOffset, err
-		}
-		rest = rest[h.Size():]
+	if len(rest) == 0 {
+		return offset, nil // flash has lost the batch
 	}
-	return offset, nil // flash has lost the batch
+	h, err := batch.ParseHeader(rest)
+	return h.BaseOffset, err
 }
 
 // restart empties the log. It continues at offset in segment id. The mutex is held.

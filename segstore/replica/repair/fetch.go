@@ -86,15 +86,13 @@ func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece,
 // wanted returns the batches of an answer that have records from at to last, and the offset behind
 // them. Log.Patch verifies them.
 func wanted(raw []byte, at, last int64) (b []byte, next int64) {
-	size := 0
-	for rest := raw; len(rest) > 0; {
-		h, err := batch.ParseHeader(rest)
-		if err != nil || h.Size() > len(rest) || h.BaseOffset > max(at, next) || h.BaseOffset > last || h.NextOffset() <= at {
-			break
+	for size := 0; ; {
+		h, one, _, err := batch.Cut(raw[size:])
+		if err != nil || h.BaseOffset > max(at, next) || h.BaseOffset > last || h.NextOffset() <= at {
+			return raw[:size], next
 		}
-		size, next, rest = size+h.Size(), h.NextOffset(), rest[h.Size():]
+		size, next = size+len(one), h.NextOffset()
 	}
-	return raw[:size], next
 }
 
 // recall requests records from a gateway, unless that gateway left a request unanswered during the last

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
+	"cistern/segstore/batch"
 )
 
 // Limits of scrubbing.
@@ -96,8 +96,7 @@ func (s *scrubber) read(p place, sizeMax int) (next place, read int64) {
 		s.cfg.Logger.Warn("scrubbing a replica failed; the next round tries again", "partition", p.id, "offset", p.offset, "error", err)
 		return s.after(p.id), read
 	}
-	_, behind := wanted(raw, p.offset, math.MaxInt64)
-	return place{p.id, max(behind, p.offset+1)}, read
+	return place{p.id, max(batch.EndOffset(raw), p.offset+1)}, read
 }
 
 // after returns the start of the next replica in order of names, and the first one after the last.
