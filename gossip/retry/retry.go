@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"syscall"
 	"time"
@@ -64,11 +65,17 @@ type Backoff struct {
 	last     time.Duration
 }
 
-// Next returns the pause before the next attempt. Its upper limit begins with Min and doubles with each call,
-// up to Max. The pause is a random time of at least half the limit.
+// Next returns the pause before the next attempt: a random time between half of NextExact and all of it.
 func (b *Backoff) Next() time.Duration {
+	limit := b.NextExact()
+	return limit/2 + rand.N(limit/2+1)
+}
+
+// NextExact returns the next pause without jitter, as a state machine needs it whose simulation must be repeatable.
+// The pause begins with Min and doubles with each call, up to Max.
+func (b *Backoff) NextExact() time.Duration {
 	b.last = min(max(2*b.last, b.Min), b.Max)
-	return b.last/2 + rand.N(b.last/2+1)
+	return b.last
 }
 
 // Sleep waits for Next, or until ctx ends; then it returns the error of ctx.
@@ -76,3 +83,17 @@ func (b *Backoff) Sleep(ctx context.Context) error { return Sleep(ctx, b.Next())
 
 // Reset makes the next pause Min again. Call it after a success.
 func (b *Backoff) Reset() { b.last = 0 }
+
+// Accept calls a listener's accept until it returns a connection. It passes each failure to failed, and pauses: usually
+// the process has no free file descriptors for a while. It returns an error only if the listener is closed or ctx has ended.
+func Accept[Conn any](ctx context.Context, accept func() (Conn, error), failed func(error)) (Conn, error) {
+	pause := Backoff{Min: 5 * time.Millisecond, Max: time.Second}
+	for {
+		conn, err := accept()
+		if err == nil || errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
+			return conn, err
+		}
+		failed(err)
+		_ = pause.Sleep(ctx) // if ctx has ended, the next failure is returned
+	}
+}

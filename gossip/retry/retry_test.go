@@ -3,6 +3,8 @@ package retry
 import (
 	"context"
 	"errors"
+	"net"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,14 +12,43 @@ import (
 
 func TestBackoff(t *testing.T) {
 	b := Backoff{Min: time.Second, Max: 5 * time.Second}
+	exact := b
 	for range 2 {
 		for _, most := range []time.Duration{1, 2, 4, 5, 5} {
 			most *= time.Second
 			if d := b.Next(); d < most/2 || d > most {
 				t.Errorf("pause of %v, want %v to %v", d, most/2, most)
 			}
+			if d := exact.NextExact(); d != most {
+				t.Errorf("exact pause of %v, want %v", d, most)
+			}
 		}
 		b.Reset()
+		exact.Reset()
+	}
+}
+
+func TestAccept(t *testing.T) {
+	for _, r := range []struct {
+		name     string
+		errs     []error // of the listener; the last one is repeated
+		want     error
+		min, max int // reported failures
+	}{
+		{"descriptors become free", []error{syscall.EMFILE, syscall.EMFILE, nil}, nil, 2, 2},
+		{"listener is closed", []error{syscall.EMFILE, net.ErrClosed}, net.ErrClosed, 1, 1},
+		{"context ends after a minute", []error{syscall.EMFILE}, syscall.EMFILE, 60, 130},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			failures := 0
+			accept := func() (net.Conn, error) { return nil, r.errs[min(failures, len(r.errs)-1)] }
+			_, err := Accept(ctx, accept, func(error) { failures++ })
+			if !errors.Is(err, r.want) || failures < r.min || failures > r.max {
+				t.Errorf("%s: got %v after %d failures, want %v after %d to %d", r.name, err, failures, r.want, r.min, r.max)
+			}
+		})
 	}
 }
 
