@@ -91,14 +91,13 @@ const refusedWait, refusedWaitMax = 2 * time.Millisecond, 50 * time.Millisecond
 // repeats that because the kernel closes the sockets of a killed process one after
 // another. The caller may have noticed the first one while the others are still open.
 func (m *Membership) becomesRefused(ctx context.Context, x Member) bool {
-	for wait := refusedWait; ; wait = min(2*wait, refusedWaitMax) {
-		if m.isRefused(ctx, x) {
-			return true
-		}
-		if retry.Sleep(ctx, wait) != nil {
+	pause := retry.Backoff{Min: refusedWait, Max: refusedWaitMax}
+	for !m.isRefused(ctx, x) {
+		if retry.Sleep(ctx, pause.NextExact()) != nil {
 			return false
 		}
 	}
+	return true
 }
 
 // isRefused reports whether the member's site port and gossip port are both closed.

@@ -24,7 +24,8 @@ func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Ef
 	switch {
 	case err == nil:
 		if i >= 0 {
-			q.backoff, q.cause, q.parkErr = 0, nil, nil
+			q.backoff.Reset()
+			q.cause, q.parkErr = nil, nil
 		}
 		q.handleTaken(a, offset)
 	case i >= 0:
@@ -113,10 +114,7 @@ func isGap(err error) bool {
 }
 
 // backOff delays the next attempt, longer after each error.
-func (q *Queue) backOff(now time.Time) {
-	q.backoff = min(max(2*q.backoff, BackoffMin), BackoffMax)
-	q.retryAt = now.Add(q.backoff)
-}
+func (q *Queue) backOff(now time.Time) { q.retryAt = now.Add(q.backoff.NextExact()) }
 
 // isBlocked reports whether sending has to wait for an event. Batches can't get new numbers while
 // an attempt or the store reads their bytes, or while the last Remap is being saved.

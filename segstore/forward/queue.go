@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -31,7 +32,7 @@ type Queue struct {
 	paused   bool
 	failedAt time.Time     // when the last pause ended
 	retryAt  time.Time     // end of the backoff
-	backoff  time.Duration // duration of the last backoff; 0 after a success
+	backoff  retry.Backoff // reset after a success
 	cause    error         // last error of the leader; nil after a success. While it is set, one batch at a time is sent
 
 	mustRenew  bool           // the leader does not know the producer id, so the batches need a new one
@@ -76,7 +77,8 @@ type Effects struct {
 // yet. newID returns a new, unique producer id. confirmsParked reports whether a batch with the given acks
 // may be confirmed when it is parked.
 func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, confirmsParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
-	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, confirmsParked: confirmsParked, pos: pos, end: end, remap: remap, since: now}
+	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, confirmsParked: confirmsParked,
+		pos: pos, end: end, remap: remap, since: now, backoff: retry.Backoff{Min: BackoffMin, Max: BackoffMax}}
 }
 
 // Position returns the offset of the next batch of the parked log to hand over, and the end of
@@ -133,7 +135,8 @@ func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 		q.inFlight = nil
 		q.paused, q.inDoubt = true, true
 	}
-	q.retryAt, q.backoff = now, 0
+	q.retryAt = now
+	q.backoff.Reset()
 	return q.step(now)
 }
 

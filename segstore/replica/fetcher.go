@@ -43,9 +43,9 @@ type fetcher struct {
 // refusedFetch is the back-off of one partition that the leader refuses. The other partitions are
 // fetched meanwhile.
 type refusedFetch struct {
-	until  time.Duration
-	next   time.Duration // the next back-off
-	logged bool          // a warning was logged
+	until   time.Duration
+	backoff retry.Backoff
+	logged  bool // a warning was logged
 }
 
 func newFetcher(m *Manager, leader metadata.NodeID) *fetcher {
@@ -187,16 +187,12 @@ func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 	}
 	refused := f.refused[p]
 	if refused == nil {
-		refused = &refusedFetch{next: fetchRetryMin}
+		refused = &refusedFetch{backoff: retry.Backoff{Min: fetchRetryMin, Max: fetchRetryMax}}
 		f.refused[p] = refused
 	}
-	refused.until = f.m.now() + refused.next/2 + rand.N(refused.next)
-	refused.next *= 2
-	if refused.next <= fetchRetryMax {
-		return
-	}
-	refused.next = fetchRetryMax
-	if !refused.logged {
+	pause := refused.backoff.NextExact()
+	refused.until = f.m.now() + pause/2 + rand.N(pause)
+	if 2*pause > fetchRetryMax && !refused.logged {
 		refused.logged = true
 		l.setFetchError(err.Error())
 		f.m.log.Warn("a partition can't be fetched from its leader; trying again", "leader", f.m.Image().NameOf(f.leader), "error", err)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // Back-off of ISR changes that were refused or got no answer.
@@ -22,7 +23,7 @@ type alter struct {
 	request  *metadata.AlterPartition // nil: no request
 	inFlight bool                     // sent, and an answer is expected
 	sent     time.Duration
-	backoff  time.Duration // the last back-off
+	backoff  retry.Backoff
 	retryAt  time.Duration // the next request is not sent before
 }
 
@@ -164,8 +165,8 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, answe
 		return p.takeRole(now)
 	}
 	a.inFlight = false
-	a.backoff = min(max(2*a.backoff, alterRetryMin), alterRetryMax)
-	a.retryAt = now + a.backoff
+	a.backoff.Min, a.backoff.Max = alterRetryMin, alterRetryMax // set here, so that the zero alter is valid
+	a.retryAt = now + a.backoff.NextExact()
 	if err == nil && answer.Err() != nil {
 		a.request = nil
 	}
