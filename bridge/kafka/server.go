@@ -3,7 +3,6 @@ package kafka
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -116,20 +115,14 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	defer cancel()
 	slots := make(chan struct{}, s.cfg.ConnsMax) // one taken by each connection
 	accepted := uint64(0)
-	pause := retry.Backoff{Min: acceptPauseMin, Max: acceptPauseMax}
+	warn := func(err error) { s.limiter.Warn("cannot accept a connection", "listener", ln.Addr(), "error", err) }
 	for {
-		nc, err := ln.Accept()
+		nc, err := retry.Accept(ctx, ln.Accept, warn)
 		switch {
-		case err == nil:
-			pause.Reset()
-		case ctx.Err() != nil:
+		case err != nil && ctx.Err() != nil:
 			return nil
-		case errors.Is(err, net.ErrClosed):
+		case err != nil:
 			return fmt.Errorf("kafka: listener %s: %w", ln.Addr(), err)
-		default: // usually too many open files, which passes
-			s.limiter.Warn("cannot accept a connection", "listener", ln.Addr(), "error", err)
-			_ = pause.Sleep(ctx) // if ctx has ended, the next Accept fails
-			continue
 		}
 		select {
 		case slots <- struct{}{}:
@@ -145,11 +138,6 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		}
 	}
 }
-
-const (
-	acceptPauseMin = 5 * time.Millisecond
-	acceptPauseMax = time.Second
-)
 
 // apiVersions returns the response to an ApiVersions request. For an unsupported version of the request, it
 // is a version 0 response with the error code (KIP-511).

@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -62,32 +61,19 @@ func (s *Server) Addrs() []net.Addr {
 	return addrs
 }
 
-// Pauses after an error of Accept.
-const (
-	acceptPauseMin = 5 * time.Millisecond
-	acceptPauseMax = time.Second
-)
-
 // accept accepts connections until the listener is closed. It continues after all errors: if there are no descriptors left,
 // there will be some when clients disconnect.
 func (s *Server) accept(ctx context.Context, l *listener) {
-	backoff := retry.Backoff{Min: acceptPauseMin, Max: acceptPauseMax}
 	for {
-		nc, err := l.Accept()
-		switch {
-		case err == nil:
-			backoff.Reset()
-			s.handleConn(l.open(nc), l.anonymous)
-		case errors.Is(err, net.ErrClosed) && s.stopping.Load():
-			return
-		default:
+		nc, err := retry.Accept(ctx, l.Accept, func(err error) {
 			s.count.acceptErrors.Inc()
 			s.connections.EndPending()
 			s.problems.add(Problem{Kind: DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
-			if backoff.Sleep(ctx) != nil {
-				return
-			}
+		})
+		if err != nil {
+			return
 		}
+		s.handleConn(l.open(nc), l.anonymous)
 	}
 }
 

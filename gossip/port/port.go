@@ -47,12 +47,6 @@ const (
 	PendingMax     = 64              // connections of a protocol that wait for Accept
 )
 
-// Pauses of the accept loop if the process has no free file descriptors.
-const (
-	acceptPauseMin = 5 * time.Millisecond
-	acceptPauseMax = time.Second
-)
-
 // ErrUnknownProtocol means that the other gateway has no listener for the protocol. It may be
 // starting or stopping, or have an older version.
 var ErrUnknownProtocol = errors.New("the other gateway does not serve this protocol")
@@ -103,20 +97,12 @@ func (p *Port) Run(ctx context.Context) error {
 	defer handshakes.Wait()
 	defer p.Close()
 
-	backoff := retry.Backoff{Min: acceptPauseMin, Max: acceptPauseMax}
+	warn := func(err error) { p.logLimited(slog.LevelWarn, "the site port can't accept connections", "error", err) }
 	for {
-		raw, err := p.ln.AcceptTCP()
-		switch {
-		case errors.Is(err, net.ErrClosed):
+		raw, err := retry.Accept(ctx, p.ln.AcceptTCP, warn)
+		if err != nil {
 			return nil
-		case err != nil:
-			p.logLimited(slog.LevelWarn, "the site port can't accept connections", "error", err)
-			if backoff.Sleep(ctx) != nil {
-				return nil
-			}
-			continue
 		}
-		backoff.Reset()
 		if c := p.admit(raw); c != nil {
 			handshakes.Go(func() { p.handshake(ctx, c) })
 		}
