@@ -67,10 +67,7 @@ func (p *poll) markDirty(id metadata.PartitionID) {
 func (p *poll) takeDirty() map[metadata.PartitionID]struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	select {
-	case <-p.wake:
-	default:
-	}
+	retry.IsReady(p.wake) // takes the signal for these partitions
 	dirty := p.dirty
 	p.dirty = nil
 	return dirty

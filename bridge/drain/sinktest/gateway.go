@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
+	"cistern/gossip/retry"
 )
 
 // Epoch is the leader epoch of all records.
@@ -70,12 +71,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 func (g *Gateway) AwaitDrained(stop <-chan struct{}, logs ...*Log) {
 	g.t.Helper()
 	g.Until("all records are drained", func(drain.Status) bool {
-		select {
-		case <-stop:
-			return true
-		default:
-			return !slices.ContainsFunc(logs, func(l *Log) bool { return g.Cursor(l) != l.HighWatermark() })
-		}
+		return retry.IsReady(stop) || !slices.ContainsFunc(logs, func(l *Log) bool { return g.Cursor(l) != l.HighWatermark() })
 	})
 }
 
