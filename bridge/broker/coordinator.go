@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,6 +14,8 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/metadata"
+	"cistern/gossip/port"
+	"cistern/gossip/rpc"
 	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
@@ -94,9 +95,9 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 		return
 	}
 	if c.forward == nil {
-		c.forward = &forwarder{dial: s.cfg.Dial, sent: make(chan struct{})}
+		c.forward = &forwarder{server: s, sent: make(chan struct{})}
 		close(c.forward.sent)
-		context.AfterFunc(ctx, c.forward.close)
+		context.AfterFunc(ctx, c.forward.redialer.Close)
 	}
 	c.forward.forward(ctx, c, from, coordinator, req, respond, serveHere)
 }
@@ -150,14 +151,15 @@ func (s *Server) otherCoordinator() (m metadata.Member, isOther bool) {
 // forwarder has a client's connection to the coordinator. The client's requests need one of their own, since
 // a member may wait for minutes for the answer to JoinGroup, and answers come in the order of the requests.
 type forwarder struct {
-	dial func(ctx context.Context, address, protocol string) (net.Conn, error)
-	sent chan struct{} // closed when the last request was sent; only the client's reader uses it
+	server *Server
+	sent   chan struct{} // closed when the last request was sent; only the client's reader uses it
 
-	mu     sync.Mutex
-	to     metadata.Member // of conn
-	from   *group.Client   // as introduced on conn; nil before
-	conn   *kafka.Conn     // nil: not connected
-	closed bool
+	redialer rpc.Redialer[*kafka.Conn]
+
+	// Requests use these fields one after the other:
+	conn *kafka.Conn     // the last one; nil before the first
+	to   metadata.Member // of conn
+	from *group.Client   // as introduced on conn; nil before
 }
 
 // forward sends a request to the coordinator, after all earlier ones. If that fails, it calls refuse.
@@ -185,30 +187,28 @@ func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, t
 
 // connect returns the connection to the coordinator, or opens another one if it has ended or the coordinator has changed.
 func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.Client) (*kafka.Conn, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.conn != nil && f.conn.Err() == nil && f.to.ID == to.ID && f.to.Incarnation == to.Incarnation {
-		return f.conn, f.introduce(from)
-	}
-	if f.conn != nil {
+	if f.conn != nil && (f.to.ID != to.ID || f.to.Incarnation != to.Incarnation) {
 		f.conn.Close()
-		f.conn = nil
 	}
-	if f.closed {
-		return nil, net.ErrClosed
-	}
-	ctx, cancel := context.WithTimeout(ctx, kafka.DialTimeoutDefault)
-	defer cancel()
-	nc, err := f.dial(ctx, to.Address, Protocol)
+	conn, err := f.redialer.Get(ctx, func(ctx context.Context) (*kafka.Conn, error) {
+		return f.server.dial(ctx, to, kafka.Config{ClientID: from.ID, RequestTimeout: forwardTimeout})
+	})
 	if err != nil {
 		return nil, err
 	}
-	f.conn, err = kafka.Open(ctx, nc, int32(to.ID), to.Address, kafka.Config{ClientID: from.ID, RequestTimeout: forwardTimeout}, nil)
+	if conn != f.conn {
+		f.conn, f.to, f.from = conn, to, nil
+	}
+	return conn, f.introduce(from)
+}
+
+// dial connects to the server of another gateway.
+func (s *Server) dial(ctx context.Context, to metadata.Member, cfg kafka.Config) (*kafka.Conn, error) {
+	nc, err := port.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTime
 	if err != nil {
 		return nil, err
 	}
-	f.to, f.from = to, nil
-	return f.conn, f.introduce(from)
+	return kafka.Open(ctx, nc, int32(to.ID), to.Address, cfg, nil)
 }
 
 // introduce sends the client's user and rights to the coordinator, unless it has them. See authenticateOrIntroduce.
@@ -224,15 +224,6 @@ func (f *forwarder) introduce(from group.Client) (err error) {
 		f.from = &from
 	}
 	return err
-}
-
-func (f *forwarder) close() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.closed = true
-	if f.conn != nil {
-		f.conn.Close()
-	}
 }
 
 func hostOf(a net.Addr) string {

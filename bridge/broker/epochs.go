@@ -78,11 +78,7 @@ func (s *Server) askLeader(ctx context.Context, c *client, image *metadata.Image
 		return nil
 	}
 	defer slot.Release()
-	nc, err := s.cfg.Dial(ctx, leader.Address, Protocol)
-	if err != nil {
-		return nil
-	}
-	conn, err := kafka.Open(ctx, nc, int32(leader.ID), leader.Address, kafka.Config{}, nil)
+	conn, err := s.dial(ctx, leader, kafka.Config{})
 	if err != nil {
 		return nil
 	}

@@ -9,12 +9,12 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/retry"
+	"cistern/gossip/rpc"
 )
 
 // Client sends requests to one cluster. Its methods may be called from any goroutine, and never retry.
@@ -29,11 +29,7 @@ type Client struct {
 }
 
 // controlConn is the shared connection to one address, for all requests but large Produce requests.
-type controlConn struct {
-	token  chan struct{} // taken during a dial, so that one goroutine at a time dials a dead broker
-	conn   *Conn         // guarded by token; nil before the first dial, and after a failed one
-	failed atomic.Bool   // whether the last dial failed
-}
+type controlConn = rpc.Redialer[*Conn]
 
 // New returns a client. Nothing is dialed before the first request.
 func New(cfg Config) *Client {
@@ -52,11 +48,7 @@ func (c *Client) Close() {
 	c.control = map[string]*controlConn{}
 	c.mu.Unlock()
 	for _, s := range conns {
-		s.token <- struct{}{}
-		if s.conn != nil {
-			s.conn.Close()
-		}
-		<-s.token
+		s.Close()
 	}
 }
 
@@ -186,32 +178,11 @@ func (c *Client) connTo(ctx context.Context, node int32, addr string) (*Conn, er
 	if err != nil {
 		return nil, err
 	}
-	select {
-	case s.token <- struct{}{}:
-		defer func() { <-s.token }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	// The broker would close an expired connection at the next request, which looks like an outage.
+	if old, ok := s.TakeIf(func(conn *Conn) bool { return !conn.renewAt.IsZero() && !time.Now().Before(conn.renewAt) }); ok {
+		time.AfterFunc(c.cfg.RequestTimeout, old.Close) // other requests may be in flight
 	}
-	if s.conn != nil && s.conn.Err() == nil {
-		if s.conn.renewAt.IsZero() || time.Now().Before(s.conn.renewAt) {
-			return s.conn, nil
-		}
-		// The broker would close the connection at the next request, which looks like an outage.
-		time.AfterFunc(c.cfg.RequestTimeout, s.conn.Close) // other requests may be in flight
-	}
-	s.conn, err = c.dial(ctx, node, addr)
-	s.failed.Store(err != nil)
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	closed := c.closed
-	c.mu.Unlock()
-	if closed { // Close did not see this connection
-		s.conn.Close()
-		return nil, ErrClosed
-	}
-	return s.conn, nil
+	return s.Get(ctx, func(ctx context.Context) (*Conn, error) { return c.dial(ctx, node, addr) })
 }
 
 func (c *Client) controlConn(addr string) (*controlConn, error) {
@@ -222,7 +193,7 @@ func (c *Client) controlConn(addr string) (*controlConn, error) {
 	}
 	s, ok := c.control[addr]
 	if !ok {
-		s = &controlConn{token: make(chan struct{}, 1)}
+		s = new(controlConn)
 		c.control[addr] = s
 	}
 	return s, nil
@@ -289,7 +260,7 @@ func (c *Client) addresses() []nodeAddress {
 		}
 	}
 	failed := func(a nodeAddress) int {
-		if s := c.control[a.addr]; s != nil && s.failed.Load() {
+		if s := c.control[a.addr]; s != nil && s.HasFailed() {
 			return 1
 		}
 		return 0

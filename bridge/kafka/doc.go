@@ -3,7 +3,7 @@
 //
 // Other Kafka clients don't fit, since the drain needs two things of a client. Stored batches are sent byte
 // for byte, under a producer id and sequence number of the caller's choice. And up to five batches of a
-// partition are in flight on one connection, in a known order. So a [Conn] is a plain pipeline:
+// partition are in flight on one connection, in a known order. So a [Conn] is a plain pipeline, on package rpc:
 //
 //	         Start ──▶ encode ──▶ write ──▶ │ broker
 //	caller     │          (one lock: order of Start = order on the wire)
@@ -25,6 +25,6 @@
 // not read until some are answered. Sizes and counts in a request are checked before memory is allocated for
 // them: see [Route] and scanner. A malformed request ends its connection.
 //
-// Nothing in this package retries or works in the background.
+// Nothing in this package retries. Only the dial of a control connection outlasts its call.
 // Calls take a context, and return soon after it ends.
 package kafka

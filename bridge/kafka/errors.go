@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"cistern/gossip/rpc"
 )
 
 // Errors of connections. An error code in a broker's response becomes a *kerr.Error instead: see [Code].
@@ -22,9 +24,9 @@ var (
 	ErrNoTLS = errors.New("this port seems to be without TLS")
 
 	// ErrClosed: this gateway closed the connection.
-	ErrClosed = errors.New("connection closed")
+	ErrClosed = rpc.ErrClosed
 	// ErrTimeout: the broker did not answer in time.
-	ErrTimeout = errors.New("no answer in time")
+	ErrTimeout = rpc.ErrTimeout
 	// ErrProtocol: the other side sent a malformed or unexpected message.
 	ErrProtocol = errors.New("protocol error")
 

@@ -71,40 +71,16 @@ func (c *Client) setBrokers(cluster *Cluster) {
 	for _, b := range cluster.Brokers {
 		brokers[b.Node] = b.Addr
 	}
+	keep := slices.Concat(c.cfg.Brokers, slices.Collect(maps.Values(brokers)))
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.brokers = brokers
 	c.controller = cluster.Controller
-	unused := c.dropUnused(brokers)
-	c.mu.Unlock()
-	for _, s := range unused {
-		closeIdle(s)
-	}
-}
-
-// dropUnused removes and returns the control connections to addresses that are no longer in the metadata, so
-// that their number is bounded. The caller holds c.mu.
-func (c *Client) dropUnused(brokers map[int32]string) []*controlConn {
-	keep := slices.Concat(c.cfg.Brokers, slices.Collect(maps.Values(brokers)))
-	var unused []*controlConn
 	for addr, s := range c.control {
-		if !slices.Contains(keep, addr) {
+		if !slices.Contains(keep, addr) { // so that the number of connections is bounded
 			delete(c.control, addr)
-			unused = append(unused, s)
+			go s.Close() // it may block for a TLS alert
 		}
-	}
-	return unused
-}
-
-// closeIdle closes a removed connection, unless a goroutine is dialing it. That connection is then used for
-// one request, and stays open until the broker closes it.
-func closeIdle(s *controlConn) {
-	select {
-	case s.token <- struct{}{}:
-		if s.conn != nil {
-			s.conn.Close()
-		}
-		<-s.token
-	default:
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/gossip/rpc"
 	"cistern/segstore/batch"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -101,22 +102,11 @@ func (c *Client) Produce(ctx context.Context, leader int32, b Batch) Produced {
 	if err != nil {
 		return Produced{Err: err}
 	}
-	results := make(chan Produced, 1)
-	err = conn.Produce([]Batch{b}, 0, func(r []Produced, err error) {
-		if err != nil {
-			r = []Produced{{Err: err}}
-		}
-		results <- r[0]
-	})
+	results, err := rpc.Await(ctx, func(done func([]Produced, error)) error { return conn.Produce([]Batch{b}, 0, done) })
 	if err != nil {
 		return Produced{Err: err}
 	}
-	select {
-	case r := <-results:
-		return r
-	case <-ctx.Done():
-		return Produced{Err: ctx.Err()}
-	}
+	return results[0]
 }
 
 type topicPartition struct {

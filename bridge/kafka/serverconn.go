@@ -28,6 +28,8 @@ const (
 
 	// headLen is the length of the fixed part of a request: size, key, version, correlation id.
 	headLen = 4 + 2 + 2 + 4
+	// readBufferBytes is the size of a connection's read buffer. The rest of a larger request is read without it.
+	readBufferBytes = 4 << 10
 	// bodyBytesFirst is the memory that a request gets before its bytes arrive.
 	bodyBytesFirst = 1 << 20
 	// clientIDMax bounds the client id. The rest of a longer one is cut off.

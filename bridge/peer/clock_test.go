@@ -32,11 +32,11 @@ func TestDialBackoff(t *testing.T) {
 				t.Fatalf("got error %v, want ECONNREFUSED", a.Err)
 			}
 		}
-		if n := len(dials); n < 55 || n > 70 || resets != n {
-			t.Errorf("got %d dials in a minute and %d calls of OnReset, want the same number, 55 to 70", n, resets)
+		if n := len(dials); n < 60 || n > 127 || resets != n {
+			t.Errorf("got %d dials in a minute and %d calls of OnReset, want the same number, 60 to 127", n, resets)
 		}
-		if d := dials[1].Sub(dials[0]); d != dialWaitMin {
-			t.Errorf("pause before the second dial: got %v, want %v", d, dialWaitMin)
+		if d := dials[1].Sub(dials[0]); d < dialWaitMin/2 || d > dialWaitMin {
+			t.Errorf("pause before the second dial: got %v, want %v to %v", d, dialWaitMin/2, dialWaitMin)
 		}
 	})
 }

@@ -3,11 +3,13 @@ package peer
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
+	"cistern/gossip/rpc"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -19,20 +21,20 @@ import (
 type fetchPool struct {
 	remote *remote
 	slots  chan struct{} // one element for each Fetch under way
+	conns  []rpc.Redialer[*kafka.Conn]
 
-	mu     sync.Mutex
-	idle   []*kafka.Conn
-	closed bool
+	mu   sync.Mutex
+	busy []bool // for each of conns
+}
+
+func newFetchPool(r *remote, size int) *fetchPool {
+	return &fetchPool{remote: r, slots: make(chan struct{}, size), conns: make([]rpc.Redialer[*kafka.Conn], size), busy: make([]bool, size)}
 }
 
 // Fetch sends a follower's request to a leader and returns the answer. An error wraps
 // ErrUnreachable unless the request itself is wrong. When ctx ends, Fetch closes the connection, so
 // that the leader stops as well.
 func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
-	if len(r.Partitions) > PartitionsMax {
-		return nil, fmt.Errorf("fetch of %d partitions from gateway %s: the limit is %d",
-			len(r.Partitions), to.Name, PartitionsMax)
-	}
 	resp, err := p.fetch(ctx, to, followerPool, encodeFetchRequest(r))
 	if err != nil {
 		return nil, err
@@ -51,9 +53,6 @@ func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.Recal
 
 // Read fetches committed records for subscribers on this gateway.
 func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
-	if len(r.Partitions) > PartitionsMax {
-		return nil, fmt.Errorf("read of %d partitions from gateway %s: the limit is %d", len(r.Partitions), to.Name, PartitionsMax)
-	}
 	resp, err := p.fetch(ctx, to, subscriberPool, encodeReadRequest(r))
 	if err != nil {
 		return nil, err
@@ -61,10 +60,17 @@ func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadReq
 	return decodeReadAnswer(resp, to.Name), nil
 }
 
-func followerPool(r *remote) *fetchPool   { return &r.fetches }
-func subscriberPool(r *remote) *fetchPool { return &r.reads }
+func followerPool(r *remote) *fetchPool   { return r.fetches }
+func subscriberPool(r *remote) *fetchPool { return r.reads }
 
 func (p *Peers) fetch(ctx context.Context, to metadata.Member, pool func(*remote) *fetchPool, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
+	partitions := 0
+	for i := range req.Topics {
+		partitions += len(req.Topics[i].Partitions)
+	}
+	if partitions > PartitionsMax {
+		return nil, fmt.Errorf("fetch of %d partitions from gateway %s: the limit is %d", partitions, to.Name, PartitionsMax)
+	}
 	p.mu.Lock()
 	remote := p.remote(to)
 	p.mu.Unlock()
@@ -89,7 +95,9 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	conn, err := p.connect(ctx)
+	i := p.acquire()
+	defer p.release(i)
+	conn, err := p.conns[i].Get(ctx, p.dial)
 	if err != nil {
 		return nil, err
 	}
@@ -100,12 +108,11 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 	if err != nil {
 		conn.Close()
 		<-conn.Done()
-		if ctx.Err() == nil {
+		if ctx.Err() == nil && p.remote.ctx.Err() == nil {
 			err = p.lost(limited, err)
 		}
 		return nil, err
 	}
-	p.release(conn)
 	answer, ok := resp.(*kmsg.FetchResponse)
 	if !ok || answer.ErrorCode != 0 {
 		return nil, fmt.Errorf("%w: answer to Fetch of type %T", kafka.ErrProtocol, resp)
@@ -123,49 +130,27 @@ func (p *fetchPool) lost(limited context.Context, err error) error {
 	return err
 }
 
-// connect returns an idle connection, or a new one.
-func (p *fetchPool) connect(ctx context.Context) (*kafka.Conn, error) {
-	for {
-		conn := p.pop()
-		switch {
-		case conn == nil:
-			return p.remote.dial(ctx, FetchWaitMax+transferTime(FetchBytesMax+metadata.LargeBatchBytesMax))
-		case conn.Err() == nil:
-			return conn, nil
-		}
-	}
+func (p *fetchPool) dial(ctx context.Context) (*kafka.Conn, error) {
+	return p.remote.dial(ctx, FetchWaitMax+transferTime(FetchBytesMax+metadata.LargeBatchBytesMax))
 }
 
-func (p *fetchPool) pop() *kafka.Conn {
+// acquire returns the index of the first free connection, so that the others are dialled only if needed. The caller has a slot.
+func (p *fetchPool) acquire() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n := len(p.idle)
-	if n == 0 {
-		return nil
-	}
-	conn := p.idle[n-1]
-	p.idle = p.idle[:n-1]
-	return conn
+	i := slices.Index(p.busy, false)
+	p.busy[i] = true
+	return i
 }
 
-// release makes conn available for the next Fetch.
-func (p *fetchPool) release(conn *kafka.Conn) {
+func (p *fetchPool) release(i int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed {
-		conn.Close()
-		return
-	}
-	p.idle = append(p.idle, conn)
+	p.busy[i] = false
 }
 
 func (p *fetchPool) close() {
-	p.mu.Lock()
-	idle := p.idle
-	p.idle, p.closed = nil, true
-	p.mu.Unlock()
-	for _, conn := range idle {
-		conn.Close()
-		<-conn.Done()
+	for i := range p.conns {
+		p.conns[i].Close()
 	}
 }

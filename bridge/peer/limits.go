@@ -9,7 +9,7 @@ import (
 // Limits for connections between gateways. A receiver accepts more than a sender uses.
 const (
 	DialTimeout = 5 * time.Second       // for TCP, TLS and ApiVersions together
-	dialWaitMin = 50 * time.Millisecond // after the first failed dial; doubled after each further one
+	dialWaitMin = 50 * time.Millisecond // after a failed dial; see retry.Backoff
 	dialWaitMax = time.Second
 
 	// ProduceRequestBytes is the maximum size of the batches in one request. A larger batch

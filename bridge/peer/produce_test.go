@@ -15,6 +15,7 @@ import (
 
 	"cistern/bridge/kafka/errcode"
 	"cistern/gossip/metadata"
+	"cistern/gossip/port"
 	"cistern/segstore/replica"
 )
 
@@ -207,8 +208,8 @@ func TestAddressOfAnotherGateway(t *testing.T) {
 		local, remote := startTLS(t, &service{produce: confirm})
 		remote.Name = "other"
 		p := startPeers(t, Config{Dial: local})
-		if a := produceOne(t, p, remote, 1); !errors.Is(a.Err, errOther) || !errors.Is(a.Err, replica.ErrUnreachable) {
-			t.Errorf("got error %v, want errOther", a.Err)
+		if a := produceOne(t, p, remote, 1); !errors.Is(a.Err, port.ErrOtherGateway) || !errors.Is(a.Err, replica.ErrUnreachable) {
+			t.Errorf("got error %v, want ErrOtherGateway", a.Err)
 		}
 	})
 }

@@ -3,7 +3,6 @@ package peer
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"syscall"
@@ -32,20 +31,21 @@ type remote struct {
 	ctx     context.Context
 	end     context.CancelFunc
 	sender  sender
-	fetches fetchPool // for followers, and for lost records
-	reads   fetchPool // for subscribers
+	fetches *fetchPool // for followers, and for lost records
+	reads   *fetchPool // for subscribers
 
-	mu     sync.Mutex
-	failed int       // number of failed dials in a row
-	next   time.Time // earliest time of the next dial
+	mu      sync.Mutex
+	backoff retry.Backoff
+	failed  int       // number of failed dials in a row
+	next    time.Time // earliest time of the next dial
 }
 
 func newRemote(p *Peers, to metadata.Member) *remote {
 	r := &remote{peers: p, to: to, log: p.cfg.Logger.With("gateway", to.Name, "address", to.Address)}
+	r.backoff = retry.Backoff{Min: dialWaitMin, Max: dialWaitMax}
 	r.ctx, r.end = context.WithCancel(p.ctx)
 	r.sender = sender{remote: r, wake: make(chan struct{}, 1)}
-	r.fetches = fetchPool{remote: r, slots: make(chan struct{}, FetchesMax)}
-	r.reads = fetchPool{remote: r, slots: make(chan struct{}, ReadsMax)}
+	r.fetches, r.reads = newFetchPool(r, FetchesMax), newFetchPool(r, ReadsMax)
 	return r
 }
 
@@ -72,18 +72,10 @@ func (r *remote) dial(ctx context.Context, timeout time.Duration) (*kafka.Conn, 
 	return conn, err
 }
 
-// errOther is returned if another gateway answers at the address. A DHCP server may have reassigned
-// the address. The site gets the new address when the gateway registers.
-var errOther = errors.New("another gateway has its address")
-
 func (r *remote) open(ctx context.Context, timeout time.Duration) (*kafka.Conn, error) {
-	nc, err := r.peers.cfg.Dial(ctx, r.to.Address, Protocol)
+	nc, err := port.DialGateway(ctx, r.peers.cfg.Dial, r.to.Name, r.to.Address, Protocol)
 	if err != nil {
 		return nil, err
-	}
-	if name := port.PeerName(nc); name != "" && name != r.to.Name {
-		nc.Close()
-		return nil, fmt.Errorf("%w: %s", errOther, name)
 	}
 	cfg := kafka.Config{ClientID: r.peers.cfg.Name, DialTimeout: DialTimeout, RequestTimeout: timeout}
 	return kafka.Open(ctx, nc, -1, r.to.Address, cfg, versions) // -1: no broker number in errors
@@ -106,12 +98,13 @@ func (r *remote) noteDial(err error) {
 			r.log.Info("connected to a gateway again", "attempts", r.failed+1)
 		}
 		r.failed, r.next = 0, time.Time{}
+		r.backoff.Reset()
 		return
 	}
 	if r.failed == 0 {
 		r.log.Warn("can't connect to a gateway", "error", err)
 	}
-	r.next = time.Now().Add(min(dialWaitMin<<min(r.failed, 10), dialWaitMax))
+	r.next = time.Now().Add(r.backoff.Next())
 	r.failed++
 	r.reportReset(err)
 }

@@ -18,7 +18,7 @@ import (
 // process listens there, sitekey.ErrKeysDiffer if it has another site key, and ErrUnknownProtocol if it does not serve
 // the protocol.
 //
-// Another gateway than expected may have the address: check PeerName.
+// Another gateway than expected may have the address: see DialGateway.
 func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
 	p.mu.Lock()
 	closed := p.closed
@@ -31,6 +31,22 @@ func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error
 		p.links.noteAnswer(addr)
 	}
 	return c, err
+}
+
+// ErrOtherGateway means that another gateway answers at an address. A DHCP server may have reassigned it.
+var ErrOtherGateway = errors.New("another gateway has its address")
+
+// DialGateway calls dial, which is Port.Dial except in tests, and checks that the gateway with that name answers.
+func DialGateway(ctx context.Context, dial func(ctx context.Context, addr, protocol string) (net.Conn, error), name, addr, protocol string) (net.Conn, error) {
+	c, err := dial(ctx, addr, protocol)
+	if err != nil {
+		return nil, err
+	}
+	if is := PeerName(c); is != "" && name != "" && is != name {
+		c.Close()
+		return nil, fmt.Errorf("%w: %s", ErrOtherGateway, is)
+	}
+	return c, nil
 }
 
 // Dialer connects to site ports. An operator's machine uses it without a Port.

@@ -119,13 +119,11 @@ func TestChangeNeedsOneKind(t *testing.T) {
 }
 
 func FuzzFrames(f *testing.F) {
-	var b bytes.Buffer
-	writeFrame(&b, &request{ID: 1, Kind: kindPropose, Change: []byte("x"), WaitMS: 5})
-	writeFrame(&b, &answer{ID: 1, Result: &metadata.Result{Index: 3, Partition: &metadata.PartitionState{ISR: []metadata.NodeID{1}}}})
-	f.Add(b.Bytes())
-	b.Reset()
-	writeFrame(&b, &request{ID: 2, Kind: kindInvite, Invite: &promise{Inviter: "a", Members: []string{"a", "b"}}})
-	f.Add(b.Bytes())
+	b, _ := appendFrame(nil, &request{ID: 1, Kind: kindPropose, Change: []byte("x"), WaitMS: 5})
+	b, _ = appendFrame(b, &answer{ID: 1, Result: &metadata.Result{Index: 3, Partition: &metadata.PartitionState{ISR: []metadata.NodeID{1}}}})
+	f.Add(b)
+	b, _ = appendFrame(nil, &request{ID: 2, Kind: kindInvite, Invite: &promise{Inviter: "a", Members: []string{"a", "b"}}})
+	f.Add(b)
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		in := bytes.NewReader(b)

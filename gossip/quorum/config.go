@@ -8,8 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"time"
-
-	"cistern/gossip/port"
 )
 
 // Protocols on the site port.
@@ -24,14 +22,14 @@ const (
 	frameBytesMax    = ChangeBytesMax + 4<<10
 	snapshotBytesMax = 64 << 20 // the whole metadata of a site, encoded
 	proposalsMax     = 128      // concurrent changes at this gateway, its own and forwarded ones
-	connsMax         = 128      // inbound connections of ProtocolQuorum
-	connRequestsMax  = 32       // concurrent requests on one of them
+	connRequestsMax  = 32       // concurrent requests on an inbound connection of ProtocolQuorum
 	snapshotsRetain  = 2
 	trailingLogs     = 256 // entries kept behind a snapshot, so that a follower needs no snapshot after a short absence
 	snapshotEvery    = 512 // entries between snapshots
 	logCache         = 256 // entries kept in memory for followers that are nearly up to date
 
 	forwardTimeoutMax = 30 * time.Second // for a forwarded change at the leader
+	answerTimeout     = 40 * time.Second // longer than forwardTimeoutMax; then the client ends the connection
 	requestTimeout    = 2 * time.Second  // for an invitation or a status request
 	dialTimeout       = 3 * time.Second  // two round trips
 	connIdle          = 30 * time.Second // after which the client dials again
@@ -109,9 +107,6 @@ type Config struct {
 	// RareHeartbeats makes raft's heartbeats rare between this gateway and others that have it set as well
 	// (gossip.Meta). In return, a gateway that is cut off notices later that it has no raft leader.
 	RareHeartbeats bool
-	// PeerName returns the name in the certificate of the peer. It detects that an
-	// address has passed to another gateway. Nil: port.PeerName.
-	PeerName func(net.Conn) string
 }
 
 func (c *Config) validate() error {
@@ -122,9 +117,6 @@ func (c *Config) validate() error {
 		return errors.New("quorum: no port")
 	}
 	c.Profile = cmp.Or(c.Profile, Wired())
-	if c.PeerName == nil {
-		c.PeerName = port.PeerName
-	}
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return nil
 }

@@ -2,6 +2,8 @@ package quorum
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -110,7 +112,11 @@ func (c *fakeConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-func fakePeerName(c net.Conn) string { return c.(*fakeConn).peer }
+// ConnectionState has the peer's name for port.PeerName.
+func (c *fakeConn) ConnectionState() tls.ConnectionState {
+	chain := []*x509.Certificate{{DNSNames: []string{c.peer}}}
+	return tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}
+}
 
 func (n *network) listen(t testing.TB, name, addr string) *fakePort {
 	t.Helper()

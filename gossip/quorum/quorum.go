@@ -61,7 +61,7 @@ func Open(c Config) (*Quorum, error) {
 	if err := errors.Join(q.machine.load(snapshots{s}), q.promise.load(s)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", c.Dir, err), s.close())
 	}
-	q.client, q.notifier = newClient(&q.c, q.book), newNotifier(q)
+	q.client, q.notifier = newClient(c.Port, q.book), newNotifier(q)
 	q.machine.applied = q.notifier.committed
 	return q, nil
 }

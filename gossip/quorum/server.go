@@ -8,35 +8,21 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/port"
 )
 
-// serve accepts connections of other gateways until ctx ends.
+// serve accepts connections of other gateways until ctx ends. The port limits their number.
 func (q *Quorum) serve(ctx context.Context) {
 	l := q.c.Port.Listener(ProtocolQuorum)
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	slots := make(chan struct{}, connsMax)
-	for ctx.Err() == nil {
+	for {
 		conn, err := l.Accept()
 		if err != nil {
-			if errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
-				return
-			}
-			q.c.Logger.Warn("quorum: accept failed", "error", err)
-			_ = retry.Sleep(ctx, 100*time.Millisecond) // the loop ends with ctx
-			continue
+			return // the listener is closed; the port handles all other errors
 		}
-		select {
-		case slots <- struct{}{}:
-			wg.Go(func() {
-				q.serveConn(ctx, conn)
-				<-slots
-			})
-		default:
-			conn.Close()
-		}
+		wg.Go(func() { q.serveConn(ctx, conn) })
 	}
 }
 
@@ -49,7 +35,7 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var write sync.Mutex
-	peer := q.c.PeerName(conn)
+	peer := port.PeerName(conn)
 	in, slots := bufio.NewReader(conn), make(chan struct{}, connRequestsMax)
 	for {
 		slots <- struct{}{}
@@ -62,10 +48,14 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 			defer func() { <-slots }()
 			a := q.answer(ctx, peer, &r)
 			a.ID = r.ID
+			frame, err := appendFrame(nil, &a)
 			write.Lock()
 			defer write.Unlock()
 			conn.SetWriteDeadline(time.Now().Add(requestTimeout))
-			if writeFrame(conn, &a) != nil {
+			if err == nil {
+				_, err = conn.Write(frame)
+			}
+			if err != nil {
 				conn.Close()
 			}
 		})

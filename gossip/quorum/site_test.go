@@ -127,7 +127,7 @@ func (s *site) start(names ...string) {
 func (s *site) boot(name, addr, dir string) *node {
 	s.t.Helper()
 	n := &node{site: s, name: name, addr: addr, dir: dir, port: s.net.listen(s.t, name, addr)}
-	n.run(Config{Port: n.port, PeerName: fakePeerName, RareHeartbeats: !s.frequent[name]})
+	n.run(Config{Port: n.port, RareHeartbeats: !s.frequent[name]})
 	return n
 }
 

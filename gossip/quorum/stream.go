@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"cistern/gossip/port"
 )
 
 // streamLayer implements raft.StreamLayer on the site port.
@@ -19,19 +21,18 @@ import (
 // them. Raft refuses equal ones.
 type streamLayer struct {
 	net.Listener
-	port     Port
-	peerName func(net.Conn) string
-	address  string
-	ctx      context.Context // cancelled by Close, which ends dialling
-	cancel   func()
-	closed   func(name string) // called when an inbound connection ends
+	port    Port
+	address string
+	ctx     context.Context // cancelled by Close, which ends dialling
+	cancel  func()
+	closed  func(name string) // called when an inbound connection ends
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{} // inbound and outbound; nil after Close
 }
 
 func newStreamLayer(c *Config) *streamLayer {
-	s := &streamLayer{Listener: c.Port.Listener(ProtocolRaft), port: c.Port, peerName: c.PeerName, address: joinPeer(c.Name, c.Address),
+	s := &streamLayer{Listener: c.Port.Listener(ProtocolRaft), port: c.Port, address: joinPeer(c.Name, c.Address),
 		conns: map[net.Conn]struct{}{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
@@ -39,27 +40,23 @@ func newStreamLayer(c *Config) *streamLayer {
 
 // Dial implements raft.StreamLayer.
 func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, min(timeout, dialTimeout))
+	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()
 	name, addr := splitPeer(string(to))
-	c, err := dialPeer(ctx, s.port, s.peerName, name, addr, ProtocolRaft)
+	c, err := dialPeer(ctx, s.port, name, addr, ProtocolRaft)
 	if err != nil {
 		return nil, err
 	}
 	return s.track(c, "")
 }
 
-// dialPeer connects to a gateway and checks its name.
-func dialPeer(ctx context.Context, p Port, peerName func(net.Conn) string, name, addr, protocol string) (net.Conn, error) {
-	c, err := p.Dial(ctx, addr, protocol)
+// dialPeer connects to a gateway within dialTimeout, and checks its name.
+func dialPeer(ctx context.Context, p Port, name, addr, protocol string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	c, err := port.DialGateway(ctx, p.Dial, name, addr, protocol)
 	if err != nil {
 		return nil, fmt.Errorf("gateway %s at %s: %w", name, addr, err)
-	}
-	if name != "" {
-		if is := peerName(c); is != name {
-			c.Close()
-			return nil, fmt.Errorf("gateway %s at %s: %q answers there", name, addr, is)
-		}
 	}
 	return c, nil
 }
@@ -79,7 +76,7 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.track(c, s.peerName(c))
+	return s.track(c, port.PeerName(c))
 }
 
 // Addr implements net.Listener. It returns the address that other gateways use.

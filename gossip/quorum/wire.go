@@ -68,16 +68,16 @@ func (r *request) wait() time.Duration {
 	return forwardTimeoutMax
 }
 
-func writeFrame(w io.Writer, v any) error {
+// appendFrame appends the frame of v to dst.
+func appendFrame(dst []byte, v any) ([]byte, error) {
 	b, err := msgpack.Marshal(v)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(b) > frameBytesMax {
-		return fmt.Errorf("%w: %d bytes", ErrTooLarge, len(b))
+		return nil, fmt.Errorf("%w: %d bytes", ErrTooLarge, len(b))
 	}
-	_, err = w.Write(append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(b)), uint32(len(b))), b...))
-	return err
+	return append(binary.BigEndian.AppendUint32(dst, uint32(len(b))), b...), nil
 }
 
 // readFrame reads one frame into v. It checks the length before it allocates memory.

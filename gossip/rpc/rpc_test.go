@@ -1,0 +1,128 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// dialPipe returns a connection whose requests and answers are their id in one byte, and its other end.
+// That end reads all requests.
+func dialPipe(t *testing.T) (*Conn[byte], net.Conn) {
+	near, far := net.Pipe()
+	go io.Copy(io.Discard, far)
+	c := NewConn(near, "test", func(in *bufio.Reader, _ func() (Call[byte], bool)) (uint32, byte, error) {
+		id, err := in.ReadByte()
+		return uint32(id), id, err
+	})
+	t.Cleanup(c.Close)
+	return c, far
+}
+
+func call(ctx context.Context, c *Conn[byte]) (byte, error) {
+	return Await(ctx, func(done func(byte, error)) error {
+		return c.Start(Call[byte]{Timeout: time.Minute, Done: done}, func(buf []byte, id uint32) ([]byte, error) { return append(buf, byte(id)), nil })
+	})
+}
+
+// A slow call does not delay later ones. Its late answer does no harm after its caller has left.
+func TestAnswersInAnyOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, far := dialPipe(t)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := call(ctx, c); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("got %v, want DeadlineExceeded", err)
+		}
+		time.AfterFunc(time.Second, func() { far.Write([]byte{2}) })
+		if got, err := call(t.Context(), c); got != 2 || err != nil || c.IsIdle(0) {
+			t.Fatalf("got answer %d and %v, IsIdle is %v; want 2, with the first call pending", got, err, c.IsIdle(0))
+		}
+		far.Write([]byte{1})
+		time.Sleep(time.Hour)
+		if c.Err() != nil || !c.IsIdle(time.Minute) {
+			t.Fatalf("got %v, IsIdle is %v; want an idle connection", c.Err(), c.IsIdle(time.Minute))
+		}
+		far.Write([]byte{1})
+		<-c.Done() // no request has this id any more
+	})
+}
+
+// Calls that nobody awaits don't pile up at a gateway that never answers.
+func TestAbandonedCallEndsConn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := dialPipe(t)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		call(ctx, c)
+		<-c.Done()
+		if _, err := call(t.Context(), c); !errors.Is(err, ErrTimeout) {
+			t.Errorf("got %v, want ErrTimeout", err)
+		}
+	})
+}
+
+func TestRedialer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r Redialer[*Conn[byte]]
+		dials, refusal := 0, errors.New("refused")
+		dial := func(ctx context.Context) (*Conn[byte], error) {
+			dials++
+			time.Sleep(time.Second)
+			if dials == 1 {
+				return nil, refusal
+			}
+			c, _ := dialPipe(t)
+			return c, ctx.Err()
+		}
+		get := func(step string, limit time.Duration, want error, wantDials int) *Conn[byte] {
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			c, err := r.Get(ctx, dial)
+			synctest.Wait()
+			if !errors.Is(err, want) || dials != wantDials {
+				t.Fatalf("%s: got %v after %d dials, want %v after %d", step, err, dials, want, wantDials)
+			}
+			return c
+		}
+		var others sync.WaitGroup
+		others.Go(func() { r.Get(t.Context(), dial) })
+		get("two callers", time.Hour, refusal, 1)
+		others.Wait()
+		if !r.HasFailed() {
+			t.Error("HasFailed is false after a failed dial")
+		}
+		get("a short timeout", 600*time.Millisecond, context.DeadlineExceeded, 2)
+		get("the dial has continued", 600*time.Millisecond, nil, 2).Close()
+		c := get("the connection has ended", time.Hour, nil, 3)
+		if old, ok := r.TakeIf(func(*Conn[byte]) bool { return true }); !ok || old != c || c.Err() != nil || r.HasFailed() {
+			t.Errorf("TakeIf: got %v, error %v, HasFailed %v; want the open connection", ok, c.Err(), r.HasFailed())
+		}
+		c = get("the connection was taken", time.Hour, nil, 4)
+		r.Close()
+		if !errors.Is(c.Err(), ErrClosed) {
+			t.Errorf("after Close: got %v, want ErrClosed", c.Err())
+		}
+		get("after Close", time.Hour, ErrClosed, 4)
+	})
+}
+
+// Close ends a running dial, and closes a connection that it still returns.
+func TestCloseDuringDial(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r Redialer[*Conn[byte]]
+		c, _ := dialPipe(t)
+		go r.Get(t.Context(), func(ctx context.Context) (*Conn[byte], error) { <-ctx.Done(); return c, nil })
+		synctest.Wait()
+		r.Close()
+		if !errors.Is(c.Err(), ErrClosed) {
+			t.Errorf("got %v, want ErrClosed", c.Err())
+		}
+	})
+}
