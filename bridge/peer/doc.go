@@ -61,4 +61,8 @@
 // the answer waits for a higher one.
 //
 // Followers and subscribers use fetch sessions: see [replica.FetchSession].
+//
+// So there is one request to read a log elsewhere. [replica.Peers] still has three methods for it, since their rules
+// differ: a follower's Fetch confirms records and is fenced by epochs, Read ends at the high watermark and repairs
+// gaps, and Recall must do neither. One method would need the fields of all three, and a mode.
 package peer

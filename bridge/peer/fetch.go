@@ -42,18 +42,24 @@ func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchR
 	return decodeFetchAnswer(resp, to.Name), nil
 }
 
-// Recall fetches records that flash lost here from any other replica.
+// Recall fetches records that flash lost here from any other replica. If the answer lacks the partition, its error
+// shows that the gateway may still have the records.
 func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
-	resp, err := p.fetch(ctx, to, followerPool, encodeRecallRequest(r))
+	read := &replica.ReadRequest{Node: consumer, Session: replica.NoFetchSession, MaxBytes: r.MaxBytes,
+		Partitions: []replica.ReadFrom{{Partition: r.Partition, Offset: r.Offset, MaxBytes: r.MaxBytes}}}
+	resp, err := p.fetch(ctx, to, followerPool, encodeReadRequest(read, readUncommitted))
 	if err != nil {
 		return nil, err
 	}
-	return decodeRecallAnswer(resp, r.Partition, to.Name), nil
+	if x := decodeReadAnswer(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
+		return &replica.RecallAnswer{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume}, nil
+	}
+	return &replica.RecallAnswer{Err: fmt.Errorf("gateway %s sent no answer for %s", to.Name, r.Partition)}, nil
 }
 
 // Read fetches committed records for subscribers on this gateway.
 func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
-	resp, err := p.fetch(ctx, to, subscriberPool, encodeReadRequest(r))
+	resp, err := p.fetch(ctx, to, subscriberPool, encodeReadRequest(r, readCommitted))
 	if err != nil {
 		return nil, err
 	}

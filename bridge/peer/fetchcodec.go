@@ -46,14 +46,24 @@ func bytesOf(tags *kmsg.Tags, tag uint32) (b []byte) {
 	return b
 }
 
-func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
+// newFetch returns a Fetch request without partitions. Its replica id is consumer.
+func newFetch(node metadata.NodeID, s replica.FetchSession, wait time.Duration, maxBytes int) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID = int32(r.Node)
-	req.ReplicaState.ID, req.ReplicaState.Epoch = int32(r.Node), int64(r.Incarnation)
-	req.MaxWaitMillis = int32(max(0, min(r.MaxWait, FetchWaitMax)).Milliseconds())
-	req.SessionID, req.SessionEpoch = r.Session.ID, r.Session.Epoch
-	req.MinBytes = 1
-	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
+	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(node), s.ID, s.Epoch
+	req.MaxWaitMillis = int32(max(0, min(wait, FetchWaitMax)).Milliseconds())
+	req.MinBytes, req.MaxBytes = 1, int32(max(0, min(maxBytes, FetchBytesMax)))
+	return req
+}
+
+// headOf returns the arguments of newFetch, within the limits.
+func headOf(req *kmsg.FetchRequest) (metadata.NodeID, replica.FetchSession, time.Duration, int) {
+	return metadata.NodeID(req.ReplicaState.ID), replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
+		max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)), int(max(0, min(req.MaxBytes, FetchBytesMax)))
+}
+
+func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
+	req := newFetch(r.Node, r.Session, r.MaxWait, r.MaxBytes)
+	req.ReplicaID, req.ReplicaState.Epoch = int32(r.Node), int64(r.Incarnation)
 	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.CurrentLeaderEpoch = f.Partition.Partition, f.LeaderEpoch
@@ -117,13 +127,8 @@ func answerPartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID, 
 }
 
 func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
-	r := &replica.FetchRequest{
-		Node:        metadata.NodeID(req.ReplicaState.ID),
-		Incarnation: uint64(req.ReplicaState.Epoch),
-		MaxWait:     max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)),
-		MaxBytes:    int(max(0, min(req.MaxBytes, FetchBytesMax))),
-		Session:     replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
-	}
+	r := &replica.FetchRequest{Incarnation: uint64(req.ReplicaState.Epoch)}
+	r.Node, r.Session, r.MaxWait, r.MaxBytes = headOf(req)
 	for id, p := range requestPartitions(req) {
 		r.Partitions = append(r.Partitions, replica.FetchPartition{
 			Partition:   id,

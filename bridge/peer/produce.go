@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -49,7 +50,7 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 // release drops the references to the batches of the last request.
 func (e *encoder) release() { clear(e.partitions) }
 
-// answered passes the result of the request to every batch.
+// answered passes the result of the request to every batch. A Server answers for them in the order of the request.
 func (c *call) answered(resp kmsg.Response, err error) {
 	c.sender.ended(c, err)
 	to := c.sender.remote.to
@@ -57,53 +58,21 @@ func (c *call) answered(resp kmsg.Response, err error) {
 		refuse(c.batches, unreachable(to, err))
 		return
 	}
-	r, _ := resp.(*kmsg.ProduceResponse)
-	answers := answersOf(r)
-	for i, a := range c.batches {
-		switch p := findAnswer(answers, i, a); {
-		case p == nil:
-			finish(a, -1, unreachable(to, errNoAnswer))
-		case p.ErrorCode != 0:
-			finish(a, -1, errorOf(p.ErrorCode, to.Name, p.ErrorMessage))
-		default:
-			finish(a, p.BaseOffset, nil)
+	rest := c.batches
+	for _, t := range resp.(*kmsg.ProduceResponse).Topics {
+		for i := range t.Partitions {
+			p := &t.Partitions[i]
+			if len(rest) == 0 || rest[0].Partition != (metadata.PartitionID{Stream: t.Topic, Partition: p.Partition}) {
+				continue
+			}
+			if p.ErrorCode != 0 {
+				p.BaseOffset = -1
+			}
+			finish(rest[0], p.BaseOffset, errorOf(p.ErrorCode, to.Name, p.ErrorMessage))
+			rest = rest[1:]
 		}
 	}
+	c.sender.refuse(rest, errNoAnswer)
 }
 
 var errNoAnswer = errors.New("its answer does not mention the batch")
-
-// produced is the answer for one batch.
-type produced struct {
-	stream string
-	*kmsg.ProduceResponseTopicPartition
-}
-
-// answersOf returns the answers in a response, in its order.
-func answersOf(r *kmsg.ProduceResponse) []produced {
-	if r == nil {
-		return nil
-	}
-	var all []produced
-	for i := range r.Topics {
-		t := &r.Topics[i]
-		all = slices.Grow(all, len(t.Partitions))
-		for j := range t.Partitions {
-			all = append(all, produced{t.Topic, &t.Partitions[j]})
-		}
-	}
-	return all
-}
-
-// findAnswer returns the answer for a, or nil. It checks answer i first, since answers usually have
-// the order of the request.
-func findAnswer(answers []produced, i int, a *replica.Append) *kmsg.ProduceResponseTopicPartition {
-	isFor := func(p produced) bool { return p.Partition == a.Partition.Partition && p.stream == a.Partition.Stream }
-	if i < len(answers) && isFor(answers[i]) {
-		return answers[i].ProduceResponseTopicPartition
-	}
-	if i := slices.IndexFunc(answers, isFor); i >= 0 {
-		return answers[i].ProduceResponseTopicPartition
-	}
-	return nil
-}

@@ -17,6 +17,8 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/port"
 	"cistern/segstore/replica"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // TestProduce: batches of many partitions arrive in order for each partition, with their acks. Each
@@ -240,6 +242,19 @@ func TestBlockedGateway(t *testing.T) {
 		}
 		p.Drop(blocked.ID)
 		waiting.next(QueueMax)
+	})
+}
+
+// A batch is never confirmed by the answer for another partition.
+func TestAnswerForAnotherPartition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := answering(t, &kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{
+			{Topic: "s", Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: 1}}},
+			{Topic: "other", Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: 0}}},
+		}})
+		if a := produceOne(t, p, metadata.Member{}, 1); !errors.Is(a.Err, errNoAnswer) || !errors.Is(a.Err, replica.ErrUnreachable) {
+			t.Errorf("got %v, want errNoAnswer and ErrUnreachable", a.Err)
+		}
 	})
 }
 

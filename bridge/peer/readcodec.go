@@ -1,31 +1,24 @@
 package peer
 
 import (
-	"time"
-
 	"cistern/bridge/kafka/errcode"
-	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// readCommitted is the isolation level in a subscriber's Fetch. A Fetch for lost records has
-// another one, see isRecall.
-const readCommitted = 1
+// consumer is the replica id in a Fetch that is not a follower's. Any replica answers (KIP-392).
+const consumer = -1
 
-// isRead reports whether a Fetch comes from Peers.Read.
-func isRead(req *kmsg.FetchRequest) bool {
-	return req.ReplicaID == consumer && req.IsolationLevel == readCommitted
-}
+// Isolation levels in a consumer's Fetch.
+const (
+	readUncommitted = 0 // Peers.Recall
+	readCommitted   = 1 // Peers.Read
+)
 
-func encodeReadRequest(r *replica.ReadRequest) *kmsg.FetchRequest {
-	req := kmsg.NewPtrFetchRequest()
-	req.IsolationLevel = readCommitted
-	req.MaxWaitMillis = int32(max(0, min(r.MaxWait, FetchWaitMax)).Milliseconds())
-	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(r.Node), r.Session.ID, r.Session.Epoch
-	req.MinBytes = 1
-	req.MaxBytes = int32(max(0, min(r.MaxBytes, FetchBytesMax)))
+func encodeReadRequest(r *replica.ReadRequest, isolation int8) *kmsg.FetchRequest {
+	req := newFetch(r.Node, r.Session, r.MaxWait, r.MaxBytes)
+	req.IsolationLevel = isolation
 	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.FetchOffset, p.HighWatermark = f.Partition.Partition, f.Offset, f.HighWatermark
@@ -36,12 +29,8 @@ func encodeReadRequest(r *replica.ReadRequest) *kmsg.FetchRequest {
 }
 
 func decodeReadRequest(req *kmsg.FetchRequest) *replica.ReadRequest {
-	r := &replica.ReadRequest{
-		Node:     metadata.NodeID(req.ReplicaState.ID),
-		Session:  replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
-		MaxWait:  max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)),
-		MaxBytes: int(max(0, min(req.MaxBytes, FetchBytesMax))),
-	}
+	r := &replica.ReadRequest{}
+	r.Node, r.Session, r.MaxWait, r.MaxBytes = headOf(req)
 	for id, p := range requestPartitions(req) {
 		r.Partitions = append(r.Partitions, replica.ReadFrom{
 			Partition: id,
@@ -65,7 +54,7 @@ func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 	return resp
 }
 
-// decodeReadAnswer decodes the answer to a subscriber's Fetch.
+// decodeReadAnswer decodes the answer to a consumer's Fetch.
 func decodeReadAnswer(resp *kmsg.FetchResponse, gateway string) *replica.ReadAnswer {
 	a := &replica.ReadAnswer{SessionID: resp.SessionID}
 	for id, p := range answerPartitions(resp) {

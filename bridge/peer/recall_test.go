@@ -2,12 +2,17 @@ package peer
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"net"
 	"testing"
 	"testing/synctest"
 
+	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // All fields of a request for lost records and of its answer arrive unchanged.
@@ -43,14 +48,45 @@ func TestRecall(t *testing.T) {
 	})
 }
 
-// A refusal or an empty answer must not mean that the gateway lacks the records.
-func TestRecallRefused(t *testing.T) {
-	id := metadata.PartitionID{Stream: "s"}
-	resp := encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Partition: id, Err: replica.ErrNotLeader}}})
-	if got := decodeRecallAnswer(resp, id, "remote"); !errors.Is(got.Err, replica.ErrNotLeader) {
-		t.Errorf("got %+v, want ErrNotLeader", got)
+// An empty answer, or one for another partition, must not mean that the gateway lacks the records.
+func TestRecallWithoutAnswer(t *testing.T) {
+	for _, results := range [][]replica.ReadResult{nil, {{Partition: metadata.PartitionID{Stream: "other"}, Err: replica.ErrCorrupt}}} {
+		synctest.Test(t, func(t *testing.T) {
+			resp := encodeReadAnswer(&replica.ReadAnswer{Partitions: results})
+			resp.Version = 12
+			got, err := answering(t, resp).Recall(t.Context(), metadata.Member{}, &replica.RecallRequest{Partition: metadata.PartitionID{Stream: "s"}})
+			if err != nil || got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
+				t.Errorf("got %+v and %v, want an answer whose error does not mean lost records", got, err)
+			}
+		})
 	}
-	if got := decodeRecallAnswer(encodeFetchAnswer(nil), id, "remote"); got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
-		t.Errorf("empty answer: got %+v, want an error that does not mean lost records", got)
-	}
+}
+
+// Version 0.9 recognises a Fetch for lost records by these fields. It would take any other one for a follower's.
+func TestRecallForFormerVersion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := kafka.NewServer(kafka.ServerConfig{ConnsMax: 1, PendingMax: 1, Logger: quiet})
+		serve := func(_ context.Context, _ *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
+			r := req.(*kmsg.FetchRequest)
+			if r.ReplicaID != -1 || r.ReplicaState.ID != -1 || r.IsolationLevel != 0 || r.MaxBytes != 5000 || r.Topics[0].Partitions[0].PartitionMaxBytes != 5000 {
+				t.Errorf("got %+v, want replica ids of -1, isolation level 0, and limits of 5000 bytes", r)
+			}
+			respond(r.ResponseKind())
+		}
+		for key, v := range versions {
+			k.Handle(kafka.Route{New: key.Request, Versions: v, Serve: serve})
+		}
+		ln := listen()
+		background(t, func(ctx context.Context) error { return k.Serve(ctx, ln) })
+		if _, err := startPeers(t, Config{}).Recall(t.Context(), metadata.Member{Address: ln.address}, &replica.RecallRequest{MaxBytes: 5000}); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// answering returns Peers whose first request gets resp.
+func answering(t *testing.T, resp kmsg.Response) *Peers {
+	client, server := net.Pipe()
+	go answerWith(server, resp.AppendTo(nil))
+	return startPeers(t, Config{Dial: func(context.Context, string, string) (net.Conn, error) { return client, nil }})
 }

@@ -63,27 +63,30 @@ func (s *Server) Drop(gateway string) { s.fence.end(gateway) }
 
 func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 	fetch := req.(*kmsg.FetchRequest)
-	if isRead(fetch) {
-		conn.Go(func() {
-			answer := s.Service.Read(ctx, decodeReadRequest(fetch))
-			if ctx.Err() == nil {
-				respond(encodeReadAnswer(answer))
-			}
-		})
-		return
-	}
-	if isRecall(fetch) {
-		conn.Go(func() { respond(serveRecall(s.Service, fetch)) })
-		return
-	}
-	r := decodeFetchRequest(fetch)
 	conn.Go(func() {
-		answer := s.Service.Fetch(ctx, r)
-		if ctx.Err() != nil {
-			return // the connection has ended, or will end because this gateway stops
+		var resp *kmsg.FetchResponse
+		switch {
+		case fetch.ReplicaID != consumer:
+			resp = encodeFetchAnswer(s.Service.Fetch(ctx, decodeFetchRequest(fetch)))
+		case fetch.IsolationLevel == readCommitted:
+			resp = encodeReadAnswer(s.Service.Read(ctx, decodeReadRequest(fetch)))
+		default:
+			resp = encodeReadAnswer(s.recall(decodeReadRequest(fetch)))
 		}
-		respond(encodeFetchAnswer(answer))
+		if ctx.Err() == nil { // otherwise the connection has ended, or will end because this gateway stops
+			respond(resp)
+		}
 	})
+}
+
+// recall answers a Fetch for lost records, which has one partition.
+func (s *Server) recall(r *replica.ReadRequest) *replica.ReadAnswer {
+	if len(r.Partitions) != 1 {
+		return &replica.ReadAnswer{}
+	}
+	from := r.Partitions[0]
+	a := s.Service.Recall(&replica.RecallRequest{Partition: from.Partition, Offset: from.Offset, MaxBytes: r.MaxBytes})
+	return &replica.ReadAnswer{Partitions: []replica.ReadResult{{Partition: from.Partition, Err: a.Err, Records: a.Records, Resume: a.Resume}}}
 }
 
 func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
