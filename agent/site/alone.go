@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/gossip/solo"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
@@ -25,28 +25,20 @@ func (s *Site) openAlone() error {
 		Streams:   slices.DeleteFunc(s.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsOfGateway(c.Name) }),
 		Epoch:     func(p metadata.PartitionID) int32 { return s.store.Log(p).Epoch() },
 		PutStream: s.store.PutStream,
+		Apply:     s.applyToReplicas,
 	})
 	s.lastStop, s.removal = s.Quorum.Image(), &removal{}
 	s.openReplicas(replica.Config{IsAlone: true}, forward.Config{IsAlone: true})
 	_ = s.Replicas.Registered(solo.Node, solo.Incarnation) // can't fail: it has no metadata yet
-	_ = s.applyToReplicas(s.Quorum.Image())                // runAlone tries again
+	s.applyToReplicas(s.Quorum.Image())
 	return nil
 }
 
-// runAlone applies each change of the metadata to the replicas, until ctx ends.
+// runAlone tries again to open the replicas that could not be read at the start, and waits until ctx ends.
 func (s *Site) runAlone(ctx context.Context) error {
-	changed, cancel := s.Quorum.Watch()
-	defer cancel()
-	for {
-		var again <-chan time.Time
-		if s.applyToReplicas(s.Quorum.Image()) != nil {
-			again = time.After(checkInterval)
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-changed:
-		case <-again:
-		}
+	for s.replicaError.Load() != "" && retry.Sleep(ctx, checkInterval) == nil {
+		s.applyToReplicas(s.Quorum.Image())
 	}
+	<-ctx.Done()
+	return nil
 }

@@ -62,8 +62,8 @@ func (s *Site) run(ctx context.Context) error {
 
 // apply passes a change of the site's metadata on to the parts of this gateway.
 func (s *Site) apply(before, image *metadata.Image) {
-	_ = s.applyToReplicas(image) // run tries again
-	s.dropFenced(before, image)  // after Apply, so that requests which it ends are retried at the new leader
+	s.applyToReplicas(image)
+	s.dropFenced(before, image) // after Apply, so that requests which it ends are retried at the new leader
 	s.cfg.OnChange(before, image)
 	was, isKnown := before.Member(s.name)
 	if now, _ := image.Member(s.name); isKnown && !was.Evacuated && now.Evacuated {
@@ -75,7 +75,7 @@ func (s *Site) apply(before, image *metadata.Image) {
 }
 
 // applyToReplicas applies the metadata to the replicas. It notes the error for one that can't be stored here, and logs it once.
-func (s *Site) applyToReplicas(image *metadata.Image) error {
+func (s *Site) applyToReplicas(image *metadata.Image) {
 	err := s.Replicas.Apply(image)
 	reason := ""
 	if err != nil {
@@ -84,7 +84,6 @@ func (s *Site) applyToReplicas(image *metadata.Image) error {
 	if s.replicaError.Swap(reason) != reason && err != nil {
 		s.log.Error("a replica can't be stored here", "error", err)
 	}
-	return err
 }
 
 // dropFenced ends requests to and from gateways that were just fenced. Otherwise they would wait for a timeout.

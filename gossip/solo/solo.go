@@ -29,12 +29,14 @@ type Config struct {
 	Epoch func(metadata.PartitionID) int32
 	// PutStream makes a new or changed stream durable.
 	PutStream func(metadata.StreamConfig) error
+	// Apply gets each new image before Quorum.Image returns it. So a stream has its leader as soon as it is known.
+	Apply func(*metadata.Image)
 }
 
 // Quorum implements metadata.Quorum. Only changes of streams outlast the process.
 type Quorum struct {
-	putStream func(metadata.StreamConfig) error
-	watchers  retry.Watchers
+	cfg      Config
+	watchers retry.Watchers
 
 	proposing sync.Mutex
 	image     atomic.Pointer[metadata.Image]
@@ -55,7 +57,7 @@ func New(c Config) *Quorum {
 		}
 		image.Streams[config.Name] = stream
 	}
-	q := &Quorum{putStream: c.PutStream}
+	q := &Quorum{cfg: c}
 	q.image.Store(image)
 	return q
 }
@@ -76,10 +78,11 @@ func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result,
 	before := q.Image()
 	image, r := controller.Apply(before, before.Index+1, c)
 	if c.PutStream != nil && r.Error == "" {
-		if err := q.putStream(image.Streams[c.PutStream.Config.Name].Config); err != nil {
+		if err := q.cfg.PutStream(image.Streams[c.PutStream.Config.Name].Config); err != nil {
 			return metadata.Result{}, err
 		}
 	}
+	q.cfg.Apply(image)
 	q.image.Store(image)
 	q.watchers.Wake()
 	return r, nil

@@ -96,13 +96,10 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	}
 }
 
-// errAlone makes a refusal of an error that another leader might not have.
-var errAlone = errors.New("and there is no other gateway")
-
 // isRefusal reports whether the leader has refused the batch for good.
 func isRefusal(err error) bool {
 	return errors.Is(err, replica.ErrTooLarge) || errors.Is(err, replica.ErrCorrupt) ||
-		errors.Is(err, replica.ErrFull) || errors.Is(err, replica.ErrUnknownPartition) || errors.Is(err, errAlone)
+		errors.Is(err, replica.ErrFull) || errors.Is(err, replica.ErrUnknownPartition)
 }
 
 // isNotTaken reports whether the leader certainly does not have the batch. After other errors

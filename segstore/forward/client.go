@@ -14,8 +14,7 @@ import (
 //
 // A batch with a producer id goes to the leader as it is. After an error its client sends it again, and the leader
 // recognises it. A batch without one is treated like those of devices: it gets this gateway's numbers, is sent until the
-// leader has it, and is parked if its leader does not answer. A site of one needs neither, and would only limit such
-// batches to InFlightMax in a commit.
+// leader has it, and is parked if its leader does not answer.
 //
 // Each batch gets at least the acks of its stream. A batch that only the leader has may be lost in an election. That would
 // leave a gap in this gateway's numbers, and the batches of devices behind it could be stored twice.
@@ -57,7 +56,7 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 		return leaderError(err)
 	}
 	switch {
-	case f.cfg.IsAlone, f.ConfirmsParked(id, acks):
+	case f.ConfirmsParked(id, acks):
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader

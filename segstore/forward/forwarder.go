@@ -43,8 +43,8 @@ type Config struct {
 	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
 	// wait that long for a confirmation. 0 stands for ParkAfterDefault. See also Forwarder.SetRoundTrip.
 	ParkAfter time.Duration
-	// IsAlone is set on a site of one. Parking would write to the same card, so batches are never parked. No other leader
-	// can follow, so batches are refused at once if the journal fails. MinInsync is not used.
+	// IsAlone is set on a site of one. Its leader is this process, so an answer is never lost, and no other leader follows.
+	// Batches then get no numbers and no queue, and are never parked. MinInsync is not used.
 	IsAlone bool
 	Logger  *slog.Logger
 }
@@ -186,17 +186,39 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 
 // Submit implements ingest.Journal.
 func (f *Forwarder) Submit(batches []*ingest.Batch) {
+	if f.cfg.IsAlone {
+		f.submitOnce(batches)
+		return
+	}
 	for _, b := range batches {
 		f.route(b.Partition).submit(b)
 	}
 	f.outbox.flush()
 }
 
+// submitOnce sends batches to the leader. Its first answer is final.
+func (f *Forwarder) submitOnce(batches []*ingest.Batch) {
+	appends := make([]*replica.Append, len(batches))
+	for i, b := range batches {
+		appends[i] = &replica.Append{Partition: b.Partition, Batch: b.Data, Acks: b.Acks, Done: func(a *replica.Append) { finish(b, a.BaseOffset, a.Err) }}
+	}
+	f.cfg.Leader.Deliver(appends)
+}
+
+// finish answers a batch of ingest.
+func finish(b *ingest.Batch, offset int64, err error) {
+	b.BaseOffset, b.Err = offset, nil
+	if err != nil {
+		b.BaseOffset, b.Err = -1, ingestError(err)
+	}
+	b.Done(b)
+}
+
 // ConfirmsParked reports whether records of p with these acks may be confirmed when they are on flash on this
 // gateway only.
 func (f *Forwarder) ConfirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
 	_, known := f.Stream(p.Stream)
-	return known && !f.cfg.IsAlone && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
+	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }
 
 // newProducerID returns a random id of 62 bits, with the bit above them set. The ids that the

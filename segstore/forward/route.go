@@ -1,8 +1,6 @@
 package forward
 
 import (
-	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -160,9 +158,6 @@ func (r *route) wake() {
 
 // handleAnswer passes the leader's answer to an attempt to the queue.
 func (r *route) handleAnswer(a *Attempt) {
-	if r.f.cfg.IsAlone && errors.Is(a.Err, replica.ErrJournal) {
-		a.Err = fmt.Errorf("%w, %w", a.Err, errAlone)
-	}
 	r.step(func(q *Queue, now time.Time) *Effects { return q.Answered(now, a, a.BaseOffset, a.Err) })
 }
 
@@ -172,11 +167,7 @@ func (r *route) answer(it *Item) {
 	if it.InFlight() {
 		b.Data = nil // an attempt may still read the bytes
 	}
-	b.BaseOffset, b.Err = it.Offset, nil
-	if it.Err != nil {
-		b.BaseOffset, b.Err = -1, ingestError(it.Err)
-	}
-	b.Done(b)
+	finish(b, it.Offset, it.Err)
 }
 
 // logChanges logs when parking begins and ends, and when records are lost.

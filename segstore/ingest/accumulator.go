@@ -48,7 +48,8 @@ type Config struct {
 
 // Accumulator collects records for every partition of one store.
 type Accumulator struct {
-	cfg Config
+	cfg        Config
+	pendingMax int // memory limit of one collector
 
 	mu         sync.RWMutex
 	partitions map[metadata.PartitionID]*partition
@@ -75,7 +76,12 @@ func New(cfg Config) *Accumulator {
 	if cfg.Journal == nil {
 		cfg.Journal = direct{cfg.Store}
 	}
+	pendingMax := cfg.PendingBytesMax
+	if !cfg.Journal.IsLocal() {
+		pendingMax /= pendingShare // the limits of a lane's collectors add up to more, since they are rarely all full at once
+	}
 	return &Accumulator{
+		pendingMax: pendingMax,
 		cfg:        cfg,
 		partitions: map[metadata.PartitionID]*partition{},
 		collectors: map[string]*collector{},
@@ -171,15 +177,6 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 // slow leader may delay partitions of others.
 func (a *Accumulator) collectorName(p metadata.PartitionID, lane string) string {
 	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%collectorsMax)
-}
-
-// pendingMax returns the memory limit of one collector. The limits of a lane's collectors add up to more than
-// PendingBytesMax, since they are rarely all full at once.
-func (a *Accumulator) pendingMax() int {
-	if a.cfg.Journal.IsLocal() {
-		return a.cfg.PendingBytesMax
-	}
-	return a.cfg.PendingBytesMax / pendingShare
 }
 
 // lookUp returns a partition's settings.

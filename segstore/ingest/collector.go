@@ -176,9 +176,9 @@ func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 // batches may fill only half of the memory. The other half is reserved for other partitions. mu is held.
 func (c *collector) limit(p *partition) int {
 	if p.late > 0 {
-		return c.acc.pendingMax() / 2
+		return c.acc.pendingMax / 2
 	}
-	return c.acc.pendingMax()
+	return c.acc.pendingMax
 }
 
 // begin opens a new batch for p, for records with this clock mark. mu is held.

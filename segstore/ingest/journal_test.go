@@ -394,8 +394,8 @@ func TestGreedySenderWaitsAlone(t *testing.T) {
 					t.Fatalf("record %d of the devices: %v", n, err)
 				}
 			}
-			if held, limit := acc.held("normal/0"), acc.pendingMax()+overdraftMax; held > limit || held < acc.pendingMax() {
-				t.Errorf("%d bytes in memory, want %d to %d", held, acc.pendingMax(), limit)
+			if held, limit := acc.held("normal/0"), acc.pendingMax+overdraftMax; held > limit || held < acc.pendingMax {
+				t.Errorf("%d bytes in memory, want %d to %d", held, acc.pendingMax, limit)
 			}
 			for acc.held("normal/0") > 0 {
 				time.Sleep(groupWaitMax)

@@ -250,7 +250,7 @@ type laneCommit struct {
 // handleAnswer applies an answer, and returns when its records are on flash. If one partition
 // fails, the error is logged, and the others are still written.
 func (f *fetcher) handleAnswer(a *FetchAnswer) {
-	commits := map[string]*laneCommit{}
+	commits := map[*rounds]*laneCommit{}
 	for i := range a.Partitions {
 		answer := &a.Partitions[i]
 		p, ok := f.positions[answer.Partition]
@@ -269,10 +269,10 @@ func (f *fetcher) handleAnswer(a *FetchAnswer) {
 			l.fetchWritten(c, nil)
 			continue
 		}
-		b := commits[l.lane]
+		b := commits[l.rounds]
 		if b == nil {
 			b = &laneCommit{}
-			commits[l.lane] = b
+			commits[l.rounds] = b
 		}
 		c.entries = len(entries)
 		b.parts = append(b.parts, c)
@@ -282,10 +282,10 @@ func (f *fetcher) handleAnswer(a *FetchAnswer) {
 }
 
 // commit submits the commits of all lanes at the same time, and waits for them.
-func (f *fetcher) commit(commits map[string]*laneCommit) {
+func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 	done := make(chan *laneCommit, len(commits))
-	for lane, b := range commits {
-		f.m.rounds[lane].noteFollowing(b.parts[0].l.log.FlushTime())
+	for rounds, b := range commits {
+		rounds.noteFollowing(b.parts[0].l.log.FlushTime())
 		b.group.Done = func(*segstore.Group) { done <- b }
 		f.m.cfg.Store.Submit(&b.group)
 	}

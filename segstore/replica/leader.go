@@ -75,7 +75,7 @@ func (p *Partition) advance() {
 		if p.without(WithoutMinISRWatermark) {
 			minInsync = 0
 		}
-		ends := []int64{p.syncedEnd()}
+		ends := append(make([]int64, 0, metadata.ReplicasMax), p.syncedEnd())
 		for _, n := range p.maximalISR() {
 			if f := p.followers[n]; f != nil {
 				ends = append(ends, f.end)

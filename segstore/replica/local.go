@@ -19,10 +19,10 @@ import (
 // local is this gateway's replica of one partition: the protocol, the log, and the appends that
 // wait for a confirmation.
 type local struct {
-	m    *Manager
-	id   metadata.PartitionID
-	log  *segstore.Log
-	lane string
+	m      *Manager
+	id     metadata.PartitionID
+	log    *segstore.Log
+	rounds *rounds // of its lane
 
 	isQuiet atomic.Bool // tick has nothing to do; changed under mu
 
@@ -59,7 +59,7 @@ type waiting struct {
 // after them from the log.
 func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, error) {
 	c, _ := m.cfg.Store.Stream(id.Stream)
-	l := &local{m: m, id: id, log: log, lane: c.Lane, polls: map[*poll]struct{}{}, releasedSent: map[metadata.NodeID]int64{}}
+	l := &local{m: m, id: id, log: log, rounds: m.rounds[c.Lane], polls: map[*poll]struct{}{}, releasedSent: map[metadata.NodeID]int64{}}
 	stored, err := loadCheckpoint(m.cfg.Store.State(), id)
 	if err != nil {
 		return nil, err

@@ -11,7 +11,7 @@ import (
 // Append is a finished batch for a partition. The leader, here or on another gateway, appends it.
 type Append struct {
 	Partition metadata.PartitionID
-	// Batch has a producer id and a sequence, and is never changed: offsets are stamped into a
+	// Batch is never changed: offsets are stamped into a
 	// copy of it. It belongs to the journal until Done is called.
 	Batch []byte
 	Acks  metadata.Acks

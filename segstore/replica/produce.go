@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -12,7 +13,7 @@ import (
 // Deliver sends batches to the leaders of their partitions, on this gateway or others. It does not
 // block; batches of one partition keep their order.
 func (m *Manager) Deliver(batches []*Append) {
-	var here []*Append
+	here := make([]*Append, 0, 8)
 	var away map[metadata.NodeID][]*Append
 	m.mu.RLock()
 	image, self := m.image, m.self
@@ -39,33 +40,41 @@ func (m *Manager) Deliver(batches []*Append) {
 // Produce appends batches to the partitions that this gateway leads. Other gateways call it through
 // Service.
 func (m *Manager) Produce(batches []*Append) {
-	var groups map[string]*leaderGroup // by lane
+	groups := make([]*leaderGroup, 0, 4) // one for each lane
 	for _, a := range batches {
 		l := m.local(a.Partition)
 		if l == nil {
 			a.fail(ErrNotLeader)
 			continue
 		}
-		if groups == nil {
-			groups = map[string]*leaderGroup{}
+		i := slices.IndexFunc(groups, func(g *leaderGroup) bool { return g.rounds == l.rounds })
+		if i < 0 {
+			i, groups = len(groups), append(groups, newLeaderGroup(l.rounds))
 		}
-		g := groups[l.lane]
-		if g == nil {
-			g = &leaderGroup{}
-			groups[l.lane] = g
-		}
-		g.add(l, a)
+		groups[i].add(l, a)
 	}
-	for lane, g := range groups {
-		m.rounds[lane].submit(g)
+	for _, g := range groups {
+		g.rounds.submit(g)
 	}
 }
 
 // leaderGroup is a group of batches that the journal writes for partitions led here.
 type leaderGroup struct {
+	rounds  *rounds
 	group   segstore.Group
 	locals  []*local
 	appends []*Append
+
+	// The first memory of the three lists. Most groups have one batch.
+	entry  [1]segstore.Entry
+	local  [1]*local
+	append [1]*Append
+}
+
+func newLeaderGroup(r *rounds) *leaderGroup {
+	g := &leaderGroup{rounds: r}
+	g.group.Entries, g.locals, g.appends = g.entry[:0], g.local[:0], g.append[:0]
+	return g
 }
 
 func (g *leaderGroup) add(l *local, a *Append) {
@@ -89,15 +98,16 @@ func (g *leaderGroup) merge(more *leaderGroup) {
 	g.locals, g.appends = append(g.locals, more.locals...), append(g.appends, more.appends...)
 }
 
-// done is called when the group is on flash here.
+// done is called when the group is on flash here. The high watermark moves first, so a batch that needs no follower does
+// not wait.
 func (g *leaderGroup) done(*segstore.Group) {
-	for i := range g.group.Entries {
-		g.locals[i].appended(g.appends[i], &g.group.Entries[i])
-	}
 	for i, l := range g.locals {
 		if i == 0 || g.locals[i-1] != l {
 			l.synced()
 		}
+	}
+	for i := range g.group.Entries {
+		g.locals[i].appended(g.appends[i], &g.group.Entries[i])
 	}
 }
 
