@@ -342,7 +342,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	t := c.t
 	problems, checked, _ := c.check()
 	s, lost := c.open()
-	await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 	arrived := c.drain(s)
 	missing := c.records - arrived
 	n, more := lost()
@@ -364,7 +364,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 		t.Errorf("Verify lists %d lost records, want %d", before, n)
 	}
 	s, lost = c.open()
-	await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 	if got := c.drain(s); got != arrived+cardPartitions {
 		t.Errorf("after another start %d records are drained, want %d", got, arrived+cardPartitions)
 	}
@@ -412,7 +412,7 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 	}
 	problems, missing, _ := c.check()
 	s, lost := c.open()
-	await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 	arrived := c.drain(s)
 	if n, _ := lost(); n != missing || len(problems) == 0 || n == 0 || arrived+n != commits {
 		t.Errorf("%d records are drained and %d lost, want %d in all; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
@@ -469,7 +469,7 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 			for p := range cardPartitions {
 				s.Log(pid(p)).Release(int64(c.records)) // more than any log has
 			}
-			await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+			await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 			if n, more := lost(); n > 0 || more {
 				t.Errorf("%d records are lost, and maybe more: %v; want none", n, more)
 			}

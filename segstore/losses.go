@@ -170,13 +170,13 @@ func (s *Store) losses() (all []loss) {
 	return all
 }
 
-// SetWithoutSite is called on a gateway without a site, after Release on all logs. No other gateway has
+// SetWithoutReplicas is called on a site of one and for the quarantine, after Release on all logs. No other gateway has
 // replicas of them, so records that flash has lost, or will lose, are gone for good.
 //
 // If flash lost records at the end of a log that were drained or dropped already, the log continues behind
 // them. Otherwise new records would get the same offsets, and the centre would take them for repeated ones.
 // Unless the store was closed, it is unknown whether more records followed.
-func (s *Store) SetWithoutSite() error {
+func (s *Store) SetWithoutReplicas() error {
 	for _, g := range s.Logs() {
 		at := g.get(&g.knownEnd)
 		if at <= g.EndOffset() {
@@ -271,7 +271,7 @@ func (l *lane) cutShort() int64 {
 	return max(0, int64(h.SizeBytes)-l.active.size)
 }
 
-// findLosses searches damaged logs for lost records, on a gateway without a site. After an error
+// findLosses searches damaged logs for lost records, after SetWithoutReplicas. After an error
 // the next call tries again.
 func (s *Store) findLosses() error {
 	if !s.alone.Load() {

@@ -45,17 +45,17 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	pair.restart(func() { pair.wipe(seg) })
 	pair.store.findLosses()
 	if got := ranges(pair.store); len(got) > 0 {
-		t.Fatalf("losses before SetWithoutSite: %v, want none", got)
+		t.Fatalf("losses before SetWithoutReplicas: %v, want none", got)
 	}
 	pair.store.Log(pid(0)).Release(upTo)
-	await.NoError(t, pair.store.SetWithoutSite())
+	await.NoError(t, pair.store.SetWithoutReplicas())
 	pair.store.findLosses()
 	if got := ranges(pair.store); !slices.Equal(got, want) {
 		t.Fatalf("lost are %v, want %v", got, want)
 	}
 	pair.restart(func() {})
 	before := pair.store.Losses()
-	await.NoError(t, pair.store.SetWithoutSite())
+	await.NoError(t, pair.store.SetWithoutReplicas())
 	pair.store.findLosses()
 	pair.readEach(0)
 	if got := ranges(pair.store); !slices.Equal(got, want) || len(before) != len(want) {
@@ -85,7 +85,7 @@ func TestLostEndAndRot(t *testing.T) {
 	s = openStore(t, crashConfig(p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})))
 	defer s.Close()
 	s.Log(pid(0)).Release(2) // the centre has one of the three
-	await.NoError(t, s.SetWithoutSite())
+	await.NoError(t, s.SetWithoutReplicas())
 	s.findLosses()
 	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3]" {
 		t.Errorf("lost are %s, want [a/0 2-3]", got)
@@ -156,7 +156,7 @@ func TestLostEndProvenByFacts(t *testing.T) {
 				if c.proven {
 					end, losses = 8, 1
 				}
-				await.NoError(t, errors.Join(s.SetWithoutSite(), s.findLosses()))
+				await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 				got := s.Losses()
 				if g.EndOffset() != end+int64(start) || len(got) != losses || losses > 0 && (got[0].Unknown == 0 || got[0].Records > 0) {
 					t.Errorf("start %d: the log continues at %d, want %d; losses: %+v", start, g.EndOffset(), end, got)

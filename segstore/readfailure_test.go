@@ -16,7 +16,7 @@ func TestShortReadFailureLosesNothing(t *testing.T) {
 	flash, now := vfstest.NewFaulty(vfstest.NewPowerCut()), time.Duration(0)
 	s := openStore(t, Config{Dir: "store", FS: flash, MaxBytes: 64 << 20, Clock: Clock{Wall: time.Now, Mono: func() time.Duration { return now }}})
 	defer s.Close()
-	await.NoError(t, errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutSite()))
+	await.NoError(t, errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutReplicas()))
 	g := s.Log(metadata.PartitionID{Stream: "s"})
 	mustAppend(t, g, "reading")
 	isLostAfter := func(d time.Duration) bool {

@@ -111,7 +111,7 @@ type Store struct {
 
 	readFailures readFailures
 
-	alone     atomic.Bool  // see SetWithoutSite
+	alone     atomic.Bool  // see SetWithoutReplicas
 	lossesMu  sync.Mutex   // held while Losses are changed
 	lossesNew atomic.Bool  // some Losses are not durable yet
 	lossQuiet atomic.Int64 // until this time (Clock.Mono, ms) losses are logged at debug level

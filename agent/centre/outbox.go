@@ -280,7 +280,7 @@ func (o *Outbox) releaseDrained() error {
 	if !o.cfg.IsAlone {
 		return nil
 	}
-	return o.store.SetWithoutSite()
+	return o.store.SetWithoutReplicas()
 }
 
 // drainsHere reports whether this gateway drains a partition.

@@ -66,7 +66,7 @@ func (q *quarantine) open() error {
 	if err != nil {
 		return err
 	}
-	if err := store.SetWithoutSite(); err != nil {
+	if err := store.SetWithoutReplicas(); err != nil {
 		return errors.Join(err, store.Close())
 	}
 	ctx, cancel := context.WithCancel(context.Background())
