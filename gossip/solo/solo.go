@@ -17,7 +17,7 @@ import (
 // The node ID and the incarnation of the only member.
 const (
 	Node        metadata.NodeID = 1
-	Incarnation                 = 1
+	Incarnation uint64          = 1
 )
 
 // Config of a Quorum.
