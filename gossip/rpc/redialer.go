@@ -29,7 +29,7 @@ type attempt[C Closer] struct {
 	err    error
 }
 
-// Get returns the connection. If there is none or it has ended, Get calls dial, which needs a timeout of its own.
+// Get returns the open connection, or calls dial for a new one. The function dial needs a timeout of its own.
 // Concurrent callers share one dial and its error. The dial continues when ctx ends, so that callers with short
 // timeouts get a connection on a slow link too. After Close the error is ErrClosed.
 func (r *Redialer[C]) Get(ctx context.Context, dial func(context.Context) (C, error)) (none C, err error) {

@@ -54,7 +54,7 @@ func TestAnswersInAnyOrder(t *testing.T) {
 	})
 }
 
-// Calls that nobody awaits don't pile up at a gateway that never answers.
+// Abandoned calls don't pile up at a gateway that never answers.
 func TestAbandonedCallEndsConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := dialPipe(t)
