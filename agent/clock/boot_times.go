@@ -31,7 +31,7 @@ const (
 type BootTimes struct {
 	clock *Clock
 	state State
-	site  Site // nil if the gateway has no site
+	site  Site // nil on a site of one
 	log   *slog.Logger
 
 	mu    sync.Mutex

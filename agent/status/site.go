@@ -127,7 +127,7 @@ func (m *Member) IsDead() bool {
 	return m.State == MemberDead || m.State == MemberUnknown && time.Since(m.Since) > electionGrace
 }
 
-// Replication describes the replicas of a partition. It is zero for a gateway without a site. If
+// Replication describes the replicas of a partition. It is zero on a site of one. If
 // Role is "", this gateway has no replica, and does not know the partition's offsets.
 type Replication struct {
 	Role            string           `json:"role,omitempty"`   // of this gateway: leader, follower or ""

@@ -42,7 +42,7 @@ type Config struct {
 	// Floating is the address that moves between the gateways, or zero. A client that connects to it gets this gateway's own.
 	Floating netip.Addr
 
-	// Image returns the site's metadata. On a gateway without a site, it has one member and the streams of this gateway.
+	// Image returns the site's metadata.
 	Image func() *metadata.Image
 	Self  func() metadata.NodeID // 0 until the site has registered this gateway
 

@@ -50,7 +50,7 @@ type Config struct {
 	State      State
 	Quarantine Quarantine
 
-	// CutOff reports whether this gateway has lost the connection to its site. nil: it has no site.
+	// CutOff reports whether this gateway has lost the connection to its site. It may be nil.
 	CutOff func() bool
 
 	Repairer    Repairer // nil: there are no other replicas, and records that flash lost are gaps

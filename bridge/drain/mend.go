@@ -14,7 +14,7 @@ import (
 const MendInterval = time.Second
 
 // Repairer restores records that flash lost here from another replica of the partition. *repair.Repairer
-// implements it. A gateway without a site has no Repairer.
+// implements it.
 type Repairer interface {
 	// Repair begins to restore a range, if it has not begun yet, and returns the state. It does not block.
 	Repair(p metadata.PartitionID, first, last int64) repair.State

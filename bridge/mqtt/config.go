@@ -112,7 +112,7 @@ type Config struct {
 	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string
 
 	// WasAway reports whether this gateway has been out of touch with its site after a time. IsAvailable reports whether a
-	// partition has the leader and the replicas to confirm records. Both are nil without a site.
+	// partition has the leader and the replicas to confirm records. Both are nil on a site of one.
 	WasAway     func(since time.Time) bool
 	IsAvailable func(metadata.PartitionID) bool
 

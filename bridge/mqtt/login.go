@@ -19,7 +19,7 @@ type Account struct {
 	IsRemoved bool   // the operator has removed the user, so its certificate is refused, too
 }
 
-// Accounts returns the current Account of a name. It is nil without a password file and without a site.
+// Accounts returns the current Account of a name. It is nil on a site of one that has no password file.
 type Accounts func(user string) Account
 
 // Login has the proofs with which an MQTT or Kafka client has logged in. It is not safe for concurrent use.

@@ -19,7 +19,7 @@ const HeaderClock = "cistern.clock"
 // ClockID identifies a clock that was not set: the wall clock of one process, until it is
 // changed. The times of all batches with the same ClockID are wrong by the same amount.
 type ClockID struct {
-	Producer int64 // producer id of the batch; negative if the gateway has no site
+	Producer int64 // producer id of the batch; negative on a site of one
 	Number   int16 // number of the clock, from 1 on. The header has it as the producer epoch
 }
 

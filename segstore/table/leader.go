@@ -22,7 +22,7 @@ func (t *Table) Lead() (epoch int32, leads bool) {
 }
 
 // WatchLead returns a channel that gets a value when Lead may have changed, and a function that ends the subscription.
-// Without a site, it never gets one.
+// Without Config.Replicas, it never gets one.
 func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
 	if t.c.Replicas == nil {
 		return nil, func() {}

@@ -20,7 +20,7 @@ const rewriteBytes = segstore.SegmentBytesMin / 2
 // errMoved is the reason to refuse a batch of old values: other records were appended before it.
 var errMoved = errors.New("the table has changed meanwhile")
 
-// role returns this gateway's role for the table's partition. Without a site it leads.
+// role returns this gateway's role for the table's partition. Without Config.Replicas it leads.
 func (t *Table) role() replica.Role {
 	if t.c.Replicas == nil {
 		return replica.RoleLeader

@@ -57,7 +57,7 @@ type Config struct {
 	Name     string // of the table, without prefix
 	Store    *segstore.Store
 	Records  Records
-	Replicas *replica.Manager // nil if the gateway has no site
+	Replicas *replica.Manager // nil for a table that only this gateway has
 	BytesMax int              // 0 for the constant BytesMax
 	Logger   *slog.Logger
 

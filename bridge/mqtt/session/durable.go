@@ -32,7 +32,7 @@ type Config struct {
 	// Publishers has the last publisher of each client id, see Registry. It may be nil.
 	Publishers *table.Table
 
-	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil without a site.
+	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil on a site of one.
 	// MayPark reports whether an entry counts as saved there, since the site also confirms messages that only one
 	// gateway has.
 	Parked  *table.Table

@@ -26,13 +26,14 @@ const (
 
 // Limits of a Repairer.
 const (
-	lossesMax  = 1024      // lost ranges in memory; others are added when readers retry
-	pieceBytes = 256 << 10 // of records in one request
-	retryMin   = 100 * time.Millisecond
-	retryMax   = 5 * time.Second
+	lossesMax  = 1024             // lost ranges in memory; others are added when readers retry
+	pieceBytes = 256 << 10        // of records in one request
 	resultKept = time.Minute      // how long a result counts
 	silence    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
 )
+
+// backoff has the pauses between the attempts to fetch a range. Each loss has a copy.
+var backoff = retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 
 // Status is a range that flash lost here and that is not restored yet. If Awaits and Unproven are
 // empty, the cause is this gateway: its flash can't store the records, or it can't send requests.
@@ -57,7 +58,7 @@ type loss struct {
 	last          int64
 	since, needed time.Duration // when a reader first and last called Repair for it
 	due           time.Duration // when it is fetched next; never: not before the next call of Repair
-	retry         time.Duration // the next back-off
+	backoff       retry.Backoff
 	ended         time.Duration // when due became never
 	nowhere       int64         // no other replica has the records from first to nowhere-1
 	hw            int64         // the log's high watermark at since
@@ -176,7 +177,7 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 		hw = log.HighWatermark()
 	}
 	if e == nil || e.due == never && (last > e.last || now-e.ended > resultKept || e.isConfirmedSince(hw)) {
-		e = &loss{lossKey: k, last: last, since: now, due: now, retry: retryMin, nowhere: k.first, hw: hw}
+		e = &loss{lossKey: k, last: last, since: now, due: now, backoff: backoff, nowhere: k.first, hw: hw}
 		r.losses[k] = e
 		retry.Wake(r.wake)
 	}
@@ -291,7 +292,7 @@ func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	}
 	rest := e
 	if got.readable > 0 && got.err != nil { // the rest becomes a separate loss
-		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, retry: retryMin, nowhere: got.next}
+		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, backoff: backoff, nowhere: got.next}
 		r.losses[rest.lossKey] = rest
 	}
 	if got.readable > 0 || got.err == nil {
@@ -310,7 +311,7 @@ func (r *Repairer) delay(e *loss, got piece) (readable bool) {
 	if !e.same(got.blocked) {
 		r.log(now, e, "flash lost records here, and they are not restored yet", "error", got.err)
 	}
-	e.blocked, e.due, e.retry = got.blocked, now+e.retry, min(2*e.retry, retryMax)
+	e.blocked, e.due = got.blocked, now+e.backoff.NextExact()
 	if got.inMemory { // memory has only the last fetched piece of a log, so other ranges are forgotten
 		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.due == never && o.err != nil })
 		e.due, e.ended = never, now
