@@ -13,7 +13,7 @@ import (
 // ended and all batches are answered, closeWait after the sealer at the latest.
 func (c *collector) answer() {
 	defer c.acc.wg.Done()
-	timer := time.NewTimer(idleWait)
+	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var closing <-chan time.Time
 	sealed := c.sealed
@@ -22,10 +22,9 @@ func (c *collector) answer() {
 		if sealed == nil && unanswered == 0 {
 			break
 		}
-		timer.Reset(wait)
 		select {
 		case <-c.signal:
-		case <-timer.C:
+		case <-after(timer, wait):
 		case <-sealed:
 			sealed, closing = nil, time.After(closeWait)
 		case <-closing:

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"math"
 	"time"
 )
 
@@ -18,17 +19,25 @@ func (c *collector) seal() {
 		case stop:
 			return
 		default:
-			timer.Reset(wait)
 			select {
 			case <-c.wake:
-			case <-timer.C:
+			case <-after(timer, wait):
 			}
 		}
 	}
 }
 
-// idleWait is how long the sealer sleeps if no record waits. Append wakes it.
-const idleWait = time.Hour
+// idleWait is a wait that only a signal ends.
+const idleWait = time.Duration(math.MaxInt64)
+
+// after sets a timer, and returns its channel. For idleWait it returns nil, which saves setting a timer for each commit.
+func after(timer *time.Timer, wait time.Duration) <-chan time.Time {
+	if wait == idleWait {
+		return nil
+	}
+	timer.Reset(wait)
+	return timer.C
+}
 
 // due returns the group to build now. If none is due, it returns the time until the next check. stop is
 // true if the collector is stopped and all groups are finished.

@@ -172,7 +172,9 @@ func (c *collector) endGroup(g *group) {
 	if len(c.freeGroups) < outstandingMax {
 		c.freeGroups = append(c.freeGroups, g)
 	}
-	retry.Wake(c.wake)
+	if len(c.waiting) > 0 || c.stopped { // otherwise the next record wakes the sealer
+		retry.Wake(c.wake)
+	}
 }
 
 // resume ends the deferral of a batch, if it has one. b may be nil. mu is held.

@@ -136,20 +136,20 @@ func (l *local) placed() {
 
 // appended is called when the journal has written or refused a batch that this gateway leads.
 func (l *local) appended(a *Append, e *segstore.Entry) {
-	var dup *DuplicateError
+	dup, isRepeated := errors.AsType[*DuplicateError](e.Err)
 	switch {
-	case errors.As(e.Err, &dup) && dup.End > l.log.PlacedOffset(): // its first copy was in the same commit, which has failed
+	case e.Err == nil:
+		h, _ := batch.ParseHeader(e.Batch)
+		l.wait(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
+	case isRepeated && dup.End > l.log.PlacedOffset(): // its first copy was in the same commit, which has failed
 		a.fail(ErrJournal)
-	case errors.As(e.Err, &dup):
+	case isRepeated:
 		l.wait(a, dup.Base, dup.End)
 	case errors.Is(e.Err, segstore.ErrLatched), errors.Is(e.Err, segstore.ErrEpochSpent):
 		l.failed()
 		a.fail(refusal(e.Err))
-	case e.Err != nil:
-		a.fail(refusal(e.Err))
 	default:
-		h, _ := batch.ParseHeader(e.Batch)
-		l.wait(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
+		a.fail(refusal(e.Err))
 	}
 }
 
