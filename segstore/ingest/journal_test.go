@@ -17,6 +17,7 @@ import (
 
 // fakeJournal is a Journal whose batches are answered by the test.
 type fakeJournal struct {
+	isLocal       bool
 	mu            sync.Mutex
 	streams       map[string]metadata.StreamConfig
 	err           error          // of CheckWritable
@@ -38,7 +39,7 @@ func (j *fakeJournal) Stream(name string) (metadata.StreamConfig, bool) {
 	return c, ok
 }
 
-func (j *fakeJournal) IsLocal() bool { return false }
+func (j *fakeJournal) IsLocal() bool { return j.isLocal }
 
 func (j *fakeJournal) LeaderID(metadata.PartitionID) int32 { return 0 }
 
@@ -310,6 +311,27 @@ func TestAcksNone(t *testing.T) {
 		synctest.Wait()
 		if c.count() != 1 || acc.held(cfg.Lane+"/0") != 0 {
 			t.Errorf("%d answers, %d bytes in memory; want 1, 0", c.count(), acc.held(cfg.Lane+"/0"))
+		}
+	})
+}
+
+// A local journal answers records with acks = 0 like all others. An import would skip records that a full card has refused.
+func TestAcksNoneAtLocalJournal(t *testing.T) {
+	cfg := stream("a", 1, 0)
+	cfg.Acks = metadata.AcksNone
+	j := newFakeJournal(cfg)
+	j.isLocal = true
+	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
+		c := &answers{}
+		put(t, acc, 0, 7, c)
+		synctest.Wait()
+		for _, b := range j.take() {
+			b.BaseOffset, b.Err = -1, ErrFull
+			b.Done(b)
+		}
+		synctest.Wait()
+		if c.count() != 1 || !errors.Is(c.errs[0], ErrFull) {
+			t.Errorf("errors %v, want ErrFull", c.errs)
 		}
 	})
 }

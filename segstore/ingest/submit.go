@@ -94,7 +94,7 @@ func (c *collector) submit(g *group) {
 			s.BaseOffset = -1
 			c.report(event{s, true})
 			continue
-		case s.Acks == metadata.AcksNone:
+		case s.Acks == metadata.AcksNone && !c.acc.cfg.Journal.IsLocal():
 			c.report(event{s, false})
 		}
 		c.batches = append(c.batches, &s.Batch)
