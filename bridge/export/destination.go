@@ -84,7 +84,7 @@ func (d *Destination) Import(ctx context.Context, chunk Chunk) (t ImportResult, 
 	if t, err = d.appendChunk(ctx, &in); err != nil {
 		return t, fmt.Errorf("chunk of %s: %w", chunk.Partition, err)
 	}
-	if !in.hasStored { // otherwise the interrupted import may also have stored records of the next chunk
+	if !in.hasStored && t.Next > in.From { // otherwise the interrupted import may have stored records of the next chunk
 		d.lastImport = key
 	}
 	n.Next = max(n.Next, t.Next)

@@ -179,6 +179,16 @@ func TestImportAfterCrash(t *testing.T) {
 	}
 }
 
+// TestImportContinuesFromStartOfFile: after a failure, the command sends the whole file again, also its confirmed chunks.
+func TestImportContinuesFromStartOfFile(t *testing.T) {
+	c := newDestination(t)
+	c.importChunk(t, testChunk(t, 0, 30), 30)
+	c.interruptImport(t, testChunk(t, 30, 30), testChunk(t, 30, 12))
+	c.importChunk(t, testChunk(t, 0, 30), 0)
+	c.importChunk(t, testChunk(t, 30, 30), 18)
+	wantRecords(t, c, "continued import", 60)
+}
+
 // TestImportFromTwoGatewaysWithSameName: the import from one gateway is interrupted by that from another one. Their
 // records have the same origin and offsets, but all are stored.
 func TestImportFromTwoGatewaysWithSameName(t *testing.T) {
