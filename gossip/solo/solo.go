@@ -6,6 +6,7 @@ package solo
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"sync/atomic"
 
@@ -75,8 +76,7 @@ func (q *Quorum) Leader() (name string, self bool) { return q.Image().NameOf(Nod
 func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result, error) {
 	q.proposing.Lock()
 	defer q.proposing.Unlock()
-	before := q.Image()
-	image, r := controller.Apply(before, before.Index+1, c)
+	image, r := apply(q.Image(), c)
 	if c.PutStream != nil && r.Error == "" {
 		if err := q.cfg.PutStream(image.Streams[c.PutStream.Config.Name].Config); err != nil {
 			return metadata.Result{}, err
@@ -86,4 +86,17 @@ func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result,
 	q.image.Store(image)
 	q.watchers.Wake()
 	return r, nil
+}
+
+// apply is controller.Apply, but a new table does not count the other streams. The streams of the configuration never
+// pass the controller, and may exceed its limits.
+func apply(before *metadata.Image, c metadata.Change) (*metadata.Image, metadata.Result) {
+	if p := c.PutStream; p == nil || !metadata.IsTable(p.Config.Name) || before.Streams[p.Config.Name] != nil {
+		return controller.Apply(before, before.Index+1, c)
+	}
+	bare := before.Clone()
+	clear(bare.Streams)
+	image, r := controller.Apply(bare, before.Index+1, c)
+	maps.Copy(image.Streams, before.Streams)
+	return image, r
 }
