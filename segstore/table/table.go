@@ -195,7 +195,8 @@ func (t *Table) makeReady(ctx context.Context) error {
 
 // Create creates the table's stream, unless this gateway has a replica. One call at a time does it.
 func (t *Table) Create(ctx context.Context) error {
-	if t.c.Make == nil || t.c.Store.Log(t.id) != nil {
+	// On a site of one the log exists before Make has ended, and takes no records yet.
+	if t.c.Make == nil || t.c.Store.Log(t.id) != nil && len(t.creating) == 0 {
 		return nil
 	}
 	select {

@@ -309,3 +309,21 @@ func TestReplaceAll(t *testing.T) {
 		}
 	}
 }
+
+// On a site of one, Make stores the stream before it has a leader. Other calls wait for the end of Make.
+func TestCreateWaitsForMake(t *testing.T) {
+	store, err := segstore.Open(segstore.Config{Dir: t.TempDir()})
+	await.NoError(t, err)
+	defer store.Close()
+	var table *Table
+	table = New(Config{Name: "test", Store: store, Make: func(ctx context.Context, c metadata.StreamConfig) error {
+		await.NoError(t, store.PutStream(c))
+		ended, cancel := context.WithCancel(ctx)
+		cancel()
+		if err := table.Create(ended); !errors.Is(err, context.Canceled) {
+			t.Errorf("Create during Make: got %v, want it to wait", err)
+		}
+		return nil
+	}})
+	await.NoError(t, table.Create(t.Context()))
+}
