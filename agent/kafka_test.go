@@ -72,6 +72,22 @@ func TestKafkaTopics(t *testing.T) {
 	}
 }
 
+// TestKafkaTopicsOfSiteAreSpread: a stream that a client creates begins at the centre's partition for its site and size.
+func TestKafkaTopicsOfSiteAreSpread(t *testing.T) {
+	t.Parallel()
+	a := runTwo(t, func(_ int, c *config.Config) { c.Gateway.Site, c.Kafka.Address = "plant-7", porttest.Reserve(t) })[0]
+	client := adminClient(t, a)
+	for name, partitions := range map[string]int32{"orders": 2, "alarms": 3} {
+		if _, err := client.CreateTopic(await.Context(t), partitions, -1, nil, name); err != nil {
+			t.Fatal(err)
+		}
+		await.True(t, func() bool { return a.partitions(name) > 0 }, "the stream to be known")
+		if got, want := a.stream(name).FirstTarget, metadata.FirstTarget("plant-7", partitions); got != want || got == 0 {
+			t.Errorf("%s: first target %d, want %d", name, got, want)
+		}
+	}
+}
+
 // TestKafkaCreatedOnce: of several clients that create a stream at the same time, one succeeds, and all see the stream then.
 func TestKafkaCreatedOnce(t *testing.T) {
 	t.Parallel()
