@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/site"
+	"cistern/bridge/drain"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
@@ -85,6 +86,19 @@ func TestKafkaTopicsOfSiteAreSpread(t *testing.T) {
 		if got, want := a.stream(name).FirstTarget, metadata.FirstTarget("plant-7", partitions); got != want || got == 0 {
 			t.Errorf("%s: first target %d, want %d", name, got, want)
 		}
+	}
+}
+
+// TestKafkaTopicHasTenure: a new stream begins its tenure without an uplink too. Otherwise an image of the running card would
+// send its records with another producer id, and the centre would store them twice.
+func TestKafkaTopicHasTenure(t *testing.T) {
+	t.Parallel()
+	a, _ := runWithKafka(t)
+	if _, err := adminClient(t, a).CreateTopic(await.Context(t), 2, 1, nil, "orders"); err != nil {
+		t.Fatal(err)
+	}
+	if p := (metadata.PartitionID{Stream: "orders", Partition: 1}); a.store.State().Get(drain.StateKey(p)) == nil {
+		t.Errorf("%s has no cursor", p)
 	}
 }
 

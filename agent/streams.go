@@ -34,6 +34,8 @@ func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) { return a.s
 // createStream creates a stream for a Kafka client.
 func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig) error {
 	c.FirstTarget = a.config.FirstTarget(&c)
-	_, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}})
-	return err
+	if _, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
+		return err
+	}
+	return a.outbox.AddStream(c.Name)
 }

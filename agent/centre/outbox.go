@@ -91,7 +91,7 @@ func (o *Outbox) Open() error {
 	journal := o.cfg.Journal
 	journal.SegmentBytes = segstore.SegmentBytesDefault // it holds any batch; three of the largest would take 192 MiB for one record
 	o.quarantine = openQuarantine(journal)
-	if err := o.beginTenures(); err != nil {
+	if err := o.beginTenures(o.store.Logs()); err != nil {
 		return err
 	}
 	if err := o.releaseDrained(); err != nil || o.config.Uplink.Centre() == config.CentreNone {
@@ -136,6 +136,14 @@ func (o *Outbox) SaveCounts() { o.limiter.Close() }
 // Close closes the quarantine.
 func (o *Outbox) Close() error { return o.quarantine.close() }
 
+// AddStream begins the tenures of a stream that was created after Open, if no drain does that.
+func (o *Outbox) AddStream(name string) error {
+	if o.Drain != nil {
+		return nil
+	}
+	return o.beginTenures(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
+}
+
 // isForCentre reports whether a log's records go to the centre.
 func (o *Outbox) isForCentre(log *segstore.Log) bool {
 	c, _ := o.store.Stream(log.Partition().Stream)
@@ -162,11 +170,11 @@ func (o *Outbox) tenure(log *segstore.Log) drain.Tenure {
 // beginTenures begins a tenure for each log of a site of one, before it takes records. The card may be a copy, whose new
 // records must not get the producer ids of another one. It does so without an uplink too: that may be configured after the card
 // was copied. Then all copies send the records that they share with the same producer ids.
-func (o *Outbox) beginTenures() error {
+func (o *Outbox) beginTenures(logs []*segstore.Log) error {
 	if !o.cfg.IsAlone {
 		return nil
 	}
-	for _, log := range o.store.Logs() {
+	for _, log := range logs {
 		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsOfGateway(stream) {
 			continue
 		}
