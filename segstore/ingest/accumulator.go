@@ -108,7 +108,7 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 }
 
 // Imported is a context for Append of a record that another gateway has confirmed. It may be large in any stream: it
-// can't be refused any more, and would stop the records behind it.
+// can't be refused any more, and would stop the records behind it. It is answered after its commit, also with acks = 0.
 type Imported struct{ context.Context }
 
 // checkLarge returns ErrTooLarge, with the cure, unless a partition takes a record above metadata.BatchBytesMax.

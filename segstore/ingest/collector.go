@@ -57,6 +57,7 @@ type waitingBatch struct {
 	codec         metadata.Codec // of the builder
 	clock         clockMark      // of the first record
 	producer      batch.Producer // identifies the clock if it is not set, see clocks
+	acks          metadata.Acks
 	waiters       []waiter
 	draws         []*draw
 	bytes         int
@@ -123,6 +124,9 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	b := p.open
 	b.waiters = append(b.waiters, waiter{completion, seq})
+	if _, ok := ctx.(Imported); ok {
+		b.acks = b.acks.Stronger(metadata.AcksLeader)
+	}
 	if drawn != nil {
 		b.draws = append(b.draws, drawn)
 		c.overdraft.add(1, drawn)
@@ -195,7 +199,7 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	if b.builder == nil || b.codec != p.config.Codec {
 		b.builder, b.codec = batch.NewBuilder(p.config.Codec), p.config.Codec
 	}
-	b.partition, b.clock, b.producer = p, clock, c.clocks.batchProducer(clock)
+	b.partition, b.acks, b.clock, b.producer = p, p.config.Acks, clock, c.clocks.batchProducer(clock)
 	if clock.unset {
 		b.builder.MarkClockUnset()
 	}

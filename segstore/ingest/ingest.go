@@ -14,7 +14,7 @@
 //
 // Every Append that returned nil is answered by exactly one Complete, after the
 // record is on flash. Only records of streams with acks = 0 are
-// answered earlier, unless the Journal is local.
+// answered earlier, unless they are [Imported] or the Journal is local.
 package ingest
 
 import "errors"

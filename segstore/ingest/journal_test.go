@@ -315,25 +315,30 @@ func TestAcksNone(t *testing.T) {
 	})
 }
 
-// A local journal answers records with acks = 0 like all others. An import would skip records that a full card has refused.
-func TestAcksNoneAtLocalJournal(t *testing.T) {
+// Imported records, and all at a local journal, wait for their commit with acks = 0 too. Otherwise an import would skip
+// records that a full card has refused.
+func TestAcksNoneThatWait(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	cfg.Acks = metadata.AcksNone
-	j := newFakeJournal(cfg)
-	j.isLocal = true
-	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-		c := &answers{}
-		put(t, acc, 0, 7, c)
-		synctest.Wait()
-		for _, b := range j.take() {
-			b.BaseOffset, b.Err = -1, ErrFull
-			b.Done(b)
-		}
-		synctest.Wait()
-		if c.count() != 1 || !errors.Is(c.errs[0], ErrFull) {
-			t.Errorf("errors %v, want ErrFull", c.errs)
-		}
-	})
+	for isLocal, ctx := range map[bool]context.Context{true: context.Background(), false: Imported{context.Background()}} {
+		j := newFakeJournal(cfg)
+		j.isLocal = isLocal
+		inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
+			c := &answers{}
+			if err := acc.Append(ctx, metadata.PartitionID{Stream: "a"}, &batch.Record{}, c, 7); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			for _, b := range j.take() {
+				b.BaseOffset, b.Err = -1, ErrFull
+				b.Done(b)
+			}
+			synctest.Wait()
+			if c.count() != 1 || !errors.Is(c.errs[0], ErrFull) {
+				t.Errorf("local journal %v: errors %v, want ErrFull", isLocal, c.errs)
+			}
+		})
+	}
 }
 
 // Changed settings of a stream, and errors of CheckWritable, apply from the next batch on.

@@ -114,7 +114,7 @@ func (c *collector) takeBatches(g *group) {
 	for _, b := range g.batches {
 		s := c.newSent()
 		s.partition, s.bytes = b.partition, b.bytes+batchOverhead
-		s.Partition, s.Acks, s.Records = b.partition.id, b.partition.config.Acks, len(b.waiters)
+		s.Partition, s.Acks, s.Records = b.partition.id, b.acks, len(b.waiters)
 		s.waiters, b.waiters = b.waiters, s.waiters
 		s.draws, b.draws = b.draws, nil
 		s.noteWithdrawable(s.waiters)
