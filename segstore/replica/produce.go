@@ -54,6 +54,11 @@ func (m *Manager) Produce(batches []*Append) {
 		groups[i].add(l, a)
 	}
 	for _, g := range groups {
+		if m.cfg.IsAlone { // no follower has to be waited for
+			g.group.Done = g.done
+			m.cfg.Store.Submit(&g.group)
+			continue
+		}
 		g.rounds.submit(g)
 	}
 }
