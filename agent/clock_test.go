@@ -85,8 +85,8 @@ func TestTimesAreCorrected(t *testing.T) {
 		toml string
 		set  func(*clockGateway)
 	}{
-		"while the gateway runs":             {"", func(b *clockGateway) { b.synced.Store(true) }},
-		"while the gateway runs, re-batched": {"[uplink.rebatch]\nbytes = '64KiB'\nlinger = '10ms'\n", func(b *clockGateway) { b.synced.Store(true) }},
+		"while the gateway runs":              {"", func(b *clockGateway) { b.synced.Store(true) }},
+		"while the gateway runs, with linger": {"[uplink]\nlinger = '10ms'\n", func(b *clockGateway) { b.synced.Store(true) }},
 		"when the agent was restarted": {"", func(b *clockGateway) {
 			await.True(b.t, func() bool { return b.storedBoots() != "" }, "the boot to be stored")
 			b.stop()

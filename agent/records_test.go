@@ -19,9 +19,9 @@ import (
 func TestRecordsThatEveryToolReads(t *testing.T) {
 	reading := `{"c":[` + strings.Repeat("71.3,", 100) + `0]}`
 	for settings, want := range map[string]string{
-		"": "mqtt.topic cistern.site",
-		"[uplink.rebatch]\nbytes = '64KiB'\nlinger = '0s'": "mqtt.topic cistern.site",
-		"[mqtt]\ntopic_header = false":                     "cistern.site",
+		"":                             "mqtt.topic cistern.site",
+		"[uplink]\nlinger = '10ms'":    "mqtt.topic cistern.site",
+		"[mqtt]\ntopic_header = false": "cistern.site",
 	} {
 		centre := newCentre(t, 1)
 		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", settings, porttest.Number(t), centre.ListenAddrs()[0]))

@@ -188,7 +188,8 @@ func (o *Outbox) beginTenures(logs []*segstore.Log) error {
 func (o *Outbox) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
-		Shaper: o.newShaper(), Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
+		Shaper: shape.New(shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
+		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, Repairer: o.cfg.Replicas.Repairer(),
 		LaneOf: func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
 		OnCursor: func(p metadata.PartitionID, offset int64) {
@@ -219,15 +220,6 @@ func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 			return s.Since, s.State == drain.UplinkUp
 		},
 	})
-}
-
-// newShaper returns the shaper that makes pieces of stored batches.
-func (o *Outbox) newShaper() *shape.Shaper {
-	c := shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}
-	if r := o.config.Uplink.Rebatch; r.Bytes > 0 {
-		c.Rebatch = &r
-	}
-	return shape.New(c)
 }
 
 // drainForeignStreams drains streams that were set aside. It removes a stream when retention has deleted all of its

@@ -109,7 +109,7 @@ bytes_per_second = 20000
 daily_bytes = "1MiB"
 schedule = ["00:00-12:00", "12:00-24:00"]
 weights = { alarm = 8 }
-rebatch = { bytes = "100KiB", linger = "2s" }
+linger = "2s"
 
 [uplink.kafka]
 brokers = ["127.0.0.1:1"]
@@ -119,8 +119,8 @@ mode = "at_least_once"
 	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneOf("alarms") != "alarm" || c.LaneOf("mqtt") != "normal" {
 		t.Errorf("drain configuration: got %+v, want the settings of the uplink section", c)
 	}
-	if reach := c.Shaper.Reach(); reach < 100<<10 {
-		t.Errorf("the shaper merges up to %d bytes, want 100 KiB", reach)
+	if c.Linger != 2*time.Second {
+		t.Errorf("linger: got %s, want 2s", c.Linger)
 	}
 	for _, lane := range []string{"alarm", "normal"} {
 		a.limiter.Ask(pace.Class{Lane: lane}, 10)
@@ -142,8 +142,8 @@ mode = "at_least_once"
 // TestUplinkDefaults: by default the order is strict, and the limiter has no limits.
 func TestUplinkDefaults(t *testing.T) {
 	a := open(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']")
-	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Shaper.Reach() != 0 {
-		t.Errorf("drain configuration: got %+v, want strict order and no merged batches", c)
+	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Linger != 0 {
+		t.Errorf("drain configuration: got %+v, want strict order and no linger", c)
 	}
 	if s := a.limiter.Status(); s.Limits() {
 		t.Errorf("got limits %+v, want none", s)

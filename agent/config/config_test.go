@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/drain/shape"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/gossip/await"
@@ -99,7 +98,6 @@ func TestLimitsInSample(t *testing.T) {
 		{"[stream]", "replicas", 0, metadata.ReplicasMax},
 		{"[stream]", "min_insync", 0, metadata.ReplicasMax},
 		{"[mqtt.source]", "window", 1, source.WindowMax},
-		{"uplink.rebatch", "bytes", shape.BytesMin, metadata.BatchBytesMax},
 		{"kafka", "client_bytes_per_second", 1 << 10, 1 << 40},
 	} {
 		for value, allowed := range map[int64]bool{test.low: true, test.high: true, test.low - 1: false, test.high + 1: false} {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 )
@@ -12,8 +13,13 @@ var retired = []string{
 	"site.timing.probe_interval", "site.timing.probe_timeout", "site.timing.suspicion_mult", "site.timing.suspicion_max_mult",
 	"site.timing.gossip_interval", "site.timing.raft_election", "site.timing.raft_lease", "site.timing.drain_back_after",
 	"storage.segment_bytes", "storage.scrub_every", "stream.commit_bytes", "mqtt.connect_timeout",
-	"uplink.ramp_up", "uplink.rebatch.level", "uplink.kafka.request_bytes",
+	"uplink.ramp_up", "uplink.rebatch", "uplink.kafka.request_bytes",
 	"board.look_every", "board.watchdog_timeout", "board.button.hold",
+}
+
+// retiredHints has the fix for the retired keys that have a successor.
+var retiredHints = map[string]string{
+	"uplink.rebatch": "remove it: waiting records are always merged. To make new records wait for more, set linger in [uplink]",
 }
 
 // ErrRetired is the problem of a key that IsRetired.
@@ -36,7 +42,7 @@ func (d *document) findRetired(at map[string]position) (lines []string) {
 		if place.file == d.settings {
 			place = position{file: settingsName}
 		}
-		e := Error{place.file, place.line, place.column, path, ErrRetired.Error(), "remove it"}
+		e := Error{place.file, place.line, place.column, path, ErrRetired.Error(), cmp.Or(retiredHints[path], "remove it")}
 		lines = append(lines, e.Error())
 	}
 	slices.Sort(lines)

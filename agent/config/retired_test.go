@@ -35,6 +35,19 @@ func TestRetiredKeyInFileAndSettings(t *testing.T) {
 	}
 }
 
+// A stored site config may still have [uplink.rebatch], in any of TOML's forms.
+func TestRebatchNamesItsSuccessor(t *testing.T) {
+	for _, text := range []string{
+		"[uplink.rebatch]\nbytes = '256KiB'\nlinger = '5s'", "[uplink]\nrebatch = { bytes = '256KiB' }", "uplink.rebatch.linger = '5s'",
+	} {
+		c, err := Parse("f", []byte(text))
+		await.NoError(t, err)
+		if got := c.Ignored(); len(got) != 1 || !strings.Contains(got[0], "set linger in [uplink]") {
+			t.Errorf("%q: got %q, want one line that names linger", text, got)
+		}
+	}
+}
+
 // Version 0.9.0 worked with a small max_bytes if segment_bytes was small too. With too few segments a lane takes no records.
 // Small segments take no large messages, so they are only chosen then.
 func TestSegmentsFitMaxBytes(t *testing.T) {

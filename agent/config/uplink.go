@@ -7,7 +7,6 @@ import (
 
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/drain/shape"
 	"cistern/bridge/mqtt/packet"
 )
 
@@ -21,7 +20,7 @@ type Uplink struct {
 	Hours          []string       `toml:"schedule"`
 	Schedule       []pace.Window  // parsed from Hours
 	Weights        map[string]int `toml:"weights"` // of the lanes, by name
-	Rebatch        shape.Rebatch  `toml:"rebatch"` // merges batches unless Bytes is 0
+	Linger         time.Duration  `toml:"linger"`  // see drain.Config
 	Proxy          Proxy          `toml:"proxy"`
 	Kafka          Kafka          `toml:"kafka"`
 	MQTT           CentralMQTT    `toml:"mqtt"`

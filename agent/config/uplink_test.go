@@ -12,7 +12,6 @@ import (
 
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/drain/shape"
 	"cistern/gossip/await"
 )
 
@@ -24,7 +23,7 @@ bytes_per_second = "20kB"
 daily_bytes = "50MiB"
 schedule = ["02:00-05:00", "22:30-01:00"]
 weights = { alarm = 10, bulk = 2 }
-rebatch = { bytes = "256KiB", linger = "10s" }
+linger = "10s"
 
 [uplink.mqtt]
 url = "mqtts://centre.example:8883"
@@ -42,7 +41,7 @@ tls.ca_file = "ca.pem"
 	want.Hours = []string{"02:00-05:00", "22:30-01:00"}
 	want.Schedule = []pace.Window{{From: 120, To: 300}, {From: 22*60 + 30, To: 60}}
 	want.Weights = map[string]int{"alarm": 10, "normal": 1, "bulk": 2}
-	want.Rebatch = shape.Rebatch{Bytes: 256 << 10, Linger: 10 * time.Second}
+	want.Linger = 10 * time.Second
 	want.MQTT = CentralMQTT{URL: "mqtts://centre.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
 		Prefix: "plant-7/", QoS: 2, Window: 7, TLS: certs.Client{Enabled: true, CAFile: "ca.pem"}}
 	if !reflect.DeepEqual(u, want) {

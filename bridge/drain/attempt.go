@@ -26,12 +26,13 @@ type attempt struct {
 	lastReadSize int          // estimate for the next read
 	ready        *readyPiece  // the next piece; nil: not made yet
 	request      passRequest
-	linger       lingering
+	accumulating accumulating
 	mending      mending
 	split        splitting
 	aging        aging
-	timer        *time.Timer
-	unsaved      int // batches acknowledged since the last save
+	timer        *time.Timer // see onTimer
+	wake         *time.Timer // makes run try to send again
+	unsaved      int         // batches acknowledged since the last save
 
 	checkDue <-chan struct{} // closed when the centre may have lost records
 	mustEnd  bool            // the attempt has to end, so that the next one checks the centre
@@ -68,14 +69,15 @@ func newAttempt(f *flow, sender Sender) *attempt {
 		traits: sender.Traits(),
 		next:   f.cursor.Position,
 		timer:  time.NewTimer(SaveInterval),
-		linger: lingering{timer: time.NewTimer(time.Hour)},
+		wake:   time.NewTimer(time.Hour),
 		split:  splitting{end: f.log.EndOffset(), begun: time.Now()},
 
 		mending: newMending(f.d.cfg.Repairer),
 	}
 	s.aging = newAging(s.traits, f.old)
 	s.name = f.cursor.FlowName(f.d.cfg.Site, f.id)
-	s.linger.timer.Stop()
+	s.wake.Stop()
+	f.unacked.dropBelow(s.next)
 	s.results = make(chan outcome, cmp.Or(s.traits.Window, InFlightMax))
 	return s
 }
@@ -123,7 +125,7 @@ func (a *attempt) run(ctx context.Context) error {
 		case <-moved:
 		case <-a.memory():
 		case <-a.request.granted():
-		case <-a.linger.timer.C:
+		case <-a.wake.C:
 		case <-a.aging.timer.C:
 		case <-a.mending.ended:
 			a.mending.retry()
@@ -248,9 +250,10 @@ func (a *attempt) send() {
 	f.memory.inFlight++
 	a.next = f.next()
 	a.sent = max(a.sent, a.next)
+	a.unacked.add(a.next, p.merge)
+	a.noteSent(p)
 	a.useUp(p)
 	results := a.results
-	a.aging.sent = time.Now()
 	a.sender.Send(p.bytes, &p.header, a.cursor.Sequence(f.first()), func(centreOffset int64, err error) {
 		results <- outcome{centreOffset, err}
 	})
@@ -258,18 +261,18 @@ func (a *attempt) send() {
 
 // useUp removes the stored batches that p has used up from the chunk.
 func (a *attempt) useUp(p *readyPiece) {
+	if a.chunk == nil {
+		return // p is merged, and did not keep it
+	}
 	a.chunk.rest = a.chunk.rest[p.used:]
-	a.linger.sent(a.chunk)
 	if len(a.chunk.rest) == 0 {
-		a.chunk.releaseUnused() // unless flights keep it
-		a.chunk = nil
+		a.dropChunk()
 	}
 }
 
 // handleAnswer handles the answer to the oldest flight.
 func (a *attempt) handleAnswer(ctx context.Context, o outcome) error {
 	f := a.pop(o)
-	a.aging.latency = time.Since(a.aging.sent)
 	if o.err != nil {
 		return a.handleFailure(ctx, f, o.err)
 	}
@@ -288,6 +291,8 @@ func (a *attempt) acknowledge(f flight, centreOffset int64) {
 	a.d.meter.add(now, f.records(), int64(f.bytes))
 	a.meter.add(now, f.records(), int64(f.bytes))
 	a.limits.takeSize(f.bytes)
+	a.sizing.noteAcked()
+	a.unacked.dropBelow(f.next())
 	a.hasAck = true
 	a.backoff.Reset()
 	a.refusedPosition, a.refusedRun = -1, refusedRun{}
@@ -326,7 +331,7 @@ func (a *attempt) pop(o outcome) flight {
 // close releases all memory. Buffers of pieces in flight are not used again, since the sender may still read them.
 func (a *attempt) close() {
 	a.timer.Stop()
-	a.linger.timer.Stop()
+	a.wake.Stop()
 	a.aging.timer.Stop()
 	a.mending.timer.Stop()
 	a.mending.cancel()
@@ -346,6 +351,11 @@ func (a *attempt) close() {
 func (a *attempt) drop() {
 	a.request.cancel()
 	a.discardPiece()
+	a.dropChunk()
+}
+
+// dropChunk discards the rest of the chunk. Its memory is released when no piece in flight needs it.
+func (a *attempt) dropChunk() {
 	if a.chunk != nil {
 		a.chunk.rest = nil
 		a.chunk.releaseUnused()

@@ -2,7 +2,6 @@ package drain
 
 import (
 	"sync"
-	"time"
 
 	"cistern/gossip/metadata"
 )
@@ -13,7 +12,7 @@ const (
 	BufferBytesDefault = 8 << 20
 	// BufferBytesMin is the size of the largest batch. With a smaller budget it could not be read.
 	BufferBytesMin = metadata.BatchBytesMax
-	// ChunkBytes is the size of one read of a log. Reads are larger if batches are merged.
+	// ChunkBytes is the size of one read of a log. A chunk has several reads if their batches are merged.
 	ChunkBytes = 128 << 10
 )
 
@@ -27,17 +26,19 @@ type chunk struct {
 	ticket   *ticket
 	pool     *bufferPool
 
-	seen time.Time // when it was read
-	next int64     // the offset behind it
-	end  int64     // the high watermark before it was read
+	next int64 // the offset behind it
+	end  int64 // the high watermark before it was read
 }
 
 // newChunk returns a chunk that owns buf and a granted ticket. It reduces the ticket to the size of buf.
 func newChunk(buf []byte, t *ticket, pool *bufferPool) *chunk {
 	buf = pool.fit(buf)
 	t.keep(cap(buf))
-	return &chunk{buf: buf, rest: buf, ticket: t, pool: pool, seen: time.Now()}
+	return &chunk{buf: buf, rest: buf, ticket: t, pool: pool}
 }
+
+// isPartlySent reports whether some of the chunk's batches were sent.
+func (c *chunk) isPartlySent() bool { return len(c.rest) < len(c.buf) }
 
 // releaseUnused releases the memory if no batch of it is in flight or left to send.
 func (c *chunk) releaseUnused() {
@@ -59,12 +60,11 @@ const bufferClasses = 4
 
 // bufferPool reuses buffers. Without it, allocating a buffer for a large batch costs more than sending the batch.
 type bufferPool struct {
-	size  int
 	pools [bufferClasses]sync.Pool
 }
 
 func (p *bufferPool) capacity(class int) int {
-	return min(p.size<<class, max(p.size, metadata.BatchBytesMax))
+	return min(ChunkBytes<<class, metadata.BatchBytesMax)
 }
 
 func (p *bufferPool) get() []byte { return p.fitting(0) }
@@ -95,6 +95,16 @@ func (p *bufferPool) put(b []byte) {
 	if class := p.class(b); class >= 0 {
 		p.pools[class].Put(&b)
 	}
+}
+
+// enlarge moves b to a buffer of the largest class, unless its own is as large.
+func (p *bufferPool) enlarge(b []byte) []byte {
+	if cap(b) >= metadata.BatchBytesMax {
+		return b
+	}
+	large := append(p.fitting(metadata.BatchBytesMax), b...)
+	p.put(b)
+	return large
 }
 
 // fit copies b to a smaller buffer if it fills less than a quarter of its own. Otherwise many partitions

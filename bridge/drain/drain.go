@@ -58,9 +58,13 @@ type Config struct {
 
 	Order   Order                      // the zero value is strict
 	Limiter *pace.Limiter              // limits the rate; nil: no limit
-	Shaper  *shape.Shaper              // makes the pieces; nil: stored batches are sent unless the centre needs others
+	Shaper  *shape.Shaper              // makes the pieces; nil: one that corrects no times
 	Site    string                     // for the ids of records, see Traits.Identified
 	LaneOf  func(stream string) string // the stream's lane at the Limiter; nil: all streams share one
+
+	// Linger is the longest time for which new records wait for others to be merged with. With 0, only records
+	// that are waiting anyway are merged.
+	Linger time.Duration
 
 	// Envelope sends each value in JSON with its topic, time and site: see shape.Options.
 	Envelope bool
@@ -102,7 +106,6 @@ type Drainer struct {
 	cfg    Config
 	budget budget
 	pool   bufferPool
-	merger *shape.Shaper // makes the pieces of old records
 	meter  meter
 
 	mu         sync.Mutex
@@ -124,8 +127,6 @@ func New(cfg Config) *Drainer {
 	return &Drainer{
 		cfg:        cfg,
 		budget:     budget{max: cfg.BufferBytes, reserve: cfg.reserve()},
-		merger:     cfg.Shaper.Merging(),
-		pool:       bufferPool{size: max(ChunkBytes, min(cfg.Shaper.Reach(), metadata.BatchBytesMax))},
 		partitions: map[metadata.PartitionID]*partition{},
 		retryNow:   make(chan struct{}),
 		olderDone:  make(chan struct{}),

@@ -30,6 +30,7 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 	}
 	switch KindOf(failure) {
 	case Refused:
+		a.unacked = nil // the broker has none of these pieces
 		return a.handleRefusal(f, failure)
 	case Recode:
 		return a.changeCodec(f, failure)
@@ -69,6 +70,7 @@ func (a *attempt) handleRefusal(f flight, failure error) error {
 		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were refused and quarantined, so the topic seems to be set up wrong; one more is quarantined every %s: %w",
 			a.refusedRun.records, a.refusedRun.pause(), failure)}
 	}
+	a.sizing.restart()
 	err := a.quarantineRecords(&f, failure)
 	if err == errOmitted && !e.Own {
 		a.countRefusal(a.cursor.Position - piece.From)

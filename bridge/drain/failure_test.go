@@ -74,10 +74,8 @@ func refusal(reason string) *Error {
 	return &Error{Kind: Refused, Reason: reason, Err: errors.New(reason)}
 }
 
-// newMergingShaper returns a Shaper that merges stored batches.
-func newMergingShaper(bytes int, linger time.Duration) *shape.Shaper {
-	return shape.New(shape.Config{Rebatch: &shape.Rebatch{Bytes: bytes, Level: 1, Linger: linger}})
-}
+// mergingSink returns a sink that prefers batches of this size.
+func mergingSink(bytes int) *fakeSink { return &fakeSink{traits: Traits{PreferredBytes: bytes}} }
 
 // delivery is the result of deliver.
 type delivery struct {
@@ -165,7 +163,7 @@ func TestRefusedRecords(t *testing.T) {
 						q := &fakeQuarantine{}
 						c := Config{Quarantine: q}
 						if merged {
-							c.Shaper = newMergingShaper(1<<10, 0)
+							c.Sink = mergingSink(1 << 10)
 						}
 						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, c)
 						d := b.deliver(t, refuseAny(t, named, poison))
@@ -319,7 +317,7 @@ func TestTimes(t *testing.T) {
 					sink := &fakeSink{traits: Traits{Times: c.traits}}
 					config := Config{Sink: sink, Now: func() time.Time { return time.Now().Add(-c.ahead) }}
 					if merged {
-						config.Shaper = newMergingShaper(4<<10, 0)
+						sink.traits.PreferredBytes = 4 << 10
 					}
 					b := startDrainWith(t, log, nil, Tenure{}, config)
 					d := b.deliver(t, func(piece []byte) error {
@@ -514,7 +512,7 @@ func TestDamagedPiece(t *testing.T) {
 			log.batches[12][batch.HeaderLen+5] ^= 1
 			c := Config{Quarantine: q}
 			if merged {
-				c.Shaper = newMergingShaper(1<<10, 0)
+				c.Sink = mergingSink(1 << 10)
 			}
 			b := startDrainWith(t, log, nil, Tenure{}, c)
 			d := b.deliver(t, func(piece []byte) error {
@@ -535,7 +533,7 @@ func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Shaper: newMergingShaper(4<<10, 5*time.Second)})
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
 		wantBases(t, "at once", b.sink.take())
 		time.Sleep(time.Second)
 		log.grow(t, 2)
@@ -551,7 +549,6 @@ func TestLinger(t *testing.T) {
 		}
 		b.answer(sent)
 		log.grow(t, 100)
-		time.Sleep(2 * LingerInterval)
 		full := b.sink.take()
 		if len(full) == 0 || full[0].base != 30 || full[0].next < 60 {
 			t.Errorf("got batches %v, want one from 30 on: there are enough records", bases(full))
@@ -566,9 +563,9 @@ func TestLingerWhileReading(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
 		log.onRead = func() { log.add(t, 1); log.notify() }
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Shaper: newMergingShaper(4<<10, 5*time.Second)})
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
 		wantBases(t, "while it waits", b.sink.take())
-		time.Sleep(5*time.Second + LingerInterval)
+		time.Sleep(5 * time.Second)
 		sent := b.sink.take()
 		wantBases(t, "after the wait", sent, 0)
 		if sent[0].next != 11 {
@@ -581,7 +578,7 @@ func TestLingerWhileReading(t *testing.T) {
 // TestShapedMemory: the budget includes the memory of pieces, and gets it back.
 func TestShapedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Tenure{}, Config{Shaper: newMergingShaper(4<<10, 0)})
+		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Tenure{}, Config{Sink: mergingSink(1 << 10)})
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 			if n := b.Status().BufferBytes; n < ChunkBytes/4 || n > BufferBytesDefault {
 				t.Fatalf("%d bytes in use, want %d to %d", n, ChunkBytes/4, BufferBytesDefault)

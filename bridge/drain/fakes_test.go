@@ -238,7 +238,16 @@ func (s *fakeSink) Uplink() Uplink {
 }
 func (s *fakeSink) RetryNow()      {}
 func (s *fakeSink) Target() string { return "t/0" }
-func (s *fakeSink) Traits() Traits { s.mu.Lock(); defer s.mu.Unlock(); return s.traits }
+
+// Traits prefers batches of one byte unless the test sets another size. Then every stored batch is large enough to be a
+// piece of its own, and a few of them fill the window.
+func (s *fakeSink) Traits() Traits {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.traits
+	t.PreferredBytes = cmp.Or(t.PreferredBytes, 1)
+	return t
+}
 
 // setTraits changes the senders' traits.
 func (s *fakeSink) setTraits(t Traits) { s.mu.Lock(); defer s.mu.Unlock(); s.traits = t }

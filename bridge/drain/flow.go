@@ -37,6 +37,8 @@ type flow struct {
 	refusedPosition int64 // Position of the last refused sequence number; -1: none since the last acknowledgement
 	suspects        Range // records of which the centre refuses at least one: see handleRefusal
 	refusedRun      refusedRun
+	sizing          sizing
+	unacked         cuts
 	lateUntil       time.Time // until then requests without an answer may still arrive
 	checkedAt       time.Time // time of the last check whether another gateway drains: see mustCheckCentre
 	logged          string    // the last reason in the log
@@ -82,7 +84,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 func (f *flow) begin(c Cursor) {
 	f.cursor, f.skipFrom = c, c.Position
 	f.durable, f.storedInDoubt = identity{}, false
-	f.refusedPosition, f.suspects, f.refusedRun = -1, Range{}, refusedRun{}
+	f.refusedPosition, f.suspects, f.refusedRun, f.unacked = -1, Range{}, refusedRun{}, nil
 	f.show()
 }
 

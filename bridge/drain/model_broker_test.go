@@ -69,6 +69,7 @@ type modelSender struct {
 	id      int64
 	old     bool // opened with Opening.Old
 	queue   []*request
+	held    []*request   // not written yet: see isSerial
 	lease   *lease.Lease // nil: not needed
 	broken  bool
 	closed  time.Time // when Close was called; zero: it is open
@@ -76,6 +77,7 @@ type modelSender struct {
 
 type request struct {
 	b            []byte
+	next         int64 // the offset behind the batch
 	sequence     int32
 	sent         time.Time
 	done         func(int64, error)
@@ -86,10 +88,11 @@ type request struct {
 
 // modelSink is a gateway's Sink.
 type modelSink struct {
-	c       *broker
-	dead    bool
-	window  int
-	mutants mutants
+	c              *broker
+	dead           bool
+	window         int
+	preferredBytes int
+	mutants        mutants
 
 	leases   lease.Leases
 	renewals sync.WaitGroup
@@ -241,9 +244,7 @@ func (m *modelSender) Traits() Traits {
 	defer m.c.mu.Unlock()
 	t := m.c.brokerLimits.traits()
 	t.Window, t.Remembers = m.gateway.window, m.c.producerTTL/2
-	if m.old {
-		t.Window = 1
-	}
+	t.Serial, t.PreferredBytes = m.old, m.gateway.preferredBytes
 	return t
 }
 func (m *modelSender) Close() {
@@ -261,10 +262,35 @@ func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(
 		done(-1, errCut)
 		return
 	}
-	if m.lease != nil {
-		done = m.withLease(h.NextOffset(), done)
+	r := &request{b: b, next: h.NextOffset(), sequence: sequence, done: done}
+	if m.isSerial() && len(m.queue) > 0 {
+		m.held = append(m.held, r)
+		return
 	}
-	m.queue = append(m.queue, &request{b: b, sequence: sequence, done: done, sent: time.Now()})
+	m.write(r)
+}
+
+// isSerial reports whether a request leaves only after the one before it was acknowledged, as in kafkasink.
+func (m *modelSender) isSerial() bool { return m.old && !m.gateway.mutants.notSerial }
+
+// write puts a request on its way to the broker.
+func (m *modelSender) write(r *request) {
+	if m.lease != nil {
+		r.done = m.withLease(r.next, r.done)
+	}
+	r.sent = time.Now()
+	m.queue = append(m.queue, r)
+}
+
+// release writes the next held request, after the response to the one before.
+func (m *modelSender) release(previous error) {
+	mayWrite := m.closed.IsZero() && !m.gateway.dead && (m.lease == nil || m.lease.IsValid())
+	if previous != nil || !mayWrite {
+		m.cut()
+	} else if len(m.held) > 0 {
+		m.write(m.held[0])
+		m.held = m.held[1:]
+	}
 }
 
 // deliverRequest delivers the next request of a sender to the broker.
@@ -273,6 +299,9 @@ func (m *modelSender) deliverRequest() bool {
 		if !r.reached {
 			r.reached = true
 			r.centreOffset, r.err = m.c.take(m.id, r)
+			if p := m.c.ids[m.id]; m.gateway.mutants.trustsDuplicate && KindOf(r.err) == Misplaced && r.sequence < p.next {
+				r.err = nil
+			}
 			h, _ := batch.ParseHeader(r.b)
 			m.c.logf("%p: id %d, sequence %d, %d records from %d: %d, %v", m.gateway, m.id, r.sequence, h.Count, h.BaseOffset, r.centreOffset, r.err)
 			return true
@@ -289,16 +318,19 @@ func (m *modelSender) deliverAnswer() bool {
 	r := m.queue[0]
 	m.queue = m.queue[1:]
 	r.done(r.centreOffset, r.err)
+	if m.isSerial() {
+		m.release(r.err)
+	}
 	return true
 }
 
 // cut breaks a sender. All requests fail without an answer.
 func (m *modelSender) cut() {
 	m.broken = true
-	for _, r := range m.queue {
+	for _, r := range slices.Concat(m.queue, m.held) {
 		r.done(-1, errCut)
 	}
-	m.queue = nil
+	m.queue, m.held = nil, nil
 }
 
 // take handles a produce request at the broker. The caller holds br.mu.

@@ -31,8 +31,8 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 		orders:    rng.IntN(4) == 0,
 		skips:     rng.IntN(4) == 0,
 	}
-	if rng.IntN(3) == 0 {
-		w.plan.rebatch = 200 + rng.IntN(1500)
+	if rng.IntN(4) == 0 {
+		w.plan.linger = time.Duration(1+rng.IntN(2000)) * time.Millisecond
 	}
 	w.order = Order(rng.IntN(2))
 	w.plan.copies = rng.IntN(3) == 0
@@ -45,7 +45,7 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	if w.plan.backlogs && rng.IntN(3) == 0 {
 		w.broker.producerTTL = time.Minute
 	}
-	if m.noLease { // leases are only needed for backlogs
+	if m.noLease || m.notSerial { // both only matter for backlogs
 		w.plan.backlogs, w.plan.images, w.plan.alone = true, false, false
 		w.broker.brokerLimits.age = 0
 	}

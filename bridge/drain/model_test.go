@@ -17,7 +17,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/drain/shape"
 	"cistern/gossip/invariant"
 )
 
@@ -29,6 +28,8 @@ type mutants struct {
 	earlySplit      bool // a split does not wait for the log end offset
 	noMending       bool // lost records are not restored from other replicas
 	noLease         bool // old records are sent without a lease
+	notSerial       bool // a sender for old records sends batches behind a rejected one
+	trustsDuplicate bool // a batch counts as stored if the broker has its first record
 }
 
 // simulation is a site with its gateways, and a centre. Its steps are random events and failures.
@@ -52,7 +53,7 @@ type simulation struct {
 // plan selects the kinds of events for a random seed.
 type plan struct {
 	window    int
-	rebatch   int  // bytes; 0: no shaper
+	linger    time.Duration
 	retention bool // deletes records that are not drained
 	poison    bool // the centre refuses some records
 	elections bool // unclean elections
@@ -233,9 +234,9 @@ func (s *simulation) startWithLimit(limit int64) {
 	if !s.mutants.noMending {
 		cfg.Repairer = n.view
 	}
-	if s.plan.rebatch > 0 {
-		cfg.Shaper = shape.New(shape.Config{Rebatch: &shape.Rebatch{Bytes: s.plan.rebatch, Level: 1}})
-	}
+	cfg.Linger = s.plan.linger
+	// Gateways cut their batches differently: some merge none, some a few, and some all that are waiting.
+	n.sink.preferredBytes = []int{1, 100, 250, 600, 0}[s.rng.IntN(5)]
 	n.drainer = New(cfg)
 	if err := n.drainer.Add(n.view, tenure); err != nil {
 		s.t.Fatalf("seed %d: starting a gateway: %v", s.number, err)
@@ -386,12 +387,14 @@ func TestModel(t *testing.T) {
 func TestMutants(t *testing.T) {
 	defer invariant.Catch(func(invariant.Rule, string) {})() // the model has to find them at the centre
 	for name, m := range map[string]mutants{
-		"PutSync is not durable":                   {unsyncedPutSync: true},
-		"position not read after a failure":        {noPositionCheck: true},
-		"a new tenure keeps the producer id":       {sameProducerID: true},
-		"a split does not wait for the end offset": {earlySplit: true},
-		"lost records are not restored":            {noMending: true},
-		"old records are sent without a lease":     {noLease: true},
+		"PutSync is not durable":                              {unsyncedPutSync: true},
+		"position not read after a failure":                   {noPositionCheck: true},
+		"a new tenure keeps the producer id":                  {sameProducerID: true},
+		"a split does not wait for the end offset":            {earlySplit: true},
+		"lost records are not restored":                       {noMending: true},
+		"old records are sent without a lease":                {noLease: true},
+		"old records follow a rejected batch":                 {notSerial: true},
+		"a batch that overlaps a stored one counts as stored": {trustsDuplicate: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			seed, err := model(t, 0, 2000, m)

@@ -5,9 +5,6 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
-	"cistern/bridge/drain/shape"
-	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 )
 
 // OldLinger is how long a flow keeps a sender for old records while it has none to send.
@@ -21,8 +18,6 @@ type aging struct {
 	remembers time.Duration // Traits.Remembers
 	old       bool          // the sender was opened with Opening.Old
 	lastOld   time.Time     // when the flow last had an old record to send
-	sent      time.Time     // when the last piece was sent
-	latency   time.Duration // time until the answer to the last piece
 	timer     *time.Timer   // ends the wait for old records
 }
 
@@ -47,9 +42,13 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 
 // checkSenderAge reports whether the sender is right for the age of the next piece. If not, it returns errAge as soon as no
 // piece is in flight.
+//
+// A piece counts as old if any of its stored batches is. Another gateway may cut its piece behind that batch, and the
+// broker may then forget the producer before this piece arrives.
 func (a *attempt) checkSenderAge() (bool, error) {
 	aging := &a.aging
-	old := aging.isOld(a.ready.header.MaxTimestamp, a.centreTime())
+	now := a.centreTime()
+	old := aging.isOld(a.ready.header.MaxTimestamp, now) || aging.isOld(a.ready.oldest, now)
 	if old {
 		aging.lastOld = time.Now()
 	}
@@ -61,19 +60,6 @@ func (a *attempt) checkSenderAge() (bool, error) {
 	}
 	a.old = old
 	return false, errAge
-}
-
-// mergeLatency is the latency from which on old records are merged.
-const mergeLatency = 10 * time.Millisecond
-
-// shaper returns the Shaper for the next piece. h is the header of its first stored batch. Only one piece of old records
-// may be in flight, so with a high latency only a few pieces are sent each second. Merging makes them larger. Only
-// compressed batches are merged.
-func (a *attempt) shaper(h *batch.Header) *shape.Shaper {
-	if a.aging.old && a.aging.latency >= mergeLatency && h.Codec() != metadata.CodecNone {
-		return a.d.merger
-	}
-	return a.d.cfg.Shaper
 }
 
 // mustLeaveOldSender reports whether the flow has had no old records for OldLinger. Then it gives up the sender, since

@@ -10,29 +10,14 @@ import (
 	"cistern/segstore/batch"
 )
 
-// LingerInterval is the interval at which a flow that waits for more records to merge checks how many there are.
-const LingerInterval = 250 * time.Millisecond
-
-// lingering is the wait for more records to merge. It holds no memory.
-type lingering struct {
-	until  time.Time
-	oldest time.Time // when the next record was first read; zero: not yet
-	timer  *time.Timer
-}
-
-// sent notes that a piece of c has left. The rest of c was read at the same time.
-func (l *lingering) sent(c *chunk) {
-	l.oldest = time.Time{}
-	if len(c.rest) > 0 {
-		l.oldest = c.seen
-	}
-}
-
 // readyPiece is the next piece to send.
 type readyPiece struct {
 	bytes      []byte
 	header     batch.Header  // of bytes
 	stored     batch.Header  // of the first stored batch that it is made of
+	oldest     int64         // the lowest MaxTimestamp of its stored batches, or its own if it is retimed
+	merge      shape.Merge   // that it was made with
+	full       bool          // it could not have taken more records
 	used       int           // number of bytes of the chunk that no later piece needs
 	retimed    bool          // with the present time in the place of its records' timestamps
 	clockAhead time.Duration // Traits.ClockAhead when it was made
@@ -61,9 +46,10 @@ func (a *attempt) prepare() (bool, error) {
 }
 
 func (a *attempt) tryPrepare() (bool, error) {
-	if time.Now().Before(a.linger.until) || a.mending.isWaiting() {
+	if a.isAccumulating() || a.mending.isWaiting() {
 		return false, nil
 	}
+	a.traits = a.sender.Traits()
 	h, ok, err := a.nextStored()
 	if err == errMending {
 		return false, nil
@@ -82,81 +68,98 @@ func (a *attempt) tryPrepare() (bool, error) {
 
 // options returns the options for the next piece, which begins in the stored batch with header h.
 func (a *attempt) options(h *batch.Header, taken *times) shape.Options {
-	o := shape.Options{
-		Flow:       a.name,
-		Identified: a.traits.Identified,
-		From:       a.next,
-		RecordsMax: a.recordsMax(),
-		BytesMax:   lower(a.traits.BytesMax, a.limits.size()),
-		Codecs:     a.traits.Codecs,
-		OwnTime:    a.traits.Times.Replaced,
-		Envelope:   a.d.cfg.Envelope,
-	}
+	o := a.bounds()
+	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
+	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
+	o.OwnTime = a.traits.Times.Replaced
 	if !o.OwnTime && !taken.accepts(h) {
 		o.OwnTime, o.Newest = true, taken.now
 	}
 	return o
 }
 
-// recordsMax returns how many records the next piece may have; 0: any number. A piece ends with the
-// flow, before the suspects, and behind them.
-func (a *attempt) recordsMax() int32 {
+// bounds returns the options that decide where the next piece begins and ends. It ends with the flow, before the
+// suspects, behind them, and where it ended when it was last sent.
+func (a *attempt) bounds() shape.Options {
+	o := shape.Options{From: a.next, BytesMax: lower(a.traits.BytesMax, a.limits.size())}
 	end := a.end
+	if sent, ok := a.unacked.containing(a.next); ok {
+		end, o.Merge = min(end, sent.end), sent.merge
+	} else {
+		o.Merge = a.merge(o.BytesMax)
+	}
 	switch r := a.suspects; {
 	case a.next < r.From:
 		end = min(end, r.From)
 	case a.next < r.To:
 		end = min(end, r.To)
 	}
-	if end == math.MaxInt64 {
-		return 0
+	if end != math.MaxInt64 {
+		o.RecordsMax = int32(min(end-a.next, math.MaxInt32))
 	}
-	return int32(min(end-a.next, math.MaxInt32))
+	return o
 }
 
 // shape makes a piece of the batches that were read. h is the header of the first one.
 func (a *attempt) shape(h *batch.Header) (bool, error) {
-	if a.next >= a.suspects.To {
-		if a.dropToReadMore() {
-			return false, errReadAgain
-		}
-		if a.startLinger() {
-			return false, nil
-		}
-	}
 	if len(a.flights) > 0 && a.d.budget.exceeded() {
 		return false, nil // the size of a piece is known only when it is made
 	}
 	if h.ClockUnset() {
 		a.correctTimes(h)
 	}
-	a.traits = a.sender.Traits()
 	a.setTimes(a.traits.Times)
 	taken := a.limits.times(a.centreTime(), a.traits.Times.AgeMax)
-	reach := min(max(h.Size(), a.d.cfg.Shaper.Reach()), len(a.chunk.rest))
-	run, o := taken.mergeable(a.chunk.rest[:reach], h), a.options(h, &taken)
+	c := a.chunk
+	run, o := taken.mergeable(c.rest, h), a.options(h, &taken)
+	span := o.Span(run)
+	full := span.Full || len(run) < len(c.rest)
+	if !full && c.isPartlySent() && c.next < a.highWatermark() {
+		a.drop() // the next read returns the rest together with the records behind it
+		return false, errReadAgain
+	}
+	full = full || c.next < c.end // the log had more than the chunk could take
+	if !full && a.accumulate(span, o.Merge) {
+		return false, nil
+	}
+	piece, err := a.build(run, o)
+	if err != nil {
+		return a.handleDamage(err)
+	}
+	a.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, merge: o.Merge, full: full, used: piece.Used,
+		retimed: o.Newest != 0, clockAhead: a.traits.ClockAhead, memory: c}
+	if piece.Copied {
+		a.ready.memory = a.accountFor(piece.Bytes)
+	}
+	if a.ready.oldest, err = checkPiece(&piece, run, a.next); err != nil {
+		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the records from offset %d on: %w", a.next, err)}
+	}
+	if a.ready.retimed {
+		a.ready.oldest = piece.Header.MaxTimestamp
+	}
+	if piece.Header.NextOffset() > h.NextOffset() {
+		a.sizing.noteMerged(piece.Bytes)
+		a.dropChunk() // it is many times as large as the piece, which may have to wait
+	}
+	return true, nil
+}
+
+// build makes a piece of the batches at the start of run.
+func (a *attempt) build(run []byte, o shape.Options) (shape.Piece, error) {
 	scratch := a.d.pool.get()
-	piece, err := a.shaper(h).Next(run, scratch, o)
+	piece, err := a.d.cfg.Shaper.Next(run, scratch, o)
 	if err == nil && piece.Header.Count == 1 && o.BytesMax != a.traits.BytesMax {
 		// The limit is a guess. It must not cost a record the headers that have no room below it.
 		o.RecordsMax, o.BytesMax = 1, a.traits.BytesMax
 		piece, err = a.d.cfg.Shaper.Next(run, scratch, o)
 	}
-	if err != nil {
+	if err != nil || !piece.Copied || cap(piece.Bytes) != cap(scratch) {
 		a.d.pool.put(scratch)
-		return a.handleDamage(err)
 	}
-	a.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, used: piece.Used, retimed: o.Newest != 0,
-		clockAhead: a.traits.ClockAhead, memory: a.chunk}
 	if piece.Copied {
-		a.ready.memory = a.accountFor(piece.Bytes)
-	} else {
-		a.d.pool.put(scratch)
+		piece.Bytes = a.d.pool.fit(piece.Bytes)
 	}
-	if err := checkPiece(&piece, run, a.next); err != nil {
-		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the records from offset %d on: %w", a.next, err)}
-	}
-	return true, nil
+	return piece, err
 }
 
 // centreTime returns the present time of the centre, as far as the last traits have it.
@@ -173,57 +176,27 @@ func (a *attempt) correctTimes(h *batch.Header) {
 }
 
 // checkPiece returns an error if a piece lacks records of run, or if Used does not match its end. Otherwise an error in
-// package shape could lose records.
-func checkPiece(p *shape.Piece, run []byte, from int64) error {
+// package shape could lose records. oldest is the lowest MaxTimestamp of the piece's stored batches.
+func checkPiece(p *shape.Piece, run []byte, from int64) (oldest int64, err error) {
 	used, end := 0, p.Header.NextOffset()
+	oldest = math.MaxInt64
 	for next := from; next < end; {
 		h, err := batch.ParseHeader(run[used:])
 		if err != nil {
-			return err
+			return 0, err
 		}
 		if h.BaseOffset > next {
-			return fmt.Errorf("offset %d is missing", next)
+			return 0, fmt.Errorf("offset %d is missing", next)
 		}
+		oldest = min(oldest, h.MaxTimestamp)
 		if next = h.NextOffset(); next <= end {
 			used += h.Size()
 		}
 	}
 	if p.Header.BaseOffset != from || p.Used != used {
-		return fmt.Errorf("it has offsets %d to %d and uses %d bytes, not %d", p.Header.BaseOffset, end-1, p.Used, used)
+		return 0, fmt.Errorf("it has offsets %d to %d and uses %d bytes, not %d", p.Header.BaseOffset, end-1, p.Used, used)
 	}
-	return nil
-}
-
-// dropToReadMore drops the rest of a chunk if the log has more records behind it, and reports whether it did. The
-// next read returns both, which make a larger piece.
-func (a *attempt) dropToReadMore() bool {
-	c := a.chunk
-	if len(c.rest) == len(c.buf) || len(c.rest) >= a.d.cfg.Shaper.Reach() || c.next >= a.highWatermark() {
-		return false
-	}
-	a.drop()
-	return true
-}
-
-// startLinger drops the chunk if it reaches the end of the log, and waits for more records to merge. It reports whether
-// it does. Records that arrived since the chunk was read don't end the wait: the next read returns them too.
-func (a *attempt) startLinger() bool {
-	if a.kind == Backfill || a.chunk.next < a.chunk.end {
-		return false
-	}
-	if a.linger.oldest.IsZero() {
-		a.linger.oldest = a.chunk.seen
-	}
-	now := time.Now()
-	wait := a.d.cfg.Shaper.Linger(a.chunk.rest, a.linger.oldest, now)
-	if wait <= 0 {
-		return false
-	}
-	wait = min(wait, LingerInterval)
-	a.linger.until = now.Add(wait)
-	a.linger.timer.Reset(wait)
-	a.drop()
-	return true
+	return oldest, nil
 }
 
 // accountFor counts the memory of a new piece. The budget may be exceeded by one piece for each flow.

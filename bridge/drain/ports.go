@@ -135,6 +135,14 @@ type Sender interface {
 type Traits struct {
 	// Window is the largest number of batches in flight; 0: InFlightMax.
 	Window int
+	// Serial: the sender lets a batch take effect only after the one before it was acknowledged. It completes one
+	// batch per round trip, whatever the window.
+	Serial bool
+	// Unbatched: upstream takes single records. Merged batches are not compressed, and save no bytes on the uplink.
+	Unbatched bool
+	// PreferredBytes is the size of a merged batch, as it is sent, that suits the uplink now; 0: as large as possible.
+	// Unlike BytesMax it is only a goal, and never splits a stored batch.
+	PreferredBytes int
 	// Identified: each record needs a header with its id, since the centre does not recognise records that
 	// are sent again.
 	Identified bool

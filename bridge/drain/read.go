@@ -53,11 +53,7 @@ func (a *attempt) read() (bool, error) {
 		if !a.ticket.isGranted() {
 			return false, nil
 		}
-		room := a.d.pool.fitting(a.lastReadSize)
-		buf, err := a.log.Read(a.next, room, a.d.pool.size)
-		if cap(buf) != cap(room) {
-			a.d.pool.put(room) // it was too small
-		}
+		buf, err := a.readRun(hw)
 		whole := len(buf)
 		a.lastReadSize = whole
 		later := false
@@ -82,6 +78,44 @@ func (a *attempt) read() (bool, error) {
 			return false, err
 		}
 	}
+}
+
+// Limits of readRun.
+const (
+	// readHeadroom is left free in a buffer, since a read of the journal also takes the bytes between the batches.
+	readHeadroom = 32 << 10
+	// readBytesMin is the smallest read that is added to a run.
+	readBytesMin = 4 << 10
+)
+
+// readRun reads batches from a.next on, until they fill a piece or reach the offset hw. That takes several reads if they
+// are small: a read ends with its segment of the journal, which may hold only a thousand readings.
+func (a *attempt) readRun(hw int64) ([]byte, error) {
+	o := a.bounds()
+	run, err := a.readInto(a.d.pool.fitting(a.lastReadSize), a.next, ChunkBytes-readHeadroom)
+	for added := run; err == nil && len(added) > 0; {
+		next, span := batch.EndOffset(added), o.Span(run)
+		room := metadata.BatchBytesMax - readHeadroom - len(run)
+		if span.Full || next >= hw || room < readBytesMin {
+			break
+		}
+		before := len(run)
+		missing := max(o.Merge.Bytes-span.Bytes, readBytesMin)
+		if run, err = a.readInto(a.d.pool.enlarge(run), next, min(missing, room, ChunkBytes)); err != nil {
+			return run[:before], nil // the error is handled when these records are the next ones
+		}
+		added = run[before:]
+	}
+	return run, err
+}
+
+// readInto appends batches to a buffer of the pool. It returns the buffer to the pool if the log has replaced it.
+func (a *attempt) readInto(buf []byte, offset int64, maxBytes int) ([]byte, error) {
+	out, err := a.log.Read(offset, buf, maxBytes)
+	if cap(out) != cap(buf) {
+		a.d.pool.put(buf)
+	}
+	return out, err
 }
 
 // ownBatches returns the batches of buf that belong to the flow. They end at offset end, or before the first batch of a

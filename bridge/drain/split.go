@@ -48,7 +48,7 @@ func (a *attempt) checkBacklog() (bool, error) {
 		return true, nil
 	}
 	if a.log.HighWatermark() < sp.end && time.Since(sp.begun) < LiveAfter {
-		a.linger.timer.Reset(LiveAfter) // check again even if the high watermark does not move
+		a.wake.Reset(LiveAfter) // check again even if the high watermark does not move
 		return false, nil
 	}
 	sp.checked = true
@@ -65,11 +65,11 @@ func (a *attempt) checkBacklog() (bool, error) {
 }
 
 // isBacklog reports whether the next stored batch, with header h, is older than LiveAfter. If its timestamps
-// are wrong, isBacklog reports whether the log has more records than one read returns.
+// are wrong, isBacklog reports whether the log has more records than fit the piece.
 func (a *attempt) isBacklog(h *batch.Header) bool {
 	age := a.d.cfg.Now().Sub(time.UnixMilli(h.MaxTimestamp))
 	if h.ClockUnset() || age < 0 {
-		return a.chunk.next < a.log.HighWatermark()
+		return a.ready.full && a.ready.header.NextOffset() < a.log.HighWatermark()
 	}
 	return age > LiveAfter
 }

@@ -66,12 +66,21 @@ func (c *Conn) name() string {
 // connection. Calls come from the connection's reader, in the order of Start,
 // and must not block. If Start returns an error, done is never called.
 func (c *Conn) Start(req kmsg.Request, done func(kmsg.Response, error)) error {
-	return c.start(req, 0, time.Time{}, done)
+	return c.start(req, SendOptions{}, done)
 }
 
-// start is Start with extra time beyond the request timeout, for the write and again for the response. If the
-// request is not written before writeBy, the connection ends. A zero writeBy sets no such limit.
-func (c *Conn) start(req kmsg.Request, extra time.Duration, writeBy time.Time, done func(kmsg.Response, error)) error {
+// SendOptions say how a request is sent. The zero value suits most requests.
+type SendOptions struct {
+	// ExtraTime is added to the request timeout, for the write and again for the response.
+	ExtraTime time.Duration
+	// WriteBy: if the request is not written by then, the connection ends. Zero sets no such limit.
+	WriteBy time.Time
+	// BeforeLastByte holds back the end of the request: see [rpc.Call]. A broker handles only whole requests.
+	BeforeLastByte func() error
+}
+
+// start is Start with options.
+func (c *Conn) start(req kmsg.Request, o SendOptions, done func(kmsg.Response, error)) error {
 	version, err := c.versions.of(req)
 	if err != nil {
 		return fmt.Errorf("broker %s: %w", c.name(), err)
@@ -87,7 +96,7 @@ func (c *Conn) start(req kmsg.Request, extra time.Duration, writeBy time.Time, d
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
 	call := rpc.Call[kmsg.Response]{Name: kmsg.Key(req.Key()).Name(), Answer: resp, BytesMax: sizeMax,
-		Timeout: c.timeout + extra, WriteBy: writeBy, Done: done}
+		Timeout: c.timeout + o.ExtraTime, WriteBy: o.WriteBy, BeforeLastByte: o.BeforeLastByte, Done: done}
 	return c.Conn.Start(call, func(buf []byte, id uint32) ([]byte, error) {
 		return c.formatter.AppendRequest(buf, req, int32(id)), nil
 	})
@@ -106,7 +115,7 @@ func (c *Conn) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) 
 	return rpc.Await(ctx, func(done func(kmsg.Response, error)) error {
 		stop := context.AfterFunc(ctx, func() { c.nc.SetWriteDeadline(time.Unix(1, 0)) })
 		defer stop()
-		return c.start(req, wait, time.Time{}, done)
+		return c.start(req, SendOptions{ExtraTime: wait}, done)
 	})
 }
 

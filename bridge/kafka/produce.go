@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"cistern/gossip/rpc"
 	"cistern/segstore/batch"
@@ -20,7 +19,6 @@ type Batch struct {
 	Topic     string
 	Partition int32
 	Bytes     []byte
-	WriteBy   time.Time // if the request is not written by then, the connection ends; zero for no limit
 }
 
 // Produced is the result of one batch.
@@ -64,25 +62,21 @@ func errorBytesMax(req *kmsg.ProduceRequest) int {
 }
 
 // Produce sends batches in one request, at most one for each partition, and returns when it is written. Then
-// the batches' Bytes may be reused. extra is added to the request timeout, for large batches on a slow uplink.
+// the batches' Bytes may be reused.
 //
 // done is called once, as described for [Conn.Start]. It gets a result for each batch, in their order, or an
 // error. After an error, each batch may or may not be stored.
-func (c *Conn) Produce(batches []Batch, extra time.Duration, done func([]Produced, error)) error {
+func (c *Conn) Produce(batches []Batch, o SendOptions, done func([]Produced, error)) error {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = acksAll
 	req.TimeoutMillis = int32(c.timeout.Milliseconds())
-	var writeBy time.Time // the earliest of all batches
 	targets := make([]topicPartition, len(batches))
 	for i, b := range batches {
 		targets[i] = topicPartition{b.Topic, b.Partition}
-		if writeBy.IsZero() || !b.WriteBy.IsZero() && b.WriteBy.Before(writeBy) {
-			writeBy = b.WriteBy
-		}
 		t := topicOf(req, b.Topic)
 		t.Partitions = append(t.Partitions, kmsg.ProduceRequestTopicPartition{Partition: b.Partition, Records: b.Bytes})
 	}
-	return c.start(req, extra, writeBy, func(resp kmsg.Response, err error) {
+	return c.start(req, o, func(resp kmsg.Response, err error) {
 		if err != nil {
 			done(nil, err)
 			return
@@ -102,7 +96,7 @@ func (c *Client) Produce(ctx context.Context, leader int32, b Batch) Produced {
 	if err != nil {
 		return Produced{Err: err}
 	}
-	results, err := rpc.Await(ctx, func(done func([]Produced, error)) error { return conn.Produce([]Batch{b}, 0, done) })
+	results, err := rpc.Await(ctx, func(done func([]Produced, error)) error { return conn.Produce([]Batch{b}, SendOptions{}, done) })
 	if err != nil {
 		return Produced{Err: err}
 	}

@@ -13,12 +13,16 @@ import (
 // drainCPU compares the CPU time of the drain with that of a program that decodes and encodes each record.
 func drainCPU(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "CPU of the drain", "Records per CPU second, as a multiple of a program that decodes each record and sends it with franz-go.",
-		"records in a stored batch", "stored batches", "merged batches, gzip 6")
-	for _, records := range []int{10, 50, 250, 1000} {
+		"records in a stored batch", "drain")
+	for _, records := range []int{1, 10, 50, 250, 1000} {
 		rates := map[string][]float64{}
-		// The methods that decode records are slower, so they get fewer bytes.
-		for method, bytesMax := range map[string]int64{"stored": 512 << 20, "merged": 32 << 20, "franz-go": 32 << 20} {
-			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(bytesMax, int64(records)*1e6) / either[int64](p, 1, 16)}
+		isLarge := records >= 1000 // such batches are sent unchanged; smaller ones are merged
+		for _, method := range []string{"drain", "franz-go"} {
+			bytesMax := int64(32 << 20)
+			if isLarge && method == "drain" {
+				bytesMax = 512 << 20 // it does not decode them, and would end too soon to be measured
+			}
+			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(bytesMax, int64(records)*8e6) / either[int64](p, 1, 16)}
 			for range p.rounds {
 				got, cpu, err := drainToStub(ctx, c, 0, 0)
 				if err != nil {
@@ -27,12 +31,13 @@ func drainCPU(ctx context.Context, p *plan) error {
 				rates[method] = append(rates[method], float64(got.Records)/cpu.Seconds())
 			}
 		}
-		stored, merged, franzGo := median(rates["stored"]), median(rates["merged"]), median(rates["franz-go"])
-		name := fmt.Sprintf(" batches of %d records", records)
-		p.figure("drain of"+name+", records per CPU second relative to franz-go", stored/franzGo, atLeast(5))
-		p.comparison.Speed("stored"+name, stored, "franz-go", franzGo)
-		p.comparison.Speed("merged"+name, merged, "franz-go", franzGo)
-		t.row(records, stored/franzGo, merged/franzGo)
+		ours, franzGo := median(rates["drain"]), median(rates["franz-go"])
+		name := fmt.Sprintf("drain of batches of %d records", records)
+		if isLarge {
+			p.figure(name+", records per CPU second relative to franz-go", ours/franzGo, atLeast(5))
+		}
+		p.comparison.Speed(name, ours, "franz-go", franzGo)
+		t.row(records, ours/franzGo)
 	}
 	return nil
 }
@@ -42,7 +47,7 @@ func drainLink(ctx context.Context, p *plan) error {
 	const bytesPerSecond = 20_000_000 / 8
 	t := newTable(p.out, "A long link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link filled, %")
 	for _, c := range []DrainSetting{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
-		c.Method, c.Bytes = "stored", either[int64](p, 40<<20, 8<<20)
+		c.Method, c.Bytes = "drain", either[int64](p, 40<<20, 8<<20)
 		got, _, err := drainToStub(ctx, c, bytesPerSecond, 300*time.Millisecond)
 		if err != nil {
 			return err

@@ -32,8 +32,7 @@ type DrainSetting struct {
 
 // drainMethods are the functions that send a log, by name.
 var drainMethods = map[string]func(DrainSetting, *repeatingLog) error{
-	"stored":     drainStored,
-	"merged":     drainMerged,
+	"drain":      drainDefault,
 	"live first": drainLiveFirst,
 	"franz-go":   decodeAndProduce,
 }
@@ -57,8 +56,8 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// drainStored sends the stored batches with the drain, with the defaults of a gateway.
-func drainStored(c DrainSetting, l *repeatingLog) error {
+// drainDefault drains with the defaults of a gateway.
+func drainDefault(c DrainSetting, l *repeatingLog) error {
 	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{})}, nil)
 }
 
@@ -72,12 +71,6 @@ func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
 		}
 		return err
 	})
-}
-
-// drainMerged merges small batches before it sends them.
-func drainMerged(c DrainSetting, l *repeatingLog) error {
-	merge := &shape.Rebatch{Linger: time.Millisecond} // no need to wait for more records
-	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{Rebatch: merge})}, nil)
 }
 
 // drainWith drains all records that the log has now. If meanwhile is not nil, it drains until

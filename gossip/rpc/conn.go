@@ -58,6 +58,11 @@ type Call[A any] struct {
 	Timeout time.Duration // for the write, and for the answer if this is the oldest call; then the connection ends
 	WriteBy time.Time     // an earlier limit for the write; zero: none
 
+	// BeforeLastByte, if set, is called when the rest of the request is written. So the request can travel while its sender
+	// still decides whether it may take effect. It may block; no other request is written meanwhile. An error ends the
+	// connection, and the server never gets the whole request.
+	BeforeLastByte func() error
+
 	// Done is called once, with the answer or the error that ended the connection. After an error the request may have
 	// arrived. Calls come from the connection's reader, and must not block.
 	Done func(A, error)
@@ -125,7 +130,7 @@ func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte
 		deadline = call.WriteBy
 	}
 	if err = c.nc.SetWriteDeadline(deadline); err == nil {
-		_, err = c.nc.Write(c.buf)
+		err = c.write(c.buf, call.BeforeLastByte)
 	}
 	if cap(c.buf) > writeBufferKept {
 		c.buf = nil
@@ -134,6 +139,21 @@ func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte
 		c.fail(fmt.Errorf("sending %s: %w", call.Name, nameTimeout(err)))
 	}
 	return nil
+}
+
+func (c *Conn[A]) write(request []byte, beforeLastByte func() error) error {
+	if beforeLastByte != nil {
+		last := len(request) - 1
+		if _, err := c.nc.Write(request[:last]); err != nil {
+			return err
+		}
+		if err := beforeLastByte(); err != nil {
+			return err
+		}
+		request = request[last:]
+	}
+	_, err := c.nc.Write(request)
+	return err
 }
 
 func (c *Conn[A]) push(call Call[A], now time.Time) error {

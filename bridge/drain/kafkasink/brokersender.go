@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
-	"time"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/retry"
@@ -18,6 +18,8 @@ type brokerSender struct {
 	node   int32
 	conn   *kafka.Conn
 	window *window
+	// lastAnswered is closed when the latest request has its response, and so all others. Only run uses it.
+	lastAnswered chan struct{}
 
 	mu    sync.Mutex
 	queue []*producerBatch // in the order of send
@@ -169,6 +171,7 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 		} else {
 			batches = append(batches, p)
 			size += bytes
+			p.held = p.sender.isSerial() && p.sender.unanswered > 0
 			p.sender.unanswered++
 		}
 		seen[to] = true
@@ -180,44 +183,74 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 
 // produce sends a Produce request with these batches.
 func (s *brokerSender) produce(batches []*producerBatch) error {
+	var options kafka.SendOptions
 	encoded := make([]kafka.Batch, len(batches))
 	size := 0
 	for i, p := range batches {
 		encoded[i] = p.batch
-		encoded[i].WriteBy = p.setSent()
 		size += len(p.batch.Bytes)
+		if by := p.setSent(); !by.IsZero() && (options.WriteBy.IsZero() || by.Before(options.WriteBy)) {
+			options.WriteBy = by
+		}
 	}
-	sent := time.Now()
-	extra := s.window.sent(size)
-	err := s.conn.Produce(encoded, extra, func(results []kafka.Produced, err error) {
-		<-s.slots
-		s.setAnswered(batches)
+	previous, answered := s.lastAnswered, make(chan struct{})
+	s.lastAnswered = answered
+	if slices.ContainsFunc(batches, func(p *producerBatch) bool { return p.held }) {
+		options.BeforeLastByte = func() error { return s.awaitTurn(batches, previous) }
+	}
+	request, extra := s.window.sent(size)
+	options.ExtraTime = extra
+	done := func(results []kafka.Produced, err error) {
+		s.setAnswered(batches, results)
+		close(answered)
 		if err != nil {
-			s.window.lost(size)
+			s.window.lost(request)
 			s.fail(batches, err)
 			return
 		}
-		s.window.answered(size, sent)
+		s.window.answered(request)
 		retry.Wake(s.wake) // the window has room again
 		s.sink.uplink.Answered()
 		for i, p := range batches {
 			p.finish(results[i])
 		}
+	}
+	err := s.conn.Produce(encoded, options, func(results []kafka.Produced, err error) {
+		<-s.slots
+		done(results, err)
 	})
 	if err != nil {
-		s.setAnswered(batches)
-		s.window.lost(size)
-		s.fail(batches, err)
+		done(nil, err)
 	}
 	return err
 }
 
-// setAnswered notes that batches are no longer in flight.
-func (s *brokerSender) setAnswered(batches []*producerBatch) {
+// awaitTurn holds back the end of a request with batches of serial senders, until the previous request is answered. The
+// rest of the request keeps the uplink busy meanwhile. If one of these senders has halted, awaitTurn returns an error,
+// which ends the connection. That loses no response, since no other request is in flight then.
+func (s *brokerSender) awaitTurn(batches []*producerBatch, previous <-chan struct{}) error {
+	<-previous // the end of the connection answers it too
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range batches {
+		if p.held && p.sender.isHalted() {
+			return fmt.Errorf("%w: %w", kafka.ErrClosed, errHalted)
+		}
+	}
+	return nil
+}
+
+// setAnswered notes that batches are no longer in flight. results is nil if they got no response. A serial sender whose
+// batch was not stored halts in the same step, so that take never sees it idle before.
+func (s *brokerSender) setAnswered(batches []*producerBatch, results []kafka.Produced) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, p := range batches {
 		p.sender.unanswered--
+		isStored := results != nil && (results[i].Err == nil || p.isDuplicate(results[i]))
+		if p.sender.isSerial() && !isStored {
+			p.sender.halted = true
+		}
 	}
 }
 

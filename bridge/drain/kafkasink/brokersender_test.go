@@ -84,23 +84,25 @@ func TestFailedBatchHaltsSender(t *testing.T) {
 	}
 }
 
-// A duplicate batch is stored, at an unknown offset.
+// A duplicate record is stored, at an unknown offset. Of a duplicate batch the broker may have only the beginning.
 func TestFinishBatch(t *testing.T) {
 	sink, err := New(Config{Client: kafka.Config{Brokers: []string{"kafka1:9092"}}})
 	await.NoError(t, err)
 	for _, c := range []struct {
 		name         string
+		count        int32
 		result       kafka.Produced
 		centreOffset int64
 		ok           bool
 	}{
-		{"stored", kafka.Produced{BaseOffset: 70}, 80, true},
-		{"stored, unknown offset", kafka.Produced{BaseOffset: -1}, -1, true},
-		{"duplicate", kafka.Produced{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, true},
-		{"refused", kafka.Produced{BaseOffset: -1, Err: kerr.MessageTooLarge}, -1, false},
+		{"stored", 10, kafka.Produced{BaseOffset: 70}, 80, true},
+		{"stored, unknown offset", 10, kafka.Produced{BaseOffset: -1}, -1, true},
+		{"duplicate record", 1, kafka.Produced{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, true},
+		{"duplicate batch", 10, kafka.Produced{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, false},
+		{"refused", 10, kafka.Produced{BaseOffset: -1, Err: kerr.MessageTooLarge}, -1, false},
 	} {
 		called := 0
-		p := &producerBatch{sender: &sender{sink: sink}, count: 10, done: func(centreOffset int64, err error) {
+		p := &producerBatch{sender: &sender{sink: sink}, count: c.count, done: func(centreOffset int64, err error) {
 			called++
 			if centreOffset != c.centreOffset || (err == nil) != c.ok {
 				t.Errorf("%s: got offset %d, error %v; want offset %d", c.name, centreOffset, err, c.centreOffset)

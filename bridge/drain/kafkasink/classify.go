@@ -42,6 +42,7 @@ func isFinal(err error) bool { return kafka.Code(err) != "" && !kerr.IsRetriable
 // produced has the kinds for a batch in a Produce request.
 var produced = map[int16]drain.ErrorKind{
 	kerr.OutOfOrderSequenceNumber.Code: drain.Misplaced,
+	kerr.DuplicateSequenceNumber.Code:  drain.Misplaced, // see producerBatch.isDuplicate
 	kerr.InvalidProducerEpoch.Code:     drain.Misplaced,
 	kerr.ProducerFenced.Code:           drain.Misplaced,
 

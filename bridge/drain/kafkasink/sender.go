@@ -38,6 +38,7 @@ type producerBatch struct {
 	batch  kafka.Batch
 	first  int64 // offset of the first record on flash
 	count  int32
+	held   bool // the sender is serial, and its previous batch was in flight when this one was taken from the queue
 	sent   bool // set just before the batch is sent; only for senders with a lease
 	done   func(centreOffset int64, err error)
 
@@ -88,14 +89,16 @@ func (s *sender) Traits() drain.Traits {
 	t := s.sink.topics.traits(s.to.Topic, s.broker.conn.Version(kmsg.Produce))
 	t.ClockAhead, _ = s.sink.clock.ahead()
 	t.Remembers = s.remembers
-	if s.old {
-		t.Window = 1 // a broker that has forgotten the producer stores a batch behind a refused one
-	}
+	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes()
 	if s.mode == ModeAtLeastOnce {
-		t.Window, t.Identified, t.Unnumbered = 1, true, true
+		t.Identified, t.Unnumbered = true, true
 	}
 	return t
 }
+
+// isSerial reports whether the broker may get a batch only after it has stored the one before. Without sequence numbers,
+// or if it has forgotten the producer, it would store a batch behind a rejected one.
+func (s *sender) isSerial() bool { return s.mode == ModeAtLeastOnce || s.old }
 
 // Close withdraws all queued batches. If batches are in flight, it closes
 // the connection, so that they don't take up a slow uplink: another gateway
@@ -121,11 +124,17 @@ func (p *producerBatch) finish(r kafka.Produced) {
 			centreOffset = r.BaseOffset + int64(p.count)
 		}
 		p.done(centreOffset, nil)
-	case errors.Is(r.Err, kerr.DuplicateSequenceNumber):
+	case p.isDuplicate(r):
 		p.done(-1, nil) // stored before, at an unknown offset
 	default:
 		p.fail(p.refusalError(r))
 	}
+}
+
+// isDuplicate reports whether the broker says that it has all of the batch already. DUPLICATE_SEQUENCE_NUMBER proves that
+// only for the first record: the broker may have it from a shorter batch.
+func (p *producerBatch) isDuplicate(r kafka.Produced) bool {
+	return errors.Is(r.Err, kerr.DuplicateSequenceNumber) && p.count == 1
 }
 
 // refusalError returns the error for a refused batch. It also updates the state of the topic.
@@ -168,15 +177,11 @@ func (p *producerBatch) invalidRange(indexes []int32) (r drain.Range) {
 	return r
 }
 
-// fail reports a failure to the drain. In sequence mode, the broker then refuses the batches behind this one.
-// In at_least_once mode it would store them in the wrong order, so the sender ends.
+// fail reports a failure to the drain. If the broker knows the producer, it then rejects the batches behind this one.
+// Those of a serial sender are not sent: see brokerSender.setAnswered.
 func (p *producerBatch) fail(err error) {
-	endsSender := p.sender.mode == ModeAtLeastOnce
-	if endsSender {
-		p.sender.broker.halt(p.sender)
-	}
 	p.done(-1, err)
-	if endsSender {
+	if p.sender.isSerial() {
 		p.sender.broker.withdraw(p.sender)
 	}
 }

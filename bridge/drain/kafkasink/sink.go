@@ -18,9 +18,9 @@ import (
 const (
 	// RequestBytesDefault is the size limit of a Produce request. A single batch may be larger.
 	RequestBytesDefault = 1 << 20
-	// RequestsInFlightMax is the number of unanswered requests on a connection. A request has at most one
-	// batch of each partition, so more than drain.InFlightMax is useless.
-	RequestsInFlightMax = drain.InFlightMax
+	// RequestsInFlightMax is the number of unanswered requests on a connection. It is more than one partition needs, so
+	// that a partition's new records rarely wait for responses to the others.
+	RequestsInFlightMax = 16
 	// ProbeInterval is the time without a response of any broker after which the sink probes the uplink.
 	ProbeInterval = 30 * time.Second
 	// MetadataMaxAge is the age at which the sink refreshes the metadata.

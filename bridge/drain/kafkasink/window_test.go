@@ -12,10 +12,9 @@ func TestWindowSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(1<<20, 30*time.Second)
 		request := func(bytes int, took time.Duration) {
-			sent := time.Now()
-			w.sent(bytes)
+			r, _ := w.sent(bytes)
 			time.Sleep(took)
-			w.answered(bytes, sent)
+			w.answered(r)
 		}
 		check := func(after string, want int) {
 			t.Helper()
@@ -23,18 +22,20 @@ func TestWindowSize(t *testing.T) {
 				t.Errorf("after %s: got room %d, idle %t; want %d, true", after, room, idle, want)
 			}
 		}
-		request(1<<20, time.Second)
-		check("a fast response with a full window", 2<<20)
+		check("no request", windowBytesInitial)
+		for size := windowBytesInitial; size <= 1<<20; size *= 2 {
+			request(size, time.Second)
+			check("a fast response with a full window", 2*size)
+		}
 		request(1000, time.Second)
 		check("a fast response with an almost empty window", 2<<20)
 		request(2<<20, 7*time.Second)
 		check("a response after 7 s", 2<<20)
-		first, second := time.Now(), time.Now()
-		w.sent(1 << 20)
-		w.sent(1 << 20)
+		first, _ := w.sent(1 << 20)
+		second, _ := w.sent(1 << 20)
 		time.Sleep(11 * time.Second)
-		w.answered(1<<20, first)
-		w.answered(1<<20, second)
+		w.answered(first)
+		w.answered(second)
 		check("slow responses to two requests sent together", 1<<20)
 		for range 10 {
 			request(4<<20, time.Second)
@@ -46,10 +47,11 @@ func TestWindowSize(t *testing.T) {
 			w.timedOut()
 		}
 		check("many timeouts", WindowBytesMin)
-		if extra := w.sent(3 * WindowBytesMin); extra != time.Minute {
+		large, extra := w.sent(3 * WindowBytesMin)
+		if extra != time.Minute {
 			t.Errorf("extra time for a batch of three windows: got %v, want 1 min", extra)
 		}
-		w.lost(3 * WindowBytesMin)
+		w.lost(large)
 		check("a lost request", WindowBytesMin)
 	})
 }

@@ -80,7 +80,9 @@ var errWithdrawn = errors.New("withdrawn before it was sent")
 func (q *queue) Target() string { return q.sink.cfg.URL }
 
 // Traits returns the window, and that sequence numbers may be used again.
-func (q *queue) Traits() drain.Traits { return drain.Traits{Window: windowBatches, Unnumbered: true} }
+func (q *queue) Traits() drain.Traits {
+	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, PreferredBytes: 32 << 10}
+}
 
 // Close withdraws the batches that were not sent yet.
 func (q *queue) Close() { q.close() }

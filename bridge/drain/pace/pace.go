@@ -28,6 +28,7 @@
 package pace
 
 import (
+	"math"
 	"sync"
 	"time"
 )
@@ -39,6 +40,8 @@ const (
 	// BurstTime limits the unused part of the cap that may be used later. It makes up for timers
 	// that fire late.
 	BurstTime = 100 * time.Millisecond
+	// PreferredBytesMin is the least that Limiter.PreferredBytes returns. Smaller batches compress badly.
+	PreferredBytesMin = 8 << 10
 	// ClassesMax limits the number of classes. Any further class counts as the first one.
 	ClassesMax = 16
 	// pollInterval is the shortest time between two polls of wall clock and uplink by Ask.
@@ -134,6 +137,28 @@ func (l *Limiter) Close() {
 	}
 	l.mu.Unlock()
 	l.save(true)
+}
+
+// PreferredBytes returns the size of a batch that suits the limits: the bytes of one second of the cap, and no more than
+// the rest of the daily budget. A larger batch would leave as a burst, or exceed the budget by more. It returns 0 if
+// there are no limits.
+func (l *Limiter) PreferredBytes() int {
+	if l == nil {
+		return 0
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	n := int64(math.MaxInt32)
+	if rate := l.rate(); rate > 0 {
+		n = min(n, rate)
+	}
+	if l.cfg.DailyBytes > 0 {
+		n = min(n, l.cfg.DailyBytes-l.hours.memory.Used)
+	}
+	if n == math.MaxInt32 {
+		return 0
+	}
+	return int(max(n, PreferredBytesMin))
 }
 
 // serve grants all batches that may leave now, and sets the timer for the others.

@@ -16,8 +16,8 @@ const (
 	clocksMax = 1024
 )
 
-// Correct corrects the times of records that were stored before the clock was set, in the batches at the start of run
-// that may become one piece. Only headers change, since the times of records are relative to the header's base
+// Correct corrects the times of records that were stored before the clock was set, in all batches of run.
+// Only headers change, since the times of records are relative to the header's base
 // timestamp. If the time of the boot is not known, a batch stays as it is, with Header.ClockUnset.
 //
 // Batches have the id of their clock, so only one batch of each clock is decompressed. A batch without an id is
@@ -26,7 +26,7 @@ func (s *Shaper) Correct(run []byte) {
 	if s == nil {
 		return
 	}
-	for used := 0; used <= s.Reach(); {
+	for used := 0; ; {
 		h, err := batch.ParseHeader(run[used:])
 		if err != nil || h.Size() > len(run)-used {
 			return

@@ -24,10 +24,9 @@ func TestTimesAreCorrected(t *testing.T) {
 	for i := range want {
 		want[i].Offset, want[i].Headers = int64(i), taken[i].Headers
 	}
-	for name, r := range map[string]*Rebatch{"not merged": nil, "merged": {}} {
+	for name, o := range map[string]Options{"not merged": {}, "merged": merging} {
 		t.Run(name, func(t *testing.T) {
-			s := New(config(r))
-			all := pieces(t, s, run, Options{})
+			all := pieces(t, New(config()), run, o)
 			mustEqual(t, decodeAll(t, all), want)
 			for _, p := range all {
 				if p.Header.ClockUnset() || p.Header.MaxTimestamp < bootAt {
@@ -87,7 +86,7 @@ func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	take := func(name string, wall int64, id batch.ClockID) []byte {
 		return withClockID(t, stored(t, metadata.CodecZstd, 0, 1, true, unsetClock(records, name, wall)), id)
 	}
-	s := New(config(nil))
+	s := New(config())
 	expect := func(name string, one []byte, latest int64) {
 		t.Helper()
 		if got := pieces(t, s, one, Options{})[0].Header.MaxTimestamp; got != latest {
@@ -137,8 +136,7 @@ func TestKnownAndUnknownBootsAreNotMerged(t *testing.T) {
 		run = append(run, stored(t, metadata.CodecZstd, int64(5*i), 1, true, unsetClock(readings(5*i, 5), name, 0))...)
 	}
 	var counts []int32
-	s := New(config(&Rebatch{}))
-	for _, p := range pieces(t, s, run, Options{}) {
+	for _, p := range pieces(t, New(config()), run, merging) {
 		counts = append(counts, p.Header.Count)
 	}
 	if len(counts) != 3 || counts[0] != 10 || counts[1] != 15 || counts[2] != 5 {
@@ -153,7 +151,7 @@ func TestClockOfDamagedBatch(t *testing.T) {
 		for i := batch.HeaderLen; i < len(one); i++ {
 			damaged := bytes.Clone(one)
 			damaged[i] ^= 4
-			p := pieces(t, New(config(nil)), damaged, Options{})[0]
+			p := pieces(t, New(config()), damaged, Options{})[0]
 			if _, err := batch.Verify(p.Bytes); err == nil {
 				t.Fatalf("%s: byte %d is damaged, but the piece is valid", codec, i)
 			}
@@ -169,7 +167,7 @@ func TestPartOfBatchKeepsClock(t *testing.T) {
 	if !part.Header.ClockUnset() {
 		t.Errorf("got header %+v, want ClockUnset", part.Header)
 	}
-	for i, r := range decodeAll(t, pieces(t, New(config(nil)), part.Bytes, Options{})) {
+	for i, r := range decodeAll(t, pieces(t, New(config()), part.Bytes, Options{})) {
 		if r.Timestamp != records[4+i].Timestamp {
 			t.Errorf("record %d: got time %d, want %d", r.Offset, r.Timestamp, records[4+i].Timestamp)
 		}

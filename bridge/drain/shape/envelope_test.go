@@ -35,9 +35,9 @@ func TestEnvelope(t *testing.T) {
 	bare.Value = []byte(`{"topic":"k","time":"2026-09-21T14:13:20.001Z","value":1}`)
 	want = append(want, tombstone, bare)
 	run := stored(t, metadata.CodecNone, 0, 1, false, records)
-	for _, s := range []*Shaper{nil, New(config(&Rebatch{}))} {
-		mustEqual(t, decodeAll(t, pieces(t, s, run, Options{Envelope: true})), want)
-		mustEqual(t, decodeAll(t, pieces(t, s, run, Options{Envelope: true, BytesMax: 150})), want)
+	for _, m := range []Merge{{}, merging.Merge} {
+		mustEqual(t, decodeAll(t, pieces(t, nil, run, Options{Merge: m, Envelope: true})), want)
+		mustEqual(t, decodeAll(t, pieces(t, nil, run, Options{Merge: m, Envelope: true, BytesMax: 150})), want)
 	}
 }
 

@@ -25,11 +25,10 @@ func FuzzNext(f *testing.F) {
 		if sealed {
 			run = seal(run)
 		}
-		c := config(nil)
+		s, o := New(config()), Options{Flow: "s/t/0", Identified: identified}
 		if merge {
-			c.Rebatch = &Rebatch{Bytes: 8 << 10, Level: 1}
+			o.Merge.Bytes = 8 << 10
 		}
-		s, o := New(c), Options{Flow: "s/t/0", Identified: identified}
 		run = bytes.Clone(run)
 		for len(run) > 0 {
 			s.Correct(run)

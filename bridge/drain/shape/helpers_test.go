@@ -23,8 +23,11 @@ const (
 // known is a Config.BootAt that knows one boot.
 func known(name string) (int64, bool) { return bootAt, name == boot }
 
-func config(r *Rebatch) Config {
-	return Config{Rebatch: r, BootAt: known, Now: func() time.Time { return time.UnixMilli(now) }}
+// merging has the options that merge as much as possible.
+var merging = Options{Merge: Merge{Bytes: MergedBytesMax}}
+
+func config() Config {
+	return Config{BootAt: known, Now: func() time.Time { return time.UnixMilli(now) }}
 }
 
 func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 17)) }

@@ -133,21 +133,21 @@ func randomBytes(rng *rand.Rand) []byte {
 // With random options, the pieces have each undamaged record once and in order. For a damaged batch Next returns an
 // error, or the piece has a wrong checksum.
 func TestPiecesHaveEachRecordOnce(t *testing.T) {
-	var shapers []*Shaper
-	for _, r := range []*Rebatch{nil, {Bytes: BytesMin, Level: 1}, {Bytes: 20_000, Level: 3}, {Bytes: 100_000, Level: 6}, {}} {
-		c := config(r)
-		c.Now = func() time.Time { return time.UnixMilli(now + 1e12) }
-		shapers = append(shapers, New(c))
-	}
+	c := config()
+	c.Now = func() time.Time { return time.UnixMilli(now + 1e12) }
+	s := New(c)
 	for seed := range uint64(150) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := newRand(seed)
 			f := newStoredLog(t, rng)
 			o, changes := randomOptions(rng), rng.IntN(2) == 0
-			f.drain(t, shapers[rng.IntN(len(shapers))], func() Options {
+			merge := Merge{Bytes: []int{0, 4 << 10, 20_000, 100_000, MergedBytesMax}[rng.IntN(5)]}
+			uncompressed := rng.IntN(5) == 0
+			f.drain(t, s, func() Options {
 				if changes {
 					o = randomOptions(rng)
 				}
+				o.Merge, o.Uncompressed = merge, uncompressed
 				return o
 			})
 		})
@@ -234,7 +234,7 @@ func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 
 // Many goroutines can use one Shaper.
 func TestConcurrentUse(t *testing.T) {
-	s := New(config(&Rebatch{Bytes: 20_000}))
+	s := New(config())
 	run, records := runOf(t, 60, 10)
 	done := make(chan []batch.Record)
 	const users = 8
@@ -244,7 +244,7 @@ func TestConcurrentUse(t *testing.T) {
 			defer func() { done <- got }()
 			scratch := make([]byte, 0, 20_000)
 			for rest := run; len(rest) > 0; {
-				p, err := s.Next(rest, scratch, Options{})
+				p, err := s.Next(rest, scratch, Options{Merge: Merge{Bytes: 20_000}})
 				if err != nil {
 					t.Error(err)
 					return
@@ -270,12 +270,12 @@ func TestAllocations(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector empties pools at random")
 	}
-	s := New(config(&Rebatch{Level: 1}))
+	s := New(config())
 	run, _ := runOf(t, 100, 20)
 	scratch := make([]byte, 0, 256<<10)
 	pass := func() {
 		for rest := run; len(rest) > 0; {
-			p, err := s.Next(rest, scratch, Options{})
+			p, err := s.Next(rest, scratch, merging)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -34,7 +34,6 @@ type worker struct {
 	reader  batch.RawReader
 	raw     batch.Raw
 	builder batch.Builder
-	level   int    // of gzip; 0: the fastest
 	sizeMax int    // size limit of the batch before compression
 	hasTime bool   // the times of the records are correct
 	out     []byte // the finished batch
@@ -53,15 +52,9 @@ type workers struct {
 	pool sync.Pool
 }
 
-func (ws *workers) init(r *Rebatch) {
+func (ws *workers) init() {
 	ws.lent = make(chan struct{}, WorkersMax)
-	ws.pool.New = func() any {
-		w := &worker{}
-		if r != nil {
-			w.level = r.Level
-		}
-		return w
-	}
+	ws.pool.New = func() any { return &worker{} }
 }
 
 func (ws *workers) get() *worker {
@@ -91,9 +84,9 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, o *Opt
 	defer s.workers.put(w)
 	needed := o.mustRebuild(first)
 	from := max(first.BaseOffset, o.From)
-	codec := s.codec(first, o)
+	codec, level := o.compression(first, n)
 	w.sizeMax = sizeMax(run[:first.Size()], codec, o.bytesMax())
-	err := s.gather(w, run, n, o)
+	err := w.gather(run, n, o)
 	switch {
 	case err != nil && (needed || errors.Is(err, batch.ErrChecksum)):
 		return Piece{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
@@ -103,7 +96,7 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, o *Opt
 	if first.ClockUnset() {
 		w.builder.MarkClockUnset()
 	}
-	if err := w.finish(codec, o); err != nil {
+	if err := w.finish(codec, level, o); err != nil {
 		return Piece{}, err
 	}
 	batch.Stamp(w.out, from, first.LeaderEpoch)
@@ -127,12 +120,16 @@ func usedBytes(run []byte, next int64) (used int) {
 	}
 }
 
-// codec returns the codec for a new batch. h is the header of the stored one.
-func (s *Shaper) codec(h *batch.Header, o *Options) metadata.Codec {
-	if s.cfg.Rebatch != nil || o.Envelope || !o.reads(h.Codec()) {
-		return o.bestCodec()
+// compression returns the codec and the gzip level (0: the fastest) for a new batch. It is made of n stored ones, and h is
+// the header of the first. The codec of a small batch does not show that of its stream, since it may be stored uncompressed.
+func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, level int) {
+	switch {
+	case n > 1:
+		return o.bestCodec(), mergeLevel
+	case o.Uncompressed, o.Envelope, !o.reads(h.Codec()):
+		return o.bestCodec(), 0
 	}
-	return h.Codec()
+	return h.Codec(), 0
 }
 
 // sizeMax returns the size limit of a batch before compression. limit is the limit after it. sizeMax assumes the
@@ -153,14 +150,14 @@ func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 
 // gather adds the records of up to n stored batches to w's builder, until the piece is full. It returns an error only if
 // the first batch is damaged. If a later one is damaged, the piece ends before it.
-func (s *Shaper) gather(w *worker, run []byte, n int, o *Options) error {
+func (w *worker) gather(run []byte, n int, o *Options) error {
 	for i := range n {
 		b, rest, err := batch.Next(run)
 		if err != nil {
 			return err
 		}
 		if i == 1 {
-			w.sizeMax = min(w.sizeMax, s.cfg.Rebatch.Bytes)
+			w.sizeMax = o.Merge.maxBytes()
 		}
 		h, err := batch.Verify(b)
 		if err == nil {
@@ -250,8 +247,8 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 
 // finish compresses the batch. If it is too large then, finish removes the second half of its records
 // and tries again. For a single record it tries the best codec and level: lower ones leave base64 as it is.
-func (w *worker) finish(codec metadata.Codec, o *Options) (err error) {
-	for level := w.level; ; {
+func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error) {
+	for {
 		w.builder.SetCodec(codec, level)
 		w.out, err = w.builder.AppendTo(w.out[:0], batch.NoProducer)
 		if err != nil || len(w.out) <= o.bytesMax() {

@@ -30,9 +30,6 @@ import (
 
 // Config of a Shaper.
 type Config struct {
-	// Rebatch merges small batches; nil: none are merged.
-	Rebatch *Rebatch
-
 	// BootAt returns the time of a boot, in ms since 1970, or false if it is not known yet. It is called for
 	// records that were stored before the clock was set. nil: no time is known.
 	BootAt func(boot string) (unixMs int64, ok bool)
@@ -43,8 +40,7 @@ type Config struct {
 	Logger *slog.Logger // nil: no log
 }
 
-// Shaper makes pieces. It may be used by many goroutines. A nil Shaper merges no batches and corrects
-// no times.
+// Shaper makes pieces. It may be used by many goroutines. A nil Shaper corrects no times.
 type Shaper struct {
 	cfg     Config
 	workers workers
@@ -55,9 +51,6 @@ type Shaper struct {
 
 // New returns a Shaper.
 func New(c Config) *Shaper {
-	if c.Rebatch != nil {
-		c.Rebatch = c.Rebatch.checked()
-	}
 	if c.BootAt == nil {
 		c.BootAt = func(string) (int64, bool) { return 0, false }
 	}
@@ -66,7 +59,7 @@ func New(c Config) *Shaper {
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	s := &Shaper{cfg: c, clocks: clocks{byID: map[batch.ClockID]clock{}}}
-	s.workers.init(c.Rebatch)
+	s.workers.init()
 	return s
 }
 
@@ -81,6 +74,8 @@ type Options struct {
 	// Identified adds the header message.HeaderID to every record.
 	Identified bool
 
+	// Merge says which stored batches become one piece.
+	Merge Merge
 	// From is the first offset of the piece, if the first batch of the run begins before it.
 	From int64
 	// RecordsMax and BytesMax limit the piece as it is sent; 0: no limit. A single record may be larger. If
@@ -90,6 +85,8 @@ type Options struct {
 	// Codecs that the centre reads, the best first; nil: all. Every centre reads uncompressed
 	// batches.
 	Codecs []metadata.Codec
+	// Uncompressed leaves new batches uncompressed, for a reader that takes them apart again.
+	Uncompressed bool
 	// OwnTime adds the header message.HeaderTime to every record.
 	OwnTime bool
 	// Envelope puts each value into JSON with its topic, time and site: see envelope.
@@ -117,7 +114,10 @@ func (o *Options) reads(c metadata.Codec) bool {
 }
 
 func (o *Options) bestCodec() metadata.Codec {
-	if len(o.Codecs) == 0 {
+	switch {
+	case o.Uncompressed:
+		return metadata.CodecNone
+	case len(o.Codecs) == 0:
 		return metadata.CodecGzip
 	}
 	return o.Codecs[0]
@@ -151,7 +151,8 @@ func (e *DamageError) Unwrap() error { return e.Err }
 
 // Next makes a piece from the batches at the start of run, which has whole stored batches in their order. The header
 // of the first one must be valid. A new batch is built in scratch. A stored batch that needs no change is not checked,
-// so the centre detects a damage. If a batch has to be decompressed and is damaged, Next returns a *DamageError.
+// so the centre detects a damage. Any other batch gets a new CRC, so its stored one is verified first. If the first
+// batch fails that check or can't be decoded, Next returns a *DamageError; a later one ends the piece.
 func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 	h, b, _, err := batch.Cut(run)
 	if err != nil {
@@ -160,15 +161,8 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 	if o.From > h.LastOffset() {
 		return Piece{}, fmt.Errorf("offset %d lies behind the batch of offsets %d to %d", o.From, h.BaseOffset, h.LastOffset())
 	}
-	verbatim := Piece{Bytes: b, Header: h, Used: len(b)}
-	rebuilds := o.mustRebuild(&h)
-	if s == nil {
-		if !rebuilds && o.Newest == 0 {
-			return verbatim, nil
-		}
-		s = plain
-	}
-	if n, _ := s.span(run, o.RecordsMax); n > 1 || rebuilds {
+	s = cmp.Or(s, plain)
+	if n := o.Span(run).Batches; n > 1 || o.mustRebuild(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, &o)
 		if err == errHeaders {
 			o.Identified, o.OwnTime, o.RecordsMax = false, false, 1
@@ -181,7 +175,7 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 	if o.Newest != 0 {
 		return moved(scratch, b, &h, o.shift(&h), len(b))
 	}
-	return verbatim, nil
+	return Piece{Bytes: b, Header: h, Used: len(b)}, nil
 }
 
 // moved returns a piece that is a copy of the batch b with all times moved by shift. h is the header of b. With

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
@@ -23,9 +22,6 @@ func TestNilShaper(t *testing.T) {
 		t.Fatalf("got %d pieces, want 3 that are not copied", len(all))
 	}
 	mustEqual(t, decodeAll(t, all), records)
-	if s.Linger(run, time.Now(), time.Now()) != 0 || s.Reach() != 0 {
-		t.Error("Linger and Reach of a nil Shaper should be 0")
-	}
 	if _, err := s.Next(nil, nil, Options{}); !errors.Is(err, batch.ErrTruncated) {
 		t.Errorf("empty run: got %v, want %v", err, batch.ErrTruncated)
 	}
@@ -33,8 +29,7 @@ func TestNilShaper(t *testing.T) {
 
 func TestSmallBatchesAreMerged(t *testing.T) {
 	run, records := runOf(t, 40, 5)
-	s := New(config(&Rebatch{}))
-	all := pieces(t, s, run, Options{})
+	all := pieces(t, New(config()), run, merging)
 	if len(all) != 1 || !all[0].Copied || all[0].Header.Codec() != metadata.CodecGzip {
 		t.Fatalf("got %d pieces, the first with header %+v; want one with gzip", len(all), all[0].Header)
 	}
@@ -52,7 +47,7 @@ func TestSizeOfPieces(t *testing.T) {
 		run := stored(t, codec, 0, 1, false, records)
 		for _, to := range []metadata.Codec{codec, metadata.CodecNone, metadata.CodecGzip} {
 			bytesMax := 30_000
-			all := pieces(t, New(config(nil)), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
+			all := pieces(t, New(config()), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
 			for i, p := range all {
 				if len(p.Bytes) < bytesMax/2 && i < len(all)-1 {
 					t.Errorf("%s to %s: piece %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), bytesMax)
@@ -99,7 +94,7 @@ func TestEndOfMergedBatch(t *testing.T) {
 				run = append(run, stored(t, metadata.CodecSnappy, p.base, p.epoch, p.unset, put)...)
 				want = append(want, records...)
 			}
-			all := pieces(t, New(config(&Rebatch{Bytes: 64 << 10})), run, Options{})
+			all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: 64 << 10}})
 			var counts []int32
 			for _, p := range all {
 				counts = append(counts, p.Header.Count)
@@ -112,13 +107,12 @@ func TestEndOfMergedBatch(t *testing.T) {
 	}
 }
 
-// Merged batches keep the limits of Rebatch.Bytes and RecordsMax, and have at least a third of the size.
+// Merged batches keep the limits of Merge.Bytes and RecordsMax, and have at least a third of the size.
 func TestLimitsOfMergedBatch(t *testing.T) {
 	run, records := runOf(t, 120, 20)
-	for _, bytesMax := range []int{1, BytesMin, 10_000, 100_000, 1 << 30} {
-		s := New(config(&Rebatch{Bytes: bytesMax}))
-		limit := min(max(bytesMax, BytesMin), metadata.BatchBytesMax)
-		all := pieces(t, s, run, Options{})
+	for _, bytesMax := range []int{4 << 10, 10_000, 100_000, 1 << 30} {
+		limit := min(bytesMax, MergedBytesMax)
+		all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: bytesMax}})
 		for i, p := range all {
 			size := batch.HeaderLen + batch.SectionSize(p.Bytes)
 			if size > limit && p.Copied {
@@ -136,7 +130,7 @@ func TestLimitsOfMergedBatch(t *testing.T) {
 		batch.Stamp(one, int64(i), 0)
 		tiny = append(tiny, one...)
 	}
-	if p := next(t, New(config(&Rebatch{Bytes: 1 << 20})), tiny, Options{}); p.Header.Count != RecordsMax {
+	if p := next(t, New(config()), tiny, merging); p.Header.Count != RecordsMax {
 		t.Errorf("a piece has %d records, want %d", p.Header.Count, RecordsMax)
 	}
 }
@@ -149,9 +143,9 @@ func TestDamage(t *testing.T) {
 	}
 	parts[2][len(parts[2])-1] ^= 1
 	run := slices.Concat(parts...)
-	for name, o := range map[string]Options{"merged": {}, "identified": {Identified: true, Flow: "s/t/0"}} {
+	for name, o := range map[string]Options{"merged": merging, "identified": {Merge: merging.Merge, Identified: true, Flow: "s/t/0"}} {
 		t.Run(name, func(t *testing.T) {
-			s := New(config(&Rebatch{}))
+			s := New(config())
 			p := next(t, s, run, o)
 			if p.Header.Count != 20 {
 				t.Fatalf("the piece before the damage has %d records, want 20", p.Header.Count)
@@ -168,13 +162,13 @@ func TestDamage(t *testing.T) {
 		})
 	}
 	t.Run("one batch before it", func(t *testing.T) {
-		s := New(config(&Rebatch{}))
-		if p := next(t, s, run[len(parts[0]):], Options{}); p.Copied || !bytes.Equal(p.Bytes, parts[1]) {
+		s := New(config())
+		if p := next(t, s, run[len(parts[0]):], merging); p.Copied || !bytes.Equal(p.Bytes, parts[1]) {
 			t.Errorf("got header %+v, want the stored batch before the damage", p.Header)
 		}
 	})
 	t.Run("not decompressed", func(t *testing.T) {
-		p, err := New(config(nil)).Next(parts[2], nil, Options{})
+		p, err := New(config()).Next(parts[2], nil, Options{})
 		if err != nil || !bytes.Equal(p.Bytes, parts[2]) {
 			t.Errorf("got %v, want the stored batch without a check", err)
 		}
@@ -189,10 +183,12 @@ func TestIdentified(t *testing.T) {
 	}
 	o := Options{Flow: "north/mqtt/4", Identified: true}
 	for name, tc := range map[string]struct {
-		s    *Shaper
-		want int
-	}{"nil": {nil, 3}, "not merged": {New(config(nil)), 3}, "merged": {New(config(&Rebatch{})), 1}} {
+		s     *Shaper
+		merge Merge
+		want  int
+	}{"nil": {nil, Merge{}, 3}, "not merged": {New(config()), Merge{}, 3}, "merged": {New(config()), merging.Merge, 1}} {
 		t.Run(name, func(t *testing.T) {
+			o.Merge = tc.merge
 			all := pieces(t, tc.s, run, o)
 			if len(all) != tc.want {
 				t.Errorf("got %d pieces, want %d", len(all), tc.want)
@@ -236,7 +232,7 @@ func TestIdentifiedLarge(t *testing.T) {
 	}
 	for size, want := range map[int]int{10: 8, 500: 2, 990_000: 1, 999_900: 1} {
 		run, records := full(size)
-		all := pieces(t, New(config(nil)), run, o)
+		all := pieces(t, New(config()), run, o)
 		if len(all) > want {
 			t.Errorf("records of %d bytes: got %d pieces, want at most %d", size, len(all), want)
 		}
@@ -249,34 +245,34 @@ func TestIdentifiedLarge(t *testing.T) {
 	}
 }
 
-func TestLinger(t *testing.T) {
+// A span is full if more records could not join it.
+func TestSpan(t *testing.T) {
 	small, _ := runOf(t, 3, 5)
-	large, _ := runOf(t, 1, 1000)
-	full, _ := runOf(t, 30, 40)
+	large, _ := runOf(t, 2, 1000)
+	many, _ := runOf(t, 30, 40)
 	epochs := append(stored(t, metadata.CodecZstd, 0, 1, false, readings(0, 2)), stored(t, metadata.CodecZstd, 2, 2, false, readings(2, 2))...)
 	clocks := append(stored(t, metadata.CodecZstd, 0, 1, true, readings(0, 2)), stored(t, metadata.CodecZstd, 2, 1, false, readings(2, 2))...)
-	s := New(config(&Rebatch{Linger: time.Second}))
-	at := time.UnixMilli(now)
+	m := merging.Merge
 	for name, tc := range map[string]struct {
-		s      *Shaper
-		run    []byte
-		waited time.Duration
-		want   time.Duration
+		run  []byte
+		o    Options
+		want Span // without Bytes
 	}{
-		"new record":         {s, small, 0, time.Second},
-		"read a moment ago":  {s, small, 700 * time.Millisecond, 300 * time.Millisecond},
-		"read long ago":      {s, small, time.Minute, 0},
-		"clock was set back": {s, small, -time.Hour, time.Second},
-		"large batch":        {s, large, 0, 0},
-		"enough for a piece": {s, full, 0, 0},
-		"another epoch":      {s, epochs, 0, 0},
-		"another clock":      {s, clocks, 0, 0},
-		"empty run":          {s, nil, 0, 0},
-		"no linger":          {New(config(&Rebatch{})), small, 0, 0},
-		"no merging":         {New(config(nil)), small, 0, 0},
+		"room for more":           {small, merging, Span{Batches: 3, Records: 15}},
+		"from inside a batch":     {small, Options{Merge: m, From: 3}, Span{Batches: 3, Records: 12}},
+		"exactly RecordsMax":      {small, Options{Merge: m, From: 3, RecordsMax: 12}, Span{Batches: 3, Records: 12, Full: true}},
+		"more than RecordsMax":    {small, Options{Merge: m, RecordsMax: 12}, Span{Batches: 2, Records: 10, Full: true}},
+		"large batch":             {large, Options{Merge: Merge{Bytes: MergedBytesMax, LargeBytes: 128 << 10}}, Span{Batches: 1, Records: 1000, Full: true}},
+		"less than half of Bytes": {large, merging, Span{Batches: 2, Records: 2000}},
+		"enough for a piece":      {many, Options{Merge: Merge{Bytes: 30_000}}, Span{Batches: 3, Records: 120, Full: true}},
+		"another epoch":           {epochs, merging, Span{Batches: 1, Records: 2, Full: true}},
+		"another clock":           {clocks, merging, Span{Batches: 1, Records: 2, Full: true}},
+		"no merging":              {small, Options{}, Span{Batches: 1, Records: 5, Full: true}},
+		"empty run":               {nil, merging, Span{Batches: 1, Full: true}},
 	} {
-		if got := tc.s.Linger(tc.run, at.Add(-tc.waited), at); got != tc.want {
-			t.Errorf("%s: got %s, want %s", name, got, tc.want)
+		got := tc.o.Span(tc.run)
+		if got.Bytes = 0; got != tc.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tc.want)
 		}
 	}
 }
@@ -284,7 +280,7 @@ func TestLinger(t *testing.T) {
 func TestScratchIsUsed(t *testing.T) {
 	run, _ := runOf(t, 10, 5)
 	scratch := make([]byte, 0, 64<<10)
-	p, err := New(config(&Rebatch{})).Next(run, scratch, Options{})
+	p, err := New(config()).Next(run, scratch, merging)
 	if err != nil || &p.Bytes[0] != &scratch[:1][0] {
 		t.Errorf("the piece is not in scratch; %v", err)
 	}

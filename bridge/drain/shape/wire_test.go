@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -41,46 +40,24 @@ func bytesSent(t testing.TB, all []Piece) (bytes int) {
 	return bytes
 }
 
-// rebatchModes are settings for a backlog. nil: the batches are sent as they are stored.
-var rebatchModes = []struct {
-	name    string
-	rebatch *Rebatch
-}{
-	{"as stored", nil},
-	{"default", &Rebatch{Level: 3}},
-	{"better", &Rebatch{Level: 6}},
-	{"best", &Rebatch{Level: batch.LevelMax}},
-}
-
 // Merging of small batches saves bytes on the uplink. The log has a table. The payload is the topic and the message of the
 // device.
 func TestWireBytes(t *testing.T) {
 	const total = 1000
-	table := fmt.Sprintf("%-20s", "records per commit")
-	for _, w := range rebatchModes {
-		table += fmt.Sprintf("%10s", w.name)
-	}
+	table := "records per commit  as stored  merged"
 	for _, size := range []int{1, 5, 10, 50, 500} {
 		run, records := runOf(t, total/size, size)
 		payload := 0
 		for _, r := range records {
 			payload += len(r.Key) + len(r.Value)
 		}
-		table += fmt.Sprintf("\n%-20d", size)
-		var verbatim int
-		for _, w := range rebatchModes {
-			all := pieces(t, New(config(w.rebatch)), run, Options{})
-			bytes := bytesSent(t, all)
-			table += fmt.Sprintf("%10.3f", float64(bytes)/float64(payload))
-			if w.rebatch == nil {
-				verbatim = bytes
-			} else if gain := float64(verbatim) / float64(bytes); size <= 10 && gain < 1.5 || gain < 0.95 {
-				t.Errorf("%d records in a batch, merged with %s: %d bytes, want fewer than the %d bytes of the stored batches", size, w.name, bytes, verbatim)
-			}
+		verbatim, merged := bytesSent(t, pieces(t, nil, run, Options{})), bytesSent(t, pieces(t, nil, run, merging))
+		table += fmt.Sprintf("\n%-18d %10.3f %7.3f", size, float64(verbatim)/float64(payload), float64(merged)/float64(payload))
+		if gain := float64(verbatim) / float64(merged); size <= 10 && gain < 1.5 || gain < 0.95 {
+			t.Errorf("%d records in a batch: %d bytes merged, want fewer than the %d bytes of the stored batches", size, merged, verbatim)
 		}
 	}
-	t.Logf("bytes sent for each byte of payload (%d records, merged into batches of at most %d KiB)\n%s",
-		total, BytesDefault>>10, strings.TrimRight(table, "\n"))
+	t.Logf("bytes sent for each byte of payload (%d records)\n%s", total, table)
 }
 
 // The log has the table of docs/records.md: the bytes on the uplink with other settings than the defaults.
@@ -118,18 +95,16 @@ func TestCostOfDefaults(t *testing.T) {
 	}
 }
 
-// BenchmarkMerge measures the CPU time of merging batches of 10 records.
+// BenchmarkMerge measures the CPU time of merging batches of 1 and of 10 records.
 func BenchmarkMerge(b *testing.B) {
-	run, records := runOf(b, 200, 10)
-	for _, way := range append(rebatchModes, struct {
-		name    string
-		rebatch *Rebatch
-	}{"fastest", &Rebatch{Level: 1}}) {
-		b.Run("level="+way.name, func(b *testing.B) { benchmark(b, New(config(way.rebatch)), run, len(records), Options{}) })
+	const total = 4000
+	for _, size := range []int{1, 10} {
+		run, _ := runOf(b, total/size, size)
+		b.Run(fmt.Sprint("records=", size), func(b *testing.B) { benchmark(b, New(config()), run, total, merging) })
+		b.Run(fmt.Sprint("records=", size, "/identified"), func(b *testing.B) {
+			benchmark(b, New(config()), run, total, Options{Merge: merging.Merge, Flow: "north/telemetry/3", Identified: true})
+		})
 	}
-	b.Run("identified", func(b *testing.B) {
-		benchmark(b, New(config(nil)), run, len(records), Options{Flow: "north/telemetry/3", Identified: true})
-	})
 }
 
 // BenchmarkClock measures the CPU time for a batch that is not changed, depending on the clock of its gateway. For
@@ -148,7 +123,7 @@ func BenchmarkClock(b *testing.B) {
 		{"set-later-former-version", unset},
 	} {
 		b.Run("clock="+way.name, func(b *testing.B) {
-			s, run := New(config(nil)), bytes.Clone(way.one)
+			s, run := New(config()), bytes.Clone(way.one)
 			b.ReportAllocs()
 			for b.Loop() {
 				copy(run, way.one[:batch.HeaderLen]) // its times may have been corrected
@@ -162,7 +137,7 @@ func BenchmarkClock(b *testing.B) {
 }
 
 func benchmark(b *testing.B, s *Shaper, run []byte, records int, o Options) {
-	scratch := make([]byte, 0, BytesDefault)
+	scratch := make([]byte, 0, MergedBytesMax)
 	b.SetBytes(int64(len(run)))
 	b.ReportAllocs()
 	pieces := 0
