@@ -120,6 +120,7 @@ func (a *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
 		a.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
 		return errRefused
 	case e.Reason == invalidTimestamp:
+		a.sizing.restart() // a small piece shows the limit more exactly
 		return a.learnTimes(f, e)
 	}
 	return nil

@@ -580,8 +580,8 @@ func TestShapedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Tenure{}, Config{Sink: mergingSink(1 << 10)})
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-			if n := b.Status().BufferBytes; n < ChunkBytes/4 || n > BufferBytesDefault {
-				t.Fatalf("%d bytes in use, want %d to %d", n, ChunkBytes/4, BufferBytesDefault)
+			if n := b.Status().BufferBytes; n < len(sent[0].b) || n > BufferBytesDefault {
+				t.Fatalf("%d bytes in use, want %d to %d", n, len(sent[0].b), BufferBytesDefault)
 			}
 			b.answer(sent)
 		}

@@ -200,7 +200,11 @@ func (r *row) quarantines() bool { return strings.Contains(r.line, "quarantined"
 func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre, s setup, log *sinktest.Log) {
 	log = sinktest.NewLog("t", 0)
 	log.Bytes = 64 // so that each codec makes a batch smaller
-	log.Fill(t, 3, 10)
+	if strings.Contains(r.special, "single record") {
+		log.Fill(t, 3, 1)
+	} else {
+		log.Fill(t, 3, 10)
+	}
 	if key == kmsg.CreateTopics {
 		s.sink.CreateTopics = true
 		c = fakeCentre(t)
@@ -210,7 +214,7 @@ func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre,
 		}
 	} else {
 		c = fakeCentre(t, kfake.SeedTopics(1, "t"))
-		s.state = c.drainAndCrash(s, log)
+		s.state = c.drainAndCrash(unmerged, log)
 	}
 	if strings.Contains(r.special, "old") {
 		appendAt(t, log, 10, time.Now().Add(-time.Hour))

@@ -338,7 +338,19 @@ type setup struct {
 	drain      drain.Config
 	alone      bool
 	wrap       func(net.Conn) net.Conn // wraps the sink's connections if not nil
+	// batchBytes limits the preferred size of merged batches; 0: smallBatches.
+	batchBytes int
 }
+
+// Values of setup.batchBytes. The logs of most tests are so short that the sink's own choice would be a single batch.
+const (
+	smallBatches = 250 // two or three stored batches
+	otherBatches = 400 // for a second gateway, which cuts in other places
+	sinkDecides  = math.MaxInt32
+)
+
+// unmerged is the setup of a gateway that sends each stored batch by itself.
+var unmerged = setup{batchBytes: sinktest.Unmerged}
 
 // gateway starts a gateway.
 func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
@@ -358,7 +370,8 @@ func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	s.drain.Logger, s.drain.Now = s.sink.Logger, s.sink.Now
 	sink, err := New(s.sink)
 	await.NoError(c.t, err)
-	return &gateway{sinktest.Start(c.t, sink, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Alone: s.alone}, logs...), c.t, sink}
+	return &gateway{sinktest.Start(c.t, sink, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Alone: s.alone,
+		PreferredBytes: cmp.Or(s.batchBytes, smallBatches)}, logs...), c.t, sink}
 }
 
 // drain drains logs with a new gateway, and stops it.

@@ -26,7 +26,7 @@ import (
 )
 
 // crash starts a gateway that crashes at a step. It returns a function that waits for the crash, and the setup of the
-// next gateway: the same, with the state on flash, with or without the writes that were not synced.
+// next gateway: the same, with the state on flash, with or without the writes that were not synced. It cuts its batches differently.
 func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
 	first := s
 	first.state, first.wrap = sinktest.NewState(), crash.Wrap
@@ -35,7 +35,7 @@ func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log
 	return func(keepUnsynced bool) setup {
 		g.AwaitDrained(crash.Done, logs...)
 		g.Stop()
-		s.state, s.quarantine = g.State.Survive(keepUnsynced), g.Quarantine
+		s.state, s.quarantine, s.batchBytes = g.State.Survive(keepUnsynced), g.Quarantine, otherBatches
 		return s
 	}
 }
@@ -52,7 +52,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 				run(t, fmt.Sprintf("%s, %s, unsynced writes kept %v", mode, name, keepUnsynced), func(t *testing.T) {
 					c := newCentre(t, opts...).forMode(mode)
 					sinktest.AtEveryStep(t, 40, 1, func(crash *sinktest.Crash) {
-						a := c.newLog(0).Fill(t, 6, 20)
+						a := c.newLog(0).Fill(t, 14, 10)
 						b := sinktest.NewLog(a.ID.Stream, 1).Fill(t, 3, 5)
 						c.drain(c.crash(crash, setup{}, a, b)(keepUnsynced), a, b)
 						c.expectEach(0, a, b)
@@ -114,7 +114,7 @@ func TestCutAtEveryStep(t *testing.T) {
 		c := newCentre(t).forMode(mode)
 		sinktest.AtEveryStep(t, 24, 1, func(cut *sinktest.Crash) {
 			cut.Once = true
-			log := c.newLog(8)
+			log := c.newLog(18)
 			c.drain(setup{wrap: cut.Wrap}, log)
 			c.expectAll(log)
 		})
@@ -130,7 +130,7 @@ func TestCopiedCard(t *testing.T) {
 		state := c.drain(setup{alone: true}, first).State
 		first.Fill(t, 8, 10)
 		second := sinktest.NewLog(first.ID.Stream, 0).Fill(t, 11, 10)
-		s1, s2 := setup{alone: true, state: state.Survive(true)}, setup{alone: true, state: state.Survive(true)}
+		s1, s2 := setup{alone: true, state: state.Survive(true)}, setup{alone: true, state: state.Survive(true), batchBytes: otherBatches}
 		var own []string // of the second
 		for range 3 {
 			g1, g2 := c.gateway(s1, first), c.gateway(s2, second)
@@ -148,7 +148,7 @@ func TestCopiedCard(t *testing.T) {
 	})
 }
 
-// Two gateways drain the same log with the same state. Their connections are slow, and closed again and again.
+// Two gateways drain the same log with the same state, and cut their batches differently. Their connections are slow, and closed again and again.
 func TestTwoGatewaysDrainOneLog(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		c := newCentre(t).forMode(mode)
@@ -166,9 +166,11 @@ func TestTwoGatewaysDrainOneLog(t *testing.T) {
 		s := setup{state: c.drain(setup{}, log).State, wrap: func(nc net.Conn) net.Conn { // the state has a producer id
 			return &sinktest.Conn{Conn: network.Wrap(nc), BeforeWrite: func([]byte) error { return delay() }, AfterRead: delay}
 		}}
-		a, b := c.gateway(s, log), c.gateway(s, log)
+		other := s
+		other.batchBytes = otherBatches
+		a, b := c.gateway(s, log), c.gateway(other, log)
 		for i := range 100 {
-			log.Fill(t, 1, 10)
+			log.Fill(t, 1+i%4, 10)
 			time.Sleep(2 * time.Millisecond)
 			if i%15 == 14 {
 				network.Cut()
@@ -226,7 +228,7 @@ func TestZombie(t *testing.T) {
 					state := c.drain(setup{}, log).State
 					zombie := c.gateway(setup{state: state, wrap: p.wrap}, log.Fill(t, 20, 10))
 					zombie.AwaitDrained(p.begun, log)
-					successor := c.gateway(setup{state: state.Survive(true)}, log)
+					successor := c.gateway(setup{state: state.Survive(true), batchBytes: otherBatches}, log)
 					successor.AwaitDrained(nil, log)
 					successor.AwaitDrained(nil, log.Fill(t, 3, 10))
 					close(p.resume)

@@ -41,10 +41,13 @@ func TestRetriableErrors(t *testing.T) {
 		kerr.NotEnoughReplicas, kerr.NotEnoughReplicasAfterAppend, kerr.KafkaStorageError, kerr.UnknownTopicOrPartition,
 		kerr.UnknownServerError} {
 		run(t, e.Message, func(t *testing.T) {
-			c, log := fakeTopic(t, 12)
+			c, log := fakeTopic(t, 40)
 			n := 0
-			c.failProduce(e, 2, func([]byte) bool { n++; return n == 2 || n == 9 }) // the first batch of a window, and one in the middle
+			fault := c.failProduce(e, 2, func([]byte) bool { n++; return n == 2 || n == 9 }) // the first batch of a window, and one in the middle
 			c.drain(setup{}, log)
+			if fault.Hits() != 2 {
+				t.Errorf("%d batches were rejected, want 2", fault.Hits())
+			}
 			c.expectAll(log)
 		})
 	}
@@ -63,7 +66,7 @@ func TestErrorAfterAppend(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		stored := c.failProduce(kerr.NotEnoughReplicasAfterAppend, 1, hasSequence30)
 		duplicate := c.failProduce(kerr.DuplicateSequenceNumber, 1, hasSequence30)
-		c.drain(setup{}, log)
+		c.drain(unmerged, log)
 		if stored.Hits() != 1 || duplicate.Hits() != 0 {
 			t.Errorf("got %d errors after append and %d duplicates, want 1 and 0", stored.Hits(), duplicate.Hits())
 		}
@@ -129,7 +132,7 @@ func TestRefusedSequenceNumberStopsPartition(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		c.failProduce(kerr.OutOfOrderSequenceNumber, -1, hasSequence30)
-		g := c.gateway(setup{}, log)
+		g := c.gateway(unmerged, log)
 		if p := g.awaitState(drain.StateStopped); p.Cursor != 30 || !strings.Contains(p.Reason, "OUT_OF_ORDER_SEQUENCE_NUMBER") {
 			t.Errorf("status: got %+v, want cursor 30 and the error code", p)
 		}

@@ -39,13 +39,14 @@ func TestOldRecordsAreSentOnce(t *testing.T) {
 		if took := time.Since(began); took > 10*time.Second {
 			t.Errorf("the drain with one gateway took %s, want at most 10 s", took)
 		}
+		bySender := produced.Hits()
 		waiting := c.gateway(setup{state: first.State.Survive(true)}, log)
 		waiting.Until("the gateway waits, or all records are drained", func(s drain.Status) bool {
 			return s.Partitions[0].State == drain.StateWaiting || s.Partitions[0].Lag == 0
 		})
 		waiting.AwaitDrained(nil, log)
-		if n := produced.Hits(); n != 200 {
-			t.Errorf("got %d Produce requests, want 200", n)
+		if n := produced.Hits(); n != bySender {
+			t.Errorf("the second gateway sent %d Produce requests, want 0", n-bySender)
 		}
 		sending.Stop()
 		waiting.Stop()

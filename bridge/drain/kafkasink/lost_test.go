@@ -92,7 +92,7 @@ func TestRecreatedTopicInDoubt(t *testing.T) {
 func TestRecreatedTopicWithGap(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
-		state := c.drain(setup{}, log).State
+		state := c.drain(unmerged, log).State
 		refused := kadm.Offsets{}
 		refused.AddOffset("t", 0, 30, -1)
 		_, err := c.admin().DeleteRecords(t.Context(), refused)

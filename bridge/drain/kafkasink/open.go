@@ -27,7 +27,8 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 		return nil, classify(s.advise(kerr.LeaderNotAvailable, requestInfo{topic: name}))
 	}
 	mode := s.uplink.chosen.Load().mode
-	target := centrePartition{sink: s, from: p, leader: at.Leader, to: to}
+	var isBlind bool
+	target := centrePartition{sink: s, from: p, leader: at.Leader, to: to, isBlind: &isBlind}
 	isOld := opening.Old && mode == ModeSequence && !s.topics.replacesTimes(name)
 	prepare := opening
 	if isOld { // takeLease looks up the position
@@ -59,6 +60,9 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	}
 	if err != nil {
 		return nil, s.openError(name, mode, err)
+	}
+	if isBlind {
+		newSender.unmerged = drain.InFlightMax
 	}
 	return &newSender, nil
 }

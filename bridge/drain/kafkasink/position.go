@@ -16,6 +16,8 @@ type centrePartition struct {
 	from   metadata.PartitionID // the partition on the gateway
 	to     drain.Target         // the partition at the centre
 	leader int32                // node id of its leader
+
+	isBlind *bool // set if batches are in doubt, and the gateway may not look them up
 }
 
 // lookUp sets the cursor to the flow's position at the target, in sequence mode. If the target has changed,
@@ -79,7 +81,8 @@ func (p centrePartition) lookUpOnChange(ctx context.Context, c *drain.Cursor) er
 
 // checkSearchError returns nil if the flow can go on after a failed search.
 // This is so if the gateway has no right to read the topic, but the broker
-// still knows the producer and so recognises batches that are sent again.
+// still knows the producer and so recognises batches that are sent again
+// with the same boundaries. It rejects others, and the partition stops then.
 func (p centrePartition) checkSearchError(c *drain.Cursor, opening drain.Opening, err error) error {
 	if kindOf(err) != drain.Denied || opening.Contradicted || c.InDoubt && p.mayBeForgotten(c) {
 		return err
@@ -87,6 +90,7 @@ func (p centrePartition) checkSearchError(c *drain.Cursor, opening drain.Opening
 	if !c.InDoubt {
 		return nil
 	}
+	*p.isBlind = true
 	p.sink.cfg.Logger.Warn("can't look up at the centre which records arrived before a crash: grant READ on the topic", "target", p.to.String(), "error", err)
 	return nil
 }

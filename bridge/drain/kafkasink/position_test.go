@@ -1,6 +1,7 @@
 package kafkasink
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 )
@@ -34,21 +36,71 @@ func TestPositionFromDescribeProducers(t *testing.T) {
 	})
 }
 
-// Without the right to read, the gateway sends batches in doubt again. The broker recognises the last five as
-// duplicates. If there are more, the partition stops.
+// Without the right to read, a gateway that has crashed sends the stored batches in doubt again. The broker recognizes the
+// last five as duplicates. If there are more, or they were merged, the partition stops until it gets that right.
 func TestPositionWithoutReadRight(t *testing.T) {
-	for batches, want := range map[int]string{5: drain.StateIdle, 30: drain.StateStopped} {
-		run(t, want, func(t *testing.T) {
-			c, log := fakeTopic(t, batches)
-			crashed := c.drainAndCrash(setup{}, log)
+	for name, test := range map[string]struct {
+		batches int
+		before  setup
+		want    string
+	}{
+		"five batches":   {5, unmerged, drain.StateIdle},
+		"thirty batches": {30, unmerged, drain.StateStopped},
+		"merged batches": {5, setup{}, drain.StateStopped},
+	} {
+		run(t, name, func(t *testing.T) {
+			c, log := fakeTopic(t, test.batches)
+			crashed := c.drainAndCrash(test.before, log)
 			fault := c.fail(kerr.TopicAuthorizationFailed, kmsg.Fetch, kmsg.DescribeProducers)
-			g := c.gateway(setup{state: crashed}, log)
-			g.awaitState(want)
-			g.Stop()
+			g := c.gateway(setup{state: crashed}, log.Fill(t, 10, 10))
+			g.awaitState(test.want)
 			fault.Remove()
+			g.finish(log)
 			c.expectAll(log)
 		})
 	}
+}
+
+// A lost response does not stop a gateway without the right to read. It repeats its merged batch with the same
+// boundaries, although more records are waiting by then.
+func TestLostResponseWithoutReadRight(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, log := fakeTopic(t, 3)
+		fault := c.fail(kerr.TopicAuthorizationFailed, kmsg.Fetch, kmsg.DescribeProducers)
+		var network sinktest.Network
+		var once sync.Once
+		c.control(kmsg.Produce, func(kmsg.Request) kmsg.Response {
+			once.Do(func() {
+				network.LoseAnswer()
+				log.Fill(t, 3, 10)
+			})
+			return nil
+		})
+		g := c.drain(setup{wrap: network.Wrap, batchBytes: sinkDecides}, log)
+		if fault.Hits() == 0 || g.partition().Resent == 0 {
+			t.Errorf("got %d denied lookups and %d repeated batches, want some of each", fault.Hits(), g.partition().Resent)
+		}
+		fault.Remove()
+		c.expectAll(log)
+	})
+}
+
+// A broker may respond DUPLICATE_SEQUENCE_NUMBER to a merged batch of which it has only the first records. The
+// others must not count as delivered.
+func TestDuplicateResponseToOverlappingBatch(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, log := fakeTopic(t, 3)
+		state := c.drain(setup{}, log).State
+		late := c.gateway(setup{state: state.Survive(true), batchBytes: sinkDecides}, log)
+		late.awaitState(drain.StateIdle)
+		c.drain(setup{state: state}, sinktest.NewLog("t", 0).Fill(t, 3, 10).Fill(t, 1, 4)) // another gateway is four records ahead
+		duplicate := c.failProduce(kerr.DuplicateSequenceNumber, 1, hasSequence30)
+		late.finish(log.Fill(t, 1, 10))
+		if duplicate.Hits() != 1 {
+			t.Errorf("got %d duplicates, want 1", duplicate.Hits())
+		}
+		c.expectAll(log)
+	})
 }
 
 // The target stays the same when the topic gets more partitions. At another cluster, or in a topic with fewer

@@ -27,6 +27,10 @@ type sender struct {
 	halted     bool // no more batches are sent; guarded by brokerSender.mu
 	unanswered int  // batches in flight; guarded by brokerSender.mu
 
+	// unmerged is the number of next batches that should not be merged. After a crash their former boundaries are
+	// not known; those of the stored batches are right if the records had trickled in.
+	unmerged int
+
 	remembers time.Duration // Traits.Remembers
 	old       bool          // the sender is for records older than remembers
 	lease     *lease.Lease  // nil if the sender needs none
@@ -77,6 +81,7 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 		count:  h.Count,
 		done:   done,
 	}
+	s.unmerged = max(0, s.unmerged-1)
 	s.sink.noteTimes(p, h)
 	if s.lease != nil {
 		s.reportToLease(p, h)
@@ -90,6 +95,9 @@ func (s *sender) Traits() drain.Traits {
 	t.ClockAhead, _ = s.sink.clock.ahead()
 	t.Remembers = s.remembers
 	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes()
+	if s.unmerged > 0 {
+		t.PreferredBytes = 1
+	}
 	if s.mode == ModeAtLeastOnce {
 		t.Identified, t.Unnumbered = true, true
 	}

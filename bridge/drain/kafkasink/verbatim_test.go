@@ -22,7 +22,7 @@ func inAllCodecs(t *testing.T) *sinktest.Log {
 	return log
 }
 
-// The records section of a batch is the same at the centre
+// The records section of a batch that is not merged is the same at the centre
 // and on flash, byte for byte. Only header fields differ.
 func TestRecordsAreSentUnchanged(t *testing.T) {
 	log := inAllCodecs(t)
@@ -33,7 +33,7 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 		run(t, name, func(t *testing.T) {
 			c := newCentre(t, opts...)
 			c.create(log.ID.Stream, 1)
-			producer := c.drain(setup{}, log).partition().ProducerID
+			producer := c.drain(unmerged, log).partition().ProducerID
 			stored := stored(t, log)
 			got := c.fetch(t, log.ID.Stream, len(stored))
 			if len(got) != len(stored) {

@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -22,6 +23,38 @@ type Setup struct {
 	Quarantine *Quarantine
 	Config     drain.Config // Start sets Sink, State and Quarantine
 	Alone      bool         // see drain.Tenure
+	// PreferredBytes lowers that of the sink's traits, so that a small log becomes several merged batches.
+	PreferredBytes int
+}
+
+// Unmerged is a Setup.PreferredBytes with which every stored batch is sent by itself, as it is when records trickle in.
+const Unmerged = 1
+
+// Preferring returns a sink whose senders prefer batches of at most this size.
+func Preferring(sink drain.Sink, bytes int) drain.Sink { return preferringSink{sink, bytes} }
+
+type preferringSink struct {
+	drain.Sink
+	bytes int
+}
+
+func (s preferringSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
+	sender, err := s.Sink.Open(ctx, p, c, opening)
+	if err != nil {
+		return nil, err
+	}
+	return preferringSender{sender, s.bytes}, nil
+}
+
+type preferringSender struct {
+	drain.Sender
+	bytes int
+}
+
+func (s preferringSender) Traits() drain.Traits {
+	t := s.Sender.Traits()
+	t.PreferredBytes = min(cmp.Or(t.PreferredBytes, s.bytes), s.bytes)
+	return t
 }
 
 // Gateway is one running drainer.
@@ -47,6 +80,9 @@ func Logger() *slog.Logger {
 func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	t.Helper()
 	g := &Gateway{t: t, State: cmp.Or(s.State, NewState()), Quarantine: cmp.Or(s.Quarantine, &Quarantine{}), done: make(chan struct{})}
+	if s.PreferredBytes > 0 {
+		sink = Preferring(sink, s.PreferredBytes)
+	}
 	c := s.Config
 	c.Sink, c.State, c.Quarantine, c.Logger = sink, g.State, g.Quarantine, cmp.Or(c.Logger, Logger())
 	g.Drainer = drain.New(c)
