@@ -19,6 +19,10 @@ const (
 	// cost a request each, and would not lower the worst latency: that is the wait for one acknowledgement.
 	PartialInFlightMax = 2
 
+	// cappedRoundTrip is the longest round trip at which a flow still reaches a rate cap. The pieces in flight share the
+	// bytes that the cap allows in that time. Each leaves as one burst, so a longer time would make the rate less even.
+	cappedRoundTrip = time.Second
+
 	// assumedRatio is the compression ratio until a flow has measured one.
 	assumedRatio = 4
 	// restartBytes is the size before compression of the first piece behind a rejected record.
@@ -51,14 +55,16 @@ func (s *sizing) noteAcked() {
 // merge returns the limits for merging the next piece. maxBytes is upstream's limit for a batch, or 0.
 func (a *attempt) merge(maxBytes int) shape.Merge {
 	m := shape.Merge{Bytes: shape.MergedBytesMax, LargeBytes: LargeBytes}
+	perRoundTrip := time.Duration(InFlightMax)
 	if a.traits.Serial {
+		perRoundTrip = 1
 		m.LargeBytes = 0 // with one batch per round trip, LargeBytes is not enough to fill a link
 	}
 	ratio := cmp.Or(a.sizing.ratio, assumedRatio)
 	if a.traits.Unbatched {
 		ratio = 1
 	}
-	preferred := lower(a.traits.PreferredBytes, a.d.cfg.Limiter.PreferredBytes())
+	preferred := lower(a.traits.PreferredBytes, a.d.cfg.Limiter.PreferredBytes(cappedRoundTrip/perRoundTrip))
 	if sent := lower(preferred, maxBytes-maxBytes/marginShare); sent > 0 {
 		m.Bytes = int(min(float64(sent)*ratio, shape.MergedBytesMax))
 	}

@@ -2,6 +2,7 @@ package pace_test
 
 import (
 	"context"
+	"math/rand/v2"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -74,10 +75,19 @@ func start(t *testing.T, w *wire, c drain.Config, logs ...*sinktest.Log) {
 func TestDrainHoldsTheCap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 50_000
-		logs := []*sinktest.Log{newLog(0, 2000).Fill(t, 300, 1), newLog(1, 2000).Fill(t, 300, 1), newLog(2, 2000).Fill(t, 300, 1)}
+		logs := []*sinktest.Log{newLog(0, 0), newLog(1, 0), newLog(2, 0)}
+		random := rand.NewChaCha8([32]byte{})
+		for _, l := range logs {
+			for range 300 {
+				l.AppendRecords(t, 1, func(r *batch.Record) {
+					r.Value = make([]byte, 2000)
+					random.Read(r.Value) // merging must not make the backlog smaller
+				})
+			}
+		}
 		w := new(wire)
 		start(t, w, drain.Config{Limiter: pace.New(pace.Config{BytesPerSecond: rate, Wire: w.counts})}, logs...)
-		time.Sleep(time.Second) // for the connection and the first burst
+		time.Sleep(3 * time.Second) // for the connection, and each partition's first batch, whose size is a guess
 		for range 5 {
 			before := w.sent.Load()
 			time.Sleep(2 * time.Second)

@@ -139,10 +139,10 @@ func (l *Limiter) Close() {
 	l.save(true)
 }
 
-// PreferredBytes returns the size of a batch that suits the limits: the bytes of one second of the cap, and no more than
+// PreferredBytes returns the size of a batch that suits the limits: what the cap allows in the time d, and no more than
 // the rest of the daily budget. A larger batch would leave as a burst, or exceed the budget by more. It returns 0 if
 // there are no limits.
-func (l *Limiter) PreferredBytes() int {
+func (l *Limiter) PreferredBytes(d time.Duration) int {
 	if l == nil {
 		return 0
 	}
@@ -150,7 +150,7 @@ func (l *Limiter) PreferredBytes() int {
 	defer l.mu.Unlock()
 	n := int64(math.MaxInt32)
 	if rate := l.rate(); rate > 0 {
-		n = min(n, rate)
+		n = min(n, int64(float64(rate)*d.Seconds()))
 	}
 	if l.cfg.DailyBytes > 0 {
 		n = min(n, l.cfg.DailyBytes-l.hours.memory.Used)
