@@ -93,6 +93,13 @@ func producerOf(b []byte) int64 { return 1<<52 | int64(binary.BigEndian.Uint64(b
 // IsUnacknowledged reports whether the target has not acknowledged any record of the flow.
 func (c *Cursor) IsUnacknowledged() bool { return c.Position <= max(c.Base, c.First) }
 
+// SetLastSequence moves the position behind the record with a sequence number, which the broker has reported as the
+// flow's last one. The broker does not report its offset, so CentreOffset no longer marks the position if that changes.
+func (c *Cursor) SetLastSequence(sequence int32) {
+	position := c.OffsetOf(sequence) + 1
+	c.Position, c.Anchored = position, c.Anchored && position == c.Position
+}
+
 // IsOpened reports whether the flow was ever opened at a centre.
 func (c *Cursor) IsOpened() bool { return !c.Fresh }
 

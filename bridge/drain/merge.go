@@ -23,8 +23,6 @@ const (
 	// bytes that the cap allows in that time. Each leaves as one burst, so a longer time would make the rate less even.
 	cappedRoundTrip = time.Second
 
-	// assumedRatio is the compression ratio until a flow has measured one.
-	assumedRatio = 4
 	// restartBytes is the size before compression of the first piece behind a rejected record.
 	restartBytes = 4 << 10
 	// marginShare: pieces stay 1/marginShare below a size limit, since the compression ratio varies.
@@ -60,7 +58,7 @@ func (a *attempt) merge(maxBytes int) shape.Merge {
 		perRoundTrip = 1
 		m.LargeBytes = 0 // with one batch per round trip, LargeBytes is not enough to fill a link
 	}
-	ratio := cmp.Or(a.sizing.ratio, assumedRatio)
+	ratio := cmp.Or(a.sizing.ratio, 1)
 	if a.traits.Unbatched {
 		ratio = 1
 	}

@@ -162,7 +162,7 @@ func (br *broker) position(cursor *Cursor, opening Opening) error {
 	case !cursor.IsOpened():
 		cursor.Begin(time.Now(), to, br.end)
 		if p = br.ids[cursor.Producer]; p != nil {
-			cursor.Position = cursor.OffsetOf((p.next-1)&sequenceMask) + 1
+			cursor.SetLastSequence((p.next - 1) & sequenceMask)
 		}
 		return nil
 	case cursor.Target != to:
@@ -176,7 +176,7 @@ func (br *broker) position(cursor *Cursor, opening Opening) error {
 	case !opening.First && !opening.Relocate:
 		return nil
 	case p != nil:
-		cursor.Position = cursor.OffsetOf((p.next-1)&sequenceMask) + 1
+		cursor.SetLastSequence((p.next - 1) & sequenceMask)
 		return nil
 	}
 	before := cursor.Position

@@ -68,6 +68,36 @@ func TestAbandonedCallEndsConn(t *testing.T) {
 	})
 }
 
+// The server gets the end of a request only when BeforeLastByte has returned, and never after an error.
+func TestBeforeLastByte(t *testing.T) {
+	for want, verdict := range map[string]error{"request": nil, "reques": errors.New("withdrawn")} {
+		synctest.Test(t, func(t *testing.T) {
+			near, far := net.Pipe()
+			c := NewConn(near, "test", func(in *bufio.Reader, _ func() (Call[byte], bool)) (uint32, byte, error) {
+				_, err := in.ReadByte()
+				return 0, 0, err
+			})
+			defer c.Close()
+			decided, result := make(chan error), make(chan error, 1)
+			go c.Start(Call[byte]{Timeout: time.Minute, BeforeLastByte: func() error { return <-decided }, Done: func(_ byte, err error) { result <- err }},
+				func(buf []byte, _ uint32) ([]byte, error) { return append(buf, "request"...), nil })
+			got := make([]byte, 100)
+			n, _ := far.Read(got)
+			if got = got[:n]; string(got) != "reques" {
+				t.Errorf("before the decision the server got %q, want all but the last byte", got)
+			}
+			decided <- verdict
+			rest, _ := io.ReadAll(far) // until the error or the timeout ends the connection
+			if got = append(got, rest...); string(got) != want {
+				t.Errorf("the server got %q, want %q", got, want)
+			}
+			if err := <-result; verdict != nil && !errors.Is(err, verdict) {
+				t.Errorf("the call ended with %v, want %v", err, verdict)
+			}
+		})
+	}
+}
+
 func TestRedialer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Redialer[*Conn[byte]]

@@ -147,7 +147,7 @@ func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error
 func (s *brokerSender) take() (batches []*producerBatch, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	room, idle := s.window.room()
+	room, starved := s.window.room()
 	limit := min(room, s.sink.cfg.RequestBytes)
 	type topicPartition struct {
 		topic     string
@@ -162,10 +162,12 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 			kept = append(kept, p)
 			continue
 		}
-		if len(batches) == 0 && !idle && bytes > room {
-			full = true // the oldest batch is too large now: smaller ones must not overtake it for ever
+		fits := size+bytes <= limit
+		if len(batches) == 0 {
+			fits = starved || bytes <= room
+			// Smaller batches overtake a backlog, but not for ever: only while its sender has others in flight.
+			full = full || !fits && p.sender.unanswered == 0
 		}
-		fits := len(batches) == 0 || size+bytes <= limit
 		if full || seen[to] || !fits {
 			kept = append(kept, p)
 		} else {

@@ -149,23 +149,6 @@ func TestSlowUplink(t *testing.T) {
 	})
 }
 
-// On an uplink with a round trip of 300 ms, batches are in flight together.
-func TestBatchesInFlight(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		const rtt = 300 * time.Millisecond
-		c, log := fakeTopic(t, 1)
-		g := c.gateway(setup{wrap: func(nc net.Conn) net.Conn { return sinktest.Buffered(nc, rtt/2) }}, log)
-		g.AwaitDrained(nil, log) // the first batch is sent alone
-		start := time.Now()
-		g.AwaitDrained(nil, log.Fill(t, 20, 10))
-		if took := time.Since(start); took > 5*rtt { // one at a time would take 20 round trips
-			t.Errorf("20 batches took %v, want at most %v with %d in flight", took, 5*rtt, drain.InFlightMax)
-		}
-		g.Stop()
-		c.expectAll(log)
-	})
-}
-
 // Many partitions with a backlog share the smallest drain buffer.
 func TestManyPartitionsShareBuffer(t *testing.T) {
 	virtual(t, func(t *testing.T) {

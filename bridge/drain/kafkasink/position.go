@@ -131,7 +131,7 @@ func (p centrePartition) describeProducer(ctx context.Context, c *drain.Cursor) 
 			continue
 		}
 		was := c.Position
-		c.Position = c.OffsetOf(st.LastSequence) + 1
+		c.SetLastSequence(st.LastSequence)
 		if c.Position < was {
 			p.logLost(c.Position, was)
 		}

@@ -2,6 +2,7 @@ package kafkasink
 
 import (
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,24 +15,52 @@ import (
 	"cistern/gossip/metadata"
 )
 
+// describeProducer makes DescribeProducers list a producer of topic "t", until forget is called.
+func (c *testCentre) describeProducer(producer int64, lastSequence int32) (forget func()) {
+	var forgotten atomic.Bool
+	c.control(kmsg.DescribeProducers, func(req kmsg.Request) kmsg.Response {
+		if forgotten.Load() {
+			return nil
+		}
+		resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
+		list := []kmsg.DescribeProducersResponseTopicPartitionActiveProducer{{ProducerID: producer + 1, LastSequence: 7}, {ProducerID: producer, LastSequence: lastSequence}}
+		resp.Topics = []kmsg.DescribeProducersResponseTopic{{Topic: "t", Partitions: []kmsg.DescribeProducersResponseTopicPartition{{ActiveProducers: list}}}}
+		return resp
+	})
+	return func() { forgotten.Store(true) }
+}
+
 // If DescribeProducers lists the flow's producer id, the gateway reads no records at the centre. The test
 // responds as Kafka and Redpanda do, since kfake lists only transactional producers.
 func TestPositionFromDescribeProducers(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 30)
 		crashed := c.drainAndCrash(setup{}, log)
-		producer := cursorOf(t, crashed, log).Producer
-		c.control(kmsg.DescribeProducers, func(req kmsg.Request) kmsg.Response {
-			resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
-			list := []kmsg.DescribeProducersResponseTopicPartitionActiveProducer{{ProducerID: producer + 1, LastSequence: 7}, {ProducerID: producer, LastSequence: 299}}
-			resp.Topics = []kmsg.DescribeProducersResponseTopic{{Topic: "t", Partitions: []kmsg.DescribeProducersResponseTopicPartition{{ActiveProducers: list}}}}
-			return resp
-		})
+		c.describeProducer(cursorOf(t, crashed, log).Producer, 299)
 		fetches := c.count(kmsg.Fetch)
 		sent := c.drain(setup{state: crashed}, log.Fill(t, 3, 10)).Drainer.Status().Uplink.Records
 		if fetches.Hits() != 0 || sent != 30 {
 			t.Errorf("got %d fetches and %d sent records, want 0 and 30", fetches.Hits(), sent)
 		}
+		c.expectAll(log)
+	})
+}
+
+// Kafka lists records in DescribeProducers, and then loses them and forgets their producer. The last acknowledged
+// batch is still there, but says nothing about them.
+func TestDescribedRecordsAreLost(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, log := fakeTopic(t, 6)
+		state := c.drain(setup{}, log).State
+		forget := c.describeProducer(cursorOf(t, state, log).Producer, 99)
+		g := c.drain(setup{state: state}, log.Fill(t, 4, 10))
+		if sent := g.Drainer.Status().Uplink.Records; sent != 0 {
+			t.Fatalf("got %d sent records, want 0: the broker has listed them all", sent)
+		}
+		forget()
+		g = c.gateway(setup{state: state}, log)
+		g.Until("40 records are sent", func(s drain.Status) bool { return s.Uplink.Records == 40 })
+		g.Stop()
 		c.expectAll(log)
 	})
 }
@@ -46,7 +75,7 @@ func TestPositionWithoutReadRight(t *testing.T) {
 	}{
 		"five batches":   {5, unmerged, drain.StateIdle},
 		"thirty batches": {30, unmerged, drain.StateStopped},
-		"merged batches": {5, setup{}, drain.StateStopped},
+		"merged batches": {5, setup{batchBytes: sinkDecides}, drain.StateStopped},
 	} {
 		run(t, name, func(t *testing.T) {
 			c, log := fakeTopic(t, test.batches)

@@ -105,9 +105,11 @@ func (p centrePartition) hasLastAcked(ctx context.Context, c *drain.Cursor, star
 	switch {
 	case c.IsUnacknowledged():
 		return true, nil // nothing was acknowledged
+	case c.CentreOffset < start:
+		return true, nil // retention has passed the offset behind which the batch was stored
 	case !c.Anchored, end < c.CentreOffset:
 		return false, nil
-	case c.CentreOffset <= start:
+	case c.CentreOffset == start:
 		return true, nil
 	}
 	f, err := p.sink.client.Fetch(ctx, p.leader, p.to.Topic, p.to.Partition, c.CentreOffset-1, scanBytesMin)

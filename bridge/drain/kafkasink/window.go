@@ -20,10 +20,13 @@ const (
 	// batchesPerWindow is the number of merged batches that fill a window. While one waits for its response,
 	// the others keep the uplink busy.
 	batchesPerWindow = 3
+	firstBatchBytes  = 8 << 10
 	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or delayMin if that is
-	// longer.
+	// longer. It shrinks at twice that time.
 	delayRoundTrips = 3
 	delayMin        = time.Second
+	// holdAfterShrink is the time for which a window does not grow again. It would only return to the size that was too large.
+	holdAfterShrink = 30 * time.Second
 )
 
 // window limits the unanswered bytes of a connection. It grows while responses are fast, until the uplink is full. It
@@ -33,18 +36,20 @@ type window struct {
 	min, max int
 	timeout  time.Duration // the request timeout
 
-	mu      sync.Mutex
-	size    int
-	sending int           // unanswered bytes
-	fastest time.Duration // the shortest response time on the present connection; 0: no response yet
-	resized time.Time     // responses to earlier requests don't change the size again
+	mu       sync.Mutex
+	size     int
+	requests int           // unanswered
+	sending  int           // unanswered bytes
+	fastest  time.Duration // the shortest response time on the present connection; 0: no response yet
+	resized  time.Time     // responses to earlier requests don't change the size again
+	shrunk   time.Time     // when slow responses last made it smaller
 }
 
 // sentRequest is a request that counts against a window.
 type sentRequest struct {
-	bytes  int
-	at     time.Time
-	queued bool // behind other requests
+	bytes int
+	at    time.Time
+	ahead int // unanswered bytes of earlier requests at that time
 }
 
 func newWindow(requestBytes int, timeout time.Duration) *window {
@@ -56,19 +61,24 @@ func newWindow(requestBytes int, timeout time.Duration) *window {
 	}
 }
 
-// room returns the number of bytes that may be sent now. idle reports that no bytes are unanswered: then one
-// batch of any size may be sent.
-func (w *window) room() (bytes int, idle bool) {
+// room returns the number of bytes that may be sent now. If starved is set, one batch of any size may be sent: with
+// less than two requests in flight, the uplink would stand still while a response is awaited.
+func (w *window) room() (bytes int, starved bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.size - w.sending, w.sending == 0
+	return w.size - w.sending, w.requests < 2 && w.sending < w.size
 }
 
-// preferredBytes returns drain.Traits.PreferredBytes.
+// preferredBytes returns drain.Traits.PreferredBytes. The first batch of a connection is small, so that its response
+// time is little more than the round trip.
 func (w *window) preferredBytes() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return max(1, w.size/batchesPerWindow)
+	size := w.size
+	if w.fastest == 0 {
+		size = min(size, batchesPerWindow*firstBatchBytes)
+	}
+	return max(1, size/batchesPerWindow)
 }
 
 // sent notes that a request is sent. extra is the time to add to
@@ -76,8 +86,8 @@ func (w *window) preferredBytes() int {
 func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r = sentRequest{bytes: bytes, at: time.Now(), queued: w.sending > 0}
-	w.sending += bytes
+	r = sentRequest{bytes: bytes, at: time.Now(), ahead: w.sending}
+	w.requests, w.sending = w.requests+1, w.sending+bytes
 	if bytes <= w.size {
 		return r, 0
 	}
@@ -88,35 +98,55 @@ func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 func (w *window) answered(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	isUsed := w.sending+r.bytes > w.size/2
-	w.sending -= r.bytes
-	took := time.Since(r.at)
+	w.requests, w.sending = w.requests-1, w.sending-r.bytes
+	took := max(time.Since(r.at), 1)
 	if w.fastest == 0 || took < w.fastest {
 		w.fastest = took
 	}
-	switch goal := w.delayGoal(r); {
+	switch {
 	case r.at.Before(w.resized):
-	case took > 2*goal:
+	case w.isTooLarge(r, took):
 		w.resize(w.size / 2)
-	case took < goal && isUsed:
+		w.shrunk = time.Now()
+	case w.mayGrow(r, took):
 		w.resize(w.size * 2)
 	}
 }
 
-// delayGoal returns the response time below which the window may grow. Above twice that time it shrinks.
-func (w *window) delayGoal(r sentRequest) time.Duration {
-	inTime := w.timeout / 6
-	if !r.queued || w.size <= windowBytesSmall { // a smaller window would not have made it faster, or is too small
-		return inTime
+// delayGoal returns the response time that a full window should have.
+func (w *window) delayGoal() time.Duration {
+	return min(w.safeDelay(), max(delayMin, delayRoundTrips*w.fastest))
+}
+
+// safeDelay returns the response time that leaves enough margin to the request timeout.
+func (w *window) safeDelay() time.Duration { return w.timeout / 6 }
+
+// isTooLarge reports whether a response that took so long calls for a smaller window.
+func (w *window) isTooLarge(r sentRequest, took time.Duration) bool {
+	if r.ahead == 0 || w.size <= windowBytesSmall { // the request did not wait for others, or the window is small already
+		return took > 2*w.safeDelay()
 	}
-	return min(inTime, max(delayMin, delayRoundTrips*w.fastest))
+	return took > 2*w.delayGoal()
+}
+
+// mayGrow reports whether the window is in use, and a full one would still have fast responses.
+func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
+	used := r.ahead + r.bytes
+	if used <= w.size/2 || time.Since(w.shrunk) < holdAfterShrink {
+		return false
+	}
+	whenFull := w.fastest + time.Duration(float64(took-w.fastest)*float64(w.size)/float64(used))
+	if w.size < windowBytesSmall {
+		return whenFull < w.safeDelay()
+	}
+	return whenFull < w.delayGoal()
 }
 
 // lost notes that a request gets no response, because its connection has ended. The next one may take another route.
 func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.sending -= r.bytes
+	w.requests, w.sending = w.requests-1, w.sending-r.bytes
 	w.fastest = 0
 }
 

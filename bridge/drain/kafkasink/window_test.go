@@ -18,8 +18,8 @@ func TestWindowSize(t *testing.T) {
 		}
 		check := func(after string, want int) {
 			t.Helper()
-			if room, idle := w.room(); room != want || !idle {
-				t.Errorf("after %s: got room %d, idle %t; want %d, true", after, room, idle, want)
+			if room, starved := w.room(); room != want || !starved {
+				t.Errorf("after %s: got room %d, starved %t; want %d, true", after, room, starved, want)
 			}
 		}
 		check("no request", windowBytesInitial)
@@ -37,6 +37,9 @@ func TestWindowSize(t *testing.T) {
 		w.answered(first)
 		w.answered(second)
 		check("slow responses to two requests sent together", 1<<20)
+		request(1<<20, time.Second)
+		check("a fast response soon after slow ones", 1<<20)
+		time.Sleep(holdAfterShrink)
 		for range 10 {
 			request(4<<20, time.Second)
 		}
@@ -53,5 +56,34 @@ func TestWindowSize(t *testing.T) {
 		}
 		w.lost(large)
 		check("a lost request", WindowBytesMin)
+	})
+}
+
+// A window stops growing when requests wait behind others for a second, and shrinks at two. Delay alone does not shrink
+// it below windowBytesSmall.
+func TestWindowKeepsQueueShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(1<<20, 30*time.Second)
+		for _, step := range []struct {
+			queuedFor time.Duration
+			want      int
+		}{
+			{500 * time.Millisecond, 2 * windowBytesInitial},
+			{1500 * time.Millisecond, 2 * windowBytesInitial},
+			{2500 * time.Millisecond, windowBytesInitial},
+			{2500 * time.Millisecond, windowBytesSmall},
+			{7 * time.Second, windowBytesSmall},
+		} {
+			size, _ := w.room()
+			first, _ := w.sent(1)
+			queued, _ := w.sent(size - 1)
+			time.Sleep(100 * time.Millisecond)
+			w.answered(first)
+			time.Sleep(step.queuedFor - 100*time.Millisecond)
+			w.answered(queued)
+			if got, _ := w.room(); got != step.want {
+				t.Errorf("a window of %d bytes after a response time of %v: got %d, want %d", size, step.queuedFor, got, step.want)
+			}
+		}
 	})
 }

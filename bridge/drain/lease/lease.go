@@ -49,7 +49,9 @@ type Register interface {
 // Lease is the right to send. Its methods may be called from any goroutine.
 type Lease struct {
 	register Register
-	writing  sync.Mutex // held during a write, to keep the order of writes
+	// writing is a semaphore that keeps the order of writes. A mutex that is held for a round trip would stop the
+	// virtual time of tests.
+	writing chan struct{}
 
 	mu          sync.Mutex
 	entry       Entry
@@ -144,8 +146,8 @@ func (l *Lease) Leave() {
 // renew writes the entry. It returns an error if the lease ends before the answer, since another gateway may have
 // taken it.
 func (l *Lease) renew(ctx context.Context) error {
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	l.writing <- struct{}{}
+	defer func() { <-l.writing }()
 	began := time.Now()
 	l.mu.Lock()
 	l.entry.Count++
@@ -209,8 +211,8 @@ func (l *Lease) end(now bool) bool {
 // release frees the entry. It tries only once: a second write could arrive late, and free the entry of the next
 // holder.
 func (l *Lease) release(ctx context.Context) {
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	l.writing <- struct{}{}
+	defer func() { <-l.writing }()
 	l.mu.Lock()
 	e := l.entry
 	l.mu.Unlock()

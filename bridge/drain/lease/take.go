@@ -121,7 +121,7 @@ func claim(ctx context.Context, r Register, e Entry, began time.Time) (*Lease, e
 	if latest, err := r.Read(ctx); err != nil || latest != e {
 		return nil, err
 	}
-	l := &Lease{register: r, entry: e, since: time.Now(), lateUntil: lateUntil}
+	l := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, since: time.Now(), lateUntil: lateUntil}
 	if latest := wrote.Add(TakeTime - HoldTime); l.since.After(latest) { // others may take the entry TakeTime after the write
 		l.since = latest
 	}

@@ -260,3 +260,21 @@ func BenchmarkAsk(b *testing.B) {
 		})
 	}
 }
+
+func TestPreferredBytes(t *testing.T) {
+	for name, test := range map[string]struct {
+		cfg  Config
+		want int
+	}{
+		"no limits":      {Config{}, 0},
+		"a cap":          {Config{BytesPerSecond: 100_000}, 50_000},
+		"a low cap":      {Config{BytesPerSecond: 100}, PreferredBytesMin},
+		"a small budget": {Config{BytesPerSecond: 100_000, DailyBytes: 20_000}, 20_000},
+	} {
+		l := New(test.cfg)
+		if got := l.PreferredBytes(time.Second / 2); got != test.want {
+			t.Errorf("%s: got %d bytes for half a second, want %d", name, got, test.want)
+		}
+		l.Close()
+	}
+}

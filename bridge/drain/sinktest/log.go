@@ -5,6 +5,7 @@ package sinktest
 import (
 	"fmt"
 	"slices"
+	"sort"
 	"sync"
 	"testing"
 	"time"
@@ -125,10 +126,11 @@ func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 		return buf, segstore.ErrOffsetOutOfRange
 	}
 	taken := 0
-	for _, b := range l.batches {
-		if h, _ := batch.ParseHeader(b); h.NextOffset() <= offset {
-			continue
-		}
+	first := sort.Search(len(l.batches), func(i int) bool {
+		h, _ := batch.ParseHeader(l.batches[i])
+		return h.NextOffset() > offset
+	})
+	for _, b := range l.batches[first:] {
 		if taken > 0 && taken+len(b) > sizeMax {
 			break
 		}

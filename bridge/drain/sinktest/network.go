@@ -77,6 +77,49 @@ func (n *Network) Cut() {
 	n.conns = nil
 }
 
+// Link is an uplink with a round trip and a rate. Its connections share the rate, which limits only what the gateway
+// sends. Bytes leave in the order of the writes, and none are lost.
+type Link struct {
+	RoundTrip      time.Duration
+	BytesPerSecond int
+
+	mu     sync.Mutex
+	sent   int64
+	idleAt time.Time // when all that was written has been transmitted
+}
+
+// LTE returns the reference workload's LTE link.
+func LTE() *Link { return &Link{RoundTrip: 100 * time.Millisecond, BytesPerSecond: 5_000_000 / 8} }
+
+// Satellite returns the reference workload's satellite link.
+func Satellite() *Link { return &Link{RoundTrip: 600 * time.Millisecond, BytesPerSecond: 256_000 / 8} }
+
+// Wrap leads a connection over the link.
+func (l *Link) Wrap(nc net.Conn) net.Conn { return newBuffered(nc, l.RoundTrip/2, l) }
+
+// Transmitted returns the number of bytes that have left the gateway.
+func (l *Link) Transmitted() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.sent - int64(max(0, time.Until(l.idleAt).Seconds())*float64(l.BytesPerSecond))
+}
+
+// transmit queues n bytes, and returns when the last of them leaves the gateway.
+func (l *Link) transmit(n int) time.Time {
+	now := time.Now()
+	if l == nil {
+		return now
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.idleAt.Before(now) {
+		l.idleAt = now
+	}
+	l.idleAt = l.idleAt.Add(time.Duration(n) * time.Second / time.Duration(l.BytesPerSecond))
+	l.sent += int64(n)
+	return l.idleAt
+}
+
 // buffered is a connection with buffers in both directions.
 type buffered struct {
 	net.Conn
@@ -85,6 +128,7 @@ type buffered struct {
 	once    sync.Once
 	rest    []byte
 	delay   time.Duration
+	link    *Link // limits the rate of Write; nil: no limit
 }
 
 // chunk has the bytes of one Write or Read, or the error that ended the connection.
@@ -101,8 +145,10 @@ const chunksMax = 256
 //
 // Tests in virtual time need it: the time stands still while a goroutine waits for a lock. So a Write
 // under a lock must not block.
-func Buffered(nc net.Conn, delay time.Duration) net.Conn {
-	s := &buffered{Conn: nc, delay: delay, done: make(chan struct{}), out: make(chan chunk, chunksMax), in: make(chan chunk, chunksMax)}
+func Buffered(nc net.Conn, delay time.Duration) net.Conn { return newBuffered(nc, delay, nil) }
+
+func newBuffered(nc net.Conn, delay time.Duration, link *Link) net.Conn {
+	s := &buffered{Conn: nc, delay: delay, link: link, done: make(chan struct{}), out: make(chan chunk, chunksMax), in: make(chan chunk, chunksMax)}
 	go s.send()
 	go s.receive()
 	return s
@@ -125,7 +171,7 @@ func (bu *buffered) Write(b []byte) (int, error) {
 	case <-bu.done:
 		return 0, net.ErrClosed
 	default:
-		bu.out <- chunk{b: bytes.Clone(b), at: time.Now().Add(bu.delay)}
+		bu.out <- chunk{b: bytes.Clone(b), at: bu.link.transmit(len(b)).Add(bu.delay)}
 		return len(b), nil
 	}
 }

@@ -1,0 +1,102 @@
+package drain
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/segstore/batch"
+)
+
+// wantPieces checks the offsets at which pieces begin and end.
+func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
+	t.Helper()
+	var got []Range
+	for _, s := range sent {
+		got = append(got, Range{s.base, s.next})
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("%s: got pieces %v, want %v", when, got, want)
+	}
+}
+
+// Records leave at once while few pieces are in flight. Later ones accumulate until the next acknowledgement.
+func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 1)
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(8 << 10)})
+		b.answerAll()
+		var inFlight []*sentBatch
+		for range 20 {
+			log.append(t, 100)
+			inFlight = append(inFlight, b.sink.take()...)
+		}
+		wantPieces(t, "without a response", inFlight, Range{10, 11}, Range{11, 12})
+		b.answer(inFlight[:1])
+		inFlight = append(inFlight[1:], b.sink.take()...)
+		wantPieces(t, "after a response", inFlight, Range{11, 12}, Range{12, 30})
+
+		var full []*sentBatch
+		for i := 0; i < 1000 && len(full) == 0; i++ {
+			log.append(t, 500)
+			full = b.sink.take()
+		}
+		if len(full) != 1 || full[0].next-full[0].base < 10 {
+			t.Errorf("got pieces from %v, want one of at least 10 records: a full piece does not wait", bases(full))
+		}
+		b.answer(append(inFlight, full...))
+		b.answerAll()
+	})
+}
+
+// A failed piece is sent again with the same records, although more are waiting by then.
+func TestRepeatedPiecesKeepTheirBoundaries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 3)
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(64 << 10)})
+		first := b.sink.take()
+		log.grow(t, 3)
+		fail(first, errCut)
+		time.Sleep(time.Minute)
+		wantPieces(t, "after the failure", b.answerAll(), Range{0, 30}, Range{30, 60})
+	})
+}
+
+// segmentedLog returns at most three batches for each read, as the journal does at the end of a segment.
+type segmentedLog struct{ *fakeLog }
+
+func (l segmentedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	run, err := l.fakeLog.Read(offset, nil, maxBytes)
+	for i := 0; i < 3 && len(run) > 0 && err == nil; i++ {
+		var b []byte
+		b, run, err = batch.Next(run)
+		buf = append(buf, b...)
+	}
+	return buf, err
+}
+
+func TestPieceSpansSeveralReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrainOf(t, segmentedLog{newFakeLog(t, 0, 50)}, newFakeState(nil), Tenure{}, Config{Sink: mergingSink(64 << 10)})
+		wantPieces(t, "of 17 reads", b.answerAll(), Range{0, 500})
+	})
+}
+
+// A piece needs the sender for old records if its first stored batch is old, however new its last one is.
+func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &fakeLog{fresh: true}
+		log.grow(t, 1)
+		time.Sleep(2 * OldAfter)
+		log.grow(t, 1)
+		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
+		sent := b.sink.take()
+		wantPieces(t, "at the start", sent, Range{0, 20})
+		if last := sink.opened[len(sink.opened)-1]; !last.Old {
+			t.Errorf("the piece was sent after opening %+v, want a sender for old records", last)
+		}
+		b.answer(sent)
+	})
+}
