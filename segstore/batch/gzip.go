@@ -13,8 +13,9 @@ import (
 // LevelMax is the level of gzip with the best compression. 1 is the fastest.
 const LevelMax = gzip.BestCompression
 
-// gzipBytesMin is the least that is worth compressing. Less hardly gets shorter, and costs ten times the CPU of its batch.
-const gzipBytesMin = 160
+// gzipBytesMin is the least that is worth compressing. A single reading is less: gzip saves little of it, and
+// decompressing it would be two thirds of the CPU time that the drain spends on it.
+const gzipBytesMin = 384
 
 // Encoders and decoders are shared by all builders and readers, like those of the other codecs.
 var (
