@@ -46,8 +46,9 @@
 //
 // # Pieces
 //
-// A piece is a batch as it is sent. Most pieces are stored batches without a change. Package shape builds
-// the others, if the centre or the configuration needs it. A piece may have only some records of a stored
+// A piece is a batch as it is sent. Small stored batches that are waiting are merged into one piece, and
+// large ones are sent unchanged: see merge.go. Package shape builds the merged pieces, and those that
+// upstream or the configuration needs in another form. A piece may have only some records of a stored
 // batch, so a cursor's position may lie inside of a stored batch. The sequence number of a record does not
 // depend on the piece. A piece is sent when the limiter is open (see package pace).
 //

@@ -16,7 +16,7 @@ const (
 	// LargeBytes is the size before compression from which a stored batch is sent unchanged.
 	LargeBytes = 128 << 10
 	// PartialInFlightMax is the number of pieces in flight from which only full ones follow. More small pieces would
-	// cost a request each, and would not lower the worst latency: that is the wait for one acknowledgement.
+	// cost a request each, and hardly lower the worst latency: that is the wait for one acknowledgement.
 	PartialInFlightMax = 2
 
 	// cappedRoundTrip is the longest round trip at which a flow still reaches a rate cap. The pieces in flight share the

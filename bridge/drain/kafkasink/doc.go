@@ -14,7 +14,7 @@
 //
 //	senders (one per partition and flow)   broker senders (one per broker and flow)
 //	┌ sensors/0 ┐  Send: header rewritten   ┌ queue, order of Send ┐   one connection,
-//	│ pid 17    │──────────────────────────▶│ one batch of each    │──▶ up to 5 requests
+//	│ pid 17    │──────────────────────────▶│ one batch of each    │──▶ up to 16 requests
 //	├ sensors/1 ┤                           │ partition in a       │    in flight, as many
 //	│ pid 18    │──────────────────────────▶│ request, ≤ 1 MiB     │    bytes as a window
 //	└───────────┘                           └──────────────────────┘    allows
@@ -43,7 +43,8 @@
 // # At least once
 //
 // Batches have no producer id, and the position is that of the cursor. Every record gets the header
-// cistern.id: see drain.Traits.
+// cistern.id: see drain.Traits. To keep the order, a request is completed only when the previous one was
+// acknowledged: see brokerSender.awaitTurn.
 //
 // # Limits of a topic
 //

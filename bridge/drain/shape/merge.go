@@ -15,7 +15,7 @@ const (
 	// RecordsMax is the largest number of records.
 	RecordsMax = 32 << 10
 
-	// mergeLevel is the gzip level, the usual default. Level 3 needs 16 % more bytes for sensor data, and 9 saves 8 %.
+	// mergeLevel is the gzip level, the usual default. For sensor data, level 3 needed 16 % more bytes, and 9 saved 8 %.
 	mergeLevel = 6
 )
 
