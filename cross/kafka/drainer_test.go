@@ -18,6 +18,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/sinktest"
 	bridge "cistern/bridge/kafka"
 	"cistern/cross/central"
 	"cistern/gossip/await"
@@ -123,7 +124,10 @@ func (q quarantine) Add(p drain.Poison) error {
 	return nil
 }
 
-// drainTo starts a drain of log to b with the saved state st.
+var startedDrainers atomic.Int64
+
+// drainTo starts a drain of log to b with the saved state st. It merges only a few stored batches at a time, so that
+// faults meet many requests, and cuts them in other places than the drainers before it.
 func drainTo(t *testing.T, b *Broker, log *backlog, st *state, change func(*kafkasink.Config)) *drainer {
 	t.Helper()
 	logs := &await.Buffer{}
@@ -134,7 +138,8 @@ func drainTo(t *testing.T, b *Broker, log *backlog, st *state, change func(*kafk
 	}
 	sink, err := kafkasink.New(c)
 	must(t, err)
-	d := drain.New(drain.Config{Sink: sink, State: st, Quarantine: quarantine{t}, Logger: logger, Now: c.Now})
+	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
+	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, Quarantine: quarantine{t}, Logger: logger, Now: c.Now})
 	must(t, d.Add(log, drain.Tenure{Epoch: 3}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})

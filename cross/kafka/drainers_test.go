@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -44,6 +45,28 @@ func TestDrainersOfOldBacklogDuplicateNothing(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) { drainTogether(t, b, c.age, c.others, c.drained) })
 	}
+}
+
+// Two gateways send the same new records in batches with different boundaries. Kafka recognizes neither as a retry of
+// the other, and rejects the one that overlaps.
+func TestDrainersThatCutDifferentlyDuplicateNothing(t *testing.T) {
+	b := sharedBroker(t)
+	log := newBacklog(newTopic(t, b, "cuts"), 0)
+	log.fill(t, 1, 1)
+	first := drainTo(t, b, log, newState(), nil)
+	first.awaitDrained()
+	second := drainTo(t, b, log, first.state.clone(), nil)
+	for range 20 {
+		log.fill(t, 300, 1)
+		first.awaitDrained()
+		second.awaitDrained()
+	}
+	first.stop()
+	second.stop()
+	if logs := first.logs.String() + second.logs.String(); !strings.Contains(logs, "OUT_OF_ORDER_SEQUENCE_NUMBER") {
+		t.Error("Kafka rejected no batch, want some: the drainers did not overlap")
+	}
+	checkReceived(t, b, log, 0)
 }
 
 // Several gateways drain the same backlog to a broker that forgets producers after an hour.

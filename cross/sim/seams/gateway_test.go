@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"runtime"
 	"slices"
@@ -177,6 +178,13 @@ func (p *process) centreLogin() kafka.Config {
 	return kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}
 }
 
+// batchBytes returns the size of the process's merged batches. It differs between gateways and between their starts, so
+// that a drainer cuts its batches in other places than the one before it.
+func (p *process) batchBytes() int {
+	sizes := []int{math.MaxInt32, 200, 500}
+	return sizes[(slices.Index(p.s.gateways, p.g)+int(p.start))%len(sizes)]
+}
+
 func (p *process) openDrain() *kafkasink.Sink {
 	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Logger: p.log})
 	p.must(err)
@@ -184,7 +192,7 @@ func (p *process) openDrain() *kafkasink.Sink {
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})
-	p.drain = drain.New(drain.Config{Sink: sink, State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
+	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
 		OnCursor: func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
 		switch c, _ := p.store.Stream(log.Partition().Stream); {
