@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/cross/rig"
 	"cistern/gossip/metadata"
 )
 
@@ -24,7 +25,7 @@ func drainCPU(ctx context.Context, p *plan) error {
 			}
 			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(bytesMax, int64(records)*8e6) / either[int64](p, 1, 16)}
 			for range p.rounds {
-				got, cpu, err := drainToStub(ctx, c, 0, 0)
+				got, cpu, err := drainToStub(ctx, c, rig.Link{})
 				if err != nil {
 					return err
 				}
@@ -44,15 +45,15 @@ func drainCPU(ctx context.Context, p *plan) error {
 
 // drainLink measures how much of a link's bandwidth the drain uses if the round trip is long.
 func drainLink(ctx context.Context, p *plan) error {
-	const bytesPerSecond = 20_000_000 / 8
+	link := rig.Link{RoundTrip: 300 * time.Millisecond, BitsPerSecond: 20_000_000}
 	t := newTable(p.out, "A long link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link filled, %")
 	for _, c := range []DrainSetting{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
 		c.Method, c.Bytes = "drain", either[int64](p, 40<<20, 8<<20)
-		got, _, err := drainToStub(ctx, c, bytesPerSecond, 300*time.Millisecond)
+		got, _, err := drainToStub(ctx, c, link)
 		if err != nil {
 			return err
 		}
-		filled := 100 * got.bytesPerSecond() / bytesPerSecond
+		filled := 100 * 8 * got.bytesPerSecond() / float64(link.BitsPerSecond)
 		if c.Codec == metadata.CodecNone {
 			p.figure("share of a link of 20 Mbit/s and 300 ms that large batches fill, %", filled, atLeast(90))
 		}
@@ -65,7 +66,7 @@ func drainLink(ctx context.Context, p *plan) error {
 func drainFresh(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "New records behind a backlog", "256 kbit/s, 100 ms round trip, live_first, one record a second.", "records", "median, s", "longest, s")
 	c := DrainSetting{Method: "live first", Records: 250, Codec: metadata.CodecGzip, Bytes: 16 << 20, Duration: either(p, 40*time.Second, 8*time.Second)}
-	got, _, err := drainToStub(ctx, c, 256_000/8, 100*time.Millisecond)
+	got, _, err := drainToStub(ctx, c, rig.Link{RoundTrip: 100 * time.Millisecond, BitsPerSecond: 256_000})
 	if err != nil {
 		return err
 	}
@@ -77,21 +78,23 @@ func drainFresh(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// drainToStub drains over a link with this bandwidth and round-trip time. With a bandwidth of 0 it connects directly.
-func drainToStub(ctx context.Context, c DrainSetting, bytesPerSecond int, rtt time.Duration) (got received, cpu time.Duration, err error) {
+// drainToStub drains over a link to a stub broker. With the zero link it connects directly.
+func drainToStub(ctx context.Context, c DrainSetting, link rig.Link) (got received, cpu time.Duration, err error) {
 	s, err := newStubBroker()
 	if err != nil {
 		return got, 0, err
 	}
 	defer s.close()
 	c.Broker = s.address()
-	if bytesPerSecond > 0 {
-		link, err := newSlowLink(s.address(), bytesPerSecond, rtt)
+	if link != (rig.Link{}) {
+		uplink, err := rig.NewUplink()
 		if err != nil {
 			return got, 0, err
 		}
-		defer link.close()
-		c.Broker = link.address()
+		defer uplink.Close()
+		uplink.SetLink(link)
+		uplink.Restore(s.address())
+		c.Broker = uplink.Address()
 		s.advertise(c.Broker)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)

@@ -28,6 +28,17 @@ func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, e
 	return s, nil
 }
 
+// StartMembersOn is StartMembers for an upstream that the caller runs behind uplink, so Site.Centre
+// is nil. The gateways' directories are in dir. Site.Close closes uplink and removes dir.
+func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
+	s := &Site{Uplink: uplink, dir: dir}
+	if err := s.startMembers(ctx, p, n, ""); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
 func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string) error {
 	if out, err := command(p.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)

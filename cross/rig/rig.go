@@ -13,6 +13,7 @@ package rig
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -42,6 +43,16 @@ func Build(ctx context.Context, module, dir string, packages ...string) error {
 		return fmt.Errorf("go build %v: %w\n%s", packages, err, out)
 	}
 	return nil
+}
+
+// FindMosquitto returns the path of the Mosquitto broker, or an error that says how to install it.
+func FindMosquitto() (string, error) {
+	for _, name := range []string{"mosquitto", "/usr/sbin/mosquitto"} { // not in the PATH of all users
+		if path, err := exec.LookPath(name); err == nil {
+			return path, nil
+		}
+	}
+	return "", errors.New("mosquitto is not installed (Debian: apt-get install mosquitto)")
 }
 
 // FreeAddress returns a loopback address that no other process uses while this one

@@ -4,10 +4,12 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 )
 
 // Uplink is a TCP proxy between the gateways and the centre that can be cut. A cut closes
 // all connections, and data in transit is lost. New connections are closed at once.
+// With [Uplink.SetLink] it also simulates a slow link.
 type Uplink struct {
 	listener net.Listener
 
@@ -15,6 +17,9 @@ type Uplink struct {
 	target string
 	up     bool
 	open   map[net.Conn]struct{}
+	cut    chan struct{} // closed and replaced by Cut
+
+	outbound, inbound modem // as seen from the gateways
 
 	held    sync.RWMutex // locked by Hold
 	running sync.WaitGroup
@@ -32,7 +37,7 @@ func NewUplink() (*Uplink, error) {
 
 // NewUplinkOn returns an uplink with this listener, which it closes.
 func NewUplinkOn(l net.Listener) *Uplink {
-	u := &Uplink{listener: l, open: make(map[net.Conn]struct{})}
+	u := &Uplink{listener: l, open: make(map[net.Conn]struct{}), cut: make(chan struct{})}
 	u.running.Go(u.accept)
 	return u
 }
@@ -55,6 +60,34 @@ func (u *Uplink) Cut() {
 	for c := range u.open {
 		_ = c.Close()
 	}
+	close(u.cut)
+	u.cut = make(chan struct{})
+	u.SetLink(u.outbound.currentLink()) // empties the queues
+}
+
+// SetLink sets the round trip and the rate for all data from now on, also on open connections.
+func (u *Uplink) SetLink(l Link) {
+	u.outbound.reset(l)
+	u.inbound.reset(l)
+}
+
+// Traffic counts the bytes of TCP payload that an uplink has delivered.
+type Traffic struct {
+	Sent     int64 // to the upstream
+	Received int64 // from the upstream
+}
+
+// Since returns the traffic after an earlier count.
+func (t Traffic) Since(earlier Traffic) Traffic {
+	return Traffic{t.Sent - earlier.Sent, t.Received - earlier.Received}
+}
+
+// Total returns the bytes in both directions.
+func (t Traffic) Total() int64 { return t.Sent + t.Received }
+
+// Traffic returns the bytes delivered so far, on all connections.
+func (u *Uplink) Traffic() Traffic {
+	return Traffic{u.outbound.delivered.Load(), u.inbound.delivered.Load()}
 }
 
 // Hold delays all data on its way to the centre until release is called. Connections stay open.
@@ -96,7 +129,7 @@ func (u *Uplink) accept() {
 func (u *Uplink) proxy(near net.Conn) {
 	defer near.Close()
 	u.mu.Lock()
-	target, up := u.target, u.up
+	target, up, cut := u.target, u.up, u.cut
 	u.mu.Unlock()
 	if !up {
 		return
@@ -111,12 +144,20 @@ func (u *Uplink) proxy(near net.Conn) {
 	}
 	defer u.unregister(near, far)
 
+	link := u.outbound.currentLink()
+	if tcp, ok := near.(*net.TCPConn); ok && link.BitsPerSecond > 0 {
+		_ = tcp.SetReadBuffer(modemBytes) // a large buffer would hide the link's rate from the sender
+	}
+	if handshake := time.Now().Add(link.RoundTrip); !sleepUntil(handshake, cut) {
+		return
+	}
+
 	var back sync.WaitGroup
 	back.Go(func() {
-		_, _ = io.Copy(near, far)
+		u.inbound.carry(near, far, cut)
 		_ = near.Close()
 	})
-	_, _ = io.Copy(heldWriter{far, &u.held}, near)
+	u.outbound.carry(heldWriter{far, &u.held}, near, cut)
 	_ = far.Close()
 	back.Wait()
 }
