@@ -8,6 +8,7 @@ import (
 
 	"cistern/cross/load"
 	"cistern/cross/rig"
+	"cistern/cross/smallboard"
 	"cistern/gossip/retry"
 )
 
@@ -57,14 +58,14 @@ func (b *bench) run(ctx context.Context, t table) (err error) {
 	fmt.Printf("\n### %s\n\n", t.title)
 	on := machine{dir: b.dir}
 	if t.isBoard {
-		board, err := newBoard()
+		board, err := smallboard.New()
 		if err != nil {
 			fmt.Printf("--- SKIP: %v.\n", err) // as in go test, so that make verify notices it
 			return nil
 		}
-		defer board.close()
+		defer board.Close()
 		fmt.Println(board)
-		on = board.machine
+		on = machine{dir: board.Dir, commandPrefix: board.CommandPrefix}
 	}
 	fmt.Println(t.remark)
 	t.printHeader()

@@ -23,13 +23,14 @@ import (
 
 	"cistern/cross/build"
 	"cistern/cross/rig"
+	"cistern/cross/smallboard"
 )
 
 func main() { build.Command("peers", run) }
 
 func run(ctx context.Context, args []string) error {
-	if len(args) == 2 && args[0] == cardArgument {
-		return serveCard(args[1])
+	if len(args) == 2 && args[0] == smallboard.CardArgument {
+		return smallboard.ServeCard(args[1])
 	}
 	b, s, err := parseFlags()
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -44,7 +43,9 @@ func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
 			case nats:
 				err = rig.Build(ctx, ".", b.dir, "github.com/nats-io/nats-server/v2")
 			case mosquitto:
-				path, err = findMosquitto()
+				if path, err = rig.FindMosquitto(); err != nil {
+					err = fmt.Errorf("%w; -only cistern,nats measures without it", err)
+				}
 			}
 			if err != nil {
 				return err
@@ -53,15 +54,6 @@ func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
 		}
 	}
 	return nil
-}
-
-func findMosquitto() (string, error) {
-	for _, name := range []string{mosquitto, "/usr/sbin/mosquitto"} { // not in the PATH of all users
-		if path, err := exec.LookPath(name); err == nil {
-			return path, nil
-		}
-	}
-	return "", errors.New("mosquitto is not installed (Debian: apt-get install mosquitto); -only cistern,nats measures without it")
 }
 
 // machine is where servers run.

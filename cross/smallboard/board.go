@@ -1,4 +1,6 @@
-package main
+// Package smallboard simulates a small gateway board for the benchmarks: a quarter of one core, 128 MiB of
+// memory, and an SD card that syncs in 4 ms. It needs Linux and root. Begin with [New].
+package smallboard
 
 import (
 	"errors"
@@ -24,42 +26,46 @@ const (
 	boardPeriod = 10 * time.Millisecond
 )
 
-// board is a simulated small board: a quarter of one core, 128 MiB, and a slow card. Meanwhile this process
-// runs on the other cores.
-type board struct {
-	machine
+// Board is a simulated small board. While it exists, this process runs on the other cores.
+type Board struct {
+	Dir           string   // on the board's SD card
+	CommandPrefix []string // runs the command that follows it on the board
+
 	syncTime time.Duration // measured on the card
 	undo     []func()
 }
 
-// newBoard needs root, cgroup v1 or systemd, FUSE, loop devices, mkfs.ext4 and taskset.
-func newBoard() (*board, error) {
+// New returns a board, or an error that names what is missing. It needs root, cgroup v1 or systemd, FUSE, loop
+// devices, mkfs.ext4 and taskset. The program's main function must handle [CardArgument].
+func New() (*Board, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("the board needs root, for its control groups and its card")
 	}
-	b := &board{}
+	b := &Board{}
 	for _, step := range []func() error{b.pinToCore, b.limit, b.mountCard} {
 		if err := step(); err != nil {
-			b.close()
+			b.Close()
 			return nil, err
 		}
 	}
 	return b, nil
 }
 
-func (b *board) String() string {
-	return fmt.Sprintf("One core for %s of every %s, %d MiB of memory with the page cache, and ext4 on a card that syncs in %s ms (measured).",
-		boardPeriod/4, boardPeriod, boardBytes/mib, millis(b.syncTime))
+// String describes the board in a sentence.
+func (b *Board) String() string {
+	return fmt.Sprintf("One core for %s of every %s, %d MiB of memory with the page cache, and ext4 on a card that syncs in %.2f ms (measured).",
+		boardPeriod/4, boardPeriod, boardBytes>>20, b.syncTime.Seconds()*1000)
 }
 
-func (b *board) close() {
+// Close removes the board. Its processes must have ended.
+func (b *Board) Close() {
 	for _, undo := range slices.Backward(b.undo) {
 		undo()
 	}
 }
 
 // pinToCore gives the last core to the board, and the others to this process.
-func (b *board) pinToCore() error {
+func (b *Board) pinToCore() error {
 	var allowed unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
 		return err
@@ -74,13 +80,13 @@ func (b *board) pinToCore() error {
 		return runCommand("taskset", "--all-tasks", "--cpu-list", "--pid", strings.Join(cores, ","), strconv.Itoa(os.Getpid()))
 	}
 	b.undo = append(b.undo, func() { _ = pinSelf(cores) })
-	b.commandPrefix = append(b.commandPrefix, "taskset", "--cpu-list", cores[len(cores)-1])
+	b.CommandPrefix = append(b.CommandPrefix, "taskset", "--cpu-list", cores[len(cores)-1])
 	return pinSelf(cores[:max(1, len(cores)-1)])
 }
 
 // limit limits processor time and memory. With cgroup v2 systemd makes the group, because a group that has
 // processes can't have limited groups below it.
-func (b *board) limit() error {
+func (b *Board) limit() error {
 	own, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return err
@@ -88,7 +94,7 @@ func (b *board) limit() error {
 	if !strings.Contains(string(own), ":memory:") {
 		scope := []string{"systemd-run", "--scope", "--quiet", "--collect", "-p", "CPUQuota=25%", "-p", fmt.Sprint("CPUQuotaPeriodSec=", boardPeriod),
 			"-p", fmt.Sprint("MemoryMax=", boardBytes), "-p", "MemorySwapMax=0"}
-		b.commandPrefix = append(b.commandPrefix, scope...)
+		b.CommandPrefix = append(b.CommandPrefix, scope...)
 		return runCommand(append(scope, "true")...)
 	}
 	return errors.Join(
@@ -103,7 +109,7 @@ type limit struct {
 }
 
 // addGroup makes a group of cgroup v1 below that of this process. own is the text of /proc/self/cgroup.
-func (b *board) addGroup(own, controller string, limits ...limit) error {
+func (b *Board) addGroup(own, controller string, limits ...limit) error {
 	parent := ""
 	for line := range strings.Lines(own) {
 		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 && slices.Contains(strings.Split(f[1], ","), controller) {
@@ -120,19 +126,19 @@ func (b *board) addGroup(own, controller string, limits ...limit) error {
 			return err
 		}
 	}
-	b.commandPrefix = append(b.commandPrefix, "sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, group)
+	b.CommandPrefix = append(b.CommandPrefix, "sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, group)
 	return nil
 }
 
 // mountCard makes the card that card.go describes.
-func (b *board) mountCard() error {
+func (b *Board) mountCard() error {
 	dir, err := os.MkdirTemp("", "cistern-card-")
 	if err != nil {
 		return err
 	}
 	b.undo = append(b.undo, func() { _ = os.Remove(dir) })
 	mounted := make(chan string, 1)
-	server, err := rig.Start(mounted, "/proc/self/exe", cardArgument, dir)
+	server, err := rig.Start(mounted, "/proc/self/exe", CardArgument, dir)
 	if err != nil {
 		return err
 	}
@@ -146,8 +152,8 @@ func (b *board) mountCard() error {
 		return err
 	}
 	b.undo = append(b.undo, disk.Close)
-	b.dir = disk.Dir
-	b.syncTime, err = rig.SyncTime(b.dir)
+	b.Dir = disk.Dir
+	b.syncTime, err = rig.SyncTime(b.Dir)
 	return err
 }
 

@@ -1,4 +1,4 @@
-package main
+package smallboard
 
 import (
 	"context"
@@ -17,13 +17,13 @@ const (
 	cardBytes = 2000 << 20 // fits an int of 32 bits
 	cardFlush = 4 * time.Millisecond
 
-	// cardArgument makes this program serve the FUSE file system. A process that served its own file
-	// system could not be killed while it waits for it.
-	cardArgument = "card"
+	// CardArgument and a directory are the arguments with which New runs this program again. It must then call
+	// [ServeCard]. A process that served its own file system could not be killed while it waits for it.
+	CardArgument = "card"
 )
 
-// serveCard mounts the FUSE file system on dir, prints a line, and serves it until it is unmounted.
-func serveCard(dir string) error {
+// ServeCard mounts the FUSE file system on dir, prints a line, and serves it until it is unmounted.
+func ServeCard(dir string) error {
 	server, err := fs.Mount(dir, &cardFolder{}, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true}})
 	if err != nil {
 		return err
