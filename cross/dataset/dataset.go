@@ -1,0 +1,98 @@
+// Package dataset provides the machine readings that the demo and the reference benchmark replay.
+// They come from a CSV file, or are generated. Begin with [Load].
+//
+// A file is UTF-8 CSV (RFC 4180), optionally compressed with gzip:
+//
+//	time,machine,item,value
+//	2026-03-02T08:00:00.614Z,lathe-1,x_position,75.64501
+//	2026-03-02T08:00:01.007Z,mill-1,execution,ACTIVE
+//
+// The header names these four columns, in any order; other columns are ignored. time is RFC 3339.
+// machine and item are levels of the MQTT topic. value is any text.
+package dataset
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Reading is the value of one item of a machine at one time.
+type Reading struct {
+	Time    time.Time
+	Machine string
+	Item    string
+	Value   string
+}
+
+// Topic returns the MQTT topic of the reading: shop/MACHINE/ITEM.
+func (r Reading) Topic() string { return "shop/" + r.Machine + "/" + r.Item }
+
+// Payload returns the reading as JSON, typically of 100 bytes. The value is a JSON number if it has
+// that syntax, and otherwise a string. seq is the message's number within its topic, by which
+// rig.Ledger identifies it.
+func (r Reading) Payload(seq int64) []byte {
+	value := r.Value
+	if !isNumber(value) {
+		value = quote(value)
+	}
+	return fmt.Appendf(nil, `{"seq":%d,"time":"%s","machine":%s,"item":%s,"value":%s}`,
+		seq, r.Time.UTC().Format("2006-01-02T15:04:05.000Z"), quote(r.Machine), quote(r.Item), value)
+}
+
+func isNumber(s string) bool {
+	var n json.Number
+	return s != "" && json.Unmarshal([]byte(s), &n) == nil && string(n) == s
+}
+
+func quote(s string) string {
+	b, _ := json.Marshal(s) // cannot fail for a string
+	return string(b)
+}
+
+// Set is a list of at least one reading, in the order of the replay.
+type Set struct {
+	Name     string // for output: the file's base name, or "generated"
+	Readings []Reading
+}
+
+// At returns reading i of an endless replay, which starts over at the end of the set. Each
+// repetition has later times than the one before.
+func (s *Set) At(i int) Reading {
+	n := len(s.Readings)
+	period := s.Readings[n-1].Time.Sub(s.Readings[0].Time).Abs() + time.Second
+	r := s.Readings[i%n]
+	r.Time = time.UnixMilli(r.Time.UnixMilli() + int64(i/n)*period.Milliseconds())
+	return r
+}
+
+// Split divides the readings among n devices, or fewer if there are fewer topics. Each topic belongs
+// to one device, because MQTT keeps the order only per publisher. The devices get about the same number
+// of readings, as far as that allows.
+func (s *Set) Split(n int) []*Set {
+	counts := map[string]int{}
+	for _, r := range s.Readings {
+		counts[r.Topic()]++
+	}
+	busiestFirst := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
+		return cmp.Or(counts[b]-counts[a], cmp.Compare(a, b))
+	})
+	totals, deviceOf := make([]int, min(n, len(counts))), map[string]int{}
+	for _, topic := range busiestFirst {
+		idlest := slices.Index(totals, slices.Min(totals))
+		deviceOf[topic] = idlest
+		totals[idlest] += counts[topic]
+	}
+	devices := make([]*Set, len(totals))
+	for i := range devices {
+		devices[i] = &Set{Name: s.Name}
+	}
+	for _, r := range s.Readings {
+		d := devices[deviceOf[r.Topic()]]
+		d.Readings = append(d.Readings, r)
+	}
+	return devices
+}
