@@ -33,6 +33,9 @@ install: build ## cistern on the PATH, in PREFIX=/usr/local; asks for root by su
 	echo "installing $$bin/cistern$${root:+ (asks for root by sudo)}"; \
 	$$root install -D -m 755 build/cistern "$$bin/cistern"
 
+# A CSV file of readings for demo and bench. The shell does not expand the ~ in DATA=~/file everywhere.
+DATA_FLAG = $(if $(DATA),-data "$(DATA:~/%=$(HOME)/%)")
+
 demo: ## three gateways, a cut uplink, a kill -9, and a table with the results
 	@echo 'compiling the gateway, a stand-in for Kafka and the demo. On two cores this takes about'
 	@echo '2 minutes the first time, and seconds after that.'
@@ -234,8 +237,11 @@ test-release: ## make release, and check its files (buildah, qemu-user-static)
 	$(GO) test -tags verify -count=1 -timeout 60m -v ./cross/release
 	GOARCH=386 $(GO) build -o /dev/null ./agent/cistern
 
-bench: ## the journal's cost beside that of the simplest durable journal
-	@$(GO) build -o build/ ./cross/bench && build/bench $(ARGS)
+bench: ## the reference workload on slow links, beside franz-go and a Mosquitto bridge (Java, Maven, Mosquitto, root); DATA=file, ARGS=-help
+	@$(GO) build -o build/ ./cross/bench && build/bench $(DATA_FLAG) $(ARGS)
+
+bench-journal: ## the journal's cost beside that of the simplest durable journal
+	@$(GO) build -o build/ ./cross/bench && build/bench -journal $(ARGS)
 
 bench-drain: ## the drain: CPU, memory, slow links
 	@$(GO) build -o build/ ./cross/bench && build/bench -drain $(ARGS)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"cistern/agent/status"
 	"cistern/cross/kafka"
 	"cistern/cross/rig"
 )
@@ -102,14 +100,7 @@ func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err erro
 		return err
 	}
 	defer r.gateway.Kill()
-	isListening := func(*status.Document) bool { // the status socket opens first
-		c, err := net.Dial("tcp", r.address)
-		if err == nil {
-			c.Close()
-		}
-		return err == nil
-	}
-	if err := r.gateway.AwaitStatus(ctx, isListening); err != nil {
+	if err := awaitListening(ctx, r.address, r.gateway.Process()); err != nil { // the status socket opens first
 		return err
 	}
 	return use()

@@ -28,5 +28,13 @@ func (p *plan) figure(name string, measured float64, goal bound) {
 	if !goal.holds(measured) {
 		result = "MISSED"
 	}
-	p.figures = append(p.figures, fmt.Sprintf("figure: %s: %.4g, goal %s %g: %s", name, measured, goal.word, goal.value, result))
+	p.figures = append(p.figures, fmt.Sprintf("figure: %s: %s, goal %s %g: %s", name, format(measured), goal.word, goal.value, result))
+}
+
+// format writes four significant digits, and large numbers in full.
+func format(n float64) string {
+	if n >= 1000 {
+		return count(n)
+	}
+	return fmt.Sprintf("%.4g", n)
 }

@@ -1,13 +1,14 @@
-// Command bench measures the speed of the journal (segstore) and of the drain, and prints the
-// tables of README.md.
+// Command bench measures Cistern and prints the tables of README.md, each figure beside its goal.
 //
-// It compares the journal with a baseline on the same device. The baseline, "ring", is the
+// By default it measures the reference workload, with real gateways and a real upstream behind a slow link:
+// see reference.go. -journal, -drain and -kafka measure one component each.
+//
+// The journal is compared with a baseline on the same device. The baseline, "ring", is the
 // simplest durable journal: a preallocated file, with one write and one fdatasync
-// for each group of appends. It has no index, no partitions and no recovery.
+// for each group of appends. It has no index, no partitions and no recovery. The two take
+// turns, and the tables show the median of several rounds.
 //
-// Compare only figures of the same run. The journal and the baseline take turns, and the
-// tables show the median of several rounds. The last line names the
-// measurements in which the baseline was faster.
+// Compare only figures of the same run. The last line names the measurements in which a peer was faster.
 //
 // Begin with the sections in this file.
 package main
@@ -25,7 +26,9 @@ import (
 	"time"
 
 	"cistern/cross/build"
+	"cistern/cross/dataset"
 	"cistern/cross/rig"
+	"cistern/cross/smallboard"
 )
 
 // plan has the options of a run.
@@ -38,6 +41,8 @@ type plan struct {
 	quick    bool
 	program  string // the gateway's binary; "" before it is compiled
 
+	workload
+
 	// For the end of the output
 	figures    []string
 	comparison rig.Comparison
@@ -48,8 +53,8 @@ type section struct {
 	run  func(context.Context, *plan) error
 }
 
-// sections are the measurements of the journal, in the order of the output.
-var sections = []section{
+// journalSections are the measurements of the journal, in the order of the output.
+var journalSections = []section{
 	{"throughput", throughput},
 	{"window", window},
 	{"wear", onLoopDevice(wear)},
@@ -76,19 +81,43 @@ func run(ctx context.Context, args []string) error {
 	if len(args) == 3 && args[0] == childArgument {
 		return asChild(args[1], args[2])
 	}
+	if len(args) == 2 && args[0] == smallboard.CardArgument {
+		return smallboard.ServeCard(args[1])
+	}
 	p := plan{out: os.Stdout, rounds: 3, duration: 1200 * time.Millisecond}
-	drain := flag.Bool("drain", false, "measure the drain instead of the journal")
+	journal := flag.Bool("journal", false, "measure the journal instead of the reference workload")
+	drain := flag.Bool("drain", false, "measure the drain alone instead of the reference workload")
 	kafka := flag.Bool("kafka", false, "measure what Kafka clients get from a gateway, beside Apache Kafka")
-	only := flag.String("only", "", "comma-separated sections (default: all)")
+	parts := flag.String("part", "", "comma-separated sections; the reference workload has "+names(referenceSections)+" (default: all)")
+	flag.StringVar(&p.program, "cistern", "", "the gateway's binary `file` (default: compiled from this source tree)")
+	p.defineFlags()
 	flag.BoolVar(&p.quick, "quick", false, "one short round, to test this program; its figures mean nothing")
 	flag.StringVar(&p.dir, "dir", "build/bench-data", "folder on the disk to measure")
 	flag.Parse()
 	if p.quick {
 		p.rounds, p.duration = 1, 50*time.Millisecond
 	}
-	wanted := strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
+	all, isReference := referenceSections, false
+	switch {
+	case *journal:
+		all = journalSections
+	case *drain:
+		all = drainSections
+	case *kafka:
+		all = kafkaSections
+	default:
+		isReference = true
+	}
+	chosen, err := choose(all, *parts)
+	if err != nil {
+		return err
+	}
+	if isReference {
+		if p.data, err = dataset.Load(p.dataFile); err != nil {
+			return err
+		}
+	}
 
-	var err error
 	if p.dir, err = filepath.Abs(p.dir); err != nil {
 		return err
 	}
@@ -102,17 +131,11 @@ func run(ctx context.Context, args []string) error {
 	defer os.RemoveAll(p.card)
 
 	fmt.Fprintf(p.out, "%s, %s/%s, %s, %d processors\n", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU())
-	chosen := sections
-	if *drain {
-		chosen = drainSections
-	}
-	if *kafka {
-		chosen = kafkaSections
+	if isReference {
+		fmt.Fprintln(p.out, &p.workload)
+		defer p.workload.close()
 	}
 	for _, s := range chosen {
-		if len(wanted) > 0 && !slices.Contains(wanted, s.name) {
-			continue
-		}
 		if err := s.run(ctx, &p); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
@@ -124,18 +147,50 @@ func run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// startGateway starts a gateway whose data folder is dir/data. uplink and more are as for rig.NewGateway.
-func (p *plan) startGateway(ctx context.Context, dir, uplink, more string) (*rig.Gateway, error) {
+// choose returns the sections with these comma-separated names, or all if there is none.
+func choose(all []section, list string) (chosen []section, err error) {
+	if list == "" {
+		return all, nil
+	}
+	for name := range strings.SplitSeq(list, ",") {
+		i := slices.IndexFunc(all, func(s section) bool { return s.name == name })
+		if i < 0 {
+			return nil, fmt.Errorf("-part: there is no section %q; choose from %s", name, names(all))
+		}
+		chosen = append(chosen, all[i])
+	}
+	return chosen, nil
+}
+
+func names(sections []section) string {
+	var all []string
+	for _, s := range sections {
+		all = append(all, s.name)
+	}
+	return strings.Join(all, ", ")
+}
+
+// gatewayProgram returns the path of the gateway's binary, which it compiles if necessary.
+func (p *plan) gatewayProgram(ctx context.Context) (string, error) {
 	if p.program == "" {
 		if err := rig.Build(ctx, ".", p.dir, "cistern/agent/cistern"); err != nil {
-			return nil, err
+			return "", err
 		}
 		p.program = filepath.Join(p.dir, "cistern")
+	}
+	return p.program, nil
+}
+
+// startGateway starts a gateway whose data folder is dir/data. uplink and more are as for rig.NewGateway.
+func (p *plan) startGateway(ctx context.Context, dir, uplink, more string) (*rig.Gateway, error) {
+	program, err := p.gatewayProgram(ctx)
+	if err != nil {
+		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	g, err := rig.NewGateway(p.program, dir, filepath.Join(dir, "data"), uplink, more)
+	g, err := rig.NewGateway(program, dir, filepath.Join(dir, "data"), uplink, more)
 	if err != nil {
 		return nil, err
 	}

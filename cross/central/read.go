@@ -34,7 +34,7 @@ func (r *Reader) Count(ctx context.Context, topic string) (int64, error) {
 		return 0, err
 	}
 	defer client.Close()
-	ends, err := endOffsets(ctx, client, topic)
+	ends, err := EndOffsets(ctx, client, topic)
 	var n int64
 	for _, end := range ends {
 		n += end
@@ -50,7 +50,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 		return err
 	}
 	defer client.Close()
-	ends, err := endOffsets(ctx, client, topic)
+	ends, err := EndOffsets(ctx, client, topic)
 	if err != nil {
 		return err
 	}
@@ -116,8 +116,8 @@ func (r *Reader) Client(options ...kgo.Opt) (*kgo.Client, error) {
 	return client, nil
 }
 
-// endOffsets returns the end offset of each partition, or nil if there is no such topic.
-func endOffsets(ctx context.Context, client *kgo.Client, topic string) (map[int32]int64, error) {
+// EndOffsets returns the end offset of each partition, or nil if there is no such topic.
+func EndOffsets(ctx context.Context, client *kgo.Client, topic string) (map[int32]int64, error) {
 	listed, err := kadm.NewClient(client).ListEndOffsets(ctx, topic)
 	if err == nil {
 		err = listed.Error()

@@ -45,6 +45,8 @@ type client struct {
 type Login struct {
 	User, Password string // without a user, neither is sent
 	HasSession     bool   // with clean session = 0
+
+	noKeepAlive bool
 }
 
 // connect sends CONNECT and waits for the answer. After an error it closes conn.
@@ -71,7 +73,11 @@ func (c *client) handshake(id string) error {
 		flags |= 0xc0
 	}
 	body = append(body, 4 /* 3.1.1 */, flags)
-	body = binary.BigEndian.AppendUint16(body, keepAlive)
+	seconds := uint16(keepAlive)
+	if c.login.noKeepAlive {
+		seconds = 0
+	}
+	body = binary.BigEndian.AppendUint16(body, seconds)
 	body = appendString(body, id)
 	if c.login.User != "" {
 		body = appendString(appendString(body, c.login.User), c.login.Password)
@@ -93,11 +99,14 @@ func (c *client) handshake(id string) error {
 
 // queue adds a PUBLISH packet for the next flush.
 func (c *client) queue(id uint16, now time.Time) {
-	payload := c.pool[c.next]
+	c.queueMessage(id, c.topic, c.pool[c.next], now)
 	c.next = (c.next + 1) % len(c.pool)
+}
+
+func (c *client) queueMessage(id uint16, topic string, payload []byte, now time.Time) {
 	c.out = append(c.out, publishQoS1)
-	c.out = appendLength(c.out, 2+len(c.topic)+2+len(payload))
-	c.out = appendString(c.out, c.topic)
+	c.out = appendLength(c.out, 2+len(topic)+2+len(payload))
+	c.out = appendString(c.out, topic)
 	c.out = binary.BigEndian.AppendUint16(c.out, id)
 	c.out = append(c.out, payload...)
 	c.sent[id] = now

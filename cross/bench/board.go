@@ -1,0 +1,164 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"cistern/cross/rig"
+	"cistern/cross/smallboard"
+	"cistern/gossip/retry"
+)
+
+const (
+	boardBacklog = 100_000 // readings; their pages take several times the board's memory
+	boardRate    = 100     // readings per second that the devices publish meanwhile
+)
+
+// onSmallBoard measures the drain where the processor is the limit: its rate, its memory, and what it does to devices.
+func onSmallBoard(ctx context.Context, p *plan) error {
+	board, err := smallboard.New()
+	if err != nil {
+		fmt.Fprintf(p.out, "\n### Small board\n\n--- SKIP: %v.\n", err) // as in go test, so that make verify notices it
+		return nil
+	}
+	remark := fmt.Sprintf("%s A standalone gateway drains single-record batches over LTE, while devices publish %d readings/s.", board, boardRate)
+	board.Close() // each row has its own, for the time when it needs one
+	t := newTable(p.out, "Small board", remark, "backlog", "records/s", "peak RSS MiB", "PUBACK p99 ms: uplink down", "draining", "ratio")
+
+	large := cmp.Or(p.backlog, boardBacklog/either(p, 1, 10))
+	var results []boardResult
+	for _, backlog := range []int{(large + 3) / 4, large} {
+		r, err := p.measureBoard(ctx, backlog)
+		if err != nil {
+			return fmt.Errorf("a backlog of %d: %w", backlog, err)
+		}
+		t.row(backlog, count(r.perSecond()), tenths(r.peakMiB), tenths(millis(r.idleP99)), tenths(millis(r.drainingP99)), r.slowdown())
+		results = append(results, r)
+	}
+	p.figure("small board: records/s from single-record batches", results[1].perSecond(), atLeast(10_000))
+	p.figure("small board: peak RSS with four times the backlog, as a multiple", results[1].peakMiB/results[0].peakMiB, atMost(1.1))
+	p.figure("small board: PUBACK p99 while draining, as a multiple", results[1].slowdown(), atMost(2))
+	return nil
+}
+
+type boardResult struct {
+	transfer
+	peakMiB              float64
+	idleP99, drainingP99 time.Duration // of the PUBACK
+}
+
+func (r boardResult) slowdown() float64 { return r.drainingP99.Seconds() / r.idleP99.Seconds() }
+
+func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, err error) {
+	// The board's card would take 200 single records a second, so the backlog is built elsewhere.
+	c, err := p.newSiteCell(ctx, rig.LTE, 1, p.card)
+	if err != nil {
+		return r, err
+	}
+	defer c.close()
+	if err := c.buildBacklog(ctx, backlog); err != nil {
+		return r, err
+	}
+	board, err := smallboard.New()
+	if err != nil {
+		return r, err
+	}
+	defer board.Close()
+	g := c.site.Gateway
+	defer g.Kill() // before the board is closed
+	if err := moveToBoard(ctx, g, board); err != nil {
+		return r, err
+	}
+	if err := c.replay.connect(g.Address); err != nil {
+		return r, err
+	}
+
+	// The first second is left out: the gateway has only just started.
+	idle := c.replay.next(boardRate * either(p, 11, 2))
+	if err := c.replay.publishAt(ctx, boardRate, idle); err != nil {
+		return r, err
+	}
+	r.idleP99 = percentile(idle[boardRate:], 99, (*message).pubackTime)
+
+	var draining []*message
+	if r.transfer, draining, err = c.drainUnderLoad(ctx); err != nil {
+		return r, err
+	}
+	if len(draining) > 0 {
+		r.drainingP99 = percentile(draining, 99, (*message).pubackTime)
+	}
+	usage, err := g.Process().Usage()
+	if err != nil {
+		return r, err
+	}
+	r.peakMiB = float64(usage.PeakRSS) / (1 << 20)
+	return r, c.verify(ctx)
+}
+
+// drainUnderLoad ends the outage while the devices keep publishing. It also returns the messages that they
+// sent during the transfer's interval.
+func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*message, err error) {
+	stored, began := len(c.replay.messages), time.Now()
+	drained, published := make(chan struct{}), make(chan error)
+	go func() {
+		var err error
+		for err == nil && !retry.IsReady(drained) {
+			err = c.replay.publishAt(ctx, boardRate, c.replay.next(boardRate))
+		}
+		published <- err
+	}()
+	t, err = c.endOutage(ctx, stored, catchUpLimit)
+	close(drained)
+	err = errors.Join(err, <-published)
+	during = slices.DeleteFunc(slices.Clone(c.replay.messages[stored:]), func(m *message) bool {
+		at := m.sent.Sub(began)
+		return at < t.setup || at > t.setup+t.interval
+	})
+	return t, during, err
+}
+
+// moveToBoard restarts a gateway on the board, with its data directory on the card and nothing of it in the page cache.
+func moveToBoard(ctx context.Context, g *rig.Gateway, board *smallboard.Board) error {
+	if err := g.Terminate(); err != nil {
+		return err
+	}
+	onCard := filepath.Join(board.Dir, "data")
+	if out, err := exec.CommandContext(ctx, "mv", g.Data, onCard).CombinedOutput(); err != nil {
+		return fmt.Errorf("moving the data directory to the card: %w: %s", err, out)
+	}
+	if err := os.Symlink(onCard, g.Data); err != nil {
+		return err
+	}
+	syscall.Sync()
+	if err := filepath.WalkDir(onCard, evictFromPageCache); err != nil {
+		return err
+	}
+	g.CommandPrefix = board.CommandPrefix
+	if err := g.Start(ctx); err != nil {
+		return err
+	}
+	return awaitListening(ctx, g.Address, g.Process())
+}
+
+func evictFromPageCache(path string, entry fs.DirEntry, err error) error {
+	if err != nil || !entry.Type().IsRegular() {
+		return err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+}

@@ -1,0 +1,119 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/cross/rig"
+)
+
+// failover replays the whole data set through a three-node site, with an outage and a killed leader.
+func failover(ctx context.Context, p *plan) error {
+	readings, rate := min(len(p.data.Readings), either(p, len(p.data.Readings), 5000)), cmp.Or(p.rate, 1000)
+	t := newTable(p.out, "Outage and failover", fmt.Sprintf("A three-node site gets %d readings/s. The uplink is down from 20 %% to 50 %% of the readings. "+
+		"When the backlog begins to arrive, the leader is killed with SIGKILL; it is started again at 80 %%. "+
+		"The devices are connected to the two other gateways, so none has to resend: with QoS 1, that could store a reading twice.", rate),
+		"link", "readings", "in Kafka", "lost", "duplicated", "out of order", "backlog at the kill", "longest PUBACK, ms", "drained after the last PUBACK, s", "bytes per reading")
+	for _, link := range p.links {
+		r, err := p.measureFailover(ctx, link, readings, rate)
+		if err != nil {
+			return fmt.Errorf("%s: %w", link.name, err)
+		}
+		t.row(link.name, r.Published, r.Arrived, r.Lost, r.Duplicated, r.Disordered, r.backlogAtKill, count(millis(r.longestPuback)), r.tail, tenths(r.bytesEach))
+		if err := checkExactlyOnce(r.Result); err != nil {
+			return fmt.Errorf("%s: %w", link.name, err)
+		}
+		p.figure("failover, "+link.name+": readings that arrived exactly once, ordered per topic", float64(r.Arrived), atLeast(float64(readings)))
+	}
+	return nil
+}
+
+type failoverResult struct {
+	rig.Result
+	backlogAtKill int64
+	longestPuback time.Duration
+	tail          string // seconds from the last PUBACK to the last record in Kafka
+	bytesEach     float64
+}
+
+func (p *plan) measureFailover(ctx context.Context, link referenceLink, readings, rate int) (r failoverResult, err error) {
+	c, err := p.newSiteCell(ctx, link.Link, 3, p.dir)
+	if err != nil {
+		return r, err
+	}
+	defer c.close()
+	leader, err := c.leader(ctx)
+	if err != nil {
+		return r, err
+	}
+	followers := slices.DeleteFunc(slices.Clone(c.site.Gateways), func(g *rig.Gateway) bool { return g == leader })
+	if err := c.warmUp(ctx, followers...); err != nil {
+		return r, err
+	}
+
+	messages := c.replay.next(readings - 1)
+	running, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var devices sync.WaitGroup
+	devices.Go(func() {
+		if err := c.replay.publishAt(running, rate, messages); err != nil {
+			fail(err)
+		}
+	})
+	if r.backlogAtKill, err = c.injectFaults(running, leader, readings); err != nil {
+		fail(err)
+	}
+	devices.Wait()
+	if err := context.Cause(running); err != nil {
+		return r, err
+	}
+
+	published := time.Now()
+	// Lost readings would end this wait with an error that does not name them, so the comparison comes first.
+	_, waitErr := c.awaitArrivals(ctx, readings, hangTimeout)
+	r.tail = tenths(time.Since(published).Seconds())
+	if c.cutShort {
+		r.tail = "≥ " + r.tail
+	}
+	if r.Result, err = c.compare(ctx); err != nil {
+		return r, errors.Join(waitErr, err)
+	}
+	r.longestPuback = percentile(c.replay.messages, 100, (*message).pubackTime)
+	r.bytesEach = float64(c.uplink.Traffic().Total()) / float64(readings)
+	return r, nil
+}
+
+// injectFaults follows the progress of the devices, and returns the backlog at the moment of the kill.
+func (c *cell) injectFaults(ctx context.Context, leader *rig.Gateway, readings int) (backlog int64, err error) {
+	acked := func() int64 { return c.replay.ledger.Tally().Confirmed }
+	awaitPercent := func(percent int) error {
+		return c.replay.ledger.AwaitConfirmed(ctx, int64(readings)*int64(percent)/100-acked())
+	}
+	if err := awaitPercent(20); err != nil {
+		return 0, err
+	}
+	c.uplink.Cut()
+	if err := awaitPercent(50); err != nil {
+		return 0, err
+	}
+	before := len(c.observer.seen())
+	c.uplink.Restore(c.upstream)
+	if err := c.observer.await(ctx, min(before+1, readings), hangTimeout); err != nil {
+		return 0, err
+	}
+	// Kafka now has records whose acknowledgment is still on the link: the hardest case for the next leader.
+	if current, err := c.leader(ctx); err != nil || current != leader {
+		return 0, cmp.Or(err, errors.New("the leader changed before the kill, perhaps because the machine is overloaded; run it again"))
+	}
+	leader.Kill()
+	backlog = acked() - int64(len(c.observer.seen()))
+	if err := awaitPercent(80); err != nil {
+		return 0, err
+	}
+	return backlog, leader.Start(ctx)
+}

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// live measures whether the uplink keeps up with the devices, and how long a reading takes to Kafka.
+func live(ctx context.Context, p *plan) error {
+	duration := either(p, 20*time.Second, 2*time.Second)
+	t := newTable(p.out, "Live", fmt.Sprintf("Each row takes %s. Latency is from the PUBACK until a consumer beside the link has the record.", duration),
+		"link, site", "readings/s offered", "acknowledged", "backlog growth, readings/s", "p50 ms", "p99 ms", "goal", "bytes per reading")
+	for _, link := range p.links {
+		rates := link.rates
+		if p.rate > 0 {
+			rates = []int{p.rate}
+		}
+		for _, nodes := range p.nodes {
+			for _, rate := range rates {
+				name := link.name + ", " + siteName(nodes)
+				r, err := p.measureLive(ctx, link, nodes, rate, duration)
+				if err != nil {
+					return fmt.Errorf("%s, %d readings/s: %w", name, rate, err)
+				}
+				goal := millis(2*link.RoundTrip + 100*time.Millisecond)
+				t.row(name, rate, count(r.acked), tenths(r.growth), r.latency(50), r.latency(99), count(goal), count(r.bytesEach))
+				name = fmt.Sprintf("live, %s, %d/s: ", name, rate)
+				// A gateway that slows its devices down has no growing backlog either.
+				p.figure(name+"acknowledged, % of the offered rate", 100*r.acked/float64(rate), atLeast(95))
+				p.figure(name+"backlog growth, % of the offered rate", 100*r.growth/float64(rate), atMost(1))
+				p.figure(name+"p99 from PUBACK to Kafka, ms", millis(percentile(r.messages, 99, (*message).uplinkTime)), atMost(goal))
+			}
+		}
+	}
+	return nil
+}
+
+type liveResult struct {
+	messages  []*message
+	acked     float64 // readings per second
+	growth    float64 // readings per second
+	bytesEach float64
+	cutShort  bool
+}
+
+func (r liveResult) latency(percent int) string {
+	text := count(millis(percentile(r.messages, percent, (*message).uplinkTime)))
+	if r.cutShort {
+		return "≥ " + text
+	}
+	return text
+}
+
+func (p *plan) measureLive(ctx context.Context, link referenceLink, nodes, rate int, duration time.Duration) (r liveResult, err error) {
+	c, err := p.newSiteCell(ctx, link.Link, nodes, p.dir)
+	if err != nil {
+		return r, err
+	}
+	defer c.close()
+	if err := c.warmUp(ctx, c.site.Gateways...); err != nil {
+		return r, err
+	}
+	r.messages = c.replay.next(rate * int(duration/time.Second))
+	began, before := time.Now(), c.uplink.Traffic()
+	if err := c.replay.publishAt(ctx, rate, r.messages); err != nil {
+		return r, err
+	}
+	elapsed := max(duration, time.Since(began))
+	if _, err := c.awaitArrivals(ctx, len(c.replay.messages), 10*time.Second); err != nil {
+		return r, err
+	}
+	if err := c.verify(ctx); err != nil {
+		return r, err
+	}
+	r.cutShort = c.cutShort
+	r.acked = float64(len(r.messages)) / elapsed.Seconds()
+	r.growth = backlogGrowth(r.messages, began, elapsed)
+	r.bytesEach = float64(c.uplink.Traffic().Since(before).Total()) / float64(len(r.messages))
+	return r, nil
+}
+
+// backlogGrowth returns by how many readings per second the backlog grew. It compares the second quarter of
+// the run with the last: in the first, the link is still filling.
+func backlogGrowth(messages []*message, began time.Time, elapsed time.Duration) float64 {
+	quarter := elapsed / 4
+	early := meanBacklog(messages, began.Add(quarter), quarter)
+	late := meanBacklog(messages, began.Add(3*quarter), quarter)
+	return (late - early) / (2 * quarter).Seconds()
+}
+
+// meanBacklog returns how many readings, on average during an interval, were acknowledged and not yet upstream.
+func meanBacklog(messages []*message, from time.Time, length time.Duration) float64 {
+	var waited time.Duration
+	for _, m := range messages {
+		begin, end := max(0, m.acked.Sub(from)), min(length, m.arrived.Sub(from))
+		waited += max(0, end-begin)
+	}
+	return waited.Seconds() / length.Seconds()
+}
+
+// percentile returns the time that this percentage of the messages did not exceed (nearest rank).
+func percentile(messages []*message, percent int, of func(*message) time.Duration) time.Duration {
+	sorted := make([]time.Duration, len(messages))
+	for i, m := range messages {
+		sorted[i] = of(m)
+	}
+	slices.Sort(sorted)
+	return sorted[(len(sorted)*percent+99)/100-1]
+}

@@ -1,0 +1,240 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"cistern/cross/dataset"
+	"cistern/cross/kafka"
+	"cistern/cross/rig"
+)
+
+// referenceSections measure the reference workload: devices with one message in flight, gateways with
+// default settings, and an upstream behind a slow link. README.md defines each figure.
+var referenceSections = []section{
+	{"live", live},
+	{"catch-up", catchUp},
+	{"mqtt", mqttUpstream},
+	{"board", onSmallBoard},
+	{"failover", failover},
+}
+
+// referenceLink is a link, with the loads that are measured on it.
+type referenceLink struct {
+	name string
+	rig.Link
+	rates       []int // of "live", in readings per second
+	backlog     int   // of "catch-up", in readings
+	mqttBacklog int   // of "mqtt", in readings
+}
+
+var (
+	lte       = referenceLink{"LTE", rig.LTE, []int{4, 100, 1000}, 60_000, 15_000}
+	satellite = referenceLink{"satellite", rig.Satellite, []int{4, 100}, 20_000, 2_000}
+)
+
+// workload has the options of the reference workload, and what its cells share.
+type workload struct {
+	links   []referenceLink
+	nodes   []int
+	rate    int // if not 0, replaces the rates of the links
+	backlog int // if not 0, replaces the backlogs of the links and the board
+	standin bool
+
+	dataFile string
+	data     *dataset.Set
+	kafka    *kafkaUpstream // nil until a cell needs it
+}
+
+func (w *workload) defineFlags() {
+	w.links, w.nodes = []referenceLink{lte, satellite}, []int{1, 3}
+	flag.StringVar(&w.dataFile, "data", "", dataset.FlagUsage)
+	flag.Func("link", "only this link: lte or satellite (default: both)", func(name string) error {
+		i := slices.IndexFunc(w.links, func(l referenceLink) bool { return strings.EqualFold(l.name, name) })
+		if i < 0 {
+			return errors.New("use lte or satellite")
+		}
+		w.links = w.links[i : i+1]
+		return nil
+	})
+	flag.Func("nodes", "only this number of gateways in live and catch-up: 1 or 3 (default: both)", func(text string) error {
+		n, _ := strconv.Atoi(text)
+		if n != 1 && n != 3 {
+			return errors.New("use 1 or 3")
+		}
+		w.nodes = []int{n}
+		return nil
+	})
+	flag.Func("rate", "`readings` per second in live and failover (default: 4, 100 and on LTE 1,000; 1,000 in failover)", positive(&w.rate))
+	flag.Func("backlog", "`readings` in the backlog of catch-up, mqtt and board (default: depends on the link)", positive(&w.backlog))
+	flag.BoolVar(&w.standin, "standin", false, "use the fake Kafka broker, which needs no Java, instead of Apache Kafka")
+}
+
+// String describes the workload, for the head of the output.
+func (w *workload) String() string {
+	upstream := "Apache Kafka " + kafka.Version
+	if w.standin {
+		upstream = "a fake Kafka broker"
+	}
+	payloadBytes := 0
+	for i, r := range w.data.Readings {
+		payloadBytes += len(r.Payload(int64(i)))
+	}
+	n := len(w.data.Readings)
+	return fmt.Sprintf("%d readings (%s) of about %d bytes, from %d devices, to %s.\n"+
+		"The run fails unless all readings of each row arrive exactly once, ordered per topic.",
+		n, w.data.Name, payloadBytes/n, len(w.data.Split(maxDevices)), upstream)
+}
+
+func (w *workload) close() {
+	if w.kafka != nil {
+		w.kafka.kill()
+	}
+}
+
+func positive(into *int) func(string) error {
+	return func(text string) (err error) {
+		if *into, err = strconv.Atoi(text); err != nil || *into < 1 {
+			return errors.New("use a positive integer")
+		}
+		return nil
+	}
+}
+
+// cell is one measurement: a link with gateways on one side and an observed upstream on the other.
+type cell struct {
+	dir      string // removed by close
+	uplink   *rig.Uplink
+	upstream string // address beside the link
+	observer *observer
+	site     *rig.Site // nil if the sender is not Cistern
+	replay   *replay
+	brokers  []*rig.Process // Mosquittos
+
+	// cutShort is set if the link was too slow to wait for, and the last records were sent without it.
+	cutShort bool
+}
+
+// newKafkaCell returns a cell with Kafka as its upstream and without gateways. Its directory is in parent.
+func (p *plan) newKafkaCell(ctx context.Context, link rig.Link, parent string) (_ *cell, err error) {
+	if p.kafka == nil {
+		if p.kafka, err = p.startKafka(ctx); err != nil {
+			return nil, fmt.Errorf("starting Kafka: %w", err)
+		}
+	}
+	c := &cell{upstream: p.kafka.address, replay: newReplay(p.data)}
+	defer c.closeOnError(&err)
+	if c.dir, err = os.MkdirTemp(parent, ""); err != nil {
+		return nil, err
+	}
+	if c.uplink, err = p.kafka.newUplink(); err != nil {
+		return nil, err
+	}
+	c.uplink.SetLink(link)
+	c.uplink.Restore(c.upstream)
+	c.observer, err = p.kafka.observe(ctx, c.uplink)
+	return c, err
+}
+
+// newSiteCell is newKafkaCell with running gateways.
+func (p *plan) newSiteCell(ctx context.Context, link rig.Link, nodes int, parent string) (_ *cell, err error) {
+	c, err := p.newKafkaCell(ctx, link, parent)
+	if err != nil {
+		return nil, err
+	}
+	defer c.closeOnError(&err)
+	if nodes == 1 {
+		return c, p.startStandalone(ctx, c, c.uplink.Address(), "")
+	}
+	program, err := p.gatewayProgram(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.site, err = rig.StartMembersOn(ctx, rig.Programs{Cistern: program}, nodes, c.uplink, c.dir)
+	return c, err
+}
+
+// startStandalone starts the cell's only gateway. kafka and more are as for rig.NewGateway.
+func (p *plan) startStandalone(ctx context.Context, c *cell, kafka, more string) error {
+	g, err := p.startGateway(ctx, filepath.Join(c.dir, "1"), kafka, more)
+	if err != nil {
+		return err
+	}
+	c.site = &rig.Site{Gateway: g, Gateways: []*rig.Gateway{g}}
+	return awaitListening(ctx, g.Address, g.Process())
+}
+
+func (c *cell) closeOnError(err *error) {
+	if *err != nil {
+		c.close()
+	}
+}
+
+func (c *cell) close() {
+	c.replay.disconnect()
+	if c.site != nil {
+		c.site.Close()
+	}
+	if c.observer != nil {
+		c.observer.stop()
+	}
+	for _, b := range c.brokers {
+		b.Kill()
+	}
+	if c.uplink != nil {
+		c.uplink.Close()
+	}
+	_ = os.RemoveAll(c.dir)
+}
+
+// warmUp connects the devices, and sends one reading all the way. After it, the gateway has its
+// connections to the upstream and knows its position there, like one that has been running for a while.
+func (c *cell) warmUp(ctx context.Context, gateways ...*rig.Gateway) error {
+	var addresses []string
+	for _, g := range gateways {
+		addresses = append(addresses, g.Address)
+	}
+	if err := c.replay.connect(addresses...); err != nil {
+		return err
+	}
+	if err := c.replay.publishSerially(ctx, c.replay.next(1)); err != nil {
+		return err
+	}
+	if err := c.observer.await(ctx, 1, hangTimeout); err != nil {
+		return err
+	}
+	return c.awaitDrained(ctx)
+}
+
+// leader returns the gateway that leads the partition with the readings.
+func (c *cell) leader(ctx context.Context) (*rig.Gateway, error) {
+	if len(c.site.Gateways) == 1 {
+		return c.site.Gateway, nil
+	}
+	v, err := c.site.View(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if partition := slices.Index(v.Names, kafkaTopic+"/0"); partition >= 0 {
+		for _, g := range c.site.Gateways {
+			if g.Name == v.Partitions[partition].Leader {
+				return g, nil
+			}
+		}
+	}
+	return nil, fmt.Errorf("%s/0 has no leader", kafkaTopic)
+}
+
+func siteName(nodes int) string {
+	if nodes == 1 {
+		return "standalone"
+	}
+	return "three nodes"
+}
