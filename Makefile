@@ -1,6 +1,6 @@
 # build, demo and test need Go and make, and nothing else.
-# e2e, bench and bench-peers do more where there is root, Mosquitto and kcat;
-# kafka and test-kafka need Java 17 and Maven, and the latter kcat and mosquitto_pub.
+# e2e, bench-journal and bench-peers do more where there is root, Mosquitto and kcat;
+# kafka, bench and test-kafka need Java 17 and Maven; bench also Mosquitto, and test-kafka kcat and mosquitto_pub.
 
 GO          ?= go
 STATICCHECK  = honnef.co/go/tools/cmd/staticcheck@v0.8.2
@@ -199,13 +199,17 @@ operations: ## operators copy cards, move gateways and rebuild the centre: 300 n
 	CISTERN_OPERATIONS_DISKS=1 CISTERN_OPERATIONS_BASE=fresh CISTERN_OPERATIONS_SEEDS=300 \
 		unshare --mount $(GO) test -count=1 -timeout 60m ./cross/operations
 
-# GoReleaser and its SBOM generator are compiled once.
+# The packaging tools are compiled once. A Debian package needs only nfpm.
+NFPM       = 2.48.0
 GORELEASER = 2.15.4
 CYCLONEDX  = 1.10.0
-TOOLS      = $(CURDIR)/build/tools-$(GORELEASER)-$(CYCLONEDX)
+TOOLS      = $(CURDIR)/build/tools-$(NFPM)-$(GORELEASER)-$(CYCLONEDX)
 SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
-RELEASE = VERSION='$(VERSION)' COMMIT=$(COMMIT) SOURCE_DATE_EPOCH=$(SOURCE_DATE_EPOCH) COMMIT_DATE=$$(date -u -d @$(SOURCE_DATE_EPOCH) +%FT%TZ) \
-	PATH="$(TOOLS):$$PATH" goreleaser release --clean
+# A package must not depend on the settings of the computer that builds it.
+PACKAGING = PATH="$(TOOLS):$$PATH" SOURCE_DATE_EPOCH=$(SOURCE_DATE_EPOCH) GOFLAGS=-buildvcs=false GOWORK=off GOEXPERIMENT= GOFIPS140=off
+$(TOOLS)/nfpm:
+	@echo 'compiling nfpm, only this time: about a minute on two cores'
+	@GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/nfpm/v2/cmd/nfpm@v$(NFPM)
 $(TOOLS)/goreleaser:
 	@echo 'compiling GoReleaser, only this time: about 5 minutes on two cores'
 	@GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/goreleaser/v2@v$(GORELEASER)
@@ -215,20 +219,25 @@ $(TOOLS)/cyclonedx-gomod:
 
 ARCH = $(subst arm ,armhf,$(shell $(GO) env GOHOSTARCH) )
 OUT  = build/$@
-deb: $(TOOLS)/goreleaser ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
+deb: $(TOOLS)/nfpm ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
 	@test -z '$(filter-out armhf arm64 amd64,$(ARCH))' || { echo 'unknown ARCH=$(ARCH): use armhf, arm64 or amd64' >&2; exit 2; }
 	@echo 'making the package of $(VERSION) for $(strip $(ARCH)): about 30 s on two cores, and 3 minutes the first time'
-	@TARGETS='$(ARCH)' $(RELEASE) --snapshot --skip=archive,sbom,sign
-	@mkdir -p $(OUT) && for deb in build/goreleaser/*.deb; do cp $$deb $(OUT)/ && echo $(OUT)/$${deb##*/}; done
+	@$(PACKAGING) cross/release/documents '$(VERSION)' build/documents
+	@set -e; for arch in $(ARCH); do \
+		$(PACKAGING) GOOS=linux GOARCH=$${arch%hf} GOARM=6 GOARM64=v8.0 GOAMD64=v1 \
+			$(GO) build -trimpath -ldflags='$(LINKER)' -o build/linux-$$arch/ ./agent/cistern; \
+		$(PACKAGING) cross/release/deb build/linux-$$arch/cistern $$arch '$(VERSION)' $(OUT); \
+	done
 
 # The workflow sets RELEASE_KEY, and PUBLISH to the flags for an upload.
 RELEASE_KEY ?= build/trial-key
-release: $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/release
+release: $(TOOLS)/nfpm $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/release
 	@echo 'making the release $(VERSION): about 3 minutes on two cores, and 10 minutes the first time'
 	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
 	@test -e build/trial-key || ssh-keygen -q -t ed25519 -N '' -C 'for trials only' -f build/trial-key
 	@key=$$(ssh-keygen -y -f $(RELEASE_KEY)) && echo "cistern $$key" >build/allowed_signers
-	@TARGETS='armhf armv7 arm64 amd64 desk images' RELEASE_KEY=$(RELEASE_KEY) $(RELEASE) $(or $(PUBLISH),--snapshot)
+	@$(PACKAGING) VERSION='$(VERSION)' COMMIT=$(COMMIT) COMMIT_DATE=$$(date -u -d @$(SOURCE_DATE_EPOCH) +%FT%TZ) RELEASE_KEY=$(RELEASE_KEY) \
+		goreleaser release --clean $(or $(PUBLISH),--snapshot)
 	@rm -rf build/release && mkdir build/release && cp build/allowed_signers build/release/
 	@cd build/goreleaser && cp SHA256SUMS SHA256SUMS.sig $$(cut -c67- SHA256SUMS) ../release/
 	@ls -sh1 build/release && echo 'signed with $(RELEASE_KEY)'
