@@ -36,11 +36,11 @@ install: build ## cistern on the PATH, in PREFIX=/usr/local; asks for root by su
 # A CSV file of readings for demo and bench. The shell does not expand the ~ in DATA=~/file everywhere.
 DATA_FLAG = $(if $(DATA),-data "$(DATA:~/%=$(HOME)/%)")
 
-demo: ## three gateways, a cut uplink, a kill -9, and a table with the results
+demo: ## three gateways, a cut uplink, a kill -9, and a table with the results; DATA=file replays a CSV of readings
 	@echo 'compiling the gateway, a stand-in for Kafka and the demo. On two cores this takes about'
 	@echo '2 minutes the first time, and seconds after that.'
 	@$(GO) build -v ./agent/cistern ./cross/central/standin ./cross/demo 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
-	@$(GO) build -o build/ ./cross/demo && build/demo
+	@$(GO) build -o build/ ./cross/demo && build/demo $(DATA_FLAG)
 
 test: ## all tests that need nothing but Go
 	$(GO) test ./...

@@ -8,13 +8,16 @@ import (
 	"sync"
 	"time"
 
+	"cistern/cross/dataset"
 	"cistern/cross/rig"
+	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 )
 
 const (
 	gateways   = 3
 	partitions = 6
+	maxDevices = 6 // fewer if the readings have fewer topics
 )
 
 // Durations of the steps
@@ -33,11 +36,14 @@ const (
 	pollInterval      = 5 * time.Millisecond   // of the site's status, where times are measured
 )
 
+var link = rig.LTE
+
 // configuration is TOML for each gateway.
 var configuration = fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", metadata.DefaultStream, partitions)
 
 type demo struct {
 	site    *rig.Site
+	data    *dataset.Set
 	screen  *screen
 	ledger  *rig.Ledger
 	devices []*device
@@ -54,8 +60,8 @@ type device struct {
 	home *rig.Gateway // to which it connects first
 }
 
-func newDemo(site *rig.Site, s *screen) *demo {
-	return &demo{site: site, screen: s, ledger: rig.NewLedger(), began: time.Now()}
+func newDemo(site *rig.Site, data *dataset.Set, s *screen) *demo {
+	return &demo{site: site, data: data, screen: s, ledger: rig.NewLedger(), began: time.Now()}
 }
 
 // run runs all steps and compares the records at the centre with the confirmed messages.
@@ -63,7 +69,8 @@ func (d *demo) run(ctx context.Context) (rig.Result, error) {
 	for _, g := range d.site.Gateways {
 		d.screen.note("%s  process %d, MQTT on %s", g.Name, g.Process().PID(), g.Address)
 	}
-	d.screen.note("centre     process %d, Kafka on %s, through an uplink on %s", d.site.Centre.Process().PID(), d.site.Centre.Address(), d.site.Uplink.Address())
+	d.screen.note("centre     process %d, Kafka on %s", d.site.Centre.Process().PID(), d.site.Centre.Address())
+	d.screen.note("uplink     %s, with a round trip of %d ms and %d Mbit/s", d.site.Uplink.Address(), link.RoundTrip.Milliseconds(), link.BitsPerSecond/1e6)
 	d.screen.note("stream     %d partitions, with a replica on each gateway; a message is confirmed when two gateways have it on flash", partitions)
 
 	publishing, stop := context.WithCancel(ctx)
@@ -86,37 +93,26 @@ func (d *demo) run(ctx context.Context) (rig.Result, error) {
 	return d.site.Centre.Compare(ctx, d.ledger, metadata.DefaultStream)
 }
 
-// publish starts a device for each part of this machine, such as its memory. The devices publish
-// until ctx ends. wait returns when they have ended.
+// publish starts the devices, which replay the readings until ctx ends. wait returns when they have ended.
 func (d *demo) publish(ctx context.Context) (wait func() error) {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "localhost"
-	}
-	parts := parts()
-	allTopics, topics := 0, make([]int, len(parts))
-	for i, p := range parts {
-		topics[i] = max(1, len(p.read()))
-		allTopics += topics[i]
-	}
+	shares := d.data.Split(maxDevices)
 	var (
 		running sync.WaitGroup
-		failed  = make([]error, len(parts))
+		failed  = make([]error, len(shares))
 	)
-	for i, p := range parts {
-		rate := float64(messagesPerSecond) * float64(topics[i]) / float64(allTopics)
+	for i, share := range shares {
 		dev := &device{home: d.site.Gateways[i%gateways]}
 		dev.Device = rig.Device{
-			ClientID: "machine-" + p.name,
+			ClientID: fmt.Sprint("device-", i),
 			Brokers:  d.brokers(i),
 			Ledger:   d.ledger,
-			Message:  messages("machine/"+host, p),
-			Interval: time.Duration(float64(time.Second) / rate),
+			Message:  replay(share),
+			Interval: time.Duration(len(shares)) * time.Second / messagesPerSecond,
 		}
 		d.devices = append(d.devices, dev)
 		running.Go(func() { failed[i] = dev.Run(ctx) })
 	}
-	d.screen.note("devices    %d MQTT clients publish %d messages a second with QoS 1, on %d topics, to all three gateways", len(parts), messagesPerSecond, allTopics)
+	d.screen.note("devices    %s, replaying %d readings a second (%s) with QoS 1", human.Plural(len(shares), "MQTT client"), messagesPerSecond, d.data.Name)
 	return func() error {
 		running.Wait()
 		for _, err := range failed {
@@ -125,6 +121,17 @@ func (d *demo) publish(ctx context.Context) (wait func() error) {
 			}
 		}
 		return nil
+	}
+}
+
+// replay returns a rig.Device.Message that makes a message of each reading in turn, and starts over at the end.
+func replay(data *dataset.Set) func(number func(string) int64) (string, int64, []byte) {
+	next := 0
+	return func(number func(string) int64) (string, int64, []byte) {
+		reading := data.At(next)
+		next++
+		seq := number(reading.Topic())
+		return reading.Topic(), seq, reading.Payload(seq)
 	}
 }
 

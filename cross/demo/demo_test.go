@@ -1,38 +1,27 @@
 package main
 
 import (
-	"os"
 	"strings"
 	"testing"
-	"time"
 
+	"cistern/cross/dataset"
 	"cistern/cross/rig"
 )
 
 // The table at the end is based on the sequence numbers in the payloads.
-func TestMessagesHaveSequenceNumbers(t *testing.T) {
-	if _, err := os.Stat("/proc/loadavg"); err != nil {
-		t.Skip("no /proc on this system: ", err)
-	}
-	all := parts()
-	if len(all) == 0 {
-		t.Fatal("got no measurements of this machine")
-	}
-	for _, p := range append(all, part{"removed", func() []reading { return nil }}) {
-		next := messages("machine/here", p)
-		topic, seq, payload := next(func(string) int64 { return 41 })
-		got, err := rig.Sequence(payload)
-		if err != nil || got != 41 || seq != 41 || !strings.HasPrefix(topic, "machine/here/"+p.name) {
-			t.Errorf("%s: got topic %s, number %d, payload %s, %v; want number 41", p.name, topic, seq, payload, err)
+func TestReplayNumbersEachTopic(t *testing.T) {
+	a, b := dataset.Reading{Machine: "m", Item: "a"}, dataset.Reading{Machine: "m", Item: "b"}
+	next, ledger := replay(&dataset.Set{Readings: []dataset.Reading{a, a, b}}), rig.NewLedger()
+	for i, want := range []struct {
+		topic string
+		seq   int64
+	}{{"shop/m/a", 1}, {"shop/m/a", 2}, {"shop/m/b", 1}, {"shop/m/a", 3}} {
+		topic, seq, payload := next(ledger.Next)
+		inPayload, err := rig.Sequence(payload)
+		if topic != want.topic || seq != want.seq || inPayload != want.seq {
+			t.Fatalf("message %d: got %s number %d with payload %s (%v), want %s number %d", i, topic, seq, payload, err, want.topic, want.seq)
 		}
-	}
-}
-
-func TestReadingAsJSON(t *testing.T) {
-	r := reading{"load", []value{{"1m", 0.25}, {"5m", 12}}}
-	got := string(r.json(7, time.Unix(0, 0)))
-	if want := `{"seq":7,"at":"1970-01-01T00:00:00Z","1m":0.25,"5m":12}`; got != want {
-		t.Errorf("got  %s\nwant %s", got, want)
+		ledger.Published(topic, seq, payload)
 	}
 }
 

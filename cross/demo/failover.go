@@ -178,8 +178,12 @@ func (d *demo) showWaits(target *rig.Gateway) {
 		}
 	}
 	d.screen.note("longest time without a confirmation:")
-	d.screen.note("  %d ms for devices of the other gateways", longestWait(others))
-	d.screen.note("  %d ms for devices of %s, which had to connect to another gateway", longestWait(own), target.Name)
+	if len(others) > 0 {
+		d.screen.note("  %d ms for devices of the other gateways", longestWait(others))
+	}
+	if len(own) > 0 {
+		d.screen.note("  %d ms for devices of %s, which had to connect to another gateway", longestWait(own), target.Name)
+	}
 }
 
 // longestWait returns milliseconds.

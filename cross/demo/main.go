@@ -1,26 +1,30 @@
-// Command demo runs a site of three gateways on this machine for half a minute. MQTT clients
-// publish measurements of the machine, which the gateways send to a simple Kafka broker.
+// Command demo runs a three-node site on this machine for half a minute. MQTT clients replay machine
+// readings (see cross/dataset), which the gateways send to a fake Kafka broker over a simulated LTE link.
 // Meanwhile the uplink is cut, and a gateway is killed and started again.
 //
 // At the end the demo prints a table with lost, duplicated and disordered messages. It exits
-// with status 1 if there are any. Otherwise its last line compares the site's speed with that of the disk.
+// with status 1 if there are any.
 package main
 
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
 	"time"
 
+	"cistern/cross/dataset"
 	"cistern/cross/rig"
 )
 
 func main() {
+	dataFile := flag.String("data", "", dataset.FlagUsage)
+	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	ok, err := run(ctx, newScreen(os.Stdout))
+	ok, err := run(ctx, newScreen(os.Stdout), *dataFile)
 	stop()
 	switch {
 	case errors.Is(err, context.Canceled):
@@ -36,7 +40,11 @@ func main() {
 
 // run runs the demo in temporary folders. It returns false if messages were lost, duplicated
 // or disordered.
-func run(ctx context.Context, s *screen) (ok bool, err error) {
+func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
+	data, err := dataset.Load(dataFile)
+	if err != nil {
+		return false, err
+	}
 	dir, err := os.MkdirTemp("", "cistern-demo-")
 	if err != nil {
 		return false, err
@@ -55,25 +63,19 @@ func run(ctx context.Context, s *screen) (ok bool, err error) {
 		return false, cause(ctx, err)
 	}
 	defer site.Close()
+	site.Uplink.SetLink(link)
 	s.note("all replicas were in sync after %d ms", time.Since(start).Milliseconds())
 
-	d := newDemo(site, s)
+	d := newDemo(site, data, s)
 	result, err := d.run(ctx)
 	if err != nil {
 		return false, cause(ctx, err)
 	}
-	if !result.Good() {
-		s.table(result)
-		d.saveLogs()
-		return false, nil
-	}
-	comparison, err := d.compareSpeed(ctx, dir)
 	s.table(result)
-	if err != nil {
-		return false, cause(ctx, err)
+	if !result.Good() {
+		d.saveLogs()
 	}
-	s.note("%s", comparison)
-	return true, nil
+	return result.Good(), nil
 }
 
 // cause returns the error of ctx if it has ended, because that caused err.

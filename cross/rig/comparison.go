@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Comparison collects the measurements of a run in which Cistern was behind a peer. The demo and each
-// benchmark print it as their last line. The zero value is ready to use.
+// Comparison collects the measurements of a run in which Cistern was behind a peer. Each
+// benchmark prints it as their last line. The zero value is ready to use.
 type Comparison struct {
 	compared int
 	slower   []string
