@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"testing"
+	"time"
 )
 
 // echo starts a server that sends all data back, and returns its address.
@@ -64,5 +65,37 @@ func TestUplinkPassesDataOnlyWhileUp(t *testing.T) {
 	u.Restore(server)
 	if !passes(dial()) {
 		t.Error("no data passes after the second Restore")
+	}
+}
+
+// Only the lower bound of the time is checked, which no busy machine can break. link_test.go has the exact times.
+func TestUplinkDelaysAndCountsBothDirections(t *testing.T) {
+	u, err := NewUplink()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer u.Close()
+	const roundTrip = 50 * time.Millisecond
+	u.SetLink(Link{RoundTrip: roundTrip})
+	u.Restore(echo(t))
+
+	began := time.Now()
+	c, err := net.Dial("tcp", u.Address())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	data := make([]byte, 1000)
+	if _, err := c.Write(data); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(c, data); err != nil {
+		t.Fatal(err)
+	}
+	if got := time.Since(began); got < 2*roundTrip {
+		t.Errorf("the handshake and an echo took %v, want at least %v", got, 2*roundTrip)
+	}
+	if got, want := u.Traffic(), (Traffic{Sent: 1000, Received: 1000}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
