@@ -22,9 +22,9 @@ const (
 
 // Durations of the steps
 const (
-	normalTime   = 5 * time.Second
-	cutTime      = 7 * time.Second // before the kill
-	killedTime   = 7 * time.Second
+	normalTime   = 4 * time.Second
+	cutTime      = 5 * time.Second // before the kill
+	killedTime   = 6 * time.Second
 	rejoinTime   = 4 * time.Second
 	restoredTime = 4 * time.Second
 
