@@ -118,5 +118,9 @@ func (p *plan) produceBacklog(ctx context.Context, link referenceLink, backlog [
 	if !slices.EqualFunc(arrivals, backlog, func(a, b arrival) bool { return bytes.Equal(a.Value, b.Value) }) {
 		return transfer{}, fmt.Errorf("the %d records in Kafka differ from the %d that were produced", len(arrivals), len(backlog))
 	}
-	return newTransfer(began, arrivals), nil
+	t := newTransfer(began, arrivals)
+	if t.records == 0 && !p.quick {
+		return t, fmt.Errorf("all %d records arrived at once, so there is no rate to measure; use a larger -backlog", len(arrivals))
+	}
+	return t, nil
 }
