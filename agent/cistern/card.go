@@ -146,7 +146,7 @@ func addFolder(content *card.Content, folder string) (version string, err error)
 		}
 	}
 	if version == "" {
-		return "", usageError("download cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", folder)
+		return "", usageError("copy cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", folder)
 	}
 	return version, nil
 }

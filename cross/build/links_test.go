@@ -17,7 +17,7 @@ const root = "../.."
 var (
 	link      = regexp.MustCompile(`(?:\]\(|src=")([^:)"]+)[)"]`)    // in Markdown, without a scheme
 	guide     = regexp.MustCompile(`\bdocs/[\w/-]+\.md(?:#[\w-]+)?`) // in any file
-	onGitHub  = regexp.MustCompile(`\.\./(releases|security)/`)
+	onGitHub  = regexp.MustCompile(`\.\./security/`)
 	heading   = regexp.MustCompile(`(?m)^#+ (.*)`)
 	codeBlock = regexp.MustCompile("(?s)```.*?```")
 	notInSlug = regexp.MustCompile(`[^\w -]`)

@@ -35,7 +35,7 @@ func read(t *testing.T, path string) string {
 // Commands in the guides can be copied: they name the files of the newest release.
 func TestGuidesNameTheNewestRelease(t *testing.T) {
 	want := regexp.MustCompile(`(?m)^## ([0-9]\S*)`).FindStringSubmatch(read(t, root+"/CHANGELOG.md"))[1]
-	named := regexp.MustCompile(`(?:cistern[_: ]|download/v|commit = ")([0-9]+\.[0-9]+\.[0-9]+)`)
+	named := regexp.MustCompile(`(?:cistern[_: ]|commit = ")([0-9]+\.[0-9]+\.[0-9]+)`)
 	guides, _ := filepath.Glob(root + "/docs/*.md") // the pattern is valid
 	for _, path := range append(guides, root+"/README.md", root+"/agent/cistern/version.go") {
 		found := named.FindAllStringSubmatch(read(t, path), -1)
