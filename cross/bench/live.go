@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// shopRate is about how many readings per second one copy of the data set publishes. A faster site has more
+// machines. Otherwise the round trip of the one device with the busiest topic would limit the whole site.
+const shopRate = 100
+
 // live measures whether the uplink keeps up with the devices, and how long a reading takes to Kafka.
 func live(ctx context.Context, p *plan) error {
 	duration := either(p, 20*time.Second, 2*time.Second)
@@ -59,6 +63,7 @@ func (p *plan) measureLive(ctx context.Context, link referenceLink, nodes, rate 
 		return r, err
 	}
 	defer c.close()
+	c.replay = newReplay(p.data.Multiply(rate / shopRate))
 	if err := c.warmUp(ctx, c.site.Gateways...); err != nil {
 		return r, err
 	}

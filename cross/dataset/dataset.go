@@ -69,6 +69,23 @@ func (s *Set) At(i int) Reading {
 	return r
 }
 
+// Multiply returns the readings of a shop with n times as many machines. The copies of a machine have the
+// suffixes -1 to -n. They take turns, and each replays the whole set from a different starting point.
+func (s *Set) Multiply(n int) *Set {
+	if n <= 1 {
+		return s
+	}
+	shop := &Set{Name: s.Name}
+	for i := range s.Readings {
+		for k := range n {
+			r := s.At(i + k*len(s.Readings)/n)
+			r.Machine = fmt.Sprint(r.Machine, "-", k+1)
+			shop.Readings = append(shop.Readings, r)
+		}
+	}
+	return shop
+}
+
 // Split divides the readings among n devices, or fewer if there are fewer topics. Each topic belongs
 // to one device, because MQTT keeps the order only per publisher. The devices get about the same number
 // of readings, as far as that allows.

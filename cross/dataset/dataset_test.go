@@ -114,6 +114,17 @@ func TestReplayStartsOverWithLaterTimes(t *testing.T) {
 	}
 }
 
+func TestMultiplyStaggersTheCopies(t *testing.T) {
+	s := &Set{Readings: []Reading{{Machine: "m", Item: "a"}, {Machine: "m", Item: "b"}}}
+	var got []string
+	for _, r := range s.Multiply(2).Readings {
+		got = append(got, r.Topic())
+	}
+	if want := []string{"shop/m-1/a", "shop/m-2/b", "shop/m-1/b", "shop/m-2/a"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestSplitKeepsEachTopicOnOneDevice(t *testing.T) {
 	var s Set
 	for i, item := range "abacadbc" {
