@@ -33,6 +33,9 @@ type Uplink struct {
 	TooOld string `json:"too_old,omitempty"`
 	// Drops describes the acknowledged records that the centre does not keep, as far as is known.
 	Drops string `json:"drops,omitempty"`
+	// Bottleneck is a sentence for people that says what limits the throughput and how to raise it. It is empty unless
+	// the sink itself knows the limit.
+	Bottleneck string `json:"bottleneck,omitempty"`
 	// ClockAheadSeconds is the gateway's time minus the centre's; 0: not known.
 	ClockAheadSeconds int64 `json:"clock_ahead_seconds,omitempty"`
 	// Created are the topics that this process has created.
