@@ -4,12 +4,16 @@
 // Packets have at most 1,280 bytes. Some links drop even these without a notice. Then small requests pass, and TCP
 // repeats the first large packet for ever. The Dialer detects this, and changes to packets of 576 bytes for a day.
 // The price is two timeouts a day on such a link, and 6 % more bytes for headers.
+//
+// Since all connections of an uplink come from one Dialer, it also measures the link: the bytes that a carrier bills
+// ([Dialer.Traffic]), and whether anything still arrives ([Dialer.Link]).
 package dialer
 
 import (
 	"context"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"cistern/bridge/progress"
@@ -36,10 +40,34 @@ type Dialer struct {
 	mu         sync.Mutex
 	stalledAt  time.Time // the end of the first stalled connection within stallsWithin
 	smallUntil time.Time
+	open       map[*conn]struct{}
+	closed     traffic   // of closed connections and failed attempts
+	heardAt    time.Time // see Link.HeardAt
+	askedAt    time.Time // see Link.AskedAt
 }
 
 // Dial connects to address, which is host:port. The result has a method NetConn that returns the TCP connection.
 func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	d.noteAsked(time.Now())
+	nc, err := d.connect(ctx, network, address)
+	if err != nil {
+		if !isOver(ctx) { // a rejection is a response
+			d.noteHeard(time.Now())
+		}
+		return nil, err
+	}
+	nc.(*conn).reachUpstream()
+	return nc, nil
+}
+
+// isOver reports whether ctx has ended. Package net may notice its deadline before ctx does.
+func isOver(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
+}
+
+// connect returns a *conn.
+func (d *Dialer) connect(ctx context.Context, network, address string) (net.Conn, error) {
 	if d.Proxy != nil {
 		return d.Proxy.connect(ctx, d.dialTCP, address)
 	}
@@ -47,18 +75,32 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 }
 
 func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
-	dialer := net.Dialer{Control: port.LimitSegments}
+	limitSegments := port.LimitSegments
+	if d.LosesLarge() {
+		limitSegments = port.SmallSegments
+	}
+	var tried attempts
+	dialer := net.Dialer{Control: func(network, address string, socket syscall.RawConn) error {
+		tried.begin(network, address, socket)
+		return limitSegments(network, address, socket)
+	}}
 	if d.OmitsProbes {
 		dialer.KeepAlive = -1
 	}
-	if d.LosesLarge() {
-		dialer.Control = port.SmallSegments
-	}
 	nc, err := dialer.DialContext(ctx, network, address)
+	failed := tried.end(nc)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.closed.add(failed)
 	if err != nil {
 		return nil, err
 	}
-	return &conn{Conn: nc, dialer: d, opened: time.Now()}, nil
+	c := newConn(d, nc)
+	if d.open == nil {
+		d.open = map[*conn]struct{}{}
+	}
+	d.open[c] = struct{}{}
+	return c, nil
 }
 
 // LosesLarge reports whether large packets vanish on the way, so that new connections use small ones.
@@ -69,13 +111,11 @@ func (d *Dialer) LosesLarge() bool {
 }
 
 // noteEnd notes the last state of a connection. An outage stalls connections too. So a stall counts only if its
-// connection was opened after another stall: small packets have passed between the two.
+// connection was opened after another stall: small packets have passed between the two. The caller holds d.mu.
 func (d *Dialer) noteEnd(opened time.Time, s progress.State) {
 	if s.Retransmits < retransmitsMin || s.Pending <= port.SmallSegmentBytes || s.Acked > ackedMax {
 		return
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
 	now := time.Now()
 	switch {
 	case now.Sub(d.stalledAt) >= stallsWithin:
@@ -83,19 +123,4 @@ func (d *Dialer) noteEnd(opened time.Time, s progress.State) {
 	case opened.After(d.stalledAt):
 		d.smallUntil = now.Add(smallFor)
 	}
-}
-
-// conn reports its last state to its Dialer.
-type conn struct {
-	net.Conn
-	dialer *Dialer
-	opened time.Time
-}
-
-// NetConn returns the underlying connection, like tls.Conn.NetConn.
-func (c *conn) NetConn() net.Conn { return c.Conn }
-
-func (c *conn) Close() error {
-	c.dialer.noteEnd(c.opened, progress.Of(c.Conn))
-	return c.Conn.Close()
 }

@@ -3,6 +3,8 @@
 //
 // Progress is measured in bytes that the peer has acknowledged. The return of a write comes too late: Linux wakes a writer only when a third of
 // the send buffer is free. A write can't be repeated after a deadline either, since TLS fails for good then.
+//
+// [Of] also returns the kernel's other measurements of a connection, such as its packet counts.
 package progress
 
 import (
@@ -88,6 +90,24 @@ type State struct {
 	ReceivedAt time.Time // when its last bytes arrived
 
 	Retransmits int // of the oldest unacknowledged packet
+
+	// AwaitsAck is true if the peer owes an acknowledgment for pending bytes. A peer that has closed its receive
+	// window owes none, as long as it responds to window probes.
+	AwaitsAck bool
+	AckAt     time.Time     // when the last acknowledgment arrived, even a duplicate
+	Unsent    int           // the part of Pending that was never sent
+	IsBlocked bool          // the peer's receive window holds Unsent back, and not the network
+	Queueing  time.Duration // the smoothed round-trip time minus the shortest one
+
+	Packets Packets
+}
+
+// Packets counts the packets of a TCP connection, with handshake, pure ACKs, keep-alive probes and retransmissions. It counts
+// them as they are on the wire, also with segmentation offload. It is zero before Linux 4.2.
+type Packets struct {
+	Sent, Received uint32 // they wrap around
+	ResentBytes    int64  // payload of the retransmissions
+	HasTimestamps  bool   // each packet has the timestamp option of RFC 7323
 }
 
 // Of returns the progress of the TCP connection below nc. It returns the zero State without TCP, and outside Linux.

@@ -1,10 +1,14 @@
 package progress
 
 import (
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
+
+// optionTimestamps is TCPI_OPT_TIMESTAMPS of linux/tcp.h.
+const optionTimestamps = 1
 
 func stateOf(fd int) State {
 	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
@@ -13,7 +17,62 @@ func stateOf(fd int) State {
 	}
 	pending, _ := unix.IoctlGetUint32(fd, unix.SIOCOUTQ) // 0 after an error
 	ago := func(ms uint32) time.Time { return time.Now().Add(-time.Duration(ms) * time.Millisecond) }
-	// A peer that is gone sends no acknowledgements. A peer that does not read sends some, and gets no data.
-	sentAt := ago(max(info.Last_ack_recv, info.Last_data_sent))
-	return State{Acked: info.Bytes_acked, Pending: int(pending), SentAt: sentAt, ReceivedAt: ago(info.Last_data_recv), Retransmits: int(info.Retransmits)}
+	// If a packet can't even leave this machine, for lack of a route or because of its firewall, Linux counts
+	// probes instead of unacknowledged packets. A single probe may still be on its way.
+	isOutstanding := info.Unacked > 0 || info.Probes > 1
+	return State{
+		Acked:   info.Bytes_acked,
+		Pending: int(pending),
+		// A peer that is gone sends no acknowledgements. A peer that does not read sends some, and gets no data.
+		SentAt:      ago(max(info.Last_ack_recv, info.Last_data_sent)),
+		ReceivedAt:  ago(info.Last_data_recv),
+		Retransmits: int(info.Retransmits),
+		AwaitsAck:   pending > 0 && isOutstanding,
+		AckAt:       ago(info.Last_ack_recv),
+		Unsent:      int(info.Notsent_bytes),
+		IsBlocked:   isBlocked(info, pending),
+		Queueing:    time.Duration(info.Rtt-min(info.Rtt, info.Min_rtt)) * time.Microsecond,
+		Packets: Packets{
+			Sent: info.Segs_out, Received: info.Segs_in, ResentBytes: resentBytes(info), HasTimestamps: info.Options&optionTimestamps != 0,
+		},
+	}
+}
+
+// isBlocked reports whether the peer's receive window has no room for another segment. Before Linux 5.4 the size of the
+// window reads as 0, and only a closed one is detected.
+func isBlocked(info *unix.TCPInfo, pending uint32) bool {
+	if info.Notsent_bytes == 0 {
+		return false
+	}
+	if info.Snd_wnd == 0 {
+		return info.Unacked == 0
+	}
+	inFlight := pending - min(pending, info.Notsent_bytes)
+	return inFlight+info.Snd_mss > info.Snd_wnd
+}
+
+// resentBytes returns the payload of all retransmissions. Before Linux 4.19 only their number is known, so it assumes that
+// they have the mean size.
+func resentBytes(info *unix.TCPInfo) int64 {
+	if info.Bytes_sent > 0 || info.Segs_out == 0 {
+		return int64(info.Bytes_retrans)
+	}
+	return int64(info.Total_retrans) * int64(info.Bytes_acked/uint64(info.Segs_out))
+}
+
+// Hold keeps a socket open after its owner has closed it, until release is called. release returns the socket's last
+// state, and must be called once. It is for failed attempts to connect, whose socket package net does not return. Hold returns
+// nil if the process is out of file descriptors, and outside Linux.
+func Hold(socket syscall.RawConn) (release func() State) {
+	_ = socket.Control(func(fd uintptr) { // fails only if the socket is closed
+		held, err := unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return
+		}
+		release = func() State {
+			defer unix.Close(held)
+			return stateOf(held)
+		}
+	})
+	return release
 }

@@ -2,4 +2,9 @@
 
 package progress
 
+import "syscall"
+
 func stateOf(int) State { return State{} }
+
+// Hold returns nil: only Linux reports the state of a socket.
+func Hold(syscall.RawConn) (release func() State) { return nil }
