@@ -131,6 +131,7 @@ func (l *Limiter) Close() {
 		return
 	}
 	l.mu.Lock()
+	l.chargeWire()
 	l.closed = true
 	if l.timer != nil {
 		l.timer.Stop()

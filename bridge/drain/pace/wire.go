@@ -1,6 +1,6 @@
 package pace
 
-// More bytes go over the link than the limiter grants: frames, TLS, headers and other requests. Some sinks
+// More bytes go over the link than the limiter grants: packet headers, TLS, retransmissions and other requests. Some sinks
 // also send the records of a compressed batch uncompressed. If Config.Wire is set, the limiter charges the
 // excess to the classes that sent recently. The daily budget counts both directions.
 
@@ -20,14 +20,13 @@ func (l *Limiter) chargeWire() {
 	w.excess += written - w.written
 	l.count(read - w.read)
 	w.written, w.read = written, read
-	switch {
-	case w.excess > 0:
+	if w.excess > 0 {
 		l.chargeRecent(float64(w.excess))
-	case w.excess == 0 || l.inflight.bytes > 0:
-		return // granted bytes may still be written
 	}
-	l.count(w.excess)
-	w.excess = 0
+	// The bytes in flight may still be written. Other granted bytes never will be, so they are refunded.
+	unwritten := min(max(0, -w.excess), int64(l.inflight.bytes))
+	l.count(w.excess + unwritten)
+	w.excess = -unwritten
 }
 
 // chargeRecent divides a charge of n bytes among the classes, in proportion to their recent bytes.

@@ -75,3 +75,22 @@ func TestWireLost(t *testing.T) {
 		}
 	})
 }
+
+// A sink may write fewer bytes than it was granted. During a long catch-up there is always a batch in flight.
+func TestWireBelowGrants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const batches, granted, onWire = 100, 1000, 600
+		var written atomic.Int64
+		g := New(Config{DailyBytes: 1 << 40, Now: wallAt(noon), Wire: func() (int64, int64) { return written.Load(), 0 }})
+		inFlight := g.Ask(Class{}, granted)
+		for range batches {
+			next := g.Ask(Class{}, granted)
+			written.Add(onWire)
+			inFlight.Done()
+			inFlight = next
+		}
+		if got, want := g.Status().BytesToday, int64(batches*onWire+granted); got != want {
+			t.Errorf("%d bytes were counted, want %d", got, want)
+		}
+	})
+}
