@@ -12,6 +12,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/certs"
+	"cistern/bridge/dialer"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
@@ -65,7 +66,9 @@ type Outbox struct {
 	log        *slog.Logger
 	sink       drain.Sink    // nil without an uplink
 	limiter    *pace.Limiter // nil without an uplink
-	meter      connMeter
+	network    dialer.Dialer // opens all connections of the uplink
+	testDial   dialFunc      // replaces network.Dial; nil outside tests
+	load       linkLoad
 	quarantine *quarantine // nil before Open
 	ages       sync.Map    // metadata.PartitionID → age of its backlog
 }
@@ -122,8 +125,12 @@ func (o *Outbox) Start(start func(name string, run func(context.Context) error))
 	start("drain assignments", o.Cursors.Run)
 }
 
-// Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and drains streams that were set aside.
+// Poll has to be called every few seconds. It lets the limiter notice a new hour or day, watches the link and the backlog, and drains
+// streams that were set aside.
 func (o *Outbox) Poll() {
+	if o.Drain != nil {
+		o.pollLink()
+	}
 	o.limiter.Poll()
 	if err := o.drainForeignStreams(); err != nil {
 		o.log.Warn("streams that were set aside can't be drained", "error", err)
@@ -214,7 +221,7 @@ func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 	return pace.New(pace.Config{
 		BytesPerSecond: u.BytesPerSecond, Weights: u.Weights, LiveFirst: u.Order == config.OrderLiveFirst,
 		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: o.config.Internal.RampUp,
-		Load: memory.load, Save: memory.save, Wire: o.meter.counts, Now: o.cfg.Now,
+		Load: memory.load, Save: memory.save, Wire: o.network.Traffic, Now: o.cfg.Now,
 		Uplink: func() (time.Time, bool) {
 			s := sink.Uplink()
 			return s.Since, s.State == drain.UplinkUp

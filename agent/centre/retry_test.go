@@ -85,7 +85,7 @@ func newRetrySetup(t *testing.T, failAt int) *retrySetup {
 func (r *retrySetup) open(c *config.Config) {
 	r.t.Helper()
 	a := openWith(r.t, c)
-	a.meter.dialer = r.dial
+	a.testDial = r.dial
 	a.quarantine.cfg.FS = steppedFS{vfs.OS, r.step} // for a new quarantine: power fails only once
 	a.quarantine.cfg.SegmentBytes = 256 << 10       // the folder is copied often
 	r.gateway = a

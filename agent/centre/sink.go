@@ -21,7 +21,7 @@ func (o *Outbox) CheckUplink() (err error) {
 
 // newSink returns the sink for the configured kind of centre. It does not connect yet.
 func (o *Outbox) newSink() (sink drain.Sink, err error) {
-	if o.meter.network.Proxy, err = openProxy(o.cfg.Logins, &o.config.Uplink.Proxy); err != nil {
+	if o.network.Proxy, err = openProxy(o.cfg.Logins, &o.config.Uplink.Proxy); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if o.config.Uplink.Centre() == config.CentreMQTT {
@@ -45,7 +45,7 @@ func (o *Outbox) newKafkaSink() (drain.Sink, error) {
 
 func (o *Outbox) kafkaConfig() (kafkasink.Config, error) {
 	k := &o.config.Uplink.Kafka
-	client, err := openKafka(o.cfg.Logins, k, o.config.Gateway.Name, o.meter.dial)
+	client, err := openKafka(o.cfg.Logins, k, o.config.Gateway.Name, o.dial)
 	if err != nil {
 		return kafkasink.Config{}, err
 	}
@@ -85,7 +85,7 @@ func (o *Outbox) newMQTTSink() (drain.Sink, error) {
 	m := &o.config.Uplink.MQTT
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: o.ClientID(), User: m.User,
-		Site: o.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.meter.dial, Logger: o.log,
+		Site: o.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
 		Origin: o.cfg.Origin,
 	}
 	login, err := o.cfg.Logins.Open(m.TLS, m.PasswordFile)
@@ -93,7 +93,7 @@ func (o *Outbox) newMQTTSink() (drain.Sink, error) {
 		return nil, err
 	}
 	c.Password, c.TLS = login.Password, login.TLS
-	o.meter.network.OmitsProbes = o.config.Downlink.Topic != "" // that saves more than the connection for orders costs
+	o.network.OmitsProbes = o.config.Downlink.Topic != "" // that saves more than the connection for orders costs
 	return mqttsink.New(c)
 }
 

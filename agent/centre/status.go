@@ -23,14 +23,16 @@ func (o *Outbox) UplinkState() string {
 	if o.Drain == nil {
 		return drain.UplinkNone
 	}
-	return o.Drain.UplinkState()
+	u := o.sink.Uplink()
+	markIfSilent(&u, o.network.Link(), time.Now())
+	return u.State
 }
 
 // HasQuarantine reports whether this gateway has quarantined records.
 func (o *Outbox) HasQuarantine() bool { return len(o.quarantine.partitions()) > 0 }
 
 // LosesLarge reports whether large packets to the centre get no answer, although small ones do.
-func (o *Outbox) LosesLarge() bool { return o.meter.network.LosesLarge() }
+func (o *Outbox) LosesLarge() bool { return o.network.LosesLarge() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
 func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
@@ -39,6 +41,7 @@ func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 		s := o.Drain.Status()
 		out = s.Uplink
 		out.Kind = o.config.Uplink.Centre()
+		o.addLink(&out)
 		if out.State == drain.UplinkUp {
 			out.LastError = "" // of a former connection
 		}

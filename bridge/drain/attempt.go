@@ -101,6 +101,7 @@ func (a *attempt) run(ctx context.Context) error {
 		if a.mustEnd && len(a.flights) == 0 {
 			return errCheckCentre
 		}
+		a.notePreparing()
 		if err := a.fill(); err != nil {
 			return err
 		}
@@ -111,6 +112,7 @@ func (a *attempt) run(ctx context.Context) error {
 			return errAge
 		}
 		a.showState()
+		a.noteWaiting()
 		select {
 		case <-ctx.Done():
 			a.finish()

@@ -46,6 +46,7 @@ type flow struct {
 	// partition.mu guards these copies for other goroutines. They lag behind cursor until the owner calls show and store.
 	view   flowView   // for the status
 	stored flowRecord // for the partition's stored record, which any of its flows may write
+	work   work       // for the partition's growth
 }
 
 // flowView is the part of a flow that the status shows.
@@ -108,11 +109,14 @@ var (
 // true only if the flow is drained.
 func (f *flow) run(ctx context.Context) bool {
 	f.awaitFirst(ctx)
+	defer f.noteStopped()
 	for ctx.Err() == nil {
 		f.awaitOlderLogs(ctx)
 		retryNow := f.d.retrySignal()
 		f.setState(StateConnecting, "")
+		f.noteRetrying()
 		err := f.attempt(ctx)
+		f.noteRetrying()
 		if errors.Is(err, errDrained) {
 			f.publish()
 			return true

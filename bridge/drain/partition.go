@@ -59,6 +59,7 @@ type partition struct {
 	notified  int64        // the offset of the last call of OnCursor
 	times     Times        // the record's
 	running   bool
+	growth    growth
 }
 
 // turn is one run of the flows, until an interruption.

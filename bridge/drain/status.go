@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -14,7 +15,7 @@ const (
 	UplinkOff        = "off"        // not running
 	UplinkConnecting = "connecting" // the first attempt, or a check after a failure
 	UplinkUp         = "up"         // a request was answered recently
-	UplinkDown       = "down"       // the last attempt failed
+	UplinkDown       = "down"       // the last attempt failed, or the upstream is silent
 )
 
 // Uplink is the state of the connection to the centre, as `cistern status --json` shows it.
@@ -41,12 +42,33 @@ type Uplink struct {
 	// Created are the topics that this process has created.
 	Created []string `json:"topics_created,omitempty"`
 
+	// RoundTripSeconds is the time that a small request takes, also through a proxy; 0: not known. Set by the agent.
+	RoundTripSeconds float64 `json:"round_trip_seconds,omitempty"`
+	// SaturatedBytesPerSecond is the rate of a link on which bytes have queued for about 20 s; 0: they have not. Set by the agent.
+	SaturatedBytesPerSecond float64 `json:"saturated_bytes_per_second,omitempty"`
+
 	Throughput
 	Pacing *pace.Status `json:"pacing,omitempty"` // nil: records leave as fast as they can
 
 	Ups         int64     `json:"-"` // how often the connection has come up
 	LastAnswer  time.Time `json:"-"`
 	LastErrorAt time.Time `json:"-"`
+	Awaited     Awaited   `json:"-"`
+}
+
+// Awaited describes the next response that a sink expects to its records. It is zero while none are in flight.
+type Awaited struct {
+	Since    time.Time     // from when the response could have come, on an infinitely fast link
+	Transfer time.Duration // that the request may need to reach the upstream: see TransferTime
+}
+
+// assumedRate is the rate that is assumed for a link that was not measured, in bytes per second.
+const assumedRate = 2 << 10
+
+// TransferTime returns how long a request may travel. TCP can't see its progress behind a proxy, or behind a middlebox that
+// acknowledges packets itself. bytesPerSecond is a rate that the link has recently reached; 0: not known.
+func TransferTime(bytes int, bytesPerSecond float64) time.Duration {
+	return time.Duration(float64(bytes) / cmp.Or(bytesPerSecond, assumedRate) * float64(time.Second))
 }
 
 // States of a partition's drain.
@@ -98,6 +120,8 @@ type PartitionStatus struct {
 	Abandoned   int64 `json:"records_abandoned,omitempty"` // at the centre, but lost here, for example by an unclean election
 	Resent      int64 `json:"batches_resent,omitempty"`    // since Run
 
+	Behind *Behind `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing
+
 	// Times has the last known settings of the centre.
 	Times Times `json:"-"`
 
@@ -113,9 +137,6 @@ type Status struct {
 	BufferBytes    int
 	BufferBytesMax int
 }
-
-// UplinkState returns the State of Status().Uplink, without the cost of all partitions.
-func (d *Drainer) UplinkState() string { return d.cfg.Sink.Uplink().State }
 
 // Status returns the state of the drain.
 func (d *Drainer) Status() Status {
@@ -146,7 +167,7 @@ func (p *partition) status(now time.Time) PartitionStatus {
 	s := PartitionStatus{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
 		Quarantined: p.counts.Quarantined.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
 		Retimed: p.counts.Retimed.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
-		ProducerID: p.live.view.producer, Times: p.times}
+		ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
 	if metadata.IsForeign(p.id.Stream) {
 		s.Abandoned = 0 // its site has gone on with the same producer id
 	}
@@ -202,6 +223,7 @@ func (f *flow) setState(state, reason string) {
 	f.view.State, f.view.Reason = state, reason
 	if state == StateRetrying || state == StateStopped {
 		f.view.FailedAt, f.view.failure = f.d.cfg.Now(), reason
+		f.growth.failedAt, f.growth.failure = time.Now(), reason
 	}
 	f.mu.Unlock()
 	switch {

@@ -105,6 +105,13 @@ func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
 // Wake returns a channel that gets a value after RetryNow. Only Sink.Run reads it.
 func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }
 
+// Current returns the T without waiting. isUp is false if there is none.
+func (s *UplinkState[T]) Current() (use T, isUp bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.use, s.state.State == UplinkUp
+}
+
 // Await waits until the uplink is up, and returns the T. It returns an error only when ctx ends.
 func (s *UplinkState[T]) Await(ctx context.Context) (T, error) { return s.await(ctx, 0) }
 

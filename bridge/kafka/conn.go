@@ -24,8 +24,8 @@ type Conn struct {
 	timeout   time.Duration
 	formatter *kmsg.RequestFormatter
 	versions  versions
-	renewAt   time.Time    // shortly before the broker ends the SASL session; zero: never
-	throttled atomic.Int64 // end of the throttle time, in Unix ns
+	renewAt   time.Time                 // shortly before the broker ends the SASL session; zero: never
+	throttled atomic.Pointer[time.Time] // end of the last throttle time; nil: there was none
 
 	prefix  [8]byte // the reader's: size and correlation id of a response
 	scratch []byte  // the reader's: see readBuffer
@@ -50,7 +50,15 @@ func (c *Conn) Version(key kmsg.Key) int16 {
 // Throttled returns the rest of the broker's throttle time. Until it has passed, the broker reads no further
 // request from this connection.
 func (c *Conn) Throttled() time.Duration {
-	return max(0, time.Duration(c.throttled.Load()-time.Now().UnixNano()))
+	return max(0, time.Until(c.ThrottledUntil()))
+}
+
+// ThrottledUntil returns the end of the broker's last throttle time (KIP-219), or the zero time if there was none.
+func (c *Conn) ThrottledUntil() time.Time {
+	if until := c.throttled.Load(); until != nil {
+		return *until
+	}
+	return time.Time{}
 }
 
 func (c *Conn) name() string {

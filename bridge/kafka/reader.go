@@ -80,7 +80,7 @@ func (c *Conn) noteThrottle(resp kmsg.Response) {
 	if t, ok := resp.(kmsg.ThrottleResponse); ok {
 		if ms, after := t.Throttle(); ms > 0 && after {
 			wait := min(time.Duration(ms)*time.Millisecond, ThrottleMax)
-			c.throttled.Store(time.Now().Add(wait).UnixNano())
+			c.throttled.Store(new(time.Now().Add(wait)))
 		}
 	}
 }

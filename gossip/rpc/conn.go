@@ -68,6 +68,7 @@ type Call[A any] struct {
 	Done func(A, error)
 
 	deadline time.Time
+	bytes    int // of the request
 }
 
 // ReadFunc reads one answer, and checks its size before it allocates memory. An error ends the connection. oldest returns
@@ -98,6 +99,12 @@ func (c *Conn[A]) IsIdle(d time.Duration) bool {
 	return len(c.pending) == 0 && time.Since(c.used) > d
 }
 
+// Oldest returns when the oldest pending call was started, and the size of its request. ok is false if no call is pending.
+func (c *Conn[A]) Oldest() (started time.Time, bytes int, ok bool) {
+	call, ok := c.oldest()
+	return call.deadline.Add(-call.Timeout), call.bytes, ok
+}
+
 // Close ends the connection. Pending calls fail with ErrClosed.
 func (c *Conn[A]) Close() { c.fail(ErrClosed) }
 
@@ -121,6 +128,7 @@ func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte
 	if c.buf, err = encode(c.buf[:0], call.ID); err != nil {
 		return err
 	}
+	call.bytes = len(c.buf)
 	now := time.Now()
 	if err := c.push(call, now); err != nil { // before the write, since the answer may arrive before Write returns
 		return err

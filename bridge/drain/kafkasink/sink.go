@@ -112,6 +112,7 @@ func TopicName(template, site, stream string) string {
 func (s *Sink) Uplink() drain.Uplink {
 	u := s.uplink.Status()
 	u.Created = s.topics.created()
+	s.describeWaiting(&u)
 	if by, isTested := s.clock.ahead(); isTested {
 		u.ClockAheadSeconds = int64(by.Round(time.Second) / time.Second)
 	}

@@ -43,6 +43,7 @@ type window struct {
 	fastest  time.Duration // the shortest response time on the present connection; 0: no response yet
 	resized  time.Time     // responses to earlier requests don't change the size again
 	shrunk   time.Time     // when slow responses last made it smaller
+	speed    speed
 }
 
 // sentRequest is a request that counts against a window.
@@ -103,6 +104,7 @@ func (w *window) answered(r sentRequest) {
 	if w.fastest == 0 || took < w.fastest {
 		w.fastest = took
 	}
+	w.speed.note(r.bytes, took)
 	switch {
 	case r.at.Before(w.resized):
 	case w.isTooLarge(r, took):

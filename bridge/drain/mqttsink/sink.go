@@ -184,6 +184,7 @@ func (s *Sink) IsV311() bool { return s.uplink.Status().ModeWhy == whyV311 }
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() drain.Uplink {
 	u := s.uplink.Status()
+	u.Awaited = s.awaited()
 	if u.ModeWhy == whyV311 {
 		u.Drops = "it supports only MQTT 3.1.1, in which a broker also confirms records that it denies: these are lost, and the gateway can't detect it"
 	} else {

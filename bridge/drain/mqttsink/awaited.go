@@ -1,0 +1,18 @@
+package mqttsink
+
+import "cistern/bridge/drain"
+
+// awaited returns drain.Uplink.Awaited. The broker acknowledges messages one by one, so the next response waits for one
+// message at most.
+func (s *Sink) awaited() (a drain.Awaited) {
+	c, isUp := s.uplink.Current()
+	if !isUp {
+		return a
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, f := range c.flights {
+		a.Since, a.Transfer = c.progress, max(a.Transfer, drain.TransferTime(int(f.credit.bytes), 0))
+	}
+	return a
+}
