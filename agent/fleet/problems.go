@@ -87,6 +87,7 @@ var causes = func() []cause {
 		{status.GatewayDead, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {status.LinkBroken, ofAbsence},
 		{status.CardSlow, ofCard}, {status.ReplicaStopped, ofCard},
 		{status.UplinkDown, ofUplink}, {status.DrainStopped, ofUplink}, {status.DrainPaused, ofUplink}, {status.BudgetSpent, ofUplink},
+		{status.FallingBehind, ofUplink},
 	}
 }()
 

@@ -194,7 +194,7 @@ func emptySeconds(b status.Backlog, gateways []Gateway) float64 {
 		if g.State != Alive || g.Report == nil {
 			continue
 		}
-		if g.warns(status.DrainPaused, status.DrainStopped) {
+		if g.warns(status.DrainPaused, status.DrainStopped, status.FallingBehind) {
 			return -1
 		}
 		if g.Report.Uplink != drain.UplinkDown && g.Report.Uplink != drain.UplinkConnecting {

@@ -56,8 +56,10 @@ func (s scope) way(problems []Problem) Way {
 	return w
 }
 
-// centre returns the last station. It works if any gateway is connected to it.
+// centre returns the last station. It works if any gateway is connected to it, unless another one of the site warns that it does
+// not: an idle gateway notices an outage late.
 func (s scope) centre(problems []Problem) Stage {
+	isCut := s.isSite && s.any((*Gateway).hasOutage)
 	kind, isConfigured := "", false
 	for i := range s.gateways {
 		g := &s.gateways[i]
@@ -65,7 +67,7 @@ func (s scope) centre(problems []Problem) Stage {
 			continue
 		}
 		kind, isConfigured = cmp.Or(centreNames[g.Report.Centre], kind), true
-		if g.State == Alive && g.Report.Uplink == drain.UplinkUp {
+		if g.State == Alive && g.Report.Uplink == drain.UplinkUp && !isCut {
 			return Stage{Text: cmp.Or(kind, "Centre"), Note: "connected"}
 		}
 	}
@@ -73,4 +75,9 @@ func (s scope) centre(problems []Problem) Stage {
 		return Stage{"No centre", "configured", status.Info}
 	}
 	return Stage{cmp.Or(kind, "Centre"), "not connected", cmp.Or(worstOf(problems, status.UplinkCodes), status.Info)}
+}
+
+// hasOutage reports whether the gateway's uplink is down now, and no other one stands in for it.
+func (g *Gateway) hasOutage() bool {
+	return g.State == Alive && g.warns(status.UplinkDown) && g.Report.Uplink != drain.UplinkUp
 }

@@ -92,6 +92,7 @@ func (e *exposition) gateway(d *Document) {
 
 func (e *exposition) uplink(u *drain.Uplink) {
 	e.Add("cistern_uplink_up", "1 while the centre is connected.", u.State == drain.UplinkUp)
+	e.Add("cistern_uplink_round_trip_seconds", "Time that a small request to the upstream took when the uplink connected; 0 if not known.", u.RoundTripSeconds)
 	e.Add("cistern_drained_records_total", "Records the centre has acknowledged.", u.Records)
 	e.Add("cistern_drained_bytes_total", "Stored bytes the centre has acknowledged.", u.Bytes)
 	if u.Kind != "" {
@@ -100,8 +101,8 @@ func (e *exposition) uplink(u *drain.Uplink) {
 	if p := u.Pacing; p != nil {
 		e.Add("cistern_uplink_open", "1 while schedule, daily budget and ramp-up let records leave.", p.Open)
 		e.Add("cistern_uplink_cap_bytes_per_second", "Current limit of the uplink's rate; 0 is no limit.", p.BytesPerSecond)
-		e.Add("cistern_uplink_today_bytes", "Bytes sent today, by local time.", p.BytesToday)
-		e.Add("cistern_uplink_daily_bytes", "Bytes that may be sent a day; 0 is no limit.", p.DailyBytes)
+		e.Add("cistern_uplink_today_bytes", "Bytes of the uplink's IP packets today, in both directions, by local time.", p.BytesToday)
+		e.Add("cistern_uplink_daily_bytes", "Daily budget for the bytes of the uplink's IP packets; 0 is no limit.", p.DailyBytes)
 	}
 }
 
@@ -148,6 +149,7 @@ func (e *exposition) backlog(p *Partition, labels []string) {
 // drain adds the metrics of a partition that this gateway drains.
 func (e *exposition) drain(p *drain.PartitionStatus, labels []string) {
 	e.Add("cistern_drain_paused", "1 while the partition's drain is paused by an operator.", p.Paused, labels...)
+	e.Add("cistern_drain_falling_behind", "1 while the partition's backlog keeps growing although it is being drained.", p.Behind != nil, labels...)
 	e.Add("cistern_records_skipped_total", "Records that the drain left out by an operator's order.", p.Skipped, labels...)
 	e.Add("cistern_records_missed_total", "Records that were deleted or lost before the drain could send them.", p.Missed, labels...)
 	e.Add("cistern_records_retimed_total", "Records sent with another timestamp, since the centre refused theirs.", p.Retimed, labels...)

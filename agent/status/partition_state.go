@@ -12,7 +12,7 @@ import (
 func (d *Document) Complete() {
 	for s, p := range d.Partitions() {
 		rate := p.RecordsPerSecond // a mean, which stays above zero for a while after the drain has stopped
-		if d.IsHalted(p) {
+		if d.IsHalted(p) || p.Behind != nil {
 			rate = 0
 		}
 		p.StateText, p.SecondsLeft = partitionState(d, s, p), TimeLeft(p.Backlog.Records, rate)

@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/gossip/human"
+	"cistern/gossip/metadata"
 )
 
 const namesMax = 5 // in the detail of a warning
@@ -24,10 +25,11 @@ type Warner struct {
 	drainStopped atomic.Bool // result of Stopped
 
 	mu               sync.Mutex
-	stalls           map[string]stall // drain flows without progress, by partition and position
-	counted          bool             // uncleanElections is set
-	uncleanElections int64            // number at the last call
-	lastUnclean      time.Time        // when that number last rose; zero if it did not
+	stalls           map[string]stall               // drain flows without progress, by partition and position
+	stuck            map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
+	counted          bool                           // uncleanElections is set
+	uncleanElections int64                          // number at the last call
+	lastUnclean      time.Time                      // when that number last rose; zero if it did not
 }
 
 // Warn sets and clears the warnings for d.

@@ -8,6 +8,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/gossip/human"
+	"cistern/gossip/metadata"
 )
 
 const (
@@ -41,7 +42,7 @@ func (w *Warner) warnOfDrain(h *Health, d *Document) {
 	u := &d.Uplink
 	siteHasUplink := d.Site != nil && d.Site.HasUplink()
 	isDown := u.State == drain.UplinkDown || u.State == drain.UplinkConnecting && now.Sub(u.Since) >= outageMin
-	h.Update(UplinkDown, isDown && !siteHasUplink, "%s", uplinkError(u))
+	h.Update(UplinkDown, w.hasOutage(d, isDown, siteHasUplink), "%s", uplinkError(u))
 	h.Update(NoUplinkConfigured, u.State == drain.UplinkNone && !siteHasUplink, "")
 	h.Update(TopicsCreated, len(u.Created) > 0, "%s did not exist", joinNames(u.Created))
 	h.Update(CentreTooOld, u.TooOld != "", "%s", u.TooOld)
@@ -53,6 +54,29 @@ func (w *Warner) warnOfDrain(h *Health, d *Document) {
 	warnOfTimes(h, d)
 	warnOfClock(h, u)
 	warnOfPacing(h, d)
+	warnOfGrowth(h, d)
+}
+
+// hasOutage reports whether the failure of this gateway's uplink holds records up. On a site another gateway takes over, but
+// it notices a failure of its own uplink only when it sends. So its word counts for a partition that this gateway could not
+// drain only once that has made progress.
+func (w *Warner) hasOutage(d *Document, isDown, siteHasUplink bool) bool {
+	before := w.stuck
+	w.stuck = map[metadata.PartitionID]int64{}
+	if !isDown {
+		return false
+	}
+	for s, p := range d.Partitions() {
+		if p.Backlog.Records == 0 || p.Paused {
+			continue
+		}
+		done := p.HighWatermark - p.Backlog.Records
+		doneBefore, wasStuck := before[s.ID(p)]
+		if d.Drains(p) || wasStuck && done <= doneBefore {
+			w.stuck[s.ID(p)] = max(done, doneBefore)
+		}
+	}
+	return !siteHasUplink || len(w.stuck) > 0
 }
 
 // Stopped reports whether this gateway's drain had stopped for a partition in the last document.

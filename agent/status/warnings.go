@@ -143,6 +143,8 @@ var (
 		"Compare [board] in the configuration with the output of `cistern board`, and check that the gateway may open the device. The gateway runs without that part.")
 	UplinkDown = define("UPLINK_DOWN", Warn, "the centre can't be reached",
 		"Check the line to the centre, and that the centre runs. If it has never worked, check the address, certificates and password in the section that is named.")
+	FallingBehind = define("FALLING_BEHIND", Warn, "the backlog keeps growing",
+		"Records arrive faster than they are sent: remove the bottleneck that is named, or publish less. Otherwise they arrive later and later, until the disk is full.")
 	BudgetSpent = define("DAILY_BYTES_SPENT", Warn, "the daily budget of the uplink is used up",
 		"Records are waiting until the day ends, by local time. If this happens every day, raise daily_bytes in [uplink], or send less.")
 	ScheduleClosed = define("SCHEDULE_CLOSED", Warn, "the uplink's schedule is too short",
@@ -250,5 +252,5 @@ var (
 	// IntakeCodes: some devices can't deliver or receive their messages.
 	IntakeCodes = append([]Code{SourceDown, AddressVacant}, deviceCodes...)
 	// UplinkCodes: records are held up on their way to the centre.
-	UplinkCodes = []Code{DrainStopped, Quarantined, RecordsStranded, UplinkDown, BudgetSpent, ScheduleClosed, DrainPaused}
+	UplinkCodes = []Code{DrainStopped, Quarantined, RecordsStranded, UplinkDown, FallingBehind, BudgetSpent, ScheduleClosed, DrainPaused}
 )

@@ -387,6 +387,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the centre can't be reached"
           description: "Check the line to the centre, and that the centre runs. If it has never worked, check the address, certificates and password in the section that is named. `cistern status` has the details."
+      - alert: CisternFallingBehind
+        expr: cistern_warning{code="FALLING_BEHIND"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the backlog keeps growing"
+          description: "Records arrive faster than they are sent: remove the bottleneck that is named, or publish less. Otherwise they arrive later and later, until the disk is full. `cistern status` has the details."
       - alert: CisternDailyBytesSpent
         expr: cistern_warning{code="DAILY_BYTES_SPENT"} == 1
         for: 15m
