@@ -23,6 +23,10 @@ const (
 	// bytes that the cap allows in that time. Each leaves as one burst, so a longer time would make the rate less even.
 	cappedRoundTrip = time.Second
 
+	// assumedRatio is the compression ratio until a flow has measured one.
+	assumedRatio = 4
+	// sampleBytesMin is the size before compression from which an unmerged batch shows the compression ratio.
+	sampleBytesMin = 4 << 10
 	// restartBytes is the size before compression of the first piece behind a rejected record.
 	restartBytes = 4 << 10
 	// marginShare: pieces stay 1/marginShare below a size limit, since the compression ratio varies.
@@ -31,13 +35,15 @@ const (
 
 // sizing is what a flow has learned about the size of its pieces.
 type sizing struct {
-	ratio float64 // of the last merged piece, its size before compression to that after; 0: none was made
+	ratio float64 // size before compression divided by the size after it; 0: not measured
 	ramp  int     // limit before compression since a record was rejected; 0: none
 }
 
-// noteMerged measures the compression ratio of a merged piece.
-func (s *sizing) noteMerged(piece []byte) {
-	s.ratio = float64(batch.HeaderLen+batch.SectionSize(piece)) / float64(len(piece))
+// measure takes the compression ratio of a piece, unless it is a small stored batch: merged ones compress far better.
+func (s *sizing) measure(piece []byte, merged bool) {
+	if size := batch.HeaderLen + batch.SectionSize(piece); merged || size >= sampleBytesMin {
+		s.ratio = float64(size) / float64(len(piece))
+	}
 }
 
 // restart makes the next pieces small. Rejected records often come in groups, and each costs the upload of its piece.
@@ -58,7 +64,7 @@ func (a *attempt) merge(maxBytes int) shape.Merge {
 		perRoundTrip = 1
 		m.LargeBytes = 0 // with one batch per round trip, LargeBytes is not enough to fill a link
 	}
-	ratio := cmp.Or(a.sizing.ratio, 1)
+	ratio := cmp.Or(a.sizing.ratio, assumedRatio)
 	if a.traits.Unbatched {
 		ratio = 1
 	}

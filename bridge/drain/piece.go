@@ -137,8 +137,9 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 	if a.ready.retimed {
 		a.ready.oldest = piece.Header.MaxTimestamp
 	}
-	if piece.Header.NextOffset() > h.NextOffset() {
-		a.sizing.noteMerged(piece.Bytes)
+	merged := piece.Header.NextOffset() > h.NextOffset()
+	a.sizing.measure(piece.Bytes, merged)
+	if merged {
 		a.dropChunk() // it is many times as large as the piece, which may have to wait
 	}
 	return true, nil

@@ -368,6 +368,9 @@ func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	}
 	s.sink.Mode, s.sink.Site, s.sink.Logger = cmp.Or(s.sink.Mode, c.mode), "plant", cmp.Or(s.sink.Logger, sinktest.Logger())
 	s.drain.Logger, s.drain.Now = s.sink.Logger, s.sink.Now
+	if s.batchBytes == 0 && s.sink.Mode == ModeAtLeastOnce {
+		s.batchBytes = 2 * smallBatches // the ids double the size of the records
+	}
 	sink, err := New(s.sink)
 	await.NoError(c.t, err)
 	return &gateway{sinktest.Start(c.t, sink, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Alone: s.alone,

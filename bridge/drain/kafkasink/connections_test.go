@@ -113,14 +113,18 @@ func TestRequestsPerBatch(t *testing.T) {
 		g := c.forMode(mode).gateway(setup{}, log)
 		g.AwaitDrained(nil, log) // the requests that open the sender are not counted
 		for rounds, batches := range map[int]int{1: 640, 20: 1} {
+			limit := 1.1
+			if batches > 1 {
+				limit = 0.6 // this also shows that the tests' smallBatches are merged
+			}
 			requests := c.count(kmsg.Produce, kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch, kmsg.FindCoordinator, kmsg.OffsetFetch, kmsg.DescribeProducers)
 			for range rounds {
 				g.AwaitDrained(nil, log.Fill(t, batches, 10))
 			}
 			perBatch := float64(requests.Hits()) / float64(rounds*batches)
 			t.Logf("%d batches at a time: %.2f requests per batch", batches, perBatch)
-			if requests.Remove(); perBatch == 0 || perBatch > 1.1 {
-				t.Error("want at most 1.1")
+			if requests.Remove(); perBatch == 0 || perBatch > limit {
+				t.Errorf("want at most %.1f", limit)
 			}
 		}
 		g.Stop()

@@ -54,17 +54,20 @@ func appendReadings(t testing.TB, log *sinktest.Log, count int, age time.Duratio
 
 func over(link *sinktest.Link) setup { return setup{wrap: link.Wrap, batchBytes: sinkDecides} }
 
-// catchUp drains logs. It returns the fraction of the link's rate that was used after the first tenth of the records.
+// catchUp drains logs. It returns the fraction of the link's rate that was used after the first quarter of the records,
+// when the window has grown.
 func catchUp(g *gateway, link *sinktest.Link, logs ...*sinktest.Log) float64 {
 	var total int64
 	for _, log := range logs {
 		total += log.HighWatermark()
 	}
-	g.Until("a tenth is drained", func(s drain.Status) bool { return s.Uplink.Records >= total/10 })
+	g.Until("a quarter is drained", func(s drain.Status) bool { return s.Uplink.Records >= total/4 })
 	began, before := time.Now(), link.Transmitted()
 	g.AwaitDrained(nil, logs...)
 	sending := time.Since(began) - link.RoundTrip // the link is idle while the last response is awaited
-	return float64(link.Transmitted()-before) / sending.Seconds() / float64(link.BytesPerSecond)
+	used := float64(link.Transmitted()-before) / sending.Seconds() / float64(link.BytesPerSecond)
+	g.t.Logf("%.3f of the link was used", used)
+	return used
 }
 
 func TestBacklogFillsLink(t *testing.T) {
@@ -77,15 +80,26 @@ func TestBacklogFillsLink(t *testing.T) {
 				appendReadings(t, log, records, kind.age)
 				g := c.gateway(over(link), log)
 				used, perRecord := catchUp(g, link, log), link.Transmitted()/int64(records)
-				t.Logf("%.2f of the link, %d bytes per record", used, perRecord)
 				if used < 0.9 || perRecord > 40 {
-					t.Error("want at least 0.9 of the link, and at most 40 bytes")
+					t.Errorf("got %.2f of the link and %d bytes per record, want at least 0.9 and at most 40", used, perRecord)
 				}
 				g.Stop()
 				c.expectAll(log)
 			})
 		}
 	}
+}
+
+// Stored batches of some hundred records are too small to fill the link, five at a time.
+func TestMediumBatchesFillLink(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")), sinktest.LTE(), newReadings(0)
+		log.Codec = metadata.CodecGzip
+		log.Fill(t, 250, 200)
+		if used := catchUp(c.gateway(over(link), log), link, log); used < 0.9 {
+			t.Errorf("%.2f of the link was used, want at least 0.9", used)
+		}
+	})
 }
 
 // A serial sender sends one batch per round trip, so on a fast link with a long round trip its batches have to grow.
@@ -122,7 +136,7 @@ func TestBacklogsOfManyPartitionsFillLink(t *testing.T) {
 	})
 }
 
-// At 9.6 kbit/s the first batch takes longer than the request timeout.
+// At 9.6 kbit/s a third of the initial window would take longer than the request timeout.
 func TestBacklogOnVerySlowLink(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		c, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(mode), newReadings(0)
@@ -136,8 +150,8 @@ func TestBacklogOnVerySlowLink(t *testing.T) {
 		g.Stop()
 		perRecord, took := link.Transmitted()/10_000, time.Since(began)
 		t.Logf("%v, %d bytes per record, %d repeated batches", took, perRecord, g.partition().Resent)
-		if perRecord > 45 || took > 7*time.Minute {
-			t.Error("want at most 7 minutes, and at most 45 bytes")
+		if perRecord > 40 || took > 6*time.Minute || g.partition().Resent > 0 {
+			t.Error("want at most 6 minutes, at most 40 bytes, and no repeated batch")
 		}
 		c.expectAll(log)
 	})
@@ -202,7 +216,7 @@ func TestLiveReadingsArriveWithinTwoRoundTrips(t *testing.T) {
 // A stream with a backlog keeps the link's queue so short that another stream's records arrive within a few seconds.
 func TestBacklogDelaysOtherStreamLittle(t *testing.T) {
 	t.Parallel()
-	for linkName, limit := range map[string]time.Duration{"LTE": 3 * time.Second, "satellite": 10 * time.Second} {
+	for linkName, limit := range map[string]time.Duration{"LTE": 4 * time.Second, "satellite": 7 * time.Second} {
 		run(t, linkName, func(t *testing.T) {
 			c, link := fakeCentre(t, kfake.SeedTopics(2, "t")), links[linkName]()
 			backlog, alarms := newReadings(0), newReadings(1)

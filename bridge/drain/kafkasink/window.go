@@ -13,6 +13,8 @@ const (
 	WindowBytesMin = 8 << 10
 	// windowBytesInitial fills 5 Mbit/s at a round trip of 100 ms, and takes 4 s at 256 kbit/s.
 	windowBytesInitial = 128 << 10
+	// windowBytesUnproven is what a new connection may use of it. That takes 14 s at 9.6 kbit/s.
+	windowBytesUnproven = 16 << 10
 	// windowBytesSmall is the size below which only the request timeout shrinks a window. The delay may come from other
 	// traffic on the uplink, and the drain must not yield all of it.
 	windowBytesSmall = 64 << 10
@@ -20,7 +22,6 @@ const (
 	// batchesPerWindow is the number of merged batches that fill a window. While one waits for its response,
 	// the others keep the uplink busy.
 	batchesPerWindow = 3
-	firstBatchBytes  = 8 << 10
 	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or delayMin if that is
 	// longer. It shrinks at twice that time.
 	delayRoundTrips = 3
@@ -36,14 +37,15 @@ type window struct {
 	min, max int
 	timeout  time.Duration // the request timeout
 
-	mu       sync.Mutex
-	size     int
-	requests int           // unanswered
-	sending  int           // unanswered bytes
-	fastest  time.Duration // the shortest response time on the present connection; 0: no response yet
-	resized  time.Time     // responses to earlier requests don't change the size again
-	shrunk   time.Time     // when slow responses last made it smaller
-	speed    speed
+	mu         sync.Mutex
+	size       int
+	requests   int           // unanswered
+	sending    int           // unanswered bytes
+	fastest    time.Duration // the shortest response time on the present connection; 0: no response yet
+	provenRate float64       // bytes per second that the present connection has carried at least
+	resized    time.Time     // responses to earlier requests don't change the size again
+	shrunk     time.Time     // when slow responses last made it smaller
+	speed      speed
 }
 
 // sentRequest is a request that counts against a window.
@@ -67,19 +69,22 @@ func newWindow(requestBytes int, timeout time.Duration) *window {
 func (w *window) room() (bytes int, starved bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.size - w.sending, w.requests < 2 && w.sending < w.size
+	room := w.usable() - w.sending
+	return room, w.requests < 2 && room > 0
 }
 
-// preferredBytes returns drain.Traits.PreferredBytes. The first batch of a connection is small, so that its response
-// time is little more than the round trip.
+// preferredBytes returns drain.Traits.PreferredBytes.
 func (w *window) preferredBytes() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	size := w.size
-	if w.fastest == 0 {
-		size = min(size, batchesPerWindow*firstBatchBytes)
-	}
-	return max(1, size/batchesPerWindow)
+	return max(1, w.usable()/batchesPerWindow)
+}
+
+// usable returns the part of the window that the connection has shown to carry in half the request timeout. So its first
+// batch is small, and that response time is little more than the round trip.
+func (w *window) usable() int {
+	proven := max(windowBytesUnproven, w.provenRate*w.timeout.Seconds()/2)
+	return int(min(proven, float64(w.size)))
 }
 
 // sent notes that a request is sent. extra is the time to add to
@@ -105,6 +110,7 @@ func (w *window) answered(r sentRequest) {
 		w.fastest = took
 	}
 	w.speed.note(r.bytes, took)
+	w.provenRate = max(w.provenRate, float64(r.ahead+r.bytes)/took.Seconds())
 	switch {
 	case r.at.Before(w.resized):
 	case w.isTooLarge(r, took):
@@ -149,7 +155,7 @@ func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.requests, w.sending = w.requests-1, w.sending-r.bytes
-	w.fastest = 0
+	w.fastest, w.provenRate = 0, 0
 }
 
 // timedOut notes that a connection has ended by the request timeout.

@@ -18,8 +18,8 @@ func TestWindowSize(t *testing.T) {
 		}
 		check := func(after string, want int) {
 			t.Helper()
-			if room, starved := w.room(); room != want || !starved {
-				t.Errorf("after %s: got room %d, starved %t; want %d, true", after, room, starved, want)
+			if _, starved := w.room(); w.size != want || !starved {
+				t.Errorf("after %s: got size %d, starved %t; want %d, true", after, w.size, starved, want)
 			}
 		}
 		check("no request", windowBytesInitial)
@@ -74,16 +74,41 @@ func TestWindowKeepsQueueShort(t *testing.T) {
 			{2500 * time.Millisecond, windowBytesSmall},
 			{7 * time.Second, windowBytesSmall},
 		} {
-			size, _ := w.room()
+			size := w.size
 			first, _ := w.sent(1)
 			queued, _ := w.sent(size - 1)
 			time.Sleep(100 * time.Millisecond)
 			w.answered(first)
 			time.Sleep(step.queuedFor - 100*time.Millisecond)
 			w.answered(queued)
-			if got, _ := w.room(); got != step.want {
+			if got := w.size; got != step.want {
 				t.Errorf("a window of %d bytes after a response time of %v: got %d, want %d", size, step.queuedFor, got, step.want)
 			}
 		}
+	})
+}
+
+// A new connection uses only as much of the window as it has shown to carry in half the request timeout.
+func TestWindowOfNewConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(1<<20, 30*time.Second)
+		check := func(after string, want int) {
+			t.Helper()
+			if room, _ := w.room(); room != want {
+				t.Errorf("after %s: got room for %d bytes, want %d", after, room, want)
+			}
+		}
+		check("no response", windowBytesUnproven)
+		r, _ := w.sent(2000)
+		time.Sleep(time.Second)
+		w.answered(r)
+		check("2,000 bytes in a second", 30_000)
+		r, _ = w.sent(30_000)
+		time.Sleep(time.Second)
+		w.answered(r)
+		check("30,000 bytes in a second", windowBytesInitial)
+		r, _ = w.sent(1)
+		w.lost(r)
+		check("the end of the connection", windowBytesUnproven)
 	})
 }

@@ -87,7 +87,7 @@ func TestDrainHoldsTheCap(t *testing.T) {
 		}
 		w := new(wire)
 		start(t, w, drain.Config{Limiter: pace.New(pace.Config{BytesPerSecond: rate, Wire: w.counts})}, logs...)
-		time.Sleep(time.Second) // for the connection and the first burst
+		time.Sleep(3 * time.Second) // for the connection, and each partition's first batch, whose size is a guess
 		for range 5 {
 			before := w.sent.Load()
 			time.Sleep(2 * time.Second)
