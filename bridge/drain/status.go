@@ -37,6 +37,10 @@ type Uplink struct {
 	// Bottleneck is a sentence for people that says what limits the throughput and how to raise it. It is empty unless
 	// the sink itself knows the limit.
 	Bottleneck string `json:"bottleneck,omitempty"`
+	// Repeated counts the records that were sent again although an MQTT broker may already have had them. Reordered counts
+	// those that it accepted ahead of an earlier record of the same topic. Both count from the start of the sink.
+	Repeated  int64 `json:"records_repeated,omitempty"`
+	Reordered int64 `json:"records_reordered,omitempty"`
 	// ClockAheadSeconds is the gateway's time minus the centre's; 0: not known.
 	ClockAheadSeconds int64 `json:"clock_ahead_seconds,omitempty"`
 	// Created are the topics that this process has created.

@@ -58,6 +58,11 @@ func (r *refusal) isPermanent() bool {
 	return r.packet != packet.TypeDisconnect && answers[r.reason].meaning == permanent
 }
 
+// isThrottling reports whether the broker asks for fewer messages per second.
+func (r *refusal) isThrottling() bool {
+	return r.reason == packet.MessageRateTooHigh || r.reason == packet.QuotaExceeded
+}
+
 // meaning is the meaning of a reason code for the message that the broker has refused.
 type meaning uint8
 
@@ -95,7 +100,7 @@ var answers = map[packet.Reason]answer{
 	packet.PacketIdentifierNotFound: {meaning: temporary},
 	packet.ReceiveMaximumExceeded:   {temporary, "lower window in [uplink.mqtt]", ""},
 	packet.PacketTooLarge:           {permanent, "raise the broker's limit for the size of messages", ""},
-	packet.MessageRateTooHigh:       {temporary, "raise the broker's limit, or set bytes_per_second in [uplink]", ""},
+	packet.MessageRateTooHigh:       {temporary, "raise the broker's rate limit for this gateway", ""},
 	packet.QuotaExceeded:            {temporary, "raise the broker's quota for this gateway", ""},
 	packet.AdministrativeAction:     {temporary, "an operator of the broker has ended it", ""},
 	packet.PayloadFormatInvalid:     {permanent, "the device has marked the payload as text, but it is not valid UTF-8", ""},

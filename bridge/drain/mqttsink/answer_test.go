@@ -251,19 +251,18 @@ func TestConnackProperties(t *testing.T) {
 		change func(*negotiated)
 	}{
 		{packet.MaximumQoS, 1, func(a *negotiated) { a.qos = 1 }},
-		{packet.ReceiveMaximum, 7, func(a *negotiated) { a.messages = 7 }},
-		{packet.ReceiveMaximum, 60_000, func(*negotiated) {}},
+		{packet.ReceiveMaximum, 7, func(a *negotiated) { a.messages, a.receives = 7, 7 }},
+		{packet.ReceiveMaximum, 60_000, func(a *negotiated) { a.receives = 60_000 }},
 		{packet.MaximumPacketSize, math.MaxUint32, func(a *negotiated) { a.sizeMax = math.MaxUint32 }},
 		{packet.ServerKeepAlive, 20, func(a *negotiated) { a.ping = 10 * time.Second }},
 		{packet.ServerKeepAlive, 0, func(*negotiated) {}},
 		{packet.RetainAvailable, 0, func(a *negotiated) { a.retains = false }},
-		{packet.TopicAliasMaximum, 9, func(*negotiated) {}}, // none is used
 		{packet.SessionExpiryInterval, 0, func(*negotiated) {}},
 	} {
 		s := sink(t, Config{URL: "mqtt://h", QoS: 2, Window: 64})
 		s.timing.ping = PingInterval
 		a := conn{sink: s}
-		want := negotiated{qos: 2, messages: 64, sizeMax: packet.RemainingLengthMax, retains: true, ping: PingInterval}
+		want := negotiated{qos: 2, messages: 64, receives: math.MaxUint16, sizeMax: packet.RemainingLengthMax, retains: true, ping: PingInterval}
 		c.change(&want)
 		var p packet.Properties
 		p.SetNumber(c.id, c.value)

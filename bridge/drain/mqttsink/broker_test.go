@@ -32,6 +32,8 @@ type broker struct {
 	published int
 	acksAll   bool // acknowledge each message at once
 	accepted  []message
+	aliasMax  uint32            // as announced to the connection
+	aliases   map[uint32]string // topics by alias
 }
 
 // message is a message that the broker has accepted.
@@ -45,6 +47,8 @@ type message struct {
 type reply struct {
 	packet []byte
 	end    bool // close the connection after the packet
+
+	aliasMax uint32 // of a CONNACK
 }
 
 // puback acknowledges a message, or refuses it.
@@ -66,7 +70,7 @@ func connack(v packet.Version, r packet.Reason, limits map[packet.Property]uint3
 	for id, n := range limits {
 		p.Properties.SetNumber(id, n)
 	}
-	return reply{packet: p.AppendTo(nil, v), end: r.Failed()}
+	return reply{packet: p.AppendTo(nil, v), end: r.Failed(), aliasMax: limits[packet.TopicAliasMaximum]}
 }
 
 // welcome accepts a connection.
@@ -132,7 +136,9 @@ func (b *broker) handle(conn net.Conn, h packet.Header, body []byte) reply {
 		}
 		b.conns++
 		b.conn, b.ids, b.version = conn, nil, p.Version
-		return b.connack(b.conns, &p)
+		r := b.connack(b.conns, &p)
+		b.aliasMax, b.aliases = r.aliasMax, map[uint32]string{}
+		return r
 	case packet.TypePingreq:
 		return reply{packet: packet.AppendPingresp(nil)}
 	case packet.TypePublish:
@@ -151,13 +157,24 @@ func (b *broker) handle(conn net.Conn, h packet.Header, body []byte) reply {
 
 func (b *broker) handleMessage(p *packet.Publish) reply {
 	b.published++
+	alias := p.Properties.Number(packet.TopicAlias, 0)
+	if alias > b.aliasMax {
+		b.t.Errorf("topic alias %d, the maximum is %d", alias, b.aliasMax)
+	}
+	if len(p.Topic) == 0 {
+		if p.Topic = []byte(b.aliases[alias]); len(p.Topic) == 0 {
+			b.t.Errorf("topic alias %d is not defined", alias)
+		}
+	}
 	if b.reply != nil {
 		r := b.reply(p)
 		if slices.Equal(r.packet, puback(p, packet.Success).packet) || slices.Equal(r.packet, pubrec(p, packet.Success).packet) {
 			b.add(p)
+			b.aliases[alias] = string(p.Topic) // only accepted messages define one
 		}
 		return r
 	}
+	b.aliases[alias] = string(p.Topic)
 	if b.acksAll {
 		return puback(p, packet.Success)
 	}

@@ -19,12 +19,18 @@ const (
 	inBytesMax = 64 << 10
 	// outBytes is the size of the write buffer.
 	outBytes = 16 << 10
-	// checkInterval is the interval between calls of checkSilence.
-	checkInterval = 5 * time.Second
+	// checkInterval is the interval between calls of checkSilence, and busyCheckInterval that while messages are in flight.
+	checkInterval     = 5 * time.Second
+	busyCheckInterval = 500 * time.Millisecond
+	// stallTime is the time without a response, beyond the round trip, after which PINGREQ follows the messages in flight.
+	stallTime = 500 * time.Millisecond
+	// queuedBytes is how much a broker, a proxy or TLS may collect before the next message is handled.
+	queuedBytes = 64 << 10
 )
 
 var (
 	errUnanswered = errors.New("the broker did not acknowledge a message in time: its log may have the reason, such as a full disk or queue")
+	errDropped    = fmt.Errorf("%w, or a rate limit", errUnanswered)
 	errSilent     = errors.New("the broker did not answer PINGREQ in time")
 	errProtocol   = errors.New("the broker violated the MQTT protocol")
 )
@@ -39,7 +45,9 @@ type conn struct {
 	ctx  context.Context // until the connection ends
 	net  net.Conn
 	negotiated
-	window *window
+	window  *window
+	opened  time.Time
+	sending chan struct{} // wakes watch when a message is sent while none is in flight
 
 	// The reader owns these.
 	in       *packet.Reader
@@ -62,6 +70,17 @@ type conn struct {
 	received       time.Time          // when the last packet of the broker arrived
 	pinged         bool               // PINGREQ was sent since then
 	refused        bool               // the last answer was a refusal: some brokers close the connection after it
+	acked          int64              // number of messages that the broker has accepted
+	pings          pings
+	aliases        aliases
+}
+
+// pings tracks how far the broker has read: its PINGRESP shows that it has all messages before the PINGREQ.
+type pings struct {
+	open   int       // PINGREQs without a response
+	last   int64     // number of the last message before the latest PINGREQ
+	read   int64     // number of the last message that the broker is known to have read
+	readAt time.Time // when that became known
 }
 
 // flight is a record that was sent, or will be sent next.
@@ -73,6 +92,10 @@ type flight struct {
 	number int64      // position of the message on its connection, from 1
 	at     time.Time  // when it was sent
 	answer chan error // gets nil when the broker has taken the record
+
+	// conn.mu guards these.
+	defines  *alias // nil: the message defines no topic alias
+	released bool   // QoS 2: PUBREC has arrived
 }
 
 // describe adds offset and topic of the record to an error.
@@ -82,10 +105,10 @@ func (f *flight) describe(err error) error {
 
 func newConn(s *Sink, nc net.Conn) *conn {
 	return &conn{sink: s, net: nc, in: packet.NewReader(nc, inBytesMax, nil), out: bufio.NewWriterSize(nc, outBytes),
-		flights: map[uint16]*flight{}, received: time.Now()}
+		flights: map[uint16]*flight{}, received: time.Now(), opened: time.Now(), sending: make(chan struct{}, 1)}
 }
 
-// publish sends a message. It may stay in the buffer until flush.
+// publish sends a message, and may replace its topic by an alias. The message may stay in the buffer until flush.
 func (c *conn) publish(p *packet.Publish, f *flight) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -94,15 +117,20 @@ func (c *conn) publish(p *packet.Publish, f *flight) {
 	}
 	if len(c.flights) == 0 {
 		c.progress = time.Now()
+		retry.Wake(c.sending)
 	}
 	c.sent++
 	f.number, f.at = c.sent, time.Now()
 	c.flights[c.lastID] = f
-	c.bytes += int(f.credit.bytes)
+	c.bytes += f.credit.bytes
 	p.PacketID = c.lastID
+	f.defines = c.aliases.apply(p, c.sizeMax)
 	c.mu.Unlock()
 	c.packet = p.AppendTo(c.packet[:0], c.version)
 	c.write(c.packet)
+	if f.number == 1 {
+		c.write(nil) // in a segment of its own, it measures the round trip of the idle link
+	}
 	if cap(c.packet) > outBytes {
 		c.packet = nil
 	}
@@ -173,7 +201,10 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 			return fmt.Errorf("%w: %w", errProtocol, err)
 		}
 		return c.handleAnswer(h.Type, &a)
-	case packet.TypePingresp, packet.TypePublish: // some brokers subscribe their clients to topics
+	case packet.TypePingresp:
+		c.handlePingresp()
+		return nil
+	case packet.TypePublish: // some brokers subscribe their clients to topics
 		return nil
 	case packet.TypeDisconnect:
 		var d packet.Disconnect
@@ -185,8 +216,18 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 	return fmt.Errorf("%w: unexpected %s", errProtocol, h.Type)
 }
 
+func (c *conn) handlePingresp() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pings.open == 1 {
+		c.pings.read, c.pings.readAt = c.pings.last, time.Now()
+	}
+	c.pings.open = max(0, c.pings.open-1)
+}
+
 // handleAnswer handles the answer to a message.
 func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
+	now := time.Now()
 	c.mu.Lock()
 	f := c.flights[a.PacketID]
 	if f == nil || (t == packet.TypePuback) != (c.qos == 1) {
@@ -196,20 +237,36 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	if a.Reason == packet.NoMatchingSubscribers {
 		c.sink.unsubscribed.add(f.topic)
 	}
+	c.latestAnswered, c.progress = max(c.latestAnswered, f.number), now
 	if t == packet.TypePubrec && !a.Reason.Failed() { // QoS 2: PUBREL and PUBCOMP follow
+		f.released = true
 		c.mu.Unlock()
 		c.release(a.PacketID)
 		return nil
 	}
 	delete(c.flights, a.PacketID)
-	c.bytes -= int(f.credit.bytes)
-	c.latestAnswered, c.progress, c.refused = max(c.latestAnswered, f.number), time.Now(), a.Reason.Failed()
-	c.mu.Unlock()
-	if a.Reason.Failed() {
-		f.answer <- newRefusal(t, a.Reason, &a.Properties)
-	} else {
-		f.answer <- nil
+	c.bytes -= f.credit.bytes
+	accepted := !a.Reason.Failed()
+	c.refused = !accepted
+	if accepted {
+		c.acked++
 	}
+	if f.defines != nil {
+		f.defines.settle(accepted)
+	}
+	c.mu.Unlock()
+
+	if accepted {
+		c.window.acknowledge(f.credit, now.Sub(f.at), now)
+		c.sink.throttle.acknowledge(now)
+		f.answer <- nil
+		return nil
+	}
+	refused := newRefusal(t, a.Reason, &a.Properties)
+	if refused.isThrottling() {
+		c.sink.throttle.rejected(now)
+	}
+	f.answer <- refused
 	return nil
 }
 
@@ -223,9 +280,21 @@ func (c *conn) release(id uint16) {
 
 // watch sends PINGREQ when it is due. It returns when the connection ends, or when the broker is silent.
 func (c *conn) watch() error {
-	interval := min(checkInterval, c.sink.timing.answer/2)
-	for retry.Sleep(c.ctx, retry.UntilNext(interval)) == nil {
-		ping, err := c.checkSilence(time.Now())
+	for {
+		c.mu.Lock()
+		interval, sending := checkInterval, c.sending
+		if len(c.flights) > 0 {
+			interval, sending = busyCheckInterval, nil
+		}
+		c.mu.Unlock()
+		select {
+		case <-c.ctx.Done():
+			return context.Cause(c.ctx)
+		case <-sending:
+			continue
+		case <-time.After(retry.UntilNext(min(interval, c.sink.timing.answer/2))):
+		}
+		ping, err := c.checkSilence(time.Now(), c.window.slowestRTT())
 		if err != nil {
 			return err
 		}
@@ -236,30 +305,84 @@ func (c *conn) watch() error {
 			c.writing.Unlock()
 		}
 	}
-	return context.Cause(c.ctx)
 }
 
-// checkSilence reports whether to send PINGREQ. It returns an error if the broker is silent. On a slow uplink the
-// timeout is longer, since PINGREQ arrives after the messages that were sent before.
-func (c *conn) checkSilence(now time.Time) (ping bool, err error) {
+// checkSilence reports whether to send PINGREQ. It returns an error if the broker is silent, or has dropped a message.
+// rtt is the longest time that an acknowledgment has taken.
+func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	timeout := c.sink.timing.answer + sendTime(c.bytes)
-	if len(c.flights) > 0 && now.Sub(c.progress) >= timeout {
-		return false, errUnanswered
+	drop := c.sink.timing.drop
+	if c.sink.throttle.isPacing() { // drops are expected, and each stalls the connection until it is noticed
+		drop /= 3
 	}
+	largest := 0
 	for _, f := range c.flights {
-		if f.number < c.latestAnswered && now.Sub(f.at) >= timeout {
-			return false, errUnanswered
+		largest = max(largest, f.credit.bytes)
+		if c.isDropped(f, now.Add(-drop-2*rtt)) {
+			return false, errDropped
 		}
 	}
-	silence := now.Sub(c.received)
+	// On a slow uplink, the next response has to wait until the next message has arrived.
+	timeout := c.sink.timing.answer + sendTime(min(c.bytes, largest+queuedBytes))
+	stalled, silence := now.Sub(c.progress), now.Sub(c.received)
+	if len(c.flights) > 0 && stalled >= timeout {
+		return false, errUnanswered
+	}
 	if silence >= c.ping+timeout {
 		return false, errSilent
 	}
-	ping = silence >= c.ping && !c.pinged
-	c.pinged = c.pinged || ping
-	return ping, nil
+
+	keepAliveDue := silence >= c.ping && !c.pinged
+	// PINGRESP will show whether the messages are still on their way, or the broker has read them.
+	checkDue := len(c.flights) > 0 && stalled >= stallTime+rtt && c.pings.last < c.sent && c.pings.open == 0
+	if !keepAliveDue && !checkDue {
+		return false, nil
+	}
+	c.pinged = true
+	c.pings.open++
+	c.pings.last = c.sent
+	return true, nil
+}
+
+// isDropped reports whether the broker had read the message f before the deadline, and has not responded. A broker that has
+// acknowledged nothing yet may just be slow. The caller holds c.mu.
+func (c *conn) isDropped(f *flight, deadline time.Time) bool {
+	switch {
+	case c.acked == 0 || f.released:
+		return false
+	case f.number < c.latestAnswered:
+		return !f.at.After(deadline)
+	case f.number <= c.pings.read: // but a broker that delays messages acknowledges one now and then
+		return !c.pings.readAt.After(deadline) && !c.progress.After(deadline)
+	}
+	return false
+}
+
+// explainEnd tells the throttle what the error that ends the connection suggests about a rate limit. It returns err.
+func (c *conn) explainEnd(err error) error {
+	if c.ctx.Err() != nil {
+		return err // the connection had ended before
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	suspected := false
+	for _, f := range c.flights {
+		suspected = suspected || f.mode == delayed
+	}
+	refused, hasReason := errors.AsType[*refusal](err)
+	unexplained := retry.HungUp(err) && !c.refused || hasReason && answers[refused.reason].meaning == unclear
+	switch t, now := &c.sink.throttle, time.Now(); {
+	case hasReason && refused.isThrottling():
+		t.rejected(now)
+	case suspected:
+		t.blameRecord()
+	case errors.Is(err, errDropped):
+		t.dropped(now)
+	case unexplained && len(c.flights) > 0:
+		t.closed(now, now.Sub(c.opened), c.acked)
+	}
+	return err
 }
 
 // await waits for the answer to a message. It returns nil, a *refusal, or the reason why the connection has ended.
@@ -281,7 +404,7 @@ func (c *conn) await(f *flight) error {
 func (c *conn) isOvertaken(f *flight) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return f.number < c.latestAnswered
+	return f.number < c.latestAnswered && !f.released
 }
 
 // isAlone reports whether only one message was unanswered when the connection ended.

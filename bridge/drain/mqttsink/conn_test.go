@@ -128,6 +128,10 @@ func TestSilence(t *testing.T) {
 	message := func(number int64, age time.Duration) map[uint16]*flight {
 		return map[uint16]*flight{1: {number: number, at: ago(age)}}
 	}
+	large := func(bytes int) map[uint16]*flight {
+		return map[uint16]*flight{1: {number: 1, at: ago(2 * AnswerTimeout), credit: credit{bytes: bytes}}}
+	}
+	read := func(age time.Duration) pings { return pings{last: 2, read: 2, readAt: ago(age)} }
 	for name, c := range map[string]struct {
 		conn *conn
 		ping bool
@@ -139,14 +143,20 @@ func TestSilence(t *testing.T) {
 		"no answer to PINGREQ":               {&conn{received: ago(PingInterval + AnswerTimeout), pinged: true}, false, errSilent},
 		"message in flight":                  {&conn{received: now, progress: ago(AnswerTimeout - 1), flights: message(1, AnswerTimeout-1)}, false, nil},
 		"no answer to any message":           {&conn{received: now, progress: ago(AnswerTimeout), flights: message(1, AnswerTimeout)}, false, errUnanswered},
-		"only a later message answered":      {&conn{received: now, progress: now, latestAnswered: 2, flights: message(1, AnswerTimeout)}, false, errUnanswered},
+		"only a later message answered":      {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout)}, false, errDropped},
+		"a later message just answered":      {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout-1)}, false, nil},
+		"responses have stalled":             {&conn{received: now, progress: ago(stallTime), sent: 1, flights: message(1, stallTime)}, true, nil},
+		"read, but not answered":             {&conn{received: now, progress: ago(DropTimeout), acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, errDropped},
+		"read, and answered slowly":          {&conn{received: now, progress: now, acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
+		"read, first answer is slow":         {&conn{received: now, progress: ago(DropTimeout), pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
+		"many small messages in flight":      {&conn{received: now, progress: ago(3 * AnswerTimeout), flights: large(300), bytes: 1 << 20}, false, errUnanswered},
 		"earlier messages answered":          {&conn{received: now, progress: now, flights: message(1, AnswerTimeout)}, false, nil},
-		"slow uplink":                        {&conn{received: ago(PingInterval), progress: ago(2 * AnswerTimeout), flights: message(1, 2*AnswerTimeout), bytes: 256 << 10}, true, nil},
-		"no answer in time on a slow uplink": {&conn{received: now, progress: ago(5 * AnswerTimeout), flights: message(1, 2*AnswerTimeout), bytes: 200 << 10}, false, errUnanswered},
+		"slow uplink":                        {&conn{received: ago(PingInterval), progress: ago(2 * AnswerTimeout), flights: large(256 << 10), bytes: 256 << 10}, true, nil},
+		"no answer in time on a slow uplink": {&conn{received: now, progress: ago(5 * AnswerTimeout), flights: large(200 << 10), bytes: 200 << 10}, false, errUnanswered},
 	} {
 		c.conn.sink, c.conn.ping = sink(t, Config{URL: "mqtt://h"}), PingInterval
-		c.conn.sink.timing.answer = AnswerTimeout
-		if ping, err := c.conn.checkSilence(now); ping != c.ping || err != c.want {
+		c.conn.sink.timing.answer, c.conn.sink.timing.drop = AnswerTimeout, DropTimeout
+		if ping, err := c.conn.checkSilence(now, 0); ping != c.ping || err != c.want {
 			t.Errorf("%s: got PINGREQ %v, %v; want %v, %v", name, ping, err, c.ping, c.want)
 		}
 	}

@@ -17,6 +17,7 @@ type negotiated struct {
 	qos      byte
 	sizeMax  int64         // largest size of a PUBLISH packet
 	messages int           // number of messages that may be unanswered
+	receives int           // the broker's Receive Maximum
 	retains  bool          // the broker supports retained messages
 	ping     time.Duration // time without a packet of the broker until PINGREQ
 	resumes  bool          // the broker had a session for the client id
@@ -77,7 +78,7 @@ func (s *Sink) connectWith(ctx context.Context, v packet.Version) (*conn, error)
 		return nil, fmt.Errorf("%w%s", err, broker.PortHint(err))
 	}
 	nc.SetReadDeadline(time.Time{})
-	c.window = newWindow(c.messages, c.flush)
+	c.window = newWindow(c.messages, &s.throttle, c.flush)
 	return c, nil
 }
 
@@ -142,7 +143,9 @@ func reasonOf(code packet.Reason) packet.Reason {
 func (c *conn) negotiate(p *packet.Properties) error {
 	cfg := &c.sink.cfg
 	c.qos = min(cfg.QoS, byte(p.Number(packet.MaximumQoS, 2)))
-	c.messages = min(cfg.Window, int(p.Number(packet.ReceiveMaximum, math.MaxUint16)))
+	c.receives = int(p.Number(packet.ReceiveMaximum, math.MaxUint16))
+	c.messages = min(cfg.Window, c.receives)
+	c.aliases.max = min(maxAliases, int(p.Number(packet.TopicAliasMaximum, 0)))
 	c.retains = p.Number(packet.RetainAvailable, 1) == 1
 	c.sizeMax = int64(p.Number(packet.MaximumPacketSize, packet.RemainingLengthMax))
 	c.ping = c.sink.timing.ping

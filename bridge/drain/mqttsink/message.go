@@ -10,6 +10,7 @@ import (
 
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
@@ -24,7 +25,7 @@ func (p *publisher) message(r *record, topic string, now time.Time) *packet.Publ
 	}
 	prefix := p.conn.sink.cfg.Prefix
 	for i := range r.Headers {
-		if h := &r.Headers[i]; h.Key != mqttmessage.HeaderTopic || topic != prefix+string(h.Value) { // otherwise the topic has it
+		if h := &r.Headers[i]; !p.isImplied(h, topic) {
 			addHeader(publish, h, now.Sub(time.UnixMilli(r.Timestamp)))
 		}
 	}
@@ -37,6 +38,19 @@ func (p *publisher) message(r *record, topic string, now time.Time) *packet.Publ
 	addUser(publish, mqttmessage.HeaderID, fmt.Appendf(nil, "%s/%d/%d", p.name, r.Epoch, r.Offset))
 	p.conn.sink.cfg.Origin.Mark(publish)
 	return publish
+}
+
+// isImplied reports whether a message says elsewhere what a header says: in its topic, or in the first part of its id.
+// Receipts keep the site, since their readers look for it.
+func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
+	cfg := &p.conn.sink.cfg
+	switch h.Key {
+	case mqttmessage.HeaderTopic:
+		return topic == cfg.Prefix+string(h.Value)
+	case mqttmessage.HeaderSite:
+		return string(h.Value) == cfg.Site && metadata.Origin(p.partition.Stream) != metadata.ReceiptsStream
+	}
+	return false
 }
 
 // addHeader adds a header of a record. If the header was an MQTT property of the device's message, it becomes the

@@ -30,7 +30,7 @@ func (p *publisher) Publish(q *queue) error {
 	ctx, stop := context.WithCancel(p.conn.ctx)
 	defer stop()
 	p.held = -1
-	flights := make(chan *flight, InFlightMax)
+	flights := make(chan *flight, p.conn.messages)
 	var failed error
 	var answers sync.WaitGroup
 	answers.Go(func() { failed = p.handleAnswers(q, flights, stop) })
@@ -43,7 +43,7 @@ func (p *publisher) Publish(q *queue) error {
 		if err != nil {
 			break
 		}
-		if len(flights) == cap(flights) {
+		if len(flights) == cap(flights) { // records that are not published take no room in the window
 			p.conn.flush()
 		}
 		flights <- f
@@ -98,6 +98,12 @@ func (p *publisher) send(ctx context.Context, r *record) (f *flight, err error) 
 	if f.credit, err = c.window.acquire(ctx, size, r.Alone || f.mode != together); err != nil {
 		return nil, err
 	}
+	if f.mode == delayed { // after a pause of all flows, a rate limit can't be the reason if it fails again
+		if err := retry.Sleep(ctx, s.throttle.pause); err != nil {
+			c.window.release(f.credit)
+			return nil, err
+		}
+	}
 	c.publish(publish, f)
 	return f, nil
 }
@@ -109,6 +115,7 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 	suspects := &p.conn.sink.suspects
 	var first, last *flight // the first and the last record that failed
 	var failure error
+	failedTopics := map[string]bool{}
 	for f := range flights {
 		err := p.conn.await(f)
 		if err != nil && f.mode != held {
@@ -130,6 +137,9 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 		default:
 			first, last, failure = f, f, err
 		}
+		if first != nil {
+			p.countResend(f, err, failedTopics)
+		}
 	}
 	if first == nil || first.mode == held {
 		return failure
@@ -141,11 +151,28 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 	return err
 }
 
+// countResend updates the counters for a record that will be sent again, because it or an earlier one has failed. result is
+// its own result. failedTopics collects the topics of the records that have failed.
+func (p *publisher) countResend(f *flight, result error, failedTopics map[string]bool) {
+	refused, _ := result.(*refusal)
+	published, rejected := f.number > 0, refused != nil && refused.packet != packet.TypeDisconnect
+	if published && !rejected {
+		p.conn.sink.repeated.Add(1)
+	}
+	if result != nil {
+		failedTopics[f.topic] = true
+	} else if published && failedTopics[f.topic] {
+		p.conn.sink.reordered.Add(1)
+	}
+}
+
 // classify returns the error for a failure that ended the connection, or that does not show whether the broker will
 // ever take the record f. last is the offset of the last record that failed. It updates the suspects.
 func (p *publisher) classify(f *flight, last int64, failure error) error {
 	suspects := &p.conn.sink.suspects
 	reason, kind, exact := p.interpret(f, failure)
+	// A rate limit hits any record. Sending a later one first, as a probe, would reorder them for nothing.
+	mayBeThrottled := kind == unclear && f.mode == together && p.conn.sink.throttle.isPacing()
 	if exact {
 		if retry.HungUp(failure) && p.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
 			failure = fmt.Errorf(`a nats-server needs space = "%%20" in [uplink.mqtt]; %w`, failure)
@@ -155,7 +182,7 @@ func (p *publisher) classify(f *flight, last int64, failure error) error {
 	switch {
 	case kind == temporary:
 		return failure
-	case !exact:
+	case !exact || mayBeThrottled:
 		suspects.add(p.partition, f.offset, last, kind == permanent)
 		return failure
 	case kind == permanent:

@@ -79,9 +79,10 @@ var errWithdrawn = errors.New("withdrawn before it was sent")
 // Target names the broker.
 func (q *queue) Target() string { return q.sink.cfg.URL }
 
-// Traits returns the window, and that sequence numbers may be used again.
+// Traits returns the window, and that sequence numbers may be used again. The size of batches is a limit, not a preference,
+// so that a large stored batch is split too: see Sink.batchBytes.
 func (q *queue) Traits() drain.Traits {
-	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, PreferredBytes: 32 << 10}
+	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, BytesMax: q.sink.batchBytes()}
 }
 
 // Close withdraws the batches that were not sent yet.

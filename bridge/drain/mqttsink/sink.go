@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/drain"
@@ -22,8 +23,6 @@ import (
 const (
 	// WindowBytesMax bounds the unacknowledged bytes. A larger message is sent alone.
 	WindowBytesMax = 4 << 20
-	// InFlightMax is the number of messages of one flow that may be unacknowledged.
-	InFlightMax = 1024
 	// ConnectTimeout bounds dialing with TLS, and the wait for CONNACK.
 	ConnectTimeout = 15 * time.Second
 	// KeepAlive is the MQTT keep alive. A broker disconnects a client that sends no complete packet for
@@ -34,6 +33,9 @@ const (
 	// AnswerTimeout is the time without an answer after which the connection is closed. On a slow uplink
 	// it is longer: see conn.checkSilence.
 	AnswerTimeout = 30 * time.Second
+	// DropTimeout is the time, beyond two round trips, after which a message counts as dropped if the broker is known to
+	// have read it and has not responded. The connection is then closed: MQTT 5 allows no resend on the same one.
+	DropTimeout = 3 * time.Second
 	// closeTimeout is the time for the broker to close the connection after DISCONNECT.
 	closeTimeout = time.Second
 )
@@ -66,17 +68,22 @@ type Sink struct {
 	sessionSeconds uint32          // of a Link: the session expiry interval; 0: a clean session
 	uplink         drain.UplinkState[*conn]
 	suspects       suspects
+	throttle       throttle
+	latest         atomic.Pointer[conn] // nil while there is no connection
+	repeated       atomic.Int64         // see drain.Uplink
+	reordered      atomic.Int64
 	unsubscribed   unsubscribed
 	posts          *posts
 	places         places
-	queues         sync.WaitGroup                                         // their goroutines
-	timing         struct{ connect, answer, ping, suspect time.Duration } // tests set other values
+	queues         sync.WaitGroup                                               // their goroutines
+	timing         struct{ connect, answer, drop, ping, suspect time.Duration } // tests set other values
 }
 
 // New returns a sink. It connects when Run is called.
 func New(cfg Config) (*Sink, error) {
 	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
 	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, AnswerTimeout, PingInterval, suspectPause
+	s.timing.drop, s.throttle.pause, s.throttle.minLimit = DropTimeout, throttlePause, minLimit
 	var err error
 	if s.broker, err = s.settings(); err != nil {
 		return nil, err
@@ -144,6 +151,8 @@ func (s *Sink) connect(ctx context.Context) error {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)
 	}
 	c.ctx = ctx
+	s.latest.Store(c)
+	defer s.latest.Store(nil)
 	s.uplink.Up(c, func(u *drain.Uplink) {
 		u.ClusterID, u.ModeWhy = s.broker.Address, whyV5
 		if c.version == packet.V311 {
@@ -151,8 +160,8 @@ func (s *Sink) connect(ctx context.Context) error {
 		}
 	}, "broker", s.broker.Address, "client_id", s.cfg.ClientID, "mqtt", c.version)
 	var reader sync.WaitGroup
-	reader.Go(func() { end(c.read()) })
-	end(c.watch())
+	reader.Go(func() { end(c.explainEnd(c.read())) })
+	end(c.explainEnd(c.watch()))
 	err = context.Cause(ctx)
 	c.close(errors.Is(err, context.Canceled))
 	reader.Wait()
@@ -190,7 +199,41 @@ func (s *Sink) Uplink() drain.Uplink {
 	} else {
 		u.Drops = s.unsubscribed.String()
 	}
+	u.Bottleneck, u.Repeated, u.Reordered = s.bottleneck(time.Now()), s.repeated.Load(), s.reordered.Load()
 	return u
+}
+
+// bottleneck returns drain.Uplink.Bottleneck.
+func (s *Sink) bottleneck(now time.Time) string {
+	if text, paced := s.throttle.bottleneck(now); paced {
+		return text
+	}
+	c := s.latest.Load()
+	if c == nil || !c.window.isBottleneck(now) {
+		return ""
+	}
+	messages := human.Plural(c.messages, "message")
+	if c.messages < c.receives {
+		return fmt.Sprintf("the gateway keeps only %s in flight; raise window in [uplink.mqtt]", messages)
+	}
+	return fmt.Sprintf("the broker allows only %s in flight (Receive Maximum); raise that limit, which is max_inflight_messages in mosquitto.conf", messages)
+}
+
+// Bounds of the batches that the drain makes for this sink, in bytes.
+const (
+	minBatchBytes = 16 << 10
+	maxBatchBytes = 256 << 10
+)
+
+// batchBytes returns the size of a batch of sensor readings that the broker accepts in a second or two. The cursor moves
+// only between batches: with larger ones, the status would show no progress, and a restart would repeat more records.
+func (s *Sink) batchBytes() int {
+	const typicalRecord = 128
+	c := s.latest.Load()
+	if c == nil {
+		return minBatchBytes
+	}
+	return min(max(minBatchBytes, typicalRecord*c.window.recentAcks(time.Now())), maxBatchBytes)
 }
 
 // unsubscribedTime is how long the status shows that records had no subscriber, after the last such record.

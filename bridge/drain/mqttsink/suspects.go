@@ -120,17 +120,20 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 		u.othersTaken = true
 		if inOrder && u.partition == p && u.first <= offset && offset <= u.last {
 			u.first, u.failures = offset+1, 0
+			if !u.alone { // the flow is not stuck. If a later record is the reason, it will be.
+				u.first = u.last + 1
+			}
 		}
 	}
 	s.all = slices.DeleteFunc(s.all, func(u *suspect) bool { return u.first > u.last })
 }
 
 // add adds the records that were unanswered when a connection ended. If sure is set, or one of them was added before,
-// each is sent alone from then on.
+// each is sent alone from then on. That is slow, so it applies to one minWindow of them at a time.
 func (s *suspects) add(p metadata.PartitionID, first, last int64, sure bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.addLocked(p, first, last, sure)
+	s.addLocked(p, first, min(last, first+minWindow-1), sure)
 }
 
 // addLocked implements add, and returns the suspect. The caller holds s.mu.

@@ -2,54 +2,166 @@ package mqttsink
 
 import (
 	"context"
+	"sync"
+	"time"
 
-	"golang.org/x/sync/semaphore"
+	"cistern/gossip/retry"
 )
 
-// window bounds the unacknowledged messages of one connection. All flows share it.
+// minWindow is the number of messages that may be in flight before the broker has acknowledged any.
+const minWindow = 64
+
+// window decides when a message may be sent on a connection. All flows share it, and take turns.
+//
+// As many messages may be in flight as the broker has acknowledged in the last recentSpan, at least minWindow and at
+// most size. So the window doubles with each round trip until the link is full, and then holds two seconds of traffic.
+// More would only queue up in front of urgent records.
+//
+// While the broker throttles, messages leave in bursts instead: see [throttle].
 type window struct {
-	size            int64
-	messages, bytes *semaphore.Weighted
-	flush           func() // called before a wait: messages in the write buffer get no answer
+	size     int // the lower of the broker's Receive Maximum and Config.Window
+	throttle *throttle
+	flush    func()        // called before a wait: messages in the write buffer get no response
+	turn     chan struct{} // holds a value while a flow is in acquire
+	released chan struct{} // wakes that flow
+
+	mu        sync.Mutex // is taken before throttle.mu
+	inFlight  credit
+	burstOpen bool        // no credit was released since the window was last empty
+	fullAt    time.Time   // when size messages were last in flight
+	acked     recentCount // acknowledged messages
+	sizeBound recentCount // those of them that size has delayed, although the link had room
+	rtt       roundTrips
 }
 
-// credit is the part of a window that one message occupies.
-type credit struct{ messages, bytes int64 }
+// roundTrips has the times from PUBLISH to its acknowledgment. All are 0 before the first acknowledgment.
+type roundTrips struct{ fastest, slowest, latest time.Duration }
 
-func newWindow(size int, flush func()) *window {
-	return &window{int64(size), semaphore.NewWeighted(int64(size)), semaphore.NewWeighted(WindowBytesMax), flush}
+// credit is the part of a window that messages occupy.
+type credit struct {
+	messages, bytes int
+	atSize          bool // the window was full a moment before this message was sent
 }
 
-// acquire waits until a message may be sent. If alone is set, it waits until no message is unacknowledged, and no
-// other one may follow until release.
+func newWindow(size int, t *throttle, flush func()) *window {
+	return &window{size: size, throttle: t, flush: flush, turn: make(chan struct{}, 1), released: make(chan struct{}, 1)}
+}
+
+// acquire waits until a message may be sent. If alone is set, it waits until no message is in flight, and no
+// other one may follow until release. It returns an error only when ctx ends.
 func (w *window) acquire(ctx context.Context, bytes int, alone bool) (credit, error) {
-	c := credit{1, min(int64(bytes), WindowBytesMax)}
+	select {
+	case w.turn <- struct{}{}:
+	default:
+		w.flush()
+		select {
+		case w.turn <- struct{}{}:
+		case <-ctx.Done():
+			return credit{}, ctx.Err()
+		}
+	}
+	defer func() { <-w.turn }()
+
+	c := credit{messages: 1, bytes: bytes}
 	if alone {
 		c.messages = w.size
 	}
-	if err := w.take(ctx, w.messages, c.messages); err != nil {
-		return credit{}, err
+	for {
+		ok, delay := w.admit(&c, time.Now())
+		if err := ctx.Err(); err != nil { // checked after admit: the failure of an earlier message may have made the room
+			if ok {
+				w.release(c)
+			}
+			return credit{}, err
+		}
+		if ok {
+			return c, nil
+		}
+		w.flush()
+		var due <-chan time.Time
+		if delay > 0 {
+			due = time.After(delay)
+		}
+		select {
+		case <-w.released:
+		case <-due:
+		case <-ctx.Done():
+		}
 	}
-	if err := w.take(ctx, w.bytes, c.bytes); err != nil {
-		w.messages.Release(c.messages)
-		return credit{}, err
-	}
-	if err := ctx.Err(); err != nil { // it ended just before acquire succeeded
-		w.release(c)
-		return credit{}, err
-	}
-	return c, nil
 }
 
-func (w *window) take(ctx context.Context, s *semaphore.Weighted, n int64) error {
-	if s.TryAcquire(n) {
-		return nil
+// admit adds c to the window if its message may be sent now. Otherwise the caller tries again after delay, or after
+// the next release if delay is 0.
+func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.inFlight.messages == 0 {
+		if delay := w.throttle.beginBurst(now, w.rtt.latest); delay > 0 {
+			return false, delay
+		}
+		w.burstOpen = true
+	} else if !w.throttle.extendBurst(now, w.burstOpen, w.hasRoom(*c, now)) {
+		return false, 0
 	}
-	w.flush()
-	return s.Acquire(ctx, n)
+	c.atSize = now.Sub(w.fullAt) <= w.rtt.latest/2
+	w.inFlight.messages += c.messages
+	w.inFlight.bytes += c.bytes
+	return true, 0
 }
 
+// hasRoom reports whether c fits beside the messages in flight. The caller holds w.mu.
+func (w *window) hasRoom(c credit, now time.Time) bool {
+	limit := min(w.size, max(minWindow, w.acked.within(recentSpan, now)))
+	return w.inFlight.messages+c.messages <= limit && w.inFlight.bytes+c.bytes <= WindowBytesMax
+}
+
+// release returns the credit of a message that was acknowledged or has failed.
 func (w *window) release(c credit) {
-	w.messages.Release(c.messages)
-	w.bytes.Release(c.bytes)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if c.messages == 1 && w.inFlight.messages == w.size {
+		w.fullAt = time.Now()
+	}
+	w.inFlight.messages -= c.messages
+	w.inFlight.bytes -= c.bytes
+	w.burstOpen = w.burstOpen && c.messages == 0
+	retry.Wake(w.released)
+}
+
+// acknowledge notes that the broker has accepted a message, rtt after it was sent.
+func (w *window) acknowledge(c credit, rtt time.Duration, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.rtt.fastest == 0 || rtt < w.rtt.fastest {
+		w.rtt.fastest = rtt
+	}
+	w.rtt.slowest, w.rtt.latest = max(w.rtt.slowest, rtt), rtt
+	w.acked.add(now)
+	// If the link or the broker is the limit, messages queue up there, and a larger window would not help.
+	queued := rtt > w.rtt.fastest*3/2+10*time.Millisecond
+	if c.atSize && !queued {
+		w.sizeBound.add(now)
+	}
+}
+
+// isBottleneck reports whether a larger size would raise the throughput.
+func (w *window) isBottleneck(now time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	acked := w.acked.within(recentSpan, now)
+	return acked > w.size && w.sizeBound.within(recentSpan, now) > acked*3/4
+}
+
+// slowestRTT returns the longest time that an acknowledgment has taken on this connection.
+func (w *window) slowestRTT() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.rtt.slowest
+}
+
+// recentAcks returns the number of messages that were acknowledged in the last recentSpan.
+func (w *window) recentAcks(now time.Time) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.acked.within(recentSpan, now)
 }

@@ -1,0 +1,105 @@
+package mqttsink
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/mqtt/packet"
+)
+
+// Each alias saves its topic's bytes, also if more topics take turns than there are aliases.
+func TestAliasesSaveBytes(t *testing.T) {
+	const records, topicBytes = 5000, len("plant/hall-0/sensor-00")
+	bytesSent := func(topics int64, aliases uint32) (n int64) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSimulation(t, lte, map[packet.Property]uint32{packet.ReceiveMaximum: 20, packet.TopicAliasMaximum: aliases})
+			s.addLog(topics).Fill(t, records/100, 100)
+			s.start()
+			s.drainWithin(time.Minute)
+			s.auditClean()
+			n = s.sent.Load()
+		})
+		return n
+	}
+	for _, topics := range []int64{1, 20, 100} {
+		without := bytesSent(topics, 0)
+		for _, aliases := range []uint32{8, 65535} {
+			ideal := records * min(topics, int64(aliases)) / topics * int64(topicBytes-aliasBytes)
+			if saved := without - bytesSent(topics, aliases); saved < ideal*9/10 {
+				t.Errorf("%d topics, %d aliases: saved %d bytes, want nearly %d", topics, aliases, saved, ideal)
+			}
+		}
+	}
+}
+
+func TestAliasLifecycle(t *testing.T) {
+	a := aliases{max: 1}
+	expect := func(when, topic string, maxSize int64, want string) *alias {
+		t.Helper()
+		p := packet.Publish{QoS: 1, Topic: []byte(topic)}
+		defined := a.apply(&p, maxSize)
+		if got := fmt.Sprintf("topic %q, alias %d", p.Topic, p.Properties.Number(packet.TopicAlias, 0)); got != want {
+			t.Fatalf("%s: got %s, want %s", when, got, want)
+		}
+		return defined
+	}
+	plainSize := int64((&packet.Publish{QoS: 1, Topic: []byte("first")}).Size(packet.V5))
+	expect("an alias would be no shorter", "a/b", 100, `topic "a/b", alias 0`)
+	expect("the definition would exceed the packet size", "first", plainSize+aliasBytes-1, `topic "first", alias 0`)
+	defined := expect("the definition just fits", "first", plainSize+aliasBytes, `topic "first", alias 1`)
+	expect("the definition is in flight", "first", 100, `topic "first", alias 0`)
+	defined.settle(false)
+	expect("the definition was rejected", "first", 100, `topic "first", alias 1`).settle(true)
+	expect("the definition was accepted", "first", 100, `topic "", alias 1`)
+	for range aliasIdle - 1 {
+		expect("the alias was used lately", "second", 100, `topic "second", alias 0`)
+	}
+	defined = expect("the alias is idle", "second", 100, `topic "second", alias 1`)
+	expect("the broker may still have the old meaning", "second", 100, `topic "second", alias 0`)
+	expect("the alias was taken away", "first", 100, `topic "first", alias 0`)
+	defined.settle(true)
+	expect("the new definition was accepted", "second", 100, `topic "", alias 1`)
+}
+
+// Mosquitto resolves the aliases, also after a new connection. With QoS 2 it enforces its Receive Maximum.
+func TestMosquittoAliasesAndReceiveMaximum(t *testing.T) {
+	for _, qos := range []byte{1, 2} {
+		t.Run(fmt.Sprint("QoS ", qos), func(t *testing.T) {
+			m := startMosquitto(t, "") // by default 10 aliases, and 20 messages in flight
+			subscriber := subscribe(t, m)
+			l := sinktest.NewLog("a", 0)
+			l.Key = func(o int64) []byte { return fmt.Appendf(nil, "a-long-topic/%02d", o%15) }
+			var network sinktest.Network
+			var topicsSent atomic.Int64
+			cfg := m.config()
+			cfg.QoS, cfg.Window = qos, defaultWindow
+			cfg.Dial = dialThrough(func(nc net.Conn) net.Conn {
+				return &sinktest.Conn{Conn: network.Wrap(nc), BeforeWrite: func(b []byte) error {
+					topicsSent.Add(int64(bytes.Count(b, []byte("a-long-topic"))))
+					return nil
+				}}
+			})
+			g := start(t, cfg, l)
+			g.AwaitDrained(nil, l.Fill(t, 1, 1501)) // so the next connection begins with another topic
+			network.Cut()
+			g.Until("the gateway has a new connection", func(s drain.Status) bool { return s.Uplink.Ups == 2 })
+			g.AwaitDrained(nil, l.Fill(t, 1, 1499))
+			if f := subscriber.awaitAll("plant/", l); f != (findings{}) {
+				t.Errorf("got %+v, want each record once, in order and under its topic", f)
+			}
+			if n := topicsSent.Load(); n > 1100 {
+				t.Errorf("%d of 3000 messages had a topic, want little more than a third", n)
+			}
+			if u := g.Drainer.Status().Uplink; u.Ups != 2 {
+				t.Errorf("%d connections, want 2; last error: %s", u.Ups, u.LastError)
+			}
+		})
+	}
+}

@@ -1,0 +1,239 @@
+package mqttsink
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/mqtt/packet"
+)
+
+// defaultWindow is the default of window in [uplink.mqtt].
+const defaultWindow = 4096
+
+// simLink describes a network link in virtual time.
+type simLink struct {
+	name           string
+	rtt            time.Duration
+	bytesPerSecond int
+}
+
+var (
+	nearby    = simLink{"nearby", 30 * time.Millisecond, 100_000_000 / 8}
+	lte       = simLink{"LTE", 100 * time.Millisecond, 5_000_000 / 8}
+	satellite = simLink{"satellite", 600 * time.Millisecond, 256_000 / 8}
+)
+
+// segment is a TCP segment in transit. One without bytes ends the connection.
+type segment struct {
+	bytes   []byte
+	arrival time.Time
+}
+
+// simConn is one end of a connection over a simLink. Its buffer is larger than any test needs, so Write never blocks.
+type simConn struct {
+	net.Conn // nil: the other methods are not used
+	link     simLink
+	in, out  chan segment
+	written  *atomic.Int64
+	closed   chan struct{}
+	unread   []byte
+
+	mu     sync.Mutex
+	idleAt time.Time // when the link has transmitted all that was written
+}
+
+func (c *simConn) transmit(b []byte) {
+	if now := time.Now(); c.idleAt.Before(now) {
+		c.idleAt = now
+	}
+	c.idleAt = c.idleAt.Add(time.Duration(len(b)) * time.Second / time.Duration(c.link.bytesPerSecond))
+	c.out <- segment{bytes.Clone(b), c.idleAt.Add(c.link.rtt / 2)}
+}
+
+func (c *simConn) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for part := range slices.Chunk(b, 1400) {
+		c.transmit(part)
+	}
+	c.written.Add(int64(len(b)))
+	return len(b), nil
+}
+
+func (c *simConn) Read(b []byte) (int, error) {
+	if len(c.unread) == 0 {
+		select {
+		case s := <-c.in:
+			time.Sleep(time.Until(s.arrival))
+			if c.unread = s.bytes; s.bytes == nil {
+				return 0, io.EOF
+			}
+		case <-c.closed:
+			return 0, net.ErrClosed
+		}
+	}
+	n := copy(b, c.unread)
+	c.unread = c.unread[n:]
+	return n, nil
+}
+
+func (c *simConn) Close() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	select {
+	case <-c.closed:
+	default:
+		close(c.closed)
+		c.transmit(nil)
+	}
+	return nil
+}
+
+func (c *simConn) SetReadDeadline(time.Time) error  { return nil }
+func (c *simConn) SetWriteDeadline(time.Time) error { return nil }
+
+// simulation is a gateway with default settings, a link and a broker, in virtual time.
+type simulation struct {
+	*broker
+	*sinktest.Gateway
+	t    *testing.T
+	link simLink
+	cfg  Config
+	logs []*sinktest.Log
+	sent atomic.Int64 // bytes from the gateway
+}
+
+// newSimulation returns a simulation whose broker announces limits, and accepts every message.
+func newSimulation(t *testing.T, link simLink, limits map[packet.Property]uint32) *simulation {
+	s := &simulation{broker: &broker{t: t}, t: t, link: link}
+	s.connack = func(_ int, p *packet.Connect) reply { return connack(p.Version, packet.Success, limits) }
+	s.reply = func(p *packet.Publish) reply { return puback(p, packet.Success) }
+	s.cfg = Config{URL: "mqtt://broker", ClientID: "c", Site: "site", QoS: 1, Window: defaultWindow, Logger: sinktest.Logger(), Dial: s.dial}
+	return s
+}
+
+func (s *simulation) dial(context.Context, string, string) (net.Conn, error) {
+	up, down := make(chan segment, 2*defaultWindow), make(chan segment, 2*defaultWindow)
+	go s.serve(&simConn{link: s.link, in: up, out: down, written: new(atomic.Int64), closed: make(chan struct{})})
+	return &simConn{link: s.link, in: down, out: up, written: &s.sent, closed: make(chan struct{})}, nil
+}
+
+// addLog adds a partition whose readings of 117 bytes take turns among some topics.
+func (s *simulation) addLog(topics int64) *sinktest.Log {
+	l := sinktest.NewLog("s", int32(len(s.logs)))
+	l.Bytes = 117
+	l.Key = func(o int64) []byte { return fmt.Appendf(nil, "plant/hall-%d/sensor-%02d", l.ID.Partition, o%topics) }
+	s.logs = append(s.logs, l)
+	return l
+}
+
+func (s *simulation) start() {
+	sink, err := New(s.cfg)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.Gateway = sinktest.Start(s.t, sink, sinktest.Setup{}, s.logs...)
+	s.t.Cleanup(func() {
+		s.Stop()
+		time.Sleep(time.Minute) // until the link is empty, and the broker's goroutines have ended
+	})
+}
+
+func (s *simulation) uplink() drain.Uplink { return s.Drainer.Status().Uplink }
+
+// rateOver lets some time pass, and returns the messages per second that the broker has accepted in it.
+func (s *simulation) rateOver(d time.Duration) float64 {
+	before := len(s.values())
+	time.Sleep(d)
+	return float64(len(s.values())-before) / d.Seconds()
+}
+
+// drainWithin waits until all logs are drained, and returns how long that took.
+func (s *simulation) drainWithin(limit time.Duration) time.Duration {
+	s.t.Helper()
+	began := time.Now()
+	for _, l := range s.logs {
+		for s.Cursor(l) != l.HighWatermark() {
+			if time.Since(began) > limit {
+				s.t.Fatalf("%s: drained %d of %d records in %s; uplink: %+v", l.ID, s.Cursor(l), l.HighWatermark(), limit, s.uplink())
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+	return time.Since(began)
+}
+
+// audit checks the promises that hold after any failure: each record has arrived under its topic, the last copies are in
+// order, and the status admits to all repeated and reordered records. It returns their numbers.
+func (s *simulation) audit() (repeated, reordered int64) {
+	s.t.Helper()
+	arrived := map[string][]string{} // by topic
+	s.mu.Lock()
+	for _, m := range s.accepted {
+		arrived[m.topic] = append(arrived[m.topic], m.value)
+	}
+	s.mu.Unlock()
+	index := map[string]map[string]int{} // by topic and value: the position in the topic
+	for _, l := range s.logs {
+		for o := range l.HighWatermark() {
+			topic := string(l.Key(o))
+			if index[topic] == nil {
+				index[topic] = map[string]int{}
+			}
+			index[topic][string(l.Value(o))] = len(index[topic])
+		}
+	}
+	for topic, positions := range index {
+		lastCopy := make([]int, len(positions)) // from 1
+		missing := 0                            // the first position that has not arrived
+		for n, value := range arrived[topic] {
+			i, known := positions[value]
+			switch {
+			case !known:
+				s.t.Fatalf("%q arrived under topic %s", value, topic)
+			case lastCopy[i] > 0:
+				repeated++
+			case i > missing:
+				reordered++
+			}
+			lastCopy[i] = n + 1
+			for missing < len(lastCopy) && lastCopy[missing] > 0 {
+				missing++
+			}
+		}
+		if missing < len(positions) {
+			s.t.Errorf("%s: record %d of the topic is lost", topic, missing)
+		} else if !slices.IsSorted(lastCopy) {
+			s.t.Errorf("%s: the last copies of the records are out of order", topic)
+		}
+	}
+	u := s.uplink()
+	if u.Repeated < repeated {
+		s.t.Errorf("%d records were repeated, the status has %d", repeated, u.Repeated)
+	}
+	if u.Reordered < reordered {
+		s.t.Errorf("%d records were reordered, the status has %d", reordered, u.Reordered)
+	}
+	if q := s.Quarantine.Names(); len(q) > 0 {
+		s.t.Errorf("dead-lettered: %v, want none", q)
+	}
+	return repeated, reordered
+}
+
+// auditClean checks that each record has arrived exactly once and in order.
+func (s *simulation) auditClean() {
+	s.t.Helper()
+	if repeated, reordered := s.audit(); repeated+reordered > 0 {
+		s.t.Errorf("%d records were repeated and %d reordered, want none", repeated, reordered)
+	}
+}

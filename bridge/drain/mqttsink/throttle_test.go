@@ -1,0 +1,228 @@
+package mqttsink
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/segstore/batch"
+)
+
+// rateLimit is a broker's token bucket. The broker's mutex guards it.
+type rateLimit struct {
+	rate, burst   float64 // rate 0: no limit
+	perConnection bool    // each connection begins with a full bucket
+
+	tokens   float64
+	at       time.Time
+	conns    int
+	exceeded int // messages above the limit
+}
+
+// overLimit has the ways in which brokers respond to a message above their limit.
+var overLimit = map[string]func(*packet.Publish) reply{
+	"PUBACK 0x97":     func(p *packet.Publish) reply { return puback(p, packet.QuotaExceeded) },
+	"no response":     func(*packet.Publish) reply { return reply{} },
+	"DISCONNECT 0x96": func(*packet.Publish) reply { return disconnect(packet.MessageRateTooHigh) },
+	"close":           func(*packet.Publish) reply { return reply{end: true} },
+}
+
+// hosted has the limits that AWS IoT Core announces.
+var hosted = map[packet.Property]uint32{packet.ReceiveMaximum: 100, packet.TopicAliasMaximum: 8}
+
+func (s *simulation) enforce(l *rateLimit, over func(*packet.Publish) reply) {
+	s.reply = func(p *packet.Publish) reply {
+		l.tokens, l.at = min(l.burst, l.tokens+l.rate*time.Since(l.at).Seconds()), time.Now()
+		if l.perConnection && l.conns != s.conns {
+			l.tokens, l.conns = l.burst, s.conns
+		}
+		if l.rate > 0 && l.tokens < 1 {
+			l.exceeded++
+			return over(p)
+		}
+		l.tokens--
+		return puback(p, packet.Success)
+	}
+}
+
+// With default settings the gateway finds a broker's rate limit, stays near it, and names it. After the first contact with
+// the limit, hardly a record is repeated or reordered, even though each partition has a single topic.
+func TestThrottlingBroker(t *testing.T) {
+	for name, c := range map[string]struct {
+		link       simLink
+		limit      rateLimit
+		announced  map[packet.Property]uint32
+		partitions int
+		share      float64 // of the limit that is used, at least
+	}{
+		"per connection":     {nearby, rateLimit{rate: 100, burst: 100, perConnection: true}, hosted, 1, 0.8},
+		"per account":        {lte, rateLimit{rate: 100, burst: 100}, hosted, 1, 0.8},
+		"many partitions":    {lte, rateLimit{rate: 100, burst: 100}, hosted, 8, 0.7},
+		"no Receive Maximum": {lte, rateLimit{rate: 100, burst: 100}, nil, 1, 0.8},
+		"small burst":        {nearby, rateLimit{rate: 100, burst: 10}, hosted, 1, 0.55},
+		"large burst":        {lte, rateLimit{rate: 100, burst: 1000}, hosted, 1, 0.8},
+		"low limit":          {lte, rateLimit{rate: 5, burst: 5}, hosted, 8, 0.8},
+		"satellite":          {satellite, rateLimit{rate: 50, burst: 50}, hosted, 1, 0.6},
+	} {
+		for response, over := range overLimit {
+			t.Run(name+", "+response, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					const seconds = 150
+					s := newSimulation(t, c.link, c.announced)
+					limit := c.limit
+					s.enforce(&limit, over)
+					records := int(limit.rate * seconds)
+					for range c.partitions {
+						s.addLog(1).Fill(t, records/c.partitions/10, 10)
+					}
+					s.start()
+					began, named := time.Now(), 0
+					for range 100 {
+						time.Sleep(time.Second)
+						if strings.Contains(s.uplink().Bottleneck, "throttle") {
+							named++
+						}
+					}
+					s.drainWithin(time.Hour)
+					share := seconds / time.Since(began).Seconds()
+					repeated, reordered := s.audit()
+					t.Logf("%.0f %% of the limit; %d messages above it, %d repeated, %d reordered; %d connections; named for %d s",
+						100*share, limit.exceeded, repeated, reordered, s.conns, named)
+					if share < c.share {
+						t.Errorf("used %.0f %% of the limit, want at least %.0f %%", 100*share, 100*c.share)
+					}
+					// What the broker accepts in the first round trips after it begins to throttle is already in flight.
+					if most := 20 + int64(2*limit.rate*c.link.rtt.Seconds()); repeated > most {
+						t.Errorf("%d of %d records were repeated, want at most %d", repeated, records, most)
+					}
+					if named < 70 {
+						t.Errorf("the status named the throttling for %d of 100 seconds, want at least 70", named)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The limit is remembered through a trickle and a new connection. When it is lifted, the gateway fills the link again.
+func TestLimitIsRememberedUntilLifted(t *testing.T) {
+	for response, over := range overLimit {
+		t.Run(response, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSimulation(t, lte, nil)
+				limit := rateLimit{rate: 100, burst: 100}
+				s.enforce(&limit, over)
+				l := s.addLog(20).Fill(t, 300, 10)
+				s.start()
+				s.drainWithin(time.Minute)
+				for range 1200 {
+					l.AppendRecords(t, 1, func(*batch.Record) {})
+					time.Sleep(250 * time.Millisecond)
+				}
+				if got := s.uplink().Bottleneck; got != "" {
+					t.Errorf("at 4 records/s the status names a bottleneck: %s", got)
+				}
+
+				s.mu.Lock()
+				limit.exceeded = 0
+				s.conn.Close()
+				s.mu.Unlock()
+				time.Sleep(10 * time.Second)
+				l.Fill(t, 1000, 100)
+				time.Sleep(5 * time.Second)
+				s.mu.Lock()
+				if limit.exceeded > 0 {
+					t.Errorf("a new backlog on a new connection: %d messages above the known limit, want none", limit.exceeded)
+				}
+				limit.rate = 0
+				s.mu.Unlock()
+
+				for began := time.Now(); s.rateOver(time.Second) < 2500; {
+					if time.Since(began) > maxHold+minProbe {
+						t.Fatalf("%s after the limit was lifted, the link is not full", time.Since(began))
+					}
+				}
+				if got := s.uplink().Bottleneck; got != "" {
+					t.Errorf("without a limit the status names a bottleneck: %s", got)
+				}
+			})
+		})
+	}
+}
+
+// A broker that throttles by delaying its acknowledgments, and answers PINGREQ at once, needs no pacing and gets no repeats.
+func TestDelayingBroker(t *testing.T) {
+	for _, perSecond := range []int{100, 1} {
+		t.Run(fmt.Sprint(perSecond, " per second"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSimulation(t, lte, hosted)
+				s.reply = nil
+				s.addLog(20).Fill(t, 6*perSecond, 10)
+				s.start()
+				for range 62 {
+					time.Sleep(time.Second)
+					if got := s.uplink().Bottleneck; got != "" {
+						t.Fatalf("a larger window would not help, but the status says: %s", got)
+					}
+					open, _ := s.messageCounts()
+					for range min(open, perSecond) {
+						s.ackOldest(1)
+					}
+				}
+				s.ackAll()
+				s.drainWithin(time.Second)
+				if _, published := s.messageCounts(); published != 60*perSecond || s.conns != 1 {
+					t.Errorf("%d messages over %d connections, want %d over one", published, s.conns, 60*perSecond)
+				}
+			})
+		})
+	}
+}
+
+// Neither a link that breaks again and again, nor a record at which the broker hangs up, is taken for a rate limit for long.
+func TestFailuresThatAreNoThrottling(t *testing.T) {
+	t.Run("bad link", func(t *testing.T) {
+		for _, interval := range []time.Duration{10 * time.Second, 20 * time.Second} {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSimulation(t, lte, map[packet.Property]uint32{packet.ReceiveMaximum: 20})
+				s.addLog(20).Fill(t, 200, 100) // 100 s at 20 messages per round trip
+				s.start()
+				for range 100 * time.Second / interval {
+					time.Sleep(interval)
+					s.mu.Lock()
+					s.conn.Close()
+					s.mu.Unlock()
+				}
+				t.Logf("cut every %s: %s more", interval, s.drainWithin(35*time.Second))
+				s.audit()
+			})
+		}
+	})
+	for _, response := range []string{"close", "no response"} {
+		t.Run("bad record, "+response, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSimulation(t, lte, nil)
+				l := s.addLog(20).Fill(t, 200, 100)
+				s.reply = func(p *packet.Publish) reply {
+					if string(p.Payload) == string(l.Value(5000)) {
+						return overLimit[response](p)
+					}
+					return puback(p, packet.Success)
+				}
+				s.start()
+				for began := time.Now(); len(s.Quarantine.Names()) == 0; time.Sleep(time.Second) {
+					if time.Since(began) > 10*time.Minute {
+						t.Fatal("the bad record is not dead-lettered")
+					}
+				}
+				if got := s.uplink().Bottleneck; got != "" {
+					t.Errorf("the status names a bottleneck: %s", got)
+				}
+				s.drainWithin(20 * time.Second) // a window of suspects one by one, and the rest at the speed of the link
+			})
+		})
+	}
+}

@@ -1,0 +1,102 @@
+package mqttsink
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+)
+
+// If the broker allows it, a backlog of single-record batches fills the link, without a timeout or a repeat.
+func TestBacklogFillsLink(t *testing.T) {
+	for _, link := range []simLink{lte, satellite} {
+		for _, broker := range []string{"MQTT 5", "MQTT 3.1.1", "QoS 2"} {
+			t.Run(link.name+", "+broker, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := newSimulation(t, link, nil)
+					switch broker {
+					case "MQTT 3.1.1":
+						s.connack = func(int, *packet.Connect) reply { return connack(packet.V311, packet.Success, nil) }
+					case "QoS 2":
+						s.cfg.QoS = 2
+						s.reply = func(p *packet.Publish) reply { return pubrec(p, packet.Success) }
+					}
+					s.addLog(20).Fill(t, 120*link.bytesPerSecond/200*int(link.rtt.Milliseconds())/1000, 1) // for about 120 round trips
+					s.start()
+					time.Sleep(20 * link.rtt)
+					if got := s.uplink().Bottleneck; got != "" {
+						t.Errorf("the link is the limit, but the status says: %s", got)
+					}
+					took := 20*link.rtt + s.drainWithin(10*time.Minute)
+					if share := float64(s.sent.Load()) / took.Seconds() / float64(link.bytesPerSecond); share < 0.9 {
+						t.Errorf("used %.0f %% of the link, want at least 90 %%", 100*share)
+					}
+					s.auditClean()
+					if u := s.uplink(); u.LastError != "" {
+						t.Errorf("the connection failed: %s", u.LastError)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The status names the limit on messages in flight only while raising it would help.
+func TestWindowAsBottleneck(t *testing.T) {
+	mosquitto := map[packet.Property]uint32{packet.ReceiveMaximum: 20}
+	for name, c := range map[string]struct {
+		link   simLink
+		limits map[packet.Property]uint32
+		window int
+		want   string
+	}{
+		"Receive Maximum":           {lte, mosquitto, defaultWindow, "only 20 messages in flight (Receive Maximum); raise that limit, which is max_inflight_messages"},
+		"Receive Maximum, far away": {satellite, mosquitto, defaultWindow, "(Receive Maximum)"},
+		"own option":                {lte, nil, 20, "raise window in [uplink.mqtt]"},
+		"slow link":                 {simLink{rtt: 100 * time.Millisecond, bytesPerSecond: 16_000}, mosquitto, defaultWindow, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSimulation(t, c.link, c.limits)
+				s.cfg.Window = c.window
+				s.addLog(20).Fill(t, 3000, 1)
+				s.start()
+				time.Sleep(4 * time.Second)
+				rate, most := s.rateOver(6*time.Second), 20/c.link.rtt.Seconds()
+				if rate > most*1.01 || c.want != "" && rate < 0.9*most {
+					t.Errorf("%.0f messages/s, want nearly %.0f: 20 per round trip", rate, most)
+				}
+				if got := s.uplink().Bottleneck; !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+					t.Errorf("during the backlog: got bottleneck %q, want %q", got, c.want)
+				}
+				s.drainWithin(10 * time.Minute)
+				time.Sleep(recentSpan)
+				if got := s.uplink().Bottleneck; got != "" {
+					t.Errorf("after the backlog: got bottleneck %q, want none", got)
+				}
+			})
+		})
+	}
+}
+
+// Connections end again and again within one large batch. No record that the broker has acknowledged is sent again.
+func TestCutWithinBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSimulation(t, lte, hosted)
+		s.reply = func(p *packet.Publish) reply {
+			if s.published%333 == 0 {
+				return disconnect(packet.ServerShuttingDown)
+			}
+			return puback(p, packet.Success)
+		}
+		s.addLog(20).Fill(t, 1, 3000)
+		s.start()
+		s.drainWithin(5 * time.Minute)
+		s.auditClean()
+		if s.conns != 10 {
+			t.Errorf("%d connections, want 10", s.conns)
+		}
+	})
+}
