@@ -131,6 +131,9 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 		t.add("earlier", line)
 	}
 	t.add("uplink", uplinkLine(&d.Uplink))
+	if d.Uplink.Bottleneck != "" {
+		t.add("limit", printable(d.Uplink.Bottleneck))
+	}
 	if p := d.Uplink.Pacing; p != nil && (len(p.Schedule) > 0 || p.DailyBytes > 0) && g.TimeZone != "" {
 		t.add("time zone", printable(g.TimeZone))
 	}
@@ -200,6 +203,9 @@ func uplinkLine(u *drain.Uplink) string {
 		line += " for " + human.Age(time.Since(u.Since))
 	}
 	line += fmt.Sprintf(", %s; %s sent, %s", strings.Join(u.Brokers, ", "), human.Plural(u.Records, "record"), human.Bytes(u.Bytes))
+	if u.Repeated > 0 {
+		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Repeated), human.Count(u.Reordered))
+	}
 	if u.LastError != "" && u.State != drain.UplinkDown { // if it is down, a warning has the error
 		line += "; " + printable(u.LastError)
 	}
