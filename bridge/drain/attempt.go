@@ -3,6 +3,7 @@ package drain
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -276,10 +277,26 @@ func (a *attempt) useUp(p *readyPiece) {
 func (a *attempt) handleAnswer(ctx context.Context, o outcome) error {
 	f := a.pop(o)
 	if o.err != nil {
+		a.acknowledgePart(f, o.err)
+		if a.traits.Unbatched && a.unsaved > 0 {
+			a.save() // the gateway may stop before the uplink is back, and can't ask upstream for its position then
+		}
 		return a.handleFailure(ctx, f, o.err)
 	}
 	a.acknowledge(f, o.centreOffset)
 	return nil
+}
+
+// acknowledgePart moves the cursor behind those records of a failed piece that have arrived, if the sender names any.
+func (a *attempt) acknowledgePart(f flight, failure error) {
+	part, ok := errors.AsType[*PartialError](failure)
+	if !ok {
+		return
+	}
+	records := part.Next - f.first()
+	f.bytes = int(int64(f.bytes) * records / f.records())
+	f.header.LastOffsetDelta = int32(records - 1)
+	a.acknowledge(f, -1)
 }
 
 // acknowledge moves the cursor behind a piece that has arrived.

@@ -39,6 +39,16 @@ type Error struct {
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
+// PartialError is the failure of a batch whose first records upstream has acknowledged. Only a sender with
+// Traits.Unbatched returns it, and Err is of kind Retry.
+type PartialError struct {
+	Next int64 // offset of the first record that was not acknowledged; it is in the batch
+	Err  error
+}
+
+func (e *PartialError) Error() string { return e.Err.Error() }
+func (e *PartialError) Unwrap() error { return e.Err }
+
 // KindOf returns the kind of err, or Retry if it has none.
 func KindOf(err error) ErrorKind {
 	if e, ok := errors.AsType[*Error](err); ok {

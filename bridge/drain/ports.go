@@ -139,6 +139,7 @@ type Traits struct {
 	// batch per round trip, whatever the window.
 	Serial bool
 	// Unbatched: upstream takes single records. Merged batches are not compressed, and save no bytes on the uplink.
+	// A batch may fail with a PartialError. A clean stop calls Sender.Close early, and again when the attempt ends.
 	Unbatched bool
 	// PreferredBytes is the size of a merged batch, as it is sent, that suits the uplink now; 0: as large as possible.
 	// Unlike BytesMax it is only a goal, and never splits a stored batch.

@@ -29,6 +29,9 @@ func (a *attempt) onTimer() {
 // finish ends an attempt cleanly: it waits for the answers to pieces in flight, and saves the cursor. When the
 // drain stops, it waits for StopGrace at most.
 func (a *attempt) finish() {
+	if a.traits.Unbatched {
+		a.sender.Close() // its pieces may take minutes: wait only for the records that have left
+	}
 	grace := time.NewTimer(StopGrace)
 	defer grace.Stop()
 	outer := a.outer.Done()
@@ -43,6 +46,7 @@ func (a *attempt) finish() {
 		case o := <-a.results:
 			f := a.pop(o)
 			if o.err != nil {
+				a.acknowledgePart(f, o.err)
 				a.expectLateRequests()
 				a.saveAtStop(false)
 				return
