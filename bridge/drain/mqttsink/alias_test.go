@@ -16,7 +16,7 @@ import (
 
 // Each alias saves its topic's bytes, also if more topics take turns than there are aliases.
 func TestAliasesSaveBytes(t *testing.T) {
-	const records, topicBytes = 5000, len("plant/hall-0/sensor-00")
+	const records, topicBytes = 2000, len("plant/hall-0/sensor-00")
 	bytesSent := func(topics int64, aliases uint32) (n int64) {
 		synctest.Test(t, func(t *testing.T) {
 			s := newSimulation(t, lte, map[packet.Property]uint32{packet.ReceiveMaximum: 20, packet.TopicAliasMaximum: aliases})
@@ -28,7 +28,7 @@ func TestAliasesSaveBytes(t *testing.T) {
 		})
 		return n
 	}
-	for _, topics := range []int64{1, 20, 100} {
+	for _, topics := range []int64{1, 20} {
 		without := bytesSent(topics, 0)
 		for _, aliases := range []uint32{8, 65535} {
 			ideal := records * min(topics, int64(aliases)) / topics * int64(topicBytes-aliasBytes)

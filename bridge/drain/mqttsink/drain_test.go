@@ -81,7 +81,7 @@ func TestGatewayKilled(t *testing.T) {
 	l := subscribe(t, m)
 	a := sinktest.NewLog("a", 0).Fill(t, 20, 10)
 	stride := 4
-	if os.Getenv("CISTERN_THOROUGH") != "" {
+	if isThorough {
 		stride = 1
 	}
 	sinktest.AtEveryStep(t, 32, stride, func(crash *sinktest.Crash) {

@@ -24,11 +24,12 @@ type publisher struct {
 	held      int64  // offset of the first record that was held since Publish was called; -1: none
 }
 
-// Publish publishes the queue's records until one fails or the connection ends. It returns after all answers. The error is
-// about the first record that was neither acknowledged nor refused.
+// Publish publishes the queue's records until one fails, the queue is closed or the connection ends. It returns after all
+// answers. The error is about the first record that was neither acknowledged nor refused.
 func (p *publisher) Publish(q *queue) error {
 	ctx, stop := context.WithCancel(p.conn.ctx)
 	defer stop()
+	defer context.AfterFunc(q.open, stop)()
 	p.held = -1
 	flights := make(chan *flight, p.conn.messages)
 	var failed error

@@ -79,13 +79,12 @@ var errWithdrawn = errors.New("withdrawn before it was sent")
 // Target names the broker.
 func (q *queue) Target() string { return q.sink.cfg.URL }
 
-// Traits returns the window, and that sequence numbers may be used again. The size of batches is a limit, not a preference,
-// so that a large stored batch is split too: see Sink.batchBytes.
+// Traits returns the window, and that sequence numbers may be used again.
 func (q *queue) Traits() drain.Traits {
-	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, BytesMax: q.sink.batchBytes()}
+	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, PreferredBytes: q.sink.batchBytes()}
 }
 
-// Close withdraws the batches that were not sent yet.
+// Close withdraws the records that were not published yet, also in the middle of a batch.
 func (q *queue) Close() { q.close() }
 
 // Send queues a batch. If its sequence number is not the next one, drain did not know yet that an earlier
@@ -255,7 +254,7 @@ func (q *queue) reportDone() {
 }
 
 // fail reports err, or the refusal of a record, for the oldest batch and withdraws those behind
-// it. The records of the failed batch that have arrived are not sent again.
+// it. The records of the failed batch that have arrived are not sent again: see failPartly.
 func (q *queue) fail(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -267,7 +266,7 @@ func (q *queue) fail(err error) {
 		if i == 0 {
 			q.next = p.sequence
 			if q.arrived > p.header.BaseOffset {
-				q.sink.places.remember(q.placeOf(p.header.BaseOffset), q.arrived)
+				err = q.failPartly(p, err)
 			}
 		} else {
 			err = errWithdrawn
@@ -275,6 +274,19 @@ func (q *queue) fail(err error) {
 		p.done(-1, err)
 	}
 	q.batches, q.taken = nil, 0
+}
+
+// failPartly returns the error for a batch whose first records have arrived. After a temporary failure the drain moves its
+// cursor behind them, so that not even a restart repeats them. Otherwise only the sink remembers them. The caller holds q.mu.
+func (q *queue) failPartly(p *queuedBatch, err error) error {
+	if drain.KindOf(err) != drain.Retry {
+		q.sink.places.remember(q.placeOf(p.header.BaseOffset), q.arrived)
+		return err
+	}
+	if q.alone == q.arrived { // the next queue begins at this record, and has to send it alone too
+		q.sink.places.remember(q.placeOf(q.arrived), q.arrived)
+	}
+	return &drain.PartialError{Next: q.arrived, Err: err}
 }
 
 // places stores for later queues which records the broker has, since it does not report them.

@@ -3,9 +3,11 @@ package mqttsink
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,6 +21,16 @@ import (
 
 // defaultWindow is the default of window in [uplink.mqtt].
 const defaultWindow = 4096
+
+// isThorough enables the cases that take long and seldom find a fault.
+var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
+
+// skipUnless skips a case that is not among the quick ones, except in a thorough run.
+func skipUnless(t *testing.T, quick bool) {
+	if !quick && !isThorough {
+		t.Skip("set CISTERN_THOROUGH to run this case")
+	}
+}
 
 // simLink describes a network link in virtual time.
 type simLink struct {
@@ -111,6 +123,7 @@ type simulation struct {
 	cfg  Config
 	logs []*sinktest.Log
 	sent atomic.Int64 // bytes from the gateway
+	down atomic.Bool  // new connections fail
 }
 
 // newSimulation returns a simulation whose broker announces limits, and accepts every message.
@@ -123,6 +136,9 @@ func newSimulation(t *testing.T, link simLink, limits map[packet.Property]uint32
 }
 
 func (s *simulation) dial(context.Context, string, string) (net.Conn, error) {
+	if s.down.Load() {
+		return nil, errors.New("no route to host")
+	}
 	up, down := make(chan segment, 2*defaultWindow), make(chan segment, 2*defaultWindow)
 	go s.serve(&simConn{link: s.link, in: up, out: down, written: new(atomic.Int64), closed: make(chan struct{})})
 	return &simConn{link: s.link, in: down, out: up, written: &s.sent, closed: make(chan struct{})}, nil
@@ -137,12 +153,17 @@ func (s *simulation) addLog(topics int64) *sinktest.Log {
 	return l
 }
 
+// start starts the gateway, with the state of its predecessor if there is one.
 func (s *simulation) start() {
 	sink, err := New(s.cfg)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.Gateway = sinktest.Start(s.t, sink, sinktest.Setup{}, s.logs...)
+	var setup sinktest.Setup
+	if s.Gateway != nil {
+		setup.State = s.State
+	}
+	s.Gateway = sinktest.Start(s.t, sink, setup, s.logs...)
 	s.t.Cleanup(func() {
 		s.Stop()
 		time.Sleep(time.Minute) // until the link is empty, and the broker's goroutines have ended
@@ -153,9 +174,15 @@ func (s *simulation) uplink() drain.Uplink { return s.Drainer.Status().Uplink }
 
 // rateOver lets some time pass, and returns the messages per second that the broker has accepted in it.
 func (s *simulation) rateOver(d time.Duration) float64 {
-	before := len(s.values())
+	before := s.acceptedCount()
 	time.Sleep(d)
-	return float64(len(s.values())-before) / d.Seconds()
+	return float64(s.acceptedCount()-before) / d.Seconds()
+}
+
+func (s *simulation) acceptedCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.accepted)
 }
 
 // drainWithin waits until all logs are drained, and returns how long that took.

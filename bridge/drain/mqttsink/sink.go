@@ -221,19 +221,21 @@ func (s *Sink) bottleneck(now time.Time) string {
 
 // Bounds of the batches that the drain makes for this sink, in bytes.
 const (
-	minBatchBytes = 16 << 10
-	maxBatchBytes = 256 << 10
+	minBatchBytes = 4 << 10
+	maxBatchBytes = 32 << 10 // windowBatches of them have more readings than the default Config.Window
 )
 
-// batchBytes returns the size of a batch of sensor readings that the broker accepts in a second or two. The cursor moves
-// only between batches: with larger ones, the status would show no progress, and a restart would repeat more records.
+// batchBytes returns the size of a batch of sensor readings that the broker accepts in about half a second. While all goes
+// well, the cursor moves only between batches: with larger ones, the status would show no progress, and a crash would repeat
+// more records.
 func (s *Sink) batchBytes() int {
-	const typicalRecord = 128
+	const typicalRecordBytes = 200
 	c := s.latest.Load()
 	if c == nil {
 		return minBatchBytes
 	}
-	return min(max(minBatchBytes, typicalRecord*c.window.recentAcks(time.Now())), maxBatchBytes)
+	records := c.window.acksWithin(500*time.Millisecond, time.Now())
+	return min(max(minBatchBytes, typicalRecordBytes*records), maxBatchBytes)
 }
 
 // unsubscribedTime is how long the status shows that records had no subscriber, after the last such record.

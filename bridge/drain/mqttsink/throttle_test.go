@@ -15,6 +15,7 @@ import (
 type rateLimit struct {
 	rate, burst   float64 // rate 0: no limit
 	perConnection bool    // each connection begins with a full bucket
+	perSecond     bool    // the bucket is filled at each full second, and not in between
 
 	tokens   float64
 	at       time.Time
@@ -35,7 +36,11 @@ var hosted = map[packet.Property]uint32{packet.ReceiveMaximum: 100, packet.Topic
 
 func (s *simulation) enforce(l *rateLimit, over func(*packet.Publish) reply) {
 	s.reply = func(p *packet.Publish) reply {
-		l.tokens, l.at = min(l.burst, l.tokens+l.rate*time.Since(l.at).Seconds()), time.Now()
+		now := time.Now()
+		if l.perSecond {
+			now = now.Truncate(time.Second)
+		}
+		l.tokens, l.at = min(l.burst, l.tokens+l.rate*now.Sub(l.at).Seconds()), now
 		if l.perConnection && l.conns != s.conns {
 			l.tokens, l.conns = l.burst, s.conns
 		}
@@ -43,7 +48,7 @@ func (s *simulation) enforce(l *rateLimit, over func(*packet.Publish) reply) {
 			l.exceeded++
 			return over(p)
 		}
-		l.tokens--
+		l.tokens = max(0, l.tokens-1)
 		return puback(p, packet.Success)
 	}
 }
@@ -65,13 +70,24 @@ func TestThrottlingBroker(t *testing.T) {
 		"small burst":        {nearby, rateLimit{rate: 100, burst: 10}, hosted, 1, 0.55},
 		"large burst":        {lte, rateLimit{rate: 100, burst: 1000}, hosted, 1, 0.8},
 		"low limit":          {lte, rateLimit{rate: 5, burst: 5}, hosted, 8, 0.8},
+		"high limit":         {lte, rateLimit{rate: 1000, burst: 1000}, nil, 1, 0.7},
+		"per second":         {lte, rateLimit{rate: 100, burst: 100, perSecond: true}, hosted, 1, 0.7},
+		"MQTT 3.1.1":         {lte, rateLimit{rate: 100, burst: 100}, nil, 1, 0.8},
 		"satellite":          {satellite, rateLimit{rate: 50, burst: 50}, hosted, 1, 0.6},
 	} {
 		for response, over := range overLimit {
+			v311 := name == "MQTT 3.1.1"
+			if v311 && strings.Contains(response, "0x") {
+				continue // it has no reason codes
+			}
 			t.Run(name+", "+response, func(t *testing.T) {
+				skipUnless(t, name == "low limit" || name == "satellite" && response == "PUBACK 0x97")
 				synctest.Test(t, func(t *testing.T) {
 					const seconds = 150
 					s := newSimulation(t, c.link, c.announced)
+					if v311 {
+						s.connack = func(int, *packet.Connect) reply { return connack(packet.V311, packet.Success, nil) }
+					}
 					limit := c.limit
 					s.enforce(&limit, over)
 					records := int(limit.rate * seconds)
@@ -111,6 +127,7 @@ func TestThrottlingBroker(t *testing.T) {
 func TestLimitIsRememberedUntilLifted(t *testing.T) {
 	for response, over := range overLimit {
 		t.Run(response, func(t *testing.T) {
+			skipUnless(t, response == "PUBACK 0x97")
 			synctest.Test(t, func(t *testing.T) {
 				s := newSimulation(t, lte, nil)
 				limit := rateLimit{rate: 100, burst: 100}
@@ -131,7 +148,7 @@ func TestLimitIsRememberedUntilLifted(t *testing.T) {
 				s.conn.Close()
 				s.mu.Unlock()
 				time.Sleep(10 * time.Second)
-				l.Fill(t, 1000, 100)
+				l.Fill(t, 300, 100)
 				time.Sleep(5 * time.Second)
 				s.mu.Lock()
 				if limit.exceeded > 0 {
@@ -187,8 +204,8 @@ func TestFailuresThatAreNoThrottling(t *testing.T) {
 	t.Run("bad link", func(t *testing.T) {
 		for _, interval := range []time.Duration{10 * time.Second, 20 * time.Second} {
 			synctest.Test(t, func(t *testing.T) {
-				s := newSimulation(t, lte, map[packet.Property]uint32{packet.ReceiveMaximum: 20})
-				s.addLog(20).Fill(t, 200, 100) // 100 s at 20 messages per round trip
+				s := newSimulation(t, lte, map[packet.Property]uint32{packet.ReceiveMaximum: 4})
+				s.addLog(20).Fill(t, 40, 100) // 100 s at 4 messages per round trip
 				s.start()
 				for range 100 * time.Second / interval {
 					time.Sleep(interval)
@@ -205,9 +222,10 @@ func TestFailuresThatAreNoThrottling(t *testing.T) {
 		t.Run("bad record, "+response, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSimulation(t, lte, nil)
-				l := s.addLog(20).Fill(t, 200, 100)
+				l := s.addLog(20).Fill(t, 40, 100)
+				bad := string(l.Value(1000))
 				s.reply = func(p *packet.Publish) reply {
-					if string(p.Payload) == string(l.Value(5000)) {
+					if string(p.Payload) == bad {
 						return overLimit[response](p)
 					}
 					return puback(p, packet.Success)

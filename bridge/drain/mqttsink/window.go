@@ -13,9 +13,9 @@ const minWindow = 64
 
 // window decides when a message may be sent on a connection. All flows share it, and take turns.
 //
-// As many messages may be in flight as the broker has acknowledged in the last recentSpan, at least minWindow and at
-// most size. So the window doubles with each round trip until the link is full, and then holds two seconds of traffic.
-// More would only queue up in front of urgent records.
+// As many messages may be in flight as the broker has acknowledged lately, at least minWindow and at most size. So the
+// window doubles with each round trip until the link is full, and then holds one second of traffic, or two round trips.
+// More would only queue up in front of urgent records, and a clean stop could not wait for all of it (drain.StopGrace).
 //
 // While the broker throttles, messages leave in bursts instead: see [throttle].
 type window struct {
@@ -111,7 +111,8 @@ func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) 
 
 // hasRoom reports whether c fits beside the messages in flight. The caller holds w.mu.
 func (w *window) hasRoom(c credit, now time.Time) bool {
-	limit := min(w.size, max(minWindow, w.acked.within(recentSpan, now)))
+	lately := min(max(time.Second, 2*w.rtt.fastest), recentSpan)
+	limit := min(w.size, max(minWindow, w.acked.within(lately, now)))
 	return w.inFlight.messages+c.messages <= limit && w.inFlight.bytes+c.bytes <= WindowBytesMax
 }
 
@@ -159,9 +160,9 @@ func (w *window) slowestRTT() time.Duration {
 	return w.rtt.slowest
 }
 
-// recentAcks returns the number of messages that were acknowledged in the last recentSpan.
-func (w *window) recentAcks(now time.Time) int {
+// acksWithin returns the number of messages that were acknowledged in the span before now. span is at most recentSpan.
+func (w *window) acksWithin(span time.Duration, now time.Time) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.acked.within(recentSpan, now)
+	return w.acked.within(span, now)
 }
