@@ -70,7 +70,8 @@ type throttle struct {
 
 	limit    float64       // messages per second; 0: unpaced
 	explicit bool          // the broker has said that it throttles
-	measured bool          // limit is a sustained rate, not a peak that may include the broker's burst allowance
+	fallback float64       // the previous limit, which lasted a whole hold, while a higher one is tried; 0: none
+	settled  bool          // a higher limit was tried, and was too high
 	hold     time.Duration // of busy until a probe begins
 	probe    time.Duration // of busy after that until pacing ends
 
@@ -238,30 +239,36 @@ func (t *throttle) slowDown(now time.Time) {
 		} else {
 			t.probe = minProbe
 		}
-		t.limit, t.hold, t.measured, t.explicit = peak, minHold, false, false
+		t.startAt(peak)
+		t.explicit = false
 	case !t.resumed:
 		return // the message was in flight with the one that began the pause
 	case t.acked == 0:
 		// The broker accepts nothing at any rate.
+	case !t.isProbing() && t.fallback > 0:
+		t.limit, t.fallback, t.settled = t.fallback, 0, true
 	case !t.isProbing():
-		t.limit, t.measured = t.rate(), true
+		t.limit = t.rate()
 		// The broker has accepted all that it could, including the allowance that it saved up in the pause.
 		if sending := t.lastAck.Sub(t.firstAck); sending < soon {
 			t.limit = min(t.limit, float64(t.acked)/(sending+throttlePause).Seconds())
 		}
 	case peak >= 2*t.limit:
-		t.limit, t.hold, t.measured = peak, minHold, false
+		t.startAt(peak)
+	case t.settled:
+		t.limit, t.hold = max(t.limit, peak/probeOvershoot), min(2*t.hold, maxHold)
 	default:
-		t.hold = min(2*t.hold, maxHold)
-		if t.measured {
-			t.limit = max(t.limit, peak/probeOvershoot)
-		} else {
-			t.limit = peak
-		}
+		// The limit is between the rate that was held and the peak, depending on the broker's burst allowance.
+		t.fallback, t.limit, t.hold = t.limit, (t.limit+peak)/2, min(2*t.hold, maxHold)
 	}
 	t.limit = max(t.limit, t.minLimit)
 	t.throttledAt, t.pausedUntil, t.fullAt = now, now.Add(t.pause), now
 	t.resumed, t.busy, t.tokens = false, 0, 0
+}
+
+// startAt replaces the estimate by a peak rate, which may include the broker's burst allowance. The caller holds t.mu.
+func (t *throttle) startAt(peak float64) {
+	t.limit, t.hold, t.fallback, t.settled = peak, minHold, 0, false
 }
 
 // bottleneck returns a sentence for the status while pacing holds messages back. paced is true during all of a probe.

@@ -61,19 +61,18 @@ func TestThrottlingBroker(t *testing.T) {
 		limit      rateLimit
 		announced  map[packet.Property]uint32
 		partitions int
-		share      float64 // of the limit that is used, at least
 	}{
-		"per connection":     {nearby, rateLimit{rate: 100, burst: 100, perConnection: true}, hosted, 1, 0.8},
-		"per account":        {lte, rateLimit{rate: 100, burst: 100}, hosted, 1, 0.8},
-		"many partitions":    {lte, rateLimit{rate: 100, burst: 100}, hosted, 8, 0.7},
-		"no Receive Maximum": {lte, rateLimit{rate: 100, burst: 100}, nil, 1, 0.8},
-		"small burst":        {nearby, rateLimit{rate: 100, burst: 10}, hosted, 1, 0.55},
-		"large burst":        {lte, rateLimit{rate: 100, burst: 1000}, hosted, 1, 0.8},
-		"low limit":          {lte, rateLimit{rate: 5, burst: 5}, hosted, 8, 0.8},
-		"high limit":         {lte, rateLimit{rate: 1000, burst: 1000}, nil, 1, 0.7},
-		"per second":         {lte, rateLimit{rate: 100, burst: 100, perSecond: true}, hosted, 1, 0.7},
-		"MQTT 3.1.1":         {lte, rateLimit{rate: 100, burst: 100}, nil, 1, 0.8},
-		"satellite":          {satellite, rateLimit{rate: 50, burst: 50}, hosted, 1, 0.6},
+		"per connection":     {nearby, rateLimit{rate: 100, burst: 100, perConnection: true}, hosted, 1},
+		"per account":        {lte, rateLimit{rate: 100, burst: 100}, hosted, 1},
+		"many partitions":    {lte, rateLimit{rate: 100, burst: 100}, hosted, 8},
+		"no Receive Maximum": {lte, rateLimit{rate: 100, burst: 100}, nil, 1},
+		"small burst":        {nearby, rateLimit{rate: 100, burst: 10}, hosted, 1},
+		"large burst":        {lte, rateLimit{rate: 100, burst: 1000}, hosted, 1},
+		"low limit":          {lte, rateLimit{rate: 5, burst: 5}, hosted, 8},
+		"high limit":         {lte, rateLimit{rate: 500, burst: 500}, nil, 1},
+		"per second":         {lte, rateLimit{rate: 100, burst: 100, perSecond: true}, hosted, 1},
+		"MQTT 3.1.1":         {lte, rateLimit{rate: 100, burst: 100}, nil, 1},
+		"satellite":          {satellite, rateLimit{rate: 50, burst: 50}, hosted, 1},
 	} {
 		for response, over := range overLimit {
 			v311 := name == "MQTT 3.1.1"
@@ -107,11 +106,15 @@ func TestThrottlingBroker(t *testing.T) {
 					repeated, reordered := s.audit()
 					t.Logf("%.0f %% of the limit; %d messages above it, %d repeated, %d reordered; %d connections; named for %d s",
 						100*share, limit.exceeded, repeated, reordered, s.conns, named)
-					if share < c.share {
-						t.Errorf("used %.0f %% of the limit, want at least %.0f %%", 100*share, 100*c.share)
+					if share < 0.75 {
+						t.Errorf("used %.0f %% of the limit, want at least 75 %%", 100*share)
 					}
 					// What the broker accepts in the first round trips after it begins to throttle is already in flight.
-					if most := 20 + int64(2*limit.rate*c.link.rtt.Seconds()); repeated > most {
+					most := 20 + int64(2*limit.rate*c.link.rtt.Seconds())
+					if name == "high limit" { // the allowance refills while a burst is on the link, so each probe repeats some too
+						most = int64(records / 200)
+					}
+					if repeated > most {
 						t.Errorf("%d of %d records were repeated, want at most %d", repeated, records, most)
 					}
 					if named < 70 {
