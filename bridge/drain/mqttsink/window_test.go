@@ -1,6 +1,7 @@
 package mqttsink
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -151,5 +152,20 @@ func TestRestartDuringOutage(t *testing.T) {
 		s.start()
 		s.drainWithin(time.Minute)
 		s.auditClean()
+	})
+}
+
+// On a link with bandwidth to spare, all that the broker allows is in flight after a few round trips.
+func TestWholeWindowIsUsed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const allowed = 1000
+		link := simLink{rtt: 100 * time.Millisecond, bytesPerSecond: 1_000_000_000 / 8}
+		s := newSimulation(t, link, map[packet.Property]uint32{packet.ReceiveMaximum: allowed})
+		s.addLog(20).Fill(t, 500, 10)
+		s.start()
+		time.Sleep(6 * link.rtt)
+		if got := int(math.Round(s.rateOver(2*link.rtt) * link.rtt.Seconds())); got != allowed {
+			t.Errorf("%d messages per round trip, want %d", got, allowed)
+		}
 	})
 }
