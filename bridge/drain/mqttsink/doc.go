@@ -14,7 +14,8 @@
 // cistern.id (see [message.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
 // response topic, correlation data and payload format are those that the device sent. A value that is not a
 // valid MQTT string is encoded in base64, and the name of its property ends with -base64. MQTT 3.1.1 has
-// no place for any of this.
+// no place for any of this. The headers mqtt.topic and cistern.site are left out where the topic and the id say the same,
+// and a topic alias replaces the topic if the broker allows it: see [aliases].
 //
 // The user property cistern.origin lets the site recognise a message that comes back. A record that was read from this
 // broker is not published, and counts as drained. See "Loops" in package source.
@@ -25,12 +26,15 @@
 // # At least once
 //
 // A record counts as drained when the broker has acknowledged it. After a lost connection the unacknowledged
-// records are published again: at most [Config.Window]. After a crash the records behind the saved cursor are
-// published again: up to 64 batches. A repeated record has the same cistern.id. In MQTT 3.1.1 nothing marks it.
+// records are published again: at most [Config.Window]. Those that were on the link had not arrived, so about one round trip of
+// them arrives twice. After a crash the records behind the saved cursor are published again. A clean stop repeats none, if
+// the messages in flight are acknowledged within [drain.StopGrace]. A repeated record has the same cistern.id. In MQTT 3.1.1
+// nothing marks it. [drain.Uplink] counts the records that this process has repeated or reordered.
 //
-// Within a topic records arrive in order. After a repeated record the later ones are repeated as well:
-// 1 2 3 | 2 3 4. So the last value of a topic arrives last. This needs one publishing goroutine for each flow,
-// and a broker that keeps the order of messages (MQTT-4.6.0-6).
+// Within a topic records arrive in order, unless the broker rejects one and accepts the next, which was in flight. After a
+// record that is sent again the later ones are repeated as well: 1 2 3 | 2 3 4, or 1 3 | 2 3 4.
+// So the last value of a topic arrives last. This needs one publishing goroutine for each flow, and a broker that keeps
+// the order of messages (MQTT-4.6.0-6).
 //
 // Each connection starts a clean session, since the log has the unacknowledged messages. QoS 2 does not
 // prevent repeated records after a lost connection. It exists for subscribers that ask for QoS 2.
@@ -49,6 +53,13 @@
 //   - The suspect is sent several times. In between the broker has to take another record: of another flow, or
 //     a later one of the same flow. If it takes none, the broker has a problem, and all records wait.
 //   - After [PoisonFailures] such failures, over at least [PoisonTime], the record counts as refused.
+//
+// # Throughput and rate limits
+//
+// The number of messages in flight grows until the link is full, up to the broker's Receive Maximum and [Config.Window]:
+// see [window]. A broker with a rate limit rejects messages (0x96, 0x97), ignores them, or closes the connection.
+// [throttle] then estimates the limit, and paces messages below it. A broker that only delays its acknowledgments needs no
+// pacing, since the window slows the sink down. drain.Uplink.Bottleneck names the limit that is in effect.
 //
 // # The connection
 //
