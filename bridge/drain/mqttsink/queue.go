@@ -99,6 +99,9 @@ func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 	if q.next < 0 {
 		q.recall(h)
 	}
+	if h.NextOffset() <= q.arrived { // the batch behind this one may be the first of another queue
+		q.sink.places.remember(place{q.partition, h.LeaderEpoch, h.NextOffset()}, q.arrived)
+	}
 	q.next = (sequence + h.Count) & math.MaxInt32 // the highest sequence number is followed by 0
 	q.batches = append(q.batches, &queuedBatch{bytes: b, header: *h, sequence: sequence, done: done})
 	q.reportDone() // the centre may have all its records

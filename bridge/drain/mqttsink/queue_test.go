@@ -191,3 +191,25 @@ func TestRememberedPlacesMax(t *testing.T) {
 		}
 	}
 }
+
+// The drain cuts the records before a rejected one into smaller batches, and opens another sender in between. They have
+// arrived, and are not sent again: they would follow later records of their topic.
+func TestArrivedRecordsAreCutAgain(t *testing.T) {
+	log := sinktest.NewLog("s", 0).Fill(t, 3, 5)
+	c := &fakeCentre{}
+	c.places.remember(place{log.ID, sinktest.Epoch, 0}, 12)
+	for offset := int64(0); offset < 15; offset += 5 {
+		q, result := c.startQueue(log.ID, c.publish), make(chan error, 1)
+		b, _ := log.Read(offset, nil, 0) // one batch
+		h, _ := batch.ParseHeader(b)
+		q.Send(b, &h, int32(offset), func(_ int64, err error) { result <- err })
+		if err := await.Value(t, result, "a result"); err != nil {
+			t.Errorf("the batch at offset %d: %v", offset, err)
+		}
+		q.Close()
+	}
+	c.queues.Wait()
+	if want := offsets(12, 15); !slices.Equal(c.got, want) {
+		t.Errorf("upstream got %v, want %v", c.got, want)
+	}
+}

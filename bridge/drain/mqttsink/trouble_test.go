@@ -181,7 +181,12 @@ func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*si
 			}
 		}
 		if once := withoutRepeats(got); !slices.Equal(once, want) {
-			t.Errorf("%s: the broker has %d records, want %d", l.ID, len(once), len(want))
+			i := 0
+			for i < min(len(once), len(want)) && once[i] == want[i] {
+				i++
+			}
+			t.Errorf("%s: the broker has %d records, want %d; from position %d on it has %q, want %q",
+				l.ID, len(once), len(want), i, once[i:min(i+8, len(once))], want[i:min(i+8, len(want))])
 		}
 		t.Logf("%s: %d records, %d repeated", l.ID, len(want), len(got)-len(want))
 	}
