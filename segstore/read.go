@@ -8,6 +8,7 @@ import (
 	"sort"
 	"syscall"
 
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -182,7 +183,9 @@ const (
 func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	start, behind := len(buf), int64(-1)
 	err := l.store.files.with(r.seg.slot, func(f vfs.File) error {
+		var y retry.Yielder
 		for i := 0; i < len(r.refs); {
+			y.Yield()
 			n := r.span(i, sizeMax-(len(buf)-start))
 			if n == 0 && len(buf) > start {
 				return nil

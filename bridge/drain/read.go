@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -93,7 +94,9 @@ const (
 func (a *attempt) readRun(hw int64) ([]byte, error) {
 	o := a.bounds()
 	run, err := a.readInto(a.d.pool.fitting(a.lastReadSize), a.next, ChunkBytes-readHeadroom)
+	var y retry.Yielder
 	for added := run; err == nil && len(added) > 0; {
+		y.Yield()
 		next, span := batch.EndOffset(added), o.Span(run)
 		room := metadata.BatchBytesMax - readHeadroom - len(run)
 		if span.Full || next >= hw || room < readBytesMin {

@@ -3,11 +3,13 @@ package batch
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 )
 
 // LevelMax is the level of gzip with the best compression. 1 is the fastest.
@@ -16,6 +18,9 @@ const LevelMax = gzip.BestCompression
 // gzipBytesMin is the least that is worth compressing. A single reading is less: gzip saves little of it, and
 // decompressing it would be two thirds of the CPU time that the drain spends on it.
 const gzipBytesMin = 384
+
+// gzipStepBytes is compressed without yielding to other goroutines.
+const gzipStepBytes = 32 << 10
 
 // Encoders and decoders are shared by all builders and readers, like those of the other codecs.
 var (
@@ -51,7 +56,14 @@ func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
 	defer gzipEncoders[level].Put(e)
 	e.out = dst
 	e.w.Reset(e)
-	if _, err = e.w.Write(src); err == nil {
+	var y retry.Yielder
+	for step := range slices.Chunk(src, gzipStepBytes) {
+		y.Yield()
+		if _, err = e.w.Write(step); err != nil {
+			break
+		}
+	}
+	if err == nil {
 		err = e.w.Close()
 	}
 	dst, e.out = e.out, nil

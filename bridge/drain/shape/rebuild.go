@@ -8,6 +8,7 @@ import (
 
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 
@@ -151,7 +152,9 @@ func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 // gather adds the records of up to n stored batches to w's builder, until the piece is full. It returns an error only if
 // the first batch is damaged. If a later one is damaged, the piece ends before it.
 func (w *worker) gather(run []byte, n int, o *Options) error {
+	var y retry.Yielder
 	for i := range n {
+		y.Yield()
 		b, rest, err := batch.Next(run)
 		if err != nil {
 			return err

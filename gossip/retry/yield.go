@@ -1,0 +1,25 @@
+package retry
+
+import (
+	"runtime"
+	"time"
+)
+
+// yieldInterval is the time for which a long computation may keep other goroutines waiting.
+const yieldInterval = 250 * time.Microsecond
+
+// Yielder lets a long computation make way for other goroutines on a board with one core. Go would preempt it only every
+// 10 ms, and a device's message would wait that long at each goroutine that it passes. The zero value is ready for use.
+type Yielder struct{ since time.Time }
+
+// Yield lets other goroutines run if yieldInterval has passed since it last did. Call it between short steps.
+func (y *Yielder) Yield() {
+	switch {
+	case y.since.IsZero():
+	case time.Since(y.since) < yieldInterval:
+		return
+	case runtime.GOMAXPROCS(0) == 1:
+		time.Sleep(time.Microsecond) // unlike runtime.Gosched, this makes the scheduler poll the network
+	}
+	y.since = time.Now()
+}
