@@ -27,7 +27,7 @@ type attempt struct {
 	lastReadSize int          // estimate for the next read
 	ready        *readyPiece  // the next piece; nil: not made yet
 	request      passRequest
-	accumulating accumulating
+	fullAt       int64 // the high watermark at which the piece that waits for more records is probably full; 0: none waits
 	mending      mending
 	split        splitting
 	aging        aging

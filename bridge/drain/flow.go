@@ -39,6 +39,7 @@ type flow struct {
 	refusedRun      refusedRun
 	sizing          sizing
 	unacked         cuts
+	lingerUntil     time.Time // the end of Config.Linger for the oldest waiting record, also in later attempts; zero: none has waited
 	lateUntil       time.Time // until then requests without an answer may still arrive
 	checkedAt       time.Time // time of the last check whether another gateway drains: see mustCheckCentre
 	logged          string    // the last reason in the log

@@ -76,16 +76,10 @@ func (a *attempt) merge(maxBytes int) shape.Merge {
 	return m
 }
 
-// accumulating is the wait of a piece that could take more records. It holds no memory: the log is read again.
-type accumulating struct {
-	lingerUntil time.Time // the end of Config.Linger for the oldest waiting record; zero: no record has waited
-	fullAt      int64     // the high watermark at which the piece is probably full; 0: no piece waits
-}
-
 // mayLeavePartial reports whether a piece may leave now that could take more records.
 func (a *attempt) mayLeavePartial() bool {
 	switch {
-	case time.Now().Before(a.accumulating.lingerUntil):
+	case time.Now().Before(a.lingerUntil):
 		return false
 	case a.traits.Unbatched:
 		return true
@@ -96,34 +90,33 @@ func (a *attempt) mayLeavePartial() bool {
 }
 
 // accumulate reports whether a piece that is not full has to wait for more records, and begins that wait. span has its
-// batches, which reach the end of the log.
+// batches, which reach the end of the log. The wait holds no memory: the log is read again.
 func (a *attempt) accumulate(span shape.Span, m shape.Merge) bool {
-	wait := &a.accumulating
-	if linger := a.d.cfg.Linger; linger > 0 && wait.lingerUntil.IsZero() {
-		wait.lingerUntil = time.Now().Add(linger)
+	if linger := a.d.cfg.Linger; linger > 0 && a.lingerUntil.IsZero() {
+		a.lingerUntil = time.Now().Add(linger)
 	}
 	if a.mayLeavePartial() {
 		return false
 	}
-	if rest := time.Until(wait.lingerUntil); rest > 0 {
+	if rest := time.Until(a.lingerUntil); rest > 0 {
 		a.wake.Reset(rest)
 	}
 	records := int64(span.Records)
-	wait.fullAt = a.next + max(records+1, records*int64(m.Bytes)/int64(span.Bytes))
+	a.fullAt = a.next + max(records+1, records*int64(m.Bytes)/int64(span.Bytes))
 	a.drop()
 	return true
 }
 
 // isAccumulating reports whether the wait that accumulate has begun goes on.
 func (a *attempt) isAccumulating() bool {
-	return a.highWatermark() < a.accumulating.fullAt && !a.mayLeavePartial()
+	return a.highWatermark() < a.fullAt && !a.mayLeavePartial()
 }
 
 // noteSent ends the wait for p. If p is full, the records behind it may have waited as well, and keep their deadline.
 func (a *attempt) noteSent(p *readyPiece) {
-	a.accumulating.fullAt = 0
+	a.fullAt = 0
 	if !p.full || a.next >= a.highWatermark() {
-		a.accumulating.lingerUntil = time.Time{}
+		a.lingerUntil = time.Time{}
 	}
 }
 

@@ -100,3 +100,14 @@ func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
 		b.answer(sent)
 	})
 }
+
+// Records linger only once. Otherwise old ones would never leave: their sender is given up while they wait again.
+func TestOldRecordsLeaveAfterLongLinger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const linger = 10 * OldLinger
+		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
+		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, Tenure{}, Config{Sink: sink, Linger: linger})
+		time.Sleep(linger + time.Second)
+		wantPieces(t, "after the wait", b.answerAll(), Range{0, 20})
+	})
+}

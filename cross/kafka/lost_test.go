@@ -78,9 +78,11 @@ func TestRecordsLostByBrokerAreSentAgain(t *testing.T) {
 	drains := map[string]*drainer{}
 	for _, c := range cases {
 		log := newBacklog(newTopic(t, b, "lost"), 0)
-		log.fill(t, 20, 10)
 		g := drainTo(t, b, log, newState(), nil)
-		g.awaitDrained()
+		for range 20 { // so that Kafka has 20 batches, however large the merged ones may be
+			log.fill(t, 1, 10)
+			g.awaitDrained()
+		}
 		if c == crashed {
 			g.state = g.state.afterCrash()
 		}
