@@ -72,8 +72,7 @@ func (o *Outbox) pollLink() {
 	if d, _ := silence(&u, link, now); u.State == drain.UplinkUp && d >= probeAfter {
 		o.sink.RetryNow()
 	}
-	sent, _ := o.network.Traffic()
-	o.load.add(loadSample{now, sent, link.IsSaturated})
+	o.load.add(loadSample{now, link.Delivered, link.IsSaturated})
 	markIfSilent(&u, link, now)
 	o.Drain.SampleBacklogs(u)
 }
@@ -89,7 +88,7 @@ type linkLoad struct {
 
 type loadSample struct {
 	at          time.Time
-	sent        int64 // bytes so far
+	sent        int64 // dialer.Link.Delivered
 	isSaturated bool
 }
 

@@ -25,8 +25,8 @@ partition the waiting records, the rate, and the reason if it is held up.
     $ cistern drain --until-empty && poweroff
 
 Rates are averages of the last 30 seconds. DONE IN is the time that the waiting
-records take at that rate. --wide adds NEXT, the offset of the next record to
-send, and TARGET, its destination.
+records take at that rate, without new ones. --wide adds NEXT, the offset of
+the next record to send, and TARGET, its destination.
 
 --watch repeats the output every second, until Ctrl-C. --until-empty does so
 until no record is waiting, and then exits with 0. --json prints one line each
@@ -174,7 +174,8 @@ func localBacklog(d *status.Document) (sum status.Backlog) {
 // is a mean, which stays above zero for a while after a drain has stopped.
 func localSecondsLeft(d *status.Document) *float64 {
 	for _, p := range drainedPartitions(d) {
-		if p.isDrainedHere && p.Backlog.Records > 0 && d.IsHalted(&p.Partition) {
+		wontFinish := d.IsHalted(&p.Partition) || p.Behind != nil
+		if p.isDrainedHere && p.Backlog.Records > 0 && wontFinish {
 			return nil
 		}
 	}

@@ -65,7 +65,11 @@ func TestTimeLeft(t *testing.T) {
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
 		t.Errorf("paused drain, with the mean rate of the last seconds: got %q, want %q", got, want)
 	}
-	p.State, d.Uplink.Throughput = drain.StateDraining, drain.Throughput{}
+	p.State, p.Behind = drain.StateDraining, &drain.Behind{}
+	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
+		t.Errorf("growing backlog: got %q, want %q", got, want)
+	}
+	p.Behind, d.Uplink.Throughput = nil, drain.Throughput{}
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 0 records/s"; got != want {
 		t.Errorf("stalled drain: got %q, want %q", got, want)
 	}

@@ -24,6 +24,9 @@ type Link struct {
 	RoundTrip time.Duration
 	// IsSaturated is true if bytes queue for the network, in the kernel or on the link, although the peer has room for them.
 	IsSaturated bool
+	// Delivered is the number of bytes that TCP's peers have acknowledged on the open connections. Unlike Traffic, it
+	// rises steadily during a long write. It is 0 outside Linux.
+	Delivered int64
 }
 
 // Link returns the present state of the link.
@@ -35,6 +38,7 @@ func (d *Dialer) Link() Link {
 	for c := range d.open {
 		s := progress.Of(c.Conn)
 		sockets = append(sockets, socketState{s, c.pendingSince})
+		l.Delivered += int64(s.Acked)
 		l.IsSaturated = l.IsSaturated || isSaturated(s)
 		if c.roundTrip > 0 && (l.RoundTrip == 0 || c.roundTrip < l.RoundTrip) {
 			l.RoundTrip = c.roundTrip

@@ -132,6 +132,7 @@ func TestKeepingUpIsNoWarning(t *testing.T) {
 		"satellite link":                {in: steady(100), out: steady(1000), roundTrip: 600 * time.Millisecond, batch: large},
 		"rising rate":                   {in: func(s int) int { return 10 + 10*s }, out: steady(1e5), roundTrip: time.Second, batch: large},
 		"burst":                         {in: during(30, 45, 1000, 100), out: steady(150), batch: large},
+		"polling":                       {in: func(s int) int { return during(0, 1, 1000, 0)(s % 10) }, out: steady(110), batch: 2 << 10},
 		"burst on a very slow link":     {in: during(10, 12, 5000, 10), out: steady(50), batch: large},
 		"backlog that shrinks slowly":   {backlog: 20_000, in: steady(100), out: steady(110), batch: large},
 		"batches that take 50 s":        {backlog: 20_000, in: steady(10), out: steady(50), batch: large},
@@ -171,6 +172,8 @@ func TestFallingBehind(t *testing.T) {
 		"outage in between":        {load{in: steady(100), out: during(50, 70, 0, 50)}, 30, awaiting},
 		"small excess":             {load{in: steady(100), out: steady(97), batch: 4 << 10}, 330, awaiting},
 		"recurring bursts":         {load{in: func(s int) int { return during(0, 5, 1000, 0)(s % 40) }, out: steady(80), batch: 4 << 10}, 330, awaiting},
+		"polling every 10 s":       {load{in: func(s int) int { return during(0, 1, 1000, 0)(s % 10) }, out: steady(30), batch: 2 << 10}, 70, awaiting},
+		"polling every 20 s":       {load{in: func(s int) int { return during(0, 1, 1000, 0)(s % 20) }, out: steady(30), batch: 2 << 10}, 130, awaiting},
 		"rate limit":               {load{in: steady(100), out: steady(1e5), limit: 1000}, 30, func(b *Behind) float64 { return b.Paced }},
 		"slow disk":                {load{in: steady(100), out: steady(1e5), read: 250 * time.Millisecond}, 35, func(b *Behind) float64 { return b.Preparing }},
 		"wrong clock": {load{in: steady(100), out: steady(50), config: Config{Now: func() time.Time {

@@ -13,8 +13,8 @@ import (
 const trendSpans = 5
 
 // trendScales are the lengths of a span. The shortest reports an overload in 25 to 60 s. The others find growth that
-// is smaller than the noise, and recurring bursts that are never worked off.
-var trendScales = [...]time.Duration{5 * time.Second, time.Minute, 10 * time.Minute}
+// is smaller than the noise, and recurring bursts that are never worked off: these need a span as long as their period.
+var trendScales = [...]time.Duration{5 * time.Second, 10 * time.Second, 20 * time.Second, time.Minute, 10 * time.Minute}
 
 // The records in flight grow with the rate of arrivals, which is no fault. So a backlog is measured in seconds of arrivals.
 const (

@@ -183,7 +183,7 @@ func (c *conn) read() error {
 		err = cmp.Or(c.writeErr, err)
 		c.writing.Unlock()
 		if retry.HungUp(err) {
-			return fmt.Errorf("the broker ended the connection; if this repeats, read its log for the reason, such as another client with the id %q, a forbidden topic, or a message that is too large (%w)", c.sink.cfg.ClientID, err)
+			return fmt.Errorf("the broker ended the connection; if this repeats, read its log for the reason, such as another client with the id %q, a rate limit, a forbidden topic, or a message that is too large (%w)", c.sink.cfg.ClientID, err)
 		}
 		return err
 	}
