@@ -93,6 +93,8 @@ var steps = []step{
 	{"the broker restarts", 2, (*simulation).stepForget},
 	{"producers expire", 8, (*simulation).stepExpire},
 	{"a batch is refused temporarily", 2, func(w *simulation) { w.onSender(func(*modelSender) { w.broker.busy = 1 + w.rng.IntN(2) }) }},
+	{"a batch of old records is rejected with others behind it", 2, (*simulation).stepRejectOld},
+	{"a former leader's batch arrives late", 2, (*simulation).stepLateBatch},
 	{"half a minute", 4, func(w *simulation) {
 		if w.plan.backlogs {
 			time.Sleep(time.Duration(w.rng.IntN(60)) * time.Second)
@@ -191,6 +193,49 @@ func (s *simulation) stepAppend() {
 	}
 }
 
+// trickle appends one batch, and lets the drain send it.
+func (s *simulation) trickle(age time.Duration) {
+	records, at := 1+s.rng.IntN(12), time.Now().Add(-age).UnixMilli()
+	s.prepareRecords(records, at)
+	s.log.append(s.t, records, at)
+	s.log.confirm()
+	synctest.Wait()
+}
+
+// stepRejectOld rejects one of several outstanding batches at a broker that has forgotten their producer. It would
+// accept any sequence number then. Single steps hardly ever get there.
+func (s *simulation) stepRejectOld() {
+	const age = 30 * time.Hour
+	if !s.plan.backlogs {
+		return
+	}
+	s.trickle(age)
+	time.Sleep(5 * time.Second) // for the lease
+	s.deliver()
+	for range 6 {
+		s.trickle(age)
+	}
+	s.stepExpire()
+	s.onSender(func(*modelSender) { s.broker.busy = 1 })
+	s.deliver()
+}
+
+// stepLateBatch delivers a former leader's first batch after its successor has looked up the position. The
+// successor has merged the same records with later ones.
+func (s *simulation) stepLateBatch() {
+	former := s.current()
+	if former == nil {
+		return
+	}
+	s.deliver()
+	s.trickle(0)
+	s.trickle(0)
+	s.stepTakeover()
+	synctest.Wait()
+	s.cutAfter(former, func() int { return 1 })
+	s.deliver()
+}
+
 func (s *simulation) onSender(do func(*modelSender)) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
@@ -204,12 +249,16 @@ func (s *simulation) stepCut() {
 	if len(s.gateways) == 0 {
 		return
 	}
-	n := s.gateways[s.rng.IntN(len(s.gateways))]
+	s.cutAfter(s.gateways[s.rng.IntN(len(s.gateways))], func() int { return s.rng.IntN(4) })
+}
+
+// cutAfter breaks all connections of a gateway. arrived returns the number of requests of one that reach the broker.
+func (s *simulation) cutAfter(n *simGateway, arrived func() int) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
 	for _, sender := range s.broker.senders {
 		if sender.gateway == n.sink {
-			for range s.rng.IntN(4) {
+			for range arrived() {
 				sender.deliverRequest()
 			}
 			sender.cut()
