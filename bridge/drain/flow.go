@@ -128,7 +128,10 @@ func (f *flow) run(ctx context.Context) bool {
 		switch {
 		case errors.Is(err, errOlder):
 			return false
-		case errors.Is(err, errOmitted), errors.Is(err, errAge):
+		case errors.Is(err, errOmitted):
+			continue
+		case errors.Is(err, errAge):
+			f.recheckDrained() // the idle sender would not have noticed that upstream was restored from a backup
 			continue
 		case errors.Is(err, errRefused):
 			f.opening.Relocate = true // the centre may have been restored from a backup since

@@ -2,6 +2,7 @@ package kafkasink
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -49,7 +50,7 @@ func TestAwaited(t *testing.T) {
 
 // Otherwise a proxy that stops forwarding in the middle of a catch-up would look like a slow link for minutes.
 func TestTransferTimeFollowsTheLink(t *testing.T) {
-	virtual(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const large = 200 << 10
 		w := newWindow(1<<20, time.Minute)
 		for _, step := range []struct {
