@@ -27,7 +27,7 @@ type sender struct {
 	halted     bool // no more batches are sent; guarded by brokerSender.mu
 	unanswered int  // batches in flight; guarded by brokerSender.mu
 
-	// unmerged is the number of next batches that should not be merged. After a crash their former boundaries are
+	// unmerged is the number of next batches that should not be merged. After a crash their previous boundaries are
 	// not known; those of the stored batches are right if the records had trickled in.
 	unmerged int
 

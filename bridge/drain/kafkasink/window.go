@@ -13,7 +13,7 @@ const (
 	WindowBytesMin = 8 << 10
 	// windowBytesInitial fills 5 Mbit/s at a round trip of 100 ms, and takes 4 s at 256 kbit/s.
 	windowBytesInitial = 128 << 10
-	// windowBytesUnproven is what a new connection may use of it. That takes 14 s at 9.6 kbit/s.
+	// windowBytesUnproven is the part of a window that a new connection may use. That takes 14 s at 9.6 kbit/s.
 	windowBytesUnproven = 16 << 10
 	// windowBytesSmall is the size below which only the request timeout shrinks a window. The delay may come from other
 	// traffic on the uplink, and the drain must not yield all of it.

@@ -335,7 +335,9 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 
 	keepAliveDue := silence >= c.ping && !c.pinged
 	// PINGRESP will show whether the messages are still on their way, or the broker has read them.
-	checkDue := len(c.flights) > 0 && stalled >= stallTime+rtt && c.pings.last < c.sent && c.pings.open == 0
+	isStalled := len(c.flights) > 0 && stalled >= stallTime+rtt
+	sentSincePing := c.pings.last < c.sent
+	checkDue := isStalled && sentSincePing && c.pings.open == 0
 	if !keepAliveDue && !checkDue {
 		return false, nil
 	}
@@ -371,7 +373,9 @@ func (c *conn) explainEnd(err error) error {
 		suspected = suspected || f.mode == delayed
 	}
 	refused, hasReason := errors.AsType[*refusal](err)
-	unexplained := retry.HungUp(err) && !c.refused || hasReason && answers[refused.reason].meaning == unclear
+	closedWithoutReason := retry.HungUp(err) && !c.refused
+	reasonIsUnclear := hasReason && answers[refused.reason].meaning == unclear
+	unexplained := closedWithoutReason || reasonIsUnclear
 	switch t, now := &c.sink.throttle, time.Now(); {
 	case hasReason && refused.isThrottling():
 		t.rejected(now)
