@@ -1,0 +1,170 @@
+package packed
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"cistern/segstore/batch"
+	"cistern/segstore/segment"
+)
+
+// ReadHeader reads the header of a file that has size bytes, or else its copy at the end. It also reads the patch files
+// of data format 1: see Header.IsVersion1.
+//
+// Errors: an error of r if that may be why no header was found, otherwise ErrDamaged.
+func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
+	if size < HeaderLen {
+		return Header{}, fmt.Errorf("it has only %d bytes: %w", size, ErrDamaged)
+	}
+	var failure error
+	b := make([]byte, HeaderLen)
+	for _, pos := range []int64{0, size - HeaderLen} {
+		if err := readAt(r, b, pos); err != nil {
+			failure = err
+			continue
+		}
+		if pos == 0 && bytes.HasPrefix(b, []byte(version1Magic)) {
+			return parseVersion1(b)
+		}
+		// A file that was cut short may end in a payload that looks like a header. That would not state this size.
+		h, err := parseHeader(b)
+		if err == nil && (pos == 0 || h.Size() == size) {
+			return h, nil
+		}
+		if failure == nil {
+			failure = err
+		}
+	}
+	return Header{}, failure
+}
+
+// readAt is like r.ReadAt, but a file that is too short is damaged.
+func readAt(r io.ReaderAt, b []byte, pos int64) error {
+	n, err := r.ReadAt(b, pos)
+	switch {
+	case n == len(b):
+		return nil
+	case errors.Is(err, io.EOF):
+		return fmt.Errorf("it ends before byte %d: %w", pos+int64(len(b)), ErrDamaged)
+	}
+	return err
+}
+
+// ReadIndex returns the blocks of a file, by offset. It fails with ErrDamaged or an error of r; FindBlocks may help then.
+func (h *Header) ReadIndex(r io.ReaderAt) ([]Block, error) {
+	if h.IsVersion1() {
+		return []Block{h.version1Block()}, nil
+	}
+	raw := make([]byte, h.Blocks*indexEntryLen)
+	if err := readAt(r, raw, int64(h.IndexPos)); err != nil {
+		return nil, fmt.Errorf("index: %w", err)
+	}
+	if h.checksum(raw) != h.IndexCRC {
+		return nil, fmt.Errorf("index: checksum does not match: %w", ErrDamaged)
+	}
+	index := make([]Block, h.Blocks)
+	if _, err := binary.Decode(raw, binary.BigEndian, index); err != nil {
+		return nil, err
+	}
+	previous := h.beforeFirst()
+	for _, b := range index {
+		if !h.canFollow(&previous, &b) {
+			return nil, fmt.Errorf("index: an entry has an impossible value: %w", ErrDamaged)
+		}
+		previous = b
+	}
+	return index, nil
+}
+
+// FindBlocks searches a file for its intact blocks, without the index. It reads the whole file. If r fails for some pages,
+// it returns the first such error together with the blocks that it found.
+func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
+	note := func(err error) {
+		if failure == nil && !errors.Is(err, ErrDamaged) {
+			failure = err
+		}
+	}
+	previous := h.beforeFirst()
+	page := make([]byte, segment.PageSize+blockHeaderLen) // a block's header may reach into the next page
+	for pos := previous.end(); pos < int64(h.IndexPos); {
+		nextPage := segment.PageAlign(pos + 1)
+		n, err := r.ReadAt(page[:nextPage-pos+blockHeaderLen], pos)
+		if errors.Is(err, io.EOF) && n == 0 {
+			break
+		}
+		if err != nil && !errors.Is(err, io.EOF) {
+			note(err)
+		}
+		i := bytes.Index(page[:n], []byte(blockMagic))
+		if i < 0 || i+blockHeaderLen > n {
+			pos = nextPage
+			continue
+		}
+		pos += int64(i)
+		var b Block
+		_, err = binary.Decode(page[i+len(blockMagic):], binary.BigEndian, &b)
+		if err != nil || int64(b.Pos) != pos || !h.canFollow(&previous, &b) {
+			pos++
+			continue
+		}
+		if _, err := h.readCompressed(r, b); err != nil {
+			note(err)
+			pos++
+			continue
+		}
+		found, previous, pos = append(found, b), b, b.end()
+	}
+	return found, failure
+}
+
+// ReadBlock returns the batches of a block from ReadIndex or FindBlocks. They are whole, and have exactly the block's
+// offsets. It fails with ErrDamaged or an error of r.
+func (h *Header) ReadBlock(r io.ReaderAt, b Block) ([]byte, error) {
+	raw, err := h.readBatches(r, b)
+	if err != nil {
+		return nil, err
+	}
+	next := b.First
+	for rest := raw; len(rest) > 0; {
+		var one batch.Header
+		if one, _, rest, err = batch.Cut(rest); err != nil || one.BaseOffset != next {
+			return nil, fmt.Errorf("block has no batch at offset %d: %w", next, ErrDamaged)
+		}
+		next = one.NextOffset()
+	}
+	if next != b.Next {
+		return nil, fmt.Errorf("block ends before offset %d instead of %d: %w", next, b.Next, ErrDamaged)
+	}
+	return raw, nil
+}
+
+func (h *Header) readBatches(r io.ReaderAt, b Block) ([]byte, error) {
+	if h.IsVersion1() {
+		return h.readVersion1(r)
+	}
+	data, err := h.readCompressed(r, b)
+	if err != nil {
+		return nil, err
+	}
+	raw, err := decompress(data, int(b.RawLen))
+	if err != nil {
+		return nil, fmt.Errorf("block can't be decompressed (%v): %w", err, ErrDamaged)
+	}
+	return raw, nil
+}
+
+// readCompressed returns the compressed batches of a block, if its checksum matches.
+func (h *Header) readCompressed(r io.ReaderAt, b Block) ([]byte, error) {
+	buf := make([]byte, 4+b.Len)
+	if err := readAt(r, buf, b.end()-int64(len(buf))); err != nil {
+		return nil, err
+	}
+	data := buf[4:]
+	if h.checksum(appendFixed(nil, &b), data) != binary.BigEndian.Uint32(buf) {
+		return nil, fmt.Errorf("block: checksum does not match: %w", ErrDamaged)
+	}
+	return data, nil
+}

@@ -1,0 +1,135 @@
+package packed
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"cistern/segstore/batch"
+	"cistern/segstore/segment"
+)
+
+// Limits tells a Writer when a block and the file are full. A single batch may exceed both sizes.
+type Limits struct {
+	FileBytes  int64
+	BlockBytes int   // uncompressed
+	BlockAge   int64 // the most by which the ages of a block's batches may differ, in ms
+}
+
+// Writer writes one packed file. It holds one block and the index in memory.
+type Writer struct {
+	w      io.WriterAt
+	limits Limits
+	header Header
+	index  []byte
+
+	block    Block  // the open one
+	raw      []byte // its batches
+	firstAge int64  // of its first batch
+	encoded  []byte
+}
+
+// ErrFileFull means that a batch would make the file larger than its limit. The batch belongs into the next file.
+var ErrFileFull = errors.New("the packed file is full")
+
+// NewWriter returns a Writer for an empty file.
+func NewWriter(w io.WriterAt, id Identity, limits Limits) *Writer {
+	return &Writer{w: w, limits: limits, header: Header{Identity: id, IndexPos: HeaderLen}}
+}
+
+// Add appends one whole batch, which must begin where the previous one ended. age is the age of the store in ms at
+// which the batch was committed, or a little later.
+//
+// Errors: after ErrFileFull nothing was added, and Finish completes the file. After any other error the file is useless.
+func (w *Writer) Add(one []byte, age int64) error {
+	h, err := batch.ParseHeader(one)
+	isFirst := w.header.RawBytes == 0
+	switch {
+	case err != nil:
+		return err
+	case h.Size() != len(one) || len(one) > maxBlockBytes:
+		return fmt.Errorf("batch at offset %d: %d bytes are not one batch: %w", h.BaseOffset, len(one), batch.ErrMalformed)
+	case !isFirst && h.BaseOffset != w.header.Next:
+		return fmt.Errorf("the batch begins at offset %d, the previous one ends before %d", h.BaseOffset, w.header.Next)
+	}
+	if len(w.raw)+len(one) > w.limits.BlockBytes || age-w.firstAge > w.limits.BlockAge {
+		if err := w.flush(); err != nil {
+			return err
+		}
+	}
+	if !isFirst && !w.hasRoom(len(one)) {
+		return ErrFileFull
+	}
+	if isFirst {
+		w.header.First = h.BaseOffset
+	}
+	if len(w.raw) == 0 {
+		w.block, w.firstAge = Block{First: h.BaseOffset, Age: age}, age
+	}
+	w.raw = append(w.raw, one...)
+	w.block.Next, w.block.Age, w.block.Times = h.NextOffset(), max(w.block.Age, age), w.block.Times.Add(TimesOf(&h))
+	w.header.Next, w.header.LastEpoch = h.NextOffset(), h.LeaderEpoch
+	w.header.RawBytes += int64(len(one))
+	return nil
+}
+
+// TimesOf returns the Times of a batch.
+func TimesOf(h *batch.Header) segment.Times {
+	t := segment.LatestTime(h.MaxTimestamp)
+	if h.ClockUnset() { // readers correct the time later
+		t |= segment.TimesUnknown
+	}
+	return t
+}
+
+// hasRoom reports whether the file stays within its limits with n more bytes in the open block, even if they don't compress.
+func (w *Writer) hasRoom(n int) bool {
+	open := blockHeaderLen + indexEntryLen + maxCompressedLen(int64(len(w.raw)+n))
+	return w.header.Size()+open <= w.limits.FileBytes && w.header.Blocks < maxBlocks
+}
+
+// flush compresses and writes the open block, if there is one.
+func (w *Writer) flush() error {
+	if len(w.raw) == 0 {
+		return nil
+	}
+	h, b := &w.header, &w.block
+	w.encoded = compress(append(w.encoded[:0], make([]byte, blockHeaderLen)...), w.raw)
+	data := w.encoded[blockHeaderLen:]
+	b.Pos, b.Len, b.RawLen = h.IndexPos, uint32(len(data)), uint32(len(w.raw))
+	entry := appendFixed(nil, b)
+	binary.BigEndian.AppendUint32(append(append(w.encoded[:0], blockMagic...), entry...), h.checksum(entry, data))
+	if _, err := w.w.WriteAt(w.encoded, int64(b.Pos)); err != nil {
+		return err
+	}
+	if h.Blocks == 0 {
+		h.OldestAge = b.Age
+	}
+	h.OldestAge, h.NewestAge, h.Times = min(h.OldestAge, b.Age), max(h.NewestAge, b.Age), h.Times.Add(b.Times)
+	h.IndexPos, h.Blocks = uint32(b.end()), h.Blocks+1
+	w.index, w.raw = append(w.index, entry...), w.raw[:0]
+	return nil
+}
+
+// Finish writes the last block, the index and both copies of the header. It does not sync the file. It fails if no batch was added.
+func (w *Writer) Finish() (Header, error) {
+	if w.header.RawBytes == 0 {
+		return Header{}, errors.New("a packed file can't be empty")
+	}
+	if err := w.flush(); err != nil {
+		return Header{}, err
+	}
+	w.header.IndexCRC = w.header.checksum(w.index)
+	header := w.header.encode()
+	if _, err := w.w.WriteAt(append(w.index, header...), int64(w.header.IndexPos)); err != nil {
+		return Header{}, err
+	}
+	_, err := w.w.WriteAt(header, 0)
+	return w.header, err
+}
+
+// BlockSize returns the bytes that some batches would take in a file if they were one block.
+func BlockSize(batches []byte) int {
+	return blockHeaderLen + indexEntryLen + len(compress(nil, batches))
+}
