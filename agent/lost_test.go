@@ -85,7 +85,7 @@ func TestDamagedJournal(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			checked, err := n.Verify(func(int, int) {})
+			checked, err := n.Verify(func(int) {})
 			if err != nil {
 				t.Fatal(err)
 			}

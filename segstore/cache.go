@@ -17,10 +17,10 @@ const (
 
 // fileCache keeps recently read files open.
 type fileCache struct {
-	open func(slot uint32) (vfs.File, error)
+	open func(name fileName) (vfs.File, error)
 
 	mu    sync.Mutex
-	files map[uint32]*cachedFile
+	files map[fileName]*cachedFile
 	tick  int64
 }
 
@@ -31,13 +31,13 @@ type cachedFile struct {
 	gone  bool // closed by the last user
 }
 
-func newFileCache(open func(uint32) (vfs.File, error)) *fileCache {
-	return &fileCache{open: open, files: map[uint32]*cachedFile{}}
+func newFileCache(open func(fileName) (vfs.File, error)) *fileCache {
+	return &fileCache{open: open, files: map[fileName]*cachedFile{}}
 }
 
-// with calls fn with the open file of a slot.
-func (c *fileCache) with(slot uint32, fn func(vfs.File) error) error {
-	f, err := c.acquire(slot)
+// with calls fn with an open file.
+func (c *fileCache) with(name fileName, fn func(vfs.File) error) error {
+	f, err := c.acquire(name)
 	if err != nil {
 		return err
 	}
@@ -45,13 +45,13 @@ func (c *fileCache) with(slot uint32, fn func(vfs.File) error) error {
 	return fn(f.File)
 }
 
-func (c *fileCache) acquire(slot uint32) (*cachedFile, error) {
+func (c *fileCache) acquire(name fileName) (*cachedFile, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.tick++
-	f := c.files[slot]
+	f := c.files[name]
 	if f == nil {
-		file, err := c.open(slot)
+		file, err := c.open(name)
 		if err != nil {
 			return nil, err
 		}
@@ -59,7 +59,7 @@ func (c *fileCache) acquire(slot uint32) (*cachedFile, error) {
 			c.evict()
 		}
 		f = &cachedFile{File: file}
-		c.files[slot] = f
+		c.files[name] = f
 	}
 	f.users++
 	f.last = c.tick
@@ -77,119 +77,125 @@ func (c *fileCache) release(f *cachedFile) {
 
 // evict closes the least recently used file.
 func (c *fileCache) evict() {
-	var oldest uint32
+	var oldest fileName
 	var found *cachedFile
-	for slot, f := range c.files {
+	for name, f := range c.files {
 		if found == nil || f.last < found.last {
-			oldest, found = slot, f
+			oldest, found = name, f
 		}
 	}
 	c.drop(oldest)
 }
 
-// drop closes a slot's file.
-func (c *fileCache) drop(slot uint32) {
-	f := c.files[slot]
+// drop closes a file.
+func (c *fileCache) drop(name fileName) {
+	f := c.files[name]
 	if f == nil {
 		return
 	}
-	delete(c.files, slot)
+	delete(c.files, name)
 	if f.gone = true; f.users == 0 {
 		f.Close()
 	}
 }
 
-// forget closes the file of a slot that is used again.
-func (c *fileCache) forget(slot uint32) {
+// forget closes a file that is removed or used again.
+func (c *fileCache) forget(name fileName) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.drop(slot)
+	c.drop(name)
 }
 
 func (c *fileCache) closeAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for slot := range c.files {
-		c.drop(slot)
+	for name := range c.files {
+		c.drop(name)
 	}
 }
 
-// indexCache keeps the footers of sealed segments that were read last.
-type indexCache struct {
-	load func(*segmentInfo) (segment.Index, error)
+// lruCache keeps the values that were used last, up to about maxBytes. It always keeps the last one.
+type lruCache[K comparable, V any] struct {
+	maxBytes int
 
 	mu    sync.Mutex
-	byID  map[uint64]*list.Element
-	order *list.List // of *cachedIndex, last used first
+	byKey map[K]*list.Element
+	order list.List // of *lruEntry, last used first
 	bytes int
 }
 
-type cachedIndex struct {
-	id    uint64
-	index segment.Index
+type lruEntry[K comparable, V any] struct {
+	key   K
+	value V
 	bytes int
 }
 
-func newIndexCache(load func(*segmentInfo) (segment.Index, error)) *indexCache {
-	return &indexCache{load: load, byID: map[uint64]*list.Element{}, order: list.New()}
+func newLRUCache[K comparable, V any](maxBytes int) *lruCache[K, V] {
+	return &lruCache[K, V]{maxBytes: maxBytes, byKey: map[K]*list.Element{}}
 }
 
-// get returns the index of a sealed segment; it must not be changed.
-func (c *indexCache) get(seg *segmentInfo) (segment.Index, error) {
+// get returns a value, which must not be changed, and counts that as a use.
+func (c *lruCache[K, V]) get(key K) (V, bool) { return c.find(key, true) }
+
+// peek is like get, but does not keep the value in the cache any longer.
+func (c *lruCache[K, V]) peek(key K) (V, bool) { return c.find(key, false) }
+
+func (c *lruCache[K, V]) find(key K, isUse bool) (value V, ok bool) {
 	c.mu.Lock()
-	if el := c.byID[seg.id]; el != nil {
+	defer c.mu.Unlock()
+	el := c.byKey[key]
+	if el == nil {
+		return value, false
+	}
+	if isUse {
 		c.order.MoveToFront(el)
-		c.mu.Unlock()
-		return el.Value.(*cachedIndex).index, nil
 	}
-	c.mu.Unlock()
-	x, err := c.load(seg)
-	if err != nil {
-		return nil, err
-	}
-	c.put(seg.id, x)
-	return x, nil
+	return el.Value.(*lruEntry[K, V]).value, true
 }
 
-// peek returns the index of a segment if it is cached.
-func (c *indexCache) peek(id uint64) (segment.Index, bool) {
+func (c *lruCache[K, V]) put(key K, value V, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if el := c.byID[id]; el != nil {
-		return el.Value.(*cachedIndex).index, true
-	}
-	return nil, false
-}
-
-func (c *indexCache) put(id uint64, x segment.Index) {
-	partitions, batches := x.Counts()
-	e := &cachedIndex{id: id, index: x, bytes: partitions*128 + batches*16}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.byID[id] != nil {
+	if c.byKey[key] != nil {
 		return
 	}
-	c.byID[id] = c.order.PushFront(e)
-	c.bytes += e.bytes
-	for c.bytes > indexCacheMax && c.order.Len() > 1 {
+	c.byKey[key] = c.order.PushFront(&lruEntry[K, V]{key, value, bytes})
+	c.bytes += bytes
+	for c.bytes > c.maxBytes && c.order.Len() > 1 {
 		c.remove(c.order.Back())
 	}
 }
 
-// drop forgets a segment that was recycled.
-func (c *indexCache) drop(id uint64) {
+func (c *lruCache[K, V]) drop(key K) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if el := c.byID[id]; el != nil {
+	if el := c.byKey[key]; el != nil {
 		c.remove(el)
 	}
 }
 
-func (c *indexCache) remove(el *list.Element) {
-	e := el.Value.(*cachedIndex)
-	c.order.Remove(el)
-	delete(c.byID, e.id)
+func (c *lruCache[K, V]) remove(el *list.Element) {
+	e := c.order.Remove(el).(*lruEntry[K, V])
+	delete(c.byKey, e.key)
 	c.bytes -= e.bytes
+}
+
+// indexOf returns the index of a sealed segment; it must not be changed.
+func (s *Store) indexOf(seg *segmentInfo) (segment.Index, error) {
+	if x, ok := s.indexes.get(seg.id); ok {
+		return x, nil
+	}
+	x, err := s.loadIndex(seg)
+	if err != nil {
+		return nil, err
+	}
+	s.cacheIndex(seg.id, x)
+	return x, nil
+}
+
+func (s *Store) cacheIndex(id uint64, x segment.Index) {
+	partitions, batches := x.Counts()
+	s.indexes.put(id, x, partitions*128+batches*16)
 }
 
 // readFooter reads a summary, or the whole footer, from the end of a segment's file.

@@ -149,7 +149,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r := newTornRoll(t)
 	first, _ := r.roll(100)
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	if !r.s.freeReleased() {
+	if !r.s.freeOldest(0, releasedBelow) {
 		t.Fatal("the first segment was not freed")
 	}
 	// cutRollIntoFirst returns the card as it was before the first commit in that slot.
@@ -182,7 +182,7 @@ func TestSegmentOutlivesTheNextOne(t *testing.T) {
 	_, second := r.roll(largeValue)
 	r.roll(largeValue)
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	if !r.s.freeReleased() {
+	if !r.s.freeOldest(0, releasedBelow) {
 		t.Fatal("the second segment was not freed")
 	}
 	for begun := ""; begun != second; {

@@ -182,7 +182,7 @@ var damages = []struct {
 	{name: "a segment copied into a spare file", damage: func(c *card) { c.copyFile(c.live[5], c.spare) }},
 	{name: "a segment of another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.live[4], c.live[4]) }},
 	{name: "the last segment of another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.last(), c.last()) }},
-	{name: "half of the segments from a backup", maxLost: 2 * perFile, damage: func(c *card) {
+	{name: "half of the segments from a backup", maxLost: SpareSegments * perFile, damage: func(c *card) { // the backup has the spare files of its time
 		for _, name := range c.live {
 			if old := filepath.Join(c.backup, "segments", filepath.Base(name)); exists(old) {
 				c.copyFile(old, name)
@@ -372,7 +372,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 		t.Errorf("after another start %d records are lost, want %d", again, n)
 	}
 
-	for s.freeFirst(1, func(*Log, metadata.StreamConfig, int64) bool { return true }) {
+	for s.freeFirst(s.lanes[1], func(*Log, metadata.StreamConfig, int64) bool { return true }) {
 	}
 	held, dropped := c.drain(s), 0
 	for _, g := range s.Logs() {

@@ -43,8 +43,8 @@ var (
 	// ErrForeignBatch means that a batch is not one that this log lost: its
 	// checksum is wrong, or the log does not have its offsets in its leader epoch.
 	ErrForeignBatch = errors.New("the batch is not one that this log lost")
-	// ErrPatchesFull means that flash has lost more than patches may hold.
-	ErrPatchesFull = errors.New("flash lost more than can be patched: replace the card")
+	// ErrPatchesFull means that the store is full, and that patches already exceed MaxBytes as far as they may.
+	ErrPatchesFull = errors.New("the disk is full, and has lost more than can be patched: replace it")
 )
 
 // ErrOffsetOutOfRange means that the log has no record at an offset, or no longer.
@@ -59,15 +59,17 @@ type CorruptError struct {
 	Partition   int32
 	FirstOffset int64 // of the missing records
 	LastOffset  int64
-	Segment     uint64 // where they should be: segment ID, slot file and position
-	Slot        uint32
+	File        string // where they should be, in the directory of the segments; "" if no file has them
 	Position    int64
 	Cause       error
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("%s/%d: records %d to %d can't be read (segment %d in %s at %d): %v",
-		e.Stream, e.Partition, e.FirstOffset, e.LastOffset, e.Segment, slotName(e.Slot), e.Position, e.Cause)
+	place := ""
+	if e.File != "" {
+		place = fmt.Sprintf(" (%s at %d)", e.File, e.Position)
+	}
+	return fmt.Sprintf("%s/%d: records %d to %d can't be read%s: %v", e.Stream, e.Partition, e.FirstOffset, e.LastOffset, place, e.Cause)
 }
 
 func (e *CorruptError) Unwrap() error { return e.Cause }

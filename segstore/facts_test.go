@@ -63,7 +63,7 @@ func TestFactsWhenFull(t *testing.T) {
 	s, _, g := faultyStore(t)
 	n := 0
 	for err := error(nil); err == nil; n++ {
-		if err = appendValue(s, g, t, padded(n, 20000)); err != nil && !errors.Is(err, ErrFull) {
+		if err = appendValue(s, g, t, noise(28000)); err != nil && !errors.Is(err, ErrFull) {
 			t.Fatal(err)
 		}
 	}
@@ -72,7 +72,7 @@ func TestFactsWhenFull(t *testing.T) {
 		if err := s.State().PutSync("cursor", fmt.Append(nil, i)); err != nil {
 			t.Fatalf("fact %d: %v", i, err)
 		}
-		if err := appendValue(s, g, t, padded(i, 20000)); !errors.Is(err, ErrFull) {
+		if err := appendValue(s, g, t, noise(28000)); !errors.Is(err, ErrFull) {
 			t.Fatalf("a record after fact %d: %v, want ErrFull", i, err)
 		}
 	}
@@ -171,7 +171,7 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 		await.NoError(t, s.findLosses())
 		s.retain()
 		s.reopenLanes()
-		s.sweepPatches()
+		s.removeFreedPacks()
 		s.updateWitness()
 	}
 	if n := p.Ops() - before; n > 0 {

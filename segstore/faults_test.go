@@ -116,7 +116,7 @@ func TestFullDisk(t *testing.T) {
 			var confirmed []string
 			fill := func() error {
 				for i := range 1000 {
-					v := fmt.Sprintf("%d%20000d", len(confirmed), i)
+					v := noise(20000)
 					if err := appendValue(s, g, t, v); err != nil {
 						return err
 					}
@@ -169,15 +169,15 @@ func TestDropOldestCountsEveryRecord(t *testing.T) {
 	alarm.Lane = "alarm"
 	await.NoError(t, errors.Join(s.PutStream(bulk), s.PutStream(alarm)))
 	b, a := s.Log(metadata.PartitionID{Stream: "bulk"}), s.Log(metadata.PartitionID{Stream: "alarm"})
-	for i := range 40 {
-		mustAppend(t, b, fmt.Sprintf("%20000d", i))
+	for range 40 {
+		mustAppend(t, b, noise(28000))
 	}
 	if b.Dropped() == 0 || b.Dropped() != b.StartOffset() {
 		t.Errorf("%d records dropped, want %d: the log's start", b.Dropped(), b.StartOffset())
 	}
 	n := 0
 	for ; n < 100; n++ {
-		if err := appendValue(s, a, t, fmt.Sprintf("%20000d", n)); err != nil {
+		if err := appendValue(s, a, t, noise(28000)); err != nil {
 			if !errors.Is(err, ErrFull) {
 				t.Fatal(err)
 			}
@@ -229,7 +229,7 @@ func TestDamagedBatchIsReported(t *testing.T) {
 		}
 		offset = next
 	}
-	if found == nil || found.FirstOffset != 8 || found.LastOffset != 9 || found.Segment != seg.id || found.Stream != "a" {
+	if found == nil || found.FirstOffset != 8 || found.LastOffset != 9 || found.File != slotName(seg.slot) || found.Stream != "a" {
 		t.Errorf("error %v, want one for records 8 to 9 of segment %d", found, seg.id)
 	}
 	if values != 78 {

@@ -67,7 +67,7 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 			}
 			n, err := Inspect(cfg.Dir)
 			if err == nil {
-				_, err = n.Verify(func(int, int) {})
+				_, err = n.Verify(func(int) {})
 			}
 			if !errors.Is(err, ErrFormat) {
 				t.Errorf("check: got %v, want ErrFormat", err)

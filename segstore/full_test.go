@@ -1,7 +1,6 @@
 package segstore
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"syscall"
@@ -17,11 +16,11 @@ import (
 // have the commits.
 type fullStore struct {
 	*Store
-	t     *testing.T
-	disk  *vfstest.Faulty
-	slots int // segments that the disk has room for
-	batch []byte
-	facts int // number of the next fact
+	t                      *testing.T
+	disk                   *vfstest.Faulty
+	slots                  int // segments that the disk has room for
+	batchBytes, valueBytes int
+	facts                  int // number of the next fact
 }
 
 // newFullStore opens a store with a limit for its segments. The disk has room for slots segments. A commit has
@@ -38,9 +37,9 @@ func newFullStore(t *testing.T, lanes []string, slots, limit, size int, change f
 	}
 	size -= segment.CommitHeaderLen + segment.FrameHeaderLen
 	overhead := len(makeBatch(t, string(make([]byte, size)))) - size
-	f.batch = makeBatch(t, string(make([]byte, size-overhead)))
-	if len(f.batch) != size {
-		t.Fatalf("the batch has %d bytes, want %d", len(f.batch), size)
+	f.batchBytes, f.valueBytes = size, size-overhead
+	if got := len(makeBatch(t, noise(f.valueBytes))); got != size {
+		t.Fatalf("the batch has %d bytes, want %d", got, size)
 	}
 	return f
 }
@@ -48,7 +47,7 @@ func newFullStore(t *testing.T, lanes []string, slots, limit, size int, change f
 // append appends a batch in each lane.
 func (f *fullStore) append() error {
 	for _, g := range f.Logs() {
-		if _, err := f.Commit(Entry{Log: g, Batch: bytes.Clone(f.batch)}); err != nil {
+		if _, err := f.Commit(Entry{Log: g, Batch: makeBatch(f.t, noise(f.valueBytes))}); err != nil {
 			if !errors.Is(err, ErrFull) {
 				f.t.Fatal(err)
 			}
@@ -118,7 +117,7 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 	for f.Stats().TotalBytes < int64(f.slots)*SegmentBytesMin && f.append() == nil {
 	}
 	if f.pool.maxBytes > int64(f.slots)*SegmentBytesMin {
-		f.disk.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "*.seg.tmp", Err: syscall.ENOSPC})
+		f.disk.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "0*.tmp", Err: syscall.ENOSPC})
 		f.pool.refill(f.t.Context()) // as Run does
 	}
 	for round := range 3 {
@@ -135,7 +134,7 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 			f.retain()
 			f.reopenLanes()
 		}
-		for n := range f.slots * SegmentBytesMin / len(f.batch) {
+		for n := range f.slots * SegmentBytesMin / f.batchBytes {
 			if err := f.append(); err != nil && (drops || n == 0) {
 				f.t.Fatalf("%s: round %d: batch %d after segments were freed: %v", name, round, n, err)
 			}

@@ -1,12 +1,15 @@
 package segstore
 
 import (
+	"crypto/rand"
+	"math"
 	"os"
 	"testing"
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/packed"
 	"cistern/segstore/vfs"
 )
 
@@ -60,7 +63,7 @@ func verifyStore(t testing.TB, fsys vfs.FS, dir string) VerifyReport {
 	t.Helper()
 	n, err := inspect(fsys, dir)
 	await.NoError(t, err)
-	r, err := n.Verify(func(int, int) {})
+	r, err := n.Verify(func(int) {})
 	await.NoError(t, err)
 	return r
 }
@@ -146,4 +149,29 @@ func flipBit(t testing.TB, path string, pos int64) {
 	if _, err := f.WriteAt(b, pos); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// removeFreedPacks removes the packed files that are not needed any more, without waiting for a commit or for settleTime.
+func (s *Store) removeFreedPacks() {
+	s.freeReplacedPacks(math.MaxInt64)
+	mark, _ := s.pool.mark()
+	if s.SaveFacts() == nil {
+		s.pool.mu.Lock()
+		s.pool.durable = max(s.pool.durable, mark)
+		s.pool.mu.Unlock()
+		s.pool.removeFreedPacks()
+	}
+}
+
+// forgetPacks empties the caches, so that readers find new damage in packed files.
+func (s *Store) forgetPacks() {
+	s.packIndexes, s.blocks = newLRUCache[*pack, []packed.Block](packIndexCacheBytes), newLRUCache[blockKey, []byte](blockCacheBytes)
+	s.files.closeAll()
+}
+
+// noise returns n bytes that don't compress, so that repacking leaves them alone.
+func noise(n int) string {
+	b := make([]byte, n)
+	_, _ = rand.Read(b) // it never fails
+	return string(b)
 }

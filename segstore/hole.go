@@ -13,18 +13,18 @@ import (
 
 // Hole returns the first range of offsets from `from` on, below the log's end, that can't be read
 // from flash. It searches up to the log's end, since the high watermark may be too low after a
-// crash. It reads the log only near segments in which Open has found missing commits, and does
+// crash. It reads the log only near segments in which Open has found missing commits, and where it has missed packed records. It does
 // not report other damage.
 func (l *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 	var buf []byte
 	for at, damaged := from, l.store.damagedSegments(); ; {
 		b := l.synced()
-		at = l.skipIntact(max(at, b.start), damaged)
+		at = l.nextSuspect(max(at, b.start), damaged)
 		if at >= b.limit {
 			return 0, 0, false, nil
 		}
 		c := (*CorruptError)(nil)
-		buf, err = l.readTo(l.synced, at, buf[:0], patchFileBytes)
+		buf, err = l.readTo(l.synced, at, buf[:0], holeReadBytes)
 		switch {
 		case errors.As(err, &c):
 			return at, c.LastOffset, true, nil
@@ -38,6 +38,26 @@ func (l *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 			return at, next - 1, true, nil
 		}
 		at = next
+	}
+}
+
+const holeReadBytes = 256 << 10
+
+// nextSuspect returns the first offset, from this one on, that Hole has to read.
+func (l *Log) nextSuspect(offset int64, damaged map[uint64]bool) int64 {
+	for {
+		next := l.skipIntact(offset, damaged)
+		for _, r := range l.packs.missing {
+			if r.next > offset {
+				next = min(next, max(offset, r.first))
+			}
+		}
+		l.mu.Lock()
+		offset = l.packs.coveredTo(next, func(p *pack) bool { return !p.IsPatch && !p.damaged.Load() })
+		l.mu.Unlock()
+		if offset == next {
+			return offset
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -24,7 +25,7 @@ func openDryRun(fsys vfs.FS, cfg Config) (s *Store, running bool, err error) {
 	return s, flash.WasLocked, err
 }
 
-// Inspector reads a store's segments and patches. It writes nothing. It is part of this package because it runs the
+// Inspector reads a store's segments and packed files. It writes nothing. It is part of this package because it runs the
 // steps of recovery itself: so it reports exactly the damage that a start would find.
 type Inspector struct {
 	store *Store // not opened: only its methods for reading files are used
@@ -74,7 +75,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 		return nil, err
 	}
 	n.InUse = flash.WasLocked
-	if s.id, _, err = s.storeOfSegments(); err != nil {
+	if s.id, _, err = s.storeOfFiles(); err != nil {
 		return nil, err
 	}
 	if n.slots, err = s.listSlots(); err != nil {
@@ -159,46 +160,59 @@ func (in *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged fu
 	return err
 }
 
-// PatchSummary describes a patch file: records that flash lost, and that were
-// fetched from another replica.
-type PatchSummary struct {
+// PackSummary describes a packed file by its header.
+type PackSummary struct {
 	File      string `json:"file"`
 	Partition string `json:"partition,omitempty"`
 	First     int64  `json:"first"`
 	Last      int64  `json:"last"`
-	Epoch     int32  `json:"leader_epoch"`
+	Blocks    int    `json:"blocks"`
 	Bytes     int64  `json:"bytes"`
+	RawBytes  int64  `json:"raw_bytes"` // of the batches, uncompressed
+	State     string `json:"state"`     // packed, damaged, or patch: its records were lost here, and fetched from another replica
 	Problem   string `json:"problem,omitempty"`
 }
 
-// Patches lists the patches, and whether each can be read.
-func (in *Inspector) Patches() (out []PatchSummary) {
-	if len(in.store.patches.found) == 0 {
-		return nil
-	}
-	names := in.Names()
-	for _, number := range in.store.patches.found {
-		h, size, _, err := in.store.readPatch(number, true)
-		s := PatchSummary{File: patchName(number), First: h.First, Last: h.Next - 1, Epoch: h.Epoch, Bytes: size}
-		if id, ok := names[h.Ref]; ok {
-			s.Partition = id.String()
-		} else if h.Next > 0 {
-			s.Partition = fmt.Sprintf("partition number %d", h.Ref)
+// Packs lists the packed files, oldest first. It reads only their headers.
+func (in *Inspector) Packs() (out []PackSummary) {
+	for _, f := range in.store.foundPacks {
+		s := PackSummary{File: f.name.String(), Bytes: f.size, State: "damaged"}
+		if f.err != nil {
+			s.Problem = f.err.Error()
+			out = append(out, s)
+			continue
 		}
-		if err != nil {
-			s.Problem = err.Error()
+		s.First, s.Last, s.Blocks, s.RawBytes = f.First, f.Next-1, int(f.Blocks), f.RawBytes
+		s.Partition = fmt.Sprintf("partition number %d", f.Partition)
+		if id, ok := in.Names()[f.Partition]; ok {
+			s.Partition = id.String()
+		}
+		switch {
+		case f.size < f.Size():
+			s.Problem = fmt.Sprintf("it has %d bytes of %d", f.size, f.Size())
+		case f.IsPatch:
+			s.State = "patch"
+		default:
+			s.State = "packed"
 		}
 		out = append(out, s)
 	}
 	return out
 }
 
-// PatchBatches returns the batches in a patch.
-func (in *Inspector) PatchBatches(file string) ([]byte, error) {
-	number, ok := parseName(file, patchSuffix)
-	if !ok {
-		return nil, fmt.Errorf("%s is not a patch file", file)
-	}
-	_, _, batches, err := in.store.readPatch(number, true)
-	return batches, err
+// WalkPack calls fn with each intact block of the packed file at path, and its batches. The file need not be in a data
+// directory. It returns the file's header, and an error with the offsets for each part that can't be read. err is the
+// error of fn, or the reason why nothing can be read.
+func WalkPack(path string, fn func(packed.Block, []byte) error) (h packed.Header, damage []error, err error) {
+	err = readSlot(vfs.OS, path, func(f vfs.File, size int64) error {
+		if h, err = packed.ReadHeader(f, size); err != nil {
+			return err
+		}
+		parts, err := checkPack(&h, f, fn)
+		for _, d := range parts {
+			damage = append(damage, d)
+		}
+		return err
+	})
+	return h, damage, err
 }

@@ -255,14 +255,14 @@ func (l *lane) save(c *change) error {
 func (l *lane) commit(groups []*Group) {
 	l.work.Lock()
 	defer l.work.Unlock()
-	var refused error // ErrFull also refuses later entries, which keeps their order; but not those of a table that frees segments
+	var refused error // ErrFull also refuses later entries, which keeps their order
 	for _, g := range groups {
 		if g.change != nil {
 			l.placeFacts(g.change)
 		}
 		for i := range g.Entries {
 			e := &g.Entries[i]
-			if e.Err = refused; refused == nil || e.Log.mayUseReserve() {
+			if e.Err = refused; refused == nil {
 				e.Err = l.place(e)
 			}
 			if errors.Is(e.Err, ErrFull) {

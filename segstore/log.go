@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Log has the records of one partition, which are stored in its lane's journal.
+// Log has the records of one partition, which are stored in its lane's journal, and later in packs.
 //
 //	start ≤ high watermark ≤ end
 //
@@ -34,18 +34,18 @@ type Log struct {
 	epochs   epochCache
 	released int64 // retention may free the records below this offset: see Release
 	cursor   int64 // see SetCursor; -1: not set
-	bytes    int64 // size of the log's batches in all segments
+	bytes    int64 // size of the log's batches in the segments, without those that were repacked
 	extents  []extent
+	packs    packSet
+	growth   growth
 	flight   []inFlight     // the batches that are being written, if the log is replicated
 	watchers retry.Watchers // of the high watermark
 
-	dropped      int64  // number of records that were dropped before they were drained, since the log exists
-	droppedAt    int64  // age of the store when the last record was dropped
-	truncated    int64  // number of truncated records, since the log exists
-	truncations  uint64 // truncations and restarts in this process; readers compare it before and after a read
-	rewriteBelow int64  // see RewriteBelow
-	liveBytes    int64  // of a table's values, at the last call of RewriteBelow
-	restarts     uint64 // number of restarts, since the log exists; it shows whether a stored start is older than the last one
+	dropped     int64  // number of records that were dropped before they were drained, since the log exists
+	droppedAt   int64  // age of the store when the last record was dropped
+	truncated   int64  // number of truncated records, since the log exists
+	truncations uint64 // truncations and restarts: the generation of packs. Readers compare it before and after a read
+	restarts    uint64 // number of restarts, since the log exists; it shows whether a stored start is older than the last one
 
 	knownEnd int64 // the log had reached this offset; if end is lower, flash lost the rest
 
@@ -92,15 +92,35 @@ func (l *Log) TailOffset(bytes int64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	segments := int(bytes/l.store.cfg.SegmentBytes) + 1
-	if len(l.extents) <= segments {
-		return l.start
+	offset := l.start
+	if len(l.extents) > segments {
+		offset = max(offset, l.extents[len(l.extents)-segments].base)
 	}
-	return max(l.start, l.extents[len(l.extents)-segments].base)
+	for _, p := range slices.Backward(l.packs.live) {
+		if bytes -= p.RawBytes; bytes < 0 {
+			return max(offset, p.next)
+		}
+	}
+	return offset
 }
 
-// Bytes returns the size of the log's batches. Dropped returns the number of records that
-// were dropped before they were drained.
-func (l *Log) Bytes() int64   { return l.get(&l.bytes) }
+// Bytes returns about the size of the log's batches, as readers get them.
+func (l *Log) Bytes() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	raw, _ := l.packedBytes()
+	return l.bytes + raw
+}
+
+// storedBytes is like Bytes, but counts repacked batches by their size on disk.
+func (l *Log) storedBytes() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, disk := l.packedBytes()
+	return l.bytes + disk
+}
+
+// Dropped returns the number of records that were dropped before they were drained.
 func (l *Log) Dropped() int64 { return l.get(&l.dropped) }
 
 // SinceDrop returns the time since the last record was dropped. Time during which the store was
@@ -152,7 +172,7 @@ func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	return l.epochs.endOffset(epoch, l.placedEnd())
 }
 
-// Truncations counts truncations and restarts of the log in this process. If it has changed, other records
+// Truncations counts truncations and restarts of the log. If it has changed, other records
 // may have the offsets of those that were read before.
 func (l *Log) Truncations() uint64 {
 	l.mu.Lock()
@@ -212,7 +232,7 @@ func (l *Log) Condition() Condition {
 	switch {
 	case l.lane.isLatched.Load():
 		return Latched
-	case l.lane.full.Load() && !l.mayUseReserve():
+	case l.lane.full.Load():
 		return Full
 	}
 	return Ready
@@ -233,6 +253,7 @@ func (l *Log) Notify(ch chan struct{}) (end func()) { return l.watchers.Notify(c
 func (l *Log) published(end, bytes int64) {
 	l.end = end
 	l.bytes += bytes
+	l.growth.appended += max(0, bytes)
 	if n := len(l.flight); n > 0 && l.flight[n-1].next <= end {
 		l.clearFlight()
 	}
@@ -280,10 +301,12 @@ func (l *Log) truncateTo(id uint64, offset int64) {
 	l.truncateExtents(id, offset)
 	l.truncated += l.end - offset
 	l.truncations++
-	l.end, l.hw, l.released, l.rewriteBelow = offset, min(l.hw, offset), min(l.released, offset), min(l.rewriteBelow, offset)
+	l.end, l.hw, l.released = offset, min(l.hw, offset), min(l.released, offset)
 	l.epochs.truncate(offset)
 	l.lastEpoch = l.epochs.last()
+	l.cutPacks(offset)
 	l.storeStart()
+	l.freeEmptyPacks()
 }
 
 // truncateExtents removes the extents of truncated records. Records from offset on follow in segment id.
@@ -314,12 +337,11 @@ func (l *Log) liveEnd(id uint64, base, next int64) int64 {
 	return max(base, next)
 }
 
-// advanceStart moves the log's start to offset, after a segment was freed. bytes is the size of its batches there.
+// advanceStart moves the log's start to offset, after a segment or a part of a pack has expired.
 // It returns the number of dropped records: those that were not drained, without those that flash had lost.
-func (l *Log) advanceStart(offset, bytes int64) (dropped int64) {
+func (l *Log) advanceStart(offset int64) (dropped int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.bytes -= bytes
 	if offset <= l.start {
 		return 0
 	}
@@ -338,13 +360,33 @@ func (l *Log) advanceStart(offset, bytes int64) (dropped int64) {
 	}
 	l.epochs.advance(offset)
 	l.storeStart()
+	l.freeEmptyPacks()
 	return dropped
+}
+
+// leaveSegment is called when a segment is freed whose records, up to next, are in packs. nextID is the live segment
+// behind it.
+func (l *Log) leaveSegment(id, nextID uint64, next int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.packs.reliedOn = max(l.packs.reliedOn, next)
+	l.storeStart()
+	i := slices.IndexFunc(l.extents, func(x extent) bool { return x.segment == id })
+	if i < 0 {
+		return
+	}
+	if i+1 < len(l.extents) && l.extents[i+1].segment > nextID && l.extents[i+1].base > next {
+		l.extents[i].segment, l.extents[i].base = nextID, next // it stands for more segments: see thinExtents
+		return
+	}
+	l.extents = slices.Delete(l.extents, i, i+1)
 }
 
 // storeStart makes the log's start and the counts of dropped and truncated records durable, with one of
 // the next commits. They are stored as one value, so that a power cut can't separate them.
 func (l *Log) storeStart() {
-	l.store.state.Put(startKey(l.Partition()), logStart{l.start, l.restarts, l.dropped, l.truncated, l.droppedAt}.encode())
+	l.store.state.Put(startKey(l.Partition()), logStart{l.start, l.restarts, l.dropped, l.truncated, l.droppedAt,
+		l.truncations, l.packs.reliedOn, l.packs.cuts}.encode())
 }
 
 // logStart is the stored start of a log, with its counts. The offset is not valid any more
@@ -353,22 +395,27 @@ type logStart struct {
 	offset                        int64
 	restarts                      uint64
 	dropped, truncated, droppedAt int64
+
+	// Since format 2: see packSet.
+	truncations uint64
+	reliedOn    int64
+	cuts        []cut
 }
 
 func (s logStart) encode() (b []byte) {
-	for _, v := range []uint64{uint64(s.offset), s.restarts, uint64(s.dropped), uint64(s.truncated), uint64(s.droppedAt)} {
+	for _, v := range []uint64{uint64(s.offset), s.restarts, uint64(s.dropped), uint64(s.truncated), uint64(s.droppedAt), s.truncations, uint64(s.reliedOn)} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
-	return b
+	return appendCuts(b, s.cuts)
 }
 
 // parseLogStart reads a logStart. Without bytes it returns the zero value.
 func parseLogStart(b []byte) logStart {
-	var v [5]uint64
+	var v [7]uint64
 	for i := range v {
 		if len(b) >= 8 {
 			v[i], b = binary.BigEndian.Uint64(b), b[8:]
 		}
 	}
-	return logStart{int64(v[0]), v[1], int64(v[2]), int64(v[3]), int64(v[4])}
+	return logStart{int64(v[0]), v[1], int64(v[2]), int64(v[3]), int64(v[4]), v[5], int64(v[6]), parseCuts(b)}
 }

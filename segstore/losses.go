@@ -215,7 +215,7 @@ func (s *Store) findLostEnds(files []slotInfo) {
 	if s.opened.Clean {
 		return // it is known where every log ended
 	}
-	gone, unidentified := lostFiles(files)
+	gone, unidentified := lostFiles(files, s.witness)
 	if s.lostBytesMax = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
 		s.lostBytesMax = s.pool.maxBytes
 	}
@@ -246,9 +246,9 @@ func (s *Store) findLostEnds(files []slotInfo) {
 	}
 }
 
-// lostFiles returns how many files are missing, by their numbers, or too short to hold
-// anything, and how many can't be identified.
-func lostFiles(files []slotInfo) (gone, unidentified int64) {
+// lostFiles returns how many files are missing or too short to hold anything, and how many can't be identified. The
+// witness has the number of files, and later ones have consecutive numbers.
+func lostFiles(files []slotInfo, w *witness) (gone, unidentified int64) {
 	next := int64(0)
 	for _, f := range files {
 		next = max(next, int64(f.slot)+1)
@@ -259,7 +259,8 @@ func lostFiles(files []slotInfo) (gone, unidentified int64) {
 			unidentified++
 		}
 	}
-	return gone + next - int64(len(files)), unidentified
+	expected := int64(w.Slots) + max(0, next-int64(w.NextSlot))
+	return gone + max(0, expected-int64(len(files))), unidentified
 }
 
 // cutShort returns how many bytes the file of the active segment has lost at its end. Only Open calls it.

@@ -28,7 +28,7 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
 	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
-	x, err := pair.store.index.get(seg)
+	x, err := pair.store.indexOf(seg)
 	await.NoError(t, err)
 	var want []string
 	drained := pair.store.Log(pid(0))
@@ -124,7 +124,7 @@ func TestLostEndProvenByFacts(t *testing.T) {
 	}{
 		{"none", nothing, nothing, false},
 		{"drain cursor", nothing, func(g *Log) { g.Release(8) }, true},
-		{"log start", func(g *Log) { g.advanceStart(8, 0) }, nothing, true},
+		{"log start", func(g *Log) { g.advanceStart(8) }, nothing, true},
 	} {
 		t.Run(c.proof, func(t *testing.T) {
 			dir := t.TempDir()
@@ -180,7 +180,7 @@ func TestVerifyReportsMissingFile(t *testing.T) {
 		}
 		n, err := inspect(pair.disk, pair.store.cfg.Dir)
 		await.NoError(t, err)
-		r, err := n.Verify(func(int, int) {})
+		r, err := n.Verify(func(int) {})
 		if err != nil || len(r.Problems) > 0 != lost {
 			t.Errorf("file removed: %v; got problems %v, error %v; want problems only if it was removed", lost, r.Problems, err)
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -36,7 +37,7 @@ func (s *Store) Opened() OpenReport { return s.opened }
 const lockFile = "lock"
 
 // Open opens the store in cfg.Dir, or makes one. After a crash it reads one
-// page of every sealed segment and scans the last segment of each lane. A commit that a
+// page of every sealed segment and packed file, and scans the last segment of each lane. A commit that a
 // power cut tore there was never confirmed. Open fails with ErrInUse if
 // another process has the store.
 func Open(cfg Config) (*Store, error) {
@@ -50,12 +51,16 @@ func Open(cfg Config) (*Store, error) {
 		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, order: make([][]uint64, len(metadata.Lanes)),
 		reclaim:  make(chan struct{}, 1),
 		pacer:    pacer{turn: make(chan struct{}, 1)},
+		repacker: repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
 		monoBase: cfg.Clock.Mono(),
+
+		indexes:     newLRUCache[uint64, segment.Index](indexCacheMax),
+		packIndexes: newLRUCache[*pack, []packed.Block](packIndexCacheBytes),
+		blocks:      newLRUCache[blockKey, []byte](blockCacheBytes),
 	}
 	for i := range metadata.Lanes {
 		s.lanes = append(s.lanes, newLane(s, uint8(i)))
 	}
-	s.index = newIndexCache(s.loadIndex)
 	if err := s.open(); err != nil {
 		s.closeFiles()
 		return nil, fmt.Errorf("open store %s: %w", cfg.Dir, err)
@@ -132,7 +137,7 @@ func (s *Store) checkFacts() error {
 // that the journal is complete. A new store gets a random ID.
 func (s *Store) replaceWitness(why error) (w *witness, err error) {
 	w = &witness{}
-	if w.Store, s.witnessMissing, err = s.storeOfSegments(); err != nil || s.witnessMissing {
+	if w.Store, s.witnessMissing, err = s.storeOfFiles(); err != nil || s.witnessMissing {
 		s.log.Error("without the witness the journal may be incomplete: all partitions count as unclean", "error", why)
 		return w, err
 	}
@@ -140,9 +145,9 @@ func (s *Store) replaceWitness(why error) (w *witness, err error) {
 	return w, err
 }
 
-// storeOfSegments returns the store ID that most segments have: segments of other stores may have
-// been copied here. ok is false if there are no segments.
-func (s *Store) storeOfSegments() (id segment.StoreID, ok bool, err error) {
+// storeOfFiles returns the store ID that most segments have, or else that of a packed file: files of other stores may have
+// been copied here. ok is false if there are none.
+func (s *Store) storeOfFiles() (id segment.StoreID, ok bool, err error) {
 	names, err := s.fs.List(s.cfg.segmentDir())
 	if err != nil {
 		return id, false, err
@@ -167,7 +172,23 @@ func (s *Store) storeOfSegments() (id segment.StoreID, ok bool, err error) {
 			return id, false, err
 		}
 	}
-	return id, len(count) > 0, nil
+	if len(count) > 0 {
+		return id, true, nil
+	}
+	for _, name := range names {
+		if _, isPack := parsePackName(name); !isPack {
+			continue
+		}
+		var h packed.Header
+		err := readSlot(s.fs, filepath.Join(s.cfg.segmentDir(), name), func(f vfs.File, size int64) (err error) {
+			h, err = packed.ReadHeader(f, size)
+			return err
+		})
+		if err == nil {
+			return h.Store, true, nil
+		}
+	}
+	return id, false, nil
 }
 
 // saveStart makes the new incarnation and the findings of this start durable.
@@ -230,7 +251,8 @@ func (s *Store) recover() error {
 	if err != nil {
 		return err
 	}
-	s.files = newFileCache(func(slot uint32) (vfs.File, error) { return s.fs.OpenRead(s.pool.path(slot)) })
+	s.files = newFileCache(func(name fileName) (vfs.File, error) { return s.fs.OpenRead(s.pool.pathOf(name)) })
+	s.pool.nextSlot = max(s.pool.nextSlot, s.witness.NextSlot)
 	byLane, foreign := make([][]slotInfo, len(s.lanes)), ""
 	bySlot := map[uint32]slotInfo{}
 	s.findLanes(slots)
@@ -260,10 +282,13 @@ func (s *Store) recover() error {
 	if err := s.recoverLanes(byLane, bySlot); err != nil {
 		return err
 	}
+	s.loadPacks()
 	s.checkWitness()
 	s.findLostEnds(slots)
 	s.setLogBounds()
-	s.loadPatches()
+	if err := s.checkPacks(); err != nil {
+		return err
+	}
 	return s.forgetRemoved()
 }
 
@@ -289,6 +314,9 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 		if last[i], err = l.replayLast(byLane[i]); err != nil {
 			return fmt.Errorf("lane %s: %w", l.name(), err)
 		}
+	}
+	if err := s.addLogsOfPacks(); err != nil {
+		return err
 	}
 	if err := s.bindNames(); err != nil {
 		return err
@@ -337,7 +365,7 @@ func (s *Store) findForeign(files []slotInfo) {
 	}
 }
 
-// listSlots reads the trailer or header of every segment file.
+// listSlots reads the trailer or header of every segment file, and the header of every packed file.
 func (s *Store) listSlots() ([]slotInfo, error) {
 	dir := s.cfg.segmentDir()
 	names, err := s.fs.List(dir)
@@ -346,12 +374,13 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	}
 	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep, footers: map[uint32]uint64{}}
 	var out []slotInfo
+	var packs []fileName
 	for _, name := range names {
 		if slot, ok := parseName(name, slotSuffix); ok {
 			out = append(out, slotInfo{slot: slot})
 			s.pool.nextSlot = max(s.pool.nextSlot, slot+1)
-		} else if number, ok := parseName(name, patchSuffix); ok {
-			s.patches.found = append(s.patches.found, number)
+		} else if file, ok := parsePackName(name); ok {
+			packs = append(packs, file)
 		} else if strings.HasSuffix(name, tmpSuffix) { // left by a power cut
 			if err := s.fs.Remove(filepath.Join(dir, name)); err != nil {
 				return nil, err
@@ -373,6 +402,10 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	wg.Wait()
 	for _, f := range out {
 		s.pool.total += f.size
+	}
+	s.pool.slots, s.foundPacks = len(out), s.readPackHeaders(packs)
+	for _, f := range s.foundPacks {
+		s.pool.countPacks(1, f.allocated())
 	}
 	if s.pool.maxBytes, err = s.maxBytes(s.pool.total); err != nil {
 		return nil, err

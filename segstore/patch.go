@@ -2,12 +2,25 @@ package segstore
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
+	"sort"
+	"sync"
 
 	"cistern/segstore/batch"
 )
+
+// patch has consecutive batches of a log that the disk has lost, and that were fetched from another replica. It is stored
+// as a pack, since neither the journal's pages nor packs are ever written again.
+type patch struct {
+	log *Log
+	offsets
+	batches    []byte
+	generation uint64 // Log.truncations when the batches were checked
+}
 
 // Patch stores batches that flash has lost, and that were fetched from another replica. raw has whole
 // batches without a gap. Patch leaves out batches that can be read here or have expired. kept is the
@@ -16,46 +29,153 @@ import (
 // Errors: ErrForeignBatch if the log never had a batch with this offset and leader epoch. After any other
 // error, such as ErrPatchesFull, the first of the lost records can be read from memory: see IsInMemory.
 func (l *Log) Patch(raw []byte) (kept int64, err error) {
-	set := &l.store.patches
-	set.making.Lock()
-	defer set.making.Unlock()
-	if l.store.closing.Load() {
+	s := l.store
+	s.repacker.acquire()
+	defer s.repacker.release()
+	if s.closing.Load() {
 		return 0, ErrClosed
 	}
-	set.keepInMemory(l, nil) // a copy in memory does not count as stored
+	s.inMemory.replace(l, nil) // a copy in memory does not count as stored
 	lost, err := l.findLost(raw)
-	if err != nil || len(lost) == 0 {
+	if err != nil {
 		return 0, err
 	}
-	last := lost[len(lost)-1].next
-	err = l.store.writePatches(lost)
-	if (errors.Is(err, ErrPatchesFull) || noSpace(err)) && last > l.Released() && l.store.makeRoom(lost) { // drained records are not worth removing other patches
-		err = l.store.writePatches(lost)
-	}
-	if err != nil {
-		set.keepInMemory(l, lost[0])
-		return 0, fmt.Errorf("%s: patch offsets %d to %d: %w", l.Partition(), lost[0].first, last-1, err)
-	}
+	w := packWriter{ctx: context.Background(), log: l, isPatch: true, isUrgent: true}
 	for _, p := range lost {
+		err := w.write(p.offsets, p.source())
+		if errors.Is(err, errLogChanged) {
+			return 0, l.foreignError("%v", err)
+		}
+		if err != nil {
+			s.inMemory.replace(l, p)
+			return 0, fmt.Errorf("%s: patch offsets %d to %d: %w", l.Partition(), p.first, p.next-1, err)
+		}
 		kept += p.next - p.first
 	}
 	return kept, nil
 }
 
-// keepInMemory replaces the log's patch in memory by p. If p is nil, it only removes the old one.
-func (s *patchSet) keepInMemory(g *Log, p *patch) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.inMemory = slices.DeleteFunc(s.inMemory, func(old *patch) bool { return old.log == g })
-	if p != nil {
-		p.batches = slices.Clone(p.batches) // they are a part of a larger buffer
-		s.inMemory = append(s.inMemory[max(0, len(s.inMemory)+1-inMemoryMax):], p)
+// from returns the batches from the one that has offset on.
+func (p *patch) from(offset int64) []byte {
+	return p.batches[sizeBelow(p.batches, offset, math.MaxInt):]
+}
+
+func (p *patch) source() source {
+	age := p.log.ageOf(p.next - 1)
+	return func(offset int64) ([]byte, int64, error) {
+		if p.log.Truncations() != p.generation { // a later truncation is handled as for any pack
+			return nil, 0, errLogChanged
+		}
+		return p.from(offset), age, nil
 	}
+}
+
+// ageOf returns an age of the store, in ms, at which a record had been committed. It is that of the next pack or segment.
+func (l *Log) ageOf(offset int64) int64 {
+	age := l.store.age()
+	for _, p := range l.packsIn(offsets{offset, math.MaxInt64}) {
+		if !p.IsPatch {
+			age = min(age, p.NewestAge)
+		}
+	}
+	l.mu.Lock()
+	i := sort.Search(len(l.extents), func(i int) bool { return l.extents[i].base > offset })
+	id := uint64(math.MaxUint64)
+	if i < len(l.extents) {
+		id = l.extents[i].segment
+	}
+	l.mu.Unlock()
+	if seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load() {
+		age = min(age, seg.age)
+	}
+	return age
+}
+
+// Patched returns the first range of offsets from `from` on that a patch file holds. Patches are merged into ordinary
+// packs once they are a minute old and all facts were saved.
+func (l *Log) Patched(from int64) (first, last int64, ok bool) {
+	for _, p := range l.packsIn(offsets{from, math.MaxInt64}) {
+		if p.IsPatch {
+			return max(p.offsets.first, from), p.offsets.next - 1, true
+		}
+	}
+	return 0, 0, false
+}
+
+// patchUsage returns the number of patch files, and of the records and bytes in them.
+func (s *Store) patchUsage() (files int, records, bytes int64) {
+	for _, g := range s.Logs() {
+		g.mu.Lock()
+		for _, p := range g.packs.live {
+			if p.IsPatch {
+				files, records, bytes = files+1, records+p.next-max(p.First, g.start), bytes+p.Size()
+			}
+		}
+		g.mu.Unlock()
+	}
+	return files, records, bytes
+}
+
+// Limits of the patches that are kept in memory because the disk has no room: at most one for each log.
+const (
+	maxMemoryPatches    = 4
+	maxMemoryPatchBytes = 256 << 10 // unless a single batch is larger
+)
+
+// memoryPatches has the patches that could not be stored, oldest first.
+type memoryPatches struct {
+	mu  sync.Mutex
+	all []*patch
+}
+
+// replace replaces the log's patch by the beginning of p. If p is nil, it only removes the old one.
+func (m *memoryPatches) replace(g *Log, p *patch) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.all = slices.DeleteFunc(m.all, func(old *patch) bool { return old.log == g })
+	if p != nil {
+		p.batches = slices.Clone(p.batches[:sizeBelow(p.batches, p.next, maxMemoryPatchBytes)]) // they are a part of a larger buffer
+		p.next = batch.EndOffset(p.batches)
+		m.all = append(m.all[max(0, len(m.all)+1-maxMemoryPatches):], p)
+	}
+}
+
+// of returns the log's patch, or nil if it has none that is still valid.
+func (m *memoryPatches) of(g *Log) *patch {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.all {
+		if p.log == g && p.generation == g.Truncations() && p.next > g.StartOffset() {
+			return p
+		}
+	}
+	return nil
+}
+
+// IsInMemory reports whether the record at offset is read from memory, since flash had no room for a patch.
+func (l *Log) IsInMemory(offset int64) bool {
+	p := l.store.inMemory.of(l)
+	return p != nil && p.first <= offset && offset < p.next
+}
+
+// readFromMemory continues a read that has failed with err, if the records are lost and in memory.
+func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, sizeMax int) ([]byte, error) {
+	lost, isLost := errors.AsType[*CorruptError](err)
+	p := l.store.inMemory.of(l)
+	if !isLost || p == nil {
+		return buf, err
+	}
+	if offset < p.first || offset >= p.next {
+		lost.exclude(p.offsets, offset)
+		return buf, lost
+	}
+	rest := p.from(offset)
+	return append(buf, rest[:sizeBelow(rest, b.limit, sizeMax)]...), nil
 }
 
 // findLost verifies the batches in raw. It returns patches with those that can't be read on this gateway.
 func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
-	next := int64(-1)
+	next, generation := int64(-1), l.Truncations()
 	for at := 0; at < len(raw); {
 		h, one, _, err := batch.Cut(raw[at:])
 		if err == nil {
@@ -74,7 +194,7 @@ func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 			return nil, err
 		}
 		if isLost {
-			lost = l.addLost(lost, h, raw[:at])
+			lost = l.addLost(lost, h, raw[:at], generation)
 		}
 	}
 	return lost, nil
@@ -160,15 +280,12 @@ func (l *Log) epochMayBe(offset int64, epoch int32) bool {
 	return len(l.epochs) == 0 || epoch <= l.epochs[0].Epoch
 }
 
-// addLost adds the last batch of raw to the last patch, or to a new one. The batches of a patch have one leader
-// epoch and no gap. A patch is small, since it is verified each time it is read.
-func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte) []*patch {
-	n := len(lost) - 1
-	if n < 0 || lost[n].next != h.BaseOffset || lost[n].epoch != h.LeaderEpoch || len(lost[n].batches)+h.Size() > patchFileBytes {
-		lost = append(lost, &patch{log: l, epoch: h.LeaderEpoch, first: h.BaseOffset})
+// addLost adds the last batch of raw to the last patch, or to a new one if there is a gap.
+func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte, generation uint64) []*patch {
+	if len(lost) == 0 || lost[len(lost)-1].next != h.BaseOffset {
+		lost = append(lost, &patch{log: l, offsets: offsets{first: h.BaseOffset}, generation: generation})
 	}
 	p := lost[len(lost)-1]
-	size := len(p.batches) + h.Size()
-	p.next, p.batches, p.bytes = h.NextOffset(), raw[len(raw)-size:], patchHeaderLen+int64(size)
+	p.next, p.batches = h.NextOffset(), raw[len(raw)-len(p.batches)-h.Size():]
 	return lost
 }

@@ -261,7 +261,7 @@ func TestPatchRepairsLostSegment(t *testing.T) {
 			for range at {
 				seg = pair.store.segmentFrom(1, seg.id+1)
 			}
-			x, err := pair.store.index.get(seg)
+			x, err := pair.store.indexOf(seg)
 			await.NoError(t, err)
 			held := int64(0)
 			for _, e := range x {
@@ -291,7 +291,7 @@ func (pair *replicaPair) patchFiles() (names []string) {
 	all, err := pair.store.fs.List(pair.store.cfg.segmentDir())
 	await.NoError(pair.t, err)
 	for _, n := range all {
-		if strings.Contains(n, patchSuffix) {
+		if strings.Contains(n, packSuffix) {
 			names = append(names, filepath.Join(pair.store.cfg.segmentDir(), n))
 		}
 	}

@@ -1,10 +1,8 @@
 package segstore
 
 import (
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -14,7 +12,9 @@ import (
 
 	"cistern/gossip/await"
 	"cistern/segstore/batch"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
+	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -159,24 +159,34 @@ func TestDamagedPatch(t *testing.T) {
 	patch := fetch(t, pair.peer.Log(pid(0)), first, 1)
 	g := pair.store.Log(pid(0))
 	mustPatch(t, g, patch)
-	f.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*" + patchSuffix, Fail: 1, Err: syscall.EIO})
-	pair.wantCorrupt(0, first)
+	f.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*" + packSuffix, Err: syscall.EIO})
+	if _, err := g.Read(first, nil, 1); !errors.Is(err, ErrReadFailed) {
+		t.Errorf("read while the disk fails: %v, want ErrReadFailed", err)
+	}
+	f.Clear()
 	pair.wantSame()
-	for _, at := range []int64{0, 30, patchHeaderLen + 20} {
+	for _, at := range []int64{packed.HeaderLen + 45, packed.HeaderLen + 60} {
 		before := pair.patchFiles()
 		pair.flip(before[0], at)
+		pair.store.forgetPacks()
 		if c := pair.wantCorrupt(0, first); c.FirstOffset != first || c.LastOffset != next-1 {
 			t.Errorf("lost are %d to %d, want %d to %d", c.FirstOffset, c.LastOffset, first, next-1)
 		}
 		mustPatch(t, g, patch)
 		pair.wantSame()
-		pair.store.sweepPatches()
+		pair.store.removeFreedPacks()
 		if after := pair.patchFiles(); len(after) != 1 || after[0] == before[0] {
 			t.Errorf("patches are %v, want one in place of %v", after, before)
 		}
 	}
-	// The next start removes a patch with a damaged header.
-	pair.restart(func() { pair.flip(pair.patchFiles()[0], 9) })
+	// The next start removes a patch that has lost both headers.
+	pair.restart(func() {
+		pair.change(pair.patchFiles()[0], func(f vfs.File) error {
+			size, _ := f.Size()
+			_, err := f.WriteAt(make([]byte, size), 0)
+			return err
+		})
+	})
 	if files := pair.patchFiles(); len(files) != 0 || pair.store.Stats().Patches != 0 {
 		t.Errorf("patches %v are left, want none", files)
 	}
@@ -198,7 +208,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 	// wantPatches checks the number of patches, now and after a start.
 	wantPatches := func(t *testing.T, pair *replicaPair, want int) {
 		t.Helper()
-		pair.store.sweepPatches()
+		pair.store.removeFreedPacks()
 		for range 2 {
 			if st, files := pair.store.Stats(), pair.patchFiles(); st.Patches != want || len(files) != want {
 				t.Fatalf("%d patches in %d files, want %d", st.Patches, len(files), want)
@@ -209,7 +219,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 	t.Run("expired", func(t *testing.T) {
 		pair, g := build(t)
 		g.Release(300)
-		if !pair.store.freeFirst(1, releasedBelow) || g.StartOffset() == 0 {
+		if !pair.store.freeFirst(pair.store.lanes[1], releasedBelow) || g.StartOffset() == 0 {
 			t.Fatal("no segment was freed")
 		}
 		want := 29 - int(g.StartOffset()-1)/10
@@ -234,6 +244,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 	t.Run("crash before the removal", func(t *testing.T) {
 		pair, g := build(t)
 		mustCommit(t, Entry{Log: g, Truncate: true, Offset: 105})
+		pair.store.pool.freedPacks = nil    // they are not removed
 		for i := int64(105); i < 200; i++ { // other records at these offsets, of another epoch
 			mustCommit(t, verbatim(g, i, pair.epoch+1, makeBatch(t, fmt.Sprint("other", i))))
 		}
@@ -270,43 +281,33 @@ func TestTruncationInPatch(t *testing.T) {
 	}
 }
 
-// addFakePatches adds patches of another log, with the given number of bytes each. They have no files.
-func (pair *replicaPair) addFakePatches(files int, bytes int64) (undo func()) {
-	other := &patch{number: math.MaxUint32, log: pair.store.Log(pid(2)), next: math.MaxInt64, bytes: bytes}
-	set := &pair.store.patches
-	set.files = slices.Concat(slices.Repeat([]*patch{other}, files), set.files)
-	return func() { set.files = slices.DeleteFunc(set.files, func(p *patch) bool { return p == other }) }
+// leaveRoomForPatches makes the store count as so full that patches can take only some more bytes.
+func (pair *replicaPair) leaveRoomForPatches(bytes int64) (undo func()) {
+	taken := pair.store.pool.maxBytes + maxPatchOverdraft - pair.store.Stats().TotalBytes - bytes
+	pair.store.pool.countPacks(0, taken)
+	return func() { pair.store.pool.countPacks(0, -taken) }
 }
 
-// The store has the maximum number of patches, or of bytes in them. Patch then returns an error that tells the
-// operator to replace the card. Without these patches a long range is stored in several files.
+// Patches exceed MaxBytes as far as they may. Patch then returns an error that tells the operator to replace the disk.
 func TestPatchesAreLimited(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(60, 0, 1, 20000)
-	var lost []int64
 	for at := range int64(50) {
 		pair.damageBatch(0, at)
-		lost = append(lost, at)
 	}
 	g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
-	for _, full := range []func() (undo func()){
-		func() func() { return pair.addFakePatches(patchesMax, 0) },
-		func() func() { return pair.addFakePatches(1, patchBytesMax-20000) },
-	} {
-		undo := full()
-		if _, err := g.Patch(fetchTo(t, peer, 0, 50)); !errors.Is(err, ErrPatchesFull) || !strings.Contains(err.Error(), "replace") {
-			t.Errorf("patched beyond the limit: %v, want ErrPatchesFull", err)
-		}
-		if len(pair.patchFiles()) != 0 {
-			t.Error("patch files are left, want none")
-		}
-		undo()
+	undo := pair.leaveRoomForPatches(segment.PageSize)
+	if _, err := g.Patch(fetchTo(t, peer, 0, 50)); !errors.Is(err, ErrPatchesFull) || !strings.Contains(err.Error(), "replace") {
+		t.Errorf("patched beyond the limit: %v, want ErrPatchesFull", err)
 	}
+	if len(pair.patchFiles()) != 0 {
+		t.Error("patch files are left, want none")
+	}
+	undo()
 	mustPatch(t, g, fetchTo(t, peer, 0, 50))
 	pair.wantSame()
-	st := pair.store.Stats()
-	if want := int(st.PatchedBytes/patchFileBytes) + 1; st.Patches != want || st.PatchedRecords != int64(len(lost)) {
-		t.Errorf("%d records in %d patches, want %d in %d", st.PatchedRecords, st.Patches, len(lost), want)
+	if st := pair.store.Stats(); st.PatchedRecords != 50 || st.PackedBytes != segment.PageAlign(st.PatchedBytes) {
+		t.Errorf("stats are %+v, want 50 patched records, and only the bytes of their file", st)
 	}
 }
 
@@ -319,10 +320,12 @@ func TestFailedPatch(t *testing.T) {
 		f := pair.withFaults()
 		first, _ := pair.damageBatch(0, 3)
 		g, patch := pair.store.Log(pid(0)), fetch(t, pair.peer.Log(pid(0)), first, 1)
-		f.Inject(vfstest.Rule{Op: op, Fail: 1, Err: syscall.ENOSPC})
+		f.Inject(vfstest.Rule{Op: op, Err: syscall.ENOSPC})
 		if _, err := g.Patch(patch); !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("%s fails: %v, want ENOSPC", op, err)
 		}
+		f.Clear()
+		pair.store.removeFreedPacks()
 		if st, files := pair.store.Stats(), pair.patchFiles(); st.Patches != 0 || len(files) != 0 {
 			t.Errorf("%s failed: %v are left, want no patch", op, files)
 		}
@@ -358,9 +361,9 @@ func TestPowerCutWhilePatching(t *testing.T) {
 				confirmed = 90
 				g.Release(g.EndOffset())
 				pair.store.free(seg, releasedBelow)
-				pair.store.sweepPatches()
+				pair.store.removeFreedPacks()
 				_, err = pair.store.Commit(Entry{Log: g, Truncate: true, Offset: 90})
-				pair.store.sweepPatches()
+				pair.store.removeFreedPacks()
 			}
 		}
 		if err == nil {
@@ -435,17 +438,17 @@ func TestPatchDuringOtherWork(t *testing.T) {
 			t.Errorf("patch at %d: %v", at, err)
 		}
 	})
-	work(func(*rand.Rand) { pair.store.sweepPatches(); _, _, _, _ = g.Hole(0) })
+	work(func(*rand.Rand) { pair.store.removeFreedPacks(); _, _, _, _ = g.Hole(0) })
 	for end := int64(390); end > 200; end -= 10 {
 		mustCommit(t, Entry{Log: g, Truncate: true, Offset: end})
 		if end%50 == 0 {
 			g.Release(end)
-			pair.store.freeFirst(1, releasedBelow)
+			pair.store.freeFirst(pair.store.lanes[1], releasedBelow)
 		}
 	}
 	close(stop)
 	wg.Wait()
-	pair.store.sweepPatches()
+	pair.store.removeFreedPacks()
 	if st := pair.store.Stats(); st.Patches != len(pair.patchFiles()) {
 		t.Errorf("got %d patches in Stats, want %d, as there are files", st.Patches, len(pair.patchFiles()))
 	}
@@ -468,10 +471,10 @@ func TestVerifyRepairedRecords(t *testing.T) {
 			pair.restart(func() {
 				n, err := inspect(pair.disk, "store")
 				await.NoError(t, err)
-				if r, err = n.Verify(func(int, int) {}); err != nil {
+				if r, err = n.Verify(func(int) {}); err != nil {
 					t.Fatal(err)
 				}
-				for _, p := range n.Patches() {
+				for _, p := range n.Packs() {
 					if p.Partition == "" || p.Problem != "" && !patchDamaged || p.First > p.Last {
 						t.Errorf("unexpected patch: %+v", p)
 					}
@@ -494,10 +497,10 @@ func TestVerifyRepairedRecords(t *testing.T) {
 		if r := check(); len(r.Problems) != problems || len(r.Mended) == 0 {
 			t.Errorf("footer intact: %v; problems %q, mended %q; want %d problems", footer, r.Problems, r.Mended, problems)
 		}
-		pair.flip(pair.patchFiles()[0], patchHeaderLen+30)
+		pair.flip(pair.patchFiles()[0], packed.HeaderLen+60)
 		patchDamaged = true
-		if r := check(); len(r.Problems) < 2 || len(r.Mended) == 0 {
-			t.Errorf("footer intact: %v, patch damaged; problems %q, mended %q; want 2 problems or more", footer, r.Problems, r.Mended)
+		if r := check(); len(r.Problems) <= problems || len(r.Mended) == 0 {
+			t.Errorf("footer intact: %v, patch damaged; problems %q, mended %q; want another problem", footer, r.Problems, r.Mended)
 		}
 	}
 }
@@ -518,37 +521,6 @@ func TestVerifyLostEndOfLog(t *testing.T) {
 		r := verifyStore(t, pair.disk, "store")
 		if len(r.Problems) == 0 {
 			t.Errorf("got no problem, want one about record 0 of partition 1; mended %q", r.Mended)
-		}
-	})
-}
-
-// The format of patches does not change.
-func TestPatchFormat(t *testing.T) {
-	file, err := hex.DecodeString("43495354504154010102030000000000000000000000001000000007000000030000000000000005000000000000000800000007b4276dd6ce99bdbd0000000062617463686573")
-	await.NoError(t, err)
-	h, batches, err := parsePatch(file, int64(len(file)))
-	if err != nil || h.Store != (segment.StoreID{1, 2, 3, 15: 16}) || h.Ref != 7 || h.Epoch != 3 || h.First != 5 || h.Next != 8 || string(batches) != "batches" {
-		t.Errorf("header %+v, batches %q, error %v; want store 010203…10, partition 7, epoch 3, offsets 5 to 7", h, batches, err)
-	}
-	if again := h.encode(batches); !slices.Equal(again, file) {
-		t.Errorf("encoded again as %x, want %x", again, file)
-	}
-}
-
-func FuzzPatch(f *testing.F) {
-	b := makeBatch(f, "x", "y")
-	batch.Stamp(b, 5, 3)
-	c := makeBatch(f, "z")
-	batch.Stamp(c, 7, 3)
-	f.Add(patchHeader{Ref: 1, Epoch: 3, First: 5, Next: 8}.encode(append(b, c...)))
-	f.Add(patchHeader{Ref: 1, Epoch: 3, First: 5, Next: 7}.encode(b))
-	f.Fuzz(func(t *testing.T, file []byte) {
-		h, batches, err := parsePatch(file, int64(len(file)))
-		if err != nil {
-			return
-		}
-		if again := h.encode(batches); string(again) != string(file) {
-			t.Errorf("encoded again, %+v and %d bytes make another file", h, len(batches))
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"cistern/segstore/batch"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 )
 
@@ -35,11 +36,7 @@ func (l *lane) place(e *Entry) error {
 			return err
 		}
 	}
-	err = l.reserve(need, false)
-	if errors.Is(err, ErrFull) && g.mayUseReserve() {
-		err = l.reserve(need, true)
-	}
-	if err != nil {
+	if err := l.reserve(need, false); err != nil {
 		return err
 	}
 	epoch, err := l.admit(e, h)
@@ -109,14 +106,14 @@ func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 			l.shared = append(l.shared, g)
 		}
 	}
-	l.placed = append(l.placed, placed{entry: e, next: g.next, epoch: epoch, times: timesOf(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
+	l.placed = append(l.placed, placed{entry: e, next: g.next, epoch: epoch, times: packed.TimesOf(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
 }
 
 // placeCut puts a truncation or a restart into the open commit. l.work is held.
 func (l *lane) placeCut(e *Entry) error {
 	g := e.Log
 	l.flushConflicting(e)
-	if err := l.reserve(segment.FrameHeaderLen+16, true); err != nil { // before the checks: it may free records above Offset
+	if err := l.reserve(segment.FrameHeaderLen+24, true); err != nil { // before the checks: it may free records above Offset
 		return err
 	}
 	at, kind := e.Offset, segment.FrameTruncate
@@ -141,14 +138,14 @@ func (l *lane) placeCut(e *Entry) error {
 	if e.Restart {
 		buf = binary.BigEndian.AppendUint64(buf, g.restarts+1)
 	}
-	pos, _ := l.enc.End(buf)
+	pos, _ := l.enc.End(binary.BigEndian.AppendUint64(buf, g.Truncations()+1))
 	g.next, g.open = at, openTruncation
 	l.placed = append(l.placed, placed{entry: e, next: at, pos: pos})
 	return nil
 }
 
-// reserve makes room for need more bytes in the open commit. If flash is full, only facts, truncations and
-// rewritten values of tables get room: without them no segment could be freed. l.work is held.
+// reserve makes room for need more bytes in the open commit. If flash is full, only facts and
+// truncations get room: without them no segment could be freed. l.work is held.
 func (l *lane) reserve(need int, facts bool) error {
 	if l.latched != nil {
 		return l.latched

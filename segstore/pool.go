@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"math"
 	"path/filepath"
+	"sort"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,7 +20,8 @@ import (
 
 // pool manages the segment files. A new file is filled with zeros, or only allocated while commits are large.
 // From then on it is only overwritten, so that a commit costs one flush on every file system. A file is
-// deleted only if the configured segment size has changed.
+// deleted only if the configured segment size has changed, or if repacking has made it redundant or needs its space.
+// The pool also accounts for the space of packed files, and removes them.
 //
 // A file's number is its slot. Its header has the ID of the segment in it, so that
 // recycling needs no rename, and no sync of the folder.
@@ -32,15 +36,26 @@ type pool struct {
 	waiting atomic.Int32 // calls of take that wait for makeMu: refill then makes no pauses
 
 	largeCommits atomic.Bool // the segment that was sealed last had them, see largeCommitBytes
+	hasRepacked  atomic.Bool // the segment that was freed last was repacked, so its slot is used again soon
+	mayGrow      atomic.Bool // a segment was sealed since refill last made a slot for wear leveling
 
-	mu       sync.Mutex
-	spare    []uint32
-	footers  map[uint32]uint64 // spare slots that Open knows only by a footer, with its segment ID: see eraseTornSegment
-	pending  []pendingFree
-	freed    uint64 // number of calls of free
-	total    int64  // bytes of all files
-	nextSlot uint32
-	noSpace  time.Time // when the file system was last full
+	removeMu sync.Mutex // held while freed packs are removed
+
+	mu         sync.Mutex
+	spare      []uint32
+	footers    map[uint32]uint64 // spare slots that Open knows only by a footer, with its segment ID: see eraseTornSegment
+	pending    []pendingFree
+	freedPacks []freedPack
+	freed      uint64 // number of calls of free and freePack
+	durable    uint64 // the highest mark of makeSpare
+	total      int64  // bytes of all files
+	slots      int    // segment files
+	packs      int    // packed files
+	packBytes  int64  // a part of total
+	freedBytes int64  // of freedPacks: a part of packBytes
+	nextSlot   uint32
+	noSpace    time.Time // when the file system was last full
+	isTight    bool      // it was full when a slot was last to be made
 }
 
 // pendingFree is a slot whose segment has expired. The slot may be overwritten only when the
@@ -49,6 +64,15 @@ type pool struct {
 type pendingFree struct {
 	slot uint32
 	seq  uint64 // pool.freed after the call; later snapshots don't list the segment
+}
+
+// freedPack is a packed file that is not needed any more. It may be removed only when the new start of its log is
+// durable. Otherwise its records would count as lost after a power cut.
+type freedPack struct {
+	name    fileName
+	size    int64
+	seq     uint64 // as in pendingFree
+	removed func() // called when the removal is durable
 }
 
 const (
@@ -63,19 +87,29 @@ const (
 // write to their blocks costs a second flush and 12 KiB, which is less than zeros for a commit of this size.
 const largeCommitBytes = 64 << 10
 
-func slotName(slot uint32) string { return fmt.Sprintf("%08d%s", slot, slotSuffix) }
+// fileName is the name of a file in the directory of the segments.
+type fileName struct {
+	number uint32
+	suffix string
+}
+
+func (n fileName) String() string { return fmt.Sprintf("%08d%s", n.number, n.suffix) }
+
+func slotFile(slot uint32) fileName { return fileName{slot, slotSuffix} }
+func slotName(slot uint32) string   { return slotFile(slot).String() }
 
 // parseName returns the number in a file name with the given suffix.
 func parseName(name, suffix string) (uint32, bool) {
 	base, ok := strings.CutSuffix(name, suffix)
-	if !ok || len(base) != 8 {
+	if !ok || len(base) < 8 {
 		return 0, false
 	}
 	n, err := strconv.ParseUint(base, 10, 32)
 	return uint32(n), err == nil
 }
 
-func (p *pool) path(slot uint32) string { return filepath.Join(p.dir, slotName(slot)) }
+func (p *pool) path(slot uint32) string     { return p.pathOf(slotFile(slot)) }
+func (p *pool) pathOf(name fileName) string { return filepath.Join(p.dir, name.String()) }
 
 // take returns a slot for a new segment: a spare one, or else a new file. It leaves
 // keep slots free. If keep is 0, the new file may exceed maxBytes.
@@ -103,7 +137,7 @@ func (p *pool) take(keep int) (uint32, error) {
 func (p *pool) pop(keep int) (uint32, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.spare) == 0 || len(p.spare)+len(p.pending) <= keep {
+	if len(p.spare) == 0 || len(p.spare)+len(p.pending)+p.slotsOfFreedPacks() <= keep {
 		return 0, false
 	}
 	slot := p.spare[0]
@@ -124,7 +158,7 @@ func (p *pool) free(slot uint32) {
 func (p *pool) mark() (mark uint64, useful bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.freed, len(p.pending) > 0
+	return p.freed, p.freed > p.durable
 }
 
 // isWaiting reports whether no slot is spare, but some will be when a list of the live segments is on
@@ -132,7 +166,7 @@ func (p *pool) mark() (mark uint64, useful bool) {
 func (p *pool) isWaiting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.spare) == 0 && len(p.pending) > 0
+	return len(p.spare) == 0 && p.freed > p.durable
 }
 
 // isExhausted reports whether no slot is spare and no file can be made, as far as is known.
@@ -146,6 +180,7 @@ func (p *pool) isExhausted() bool {
 func (p *pool) makeSpare(mark uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.durable = max(p.durable, mark)
 	for len(p.pending) > 0 && p.pending[0].seq <= mark {
 		p.spare = append(p.spare, p.pending[0].slot)
 		p.pending = p.pending[1:]
@@ -157,11 +192,17 @@ func (p *pool) makeSpare(mark uint64) {
 func (p *pool) room() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n, more := len(p.spare)+len(p.pending), int((p.maxBytes-p.total)/p.size)
+	n, more := len(p.spare)+len(p.pending), int(math.Floor(float64(p.maxBytes-p.total+p.freedBytes)/float64(p.size)))
 	if time.Since(p.noSpace) < noSpaceRetry {
-		more = min(more, 0)
+		more = min(more, int(p.freedBytes/p.size))
 	}
 	return n + more
+}
+
+// slotsOfFreedPacks returns how many more slots can be made when the freed packs are removed. The mutex is held.
+func (p *pool) slotsOfFreedPacks() int {
+	free := max(0, p.maxBytes-p.total)
+	return int((free+p.freedBytes)/p.size - free/p.size)
 }
 
 // put adds an unused slot to the spare ones.
@@ -192,7 +233,7 @@ func (p *pool) discard(slot uint32, size int64) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.total -= size
+	p.total, p.slots = p.total-size, p.slots-1
 }
 
 func (p *pool) usage() (total, spareBytes int64, spare int) {
@@ -206,7 +247,7 @@ func (p *pool) refill(ctx context.Context) {
 	p.makeMu.Lock()
 	defer p.makeMu.Unlock()
 	for ctx.Err() == nil {
-		if _, _, spare := p.usage(); spare >= SpareSegments {
+		if _, _, spare := p.usage(); spare >= SpareSegments && !p.needsMoreSlots() {
 			return
 		}
 		slot, err := p.make(ctx, zeroPaceSleep, false)
@@ -220,6 +261,7 @@ func (p *pool) refill(ctx context.Context) {
 // make creates a file that reads as zeros, and syncs it and its name. If must is set, it may
 // exceed maxBytes. Callers hold makeMu.
 func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
+	p.removeFreedPacks()
 	p.mu.Lock()
 	full := !must && (p.total+p.size > p.maxBytes || time.Since(p.noSpace) < noSpaceRetry)
 	slot := p.nextSlot
@@ -232,11 +274,12 @@ func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32
 		return 0, ErrFull
 	}
 	err := p.write(ctx, slot, pause)
-	if err == nil {
-		return slot, nil
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.isTight = noSpace(err); err == nil {
+		p.slots++
+		return slot, nil
+	}
 	p.total -= p.size
 	if noSpace(err) {
 		p.noSpace = time.Now()
@@ -288,4 +331,159 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 		}
 	}
 	return f.Sync()
+}
+
+// The journal keeps 1/journalShare of the store, within these numbers of slots.
+const (
+	journalShare    = 16
+	minJournalSlots = 4
+	maxJournalSlots = 32
+)
+
+// journalSlots returns the number of slots that packs leave to the journal. It uses them in turn, although repacking
+// would get along with fewer: cheap SD cards level wear poorly.
+func (p *pool) journalSlots() int {
+	all := p.maxBytes / p.size
+	return int(min(max(all/journalShare, minJournalSlots), maxJournalSlots, all/2))
+}
+
+// needsMoreSlots reports whether repacking keeps the journal below journalSlots. It returns true at most once for each
+// sealed segment, so that zeroing is spread out as it is without repacking.
+func (p *pool) needsMoreSlots() bool {
+	slots, _ := p.slotFiles()
+	return slots < p.journalSlots() && p.hasRepacked.Load() && p.mayGrow.Swap(false)
+}
+
+// slotFiles returns the number of segment files, and the number that the next one gets.
+func (p *pool) slotFiles() (slots int, next uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.slots, p.nextSlot
+}
+
+// canReserveForRepacking reports whether the store is large enough to keep a slot whose space repacking may take.
+func (p *pool) canReserveForRepacking() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	const least = 2 * minJournalSlots
+	return p.maxBytes/p.size >= least && (!p.isTight || p.total/p.size >= least)
+}
+
+// isOverdrawn reports whether the files exceed maxBytes.
+func (p *pool) isOverdrawn() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.total > p.maxBytes
+}
+
+// withdraw takes a spare slot that is to be deleted, if more than keep are spare. Call deleteWithdrawn or restore next.
+func (p *pool) withdraw(keep int) (slot uint32, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := len(p.spare) - 1
+	if n < keep {
+		return 0, false
+	}
+	slot, p.spare = p.spare[n], p.spare[:n]
+	p.slots--
+	return slot, true
+}
+
+func (p *pool) deleteWithdrawn(slot uint32) bool {
+	if p.fs.Remove(p.path(slot)) != nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.footers, slot)
+	p.total -= p.size
+	return true
+}
+
+func (p *pool) restore(slot uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.spare = append(p.spare, slot)
+	p.slots++
+}
+
+// packLimit returns the most bytes that packs may take.
+func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p.size }
+
+// packRoom returns how many bytes new packs can get: see Store.allocate.
+func (p *pool) packRoom() int64 {
+	p.mu.Lock()
+	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.isTight
+	free := p.maxBytes - p.total
+	room := min(p.packLimit()-p.packBytes+p.freedBytes, max(free+ofSlots, min(free, 0)+p.size))
+	p.mu.Unlock()
+	if isTight {
+		free, _ := p.fs.Free(p.dir) // 0 after an error
+		room = min(room, free+ofSlots)
+	}
+	return room
+}
+
+// packUsage returns the number of packed files, and their bytes.
+func (p *pool) packUsage() (files int, bytes int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.packs, p.packBytes
+}
+
+// allocate takes n bytes for a pack that is being written, unless all files would then exceed maxBytes by more than overdraft.
+func (p *pool) allocate(n, overdraft int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.total+n > p.maxBytes+overdraft {
+		return false
+	}
+	p.total, p.packBytes = p.total+n, p.packBytes+n
+	return true
+}
+
+// countPacks changes the number and the bytes of packed files.
+func (p *pool) countPacks(files int, bytes int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.packs, p.packBytes, p.total = p.packs+files, p.packBytes+bytes, p.total+bytes
+}
+
+// freePack is like free, for a packed file: see freedPack.
+func (p *pool) freePack(name fileName, size int64, removed func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.freed++
+	p.freedPacks, p.freedBytes = append(p.freedPacks, freedPack{name, size, p.freed, removed}), p.freedBytes+size
+}
+
+// removeFreedPacks removes the freed packs that may be removed by now, and reports whether there were some. A file that
+// can't be removed stays, and its size counts, until the next start.
+func (p *pool) removeFreedPacks() bool {
+	p.removeMu.Lock()
+	defer p.removeMu.Unlock()
+	p.mu.Lock()
+	n := sort.Search(len(p.freedPacks), func(i int) bool { return p.freedPacks[i].seq > p.durable })
+	due := p.freedPacks[:n:n]
+	p.freedPacks = p.freedPacks[n:]
+	p.mu.Unlock()
+	var removed []func()
+	for _, f := range due {
+		err := p.fs.Remove(p.pathOf(f.name))
+		p.mu.Lock()
+		if p.freedBytes -= f.size; err == nil || errors.Is(err, fs.ErrNotExist) {
+			p.packs, p.packBytes, p.total = p.packs-1, p.packBytes-f.size, p.total-f.size
+			removed = append(removed, f.removed)
+			if !p.noSpace.IsZero() {
+				p.noSpace = time.Now().Add(-noSpaceRetry) // the next slot may fit
+			}
+		}
+		p.mu.Unlock()
+	}
+	if len(removed) > 0 && p.fs.SyncDir(p.dir) == nil {
+		for _, done := range removed {
+			done()
+		}
+	}
+	return len(removed) > 0
 }

@@ -4,12 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"math"
 	"slices"
 	"sort"
 	"syscall"
 
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -29,6 +32,7 @@ func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 type bounds struct {
 	start, limit int64
 	truncations  uint64
+	packChanges  uint64
 	isPaced      bool // see ReadPaced
 }
 
@@ -36,13 +40,13 @@ type bounds struct {
 func (l *Log) visible() bounds {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return bounds{start: l.start, limit: l.hw, truncations: l.truncations}
+	return bounds{start: l.start, limit: l.hw, truncations: l.truncations, packChanges: l.packs.changes}
 }
 
 func (l *Log) synced() bounds {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return bounds{start: l.start, limit: l.end, truncations: l.truncations}
+	return bounds{start: l.start, limit: l.end, truncations: l.truncations, packChanges: l.packs.changes}
 }
 
 func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) ([]byte, error) {
@@ -50,7 +54,7 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		b := now()
 		out, err := l.read(offset, b, buf, sizeMax)
 		if err != nil {
-			out, err = l.readRepaired(now, b, offset, out, err, sizeMax)
+			out, err = l.readFromMemory(offset, b, out, err, sizeMax)
 		}
 		after := now()
 		switch {
@@ -58,6 +62,8 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 			buf = out[:len(buf)] // the records may have been cut off meanwhile
 		case err != nil && after.start > max(offset, b.start):
 			buf = out[:len(buf)] // not lost: the record has expired since b was taken, and its segment was freed
+		case err != nil && after.packChanges != b.packChanges:
+			buf = out[:len(buf)] // the record may have moved to a new pack
 		default:
 			err = l.store.readFailures.judge(l, offset, err)
 			if err != nil {
@@ -66,20 +72,6 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 			return out, err
 		}
 	}
-}
-
-// readRepaired returns records from patches if err means that the journal has lost them. Without a patch
-// it returns an error with the lost offsets, within the bounds b.
-func (l *Log) readRepaired(now func() bounds, b bounds, offset int64, buf []byte, err error, sizeMax int) ([]byte, error) {
-	if errors.Is(err, errRecycled) && now().start <= offset {
-		err = l.corruptError(offset, offset, nil, 0, err)
-	}
-	c := (*CorruptError)(nil)
-	if !errors.As(err, &c) {
-		return buf, err
-	}
-	c.LastOffset = max(c.FirstOffset, min(c.LastOffset, b.limit-1))
-	return l.readPatched(offset, b.limit, c, buf, sizeMax)
 }
 
 // errNoBatch means that no batch in the journal has the offset.
@@ -94,6 +86,63 @@ func (l *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, err
 	case offset == b.limit:
 		return buf, nil
 	}
+	buf, ok, packErr := l.readPacked(offset, b, buf, sizeMax)
+	if ok {
+		return buf, nil
+	}
+	buf, err := l.readJournal(offset, b, buf, sizeMax)
+	if err == nil {
+		return buf, nil
+	}
+	if errors.Is(err, errRecycled) {
+		err = l.corruptError(offset, offset, nil, 0, err) // unless the record has expired or moved: see readTo
+	}
+	err = joinLost(packErr, err)
+	if lost, ok := errors.AsType[*CorruptError](err); ok {
+		lost.LastOffset = max(lost.FirstOffset, min(lost.LastOffset, b.limit-1))
+		for _, p := range l.packsIn(offsets{lost.FirstOffset, lost.LastOffset + 1}) {
+			lost.exclude(p.offsets, offset)
+		}
+	}
+	return buf, err
+}
+
+// exclude shortens the range of lost records, which has offset, by records that may be readable before or behind it.
+func (e *CorruptError) exclude(r offsets, offset int64) {
+	if r.next <= offset {
+		e.FirstOffset = max(e.FirstOffset, r.next)
+	} else if r.first > offset {
+		e.LastOffset = min(e.LastOffset, r.first-1)
+	}
+}
+
+// batchesOf iterates over whole batches, as reads return them.
+func batchesOf(raw []byte) iter.Seq2[batch.Header, []byte] {
+	return func(yield func(batch.Header, []byte) bool) {
+		for {
+			h, one, rest, err := batch.Cut(raw)
+			if err != nil || !yield(h, one) {
+				return
+			}
+			raw = rest
+		}
+	}
+}
+
+// sizeBelow returns the bytes of the first batches whose records are all below limit. Only a single batch
+// may exceed sizeMax.
+func sizeBelow(batches []byte, limit int64, sizeMax int) (size int) {
+	for h, one := range batchesOf(batches) {
+		if h.NextOffset() > limit || size > 0 && size+len(one) > sizeMax {
+			break
+		}
+		size += len(one)
+	}
+	return size
+}
+
+// readJournal is like read, from the segments only.
+func (l *Log) readJournal(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	run, err := l.locate(offset, b.limit)
 	if err != nil {
 		return buf, err
@@ -132,13 +181,13 @@ func (l *Log) locate(offset, limit int64) (run, error) {
 		l.mu.Unlock()
 		return run{end: limit}, nil
 	}
-	id, end := l.extents[max(i-1, 0)].segment, limit
+	id, lastID, end := l.extents[max(i-1, 0)].segment, uint64(math.MaxUint64), limit
 	if i < len(l.extents) {
-		end = l.extents[i].base
+		lastID, end = l.extents[i].segment, l.extents[i].base
 	}
 	l.mu.Unlock()
-	for seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load(); seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
-		x, err := l.store.index.get(seg)
+	for seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load() && seg.id <= lastID; seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
+		x, err := l.store.indexOf(seg)
 		if isFlashDamage(err) {
 			return run{}, l.corruptError(offset, max(end, offset+1)-1, seg, 0, err)
 		}
@@ -170,7 +219,7 @@ func isFlashDamage(err error) bool {
 	return slices.ContainsFunc(flashDamages, func(damage error) bool { return errors.Is(err, damage) })
 }
 
-var flashDamages = []error{segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
+var flashDamages = []error{packed.ErrDamaged, segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
 
 // One read from the device has at most readSpanMax bytes. At most slackMax of these, or half, belong to other
 // partitions.
@@ -182,7 +231,7 @@ const (
 // readRun reads the batches of a run. It reads neighbouring batches with one read.
 func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	start, behind := len(buf), int64(-1)
-	err := l.store.files.with(r.seg.slot, func(f vfs.File) error {
+	err := l.store.files.with(slotFile(r.seg.slot), func(f vfs.File) error {
 		var y retry.Yielder
 		for i := 0; i < len(r.refs); {
 			y.Yield()
@@ -293,7 +342,7 @@ func (l *Log) corruptError(first, last int64, seg *segmentInfo, pos int64, cause
 	e := &CorruptError{Stream: l.Partition().Stream, Partition: l.Partition().Partition, FirstOffset: first, LastOffset: max(first, last),
 		Position: pos, Cause: cause}
 	if seg != nil {
-		e.Segment, e.Slot = seg.id, seg.slot
+		e.File = slotName(seg.slot)
 	}
 	return e
 }

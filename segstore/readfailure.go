@@ -42,6 +42,12 @@ type readFailure struct {
 	last   time.Duration // time of the last failed read
 }
 
+// isDeviceError reports whether the disk has failed to read something, rather than returned wrong bytes.
+func isDeviceError(err error) bool {
+	_, ok := errors.AsType[syscall.Errno](err)
+	return ok
+}
+
 // judge returns the result of a read for its caller. During the grace it replaces a CorruptError that is an error of
 // the device by ErrReadFailed. A wrong checksum counts at once.
 func (f *readFailures) judge(g *Log, offset int64, err error) error {
@@ -49,7 +55,7 @@ func (f *readFailures) judge(g *Log, offset int64, err error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c, isCorrupt := errors.AsType[*CorruptError](err)
-	if _, isOfDevice := errors.AsType[syscall.Errno](err); !isCorrupt || !isOfDevice {
+	if !isCorrupt || !isDeviceError(err) {
 		delete(f.failed, at)
 		return err
 	}

@@ -242,10 +242,14 @@ func (l *lane) apply(id uint64, holds []logRange) {
 		}
 		if h.truncatedTo >= 0 {
 			g.truncateExtents(id, h.truncatedTo)
+			for i := range g.packs.segmentsAtOpen {
+				g.packs.segmentsAtOpen[i].next = min(g.packs.segmentsAtOpen[i].next, h.truncatedTo)
+			}
 		}
 		if h.bytes > 0 {
 			g.extend(id, h.base, h.times)
 			g.bytes += h.bytes
+			g.packs.noteSegment(offsets{h.base, h.next})
 		}
 	}
 }
@@ -331,7 +335,7 @@ func (s *Store) setLogBounds() {
 			g.start, g.knownEnd = max(g.start, noted.offset), max(g.knownEnd, noted.offset)
 		}
 		g.dropped, g.truncated, g.droppedAt = noted.dropped, noted.truncated, noted.droppedAt
-		if first, lost := g.firstHeld(damaged); !lost {
+		if first, lost := g.firstHeld(damaged); !lost && g.packs.reliedOn <= g.start {
 			g.start = max(g.start, first)
 		}
 		g.start = min(g.start, g.end)
@@ -343,13 +347,18 @@ func (s *Store) setLogBounds() {
 	}
 }
 
-// firstHeld returns the log's first offset in any segment. Records below it have expired,
+// firstHeld returns the log's first offset in any segment or pack. Records below it have expired,
 // or flash has lost them. lost reports whether flash may have lost them: a segment of that
 // age is damaged.
 func (l *Log) firstHeld(damaged map[uint64]bool) (first int64, lost bool) {
 	first, segment := l.end, uint64(math.MaxUint64)
 	if len(l.extents) > 0 {
 		first, segment = l.extents[0].base, l.extents[0].segment
+	}
+	for _, p := range l.packs.live {
+		if p.next > max(p.First, l.start) && !p.IsPatch {
+			first = min(first, p.First)
+		}
 	}
 	for id := range damaged {
 		lost = lost || id <= segment
@@ -382,7 +391,7 @@ func (s *Store) scanIndex(slot uint32, lane uint8, seqEnd uint64, damaged func(*
 // loadIndex reads the footer of a sealed segment, or else the segment.
 func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 	var x segment.Index
-	err := s.files.with(seg.slot, func(f vfs.File) error {
+	err := s.files.with(slotFile(seg.slot), func(f vfs.File) error {
 		footer, err := readFooter(f, seg.size, true)
 		if err == nil && footer.SegmentID != seg.id {
 			err = errRecycled

@@ -8,6 +8,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 )
 
@@ -57,8 +58,10 @@ func (r *replay) frame(f segment.Frame) error {
 		switch f.Type {
 		case segment.FrameTruncate:
 			g.epochs.truncate(end)
+			g.replayCut(f.Payload[8:], end)
 		case segment.FrameRestart:
 			g.start, g.restarts, g.epochs = end, binary.BigEndian.Uint64(f.Payload[8:]), nil
+			g.replayCut(f.Payload[16:], 0)
 		default:
 			h, _ := batch.ParseHeader(f.Payload)
 			g.epochs.observe(h.LeaderEpoch, h.BaseOffset)
@@ -69,19 +72,28 @@ func (r *replay) frame(f segment.Frame) error {
 	return nil
 }
 
+// replayCut notes a truncation or restart for the log's packs. Its frame ends with the generation, except in format 1.
+func (l *Log) replayCut(generation []byte, offset int64) {
+	if len(generation) > 0 {
+		c := cut{binary.BigEndian.Uint64(generation), offset}
+		l.packs.addCut(c)
+		l.truncations = max(l.truncations, c.generation)
+	}
+}
+
 // indexFrame notes a batch, truncation or restart in x and returns the log's end.
 func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
 	switch f.Type {
 	case segment.FrameTruncate:
-		if len(f.Payload) != 8 {
-			return 0, fmt.Errorf("truncation has %d bytes, 8 expected", len(f.Payload))
+		if len(f.Payload) != 8 && len(f.Payload) != 16 {
+			return 0, fmt.Errorf("truncation has %d bytes, 8 or 16 expected", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Truncate(f.Partition, end)
 		return end, nil
 	case segment.FrameRestart:
-		if len(f.Payload) != 16 {
-			return 0, fmt.Errorf("restart has %d bytes, 16 expected", len(f.Payload))
+		if len(f.Payload) != 16 && len(f.Payload) != 24 {
+			return 0, fmt.Errorf("restart has %d bytes, 16 or 24 expected", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Restart(f.Partition, end)
@@ -91,7 +103,7 @@ func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	x.Append(f.Partition, h.BaseOffset, h.NextOffset(), timesOf(&h), f.Pos, segment.FrameHeaderLen+len(f.Payload))
+	x.Append(f.Partition, h.BaseOffset, h.NextOffset(), packed.TimesOf(&h), f.Pos, segment.FrameHeaderLen+len(f.Payload))
 	return h.NextOffset(), nil
 }
 

@@ -1,6 +1,7 @@
 package segstore
 
 import (
+	"errors"
 	"fmt"
 	"sort"
 
@@ -120,14 +121,18 @@ func (l *Log) batchAt(offset int64) (int64, error) {
 	if r.covers(offset) {
 		return r.refs[0].Offset, nil
 	}
-	rest, err := l.patched(offset)
+	b := l.synced()
+	raw, err := l.read(offset, b, nil, 1)
+	if err != nil {
+		raw, err = l.readFromMemory(offset, b, nil, err, 1)
+	}
+	if _, isLost := errors.AsType[*CorruptError](err); isLost {
+		return offset, nil
+	}
 	if err != nil {
 		return 0, fmt.Errorf("find the batch: %w", err)
 	}
-	if len(rest) == 0 {
-		return offset, nil // flash has lost the batch
-	}
-	h, err := batch.ParseHeader(rest)
+	h, err := batch.ParseHeader(raw)
 	return h.BaseOffset, err
 }
 
@@ -139,6 +144,8 @@ func (l *Log) restart(id uint64, offset int64) {
 	l.truncations++
 	l.lastEpoch = -1
 	l.extents = append(l.extents[:0], extent{segment: id, base: offset, isTruncation: true})
-	l.start, l.end, l.hw, l.released, l.rewriteBelow = offset, offset, offset, offset, 0
+	l.start, l.end, l.hw, l.released = offset, offset, offset, offset
+	l.cutPacks(0)
 	l.storeStart()
+	l.freeEmptyPacks()
 }

@@ -197,7 +197,7 @@ func TestAdmit(t *testing.T) {
 	var last error
 	for range 100 {
 		n := len(calls)
-		if _, last = s.Commit(Entry{Log: g, Batch: makeBatch(t, fmt.Sprintf("%20000d", 1)), Admit: func(*batch.Header, int64) (int32, error) {
+		if _, last = s.Commit(Entry{Log: g, Batch: makeBatch(t, noise(28000)), Admit: func(*batch.Header, int64) (int32, error) {
 			calls = append(calls, 0)
 			return 6, nil
 		}}); last != nil {
@@ -289,7 +289,7 @@ func TestRestart(t *testing.T) {
 		t.Errorf("%d records truncated, %d dropped; want 31 and 0", g.Truncated(), g.Dropped())
 	}
 	// Segments with truncated records are freed without Release.
-	for s.freeFirst(1, releasedBelow) {
+	for s.freeFirst(s.lanes[1], releasedBelow) {
 	}
 	check()
 	add(6, 7, "f")
@@ -313,7 +313,7 @@ func TestFreeTruncatedSegment(t *testing.T) {
 		mustAppend(t, g, fmt.Sprintf("new%9000d", 1))
 	}
 	g.Release(2)
-	for s.freeFirst(1, releasedBelow) {
+	for s.freeFirst(s.lanes[1], releasedBelow) {
 	}
 	if g.StartOffset() != 2 || g.Dropped() != 0 {
 		t.Fatalf("the log starts at %d, %d dropped; want 2 and 0", g.StartOffset(), g.Dropped())
@@ -405,9 +405,9 @@ func TestReadDuringTruncation(t *testing.T) {
 	await.NoError(t, err)
 }
 
-// The segment with a truncation is freed before an older one, which has the truncated records and
+// The segment with a truncation is not freed before an older one, which has the truncated records and
 // undrained ones of another partition. The truncation is still in effect, also after a restart.
-func TestTruncationOutlivesItsSegment(t *testing.T) {
+func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 3)
 	log := func(i int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: i}) }
@@ -427,10 +427,10 @@ func TestTruncationOutlivesItsSegment(t *testing.T) {
 	add(2, 9, "filler")
 	add(0, 9, "new")
 	log(2).Release(14)
-	for s.freeFirst(1, releasedBelow) {
+	for s.freeFirst(s.lanes[1], releasedBelow) {
 	}
-	if s.segment(cut) != nil || s.segment(pinned) == nil || cut == pinned {
-		t.Fatal("want the segment with the truncation freed, and the older one not")
+	if s.segment(cut) == nil || s.segment(pinned) == nil || cut == pinned || s.segment(cut+1) != nil {
+		t.Fatal("want the segment behind the truncation freed, and those with the truncation and the truncated records not")
 	}
 	add(2, 6, "filler") // until a snapshot without the freed segments is on flash
 	for range 2 {
@@ -455,7 +455,7 @@ func TestEpochBeforeTheStart(t *testing.T) {
 	}
 	g.Release(g.EndOffset())
 	start := int64(0)
-	if s.freeFirst(1, releasedBelow) {
+	if s.freeFirst(s.lanes[1], releasedBelow) {
 		start = g.StartOffset()
 	}
 	if start == 0 {

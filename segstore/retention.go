@@ -2,6 +2,8 @@ package segstore
 
 import (
 	"errors"
+	"math"
+	"slices"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -21,7 +23,7 @@ const fullRetry = 200 * time.Millisecond
 // last slots, and make a new one beyond the limit.
 func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 	if facts {
-		for s.pool.room() <= 0 && s.freeReleased() {
+		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) {
 		}
 		if err := l.listLive(); err != nil {
 			return 0, err
@@ -44,7 +46,8 @@ func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 
 // reservedSlots returns the number of slots that records must leave free. Small facts need one if flash is
 // full, since drain positions must be saved before segments can be freed. And each lane needs one: a
-// freed slot can be used only when the lane's next snapshot is on flash.
+// freed slot can be used only when the lane's next snapshot is on flash. Repacking needs the space of a second
+// slot, since it writes a pack before it frees anything.
 func (s *Store) reservedSlots() int {
 	lanes := 0
 	for _, l := range s.lanes {
@@ -52,50 +55,50 @@ func (s *Store) reservedSlots() int {
 			lanes++
 		}
 	}
-	return min(max(lanes, 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveShare)))
+	slots := min(max(lanes, 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveShare)))
+	if s.pool.canReserveForRepacking() {
+		return max(slots, 2)
+	}
+	return slots
 }
 
 // The reserve is at most 1/reserveShare of a store.
 const reserveShare = 4
 
-// findRoom frees segments until the given number of slots is free.
+// findRoom makes room until the given number of slots is free. It frees what is not needed, then repacks the backlog, and
+// only then drops undrained records of streams that allow it, in lanes without a higher priority than l.
 func (s *Store) findRoom(l *lane, slots int) error {
 	if s.pool.room() >= slots {
 		return nil
 	}
-	s.reclaimMu.Lock()
-	defer s.reclaimMu.Unlock()
 	now := s.cfg.Clock.Mono()
-	if l.full.Load() && now-s.reclaimLast < fullRetry {
+	if l.full.Load() && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
 		return ErrFull
 	}
-	s.reclaimLast = now
+	s.reclaimLast.Store(int64(now))
 	for s.pool.room() < slots {
-		if !s.freeOldest(l.index) {
+		switch {
+		case s.freeOldest(0, releasedBelow):
+		case s.freeReplacedPacks(math.MaxInt64):
+		case s.repackForRoom():
+		case s.pool.room() >= slots: // another lane or Run has made room meanwhile
+		case s.closing.Load() || !s.freeOldest(l.index, mayDrop):
 			return ErrFull
 		}
 	}
 	return nil
 }
 
-// freeOldest frees the oldest segment that may be dropped if lane needs a slot. First it searches all lanes
-// for a released segment. Then it searches lanes without a higher priority for a segment whose streams allow
-// undrained records to be dropped.
-func (s *Store) freeOldest(lane uint8) bool {
-	if s.freeReleased() {
-		return true
-	}
-	for i := len(s.lanes) - 1; i >= int(lane); i-- {
-		if s.freeFirst(uint8(i), mayDrop) {
-			return true
-		}
-	}
-	return false
-}
+// dropRule reports whether a log's records below next may be deleted.
+type dropRule func(g *Log, c metadata.StreamConfig, next int64) bool
 
-func (s *Store) freeReleased() bool {
-	for i := len(s.lanes) - 1; i >= 0; i-- {
-		if s.freeFirst(uint8(i), releasedBelow) {
+// freeOldest frees the oldest segment or pack that may be dropped. It begins with the lane of the lowest priority, and ends
+// with lastLane.
+func (s *Store) freeOldest(lastLane uint8, may dropRule) bool {
+	s.reclaimMu.Lock()
+	defer s.reclaimMu.Unlock()
+	for i := len(s.lanes) - 1; i >= int(lastLane); i-- {
+		if s.freeFirst(s.lanes[i], may) {
 			return true
 		}
 	}
@@ -110,29 +113,85 @@ func mayDrop(g *Log, c metadata.StreamConfig, next int64) bool {
 	return c.WhenFull == metadata.DropOldest || releasedBelow(g, c, next)
 }
 
-// freeFirst frees the lane's oldest segment for which may returns true for all logs.
-func (s *Store) freeFirst(lane uint8, may func(*Log, metadata.StreamConfig, int64) bool) bool {
-	for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
+// freeFirst frees the lane's oldest segment or pack for which may returns true for all logs.
+func (s *Store) freeFirst(l *lane, may dropRule) bool {
+	var oldest packView
+	var owner *Log
+	for _, g := range s.logsOf(l) {
+		p, ok := g.firstPack()
+		if ok && (owner == nil || p.NewestAge < oldest.NewestAge) && !s.needs(need{g, p.offsets.next}, may) {
+			oldest, owner = p, g
+		}
+	}
+	for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
+		if owner != nil && seg.age > oldest.NewestAge {
+			break
+		}
 		if s.free(seg, may) {
 			return true
 		}
 	}
-	return false
+	if owner != nil {
+		s.dropBelow(owner, oldest.offsets.next)
+	}
+	return owner != nil
 }
 
-// retain frees the segments in which all records have expired, the oldest first.
+// firstPack returns the pack with the log's oldest packed records, unless the log has lost its name.
+func (l *Log) firstPack() (packView, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.packs.live) == 0 || l.Partition().Stream == "" {
+		return packView{}, false
+	}
+	p := l.packs.live[0]
+	return packView{p, offsets{max(p.First, l.start), p.next}}, true
+}
+
+// retain frees the packs and segments in which all records have expired, the oldest first, and the segments that were
+// repacked.
 func (s *Store) retain() {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
-	now := s.age()
-	for i := range s.lanes {
-		for {
-			seg := s.segmentFrom(uint8(i), 0)
-			if seg == nil || !seg.sealed.Load() || !s.free(seg, s.expired(now-seg.age)) {
-				break
+	now, mono := s.age(), s.cfg.Clock.Mono()
+	s.freeReplacedPacks(mono)
+	for _, l := range s.lanes {
+		for _, g := range s.logsOf(l) {
+			for s.expirePack(g, now) {
 			}
 		}
+		isOldest := true
+		for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
+			isSettled := len(seg.packedLogs) == 0 || mono-seg.packedAt >= settleTime
+			isFreed := isSettled && (isOldest || seg.isAllPacked) && s.free(seg, s.expired(now-seg.age))
+			isOldest = isOldest && isFreed
+		}
 	}
+}
+
+// expirePack moves a log's start behind the expired blocks of its first pack, and reports whether that was all of it.
+func (s *Store) expirePack(g *Log, now int64) bool {
+	p, ok := g.firstPack()
+	if !ok {
+		return false
+	}
+	isExpired := func(next, age int64) bool { return !s.needs(need{g, next}, s.expired(now-age)) }
+	if !p.IsVersion1() && isExpired(p.offsets.next, p.NewestAge) {
+		s.dropBelow(g, p.offsets.next)
+		return true
+	}
+	if !isExpired(p.offsets.first+1, p.OldestAge) {
+		return false // without reading the index
+	}
+	start := p.offsets.first
+	for _, r := range g.agedRanges(p) {
+		if !isExpired(r.next, r.age) {
+			break
+		}
+		start = r.next
+		s.dropBelow(g, start) // at once, since it counts for the stream's size
+	}
+	return start == p.offsets.next
 }
 
 // reopenLanes searches for room for full lanes. Producers submit nothing to a full lane, so no
@@ -140,9 +199,7 @@ func (s *Store) retain() {
 func (s *Store) reopenLanes() {
 	for _, l := range s.lanes {
 		if l.full.Load() {
-			s.reclaimMu.Lock()
-			s.reclaimLast = s.cfg.Clock.Mono() - fullRetry
-			s.reclaimMu.Unlock()
+			s.reclaimLast.Store(int64(s.cfg.Clock.Mono() - fullRetry))
 			l.full.Store(s.findRoom(l, s.reservedSlots()+1) != nil)
 		}
 	}
@@ -155,7 +212,7 @@ func (s *Store) reopenLanes() {
 
 // expired returns a condition for the function free. It holds if a log's records in a segment of this age, in ms,
 // have expired.
-func (s *Store) expired(age int64) func(*Log, metadata.StreamConfig, int64) bool {
+func (s *Store) expired(age int64) dropRule {
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
 		old := c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds()
 		large := c.RetentionBytes > 0 && s.streamBytes(c) > c.RetentionBytes
@@ -166,15 +223,15 @@ func (s *Store) expired(age int64) func(*Log, metadata.StreamConfig, int64) bool
 func (s *Store) streamBytes(c metadata.StreamConfig) (sum int64) {
 	for p := range c.Partitions {
 		if g := s.Log(metadata.PartitionID{Stream: c.Name, Partition: p}); g != nil {
-			sum += g.Bytes()
+			sum += g.storedBytes()
 		}
 	}
 	return sum
 }
 
-// free frees a sealed segment if may allows it for each log that still has records there. Records above
-// the high watermark are never freed. Undrained ones are counted as dropped, and logged.
-func (s *Store) free(seg *segmentInfo, may func(*Log, metadata.StreamConfig, int64) bool) bool {
+// free frees a sealed segment if each log that still has records there has them in packs too, or may allows to
+// drop them. Records above the high watermark are never dropped. Undrained ones are counted as dropped, and logged.
+func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	if seg.id >= s.lanes[seg.lane].needed.Load() {
 		return false // its snapshot has facts that no later one has
 	}
@@ -183,20 +240,35 @@ func (s *Store) free(seg *segmentInfo, may func(*Log, metadata.StreamConfig, int
 		s.log.Error("segment can't be freed: its footer can't be read", "segment", seg.id, "error", err)
 		return false
 	}
-	if !s.canFree(seg, x, may) {
+	fates, ok := s.fatesOf(seg, x, may)
+	if !ok || s.hidesRecords(seg, x, fates) {
 		return false
 	}
 	if before := s.segmentBefore(seg); before != nil {
 		s.syncFooter(before)
 	}
+	nextID, isRepacked := s.segmentFrom(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
 	for ref, e := range x {
-		if e.Bytes > 0 {
-			s.advancePast(s.logByRef(ref), seg.id, e)
+		g, fate := s.logByRef(ref), fates[ref]
+		if !slices.Contains(seg.packedLogs, ref) {
+			g.mu.Lock()
+			g.bytes -= e.Bytes
+			g.mu.Unlock()
+		}
+		switch {
+		case fate.isPacked:
+			g.leaveSegment(seg.id, nextID, fate.next)
+			isRepacked = true
+		case fate.next > e.Base: // otherwise all were truncated, and the log's start stays
+			s.dropBelow(g, fate.next)
 		}
 	}
+	if s.pool.hasRepacked.Store(isRepacked); isRepacked {
+		s.stats.repacked.Add(1)
+	}
 	s.removeSegment(seg)
-	s.index.drop(seg.id)
-	s.files.forget(seg.slot)
+	s.indexes.drop(seg.id)
+	s.files.forget(slotFile(seg.slot))
 	if seg.size != s.cfg.SegmentBytes {
 		// Made when segments had another size: not used again.
 		s.pool.discard(seg.slot, seg.size)
@@ -218,39 +290,61 @@ func (s *Store) syncFooter(seg *segmentInfo) {
 	}
 }
 
-// canFree reports whether a segment may be freed. If only tables need it, they are notified.
-func (s *Store) canFree(seg *segmentInfo, x segment.Index, may func(*Log, metadata.StreamConfig, int64) bool) bool {
-	tables := map[*Log]int64{} // tables that need records of the segment, up to an offset
+// fate is what becomes of a log's records in a segment that is freed.
+type fate struct {
+	next     int64 // the log has them up to this offset
+	isPacked bool  // otherwise they are dropped
+}
+
+// fatesOf returns the fate of each log in a segment. ok is false if some records are needed.
+func (s *Store) fatesOf(seg *segmentInfo, x segment.Index, may dropRule) (fates map[uint32]fate, ok bool) {
+	fates = map[uint32]fate{}
 	for ref, e := range x {
 		g := s.logByRef(ref)
 		if g == nil || g.Partition().Stream == "" && !g.removed.Load() {
-			return false // the partition of these batches is unknown: opening has logged that
+			return nil, false // the partition of these batches is unknown: opening has logged that
 		}
-		next := g.liveEnd(seg.id, e.Base, e.Next)
-		if next > e.Base && s.needs(need{g, next}, may) {
-			if !metadata.IsTable(g.Partition().Stream) {
-				seg.need.Store(nil) // the centre may have lost records
-				return false
+		f := fate{next: g.liveEnd(seg.id, e.Base, e.Next)}
+		if f.next > max(e.Base, g.StartOffset()) {
+			f.isPacked = g.isPacked(offsets{e.Base, f.next})
+			if !f.isPacked && s.needs(need{g, f.next}, may) {
+				seg.need.Store(nil) // the upstream may have lost records, or a pack was damaged
+				return nil, false
 			}
-			tables[g] = next
 		}
+		fates[ref] = f
 	}
-	for g, next := range tables {
-		g.requestRewrite(next)
-	}
-	return len(tables) == 0
+	return fates, true
 }
 
-// advancePast moves a log's start behind its records in a freed segment.
-func (s *Store) advancePast(g *Log, id uint64, e *segment.PartitionIndex) {
-	start := g.liveEnd(id, e.Base, e.Next)
-	if start == e.Base {
-		start = 0 // all were truncated: the log's start stays
+// hidesRecords reports whether a segment has a truncation of records that an older segment still has. Without it, Open
+// would take these for a copy of the records that have their offsets now, once those are repacked.
+func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32]fate) bool {
+	for ref, e := range x {
+		g := s.logByRef(ref)
+		if e.TruncatedTo < 0 || g.removed.Load() {
+			continue
+		}
+		visibleFrom := max(e.TruncatedTo, g.StartOffset())
+		if f := fates[ref]; !f.isPacked && f.next > e.Base {
+			visibleFrom = max(visibleFrom, f.next)
+		}
+		for older := s.segmentBefore(seg); older != nil; older = s.segmentBefore(older) {
+			index, err := s.summary(older)
+			if o := index[ref]; err != nil || o != nil && o.Bytes > 0 && o.Next > visibleFrom {
+				return true
+			}
+		}
 	}
+	return false
+}
+
+// dropBelow moves a log's start to an offset.
+func (s *Store) dropBelow(g *Log, start int64) {
 	if fn := g.beforeFree.Load(); fn != nil {
 		(*fn)(start)
 	}
-	if dropped := g.advanceStart(start, e.Bytes); dropped > 0 {
+	if dropped := g.advanceStart(start); dropped > 0 {
 		s.log.Warn("records dropped before they were drained, as configured for their stream",
 			"partition", g.Partition(), "records", dropped, "logStart", g.StartOffset(), "droppedEver", g.Dropped())
 	}
@@ -258,17 +352,17 @@ func (s *Store) advancePast(g *Log, id uint64, e *segment.PartitionIndex) {
 
 // summary returns the index of a sealed segment, without batch references.
 func (s *Store) summary(seg *segmentInfo) (segment.Index, error) {
-	if x, ok := s.index.peek(seg.id); ok {
+	if x, ok := s.indexes.peek(seg.id); ok {
 		return x, nil
 	}
 	var x segment.Index
-	err := s.files.with(seg.slot, func(f vfs.File) error {
+	err := s.files.with(slotFile(seg.slot), func(f vfs.File) error {
 		footer, err := readFooter(f, seg.size, false)
 		x = footer.Index
 		return err
 	})
 	if err != nil {
-		return s.index.get(seg)
+		return s.indexOf(seg)
 	}
 	return x, nil
 }

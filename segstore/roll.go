@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -103,7 +104,7 @@ func (l *lane) seal() {
 	l.activeMu.Lock()
 	seg, index := l.active, l.activeIndex
 	l.activeMu.Unlock()
-	l.store.index.put(seg.id, index)
+	l.store.cacheIndex(seg.id, index)
 	l.store.pool.largeCommits.Store(uint64(l.pos) >= (l.seq-l.header.FirstSeq)*largeCommitBytes)
 	f := segment.Footer{Trailer: segment.Trailer{SegmentID: seg.id, FirstSeq: seg.firstSeq, LastSeq: seg.lastSeq,
 		AgeMillis: seg.age, Used: uint32(l.pos), Lane: l.index}, Index: index}
@@ -113,7 +114,9 @@ func (l *lane) seal() {
 		l.store.stats.bytesWritten.Add(n)
 	}
 	seg.sealed.Store(true)
+	l.store.pool.mayGrow.Store(true)
 	l.store.wake()
+	retry.Wake(l.store.repacker.due)
 }
 
 // writeFooter writes a segment's footer to the end of its file, which has size bytes. If the file

@@ -12,10 +12,18 @@ type need struct {
 	next int64
 }
 
-// Room returns about how many bytes the store can take before it refuses records: those of free slots, and of segments that
-// may be dropped. It stops counting above atMost, or when ctx ends. The first call may read many footers.
+// Room returns about how many bytes the store can take before it refuses records: those of free slots, and of segments and
+// packs that may be dropped. It stops counting above atMost, or when ctx ends. The first call may read many footers.
 func (s *Store) Room(ctx context.Context, atMost int64) int64 {
 	room := int64(s.pool.room()-s.reservedSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
+	for _, g := range s.Logs() {
+		for _, p := range g.packsIn(allOffsets) {
+			if room > atMost || s.needs(need{g, p.offsets.next}, mayDrop) {
+				break
+			}
+			room += p.diskBytes()
+		}
+	}
 	for lane := range uint8(len(s.lanes)) {
 		for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
 			if room > atMost || ctx.Err() != nil {
@@ -30,7 +38,7 @@ func (s *Store) Room(ctx context.Context, atMost int64) int64 {
 }
 
 // isNeeded reports whether a sealed segment has records that may not be dropped. It keeps the reason, so that it reads the
-// footer again only when that has ended. Tables don't count, since they move their values when room is needed.
+// footer again only when that has ended. Tables don't count, since their few records are repacked when room is needed.
 func (s *Store) isNeeded(seg *segmentInfo) bool {
 	if n := seg.need.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
 		return n.log != nil
@@ -47,7 +55,7 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	var found need
 	for ref, e := range x {
 		if g := s.logByRef(ref); g != nil && !metadata.IsTable(g.Partition().Stream) {
-			if n := (need{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) {
+			if n := (need{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
 				found = n
 			}
 		}
@@ -57,7 +65,7 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 }
 
 // needs reports whether a log still has records of n that are not confirmed, or for which may returns false.
-func (s *Store) needs(n need, may func(*Log, metadata.StreamConfig, int64) bool) bool {
+func (s *Store) needs(n need, may dropRule) bool {
 	c, _ := s.Stream(n.log.Partition().Stream)
 	return n.next > n.log.StartOffset() && (n.next > n.log.HighWatermark() || !may(n.log, c, n.next))
 }

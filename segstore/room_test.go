@@ -3,7 +3,6 @@ package segstore
 import (
 	"errors"
 	"math"
-	"math/rand/v2"
 	"testing"
 
 	"cistern/gossip/metadata"
@@ -25,12 +24,10 @@ func TestRoom(t *testing.T) {
 			s := openWithStream(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: SegmentBytesMin, MaxBytes: 32 * SegmentBytesMin}, 3)
 			defer s.Close()
 			log := func(p int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: p}) }
-			value := make([]byte, 3000)
-			rand.NewChaCha8([32]byte{}).Read(value)
 			write := func(g *Log, count int) (written int64) {
 				for ; count > 0; count-- {
 					before := s.Stats().BytesWritten
-					if err := appendValue(s, g, t, string(value)); errors.Is(err, ErrFull) {
+					if err := appendValue(s, g, t, noise(3950)); errors.Is(err, ErrFull) { // repacking gains nothing
 						break
 					} else if err != nil {
 						t.Fatal(err)
@@ -45,6 +42,8 @@ func TestRoom(t *testing.T) {
 			}
 			s.Room(t.Context(), math.MaxInt64) // its results are kept, and must not outlast their reasons
 			prepare(s, log(0), log(1))
+			for s.repackForRoom() { // as the background does within minutes: the rare records keep no segment
+			}
 			room := s.Room(t.Context(), math.MaxInt64)
 			if written := write(log(2), math.MaxInt); written > room*11/10 || written < room*9/10 {
 				t.Errorf("the room was %d bytes, and %d were written", room, written)

@@ -8,12 +8,14 @@ import (
 
 // counters begin at 0 when the process starts.
 type counters struct {
-	commits      atomic.Int64
-	bytesWritten atomic.Int64
-	batches      atomic.Int64
-	latched      atomic.Int64
-	damaged      atomic.Int64
-	committedAt  atomic.Int64 // age of the store at the last commit, in ms
+	commits       atomic.Int64
+	bytesWritten  atomic.Int64
+	repackWritten atomic.Int64
+	repacked      atomic.Int64 // segments
+	batches       atomic.Int64
+	latched       atomic.Int64
+	damaged       atomic.Int64
+	committedAt   atomic.Int64 // age of the store at the last commit, in ms
 }
 
 func (c *counters) committed(bytes, batches int) {
@@ -22,16 +24,22 @@ func (c *counters) committed(bytes, batches int) {
 	c.batches.Add(int64(batches))
 }
 
-// Stats has counters since the process started, and the space that the journal uses.
+// Stats has counters since the process started, and the space that the store uses.
 // `cistern status --json` shows them.
 type Stats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
-	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments, without the zeros that prepare a segment file
+	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments and packed files, without the zeros that prepare a segment file
 	Batches      int64 `json:"batches"`
 	Latches      int64 `json:"latches"` // failed writes or syncs
 	Damaged      int64 `json:"damaged"` // ranges of commits that were confirmed and that flash has lost
 
-	Patches        int   `json:"patches"`         // files with records that flash lost here, and that were fetched from another replica
+	PackedFiles      int    `json:"packed_files"`
+	PackedBytes      int64  `json:"packed_bytes"`           // on disk; a part of used_bytes
+	RepackWritten    int64  `json:"repack_written_bytes"`   // a part of written_bytes
+	RepackedSegments int64  `json:"repacked_segments"`      // that were freed because packed files have their records
+	RepackError      string `json:"repack_error,omitempty"` // why repacking fails; the backlog takes much more space meanwhile
+
+	Patches        int   `json:"patches"`         // packed files with records that flash lost here, and that were fetched from another replica; until they are merged
 	PatchedRecords int64 `json:"patched_records"` // without those that their logs no longer have
 	PatchedBytes   int64 `json:"patched_bytes"`
 
@@ -66,7 +74,12 @@ func (s *Store) Stats() Stats {
 		Latches: s.stats.latched.Load(), Damaged: s.stats.damaged.Load(),
 		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: segments,
 	}
-	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patches.usage()
+	st.PackedFiles, st.PackedBytes = s.pool.packUsage()
+	st.RepackWritten, st.RepackedSegments = s.stats.repackWritten.Load(), s.stats.repacked.Load()
+	if failure := s.repacker.failure.Load(); failure != nil {
+		st.RepackError = *failure
+	}
+	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patchUsage()
 	for _, l := range s.lanes {
 		st.Full = st.Full || l.full.Load()
 		if l.isLatched.Load() {

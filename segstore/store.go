@@ -16,6 +16,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -26,14 +27,14 @@ const (
 	SegmentBytesMin     = 64 << 10
 	SegmentBytesMax     = 64 << 20
 	PartitionsMax       = 4096 // of all streams: each has its small facts in every snapshot
-	SpareSegments       = 2    // zeroed in advance, so that a new segment is available at once
+	SpareSegments       = 3    // zeroed in advance: for the next segment, and for facts and repacking if the file system fills up
 	maxBytesShare       = 0.8
 )
 
 // Config has the folder of a store, and its limits.
 type Config struct {
 	Dir          string
-	MaxBytes     int64 // of all segments; 0: 80 % of the free room in the file system
+	MaxBytes     int64 // of all segments and packed files; 0: 80 % of the free room in the file system
 	SegmentBytes int64 // of one segment; 0: SegmentBytesDefault
 	Logger       *slog.Logger
 	Version      string // of this program, for the FormatError of other versions; "" keeps the stored one
@@ -47,7 +48,7 @@ type Config struct {
 type Clock struct {
 	Wall func() time.Time
 	Mono func() time.Duration // since any fixed moment
-	// Sleep makes the pauses while a spare segment is zeroed.
+	// Sleep makes the pauses while a spare segment is zeroed, and those of repacking.
 	Sleep func(time.Duration)
 }
 
@@ -55,7 +56,7 @@ type Clock struct {
 // Log. The segments of all journals come from one pool.
 //
 // Each lane has a committer goroutine, started by Open and ended by Close. Run zeroes spare
-// segments, applies retention and repairs latched lanes. All other methods run on the caller's
+// segments, repacks, applies retention and repairs latched lanes. All other methods run on the caller's
 // goroutine.
 type Store struct {
 	cfg    Config
@@ -65,20 +66,25 @@ type Store struct {
 	id     segment.StoreID
 	pool   *pool
 	files  *fileCache
-	index  *indexCache
 	state  *State
 	lanes  []*lane
 	opened OpenReport
 
-	incarnation    uint64
-	witness        *witness // as Open found it
-	witnessMissing bool     // Open found segments and no witness
-	lostLogs       []logEnd // in the witness, but not in the journal: see claimLostLog
-	lostBytesMax   int64    // upper limit for the size of these logs
-	loaded         bool     // State is complete
-	onLoaded       []func() // store damage that was found before State was complete
-	ageBase        int64    // ms, at monoBase
-	monoBase       time.Duration
+	indexes     *lruCache[uint64, segment.Index] // of sealed segments, by ID
+	packIndexes *lruCache[*pack, []packed.Block]
+	blocks      *lruCache[blockKey, []byte] // decompressed
+
+	incarnation        uint64
+	witness            *witness    // as Open found it
+	witnessMissing     bool        // Open found segments and no witness
+	lostLogs           []logEnd    // in the witness, but not in the journal: see claimLostLog
+	lostBytesMax       int64       // upper limit for the size of these logs
+	loaded             bool        // State is complete
+	foundPacks         []foundPack // while the store is opened
+	hasUnreadablePacks bool        // a later start may be able to read them, so no cut may be forgotten
+	onLoaded           []func()    // store damage that was found before State was complete
+	ageBase            int64       // ms, at monoBase
+	monoBase           time.Duration
 
 	changing   sync.Mutex  // one change of streams at a time
 	witnessDue atomic.Bool // a stream, a leader epoch or a segment is newer than the witness
@@ -99,14 +105,17 @@ type Store struct {
 	begunSegments map[uint64]uint32       // segment ID → slot, until the first commit is on flash
 	newestID      uint64                  // of all segments
 
-	reclaimMu   sync.Mutex // one search for room at a time
-	reclaimLast time.Duration
+	reclaimMu   sync.Mutex   // held while segments and packs are freed
+	reclaimLast atomic.Int64 // Clock.Mono of the last search for room
 
 	reclaim  chan struct{} // wakes Run, which may find segments to free
 	closing  atomic.Bool
 	openRoom atomic.Int64 // bytes behind the last commit, in its segment
 	stats    counters
-	patches  patchSet
+	repacker repacker
+	inMemory memoryPatches
+	usageMu  sync.Mutex // held by Usage
+	added    float64    // see Usage.AddedBytes; usageMu guards it
 	pacer    pacer
 
 	readFailures readFailures
@@ -132,6 +141,13 @@ type segmentInfo struct {
 	sealed  atomic.Bool
 
 	need atomic.Pointer[need] // see isNeeded; nil if it is not known
+
+	// Store.reclaimMu guards these: see markPacked.
+	packedLogs  []uint32      // the logs whose records here were repacked
+	packedAt    time.Duration // Clock.Mono, when the last of them was added
+	isAllPacked bool          // the records of all other logs have expired
+
+	repack repackState
 }
 
 func (c *Config) setDefaults() error {
@@ -224,9 +240,12 @@ func (s *Store) Logs() []*Log {
 	return slices.SortedFunc(maps.Values(s.logs), func(a, b *Log) int { return a.Partition().Compare(b.Partition()) })
 }
 
-// Run zeroes spare segments, applies retention and repairs latched lanes, until ctx
+// Run zeroes spare segments, repacks, applies retention and repairs latched lanes, until ctx
 // ends.
 func (s *Store) Run(ctx context.Context) error {
+	var background sync.WaitGroup
+	defer background.Wait()
+	background.Go(func() { s.repackInBackground(ctx) })
 	tick := retry.NewTicker(retentionInterval)
 	defer tick.Stop()
 	failing := false // the last search for losses ended with an error
@@ -243,7 +262,7 @@ func (s *Store) Run(ctx context.Context) error {
 		failing = err != nil
 		s.retain()
 		s.reopenLanes()
-		s.sweepPatches()
+		s.pool.removeFreedPacks()
 		select {
 		case <-ctx.Done():
 			return nil
@@ -265,9 +284,8 @@ func (s *Store) Close() error {
 	for _, l := range s.lanes {
 		l.stop()
 	}
-	s.patches.making.Lock() // a patch that is being made is finished first
-	defer s.patches.making.Unlock()
-	s.sweepPatches()
+	s.repacker.acquire() // a pack that is being written is given up first
+	s.repacker.release()
 	err := errors.Join(s.SaveFacts(), s.writeWitness(true))
 	s.closeFiles()
 	return err

@@ -53,14 +53,14 @@ func TestInspectAndVerify(t *testing.T) {
 	}
 	n, err := Inspect(cfg.Dir)
 	await.NoError(t, err)
-	if _, err := n.Verify(func(int, int) {}); !errors.Is(err, ErrInUse) {
+	if _, err := n.Verify(func(int) {}); !errors.Is(err, ErrInUse) {
 		t.Errorf("check beside a running store: %v, want ErrInUse", err)
 	}
 	s.Close()
 	if n, err = Inspect(cfg.Dir); err != nil {
 		t.Fatal(err)
 	}
-	r, err := n.Verify(func(int, int) {})
+	r, err := n.Verify(func(int) {})
 	if err != nil || len(r.Problems) > 0 || r.Records != 200 || r.Partitions["a/1"] != (PartitionReport{Next: 100, Records: 100}) {
 		t.Errorf("check: %v, %+v; want 200 records and no problem", err, r)
 	}
@@ -75,7 +75,7 @@ func TestInspectAndVerify(t *testing.T) {
 	if n, err = Inspect(cfg.Dir); err != nil {
 		t.Fatal(err)
 	}
-	if r, err = n.Verify(func(int, int) {}); err != nil || len(r.Problems) == 0 || !strings.Contains(r.Problems[0], "checksum") {
+	if r, err = n.Verify(func(int) {}); err != nil || len(r.Problems) == 0 || !strings.Contains(r.Problems[0], "checksum") {
 		t.Errorf("check after a bit flip: %v, %q; want a checksum problem", err, r.Problems)
 	}
 }

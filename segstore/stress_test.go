@@ -57,8 +57,8 @@ func TestReadOfExpiredRecord(t *testing.T) {
 	c.Lane, c.WhenFull = "bulk", metadata.DropOldest
 	await.NoError(t, s.PutStream(c))
 	g := s.Log(metadata.PartitionID{Stream: "bulk"})
-	for i := range 40 {
-		mustAppend(t, g, fmt.Sprintf("%20000d", i))
+	for range 40 {
+		mustAppend(t, g, noise(28000))
 	}
 	gone := g.StartOffset() - 1
 	if gone < 0 {

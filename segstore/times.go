@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 )
 
@@ -13,19 +12,10 @@ import (
 // unknown times.
 const clockErrorMax = 10 * time.Minute
 
-// timesOf returns the Times of a batch.
-func timesOf(h *batch.Header) segment.Times {
-	t := segment.LatestTime(h.MaxTimestamp)
-	if h.ClockUnset() { // readers correct the time later
-		t |= segment.TimesUnknown
-	}
-	return t
-}
-
 // OffsetForTime returns the first offset, from `from` on, that may have a record of this time (in ms since 1970) or a
 // later one. It returns the high watermark if no record has. Times need not be in order.
 //
-// It reads the summaries of a few segments, and no records. So there may be only older records in the same segment behind
+// It reads the summaries of a few segments or the index of a pack, and no records. So there may be only older records in the same segment or block behind
 // the offset: read some of them, and call OffsetForTime again.
 func (l *Log) OffsetForTime(from, time int64) int64 {
 	l.mu.Lock()
@@ -44,12 +34,10 @@ func (l *Log) OffsetForTime(from, time int64) int64 {
 			break
 		}
 	}
-	for _, p := range l.store.patches.patchesOf(l) { // the segments may lack their records
-		if p.next > from {
-			found = min(found, max(from, p.first))
-		}
+	if p := l.store.inMemory.of(l); p != nil && p.next > from { // no file has its records
+		found = min(found, max(from, p.first))
 	}
-	return found
+	return l.offsetForTimeInPacks(from, found, time)
 }
 
 // searchExtent is like OffsetForTime for the segments from x to next. It returns next.base or more if none has such a record.
@@ -59,7 +47,7 @@ func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 		if !seg.sealed.Load() && seg.id == x.segment {
 			return at
 		}
-		if !seg.sealed.Load() || !l.store.mayHave(seg, x.times, time) {
+		if !seg.sealed.Load() || !l.store.mayHave(seg.age, x.times, time) {
 			continue
 		}
 		index, err := l.store.summary(seg)
@@ -67,7 +55,7 @@ func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 			return at
 		}
 		if e := index[l.ref]; e != nil && e.Next > at {
-			if at = max(at, e.Base); l.store.mayHave(seg, e.Times, time) {
+			if at = max(at, e.Base); l.store.mayHave(seg.age, e.Times, time) {
 				return at
 			}
 			at = e.Next
@@ -76,12 +64,12 @@ func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 	return next.base
 }
 
-// mayHave reports whether batches in a sealed segment may have this time or a later one. Batches with unknown times are
-// not later than the segment's last commit. Its time is known, since the store's age does not depend on clocks.
-func (s *Store) mayHave(seg *segmentInfo, t segment.Times, time int64) bool {
+// mayHave reports whether batches that were committed up to an age may have this time or a later one. Batches with
+// unknown times are not later than their commit. Its time is known, since the store's age does not depend on clocks.
+func (s *Store) mayHave(age int64, t segment.Times, time int64) bool {
 	if t >= segment.LatestTime(time) {
 		return true
 	}
-	sealed := s.cfg.Clock.Wall().Add(clockErrorMax - s.since(seg.age))
+	sealed := s.cfg.Clock.Wall().Add(clockErrorMax - s.since(age))
 	return t&segment.TimesUnknown != 0 && sealed.UnixMilli() >= time
 }

@@ -12,19 +12,21 @@ import (
 	"sync"
 
 	"cistern/segstore/batch"
+	"cistern/segstore/vfs"
 )
 
 // VerifyReport is the result of Verify.
 type VerifyReport struct {
-	Segments   int                        `json:"segments"`
-	Commits    int64                      `json:"commits"`
-	Batches    int64                      `json:"batches"`
-	Records    int64                      `json:"records"`
-	Bytes      int64                      `json:"bytes"` // of batches
-	Partitions map[string]PartitionReport `json:"partitions"`
-	Problems   []string                   `json:"problems"`
-	Mended     []string                   `json:"mended,omitempty"` // lost by the journal, and read from patches
-	Lost       []Loss                     `json:"lost,omitempty"`   // for good, as earlier starts found
+	Segments    int                        `json:"segments"`
+	PackedFiles int                        `json:"packed_files"`
+	Commits     int64                      `json:"commits"`
+	Batches     int64                      `json:"batches"`
+	Records     int64                      `json:"records"`
+	Bytes       int64                      `json:"bytes"` // of batches
+	Partitions  map[string]PartitionReport `json:"partitions"`
+	Problems    []string                   `json:"problems"`
+	Mended      []string                   `json:"mended,omitempty"` // damage that costs no records, since they have another copy
+	Lost        []Loss                     `json:"lost,omitempty"`   // for good, as earlier starts found
 }
 
 // PartitionReport is the part of a log that should be here: First to Next-1.
@@ -39,9 +41,11 @@ type PartitionReport struct {
 const problemsMax = 100
 
 // Verify opens the store as a start does, and reads every record as a drain does. It writes nothing.
-// progress is called after each segment. Verify returns ErrInUse if an agent has the store open: its
+// progress is called whenever another percent of the records was read, and with 100 at the end.
+//
+// Verify returns ErrInUse if an agent has the store open: its
 // newest segment is never complete. It returns ErrFormat for the store of another version, which is not damaged.
-func (in *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
+func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 	if in.InUse {
 		return VerifyReport{}, ErrInUse
 	}
@@ -67,15 +71,24 @@ func (in *Inspector) Verify(progress func(done, of int)) (VerifyReport, error) {
 			v.logs[ref] = &verifiedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
 		}
 	}
-	for _, number := range in.store.patches.found {
-		if _, _, _, err := s.readPatch(number, true); err != nil {
-			v.problems.add("%s: %v", patchName(number), err)
+	v.report.PackedFiles = len(in.store.foundPacks)
+	total := int64(0)
+	for _, p := range v.logs {
+		total += p.log.EndOffset() - p.First
+	}
+	shown := int64(0)
+	v.progress = func() {
+		if percent := min(100*v.report.Records/max(total, 1), 99); percent > shown {
+			shown = percent
+			progress(int(percent))
 		}
 	}
-	v.readSegments(s, progress)
+	defer progress(100)
+	v.readSegments(s)
 	for _, ref := range slices.Sorted(maps.Keys(v.logs)) {
 		v.read(v.logs[ref], math.MaxInt64)
 		v.addLostEnd(v.logs[ref])
+		v.addRepairs(v.logs[ref].log)
 	}
 	v.report.Lost = s.Losses()
 	return v.finish(s.lostLogs), nil
@@ -87,6 +100,7 @@ type verifier struct {
 	repaired findings
 	logs     map[uint32]*verifiedLog // by their numbers
 	buf      []byte
+	progress func()
 }
 
 // verifiedLog is a log that was read up to Next.
@@ -97,8 +111,7 @@ type verifiedLog struct {
 
 // readSegments reads the records of all logs, one sealed segment after the other. So each segment is read
 // only once.
-func (v *verifier) readSegments(s *Store, progress func(done, of int)) {
-	done := 0
+func (v *verifier) readSegments(s *Store) {
 	for _, l := range s.lanes {
 		for seg := s.segmentFrom(l.index, 0); seg != nil; seg = s.segmentFrom(l.index, seg.id+1) {
 			v.report.Commits += int64(seg.lastSeq + 1 - seg.firstSeq)
@@ -106,15 +119,13 @@ func (v *verifier) readSegments(s *Store, progress func(done, of int)) {
 				v.problems.addPlace(slotName(seg.slot), string(s.state.Get(key)))
 			}
 			if seg.sealed.Load() {
-				x, _ := s.index.get(seg) // on an error the later reads find the records missing
+				x, _ := s.indexOf(seg) // on an error the later reads find the records missing
 				for _, ref := range slices.Sorted(maps.Keys(x)) {
 					if p := v.logs[ref]; p != nil {
 						v.read(p, x[ref].Next)
 					}
 				}
 			}
-			done++
-			progress(done, len(s.segments))
 		}
 	}
 	v.report.Commits -= s.stats.commits.Load() // of this start: they are not on flash
@@ -124,20 +135,14 @@ func (v *verifier) readSegments(s *Store, progress func(done, of int)) {
 func (v *verifier) read(p *verifiedLog, limit int64) {
 	b := p.log.synced()
 	for p.Next < min(limit, b.limit) {
-		from, lost := p.Next, (*CorruptError)(nil)
+		from := p.Next
 		raw, err := p.log.read(from, b, v.buf[:0], readSpanMax)
-		if errors.As(err, &lost) {
-			lost.FirstOffset, lost.LastOffset = from, min(lost.LastOffset, b.limit-1)
-			raw, err = p.log.readPatched(from, b.limit, lost, raw, readSpanMax)
-		}
+		lost, isLost := errors.AsType[*CorruptError](err)
 		switch v.buf = raw; {
 		case err == nil:
 			v.count(p, raw)
-			if lost != nil {
-				lost.LastOffset = p.Next - 1
-				v.repaired.add("%v", lost)
-			}
-		case lost != nil:
+		case isLost:
+			lost.FirstOffset = from
 			v.problems.add("%v", lost)
 			p.Next = lost.LastOffset + 1
 			p.Missing += p.Next - from
@@ -145,6 +150,22 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 			v.problems.add("%s can't be read from offset %d on: %v", p.log.Partition(), from, err)
 			return
 		}
+		v.progress()
+	}
+}
+
+// addRepairs lists the log's patches, and the damage in its packs that has cost no records.
+func (v *verifier) addRepairs(g *Log) {
+	for _, p := range g.packsIn(allOffsets) {
+		if p.IsPatch && !p.damaged.Load() {
+			v.repaired.add("%s: records %d to %d were lost here, and are in %s", g.Partition(), p.offsets.first, p.offsets.next-1, p.name)
+		}
+		_ = g.store.withPack(p.pack, false, func(f vfs.File) error { // the log was read before, so a failure is known
+			if _, err := p.ReadIndex(f); err != nil {
+				v.repaired.add("%s: %v", p.name, packDamage{cause: err})
+			}
+			return nil
+		})
 	}
 }
 

@@ -31,6 +31,10 @@ type witness struct {
 	Commits []uint64 // by lane: the last one on flash
 	Clean   bool     // the store was closed after that
 	Logs    []logEnd
+
+	// Repacking deletes slots, so their numbers have gaps. Format 1 has zeros here.
+	Slots    int    // segment files
+	NextSlot uint32 // their numbers are lower
 }
 
 // logEnd is a log with the offset at which it ended.
@@ -55,6 +59,8 @@ const (
 	witnessShare      = 64
 	witnessStartShare = 16
 )
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // errNoWitness means that the witness is missing or damaged.
 var errNoWitness = errors.New("there is no witness of the journal's end")
@@ -139,6 +145,7 @@ func (s *Store) writeWitness(clean bool) error {
 	s.witnessNumber++
 	s.witnessedBytes = s.stats.bytesWritten.Load()
 	w := witness{Version: Format, Writer: s.writer, Number: s.witnessNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
+	w.Slots, w.NextSlot = s.pool.slotFiles()
 	s.mu.RLock()
 	w.Logs = slices.Clone(s.lostLogs)
 	s.mu.RUnlock()

@@ -181,7 +181,7 @@ func runningParts(client *status.Client, d *status.Document) (parts []bundle.Par
 
 // stoppedParts returns the name of a gateway that does not answer, and the parts that can be made without it. reason is
 // the error of the attempt to get its status.
-func stoppedParts(gateway *gatewayFlags, reason error, progress func(done, of int)) (name string, parts []bundle.Part) {
+func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int)) (name string, parts []bundle.Part) {
 	add := func(name, content string, timeout time.Duration, get func(w io.Writer) error) {
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: timeout, Get: func(_ context.Context, w io.Writer) error { return get(w) }})
 	}
@@ -207,7 +207,7 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(done, of in
 }
 
 // checkStore writes the output of `cistern check`.
-func checkStore(w io.Writer, dir string, progress func(done, of int)) error {
+func checkStore(w io.Writer, dir string, progress func(percent int)) error {
 	store, err := segstore.Inspect(dir)
 	if err != nil {
 		return err

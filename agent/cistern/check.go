@@ -129,6 +129,10 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 		t.write(b)
 		b.WriteByte('\n')
 	}
+	files := human.Plural(r.Segments, "segment")
+	if r.PackedFiles > 0 {
+		files += ", " + human.Plural(r.PackedFiles, "packed file")
+	}
 	found := "no damage"
 	switch {
 	case len(r.Problems) > 0:
@@ -136,13 +140,13 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 	case len(r.Mended) > 0:
 		found = "all damage is mended"
 	}
-	writeLine(b, "%s, %s, %s, %s, %s: %s", human.Plural(r.Segments, "segment"), human.Plural(r.Commits, "commit"),
+	writeLine(b, "%s, %s, %s, %s, %s: %s", files, human.Plural(r.Commits, "commit"),
 		human.Plural(r.Batches, "batch"), human.Plural(r.Records, "record"), human.Bytes(r.Bytes), found)
 	for _, problem := range r.Problems {
 		writeLine(b, "%s", problem)
 	}
 	if len(r.Mended) > 0 {
-		b.WriteString("mended, from another gateway:\n")
+		b.WriteString("mended, from another gateway or another copy:\n")
 	}
 	for _, mended := range r.Mended {
 		writeLine(b, "%s", mended)

@@ -19,6 +19,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 )
 
@@ -35,11 +36,12 @@ On a site, "mqtt/0 (parked)" marks batches that this gateway stored while mqtt/0
 had no leader. They have offsets of their own. The leader may have received them
 since.
 
-A patch is a file with batches that flash lost, and that were fetched from
-another gateway. Patches are listed after the segments. Dump also prints
-patches, and the files of an export:
+Packed files are listed after the segments. They hold the compressed records of
+segments that were repacked. A patch is a packed file with records that this
+gateway's disk lost, and that were fetched from another gateway. Dump also
+prints packed files, and the files of an export:
 
-    $ cistern dump /var/lib/cistern/segments/00000000.patch
+    $ cistern dump /var/lib/cistern/segments/00000000.pack --records
     $ cistern dump plant-7/mqtt-0/00000000000000000000.log --json
 
 Dump changes nothing. The gateway may be running: its newest segment may then
@@ -48,7 +50,8 @@ grow while dump reads it.
 
 const (
 	segmentSuffix  = ".seg"
-	patchSuffix    = ".patch"
+	packSuffix     = ".pack"
+	patchSuffix    = ".patch" // of data format 1
 	batchSuffix    = ".batch"
 	exportedSuffix = ".log"
 )
@@ -64,10 +67,10 @@ type dumper struct {
 func newDump() *cobra.Command {
 	var d dumper
 	c := localCommand(&cobra.Command{
-		Use:   "dump [SEGMENT|PATCH|DIR]",
+		Use:   "dump [FILE|DIR]",
 		Short: "print the contents of journal files",
 		Long:  dumpHelp,
-		Args:  arguments(0, 1, "one SEGMENT, PATCH or DIR at most"),
+		Args:  arguments(0, 1, "one FILE or DIR at most"),
 	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
 		d.out, d.colors = bufio.NewWriter(c.OutOrStdout()), newColors(c.OutOrStdout())
 		if err := d.run(gateway, args); err != nil {
@@ -112,8 +115,8 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 		return d.printBatchFile(file)
 	case segmentSuffix:
 		return d.printSegment(file)
-	case patchSuffix:
-		return d.printPatch(file)
+	case packSuffix, patchSuffix:
+		return d.printPack(file)
 	}
 	n, dir, err := gateway.openStore(args)
 	if err != nil {
@@ -122,11 +125,18 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 	return d.printSegments(n, dir)
 }
 
-// printSegments prints the segments of a store.
+// printSegments lists the segments and packed files of a store.
 func (d *dumper) printSegments(n *segstore.Inspector, dir string) error {
 	segments := n.Segments()
 	if d.json {
-		return writeJSON(d.out, segments)
+		files := []any{}
+		for _, s := range segments {
+			files = append(files, s)
+		}
+		for _, p := range n.Packs() {
+			files = append(files, p)
+		}
+		return writeJSON(d.out, files)
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n\n", filepath.Join(dir, "segments"))
@@ -148,7 +158,7 @@ func (d *dumper) printSegments(n *segstore.Inspector, dir string) error {
 			writeLine(&b, "%s %s: %s", d.colors.red("damaged:"), s.File, s.Problem)
 		}
 	}
-	d.listPatches(&b, n)
+	d.listPacks(&b, n)
 	if n.InUse {
 		b.WriteString("\nA gateway is running on this store.\n")
 	}
@@ -337,16 +347,20 @@ func (d *dumper) printBatchFile(file string) error {
 	return nil
 }
 
-// listPatches lists the patches of a store: files with batches that were fetched from another gateway.
-func (d *dumper) listPatches(b *strings.Builder, n *segstore.Inspector) {
-	found := n.Patches()
+// listPacks lists the packed files of a store.
+func (d *dumper) listPacks(b *strings.Builder, n *segstore.Inspector) {
+	found := n.Packs()
 	if len(found) == 0 {
 		return
 	}
-	t := table{left: []int{1}}
-	t.row("PATCH", "PARTITION", "OFFSETS", "EPOCH", "SIZE")
+	t := table{left: []int{1, 2}}
+	t.row("FILE", "PARTITION", "STATE", "OFFSETS", "UNPACKED", "SIZE")
 	for _, p := range found {
-		t.row(p.File, orDash(partitionTitle(p.Partition)), fmt.Sprintf("%d to %d", p.First, p.Last), fmt.Sprint(p.Epoch), human.Bytes(p.Bytes))
+		offsets, raw := "-", "-"
+		if p.Blocks > 0 {
+			offsets, raw = fmt.Sprintf("%d to %d", p.First, p.Last), human.Bytes(p.RawBytes)
+		}
+		t.row(p.File, orDash(partitionTitle(p.Partition)), p.State, offsets, raw, human.Bytes(p.Bytes))
 	}
 	b.WriteByte('\n')
 	t.write(b)
@@ -357,30 +371,30 @@ func (d *dumper) listPatches(b *strings.Builder, n *segstore.Inspector) {
 	}
 }
 
-// printPatch prints the batches of one patch.
-func (d *dumper) printPatch(file string) error {
+// printPack prints the intact batches of a packed file, and fails with the offsets of the others.
+func (d *dumper) printPack(file string) error {
 	if _, err := os.Stat(file); err != nil {
-		return withHint(err, "`cistern dump` lists the patches of a store")
+		return withHint(err, "`cistern dump` lists the packed files of a store")
 	}
-	n, err := segstore.Inspect(filepath.Dir(filepath.Dir(file)))
-	if err != nil {
-		return withHint(err, "a patch can only be read in its data folder: DATA/segments/NAME.patch")
-	}
-	rest, err := n.PatchBatches(filepath.Base(file))
-	if err != nil {
-		return &exitError{fmt.Errorf("%s: %w", file, err), "", exitDamaged}
-	}
-	for len(rest) > 0 {
-		one, more, err := batch.Next(rest)
-		if err != nil {
-			return err
+	_, damage, err := segstore.WalkPack(file, func(block packed.Block, rest []byte) (err error) {
+		if !d.json {
+			fmt.Fprintf(d.out, "block at %d, offsets %d to %d, %d bytes, %d unpacked\n", block.Pos, block.First, block.Next-1, block.Len, block.RawLen)
 		}
-		if err := d.printBatch(metadata.PartitionID{}, one); err != nil {
-			return errors.Join(err, d.out.Flush())
+		for len(rest) > 0 && err == nil {
+			var one []byte
+			if one, rest, err = batch.Next(rest); err == nil {
+				err = d.printBatch(metadata.PartitionID{}, one)
+			}
 		}
-		rest = more
+		return err
+	})
+	if errors.Is(err, packed.ErrDamaged) {
+		damage, err = append(damage, err), nil
 	}
-	return nil
+	if err = errors.Join(err, d.out.Flush()); err == nil && len(damage) > 0 {
+		return &exitError{fmt.Errorf("%s: %w", file, errors.Join(damage...)), "`cistern check` shows whether other files have these records", exitDamaged}
+	}
+	return err
 }
 
 func (d *dumper) printBatch(p metadata.PartitionID, b []byte) error {

@@ -98,13 +98,13 @@ func byteMeter(c *cobra.Command, words string) func(bytes int64) {
 
 // showProgress returns a function that prints the progress of a check. It prints nothing if w is
 // not a terminal.
-func showProgress(w io.Writer) func(done, of int) {
+func showProgress(w io.Writer) func(percent int) {
 	if !newColors(w).enabled {
-		return func(int, int) {}
+		return func(int) {}
 	}
-	return func(done, of int) {
-		fmt.Fprintf(w, "\r%d of %s", done, human.Plural(of, "segment"))
-		if done == of {
+	return func(percent int) {
+		fmt.Fprintf(w, "\r%d %% of the records", percent)
+		if percent == 100 {
 			fmt.Fprint(w, "\r\x1b[K")
 		}
 	}

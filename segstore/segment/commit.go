@@ -38,10 +38,10 @@ type FrameType uint8
 
 const (
 	FrameBatch    FrameType = 1 // a Kafka record batch v2, offset and epoch stamped
-	FrameTruncate FrameType = 2 // i64: the new end of the partition's log
+	FrameTruncate FrameType = 2 // i64: the new end of the partition's log; u64: its generation (since format 2)
 	FrameState    FrameType = 3 // a fact: u64 version, u16 key length, key, value
 	FrameSnapshot FrameType = 4 // facts and the ends of logs; the first frame of every segment
-	FrameRestart  FrameType = 5 // i64: the offset at which the emptied log continues; u64: number of restarts
+	FrameRestart  FrameType = 5 // i64: the offset at which the emptied log continues; u64: number of restarts; u64: its generation (since format 2)
 	FrameDrop     FrameType = 6 // removed facts: u64 version, u16 length of the first key, first key, key after the last
 )
 

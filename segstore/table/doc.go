@@ -12,17 +12,16 @@
 // The value of a key is that of its last record in the log. If the context of a Put ends first, the record may
 // still reach the leader, and replace a newer value.
 //
-// # Freeing segments
+// # Compaction
 //
 // A table has at most [BytesMax] of keys and values; Put refuses more. Each gateway checks this limit on its
 // own, so several gateways may exceed it together.
 //
-// Retention frees whole segments, and a segment with a live value can't be freed. So live values are
-// rewritten (appended again) before flash needs their segment:
+// The log keeps all records from the oldest live value on, and repacking keeps them from pinning segments. To let
+// retention free the replaced values, the live ones are rewritten (appended again) from time to time:
 //
-//  1. A gateway finds that an old segment is kept only for live values of the table, or that the table has
-//     values in too many segments (segstore.Log.RewriteBelow). It appends a request: a record without a key,
-//     with the offset below which the segments are to be freed.
+//  1. The leader finds that a few times the table's size was appended since the last rewrite. It appends a
+//     request: a record without a key, with the offset below which the records are to be freed.
 //  2. The leader appends the live values below that offset again, one batch at a time. The batch is refused
 //     if other records were appended since the leader has read the log. So it never replaces a newer value.
 //     Puts wait until all values are rewritten.

@@ -35,6 +35,7 @@ type values struct {
 	choose func(key string, old, new []byte) Choice // Config.Choose
 
 	requested int64 // the highest offset in a request: live values below it have to be rewritten
+	appended  int64 // bytes of the records since that request
 	oldest    int64 // of the live values; next: no live values
 }
 
@@ -50,10 +51,12 @@ func (v *values) set(r *batch.Record) (changes bool) {
 	if r.Key == nil {
 		if len(r.Value) == 8 {
 			v.requested = max(v.requested, min(int64(binary.BigEndian.Uint64(r.Value)), r.Offset))
+			v.appended = 0
 		}
 		return false
 	}
 	key := string(r.Key)
+	v.appended += int64(entryBytes + len(key) + len(r.Value)) // deletions count too
 	old, isKnown := v.byKey[key]
 	choice := choose(v.choose, key, old.value, r.Value)
 	if choice == Keep {
@@ -113,7 +116,7 @@ func (t *Table) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		appended, unwatch := t.watch()
 		if t.follow() {
-			t.freeSegments(ctx, isDue)
+			t.compact(ctx, isDue)
 		}
 		isDue = false
 		select {

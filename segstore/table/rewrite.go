@@ -44,21 +44,31 @@ func (t *Table) reportNeeded() bool {
 	return true
 }
 
-// freeSegments lets the log free old segments: the leader rewrites live values, other gateways request it.
+// compact lets the log free replaced values: the leader requests a rewrite of the live values, and does it.
 // Call it when the log has been read up to the high watermark. If no values have to be rewritten, it only reports
 // the needed records, and only if isDue is true.
-func (t *Table) freeSegments(ctx context.Context, isDue bool) {
+func (t *Table) compact(ctx context.Context, isDue bool) {
 	v := t.values
-	wanted := min(v.log.RewriteBelow(v.bytes), v.next)
-	if !isDue && max(wanted, v.requested) <= v.oldest || !t.reportNeeded() {
+	wanted := int64(0)
+	if v.appended > t.rewriteInterval(v.bytes) {
+		wanted = v.next
+	}
+	if !isDue && wanted == 0 && v.requested <= v.oldest || !t.reportNeeded() {
 		return
 	}
 	switch {
 	case v.oldest < v.requested && t.role() == replica.RoleLeader:
 		t.rewrite(v)
-	case v.oldest < wanted && v.requested < wanted && (v.requested >= t.lastRequest || time.Since(t.lastRequestAt) >= requestAgain):
+	case wanted > 0 && t.role() == replica.RoleLeader && (v.requested >= t.lastRequest || time.Since(t.lastRequestAt) >= requestAgain):
 		t.request(ctx, wanted)
 	}
+}
+
+// rewriteInterval returns how many bytes are appended between two rewrites, if the live values have this many. A longer
+// interval takes more disk space, and a start reads more. A shorter one writes the values more often.
+func (t *Table) rewriteInterval(live int) int64 {
+	const least, liveFactor, storeShare = 64 << 10, 4, 16
+	return max(least, 2*int64(live), min(liveFactor*int64(live), t.storeBytes/storeShare))
 }
 
 const (
@@ -66,7 +76,7 @@ const (
 	requestTimeout = time.Second // for appending a request
 )
 
-// request asks the leader to rewrite all values below an offset.
+// request announces that all values below an offset are rewritten.
 func (t *Table) request(ctx context.Context, below int64) {
 	t.lastRequest, t.lastRequestAt = below, time.Now()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)

@@ -100,6 +100,8 @@ type Table struct {
 	creating chan struct{} // a lock: has a value while a Put creates the stream
 	created  chan struct{} // wakes Run when the stream was created
 
+	storeBytes int64 // the store's limit
+
 	// The offset and time of this gateway's last request to rewrite values. Only Run uses them.
 	lastRequest   int64
 	lastRequestAt time.Time
@@ -111,7 +113,7 @@ func New(c Config) *Table {
 	c.ValueBytesMax = cmp.Or(c.ValueBytesMax, ValueBytesMax)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	t := &Table{c: c, id: metadata.PartitionID{Stream: metadata.TablePrefix + c.Name}, values: &values{}, changed: make(chan struct{}),
-		watchers: map[*watcher]struct{}{}, creating: make(chan struct{}, 1), created: make(chan struct{}, 1)}
+		watchers: map[*watcher]struct{}{}, creating: make(chan struct{}, 1), created: make(chan struct{}, 1), storeBytes: c.Store.Stats().MaxBytes}
 	if t.follow() {
 		t.reportNeeded()
 	}
@@ -287,7 +289,7 @@ func (t *Table) awaitVisible(ctx context.Context, offset int64) {
 // awaitRoom waits until the leader has rewritten all values that were requested.
 func (t *Table) awaitRoom(ctx context.Context) error {
 	if err := t.await(ctx, func(v *values) bool { return v.oldest >= v.requested }); err != nil {
-		return fmt.Errorf("the table is freeing segments: %w", err)
+		return fmt.Errorf("the table is being compacted: %w", err)
 	}
 	return nil
 }

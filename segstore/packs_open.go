@@ -1,0 +1,277 @@
+package segstore
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/packed"
+	"cistern/segstore/segment"
+	"cistern/segstore/vfs"
+)
+
+// foundPack is a packed file as Open finds it.
+type foundPack struct {
+	*pack
+	size int64
+	err  error // why its header can't be used
+}
+
+// allocated returns the space that the file takes. One that was cut short counts in full, as it does when it is removed.
+func (f *foundPack) allocated() int64 {
+	if f.err != nil {
+		return segment.PageAlign(f.size)
+	}
+	return f.diskBytes()
+}
+
+// parsePackName parses the name of a packed file.
+func parsePackName(name string) (fileName, bool) {
+	for _, suffix := range []string{packSuffix, version1PatchSuffix} {
+		if number, ok := parseName(name, suffix); ok {
+			return fileName{number, suffix}, true
+		}
+	}
+	return fileName{}, false
+}
+
+// readPackHeaders reads the header of every packed file.
+func (s *Store) readPackHeaders(names []fileName) []foundPack {
+	found := make([]foundPack, len(names))
+	var wg sync.WaitGroup
+	for w := range openWorkers {
+		wg.Go(func() {
+			for i := w; i < len(found); i += openWorkers {
+				f := &found[i]
+				f.pack = &pack{name: names[i]}
+				f.err = readSlot(s.fs, s.pool.pathOf(f.name), func(file vfs.File, size int64) (err error) {
+					f.size = size
+					f.Header, err = packed.ReadHeader(file, size)
+					return err
+				})
+				if f.err == nil && (f.Store != s.id || int(f.Lane) >= len(metadata.Lanes)) {
+					f.err = errForeignPack
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return found
+}
+
+var errForeignPack = errors.New("the file belongs to another store")
+
+// addLogsOfPacks makes the logs that only their packs know of: the disk has lost the journal of their lane.
+func (s *Store) addLogsOfPacks() error {
+	for _, f := range s.foundPacks {
+		if f.err != nil && f.err != errForeignPack && !isFlashDamage(f.err) {
+			return fmt.Errorf("%s: %w", f.name, f.err)
+		}
+		if f.err == nil && !f.IsPatch {
+			s.logOf(f.Partition, f.Lane)
+		}
+	}
+	return nil
+}
+
+// loadPacks gives the logs their packs, when the journal has been replayed.
+func (s *Store) loadPacks() {
+	for _, g := range s.refs {
+		g.loadCuts()
+	}
+	for _, f := range s.foundPacks {
+		s.repacker.nextNumber = max(s.repacker.nextNumber, f.name.number+1)
+		g := s.refs[f.Partition]
+		switch {
+		case f.err != nil || g == nil:
+		case f.IsPatch && !g.mayKeepPatch(f.pack):
+			g.packs.retired = append(g.packs.retired, f.pack)
+		default:
+			g.packs.add(f.pack)
+			g.truncations, s.ageBase = max(g.truncations, f.Generation), max(s.ageBase, f.CreatedAge)
+		}
+	}
+	for _, g := range s.refs {
+		g.restoreEnd()
+	}
+}
+
+// loadCuts adds the cuts of the log's start fact to those that the replay has found.
+func (l *Log) loadCuts() {
+	noted := parseLogStart(l.store.state.Get(startKey(l.Partition())))
+	l.packs.reliedOn = noted.reliedOn
+	for _, c := range l.packs.cuts {
+		if c.generation > noted.truncations {
+			l.packs.reliedOn = min(l.packs.reliedOn, c.offset)
+		}
+	}
+	for _, c := range noted.cuts {
+		l.packs.addCut(c)
+	}
+	l.truncations = max(l.truncations, noted.truncations)
+}
+
+// mayKeepPatch reports whether a patch still belongs to the log. If the disk has lost the log's end, other records will get
+// these offsets. Format 1 stored no cuts, so only the leader epoch shows whether its patches were truncated.
+func (l *Log) mayKeepPatch(p *pack) bool {
+	next := l.packs.validEnd(p)
+	return next <= l.end && (!p.IsVersion1() || l.ofEpoch(p.First, next, p.LastEpoch))
+}
+
+// restoreEnd moves the log's end behind its packs, if the disk has lost more of the journal than was not repacked yet.
+// Otherwise the loss of two or three segments would cost the whole backlog.
+func (l *Log) restoreEnd() {
+	if l.packs.end <= l.end || l.removed.Load() {
+		return
+	}
+	l.store.log.Error("the journal ends before the packed files of a log: the log continues behind these, and later records are lost",
+		"partition", l.Partition(), "journalEnd", l.end, "end", l.packs.end)
+	for _, p := range l.packs.live {
+		if p.next > l.end && p.LastEpoch != l.epochs.last() {
+			l.observeEpochs(p)
+		}
+	}
+	l.end, l.lane.lostEnd = l.packs.end, true
+	l.lane.setUnclean()
+}
+
+// observeEpochs adds the leader epochs of a pack's records behind the log's end.
+func (l *Log) observeEpochs(p *pack) {
+	_ = l.store.withPack(p, false, func(f vfs.File) error { // whoever reads these records gets the error
+		_, err := checkPack(&p.Header, f, func(_ packed.Block, raw []byte) error {
+			for h := range batchesOf(raw) {
+				if l.end <= h.BaseOffset && h.BaseOffset < p.next {
+					l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
+				}
+			}
+			return nil
+		})
+		return err
+	})
+}
+
+// A disk that lies about flushes loses its last writes in a power cut. So after a crash, Open reads the packs that were
+// written in the last recentAge ms, the newest first, until it has read recentBytes.
+const (
+	recentAge   = 2 * 60 * 1000
+	recentBytes = 8 << 20
+)
+
+// checkPacks removes the packed files that are not needed, and reports the records that no file has. It runs when the
+// bounds of the logs are known. The cuts and start facts rely on the removals, so these are synced.
+func (s *Store) checkPacks() error {
+	damage := s.checkRecentPacks()
+	isComplete := true
+	for _, g := range s.logs {
+		g.findMissing(damage)
+		isComplete = isComplete && len(g.packs.missing) == 0
+	}
+	var obsolete []foundPack
+	for _, g := range s.refs {
+		g.packs.retire(func(p *pack) bool { return g.removed.Load() || p.next <= max(p.First, g.start) })
+		for _, p := range g.packs.retired {
+			obsolete = append(obsolete, foundPack{pack: p})
+		}
+		g.packs.retired, g.packs.segmentsAtOpen = nil, nil
+	}
+	for _, f := range s.foundPacks {
+		switch {
+		case f.err == nil && s.refs[f.Partition] != nil:
+		case errors.Is(f.err, packed.ErrDamaged) && isComplete:
+			s.log.Warn("a damaged packed file is removed: its records have other copies, or have expired", "file", f.name, "error", f.err)
+			obsolete = append(obsolete, f)
+		default:
+			s.log.Error("a packed file can't be used; it is not changed", "file", f.name, "error", cmp.Or(f.err, ErrUnknownStream))
+			s.hasUnreadablePacks = s.hasUnreadablePacks || f.err != nil && f.err != errForeignPack
+		}
+	}
+	s.foundPacks = nil
+	for _, f := range obsolete {
+		s.files.forget(f.name)
+		if err := s.fs.Remove(s.pool.pathOf(f.name)); err != nil {
+			return err
+		}
+		s.pool.countPacks(-1, -f.allocated())
+	}
+	if len(obsolete) > 0 {
+		if err := s.fs.SyncDir(s.cfg.segmentDir()); err != nil {
+			return err
+		}
+	}
+	for _, g := range s.refs {
+		g.forgetCuts()
+	}
+	return nil
+}
+
+// checkRecentPacks returns the damage in the packs that were written just before a crash, and in those that were cut short.
+func (s *Store) checkRecentPacks() map[*pack][]packDamage {
+	damage, budget := map[*pack][]packDamage{}, int64(recentBytes)
+	slices.SortFunc(s.foundPacks, func(a, b foundPack) int { return cmp.Compare(b.name.number, a.name.number) })
+	for _, f := range s.foundPacks {
+		isRecent := !s.opened.Clean && budget > 0 && f.CreatedAge > s.ageBase-recentAge
+		if f.err != nil || !isRecent && f.size >= f.Size() {
+			continue
+		}
+		budget -= f.size
+		err := s.withPack(f.pack, false, func(file vfs.File) (err error) {
+			damage[f.pack], err = checkPack(&f.Header, file, func(packed.Block, []byte) error { return nil })
+			return err
+		})
+		f.damaged.Store(err != nil || len(damage[f.pack]) > 0)
+	}
+	return damage
+}
+
+// noteSegment adds to segmentsAtOpen.
+func (ps *packSet) noteSegment(r offsets) {
+	if n := len(ps.segmentsAtOpen) - 1; n >= 0 && ps.segmentsAtOpen[n].next == r.first && ps.segmentsAtOpen[n].first < r.first {
+		ps.segmentsAtOpen[n].next = r.next
+		return
+	}
+	ps.segmentsAtOpen = append(ps.segmentsAtOpen, r)
+}
+
+// findMissing reports the records that packs should have, and that neither they nor the journal have.
+func (l *Log) findMissing(damage map[*pack][]packDamage) {
+	held := l.packs.segmentsAtOpen
+	for _, p := range l.packs.live {
+		first := p.First
+		for _, d := range damage[p] {
+			if d.offsets.next > first {
+				held, first = append(held, offsets{first, min(d.offsets.first, p.next)}), d.offsets.next
+			}
+		}
+		held = append(held, offsets{first, p.next})
+	}
+	held = slices.DeleteFunc(held, func(r offsets) bool { return r.first >= r.next })
+	slices.SortFunc(held, func(a, b offsets) int { return cmp.Compare(a.first, b.first) })
+	at, end := l.start, min(l.end, l.packs.reliedOn)
+	for _, r := range append(held, offsets{end, end}) {
+		if gap := (offsets{at, min(r.first, end)}); gap.first < gap.next {
+			l.reportMissing(gap)
+		}
+		at = max(at, r.next)
+	}
+}
+
+// reportMissing is like Store.reportDamage, for records of packed files.
+func (l *Log) reportMissing(r offsets) {
+	s := l.store
+	l.packs.missing = append(l.packs.missing, r)
+	s.stats.damaged.Add(1)
+	text := fmt.Sprintf("%s: the packed file with records %d to %d is missing or damaged", l.Partition(), r.first, r.next-1)
+	s.log.Error("the disk lost acknowledged records", "error", text)
+	key := fmt.Sprintf("%spacked/%d-%d", damageKeys, l.ref, r.next)
+	if s.state.Get(key) != nil {
+		return // an earlier start has reported it
+	}
+	l.unclean.Store(true)
+	s.state.Put(l.uncleanKey(), []byte{1})
+	if len(s.state.Keys(damageKeys)) < damageMax {
+		s.state.Put(key, []byte(text))
+	}
+}

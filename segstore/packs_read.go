@@ -1,0 +1,250 @@
+package segstore
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"slices"
+	"sort"
+
+	"cistern/segstore/packed"
+	"cistern/segstore/vfs"
+)
+
+// Limits of the indexes and the decompressed blocks of packs that are kept for readers, in bytes.
+const (
+	packIndexCacheBytes = 256 << 10
+	blockCacheBytes     = 256 << 10
+)
+
+// blockKey identifies a block of a pack.
+type blockKey struct {
+	pack *pack
+	pos  uint32
+}
+
+// readPacked appends batches from offset on to buf, from the first pack that can read them. If none can, it returns buf
+// and the most hopeful of their errors, or a nil error if no pack has the offset.
+func (l *Log) readPacked(offset int64, b bounds, buf []byte, sizeMax int) (out []byte, ok bool, err error) {
+	for _, p := range slices.Backward(l.packsIn(offsets{offset, offset + 1})) { // a patch comes before the pack that it repairs
+		out, failure := l.readPack(p, offset, b, buf, sizeMax)
+		if failure == nil {
+			return out, true, nil
+		}
+		err = joinLost(err, failure)
+	}
+	return buf, false, err
+}
+
+// joinLost returns the result of two failed reads of the same offset, from different copies. Records are lost only if both
+// have lost them. first may be nil.
+func joinLost(first, second error) error {
+	a, isFirstLost := errors.AsType[*CorruptError](first)
+	b, isSecondLost := errors.AsType[*CorruptError](second)
+	switch {
+	case first == nil || !isSecondLost:
+		return second
+	case !isFirstLost:
+		return first
+	}
+	both := *a
+	if isDeviceError(b) {
+		both = *b // that copy may come back
+	}
+	both.FirstOffset, both.LastOffset = max(a.FirstOffset, b.FirstOffset), min(a.LastOffset, b.LastOffset)
+	return &both
+}
+
+// readPack is like Read, from one pack.
+func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+	start := len(buf)
+	err := l.store.withPack(p.pack, b.isPaced, func(f vfs.File) error {
+		index, searchErr := l.store.packIndex(p.pack, f)
+		for at := offset; at < min(b.limit, p.offsets.next); {
+			block, ok := blockAt(index, at, p.Next)
+			if !ok {
+				return l.packError(p, block, cmp.Or(searchErr, errNoBlock))
+			}
+			raw, err := l.store.readBlock(p.pack, f, block)
+			if err != nil {
+				return l.packError(p, block, err)
+			}
+			for h, one := range batchesOf(raw) {
+				switch {
+				case h.NextOffset() <= at:
+					continue
+				case h.NextOffset() > p.offsets.next: // the log was truncated inside this batch, while it could not be read
+					return l.packError(p, packed.Block{First: h.BaseOffset, Next: p.offsets.next, Pos: block.Pos}, errNoBlock)
+				case h.NextOffset() > b.limit, len(buf) > start && len(buf)-start+len(one) > sizeMax:
+					return nil
+				}
+				buf, at = append(buf, one...), h.NextOffset()
+			}
+			if len(buf)-start >= sizeMax {
+				return nil
+			}
+		}
+		return nil
+	})
+	if len(buf) > start {
+		return buf, nil // the next read returns the error
+	}
+	if _, isDescribed := errors.AsType[*CorruptError](err); err != nil && !isDescribed {
+		err = l.packError(p, packed.Block{First: p.First, Next: p.Next}, err)
+	}
+	return buf, err
+}
+
+var errNoBlock = errors.New("the file has no intact block with these offsets")
+
+// blockAt returns the block that has offset. If there is none, the result has only the offsets of the gap. The file ends at next.
+func blockAt(index []packed.Block, offset, next int64) (b packed.Block, ok bool) {
+	i := sort.Search(len(index), func(i int) bool { return index[i].Next > offset })
+	if i < len(index) && index[i].First <= offset {
+		return index[i], true
+	}
+	gap := packed.Block{First: offset, Next: next}
+	if i > 0 {
+		gap.First = index[i-1].Next
+	}
+	if i < len(index) {
+		gap.Next = index[i].First
+	}
+	return gap, false
+}
+
+// packError returns a *CorruptError for a block that can't be read, unless the cause lies in this process.
+func (l *Log) packError(p packView, b packed.Block, cause error) error {
+	if !isFlashDamage(cause) && !errors.Is(cause, fs.ErrNotExist) && !errors.Is(cause, errNoBlock) {
+		return cause
+	}
+	p.damaged.Store(true)
+	id := l.Partition()
+	return &CorruptError{Stream: id.Stream, Partition: id.Partition, FirstOffset: max(b.First, p.offsets.first), LastOffset: min(b.Next, p.offsets.next) - 1,
+		File: p.name.String(), Position: int64(b.Pos), Cause: cause}
+}
+
+// withPack calls fn with the open file of a pack. For isPaced see ReadPaced.
+func (s *Store) withPack(p *pack, isPaced bool, fn func(vfs.File) error) error {
+	return s.files.with(p.name, func(f vfs.File) error {
+		if isPaced {
+			f = pacedFile{f, s}
+		}
+		return fn(f)
+	})
+}
+
+// pacedFile is a file whose reads let commits go first.
+type pacedFile struct {
+	vfs.File
+	store *Store
+}
+
+func (f pacedFile) ReadAt(b []byte, off int64) (int, error) {
+	if err := f.store.readAt(f.File, b, off, true); err != nil {
+		return f.File.ReadAt(b, off) // for the number of bytes before the error
+	}
+	return len(b), nil
+}
+
+// packIndex returns the blocks of a pack; the caller must not change them. If the index is damaged it searches for the
+// blocks. An error means that the disk has failed to read some, so the result may be incomplete.
+func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
+	if index, ok := s.packIndexes.get(p); ok {
+		return index, nil
+	}
+	index, err := p.ReadIndex(f)
+	if err != nil {
+		if index, err = p.FindBlocks(f); err != nil {
+			return index, err
+		}
+	}
+	const entryBytes = 40
+	s.packIndexes.put(p, index, 256+len(index)*entryBytes)
+	return index, nil
+}
+
+// blocksOf is like packIndex, and opens the file.
+func (s *Store) blocksOf(p *pack) (index []packed.Block, err error) {
+	err = s.withPack(p, false, func(f vfs.File) (err error) {
+		index, err = s.packIndex(p, f)
+		return err
+	})
+	return index, err
+}
+
+// readBlock returns the batches of a block; the caller must not change them.
+func (s *Store) readBlock(p *pack, f vfs.File, b packed.Block) ([]byte, error) {
+	key := blockKey{p, b.Pos}
+	if raw, ok := s.blocks.get(key); ok {
+		return raw, nil
+	}
+	raw, err := p.ReadBlock(f, b)
+	if err == nil && len(raw) <= blockCacheBytes/2 { // a larger block is one batch, which is read once
+		s.blocks.put(key, raw, 256+len(raw))
+	}
+	return raw, err
+}
+
+// packDamage is a part of a packed file that can't be read.
+type packDamage struct {
+	offsets offsets // empty if only the index is damaged
+	pos     int64   // in the file, 0 if it is not known
+	cause   error
+}
+
+func (d packDamage) Error() string {
+	if d.offsets.first == d.offsets.next {
+		return fmt.Sprintf("%v; no record is lost by that", d.cause)
+	}
+	return fmt.Sprintf("records %d to %d can't be read: %v", d.offsets.first, d.offsets.next-1, d.cause)
+}
+
+// checkPack reads a whole packed file, past this process's caches. It calls intact with the batches of each block that it
+// can read, and returns the other parts. An error of intact ends it.
+func checkPack(h *packed.Header, f vfs.File, intact func(packed.Block, []byte) error) (damage []packDamage, err error) {
+	index, cause := h.ReadIndex(f)
+	if cause != nil {
+		damage = append(damage, packDamage{pos: int64(h.IndexPos), cause: cause})
+		index, cause = h.FindBlocks(f)
+	}
+	for at := h.First; at < h.Next; {
+		b, ok := blockAt(index, at, h.Next)
+		raw, failure := []byte(nil), cmp.Or(cause, errNoBlock)
+		if ok {
+			raw, failure = h.ReadBlock(f, b)
+		}
+		if failure != nil {
+			damage = append(damage, packDamage{offsets{at, b.Next}, int64(b.Pos), failure})
+		} else if err := intact(b, raw); err != nil {
+			return damage, err
+		}
+		at = b.Next
+	}
+	return damage, nil
+}
+
+// offsetForTimeInPacks is like OffsetForTime for the log's packs. It returns limit if no record below that may match.
+func (l *Log) offsetForTimeInPacks(from, limit, time int64) int64 {
+	for _, p := range l.packsIn(offsets{from, limit}) {
+		at, next := max(from, p.offsets.first), min(limit, p.offsets.next)
+		if at >= next || !l.store.mayHave(p.NewestAge, p.Times, time) {
+			continue
+		}
+		index, _ := l.store.blocksOf(p.pack) // the search stops at a block that is missing, and the reader gets the error
+		for at < next {
+			b, ok := blockAt(index, at, p.Next)
+			if !ok || l.store.mayHave(b.Age, b.Times, time) {
+				limit = at
+				break
+			}
+			at = b.Next
+		}
+	}
+	return limit
+}
+
+// allOffsets is a range with every record.
+var allOffsets = offsets{0, math.MaxInt64}

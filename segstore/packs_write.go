@@ -1,0 +1,313 @@
+package segstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"cistern/gossip/retry"
+	"cistern/segstore/packed"
+	"cistern/segstore/segment"
+	"cistern/segstore/vfs"
+)
+
+// maxBlockBytes is the usual size of a block before compression. With 16 KiB, readings take a tenth more space. With
+// larger blocks they take hardly less, and a damaged page or a seek costs more.
+const maxBlockBytes = 64 << 10
+
+// blockBytes returns the size of a block before compression. It is smaller only with the tiny segments of tests.
+func (s *Store) blockBytes() int { return int(min(maxBlockBytes, s.cfg.SegmentBytes/8)) }
+
+// agedRange is a range of a log's records, and the store's age in ms when they were committed.
+type agedRange struct {
+	offsets
+	age int64
+}
+
+// packWriter writes records of one log to new packs. The repacker's lock is held while it is in use.
+type packWriter struct {
+	ctx           context.Context
+	log           *Log
+	isPatch       bool
+	isUrgent      bool // a lane or a reader waits for it
+	mergesPatches bool // the new packs replace the patches that they cover: see Log.overlaps
+	yielder       retry.Yielder
+}
+
+// source returns batches from an offset on, at least one, and their age. They are valid until the next call.
+type source func(offset int64) (batches []byte, age int64, err error)
+
+// logSource returns a source that reads the ranges of the log. They are sorted by their first offset, without gaps.
+func (w *packWriter) logSource(ranges []agedRange) source {
+	var buf []byte
+	return func(offset int64) (_ []byte, age int64, err error) {
+		r := ranges[slices.IndexFunc(ranges, func(r agedRange) bool { return r.next > offset })]
+		if err := w.rest(len(buf) + segment.PageSize); err != nil {
+			return nil, 0, err
+		}
+		buf, err = w.log.readTo(func() bounds {
+			b := w.log.synced()
+			b.isPaced = !w.isAwaited()
+			return b
+		}, offset, buf[:0], w.log.store.blockBytes())
+		switch size := sizeBelow(buf, r.next, math.MaxInt); {
+		case err != nil:
+			return nil, 0, &sourceError{offset, err}
+		case size == 0:
+			return nil, 0, errLogChanged
+		default:
+			return buf[:size], r.age, nil
+		}
+	}
+}
+
+// sourceError means that records can't be repacked because they can't be read.
+type sourceError struct {
+	offset int64
+	error
+}
+
+func (e *sourceError) Unwrap() error { return e.error }
+
+var errLogChanged = errors.New("the log was truncated meanwhile")
+
+func (w *packWriter) isAwaited() bool { return w.isUrgent || w.log.store.repacker.waiting.Load() > 0 }
+
+// rest is called between steps, with the bytes of the last one. After each block's worth it leaves the processor and the
+// disk to commits, unless these wait for the writer. It fails if the writer has to stop.
+func (w *packWriter) rest(work int) error {
+	s := w.log.store
+	if s.repacker.work += work; s.repacker.work >= maxBlockBytes {
+		if s.repacker.work = 0; !w.isAwaited() {
+			s.cfg.Clock.Sleep(repackPause)
+		}
+	}
+	w.yielder.Yield()
+	if s.closing.Load() {
+		return ErrClosed
+	}
+	return w.ctx.Err()
+}
+
+// write writes a range of records to as many packs as they need. Each is durable, verified and readable before the
+// next one is begun, so the first ones stay after an error.
+func (w *packWriter) write(r offsets, read source) error {
+	repacker := &w.log.store.repacker
+	for r.first < r.next {
+		p, err := w.writePack(r, read)
+		if noSpace(err) && !repacker.deletedInVain && w.log.store.makeSpace() {
+			p, err = w.writePack(r, read)
+			repacker.deletedInVain = noSpace(err)
+		}
+		if err != nil {
+			return err
+		}
+		repacker.deletedInVain = false
+		r.first = p.Next
+	}
+	return nil
+}
+
+// writePack writes one pack with the first records of a range, and adds it to the log.
+func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
+	l, s := w.log, w.log.store
+	p := &pack{name: fileName{s.repacker.nextNumber, packSuffix}}
+	s.repacker.nextNumber++
+	p.Identity = packed.Identity{Store: s.id, Partition: l.ref, Lane: l.lane.index, IsPatch: w.isPatch, CreatedAge: s.age()}
+	l.mu.Lock()
+	p.Generation, l.packs.writing = l.truncations, true
+	l.mu.Unlock()
+
+	out := &packFile{writer: w}
+	isNamed, err := w.writeFile(p, out, r, read)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.packs.writing = false
+	switch {
+	case err == nil:
+		s.pool.countPacks(1, 0)
+		l.addPack(p, w.isPatch || w.mergesPatches)
+	case isNamed: // a start may find the file, so the cuts that hide its records have to stay until it is removed
+		s.pool.countPacks(1, 0)
+		l.packs.retired = append(l.packs.retired, p)
+		l.freePack(p)
+	default:
+		s.pool.countPacks(0, -out.allocated)
+		if l.truncations != p.Generation {
+			err = errLogChanged
+		}
+	}
+	return p, err
+}
+
+// writeFile writes a pack under a temporary name, syncs it, reads it back from the disk, and gives it its name.
+func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (isNamed bool, err error) {
+	s := w.log.store
+	path := s.pool.pathOf(p.name)
+	if out.File, err = s.fs.Create(path + tmpSuffix); err != nil {
+		return false, err
+	}
+	err = w.fill(p, out, r, read)
+	if err == nil {
+		err = out.Sync()
+	}
+	if err == nil {
+		err = w.verify(p, out.File)
+	}
+	if err = errors.Join(err, out.Close()); err == nil {
+		err = s.fs.Rename(path+tmpSuffix, path)
+	}
+	if err != nil {
+		_ = s.fs.Remove(path + tmpSuffix) // otherwise the next start removes it
+		return false, err
+	}
+	return true, s.fs.SyncDir(s.cfg.segmentDir())
+}
+
+// blocksPerRetention is the least number of blocks in a stream's retention time. Records expire a block at a time.
+const blocksPerRetention = 16
+
+// fill writes the first records of a range to a file until that is full, and completes the pack's header.
+func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err error) {
+	s := w.log.store
+	limits := packed.Limits{FileBytes: s.cfg.SegmentBytes, BlockBytes: s.blockBytes(), BlockAge: math.MaxInt64}
+	if c, _ := s.Stream(w.log.Partition().Stream); c.RetentionTime > 0 {
+		limits.BlockAge = c.RetentionTime.Milliseconds() / blocksPerRetention
+	}
+	file := packed.NewWriter(out, p.Identity, limits)
+	for at := r.first; at < r.next && err == nil; {
+		var raw []byte
+		var age int64
+		if raw, age, err = read(at); err != nil {
+			return err
+		}
+		for h, one := range batchesOf(raw) {
+			if err = file.Add(one, age); err != nil {
+				break
+			}
+			at = h.NextOffset()
+		}
+	}
+	if err == nil || errors.Is(err, packed.ErrFileFull) {
+		p.Header, err = file.Finish()
+	}
+	return err
+}
+
+// verify reads a pack from the disk, and notes whether it is intact.
+func (w *packWriter) verify(p *pack, f vfs.File) error {
+	if err := f.DropCache(); err != nil {
+		return err
+	}
+	size, err := f.Size()
+	if err != nil {
+		return err
+	}
+	if h, err := packed.ReadHeader(f, size); err != nil || h != p.Header {
+		p.damaged.Store(true)
+		return fmt.Errorf("%s can't be read back: %w", p.name, errors.Join(err, packed.ErrDamaged))
+	}
+	damage, err := checkPack(&p.Header, f, func(_ packed.Block, raw []byte) error {
+		return w.rest(len(raw) / 4) // decompressing is that much faster than repacking
+	})
+	if len(damage) > 0 {
+		p.damaged.Store(true)
+		return fmt.Errorf("%s can't be read back: %w", p.name, damage[0].cause)
+	}
+	p.verified.Store(err == nil)
+	return err
+}
+
+// addPack makes a new pack readable, and retires the packs that it makes redundant. The mutex is held.
+func (l *Log) addPack(p *pack, replacesPatches bool) {
+	l.packs.add(p)
+	now := l.store.cfg.Clock.Mono()
+	redundant := map[*pack]bool{}
+	for _, old := range l.packs.live {
+		overlaps := old != p && old.First < p.next && p.First < old.next
+		if !overlaps || old.IsPatch && !replacesPatches {
+			continue
+		}
+		isNewer := func(q *pack) bool {
+			return q.name.number > old.name.number && q.isReliable() && (old.IsPatch || !q.IsPatch)
+		}
+		redundant[old] = l.packs.coveredTo(max(old.First, l.start), isNewer) >= old.next
+	}
+	for _, old := range l.packs.retire(func(old *pack) bool { return redundant[old] }) {
+		old.keepUntil = now + settleTime
+	}
+	l.freeEmptyPacks() // the log may have been truncated meanwhile
+}
+
+// packFile is a pack that is being written. It takes its space from the pool as it grows, and is synced in small
+// pieces, so that no commit waits long for the disk.
+type packFile struct {
+	vfs.File
+	writer    *packWriter
+	allocated int64
+	unsynced  int
+}
+
+func (f *packFile) WriteAt(b []byte, pos int64) (int, error) {
+	s := f.writer.log.store
+	if more := segment.PageAlign(pos+int64(len(b))) - f.allocated; more > 0 {
+		if err := s.allocate(more, f.writer.isPatch); err != nil {
+			return 0, err
+		}
+		f.allocated += more
+		s.stats.bytesWritten.Add(more)
+		s.stats.repackWritten.Add(more)
+	}
+	if f.unsynced += len(b); f.unsynced > zeroChunk && !f.writer.isAwaited() {
+		f.unsynced = len(b)
+		if err := f.Sync(); err != nil {
+			return 0, err
+		}
+	}
+	return f.File.WriteAt(b, pos)
+}
+
+// maxPatchOverdraft is how far patches may exceed MaxBytes: lost records have to be repaired on a full disk too.
+const maxPatchOverdraft = 64 << 20
+
+// allocate takes n bytes of MaxBytes for a pack, and deletes spare slots to make room. One is reserved for that. A store
+// that an older version has filled lacks it, and exceeds MaxBytes by up to a segment until trimJournal has run.
+func (s *Store) allocate(n int64, isPatch bool) error {
+	if isPatch { // it frees no slot in return
+		if !s.pool.allocate(n, maxPatchOverdraft) {
+			return ErrPatchesFull
+		}
+		return nil
+	}
+	for !s.pool.allocate(n, 0) {
+		if s.makeSpace() {
+			continue
+		}
+		if !s.pool.allocate(n, s.cfg.SegmentBytes) {
+			return ErrFull
+		}
+		break
+	}
+	return nil
+}
+
+// makeSpace removes files that are not in use, and reports whether there were some. The last spare slot stays: without
+// it, a full segment could never be followed by the snapshot that makes freed slots usable.
+func (s *Store) makeSpace() bool { return s.pool.removeFreedPacks() || s.deleteSlot(1) }
+
+// deleteSlot deletes the file of a spare slot, if more than keep are spare. The witness is written first, since a start
+// would otherwise take the missing file for a lost segment.
+func (s *Store) deleteSlot(keep int) bool {
+	slot, ok := s.pool.withdraw(keep)
+	if !ok {
+		return false
+	}
+	if s.writeWitness(false) != nil || s.closing.Load() || !s.pool.deleteWithdrawn(slot) {
+		s.pool.restore(slot)
+		return false
+	}
+	return true
+}

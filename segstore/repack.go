@@ -1,0 +1,598 @@
+package segstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"cistern/gossip/retry"
+	"cistern/segstore/packed"
+	"cistern/segstore/segment"
+	"cistern/segstore/vfs"
+)
+
+// Repacking copies the records of sparse segments to packs. Retention then frees these segments without moving the start
+// of their logs. A pass has these steps:
+//
+//  1. planSegment decides which logs of a sealed segment are worth copying.
+//  2. nextPass collects consecutive segments, until their records fill files of a useful size.
+//  3. runPass writes the records of each log to packs, together with those of the small packs before them.
+//  4. markPacked notes which records of a segment have a reliable copy.
+//
+// None of this is stored. After a crash the next pass finds the packs that exist, and verifies them.
+
+// Shares of a segment that its records may take once they are packed.
+const (
+	cheapShare  = 0.05  // repacking is so cheap that drained records are kept too, for their retention time
+	sparseShare = 0.5   // for the backlog
+	urgentShare = 0.875 // for the backlog, if the disk is full otherwise
+)
+
+const (
+	repackInterval = 30 * time.Second      // of the search for work, besides the one after each sealed segment
+	repackPause    = 20 * time.Millisecond // after each block: the background repacks at most about 12,000 readings a second
+	repackDelay    = 10 * time.Minute      // a segment waits this long for others, so that a short outage writes nothing twice
+	replanDelay    = time.Hour             // before a segment is looked at again that was dense
+	repackRetry    = time.Minute           // after a failed write
+
+	// settleTime is how long the old copies of repacked records are kept while there is room. A disk that lies about
+	// flushes loses its last seconds in a power cut, and a new pack may hold hours of records.
+	settleTime = time.Minute
+
+	// A pass writes a file for each log, and each file costs the file system a few transactions. So a pass has at least one
+	// segment for every filesPerSegment logs, which keeps that cost near 2 % of the journal's writes.
+	filesPerSegment = 2.5
+	maxPassSegments = 256
+
+	sampleBytes = 16 << 10 // of batches that are compressed to estimate the size of others
+)
+
+// repacker is the state of repacking. Only one pack is written at a time.
+type repacker struct {
+	lock    chan struct{} // has a value while it is held. Taken after a lane's work, and before reclaimMu
+	waiting atomic.Int32  // lanes and patches that wait for the lock: its holder then makes no pauses
+	due     chan struct{} // wakes the background
+	passes  atomic.Uint64 // that have made progress
+	failure atomic.Pointer[string]
+
+	// The lock guards these.
+	nextNumber uint32
+	retryAt    time.Duration // Clock.Mono
+	// deletedInVain means that the file system was still full after a slot was deleted: root has filled it beyond what
+	// this user can get back. More attempts would only shrink the journal.
+	deletedInVain bool
+	work          int // bytes since the last pause
+}
+
+func (r *repacker) acquire() {
+	r.waiting.Add(1)
+	r.lock <- struct{}{}
+	r.waiting.Add(-1)
+}
+
+func (r *repacker) release() { <-r.lock }
+
+// repackState is what the repacker knows about a sealed segment. Its lock guards it.
+type repackState struct {
+	ratios    []logRatio
+	skipUntil time.Duration // Clock.Mono: the background leaves the segment alone
+	readRetry time.Duration // not 0: the last pass could not read it, and urgent passes respect skipUntil too
+}
+
+// postponeUnreadable leaves a segment alone for longer and longer: the disk may come back, or a patch may arrive.
+func (r *repackState) postponeUnreadable(now time.Duration) {
+	r.readRetry = min(max(2*r.readRetry, retentionInterval), replanDelay)
+	r.skipUntil = now + r.readRetry
+}
+
+// logRatio is the measured size of a log's batches in a pack, relative to their size in a segment.
+type logRatio struct {
+	ref   uint32
+	ratio float32
+}
+
+// segmentPart is the live records of one log in one segment.
+type segmentPart struct {
+	log *Log
+	offsets
+	bytes       int64
+	packedBytes int64 // see estimate
+}
+
+// segmentPlan has the parts of a segment that are to be repacked, and about how many bytes they will take.
+type segmentPlan struct {
+	seg   *segmentInfo
+	parts []segmentPart
+	bytes int64
+}
+
+// repackInBackground repacks until ctx ends.
+func (s *Store) repackInBackground(ctx context.Context) {
+	tick := retry.NewTicker(repackInterval)
+	defer tick.Stop()
+	for {
+		for s.repack(ctx) {
+			s.wake()
+		}
+		s.trimJournal(ctx)
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.repacker.due:
+		case <-tick.C:
+		}
+	}
+}
+
+// repack does one pass or merge that is due, and reports whether more may be due.
+func (s *Store) repack(ctx context.Context) bool {
+	if s.hasOverlaps() && s.SaveFacts() == nil && s.mergeOverlaps(ctx) {
+		return true
+	}
+	s.repacker.lock <- struct{}{}
+	defer s.repacker.release()
+	return s.repackOnce(ctx, false)
+}
+
+// repackForRoom is called when no slot is free. It reports whether more segments may be freed now.
+func (s *Store) repackForRoom() bool {
+	before := s.repacker.passes.Load()
+	s.repacker.acquire()
+	defer s.repacker.release()
+	if s.repacker.passes.Load() == before { // otherwise the background has made progress while this call waited
+		s.repackOnce(context.Background(), true)
+	}
+	return s.repacker.passes.Load() != before
+}
+
+// repackOnce does the first pass that is due, and reports whether it made progress. The repacker's lock is held.
+func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
+	if s.cfg.Clock.Mono() < s.repacker.retryAt {
+		return false
+	}
+	for _, l := range s.lanes {
+		for from := uint64(0); ctx.Err() == nil && !s.closing.Load(); {
+			pass := s.nextPass(ctx, l, from, isUrgent)
+			if len(pass) == 0 {
+				break
+			}
+			progress, err := s.runPass(ctx, pass, isUrgent)
+			s.noteRepackResult(ctx, err)
+			if progress {
+				s.repacker.passes.Add(1)
+			}
+			if progress || err != nil {
+				return progress
+			}
+			from = pass[len(pass)-1].seg.id + 1
+		}
+	}
+	return false
+}
+
+// noteRepackResult keeps the error of a pass for Stats, and delays the next attempt. The repacker's lock is held.
+func (s *Store) noteRepackResult(ctx context.Context, err error) {
+	switch {
+	case err == nil:
+		s.repacker.failure.Store(nil)
+	case ctx.Err() != nil, errors.Is(err, ErrClosed):
+	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the room; a full store reports itself
+		s.repacker.retryAt = s.cfg.Clock.Mono() + retentionInterval
+	default:
+		s.repacker.retryAt = s.cfg.Clock.Mono() + repackRetry
+		text := err.Error()
+		if s.repacker.failure.Swap(&text) == nil {
+			s.log.Warn("repacking failed and will be retried; until it works, the backlog takes much more disk space", "error", err)
+		}
+	}
+}
+
+// nextPass returns the oldest consecutive segments of a lane, from an ID on, that are due to be repacked.
+func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent bool) []segmentPlan {
+	var pass []segmentPlan
+	logs, bytes, room := map[*Log]bool{}, int64(0), s.pool.packRoom()
+	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
+	// isDue reports whether a pass that can't get more segments now should run.
+	isDue := func() bool {
+		if len(pass) == 0 {
+			return false
+		}
+		oldest := pass[0].seg
+		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
+		frees := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
+		return frees && (isUrgent || hasWaited && fillsFiles())
+	}
+	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
+		plan, ok := s.planSegment(ctx, seg, isUrgent)
+		more := plan.bytes
+		for _, part := range plan.parts {
+			if !logs[part.log] {
+				more += segment.PageSize // its file ends with a part of a page
+			}
+		}
+		if !ok || bytes+more > room && len(plan.parts) > 0 {
+			if isDue() {
+				return pass
+			}
+			pass, bytes = nil, 0
+			clear(logs)
+			continue
+		}
+		pass, bytes = append(pass, plan), bytes+more
+		for _, part := range plan.parts {
+			logs[part.log] = true
+		}
+		if len(pass) >= s.pool.journalSlots()/2 && fillsFiles() || len(pass) == maxPassSegments {
+			return pass
+		}
+	}
+	if !isDue() {
+		return nil
+	}
+	return pass
+}
+
+// mayRepack reports whether a segment is old enough. The newest sealed one stays while there is room: Open needs its
+// snapshot if the active segment is damaged.
+func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
+	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[seg.lane].needed.Load() {
+		return false
+	}
+	after := s.segmentFrom(seg.lane, seg.id+1)
+	return isUrgent || after != nil && after.sealed.Load()
+}
+
+// planSegment returns what to repack of a segment. ok is false if it is not worth it, or was done before.
+func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
+	state, now := &seg.repack, s.cfg.Clock.Mono()
+	if now < state.skipUntil && (!isUrgent || state.readRetry > 0) {
+		return segmentPlan{}, false
+	}
+	all, needed := segmentPlan{seg: seg}, segmentPlan{seg: seg}
+	parts := s.unpackedParts(ctx, seg, isUrgent)
+	state.estimate(parts, isUrgent)
+	for _, part := range parts {
+		all.parts, all.bytes = append(all.parts, part), all.bytes+part.packedBytes
+		if s.needs(need{part.log, part.next}, releasedBelow) {
+			needed.parts, needed.bytes = append(needed.parts, part), needed.bytes+part.packedBytes
+		}
+	}
+	share := sparseShare
+	if isUrgent {
+		share = urgentShare
+	}
+	switch size := float64(seg.size); {
+	case len(all.parts) > 0 && !isUrgent && float64(all.bytes) <= cheapShare*size:
+		plan = all
+	case len(needed.parts) > 0 && float64(needed.bytes) <= share*size:
+		plan = needed
+	default:
+		state.skipUntil, state.readRetry = now+replanDelay, 0
+		return segmentPlan{}, false
+	}
+	if state.readRetry > 0 && !s.isReadable(ctx, plan.parts, isUrgent) {
+		state.postponeUnreadable(now)
+		return segmentPlan{}, false
+	}
+	state.readRetry = 0
+	return plan, true
+}
+
+// liveParts returns the parts of a sealed segment that still belong to their logs and have not expired, by log. reclaimMu is held.
+func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
+	if s.segment(seg.id) == nil {
+		return nil
+	}
+	x, err := s.summary(seg)
+	if err != nil {
+		return nil // retention reports it
+	}
+	expired := s.expired(s.age() - seg.age)
+	for _, ref := range slices.Sorted(maps.Keys(x)) {
+		g, e := s.logByRef(ref), x[ref]
+		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
+			continue
+		}
+		part := segmentPart{log: g, offsets: offsets{max(e.Base, g.StartOffset()), g.liveEnd(seg.id, e.Base, e.Next)}, bytes: e.Bytes}
+		if part.first < part.next && s.needs(need{g, part.next}, expired) {
+			parts = append(parts, part)
+		}
+	}
+	return parts
+}
+
+// unpackedParts returns the live parts of a segment that have no reliable copy. Packs from before the last start become
+// reliable by being verified.
+func (s *Store) unpackedParts(ctx context.Context, seg *segmentInfo, isUrgent bool) []segmentPart {
+	s.reclaimMu.Lock()
+	parts := s.liveParts(seg)
+	s.reclaimMu.Unlock()
+	all := len(parts)
+	parts = slices.DeleteFunc(parts, func(part segmentPart) bool {
+		w := packWriter{ctx: ctx, log: part.log, isUrgent: isUrgent}
+		for _, p := range part.log.packsIn(part.offsets) {
+			if !p.verified.Load() && !p.damaged.Load() {
+				_ = s.withPack(p.pack, false, func(f vfs.File) error { return w.verify(p.pack, f) }) // if it fails, the part is repacked
+			}
+		}
+		return part.log.isPacked(part.offsets)
+	})
+	if len(parts) < all && s.markPacked(seg) {
+		s.repacker.passes.Add(1)
+	}
+	return parts
+}
+
+// estimate sets the packed size of the parts of a segment. It compresses a sample of each part with an eighth of the bytes
+// or more, once. The others are assumed to be like the largest.
+func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
+	var largest segmentPart
+	total := int64(0)
+	for _, part := range parts {
+		if total += part.bytes; part.bytes >= largest.bytes {
+			largest = part
+		}
+	}
+	for i, sample := range parts {
+		if sample.bytes < total/8 {
+			sample = largest
+		}
+		k := slices.IndexFunc(r.ratios, func(known logRatio) bool { return known.ref == sample.log.ref })
+		if k < 0 {
+			ratio, _ := sample.log.sampleRatio(sample.offsets, sampleBytes, !isUrgent)
+			k, r.ratios = len(r.ratios), append(r.ratios, logRatio{sample.log.ref, float32(ratio)})
+		}
+		parts[i].packedBytes = int64(float64(parts[i].bytes) * float64(r.ratios[k].ratio))
+	}
+}
+
+// sampleRatio compresses up to size bytes of batches from the beginning of a range. It returns their size in a pack, relative to
+// that of their frames in the journal. If it can't read any, ok is false and the ratio is 1.
+func (l *Log) sampleRatio(r offsets, size int, isPaced bool) (ratio float64, ok bool) {
+	b := l.synced()
+	b.limit, b.isPaced = min(b.limit, r.next), isPaced
+	var raw []byte
+	batches, at := 0, max(r.first, b.start)
+	for at < b.limit && len(raw) < size/2 {
+		before := len(raw)
+		raw, _ = l.read(at, b, raw, size-before) // a reader that needs these records reports an error
+		if len(raw) == before {
+			break
+		}
+		for h := range batchesOf(raw[before:]) {
+			batches, at = batches+1, h.NextOffset()
+		}
+	}
+	if batches == 0 {
+		return 1, false
+	}
+	frames := float64(len(raw) + batches*segment.FrameHeaderLen)
+	sample := raw[:min(len(raw), size)] // a single batch may be much larger
+	return float64(packed.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames, true
+}
+
+// isReadable reads parts without writing anything, so that retrying a damaged segment does not wear the disk.
+func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bool) bool {
+	for _, part := range parts {
+		w := packWriter{ctx: ctx, log: part.log, isUrgent: isUrgent}
+		read := w.logSource([]agedRange{{offsets: part.offsets}})
+		for at := part.first; at < part.next; {
+			raw, _, err := read(at)
+			if err != nil {
+				return false
+			}
+			for h := range batchesOf(raw) {
+				at = h.NextOffset()
+			}
+		}
+	}
+	return true
+}
+
+// runPass repacks some segments, and reports whether that changed what can be freed or should be repacked. Records that
+// can't be read are no error. Their segment stays in the journal, since a failed read does not prove a loss.
+func (s *Store) runPass(ctx context.Context, pass []segmentPlan, isUrgent bool) (progress bool, err error) {
+	var logs []*Log
+	ranges, sizes, room := map[*Log][]agedRange{}, map[*Log]int64{}, s.pool.packRoom()
+	for _, plan := range pass {
+		room -= plan.bytes
+		for _, part := range plan.parts {
+			if ranges[part.log] == nil {
+				logs, room = append(logs, part.log), room-segment.PageSize
+			}
+			ranges[part.log] = append(ranges[part.log], agedRange{part.offsets, plan.seg.age})
+			sizes[part.log] += part.packedBytes
+		}
+	}
+	for _, g := range logs {
+		w := packWriter{ctx: ctx, log: g, isUrgent: isUrgent}
+		for rest := ranges[g]; len(rest) > 0 && err == nil; {
+			n := 1
+			for n < len(rest) && rest[n].first == rest[n-1].next {
+				n++
+			}
+			run := append(g.smallPacksBefore(rest[0].first, sizes[g], &room), rest[:n]...)
+			err, rest = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run)), rest[n:]
+		}
+		if unreadable, ok := errors.AsType[*sourceError](err); ok && ctx.Err() == nil {
+			progress = s.skipUnreadable(pass, g, unreadable) || progress
+			err = nil
+		}
+		if errors.Is(err, errLogChanged) {
+			err = nil
+		}
+		if err != nil {
+			break
+		}
+	}
+	for _, plan := range pass {
+		progress = s.markPacked(plan.seg) || progress
+	}
+	return progress, err
+}
+
+// skipUnreadable leaves the segment with records that could not be read out of the next passes. It reports whether the
+// next pass will differ from this one.
+func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) bool {
+	if errors.Is(e, ErrOffsetOutOfRange) {
+		return false // they have expired or were truncated meanwhile
+	}
+	for _, plan := range pass {
+		hasOffset := func(p segmentPart) bool { return p.log == g && p.first <= e.offset && e.offset < p.next }
+		if slices.ContainsFunc(plan.parts, hasOffset) {
+			s.log.Warn("a segment is not repacked while some of its records can't be read", "segment", plan.seg.id, "error", e.error)
+			plan.seg.repack.postponeUnreadable(s.cfg.Clock.Mono())
+			return true
+		}
+	}
+	changed := false
+	for _, p := range g.packsIn(offsets{e.offset, e.offset + 1}) { // it was to be merged
+		p.damaged.Store(true)
+		changed = true
+	}
+	return changed
+}
+
+// smallPacksBefore returns the records of the packs that a new one should replace. The new one begins at first, and will
+// have about size bytes of its own. room is the space that merging may take; it is reduced.
+//
+// A pack is merged if it has at most twice the bytes of all behind it. So the sizes of a log's small packs fall
+// geometrically: there are only a few, and a record is copied only a few times before it rests in a large one.
+func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRange) {
+	fileBytes := l.store.cfg.SegmentBytes
+	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
+		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < fileBytes/2
+		fits := p.Size()+size <= fileBytes && p.Size() <= *room
+		if p.offsets.next != first || p.IsPatch || p.damaged.Load() || !isSmall || !fits {
+			break
+		}
+		ranges = append(l.agedRanges(p), ranges...)
+		first, size, *room = p.offsets.first, size+p.Size(), *room-p.Size()
+	}
+	return ranges
+}
+
+// agedRanges returns the live records of a pack, block by block.
+func (l *Log) agedRanges(p packView) (ranges []agedRange) {
+	index, _ := l.store.blocksOf(p.pack) // reading the records fails too, unless they have another copy
+	for at := p.offsets.first; at < p.offsets.next; {
+		b, ok := blockAt(index, at, p.Next)
+		if !ok || p.IsVersion1() {
+			b.Age = l.ageOf(at)
+		}
+		ranges = append(ranges, agedRange{offsets{at, min(b.Next, p.offsets.next)}, b.Age})
+		at = b.Next
+	}
+	return ranges
+}
+
+// markPacked notes the logs whose records in a segment have a reliable copy, and reports whether one is new.
+func (s *Store) markPacked(seg *segmentInfo) (isNew bool) {
+	s.reclaimMu.Lock()
+	defer s.reclaimMu.Unlock()
+	isAll := true
+	for _, part := range s.liveParts(seg) {
+		g := part.log
+		switch {
+		case !g.isPacked(part.offsets):
+			isAll = false
+		case !slices.Contains(seg.packedLogs, g.ref):
+			isNew, seg.packedLogs = true, append(seg.packedLogs, g.ref)
+			g.mu.Lock()
+			g.bytes -= part.bytes // its packs count them now
+			g.mu.Unlock()
+		}
+	}
+	if isNew {
+		seg.packedAt = s.cfg.Clock.Mono()
+		seg.need.Store(nil)
+	}
+	seg.isAllPacked = isAll && len(seg.packedLogs) > 0
+	return isNew
+}
+
+// overlaps returns the first group of a log's packs that should be one: a damaged pack and its patches, patches that
+// follow each other, or packs that a crash has left together with their replacement.
+func (l *Log) overlaps() []packView {
+	s, now := l.store, l.store.cfg.Clock.Mono()
+	isDue := func(p packView) bool {
+		// Until a checkpoint has the producers of its batches, a start must be able to tell that it is a patch: see Patched.
+		isNewPatch := p.IsPatch && s.since(max(p.CreatedAge, s.ageBase)) < settleTime
+		return !isNewPatch && now >= time.Duration(p.retryAt.Load())
+	}
+	packs := l.packsIn(allOffsets)
+	for len(packs) > 0 {
+		n, next, size := 1, packs[0].offsets.next, packs[0].Size()
+		for ; n < len(packs); n++ {
+			p := packs[n]
+			continuesPatch := p.offsets.first == next && p.IsPatch && packs[n-1].IsPatch && size < s.cfg.SegmentBytes/2
+			if p.offsets.first >= next && !continuesPatch {
+				break
+			}
+			next, size = max(next, p.offsets.next), size+p.Size()
+		}
+		if n > 1 && !slices.ContainsFunc(packs[:n], func(p packView) bool { return !isDue(p) }) {
+			return packs[:n]
+		}
+		packs = packs[n:]
+	}
+	return nil
+}
+
+func (s *Store) hasOverlaps() bool {
+	return slices.ContainsFunc(s.Logs(), func(g *Log) bool { return g.overlaps() != nil })
+}
+
+// mergeOverlaps rewrites one group of overlapping packs, and reports whether it found one. That repairs a damaged pack for good.
+func (s *Store) mergeOverlaps(ctx context.Context) bool {
+	s.repacker.lock <- struct{}{}
+	defer s.repacker.release()
+	for _, g := range s.Logs() {
+		group := g.overlaps()
+		if group == nil {
+			continue
+		}
+		var ranges []agedRange
+		all, size := offsets{math.MaxInt64, 0}, int64(0)
+		for _, p := range group {
+			ranges, size = append(ranges, g.agedRanges(p)...), size+p.Size()
+			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
+			p.retryAt.Store(int64(s.cfg.Clock.Mono() + repackDelay))
+		}
+		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
+		if size > s.pool.packRoom() || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
+			return ctx.Err() == nil
+		}
+		w := packWriter{ctx: ctx, log: g, mergesPatches: true}
+		err := w.write(all, w.logSource(ranges))
+		if _, isUnreadable := errors.AsType[*sourceError](err); !isUnreadable && !errors.Is(err, errLogChanged) {
+			s.noteRepackResult(ctx, err)
+		}
+		return err == nil
+	}
+	return false
+}
+
+// trimJournal deletes the spare slots that exceed MaxBytes. It also deletes those that the journal has no use for after it
+// was larger than usual: an older version had filled the disk, or a replica has caught up. Slots that retention has freed
+// stay, since the journal will fill them again.
+func (s *Store) trimJournal(ctx context.Context) {
+	for ctx.Err() == nil {
+		keep := math.MaxInt
+		switch {
+		case s.pool.isOverdrawn():
+			keep = 1
+		case s.pool.hasRepacked.Load():
+			keep = s.pool.journalSlots()
+		}
+		if !s.deleteSlot(keep) {
+			return
+		}
+		s.cfg.Clock.Sleep(repackPause)
+	}
+}
