@@ -208,7 +208,7 @@ func WalkPack(path string, fn func(packed.Block, []byte) error) (h packed.Header
 		if h, err = packed.ReadHeader(f, size); err != nil {
 			return err
 		}
-		parts, err := checkPack(&h, f, fn)
+		parts, err := checkPack(&h, f, &packed.Codec{}, fn)
 		for _, d := range parts {
 			damage = append(damage, d)
 		}

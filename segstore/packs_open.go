@@ -141,7 +141,7 @@ func (l *Log) restoreEnd() {
 // observeEpochs adds the leader epochs of a pack's records behind the log's end.
 func (l *Log) observeEpochs(p *pack) {
 	_ = l.store.withPack(p, false, func(f vfs.File) error { // whoever reads these records gets the error
-		_, err := checkPack(&p.Header, f, func(_ packed.Block, raw []byte) error {
+		_, err := checkPack(&p.Header, f, &l.store.codec, func(_ packed.Block, raw []byte) error {
 			for h := range batchesOf(raw) {
 				if l.end <= h.BaseOffset && h.BaseOffset < p.next {
 					l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
@@ -218,7 +218,7 @@ func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 		}
 		budget -= f.size
 		err := s.withPack(f.pack, false, func(file vfs.File) (err error) {
-			damage[f.pack], err = checkPack(&f.Header, file, func(packed.Block, []byte) error { return nil })
+			damage[f.pack], err = checkPack(&f.Header, file, &s.codec, func(packed.Block, []byte) error { return nil })
 			return err
 		})
 		f.damaged.Store(err != nil || len(damage[f.pack]) > 0)

@@ -181,7 +181,7 @@ func (s *Store) readBlock(p *pack, f vfs.File, b packed.Block) ([]byte, error) {
 	if raw, ok := s.blocks.get(key); ok {
 		return raw, nil
 	}
-	raw, err := p.ReadBlock(f, b)
+	raw, err := p.ReadBlock(f, &s.codec, b)
 	if err == nil && len(raw) <= blockCacheBytes/2 { // a larger block is one batch, which is read once
 		s.blocks.put(key, raw, 256+len(raw))
 	}
@@ -204,7 +204,7 @@ func (d packDamage) Error() string {
 
 // checkPack reads a whole packed file, past this process's caches. It calls intact with the batches of each block that it
 // can read, and returns the other parts. An error of intact ends it.
-func checkPack(h *packed.Header, f vfs.File, intact func(packed.Block, []byte) error) (damage []packDamage, err error) {
+func checkPack(h *packed.Header, f vfs.File, c *packed.Codec, intact func(packed.Block, []byte) error) (damage []packDamage, err error) {
 	index, cause := h.ReadIndex(f)
 	if cause != nil {
 		damage = append(damage, packDamage{pos: int64(h.IndexPos), cause: cause})
@@ -214,7 +214,7 @@ func checkPack(h *packed.Header, f vfs.File, intact func(packed.Block, []byte) e
 		b, ok := blockAt(index, at, h.Next)
 		raw, failure := []byte(nil), cmp.Or(cause, errNoBlock)
 		if ok {
-			raw, failure = h.ReadBlock(f, b)
+			raw, failure = h.ReadBlock(f, c, b)
 		}
 		if failure != nil {
 			damage = append(damage, packDamage{offsets{at, b.Next}, int64(b.Pos), failure})

@@ -177,7 +177,7 @@ func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err e
 	if c, _ := s.Stream(w.log.Partition().Stream); c.RetentionTime > 0 {
 		limits.BlockAge = c.RetentionTime.Milliseconds() / blocksPerRetention
 	}
-	file := packed.NewWriter(out, p.Identity, limits)
+	file := packed.NewWriter(out, &s.codec, p.Identity, limits)
 	for at := r.first; at < r.next && err == nil; {
 		var raw []byte
 		var age int64
@@ -210,7 +210,7 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 		p.damaged.Store(true)
 		return fmt.Errorf("%s can't be read back: %w", p.name, errors.Join(err, packed.ErrDamaged))
 	}
-	damage, err := checkPack(&p.Header, f, func(_ packed.Block, raw []byte) error {
+	damage, err := checkPack(&p.Header, f, &w.log.store.codec, func(_ packed.Block, raw []byte) error {
 		return w.rest(len(raw) / 4) // decompressing is that much faster than repacking
 	})
 	if len(damage) > 0 {

@@ -305,8 +305,9 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 			err = p.fs.Rename(tmp, p.path(slot))
 		}
 		if err == nil {
-			err = p.fs.SyncDir(p.dir)
-		} else {
+			tmp, err = p.path(slot), p.fs.SyncDir(p.dir)
+		}
+		if err != nil {
 			p.fs.Remove(tmp)
 		}
 	}()

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"cistern/gossip/retry"
-	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -373,7 +372,7 @@ func (l *Log) sampleRatio(r offsets, size int, isPaced bool) (ratio float64, ok 
 	}
 	frames := float64(len(raw) + batches*segment.FrameHeaderLen)
 	sample := raw[:min(len(raw), size)] // a single batch may be much larger
-	return float64(packed.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames, true
+	return float64(l.store.codec.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames, true
 }
 
 // isReadable reads parts without writing anything, so that retrying a damaged segment does not wear the disk.

@@ -9,7 +9,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Room is what the store then takes, whichever of its records are drained.
+// Room is what the store then takes without further repacking, whichever of its records are drained.
 func TestRoom(t *testing.T) {
 	for name, prepare := range map[string]func(s *Store, old, rare *Log){
 		"none is drained":               func(*Store, *Log, *Log) {},
@@ -25,14 +25,16 @@ func TestRoom(t *testing.T) {
 			defer s.Close()
 			log := func(p int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: p}) }
 			write := func(g *Log, count int) (written int64) {
-				for ; count > 0; count-- {
-					before := s.Stats().BytesWritten
-					if err := appendValue(s, g, t, noise(3950)); errors.Is(err, ErrFull) { // repacking gains nothing
+				for repacked := s.Stats().RepackWritten; count > 0; count-- {
+					before := s.Stats()
+					if err := appendValue(s, g, t, noise(3950)); errors.Is(err, ErrFull) {
 						break
 					} else if err != nil {
 						t.Fatal(err)
 					}
-					written += s.Stats().BytesWritten - before
+					if now := s.Stats(); now.RepackWritten == repacked {
+						written += now.BytesWritten - before.BytesWritten
+					}
 				}
 				return written
 			}
@@ -44,6 +46,7 @@ func TestRoom(t *testing.T) {
 			prepare(s, log(0), log(1))
 			for s.repackForRoom() { // as the background does within minutes: the rare records keep no segment
 			}
+			s.retain()
 			room := s.Room(t.Context(), math.MaxInt64)
 			if written := write(log(2), math.MaxInt); written > room*11/10 || written < room*9/10 {
 				t.Errorf("the room was %d bytes, and %d were written", room, written)

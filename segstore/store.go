@@ -72,6 +72,7 @@ type Store struct {
 
 	indexes     *lruCache[uint64, segment.Index] // of sealed segments, by ID
 	packIndexes *lruCache[*pack, []packed.Block]
+	codec       packed.Codec
 	blocks      *lruCache[blockKey, []byte] // decompressed
 
 	incarnation        uint64

@@ -158,7 +158,12 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 func (v *verifier) addRepairs(g *Log) {
 	for _, p := range g.packsIn(allOffsets) {
 		if p.IsPatch && !p.damaged.Load() {
-			v.repaired.add("%s: records %d to %d were lost here, and are in %s", g.Partition(), p.offsets.first, p.offsets.next-1, p.name)
+			place := ""
+			_, err := g.readJournal(p.offsets.first, g.synced(), nil, 1)
+			if lost, ok := errors.AsType[*CorruptError](err); ok && lost.File != "" {
+				place = " from " + lost.File
+			}
+			v.repaired.add("%s: records %d to %d can't be read%s, and are in the patch %s", g.Partition(), p.offsets.first, p.offsets.next-1, place, p.name)
 		}
 		_ = g.store.withPack(p.pack, false, func(f vfs.File) error { // the log was read before, so a failure is known
 			if _, err := p.ReadIndex(f); err != nil {

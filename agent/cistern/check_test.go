@@ -60,7 +60,7 @@ flip cistern-data/segments/00000000.seg %d
 exit 4
 stdout 'records 5 to 5 can.t be read .*00000000\.seg'
 cistern dump
-! stdout PATCH
+! stdout UNPACKED
 `, at))
 	store, log = open()
 	_, err = log.Patch(replica)
@@ -68,27 +68,26 @@ cistern dump
 	s.run("mended", `
 cistern check
 stdout ': all damage is mended$'
-stdout '^mended, from another gateway:$'
+stdout '^mended, from another gateway or another copy:$'
 stdout 'records 5 to 5 can.t be read .*00000000\.seg'
 cistern check --json
 stdout '"mended": \[$'
 cistern dump
-stdout '^PATCH +PARTITION +OFFSETS +EPOCH +SIZE$'
-stdout '00000000\.patch +mqtt/0 +5 to 5 +0 +[\d.]+K$'
-cistern dump cistern-data/segments/00000000.patch
+stdout '^FILE +PARTITION +STATE +OFFSETS +UNPACKED +SIZE$'
+stdout '00000000\.pack +mqtt/0 +patch +5 to 5 +[\d.]+K +[\d.]+[KB]$'
+cistern dump cistern-data/segments/00000000.pack
 stdout '^batch, \d+ bytes .*offsets 5 to 5, epoch 0, none$'
-cistern dump cistern-data/segments/00000000.patch --records
+cistern dump cistern-data/segments/00000000.pack --records
 stdout 'a/b  number 5\.'
 cistern dump --json
-flip cistern-data/segments/00000000.patch 100
+flip cistern-data/segments/00000000.pack 170
 ! cistern check
 exit 4
-stdout '00000000\.patch'
-! cistern dump cistern-data/segments/00000000.patch
+stdout 'records 5 to 5 can.t be read .*00000000\.pack'
+! cistern dump cistern-data/segments/00000000.pack
 exit 4
-cistern dump
-stdout '^damaged: 00000000\.patch'
-! cistern dump cistern-data/segments/99999999.patch
+stderr 'records 5 to 5 can.t be read'
+! cistern dump cistern-data/segments/99999999.pack
 stderr 'no such file'
 `)
 }

@@ -122,8 +122,8 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
 
 // ReadBlock returns the batches of a block from ReadIndex or FindBlocks. They are whole, and have exactly the block's
 // offsets. It fails with ErrDamaged or an error of r.
-func (h *Header) ReadBlock(r io.ReaderAt, b Block) ([]byte, error) {
-	raw, err := h.readBatches(r, b)
+func (h *Header) ReadBlock(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
+	raw, err := h.readBatches(r, c, b)
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +141,7 @@ func (h *Header) ReadBlock(r io.ReaderAt, b Block) ([]byte, error) {
 	return raw, nil
 }
 
-func (h *Header) readBatches(r io.ReaderAt, b Block) ([]byte, error) {
+func (h *Header) readBatches(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 	if h.IsVersion1() {
 		return h.readVersion1(r)
 	}
@@ -149,7 +149,7 @@ func (h *Header) readBatches(r io.ReaderAt, b Block) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw, err := decompress(data, int(b.RawLen))
+	raw, err := c.decompress(data, int(b.RawLen))
 	if err != nil {
 		return nil, fmt.Errorf("block can't be decompressed (%v): %w", err, ErrDamaged)
 	}

@@ -20,6 +20,7 @@ type Limits struct {
 // Writer writes one packed file. It holds one block and the index in memory.
 type Writer struct {
 	w      io.WriterAt
+	codec  *Codec
 	limits Limits
 	header Header
 	index  []byte
@@ -34,8 +35,8 @@ type Writer struct {
 var ErrFileFull = errors.New("the packed file is full")
 
 // NewWriter returns a Writer for an empty file.
-func NewWriter(w io.WriterAt, id Identity, limits Limits) *Writer {
-	return &Writer{w: w, limits: limits, header: Header{Identity: id, IndexPos: HeaderLen}}
+func NewWriter(w io.WriterAt, c *Codec, id Identity, limits Limits) *Writer {
+	return &Writer{w: w, codec: c, limits: limits, header: Header{Identity: id, IndexPos: HeaderLen}}
 }
 
 // Add appends one whole batch, which must begin where the previous one ended. age is the age of the store in ms at
@@ -95,7 +96,7 @@ func (w *Writer) flush() error {
 		return nil
 	}
 	h, b := &w.header, &w.block
-	w.encoded = compress(append(w.encoded[:0], make([]byte, blockHeaderLen)...), w.raw)
+	w.encoded = w.codec.compress(append(w.encoded[:0], make([]byte, blockHeaderLen)...), w.raw)
 	data := w.encoded[blockHeaderLen:]
 	b.Pos, b.Len, b.RawLen = h.IndexPos, uint32(len(data)), uint32(len(w.raw))
 	entry := appendFixed(nil, b)
@@ -130,6 +131,6 @@ func (w *Writer) Finish() (Header, error) {
 }
 
 // BlockSize returns the bytes that some batches would take in a file if they were one block.
-func BlockSize(batches []byte) int {
-	return blockHeaderLen + indexEntryLen + len(compress(nil, batches))
+func (c *Codec) BlockSize(batches []byte) int {
+	return blockHeaderLen + indexEntryLen + len(c.compress(nil, batches))
 }

@@ -67,8 +67,8 @@ func (t *Table) compact(ctx context.Context, isDue bool) {
 // rewriteInterval returns how many bytes are appended between two rewrites, if the live values have this many. A longer
 // interval takes more disk space, and a start reads more. A shorter one writes the values more often.
 func (t *Table) rewriteInterval(live int) int64 {
-	const least, liveFactor, storeShare = 64 << 10, 4, 16
-	return max(least, 2*int64(live), min(liveFactor*int64(live), t.storeBytes/storeShare))
+	usual := max(1<<20, 4*int64(live))
+	return max(min(usual, t.storeBytes/16), 2*int64(live)) // replaced values must not fill a small store
 }
 
 const (

@@ -2,6 +2,7 @@ package table
 
 import (
 	"context"
+	crand "crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -181,8 +182,8 @@ func (g *gateway) step(rng *rand.Rand, want map[string]string, n int) {
 	}
 }
 
-// Flash has become full while no values could be rewritten, and each segment has one. The table frees the segments all the
-// same, and one file beyond the limit is enough.
+// The disk has become full while no values could be rewritten, and each segment has one. They are repacked, so the
+// segments are freed all the same, within the store's limit.
 func TestValueInEachSegment(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
@@ -196,7 +197,9 @@ func TestValueInEachSegment(t *testing.T) {
 		key := fmt.Sprint("key-", len(want))
 		if err = commit(t, store, g.table.id.Stream, key, "value"); err == nil {
 			want[key] = "value"
-			err = commit(t, store, otherStream, "", strings.Repeat("x", 20_000))
+			noise := make([]byte, 20_000)
+			_, _ = crand.Read(noise) // it never fails
+			err = commit(t, store, otherStream, "", string(noise))
 		}
 	}
 	if !errors.Is(err, segstore.ErrFull) {
@@ -208,7 +211,7 @@ func TestValueInEachSegment(t *testing.T) {
 	if got := content(g.table); !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	if s := g.store.Stats(); s.TotalBytes > s.MaxBytes+segstore.SegmentBytesMin {
+	if s := g.store.Stats(); s.TotalBytes > s.MaxBytes {
 		t.Errorf("the files have %d bytes, the limit is %d", s.TotalBytes, s.MaxBytes)
 	}
 }

@@ -1,0 +1,772 @@
+package segstore
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"math"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/packed"
+	"cistern/segstore/segment"
+	"cistern/segstore/vfs"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// backlog is a store with the stream "a", whose readings arrive one at a time. It keeps a copy of partition 0.
+type backlog struct {
+	*Store
+	t       *testing.T
+	clock   *testClock
+	disk    *vfstest.PowerCut
+	faults  *vfstest.Faulty
+	wrap    func(vfs.FS) vfs.FS
+	slots   int64
+	batches [][]byte // by offset
+}
+
+func newBacklog(t *testing.T, slots int64, change func(*metadata.StreamConfig)) *backlog {
+	b := &backlog{t: t, clock: &testClock{}, disk: vfstest.NewPowerCut(), slots: slots}
+	b.open()
+	t.Cleanup(func() { b.Close() })
+	c := testStream("a", 2)
+	if change != nil {
+		change(&c)
+	}
+	await.NoError(t, b.PutStream(c))
+	return b
+}
+
+func (b *backlog) open() {
+	b.faults = vfstest.NewFaulty(b.disk)
+	var fsys vfs.FS = b.faults
+	if b.wrap != nil {
+		fsys = b.wrap(fsys)
+	}
+	b.Store = openStore(b.t, b.clock.config(fsys, b.slots))
+}
+
+// restart stops the store, calls damage, and opens the store again.
+func (b *backlog) restart(damage func()) {
+	await.NoError(b.t, b.Close())
+	damage()
+	b.open()
+}
+
+// cutPower opens the store again without a stop, after damage was called.
+func (b *backlog) cutPower(damage func()) {
+	after := b.disk.Crash(1, vfstest.Tear{})
+	b.Close()
+	b.disk = after
+	damage()
+	b.open()
+}
+
+func (b *backlog) first() *Log { return b.Log(pid(0)) }
+
+// add appends a reading to partition 0, a second after the last one.
+func (b *backlog) add() error {
+	b.clock.advance(time.Second)
+	builder := batch.NewBuilder(metadata.CodecNone)
+	_, err := builder.Append(&batch.Record{Timestamp: b.cfg.Clock.Wall().UnixMilli(), Key: []byte("plant/sensor"), Value: []byte(reading(len(b.batches)))})
+	await.NoError(b.t, err)
+	one, err := builder.AppendTo(nil, batch.NoProducer)
+	await.NoError(b.t, err)
+	if _, err = b.Commit(verbatim(b.first(), int64(len(b.batches)), 0, one)); err == nil {
+		b.batches = append(b.batches, one)
+	}
+	return err
+}
+
+// trickle appends n readings while Run's work is done.
+func (b *backlog) trickle(n int) {
+	b.t.Helper()
+	for i := range n {
+		if await.NoError(b.t, b.add()); i%10 == 9 {
+			b.maintain()
+		}
+	}
+}
+
+// settle lets all that is due happen.
+func (b *backlog) settle() {
+	for range 3 {
+		b.clock.advance(repackDelay)
+		b.maintain()
+		await.NoError(b.t, b.State().PutSync("commit", nil))
+	}
+	b.maintain()
+}
+
+// lost reads partition 0 and returns the ranges that can't be read. It fails if another batch is not as it was appended.
+func (b *backlog) lost() (lost []offsets) {
+	b.t.Helper()
+	g := b.first()
+	if g.EndOffset() != int64(len(b.batches)) {
+		b.t.Fatalf("the log ends at %d, want %d", g.EndOffset(), len(b.batches))
+	}
+	for at := g.StartOffset(); at < g.EndOffset(); {
+		raw, err := g.Read(at, nil, 3000)
+		if c, ok := errors.AsType[*CorruptError](err); ok {
+			lost, at = append(lost, offsets{at, c.LastOffset + 1}), c.LastOffset+1
+			continue
+		}
+		await.NoError(b.t, err)
+		next := batch.EndOffset(raw)
+		if next <= at || !bytes.Equal(raw, bytes.Join(b.batches[at:next], nil)) {
+			b.t.Fatalf("the batches from %d to %d differ from those that were appended", at, next-1)
+		}
+		at = next
+	}
+	return lost
+}
+
+func (b *backlog) wantIntact() {
+	b.t.Helper()
+	if lost := b.lost(); len(lost) > 0 {
+		b.t.Fatalf("the records %v are lost", lost)
+	}
+	wantAccounted(b.t, b.Store)
+}
+
+func (b *backlog) overwrite(path string, pos int64, data []byte) {
+	b.t.Helper()
+	f, err := b.disk.Open(path)
+	await.NoError(b.t, err)
+	_, err = f.WriteAt(data, pos)
+	await.NoError(b.t, errors.Join(err, f.Sync(), f.Close()))
+}
+
+// repair patches lost records, as the repairer of a replica does.
+func (b *backlog) repair(lost ...offsets) {
+	for _, r := range lost {
+		for part := range slices.Chunk(b.batches[r.first:r.next], 20) {
+			mustPatch(b.t, b.first(), bytes.Join(part, nil))
+		}
+	}
+}
+
+// A trickle takes a few dozen bytes for each reading, for a few percent more writes, and the journal keeps its slots.
+func TestTrickleIsRepacked(t *testing.T) {
+	t.Parallel()
+	const n = 20_000
+	b := newBacklog(t, 128, nil)
+	b.trickle(n)
+	b.restart(func() {})
+	b.wantIntact()
+	if st := b.Stats(); st.PackedBytes > 40*n || st.UsedBytes > st.PackedBytes+12*SegmentBytesMin || st.Patches > 0 {
+		t.Errorf("%d readings take %d bytes in packs, and %d in all", n, st.PackedBytes, st.UsedBytes)
+	}
+	if slots, _ := b.pool.slotFiles(); slots < b.pool.journalSlots() {
+		t.Errorf("the journal has %d slots, want %d for wear leveling", slots, b.pool.journalSlots())
+	}
+	if got, want := b.first().Bytes(), int64(len(bytes.Join(b.batches, nil))); got < want || got > want*102/100 {
+		t.Errorf("Bytes is %d, want about %d", got, want)
+	}
+	if most := int(b.Stats().PackedBytes/(SegmentBytesMin/2)) + 6; len(packFiles(t, b.Store)) > most {
+		t.Errorf("%d packed files, want at most %d", len(packFiles(t, b.Store)), most)
+	}
+}
+
+// With the real size of segments, repacking writes less than 5 % more.
+func TestRepackingWritesLittle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it writes 160 MB")
+	}
+	t.Parallel()
+	clock := &testClock{}
+	cfg := clock.config(noSync{vfs.OS}, 0)
+	cfg.Dir, cfg.SegmentBytes, cfg.MaxBytes = t.TempDir(), 0, 64<<20
+	b := &backlog{Store: openWithStream(t, cfg, 1), t: t, clock: clock}
+	defer b.Close()
+	for range 40 {
+		for range 1000 {
+			await.NoError(t, b.add())
+		}
+		b.maintain()
+	}
+	if st := b.Stats(); st.RepackedSegments < 30 || st.RepackWritten > st.BytesWritten/20 {
+		t.Errorf("repacking %d segments wrote %d of %d bytes, want 30 segments or more, and at most 5 %%", st.RepackedSegments, st.RepackWritten, st.BytesWritten)
+	}
+	b.wantIntact()
+}
+
+// The number of files depends on the bytes of the backlog and the number of partitions, not on how long it has lasted.
+func TestManySlowPartitions(t *testing.T) {
+	t.Parallel()
+	const partitions = 40
+	b := newBacklog(t, 512, func(c *metadata.StreamConfig) { c.Partitions = partitions })
+	for i := range 20_000 {
+		b.clock.advance(time.Minute)
+		mustAppend(t, b.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % partitions)}), reading(i))
+		if i%15 == 0 {
+			b.maintain()
+		}
+	}
+	b.settle()
+	if st := b.Stats(); st.PackedFiles > 3*partitions || st.Segments > partitions {
+		t.Errorf("%d packed files and %d segments, want at most 3 and 1 for each partition", st.PackedFiles, st.Segments)
+	}
+	for _, g := range b.Logs() {
+		if got := readValues(t, g, 0); len(got) != 500 {
+			t.Fatalf("%s has %d records, want 500", g.Partition(), len(got))
+		}
+	}
+}
+
+// Dense segments stay as they are, and so do drained ones that would be expensive to repack.
+func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
+	for name, test := range map[string]struct {
+		bytes                  int
+		isDrained, wantsRepack bool
+	}{
+		"dense backlog":            {bytes: 3900},
+		"sparse backlog":           {bytes: 1000, wantsRepack: true},
+		"sparse and drained":       {bytes: 1000, isDrained: true},
+		"nearly empty and drained": {bytes: 20, isDrained: true, wantsRepack: true},
+	} {
+		b := newBacklog(t, 64, nil)
+		for range 200 {
+			if mustAppend(t, b.first(), noise(test.bytes)); test.isDrained {
+				b.first().Release(b.first().EndOffset())
+			}
+			b.maintain()
+		}
+		b.settle()
+		if st := b.Stats(); (st.RepackWritten > 0) != test.wantsRepack || b.first().StartOffset() != 0 {
+			t.Errorf("%s: repacking wrote %d bytes, and the log starts at %d", name, st.RepackWritten, b.first().StartOffset())
+		}
+	}
+}
+
+// A few undrained readings between pictures that stay on site don't keep the segments of the pictures, with or without Run.
+func TestFewRecordsDoNotPinSegments(t *testing.T) {
+	for _, hasRun := range []bool{true, false} {
+		b := newBacklog(t, 16, nil)
+		c := testStream("camera", 1)
+		c.SiteOnly = true
+		await.NoError(t, b.PutStream(c))
+		camera := b.Log(metadata.PartitionID{Stream: "camera"})
+		for range 600 {
+			mustAppend(t, camera, noise(12_000))
+			if await.NoError(t, b.add()); hasRun {
+				b.maintain()
+			}
+		}
+		if st := b.Stats(); st.RepackWritten > st.BytesWritten/8 || camera.EndOffset()-camera.StartOffset() < 30 || b.first().StartOffset() != 0 {
+			t.Errorf("repacking wrote %d of %d bytes, and %d pictures are left; want only readings repacked, and the space used", st.RepackWritten, st.BytesWritten, camera.EndOffset()-camera.StartOffset())
+		}
+		b.cutPower(func() {})
+		b.wantIntact()
+	}
+}
+
+// smallDisk is a file system that has only some bytes for the files in the directory of the segments.
+type smallDisk struct {
+	vfs.FS
+	bytes *int64
+}
+
+func (d smallDisk) Free(string) (int64, error) {
+	free := *d.bytes
+	names, err := d.List("store/segments")
+	for _, name := range names {
+		err = errors.Join(err, readSlot(d.FS, "store/segments/"+name, func(_ vfs.File, size int64) error {
+			free -= segment.PageAlign(size)
+			return nil
+		}))
+	}
+	return max(0, free), err
+}
+
+func (d smallDisk) Create(name string) (vfs.File, error) {
+	f, err := d.FS.Create(name)
+	if err != nil || !strings.Contains(name, "segments") {
+		return f, err
+	}
+	return smallDiskFile{f, d}, nil
+}
+
+type smallDiskFile struct {
+	vfs.File
+	disk smallDisk
+}
+
+func (f smallDiskFile) WriteAt(b []byte, pos int64) (int, error) {
+	size, _ := f.Size()
+	if free, _ := f.disk.Free(""); segment.PageAlign(pos+int64(len(b)))-segment.PageAlign(size) > free {
+		return 0, syscall.ENOSPC
+	}
+	return f.File.WriteAt(b, pos)
+}
+
+// Whatever limits the store, it is full only when most of it is packed. It takes records again when they were drained.
+func TestRepackingOnFullDisk(t *testing.T) {
+	const slots = 12
+	for _, test := range []struct {
+		name                 string
+		hasRun, isFileSystem bool
+	}{{"max_bytes", true, false}, {"max_bytes without Run", false, false}, {"file system", true, true}} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			b, limit := newBacklog(t, slots, nil), int64(slots*SegmentBytesMin)
+			if test.isFileSystem {
+				b.slots, b.wrap = 10*slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
+				b.restart(func() {})
+			}
+			for round := range 2 {
+				before := len(b.batches)
+				for err := error(nil); !errors.Is(err, ErrFull); {
+					if err = b.add(); test.hasRun && len(b.batches)%10 == 0 {
+						b.maintain()
+					}
+					if total := b.Stats().TotalBytes; total > limit || err != nil && !errors.Is(err, ErrFull) {
+						t.Fatalf("the files have %d of %d bytes, error %v", total, limit, err)
+					}
+				}
+				if n := int64(len(b.batches) - before); n < limit/2/40 {
+					t.Errorf("round %d: %d bytes took %d readings, want half of them packed with 40 bytes each", round, limit, n)
+				}
+				b.wantIntact()
+				if start := b.first().StartOffset(); start > int64(before) {
+					t.Fatalf("the log starts at %d, but only %d records were drained", start, before)
+				}
+				b.first().Release(b.first().EndOffset())
+				b.clock.advance(time.Minute)
+				b.maintain()
+			}
+		})
+	}
+}
+
+// An older version, or a time in which repacking failed, has filled the whole store with sparse segments.
+func TestFullJournalIsRepacked(t *testing.T) {
+	b := newBacklog(t, 200, nil)
+	b.faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Path: "*.pack.tmp"})
+	for b.add() == nil {
+	}
+	if st := b.Stats(); !st.Full || !strings.Contains(st.RepackError, "input/output error") {
+		t.Fatalf("stats are %+v, want a full store and the error of repacking", st)
+	}
+	b.slots-- // as in format 1, no slot is reserved for repacking
+	b.restart(func() {
+		for _, slot := range b.pool.spare[1:] {
+			await.NoError(t, b.disk.Remove(b.pool.path(slot)))
+		}
+	})
+	b.settle()
+	b.trickle(100)
+	if st := b.Stats(); st.Full || st.RepackError != "" || st.TotalBytes > st.MaxBytes/8 {
+		t.Errorf("stats are %+v, want most of the disk given back", st)
+	}
+	b.cutPower(func() {})
+	b.wantIntact()
+	if unclean := b.Unclean(); len(unclean) > 0 {
+		t.Errorf("%v are unclean: the deleted slots count as lost", unclean)
+	}
+}
+
+// Each file operation of repacking fails in turn. That loses nothing, shows in Stats, and ends when the disk works again.
+func TestFailedRepacking(t *testing.T) {
+	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRead, vfstest.OpRename, vfstest.OpSyncDir} {
+		b := newBacklog(t, 64, nil)
+		b.trickle(20)
+		rule := vfstest.Rule{Op: op, Path: "*.pack*"}
+		for range 200 {
+			await.NoError(t, b.add())
+		}
+		if op == vfstest.OpSyncDir {
+			rule.Path = "segments"
+		}
+		b.faults.Inject(rule)
+		b.settle()
+		if st := b.Stats(); st.RepackError == "" || st.RepackedSegments > 0 {
+			t.Errorf("%s fails: stats are %+v, want an error and no freed segment", op, st)
+		}
+		b.faults.Clear()
+		b.settle()
+		if st := b.Stats(); st.RepackError != "" || st.RepackedSegments == 0 {
+			t.Errorf("%s works again: stats are %+v, want freed segments", op, st)
+		}
+		b.wantIntact()
+	}
+}
+
+// flippingDisk stores a wrong bit in the first block of each packed file, and reports success.
+type flippingDisk struct{ vfs.FS }
+
+func (d flippingDisk) Create(name string) (vfs.File, error) {
+	f, err := d.FS.Create(name)
+	if err == nil && strings.Contains(name, packSuffix) {
+		f = flippingFile{f}
+	}
+	return f, err
+}
+
+type flippingFile struct{ vfs.File }
+
+func (f flippingFile) WriteAt(b []byte, pos int64) (int, error) {
+	if b = slices.Clone(b); pos == packed.HeaderLen {
+		b[len(b)-1] ^= 1
+	}
+	return f.File.WriteAt(b, pos)
+}
+
+func TestPackIsReadBackBeforeSegmentsAreFreed(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.wrap = func(fsys vfs.FS) vfs.FS { return flippingDisk{fsys} }
+	b.restart(func() {})
+	b.trickle(200)
+	b.settle()
+	if st := b.Stats(); !strings.Contains(st.RepackError, "can't be read back") || st.PackedFiles > 0 {
+		t.Errorf("stats are %+v, want an error and no packed file", st)
+	}
+	b.wantIntact()
+}
+
+// A segment that can't be read is not repacked, since the disk may come back. The others are.
+func TestUnreadableSegmentStays(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	for range 200 {
+		await.NoError(t, b.add())
+	}
+	bad := b.segmentFrom(1, 3)
+	b.faults.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: slotName(bad.slot)})
+	b.settle()
+	if st := b.Stats(); b.segment(bad.id) == nil || st.RepackedSegments < 8 {
+		t.Fatalf("stats are %+v, want all but the unreadable and the newest segments repacked", st)
+	}
+	written := b.Stats().RepackWritten
+	if b.settle(); b.Stats().RepackWritten != written {
+		t.Error("the retries write to the disk")
+	}
+	b.faults.Clear()
+	if b.settle(); b.segment(bad.id) != nil {
+		t.Error("the segment is not repacked when it can be read again")
+	}
+	b.wantIntact()
+}
+
+// The disk reports the flushes of new packs, and loses their data in a power cut. It keeps the later commits.
+func TestLyingFlushOfPack(t *testing.T) {
+	for name, lose := range map[string]func(b *backlog, path string, size int64){
+		"its name":  func(b *backlog, path string, _ int64) { await.NoError(b.t, b.disk.Remove(path)) },
+		"all of it": func(b *backlog, path string, size int64) { b.overwrite(path, 0, make([]byte, size)) },
+		"its blocks": func(b *backlog, path string, size int64) {
+			b.overwrite(path, packed.HeaderLen, make([]byte, size-packed.HeaderLen))
+		},
+	} {
+		for _, isSettled := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", settled ", isSettled), func(t *testing.T) {
+				b := newBacklog(t, 64, nil)
+				b.trickle(300)
+				b.settle()
+				old := packFiles(t, b.Store)
+				for range 100 {
+					await.NoError(t, b.add())
+				}
+				b.maintain()
+				if isSettled {
+					b.clock.advance(settleTime)
+				}
+				b.trickle(20)
+				b.maintain()
+				b.cutPower(func() {
+					for _, path := range packFiles(t, b.Store) {
+						if size := int64(0); !slices.Contains(old, path) {
+							await.NoError(t, readSlot(b.disk, path, func(_ vfs.File, n int64) error { size = n; return nil }))
+							lose(b, path, size)
+						}
+					}
+				})
+				if !isSettled { // the old copies are still there
+					b.settle()
+					b.restart(func() {})
+					b.wantIntact()
+					if r := b.verify(); len(r.Problems) > 0 || len(b.Unclean()) > 0 {
+						t.Errorf("problems %q, unclean %v; want none", r.Problems, b.Unclean())
+					}
+					return
+				}
+				lost := b.lost()
+				first, _, ok, err := b.first().Hole(0)
+				if len(lost) == 0 || !ok || first != lost[0].first || !slices.Contains(b.Unclean(), pid(0)) {
+					t.Fatalf("lost are %v; Hole returns %d, %t, %v, and unclean are %v", lost, first, ok, err, b.Unclean())
+				}
+				b.repair(lost...)
+				b.wantIntact()
+			})
+		}
+	}
+}
+
+// verify returns what `cistern check` finds.
+func (b *backlog) verify() (r VerifyReport) {
+	b.restart(func() { r = verifyStore(b.t, b.disk, "store") })
+	return r
+}
+
+// Bit rot in a pack costs the records of one block, which are reported with their offsets. A replica repairs them, and the
+// pack is then written again.
+func TestBitRotInPack(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.trickle(3000)
+	b.settle()
+	p := b.first().packsIn(allOffsets)[0]
+	index, err := b.blocksOf(p.pack)
+	await.NoError(t, err)
+	block, path := index[2], b.pool.pathOf(p.name)
+	b.restart(func() {
+		b.overwrite(path, 20, []byte{0xff})
+		b.overwrite(path, int64(block.Pos)+100, []byte("rot"))
+		b.overwrite(path, int64(p.IndexPos)+5, []byte("rot"))
+	})
+	want := offsets{block.First, block.Next}
+	if lost := b.lost(); !slices.Equal(lost, []offsets{want}) {
+		t.Fatalf("lost are %v, want %v", lost, want)
+	}
+	r := b.verify()
+	text := fmt.Sprintf("a/0: records %d to %d can't be read (%s", want.first, want.next-1, p.name)
+	if len(r.Problems) != 1 || !strings.HasPrefix(r.Problems[0], text) || r.Partitions["a/0"].Missing != want.next-want.first {
+		t.Errorf("problems %q, partitions %+v; want one that begins with %q", r.Problems, r.Partitions, text)
+	}
+	b.trickle(500) // the damaged pack is not merged, and does not stop repacking
+	b.repair(want)
+	if r := b.verify(); len(r.Problems) > 0 || len(r.Mended) == 0 {
+		t.Errorf("after the repair: problems %q, mended %q", r.Problems, r.Mended)
+	}
+	b.settle()
+	b.wantIntact()
+	if r := b.verify(); len(r.Problems)+len(r.Mended) > 0 || b.Stats().Patches > 0 || slices.Contains(packFiles(t, b.Store), path) {
+		t.Errorf("problems %q, mended %q, %d patches; want the damaged file replaced", r.Problems, r.Mended, b.Stats().Patches)
+	}
+}
+
+// Whichever packed file is missing, its records count as lost and not as expired, at every start.
+func TestMissingPackIsReported(t *testing.T) {
+	t.Parallel()
+	for _, which := range []string{"first", "middle", "last"} {
+		b := newBacklog(t, 64, nil)
+		b.trickle(4000)
+		b.settle()
+		packs := b.first().packsIn(allOffsets)
+		p := packs[map[string]int{"first": 0, "middle": 1, "last": len(packs) - 1}[which]]
+		b.restart(func() { await.NoError(t, b.disk.Remove(b.pool.pathOf(p.name))) })
+		for range 2 {
+			await.NoError(t, errors.Join(b.SetWithoutReplicas(), b.findLosses()))
+			losses := b.Losses()
+			if len(losses) != 1 || losses[0].First != p.First || losses[0].Last != p.Next-1 || len(b.Damage()) != 1 {
+				t.Fatalf("%s file: losses %+v, damage %q; want the records %d to %d", which, losses, b.Damage(), p.First, p.Next-1)
+			}
+			if lost := b.lost(); !slices.Equal(lost, []offsets{p.offsets}) {
+				t.Fatalf("%s file: lost are %v, want %v", which, lost, p.offsets)
+			}
+			b.restart(func() {})
+		}
+	}
+}
+
+// The journal is only a few files. Losing them costs their own records, not the backlog.
+func TestPacksOutliveTheJournal(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.trickle(2000)
+	end := b.first().packs.end
+	b.restart(func() {
+		names, err := b.disk.List(b.cfg.segmentDir())
+		await.NoError(t, err)
+		for _, name := range names {
+			if strings.HasSuffix(name, slotSuffix) {
+				await.NoError(t, b.disk.Remove(filepath.Join(b.cfg.segmentDir(), name)))
+			}
+		}
+	})
+	await.NoError(t, errors.Join(b.SetWithoutReplicas(), b.findLosses()))
+	if losses := b.Losses(); len(losses) != 1 || losses[0].First != end || losses[0].Last != 1999 || b.first().LastEpoch() != 0 {
+		t.Errorf("losses %+v, last epoch %d; want the records %d to 1999, and 0", losses, b.first().LastEpoch(), end)
+	}
+	b.batches = b.batches[:end]
+	b.trickle(100)
+	b.restart(func() {})
+	if b.wantIntact(); b.first().StartOffset() != 0 {
+		t.Errorf("the log starts at %d, want 0", b.first().StartOffset())
+	}
+}
+
+// Records expire inside a pack, on time, and only when they were drained.
+func TestRetentionInPacks(t *testing.T) {
+	const retention = 2000 // seconds, and records
+	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.RetentionTime = retention * time.Second })
+	b.trickle(3000)
+	if start := b.first().StartOffset(); start != 0 {
+		t.Fatalf("the log starts at %d before the drain, want 0", start)
+	}
+	b.first().Release(500)
+	if b.maintain(); b.first().StartOffset() > 500 || b.first().StartOffset() < 400 {
+		t.Fatalf("the log starts at %d, want a little below the 500 drained records", b.first().StartOffset())
+	}
+	for range 30 {
+		b.trickle(100)
+		b.first().Release(b.first().EndOffset())
+		b.maintain()
+		if kept := b.first().EndOffset() - b.first().StartOffset(); kept < retention || kept > retention*11/10 {
+			t.Fatalf("the log has %d records, want a little more than %d", kept, retention)
+		}
+	}
+	start := b.first().StartOffset()
+	b.restart(func() {})
+	if b.wantIntact(); b.first().StartOffset() != start || b.first().Dropped() != 0 {
+		t.Errorf("after a restart the log starts at %d with %d dropped records, want %d and none", b.first().StartOffset(), b.first().Dropped(), start)
+	}
+	b.first().Release(b.first().EndOffset())
+	b.clock.advance(retention * time.Second)
+	if b.settle(); len(packFiles(t, b.Store)) > 0 {
+		t.Errorf("%v are left when all records have expired", packFiles(t, b.Store))
+	}
+}
+
+// A stream that may drop its backlog is repacked first, loses its oldest records, and counts them.
+func TestDropOldestInPacks(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*metadata.StreamConfig){
+		"when full":       func(c *metadata.StreamConfig) { c.WhenFull = metadata.DropOldest },
+		"retention bytes": func(c *metadata.StreamConfig) { c.DropUndrained, c.RetentionBytes = true, 4*SegmentBytesMin },
+	} {
+		b := newBacklog(t, 10, change)
+		b.trickle(25_000)
+		b.restart(func() {})
+		g := b.first()
+		if kept := g.EndOffset() - g.StartOffset(); kept < 4000 || g.Dropped() == 0 || g.Dropped() != g.StartOffset() {
+			t.Errorf("%s: the log has %d records from %d on, and %d count as dropped", name, kept, g.StartOffset(), g.Dropped())
+		}
+		b.wantIntact()
+	}
+}
+
+func TestOffsetForTimeInPacks(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.trickle(5000)
+	b.restart(func() {})
+	const blockRecords = 60
+	for _, want := range []int64{0, 1, 777, 2500, 4900, 4999} {
+		h, err := batch.ParseHeader(b.batches[want])
+		await.NoError(t, err)
+		for _, from := range []int64{0, want} {
+			if got := b.first().OffsetForTime(from, h.MaxTimestamp); got > want || got < max(from, want-blockRecords) {
+				t.Errorf("the time of record %d, from %d on: offset %d", want, from, got)
+			}
+		}
+	}
+	if got := b.first().TailOffset(100_000); got < 3500 {
+		t.Errorf("the last 100 kB begin at offset %d, want them near the end", got)
+	}
+}
+
+// Readers get every batch while Run repacks, merges and frees, and the slots are used again.
+func TestReadersDuringRepacking(t *testing.T) {
+	t.Parallel()
+	b := newBacklog(t, 16, nil)
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { await.NoError(t, b.Run(ctx)) })
+	g := b.first()
+	for seed := range uint64(3) {
+		running.Go(func() {
+			for rng := rand.New(rand.NewPCG(seed, 0)); ctx.Err() == nil; {
+				end := g.HighWatermark()
+				at := max(0, end-1-rng.Int64N([]int64{50, 300, 3000}[seed]))
+				raw, err := g.ReadPaced(at, nil, 2000)
+				for h, one := range batchesOf(raw) {
+					if h.BaseOffset != at || !bytes.Contains(one, []byte(reading(int(at)))) {
+						err = fmt.Errorf("got the batch of offset %d, or other bytes", h.BaseOffset)
+					}
+					at++
+				}
+				if err != nil || len(raw) == 0 && end > 0 {
+					t.Errorf("read at %d: %d bytes, error %v", at, len(raw), err)
+					return
+				}
+			}
+		})
+	}
+	for i := 0; i < 4000 && !t.Failed(); i++ {
+		await.NoError(t, b.add())
+	}
+	stop()
+	running.Wait()
+	b.wantIntact()
+}
+
+// A patch file of data format 1 is read, and later merged. One of records that were truncated is removed.
+func TestVersion1Patches(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	for range 100 {
+		await.NoError(t, b.add())
+	}
+	write := func(number uint32, offset int64, epoch int32, batches []byte) {
+		header := binary.BigEndian.AppendUint32(append([]byte("CISTPAT\x01"), b.id[:]...), b.first().ref)
+		header = binary.BigEndian.AppendUint32(header, uint32(epoch))
+		header = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(header, uint64(offset)), uint64(offset+1))
+		header = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(header, uint32(len(batches))), crc32.Checksum(batches, castagnoli))
+		header = binary.BigEndian.AppendUint32(header, crc32.Checksum(header, castagnoli))
+		await.NoError(t, b.writeFile(b.pool.pathOf(fileName{number, version1PatchSuffix}), slices.Concat(header, make([]byte, 4), batches)))
+	}
+	r, err := b.first().locate(5, 100)
+	await.NoError(t, err)
+	b.restart(func() {
+		b.overwrite(b.pool.path(r.seg.slot), int64(r.refs[0].Pos)+100, []byte("rot"))
+		write(0, 5, 0, b.batches[5])
+		other := makeBatch(t, "of a leader epoch that was truncated")
+		batch.Stamp(other, 50, 7)
+		write(1, 50, 7, other)
+	})
+	if b.wantIntact(); b.Stats().Patches != 1 {
+		t.Errorf("%d patches, want 1", b.Stats().Patches)
+	}
+	b.settle()
+	if b.wantIntact(); b.Stats().Patches != 0 || b.segment(r.seg.id) != nil {
+		t.Errorf("stats are %+v, want the patch merged and the damaged segment freed", b.Stats())
+	}
+}
+
+// Usage predicts how many more readings fit, before and after they are repacked, and whether they are drained or not.
+func TestUsagePredictsCapacity(t *testing.T) {
+	t.Parallel()
+	b := newBacklog(t, 24, nil)
+	perReading := func(n int) float64 {
+		before := b.Usage().AddedBytes
+		b.trickle(n)
+		return float64(b.Usage().AddedBytes-before) / float64(n)
+	}
+	perReading(300)
+	b.first().Release(300)
+	if u := b.Usage(); u.BacklogBytes != 0 {
+		t.Errorf("without a backlog: %+v", u)
+	}
+	size := perReading(3000)
+	u, before := b.Usage(), len(b.batches)
+	predicted := float64(u.CapacityBytes-u.BacklogBytes) / size
+	for b.add() == nil {
+		if len(b.batches)%10 == 0 {
+			b.maintain()
+		}
+	}
+	if got := float64(len(b.batches) - before); math.Abs(got/predicted-1) > 0.2 {
+		t.Errorf("%.0f more readings fitted, predicted were %.0f", got, predicted)
+	}
+	if u := b.Usage(); u.BacklogBytes < u.CapacityBytes*95/100 {
+		t.Errorf("when the store is full: %+v", u)
+	}
+}
