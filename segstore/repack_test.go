@@ -637,6 +637,22 @@ func TestRetentionInPacks(t *testing.T) {
 	}
 }
 
+// An expired pack stays until the log's new start is durable. Otherwise its records would count as lost after a power cut.
+func TestExpiredPackWaitsForTheStart(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.trickle(1000)
+	b.settle()
+	b.first().Release(b.first().packs.end)
+	b.clock.advance(metadata.DefaultStreamConfig("a").RetentionTime)
+	if b.maintain(); b.first().StartOffset() == 0 {
+		t.Fatal("nothing has expired")
+	}
+	b.cutPower(func() {})
+	if b.wantIntact(); len(b.Damage()) > 0 {
+		t.Errorf("damage %q, want none", b.Damage())
+	}
+}
+
 // A stream that may drop its backlog is repacked first, loses its oldest records, and counts them.
 func TestDropOldestInPacks(t *testing.T) {
 	t.Parallel()

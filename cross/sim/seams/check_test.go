@@ -1,6 +1,7 @@
 package seams
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 )
 
@@ -105,6 +107,57 @@ func (s *site) check() {
 			s.t.Errorf("gateway %s reports lost records: %+v", g.name, lost)
 		}
 	}
+}
+
+// checkReplicas reads all replicas, as scrubbing does. Once damage is repaired they must have the same batches, byte for byte,
+// whatever each has repacked.
+func (s *site) checkReplicas() {
+	if s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone) {
+		return // see check
+	}
+	image := s.image()
+	for _, id := range s.partitions() {
+		var replicas []*process
+		start := int64(0)
+		for _, n := range image.Partition(id).Replicas {
+			p := s.gatewayOf(image.Members[n]).running()
+			replicas, start = append(replicas, p), max(start, p.store.Log(id).StartOffset())
+		}
+		first := s.scrub(replicas[0], id, start)
+		for _, p := range replicas[1:] {
+			if other := s.scrub(p, id, start); first != nil && other != nil && !bytes.Equal(first, other) {
+				s.t.Errorf("%s: gateways %s and %s have different batches from offset %d on", id, replicas[0].g.name, p.g.name, start)
+			}
+		}
+	}
+	for _, g := range s.gateways {
+		if g.running().store.Stats().RepackedSegments > 0 {
+			s.count("gateways with repacked segments at the end")
+		}
+	}
+}
+
+// scrub returns the batches of a replica from an offset on, or nil if some have expired meanwhile.
+func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte) {
+	log := p.store.Log(id)
+	for limit := time.Now().Add(time.Minute); at < log.HighWatermark(); {
+		more, err := log.Read(at, nil, 1<<20)
+		lost, isLost := errors.AsType[*segstore.CorruptError](err)
+		switch {
+		case errors.Is(err, segstore.ErrOffsetOutOfRange):
+			return nil
+		case isLost && s.hasCounted(bitRot) && time.Now().Before(limit):
+			s.count("repairs by scrubbing")
+			p.replicas.Repairer().Repair(id, lost.FirstOffset, lost.LastOffset)
+			time.Sleep(time.Second)
+		case err != nil:
+			s.t.Errorf("gateway %s: %v", p.g.name, err)
+			return nil
+		default:
+			all, at = append(all, more...), batch.EndOffset(more)
+		}
+	}
+	return all
 }
 
 // checkOnce checks that no record is at the centre twice, or behind a later one of its origin.

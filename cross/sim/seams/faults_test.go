@@ -2,6 +2,7 @@ package seams
 
 import (
 	"slices"
+	"strings"
 	"testing/synctest"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 const (
 	lyingCard  = "blackout with a lying card"
 	newCard    = "new card"
+	bitRot     = "bit rot in a packed file"
 	centreLost = "topic created again"
 )
 
@@ -39,6 +41,7 @@ var faults = []fault{
 	{"leader moved", time.Second, (*site).moveLeader},
 	{centreLost, 15 * time.Second, (*site).loseCentre},
 	{"orders from a backup", 10 * time.Second, (*site).restoreOrders},
+	{bitRot, time.Second, (*site).rot},
 }
 
 const faultStep = 100 * time.Millisecond
@@ -152,6 +155,32 @@ func (s *site) replaceCard(g *gateway) func() {
 	return g.boot
 }
 
+// rot damages a block of a packed file on the first gateway's disk. The others keep their copies.
+func (s *site) rot(*gateway) func() {
+	_, lies := s.intervals[lyingCard]
+	_, replaces := s.intervals[newCard]
+	if lies || replaces || s.stream.MinInsync < 2 || s.stream.Acks != metadata.AcksAll || !s.isInSync() {
+		return nil
+	}
+	s.mu.Lock()
+	disk := s.gateways[0].card
+	s.mu.Unlock()
+	names, _ := disk.List("store/segments")
+	if names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".pack") }); len(names) == 0 {
+		return nil
+	}
+	f, err := disk.Open("store/segments/" + names[s.pick(len(names))])
+	if err != nil {
+		return nil // it was removed meanwhile
+	}
+	defer f.Close()
+	size, _ := f.Size()
+	if _, err := f.WriteAt([]byte("rot"), int64(s.pick(int(size)-3))); err != nil || f.Sync() != nil {
+		return nil
+	}
+	return func() {}
+}
+
 // isInSync reports whether each partition has a leader, and all its replicas are in sync.
 func (s *site) isInSync() bool {
 	for _, stream := range s.image().Streams {
@@ -210,7 +239,7 @@ func (g *gateway) breakFlash(rule vfstest.Rule) func() {
 	if p == nil {
 		return nil
 	}
-	rule.Path = "*.seg"
+	rule.Path = "0*" // segments and packed files
 	p.flash.Inject(rule)
 	return p.flash.Clear
 }

@@ -147,7 +147,7 @@ func (p *process) openStore(mustAside bool) {
 		}
 	}
 	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsForeign(id.Stream) })
-	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies {
+	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies && !p.s.hasCounted(bitRot) {
 		p.s.t.Errorf("gateway %s has lost confirmed records of %v, although its card has kept all synced writes", p.g.name, p.lost)
 	}
 }

@@ -53,7 +53,16 @@ func randomOptions(seed uint64) options {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
-	o.stream, o.hasOrders = c, o.flash > 1<<20 && r.IntN(2) == 0 // a small card deletes orders that wait
+	o.hasOrders = o.flash > 1<<20 && r.IntN(2) == 0 // a small card deletes orders that wait
+	if !o.hasOrders && r.IntN(4) > 0 {              // the records stay, and most of them only in packed files
+		o.flash, c.RetentionTime = min(o.flash, 2<<20), time.Hour
+		if r.IntN(2) == 0 { // only one disk fails in a run
+			o.intervals[bitRot] = ms(1000, 5000)
+			delete(o.intervals, lyingCard)
+			delete(o.intervals, newCard)
+		}
+	}
+	o.stream = c
 	return o
 }
 
@@ -98,6 +107,7 @@ func run(t *testing.T, seed uint64, isTraced bool) *site {
 		t.Errorf("%s after the last repair: %v", s.settleWithin, err)
 		return s
 	}
+	s.checkReplicas()
 	s.check()
 	s.checkOrders()
 	return s
