@@ -11,8 +11,8 @@
 //
 // Consequences:
 //
-//   - Retention frees whole segments, when all records in one have expired. Streams that are kept
-//     for longer than others should be in a separate lane.
+//   - A commit takes a whole page, and a segment is freed only as a whole. So records that stay for long
+//     are repacked: copied to dense, compressed files of their partition. Begin with repack.go.
 //   - A segment file is used again from the front. The segment's ID is in every checksum, so
 //     that data of an earlier use is not taken for newer data.
 //   - Small facts (drain cursors, log starts) go into the padding of
@@ -23,9 +23,9 @@
 //   - The first failed write or sync latches the lane. Nothing is confirmed
 //     until the journal's end has been read back from the device.
 //   - Readers get the offsets of records that flash has lost. If another replica has them,
-//     they are fetched from there and stored in patches, beside the journal.
+//     they are fetched from there and stored in patches, which are packed files too.
 //
 // README.md has the format, the states after a crash and the assumptions about disks. Subpackages:
-// segment (a segment as bytes), batch (Kafka's record batch), vfs (file operations, and their failures
+// segment and packed (these files as bytes), batch (Kafka's record batch), vfs (file operations, and their failures
 // in tests), ingest (single records into batches).
 package segstore
