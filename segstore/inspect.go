@@ -33,6 +33,7 @@ type Inspector struct {
 
 	once  sync.Once
 	names map[uint32]metadata.PartitionID // see Names
+	live  map[uint64]bool                 // IDs of the segments that a start would keep; nil if it would fail
 
 	// InUse means that an agent has the store open. Then the newest segments
 	// may change while they are read.
@@ -49,7 +50,7 @@ type SegmentSummary struct {
 	FirstSeq  uint64 `json:"first_commit,omitempty"`
 	LastSeq   uint64 `json:"last_commit,omitempty"` // of sealed ones
 	AgeMillis int64  `json:"age_ms,omitempty"`      // of sealed ones: store age at the last commit
-	State     string `json:"state"`                 // spare, sealed, open or damaged
+	State     string `json:"state"`                 // spare, sealed, open, damaged, or freed: its records were repacked or have expired
 	Problem   string `json:"problem,omitempty"`
 }
 
@@ -104,6 +105,10 @@ func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 			return
 		}
 		defer s.Close()
+		in.live = map[uint64]bool{}
+		for id := range s.segments {
+			in.live[id] = true
+		}
 		for ref, g := range s.refs {
 			if id := g.Partition(); id.Stream != "" {
 				in.names[ref] = id
@@ -115,6 +120,7 @@ func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 
 // Segments lists every segment file, by lane and age.
 func (in *Inspector) Segments() []SegmentSummary {
+	in.Names()
 	var out []SegmentSummary
 	for _, f := range in.slots {
 		s := SegmentSummary{File: slotName(f.slot), Slot: f.slot, Bytes: f.size, State: "open"}
@@ -123,6 +129,8 @@ func (in *Inspector) Segments() []SegmentSummary {
 			s.State, s.Problem = "damaged", f.damaged.Error()
 		case f.spare:
 			s.State = "spare"
+		case f.sealed && in.live != nil && !in.live[f.id]:
+			s.State = "freed"
 		case f.sealed:
 			s.State = "sealed"
 		}

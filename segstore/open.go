@@ -410,6 +410,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	if s.pool.maxBytes, err = s.maxBytes(s.pool.total); err != nil {
 		return nil, err
 	}
+	s.pool.ceiling = max(s.pool.maxBytes, s.pool.total)
 	return out, errors.Join(errs...)
 }
 

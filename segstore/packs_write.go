@@ -274,7 +274,7 @@ func (f *packFile) WriteAt(b []byte, pos int64) (int, error) {
 const maxPatchOverdraft = 64 << 20
 
 // allocate takes n bytes of MaxBytes for a pack, and deletes spare slots to make room. One is reserved for that. A store
-// that an older version has filled lacks it, and exceeds MaxBytes by up to a segment until trimJournal has run.
+// that an older version has filled, or whose limit was lowered, lacks it. It grows by up to a segment until trimJournal has run.
 func (s *Store) allocate(n int64, isPatch bool) error {
 	if isPatch { // it frees no slot in return
 		if !s.pool.allocate(n, maxPatchOverdraft) {

@@ -49,6 +49,7 @@ type pool struct {
 	freed      uint64 // number of calls of free and freePack
 	durable    uint64 // the highest mark of makeSpare
 	total      int64  // bytes of all files
+	ceiling    int64  // maxBytes, or the lowest total since Open if that is more: the limit was lowered
 	slots      int    // segment files
 	packs      int    // packed files
 	packBytes  int64  // a part of total
@@ -161,12 +162,19 @@ func (p *pool) mark() (mark uint64, useful bool) {
 	return p.freed, p.freed > p.durable
 }
 
-// isWaiting reports whether no slot is spare, but some will be when a list of the live segments is on
-// flash.
+// isWaiting reports whether freed space is needed, and waits for a list of the live segments to be on flash: no slot is
+// spare, or the files exceed maxBytes.
 func (p *pool) isWaiting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.spare) == 0 && p.freed > p.durable
+	return p.freed > p.durable && (len(p.spare) == 0 || p.total > p.maxBytes)
+}
+
+// canTradeSlot reports whether a new segment would cost no spare slot, since its snapshot makes a freed one spare.
+func (p *pool) canTradeSlot() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.spare) > 0 && len(p.pending) > 0
 }
 
 // isExhausted reports whether no slot is spare and no file can be made, as far as is known.
@@ -398,6 +406,7 @@ func (p *pool) deleteWithdrawn(slot uint32) bool {
 	defer p.mu.Unlock()
 	delete(p.footers, slot)
 	p.total -= p.size
+	p.ceiling = max(p.maxBytes, min(p.ceiling, p.total))
 	return true
 }
 
@@ -416,7 +425,7 @@ func (p *pool) packRoom() int64 {
 	p.mu.Lock()
 	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.isTight
 	free := p.maxBytes - p.total
-	room := min(p.packLimit()-p.packBytes+p.freedBytes, max(free+ofSlots, min(free, 0)+p.size))
+	room := min(p.packLimit()-p.packBytes+p.freedBytes, max(free+ofSlots, min(p.ceiling-p.total, 0)+p.size))
 	p.mu.Unlock()
 	if isTight {
 		free, _ := p.fs.Free(p.dir) // 0 after an error
@@ -432,11 +441,12 @@ func (p *pool) packUsage() (files int, bytes int64) {
 	return p.packs, p.packBytes
 }
 
-// allocate takes n bytes for a pack that is being written, unless all files would then exceed maxBytes by more than overdraft.
+// allocate takes n bytes for a pack that is being written, unless all files would then exceed maxBytes. With an overdraft
+// they may exceed the ceiling by that much.
 func (p *pool) allocate(n, overdraft int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.total+n > p.maxBytes+overdraft {
+	if p.total+n > p.maxBytes && (overdraft == 0 || p.total+n > p.ceiling+overdraft) {
 		return false
 	}
 	p.total, p.packBytes = p.total+n, p.packBytes+n

@@ -379,6 +379,29 @@ func TestFullJournalIsRepacked(t *testing.T) {
 	}
 }
 
+// The limit is lowered far below the size of a full journal. Its records are repacked, and fit.
+func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
+	b := newBacklog(t, 400, nil)
+	b.faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Path: "*.pack.tmp"})
+	for b.add() == nil {
+	}
+	before := b.Stats().TotalBytes
+	b.slots = 20
+	b.restart(func() {})
+	for range 60 { // without any other commit
+		b.clock.advance(retentionInterval)
+		if b.maintain(); b.Stats().TotalBytes > before+SegmentBytesMin {
+			t.Fatalf("the store has grown from %d to %d bytes", before, b.Stats().TotalBytes)
+		}
+	}
+	if st := b.Stats(); st.TotalBytes > st.MaxBytes {
+		t.Errorf("stats are %+v, want the files within the limit", st)
+	}
+	b.trickle(100)
+	b.cutPower(func() {})
+	b.wantIntact()
+}
+
 // Each file operation of repacking fails in turn. That loses nothing, shows in Stats, and ends when the disk works again.
 func TestFailedRepacking(t *testing.T) {
 	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRead, vfstest.OpRename, vfstest.OpSyncDir} {

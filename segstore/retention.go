@@ -154,6 +154,9 @@ func (s *Store) retain() {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
 	now, mono := s.age(), s.cfg.Clock.Mono()
+	if s.pool.isOverdrawn() { // nothing can wait for settleTime
+		mono += settleTime
+	}
 	s.freeReplacedPacks(mono)
 	for _, l := range s.lanes {
 		for _, g := range s.logsOf(l) {
@@ -207,6 +210,15 @@ func (s *Store) reopenLanes() {
 		l.work.Lock()
 		l.listLive() // its error latches the lane
 		l.work.Unlock()
+	}
+	if s.pool.isWaiting() && s.pool.canTradeSlot() { // no lane has room for the list, and none will begin a segment by itself
+		l := s.factsLane()
+		l.work.Lock()
+		defer l.work.Unlock()
+		isFresh := l.file != nil && l.pos == 0
+		if l.latched == nil && (isFresh || l.roll(true) == nil) {
+			_ = l.commitFacts(&change{}) // its error latches the lane
+		}
 	}
 }
 

@@ -145,7 +145,7 @@ func (d *dumper) printSegments(n *segstore.Inspector, dir string) error {
 	for _, s := range segments {
 		commits := "-"
 		switch s.State {
-		case "sealed":
+		case "sealed", "freed":
 			commits = fmt.Sprintf("%d to %d", s.FirstSeq, s.LastSeq)
 		case "open":
 			commits = fmt.Sprintf("from %d", s.FirstSeq)

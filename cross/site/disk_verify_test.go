@@ -28,7 +28,7 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 	}
 	t.Cleanup(d.Close)
 	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\n%s", maxBytes, toml)
-	s := startSiteWith(t, 1, &Site{alone: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
+	s := startSiteWith(t, 1, &Site{alone: true, sendsNoise: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
 	s.Uplink.Cut()
 	return s, d
 }

@@ -2,6 +2,7 @@ package site
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -70,7 +71,11 @@ func (s *Site) device(name string, interval time.Duration) *rig.Device {
 			sent++
 			topic := fmt.Sprintf("plant/%s/value%d", name, sent%topicsPerDevice)
 			seq := number(topic)
-			return topic, seq, fmt.Appendf(nil, `{"seq":%d,"by":%q,"c":%d.%d}`, seq, gateway, 20+seq%60, seq%10)
+			payload := fmt.Appendf(nil, `{"seq":%d,"by":%q,"c":%d.%d`, seq, gateway, 20+seq%60, seq%10)
+			if s.sendsNoise {
+				payload = fmt.Appendf(payload, `,"noise":"%s%s%s%s"`, rand.Text(), rand.Text(), rand.Text(), rand.Text())
+			}
+			return topic, seq, append(payload, '}')
 		},
 	}
 }

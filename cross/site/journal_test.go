@@ -1,7 +1,9 @@
 package site
 
 import (
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/maphash"
 	"slices"
@@ -77,7 +79,50 @@ func ReadJournal(name, dir string) (*Journal, error) {
 			return nil, err
 		}
 	}
+	if len(n.Packs()) > 0 {
+		return j, j.addRepacked(dir)
+	}
 	return j, nil
+}
+
+// addRepacked completes the logs with the batches that only packed files have. Which of these were truncated is known
+// only to the store, so it reads them through the store. The batches that were found in segments must agree with them.
+func (j *Journal) addRepacked(dir string) error {
+	store, _, err := segstore.OpenDryRun(segstore.Config{Dir: dir})
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	for _, log := range store.Logs() {
+		id := log.Partition()
+		if metadata.IsReserved(id.Stream) || log.EndOffset() == 0 {
+			continue
+		}
+		inSegments := cmp.Or(j.Logs[id], &Log{})
+		current, onFlash := map[int64]uint64{}, map[uint64]bool{}
+		for _, b := range inSegments.Batches {
+			current[b.Base] = b.Sum
+		}
+		for _, b := range inSegments.OnFlash {
+			onFlash[b.Sum] = true
+		}
+		l := &Log{Start: log.StartOffset(), Next: log.StartOffset(), OnFlash: inSegments.OnFlash}
+		for l.Next < log.EndOffset() {
+			raw, err := log.Read(l.Next, nil, 1)
+			if err != nil {
+				return fmt.Errorf("%s: %w", j.Name, err)
+			}
+			b, err := readBatch(raw)
+			if sum, ok := current[b.Base]; err != nil || ok && sum != b.Sum {
+				return errors.Join(fmt.Errorf("%s: %s: the batch at offset %d is not the one in the journal", j.Name, id, l.Next), err)
+			}
+			if l.Next, l.Batches = b.Next, append(l.Batches, b); !onFlash[b.Sum] {
+				l.OnFlash = append(l.OnFlash, b)
+			}
+		}
+		j.Logs[id] = l
+	}
+	return nil
 }
 
 func (j *Journal) addFrame(names map[uint32]metadata.PartitionID, f segment.Frame) error {

@@ -3,9 +3,11 @@
 package site
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -40,7 +42,7 @@ func damageBatches(t *testing.T, g *Gateway, every int) (size int64) {
 	must(t, err)
 	var batches, damaged, closed int
 	for _, seg := range n.Segments() {
-		if seg.State == "spare" {
+		if seg.State == "spare" || seg.State == "freed" {
 			continue
 		}
 		before := damaged
@@ -191,6 +193,38 @@ func TestLeaderMendsRecords(t *testing.T) {
 		t.Error("got no mended records, want some")
 	}
 	awaitState(t, g, "a warning about mended records", func(d *status.Document) bool { return hasWarning(d, status.RecordsMended) })
+	finishAndCheckExcept(t, s, g)
+}
+
+// A block of a leader's packed file rots while the uplink is cut. When the leader drains, it fetches these records from
+// the other replica. (15 s)
+func TestLeaderRepairsPackedRecords(t *testing.T) {
+	s := startSiteWith(t, 2, &Site{
+		toml: strings.Replace(Stream(2, 1), "512MiB", "16MiB", 1), internalTOML: "segment_bytes = '2MiB'",
+		siteTOML: "[site.timing]\ndrain_after = \"1h\"\n",
+	})
+	s.Uplink.Cut()
+	g := leader(t, s)
+	f := s.StartFleet(t.Context(), 6, 0, devicesMove, s.Gateways...)
+	awaitState(t, g, "repacked segments", func(d *status.Document) bool { return d.Storage.RepackedSegments >= 4 })
+	must(t, f.Stop())
+	awaitReplicated(t, s)
+	n, err := segstore.Inspect(g.Data)
+	must(t, err)
+	for _, p := range n.Packs() {
+		file, err := os.OpenFile(filepath.Join(g.Data, "segments", p.File), os.O_WRONLY, 0)
+		if errors.Is(err, os.ErrNotExist) {
+			continue // it was merged meanwhile
+		}
+		must(t, err)
+		_, err = file.WriteAt([]byte("rot"), p.Bytes/2)
+		must(t, errors.Join(err, file.Close()))
+	}
+	s.Uplink.Restore(s.Centre.Address())
+	awaitDrained(t, s)
+	if mended(t, g) == 0 {
+		t.Error("got no repaired records, want some")
+	}
 	finishAndCheckExcept(t, s, g)
 }
 

@@ -48,6 +48,7 @@ type Site struct {
 	// Options
 	toml           string // for every gateway, before its section [site]
 	siteTOML       string // for the end of every section [site]
+	sendsNoise     bool   // the devices' messages compress poorly, so that they fill a disk although it is repacked
 	internalTOML   string // for the section [internal]
 	isFormer       bool   // the program is a release that may not know [internal]
 	uplinkTOML     string // for the uplink
