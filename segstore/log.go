@@ -108,16 +108,14 @@ func (l *Log) TailOffset(bytes int64) int64 {
 func (l *Log) Bytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	raw, _ := l.packedBytes()
-	return l.bytes + raw
+	return l.bytes + l.packedFrom(l.start).raw
 }
 
 // storedBytes is like Bytes, but counts repacked batches by their size on disk.
 func (l *Log) storedBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, disk := l.packedBytes()
-	return l.bytes + disk
+	return l.bytes + l.packedFrom(l.start).disk
 }
 
 // Dropped returns the number of records that were dropped before they were drained.

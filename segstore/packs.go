@@ -54,8 +54,8 @@ type packSet struct {
 	// behind the log's stored start are lost, and have not expired.
 	reliedOn int64
 
-	missing        []offsets // what Open could not find or read; constant after that
-	segmentsAtOpen []offsets // what the journal has; only Open uses it
+	missing        []offsets   // what Open could not find or read; constant after that
+	segmentsAtOpen []heldRange // what the journal has; only Open uses it
 }
 
 // offsets is the range of offsets from first to next-1.
@@ -248,16 +248,20 @@ func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
 	return freed
 }
 
-// liveShare returns the share of a pack's records from an offset on. The mutex of its log is held.
-func (p *pack) liveShare(from int64) float64 {
-	return float64(max(0, p.next-max(from, p.First))) / float64(p.Next-p.First)
+// packedSize is about the size of some packed records.
+type packedSize struct {
+	records   int64
+	raw, disk int64 // bytes: uncompressed, and in their files
 }
 
-// packedBytes returns the size of the live records in the log's packs: uncompressed, and on disk. The mutex is held.
-func (l *Log) packedBytes() (raw, disk int64) {
+// packedFrom returns the size of the records in the log's packs, from an offset on. Those with several copies count once.
+// The mutex is held.
+func (l *Log) packedFrom(offset int64) (size packedSize) {
 	for _, p := range l.packs.live {
-		share := p.liveShare(l.start)
-		raw, disk = raw+int64(share*float64(p.RawBytes)), disk+int64(share*float64(p.diskBytes()))
+		records := max(0, p.next-max(offset, p.First))
+		share := float64(records) / float64(p.Next-p.First)
+		size.records, size.raw, size.disk = size.records+records, size.raw+int64(share*float64(p.RawBytes)), size.disk+int64(share*float64(p.diskBytes()))
+		offset = max(offset, p.next)
 	}
-	return raw, disk
+	return size
 }

@@ -175,6 +175,7 @@ func (s *Store) checkPacks() error {
 		for _, p := range g.packs.retired {
 			obsolete = append(obsolete, foundPack{pack: p})
 		}
+		g.countPackedOnce()
 		g.packs.retired, g.packs.segmentsAtOpen = nil, nil
 	}
 	for _, f := range s.foundPacks {
@@ -226,18 +227,32 @@ func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 	return damage
 }
 
-// noteSegment adds to segmentsAtOpen.
-func (ps *packSet) noteSegment(r offsets) {
-	if n := len(ps.segmentsAtOpen) - 1; n >= 0 && ps.segmentsAtOpen[n].next == r.first && ps.segmentsAtOpen[n].first < r.first {
-		ps.segmentsAtOpen[n].next = r.next
-		return
+// heldRange is the records of a log in a segment.
+type heldRange struct {
+	offsets
+	segment uint64
+	bytes   int64
+}
+
+// countPackedOnce notes the segments whose records are in packs too, so that the log's size is right from the start. They
+// are freed only when a pass has verified the packs.
+func (l *Log) countPackedOnce() {
+	for _, r := range l.packs.segmentsAtOpen {
+		seg, first := l.store.segments[r.segment], max(r.first, l.start)
+		isCovered := first < r.next && l.packs.coveredTo(first, func(*pack) bool { return true }) >= r.next
+		if isCovered && seg.sealed.Load() {
+			seg.packedLogs, seg.packedAt = append(seg.packedLogs, l.ref), l.store.cfg.Clock.Mono()
+			l.bytes -= r.bytes
+		}
 	}
-	ps.segmentsAtOpen = append(ps.segmentsAtOpen, r)
 }
 
 // findMissing reports the records that packs should have, and that neither they nor the journal have.
 func (l *Log) findMissing(damage map[*pack][]packDamage) {
-	held := l.packs.segmentsAtOpen
+	var held []offsets
+	for _, r := range l.packs.segmentsAtOpen {
+		held = append(held, r.offsets)
+	}
 	for _, p := range l.packs.live {
 		first := p.First
 		for _, d := range damage[p] {

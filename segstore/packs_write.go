@@ -129,7 +129,10 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 	switch {
 	case err == nil:
 		s.pool.countPacks(1, 0)
-		l.addPack(p, w.isPatch || w.mergesPatches)
+		s.repacker.progress.Add(1)
+		l.packs.add(p)
+		l.retireCovered(p, w.isPatch || w.mergesPatches)
+		l.freeEmptyPacks() // the log may have been truncated meanwhile
 	case isNamed: // a start may find the file, so the cuts that hide its records have to stay until it is removed
 		s.pool.countPacks(1, 0)
 		l.packs.retired = append(l.packs.retired, p)
@@ -221,9 +224,16 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 	return err
 }
 
-// addPack makes a new pack readable, and retires the packs that it makes redundant. The mutex is held.
-func (l *Log) addPack(p *pack, replacesPatches bool) {
-	l.packs.add(p)
+// verifyOld verifies a pack from before the last start, unless its state is known. If that fails it stays unreliable.
+func (w *packWriter) verifyOld(p *pack) {
+	s := w.log.store
+	if !p.verified.Load() && !p.damaged.Load() && s.withPack(p, false, func(f vfs.File) error { return w.verify(p, f) }) == nil {
+		s.repacker.progress.Add(1)
+	}
+}
+
+// retireCovered retires the older packs that p makes redundant, and reports whether there were some. The mutex is held.
+func (l *Log) retireCovered(p *pack, replacesPatches bool) bool {
 	now := l.store.cfg.Clock.Mono()
 	redundant := map[*pack]bool{}
 	for _, old := range l.packs.live {
@@ -236,10 +246,11 @@ func (l *Log) addPack(p *pack, replacesPatches bool) {
 		}
 		redundant[old] = l.packs.coveredTo(max(old.First, l.start), isNewer) >= old.next
 	}
-	for _, old := range l.packs.retire(func(old *pack) bool { return redundant[old] }) {
+	retired := l.packs.retire(func(old *pack) bool { return redundant[old] })
+	for _, old := range retired {
 		old.keepUntil = now + settleTime
 	}
-	l.freeEmptyPacks() // the log may have been truncated meanwhile
+	return len(retired) > 0
 }
 
 // packFile is a pack that is being written. It takes its space from the pool as it grows, and is synced in small

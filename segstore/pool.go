@@ -163,11 +163,12 @@ func (p *pool) mark() (mark uint64, useful bool) {
 }
 
 // isWaiting reports whether freed space is needed, and waits for a list of the live segments to be on flash: no slot is
-// spare, or the files exceed maxBytes.
+// spare, the files exceed maxBytes, or a pack is to be removed.
 func (p *pool) isWaiting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.freed > p.durable && (len(p.spare) == 0 || p.total > p.maxBytes)
+	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
+	return hasPack || p.freed > p.durable && (len(p.spare) == 0 || p.total > p.maxBytes)
 }
 
 // canTradeSlot reports whether a new segment would cost no spare slot, since its snapshot makes a freed one spare.
@@ -353,7 +354,7 @@ const (
 // would get along with fewer: cheap SD cards level wear poorly.
 func (p *pool) journalSlots() int {
 	all := p.maxBytes / p.size
-	return int(min(max(all/journalShare, minJournalSlots), maxJournalSlots, all/2))
+	return int(min(max(all/journalShare, minJournalSlots), maxJournalSlots, all-1))
 }
 
 // needsMoreSlots reports whether repacking keeps the journal below journalSlots. It returns true at most once for each
@@ -374,8 +375,10 @@ func (p *pool) slotFiles() (slots int, next uint32) {
 func (p *pool) canReserveForRepacking() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	const least = 2 * minJournalSlots
-	return p.maxBytes/p.size >= least && (!p.isTight || p.total/p.size >= least)
+	if p.isTight {
+		return p.slots >= minJournalSlots
+	}
+	return p.maxBytes/p.size >= 2*minJournalSlots
 }
 
 // isOverdrawn reports whether the files exceed maxBytes.

@@ -249,7 +249,7 @@ func (l *lane) apply(id uint64, holds []logRange) {
 		if h.bytes > 0 {
 			g.extend(id, h.base, h.times)
 			g.bytes += h.bytes
-			g.packs.noteSegment(offsets{h.base, h.next})
+			g.packs.segmentsAtOpen = append(g.packs.segmentsAtOpen, heldRange{offsets{h.base, h.next}, id, h.bytes})
 		}
 	}
 }

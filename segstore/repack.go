@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/segment"
-	"cistern/segstore/vfs"
 )
 
 // Repacking copies the records of sparse segments to packs. Retention then frees these segments without moving the start
@@ -29,7 +29,7 @@ import (
 const (
 	cheapShare  = 0.05  // repacking is so cheap that drained records are kept too, for their retention time
 	sparseShare = 0.5   // for the backlog
-	urgentShare = 0.875 // for the backlog, if the disk is full otherwise
+	urgentShare = 0.875 // for a backlog that may not be dropped, if the disk is full otherwise
 )
 
 const (
@@ -53,11 +53,11 @@ const (
 
 // repacker is the state of repacking. Only one pack is written at a time.
 type repacker struct {
-	lock    chan struct{} // has a value while it is held. Taken after a lane's work, and before reclaimMu
-	waiting atomic.Int32  // lanes and patches that wait for the lock: its holder then makes no pauses
-	due     chan struct{} // wakes the background
-	passes  atomic.Uint64 // that have made progress
-	failure atomic.Pointer[string]
+	lock     chan struct{} // has a value while it is held. Taken after a lane's work, and before reclaimMu
+	waiting  atomic.Int32  // lanes and patches that wait for the lock: its holder then makes no pauses
+	due      chan struct{} // wakes the background
+	progress atomic.Uint64 // counts the events after which more may be freed or repacked: a reliable pack, an unreadable segment
+	failure  atomic.Pointer[string]
 
 	// The lock guards these.
 	nextNumber uint32
@@ -140,13 +140,13 @@ func (s *Store) repack(ctx context.Context) bool {
 
 // repackForRoom is called when no slot is free. It reports whether more segments may be freed now.
 func (s *Store) repackForRoom() bool {
-	before := s.repacker.passes.Load()
+	before := s.repacker.progress.Load()
 	s.repacker.acquire()
 	defer s.repacker.release()
-	if s.repacker.passes.Load() == before { // otherwise the background has made progress while this call waited
+	if s.repacker.progress.Load() == before { // otherwise the background has made progress while this call waited
 		s.repackOnce(context.Background(), true)
 	}
-	return s.repacker.passes.Load() != before
+	return s.repacker.progress.Load() != before
 }
 
 // repackOnce does the first pass that is due, and reports whether it made progress. The repacker's lock is held.
@@ -160,12 +160,10 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 			if len(pass) == 0 {
 				break
 			}
-			progress, err := s.runPass(ctx, pass, isUrgent)
+			before := s.repacker.progress.Load()
+			err := s.runPass(ctx, pass, isUrgent)
 			s.noteRepackResult(ctx, err)
-			if progress {
-				s.repacker.passes.Add(1)
-			}
-			if progress || err != nil {
+			if progress := s.repacker.progress.Load() != before; progress || err != nil {
 				return progress
 			}
 			from = pass[len(pass)-1].seg.id + 1
@@ -183,7 +181,9 @@ func (s *Store) noteRepackResult(ctx context.Context, err error) {
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the room; a full store reports itself
 		s.repacker.retryAt = s.cfg.Clock.Mono() + retentionInterval
 	default:
-		s.repacker.retryAt = s.cfg.Clock.Mono() + repackRetry
+		if _, isOfOneSegment := errors.AsType[*sourceError](err); !isOfOneSegment {
+			s.repacker.retryAt = s.cfg.Clock.Mono() + repackRetry
+		}
 		text := err.Error()
 		if s.repacker.failure.Swap(&text) == nil {
 			s.log.Warn("repacking failed and will be retried; until it works, the backlog takes much more disk space", "error", err)
@@ -252,24 +252,23 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 	if now < state.skipUntil && (!isUrgent || state.readRetry > 0) {
 		return segmentPlan{}, false
 	}
-	all, needed := segmentPlan{seg: seg}, segmentPlan{seg: seg}
 	parts := s.unpackedParts(ctx, seg, isUrgent)
 	state.estimate(parts, isUrgent)
-	for _, part := range parts {
-		all.parts, all.bytes = append(all.parts, part), all.bytes+part.packedBytes
-		if s.needs(need{part.log, part.next}, releasedBelow) {
-			needed.parts, needed.bytes = append(needed.parts, part), needed.bytes+part.packedBytes
+	// planFor plans the parts that a rule does not allow to drop, and reports whether they fit a share of the segment.
+	planFor := func(may dropRule, share float64) bool {
+		plan = segmentPlan{seg: seg}
+		for _, part := range parts {
+			if s.needs(need{part.log, part.next}, may) {
+				plan.parts, plan.bytes = append(plan.parts, part), plan.bytes+part.packedBytes
+			}
 		}
+		return len(plan.parts) > 0 && float64(plan.bytes) <= share*float64(seg.size)
 	}
-	share := sparseShare
-	if isUrgent {
-		share = urgentShare
-	}
-	switch size := float64(seg.size); {
-	case len(all.parts) > 0 && !isUrgent && float64(all.bytes) <= cheapShare*size:
-		plan = all
-	case len(needed.parts) > 0 && float64(needed.bytes) <= share*size:
-		plan = needed
+	switch {
+	case !isUrgent && planFor(keepAll, cheapShare):
+	case planFor(releasedBelow, sparseShare):
+	case planFor(mayDrop, sparseShare):
+	case isUrgent && planFor(mayDrop, urgentShare):
 	default:
 		state.skipUntil, state.readRetry = now+replanDelay, 0
 		return segmentPlan{}, false
@@ -282,6 +281,8 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 	return plan, true
 }
 
+func keepAll(*Log, metadata.StreamConfig, int64) bool { return false }
+
 // liveParts returns the parts of a sealed segment that still belong to their logs and have not expired, by log. reclaimMu is held.
 func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 	if s.segment(seg.id) == nil {
@@ -291,7 +292,7 @@ func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 	if err != nil {
 		return nil // retention reports it
 	}
-	expired := s.expired(s.age() - seg.age)
+	expired := tooOld(s.age() - seg.age) // a stream that is too large loses its oldest records first, which may be in packs
 	for _, ref := range slices.Sorted(maps.Keys(x)) {
 		g, e := s.logByRef(ref), x[ref]
 		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
@@ -315,14 +316,12 @@ func (s *Store) unpackedParts(ctx context.Context, seg *segmentInfo, isUrgent bo
 	parts = slices.DeleteFunc(parts, func(part segmentPart) bool {
 		w := packWriter{ctx: ctx, log: part.log, isUrgent: isUrgent}
 		for _, p := range part.log.packsIn(part.offsets) {
-			if !p.verified.Load() && !p.damaged.Load() {
-				_ = s.withPack(p.pack, false, func(f vfs.File) error { return w.verify(p.pack, f) }) // if it fails, the part is repacked
-			}
+			w.verifyOld(p.pack)
 		}
 		return part.log.isPacked(part.offsets)
 	})
-	if len(parts) < all && s.markPacked(seg) {
-		s.repacker.passes.Add(1)
+	if len(parts) < all {
+		s.markPacked(seg, false)
 	}
 	return parts
 }
@@ -393,10 +392,11 @@ func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bo
 	return true
 }
 
-// runPass repacks some segments, and reports whether that changed what can be freed or should be repacked. Records that
-// can't be read are no error. Their segment stays in the journal, since a failed read does not prove a loss.
-func (s *Store) runPass(ctx context.Context, pass []segmentPlan, isUrgent bool) (progress bool, err error) {
+// runPass repacks some segments. If records can't be read, it goes on with the other logs and returns a *sourceError.
+// Their segment stays in the journal, since a failed read does not prove a loss.
+func (s *Store) runPass(ctx context.Context, pass []segmentPlan, isUrgent bool) (err error) {
 	var logs []*Log
+	var unreadable error
 	ranges, sizes, room := map[*Log][]agedRange{}, map[*Log]int64{}, s.pool.packRoom()
 	for _, plan := range pass {
 		room -= plan.bytes
@@ -418,43 +418,36 @@ func (s *Store) runPass(ctx context.Context, pass []segmentPlan, isUrgent bool) 
 			run := append(g.smallPacksBefore(rest[0].first, sizes[g], &room), rest[:n]...)
 			err, rest = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run)), rest[n:]
 		}
-		if unreadable, ok := errors.AsType[*sourceError](err); ok && ctx.Err() == nil {
-			progress = s.skipUnreadable(pass, g, unreadable) || progress
+		if errors.Is(err, errLogChanged) || errors.Is(err, ErrOffsetOutOfRange) { // they were truncated or have expired meanwhile
 			err = nil
 		}
-		if errors.Is(err, errLogChanged) {
-			err = nil
+		if failure, ok := errors.AsType[*sourceError](err); ok {
+			s.skipUnreadable(pass, g, failure)
+			unreadable, err = err, nil
 		}
 		if err != nil {
 			break
 		}
 	}
 	for _, plan := range pass {
-		progress = s.markPacked(plan.seg) || progress
+		s.markPacked(plan.seg, true)
 	}
-	return progress, err
+	return cmp.Or(err, unreadable)
 }
 
-// skipUnreadable leaves the segment with records that could not be read out of the next passes. It reports whether the
-// next pass will differ from this one.
-func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) bool {
-	if errors.Is(e, ErrOffsetOutOfRange) {
-		return false // they have expired or were truncated meanwhile
-	}
+// skipUnreadable leaves the segment or pack with records that could not be read out of the next passes.
+func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
+	s.repacker.progress.Add(1)
 	for _, plan := range pass {
 		hasOffset := func(p segmentPart) bool { return p.log == g && p.first <= e.offset && e.offset < p.next }
 		if slices.ContainsFunc(plan.parts, hasOffset) {
-			s.log.Warn("a segment is not repacked while some of its records can't be read", "segment", plan.seg.id, "error", e.error)
 			plan.seg.repack.postponeUnreadable(s.cfg.Clock.Mono())
-			return true
+			return
 		}
 	}
-	changed := false
 	for _, p := range g.packsIn(offsets{e.offset, e.offset + 1}) { // it was to be merged
 		p.damaged.Store(true)
-		changed = true
 	}
-	return changed
 }
 
 // smallPacksBefore returns the records of the packs that a new one should replace. The new one begins at first, and will
@@ -490,8 +483,8 @@ func (l *Log) agedRanges(p packView) (ranges []agedRange) {
 	return ranges
 }
 
-// markPacked notes the logs whose records in a segment have a reliable copy, and reports whether one is new.
-func (s *Store) markPacked(seg *segmentInfo) (isNew bool) {
+// markPacked notes the logs whose records in a segment have a reliable copy. isNew means that it was just written.
+func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
 	isAll := true
@@ -509,10 +502,9 @@ func (s *Store) markPacked(seg *segmentInfo) (isNew bool) {
 	}
 	if isNew {
 		seg.packedAt = s.cfg.Clock.Mono()
-		seg.need.Store(nil)
 	}
+	seg.need.Store(nil)
 	seg.isAllPacked = isAll && len(seg.packedLogs) > 0
-	return isNew
 }
 
 // overlaps returns the first group of a log's packs that should be one: a damaged pack and its patches, patches that
@@ -556,6 +548,10 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 		if group == nil {
 			continue
 		}
+		w := packWriter{ctx: ctx, log: g, mergesPatches: true}
+		if w.retireCopies(group) {
+			return true
+		}
 		var ranges []agedRange
 		all, size := offsets{math.MaxInt64, 0}, int64(0)
 		for _, p := range group {
@@ -567,7 +563,6 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 		if size > s.pool.packRoom() || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
 			return ctx.Err() == nil
 		}
-		w := packWriter{ctx: ctx, log: g, mergesPatches: true}
 		err := w.write(all, w.logSource(ranges))
 		if _, isUnreadable := errors.AsType[*sourceError](err); !isUnreadable && !errors.Is(err, errLogChanged) {
 			s.noteRepackResult(ctx, err)
@@ -575,6 +570,19 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 		return err == nil
 	}
 	return false
+}
+
+// retireCopies retires the packs of a group that newer ones cover, and reports whether there were some. That writes nothing.
+func (w *packWriter) retireCopies(group []packView) (retired bool) {
+	for _, p := range group {
+		w.verifyOld(p.pack)
+	}
+	w.log.mu.Lock()
+	defer w.log.mu.Unlock()
+	for _, p := range group {
+		retired = w.log.retireCovered(p.pack, true) || retired
+	}
+	return retired
 }
 
 // trimJournal deletes the spare slots that exceed MaxBytes. It also deletes those that the journal has no use for after it

@@ -252,17 +252,19 @@ func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 	}
 }
 
-// A few undrained readings between pictures that stay on site don't keep the segments of the pictures, with or without Run.
+// A few undrained readings don't keep the segments of pictures that stay on site or may be dropped, with or without Run.
 func TestFewRecordsDoNotPinSegments(t *testing.T) {
-	for _, hasRun := range []bool{true, false} {
+	for _, test := range []struct{ hasRun, isDropped bool }{{true, false}, {false, false}, {true, true}, {false, true}} {
 		b := newBacklog(t, 16, nil)
 		c := testStream("camera", 1)
-		c.SiteOnly = true
+		if c.SiteOnly = metadata.Inverted(!test.isDropped); test.isDropped {
+			c.WhenFull = metadata.DropOldest
+		}
 		await.NoError(t, b.PutStream(c))
 		camera := b.Log(metadata.PartitionID{Stream: "camera"})
 		for range 600 {
 			mustAppend(t, camera, noise(12_000))
-			if await.NoError(t, b.add()); hasRun {
+			if await.NoError(t, b.add()); test.hasRun {
 				b.maintain()
 			}
 		}
@@ -667,9 +669,10 @@ func TestExpiredPackWaitsForTheStart(t *testing.T) {
 	b.settle()
 	b.first().Release(b.first().packs.end)
 	b.clock.advance(metadata.DefaultStreamConfig("a").RetentionTime)
-	if b.maintain(); b.first().StartOffset() == 0 {
+	if b.retain(); b.first().StartOffset() == 0 {
 		t.Fatal("nothing has expired")
 	}
+	b.pool.removeFreedPacks()
 	b.cutPower(func() {})
 	if b.wantIntact(); len(b.Damage()) > 0 {
 		t.Errorf("damage %q, want none", b.Damage())
@@ -692,6 +695,68 @@ func TestDropOldestInPacks(t *testing.T) {
 		}
 		b.wantIntact()
 	}
+}
+
+// A stream that exceeds its size loses the oldest records of all its partitions alike.
+func TestRetentionBytesAcrossPartitions(t *testing.T) {
+	t.Parallel()
+	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.Partitions, c.DropUndrained, c.RetentionBytes = 4, true, 100<<10 })
+	for i := range 16_000 {
+		b.clock.advance(time.Second)
+		if mustAppend(t, b.Logs()[i%4], reading(i)); i%10 == 0 {
+			b.maintain()
+		}
+	}
+	var starts []int64
+	for _, g := range b.Logs() {
+		starts = append(starts, g.StartOffset())
+	}
+	if slices.Min(starts) == 0 || slices.Max(starts)-slices.Min(starts) > 100 {
+		t.Errorf("the logs start at %v, want them within a block or two of each other", starts)
+	}
+}
+
+// Starts in quick succession find packs beside the segments and packs that these replace. They neither count these records
+// twice, nor write them again. An idle store removes the old copies.
+func TestRestartsDuringRepacking(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	for len(b.first().packs.retired) == 0 {
+		await.NoError(t, b.add())
+		b.maintain()
+	}
+	b.restart(func() {})
+	b.maintain() // a start repacks what there is
+	size, usage := b.first().Bytes(), b.first().storedBytes()
+	for range 5 {
+		b.restart(func() {})
+		if got, stored := b.first().Bytes(), b.first().storedBytes(); math.Abs(float64(got)/float64(size)-1) > 0.02 || stored > usage*2 {
+			t.Fatalf("after a start the log has %d bytes, %d on disk; before it had %d and %d", got, stored, size, usage)
+		}
+		if b.maintain(); b.Stats().RepackWritten > 0 {
+			t.Fatal("a start has repacked the same records again")
+		}
+	}
+	b.clock.advance(settleTime)
+	if b.maintain(); len(packFiles(t, b.Store)) != len(b.first().packs.live) {
+		t.Errorf("the files are %v, want only the %d that are in use", packFiles(t, b.Store), len(b.first().packs.live))
+	}
+	b.wantIntact()
+}
+
+// The smallest store repacks too, and takes about what Usage promises.
+func TestSmallestStore(t *testing.T) {
+	b := newBacklog(t, 4, nil)
+	for b.add() == nil {
+		b.maintain()
+	}
+	b.maintain()
+	if st, u := b.Stats(), b.Usage(); st.TotalBytes > st.MaxBytes || u.BacklogBytes < u.CapacityBytes*8/10 {
+		t.Errorf("%d readings; stats %+v, usage %+v", len(b.batches), st, u)
+	}
+	b.first().Release(b.first().EndOffset())
+	b.maintain()
+	b.trickle(100)
+	b.wantIntact()
 }
 
 func TestOffsetForTimeInPacks(t *testing.T) {

@@ -49,17 +49,20 @@ func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 // freed slot can be used only when the lane's next snapshot is on flash. Repacking needs the space of a second
 // slot, since it writes a pack before it frees anything.
 func (s *Store) reservedSlots() int {
-	lanes := 0
-	for _, l := range s.lanes {
-		if l.needed.Load() > 0 {
-			lanes++
-		}
-	}
-	slots := min(max(lanes, 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveShare)))
+	slots := min(max(s.usedLanes(), 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveShare)))
 	if s.pool.canReserveForRepacking() {
 		return max(slots, 2)
 	}
 	return slots
+}
+
+func (s *Store) usedLanes() (n int) {
+	for _, l := range s.lanes {
+		if l.needed.Load() > 0 {
+			n++
+		}
+	}
+	return n
 }
 
 // The reserve is at most 1/reserveShare of a store.
@@ -132,7 +135,7 @@ func (s *Store) freeFirst(l *lane, may dropRule) bool {
 		}
 	}
 	if owner != nil {
-		s.dropBelow(owner, oldest.offsets.next)
+		s.logDropped(owner, owner.dropBelow(oldest.offsets.next))
 	}
 	return owner != nil
 }
@@ -148,8 +151,7 @@ func (l *Log) firstPack() (packView, bool) {
 	return packView{p, offsets{max(p.First, l.start), p.next}}, true
 }
 
-// retain frees the packs and segments in which all records have expired, the oldest first, and the segments that were
-// repacked.
+// retain frees the records that have expired, and the segments that were repacked.
 func (s *Store) retain() {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
@@ -159,42 +161,82 @@ func (s *Store) retain() {
 	}
 	s.freeReplacedPacks(mono)
 	for _, l := range s.lanes {
-		for _, g := range s.logsOf(l) {
-			for s.expirePack(g, now) {
-			}
-		}
-		isOldest := true
+		blocks, isOldest := s.expiringBlocks(l, now), true
 		for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
 			isSettled := len(seg.packedLogs) == 0 || mono-seg.packedAt >= settleTime
+			if isOldest {
+				blocks.expireUpTo(seg.age) // a stream that is too large loses its oldest records, wherever they are
+			}
 			isFreed := isSettled && (isOldest || seg.isAllPacked) && s.free(seg, s.expired(now-seg.age))
 			isOldest = isOldest && isFreed
+		}
+		blocks.expireUpTo(now)
+		for g, dropped := range blocks.dropped {
+			s.logDropped(g, dropped)
 		}
 	}
 }
 
-// expirePack moves a log's start behind the expired blocks of its first pack, and reports whether that was all of it.
-func (s *Store) expirePack(g *Log, now int64) bool {
+// blockExpiry expires the packed records of a lane's logs block by block, the oldest first.
+type blockExpiry struct {
+	store   *Store
+	now     int64 // the store's age
+	logs    []logBlocks
+	dropped map[*Log]int64 // undrained records
+}
+
+// logBlocks has the first blocks of a log's first pack, at least one.
+type logBlocks struct {
+	log    *Log
+	blocks []agedRange
+}
+
+func (s *Store) expiringBlocks(l *lane, now int64) *blockExpiry {
+	e := &blockExpiry{store: s, now: now, dropped: map[*Log]int64{}}
+	for _, g := range s.logsOf(l) {
+		e.add(g)
+	}
+	return e
+}
+
+func (e *blockExpiry) isExpired(g *Log, r agedRange) bool {
+	return !e.store.needs(need{g, r.next}, e.store.expired(e.now-r.age))
+}
+
+// add adds a log if its first block may have expired. Only then it reads the index.
+func (e *blockExpiry) add(g *Log) {
+	const maxBlocks = 32 // so that thousands of logs take little memory
 	p, ok := g.firstPack()
-	if !ok {
-		return false
+	if ok && e.isExpired(g, agedRange{offsets{next: p.offsets.first + 1}, p.OldestAge}) {
+		blocks := g.agedRanges(p)
+		e.logs = append(e.logs, logBlocks{g, slices.Clone(blocks[:min(len(blocks), maxBlocks)])})
 	}
-	isExpired := func(next, age int64) bool { return !s.needs(need{g, next}, s.expired(now-age)) }
-	if !p.IsVersion1() && isExpired(p.offsets.next, p.NewestAge) {
-		s.dropBelow(g, p.offsets.next)
-		return true
-	}
-	if !isExpired(p.offsets.first+1, p.OldestAge) {
-		return false // without reading the index
-	}
-	start := p.offsets.first
-	for _, r := range g.agedRanges(p) {
-		if !isExpired(r.next, r.age) {
-			break
+}
+
+// expireUpTo expires blocks up to an age.
+func (e *blockExpiry) expireUpTo(age int64) {
+	for len(e.logs) > 0 {
+		i := 0
+		for k := range e.logs {
+			if e.logs[k].blocks[0].age < e.logs[i].blocks[0].age {
+				i = k
+			}
 		}
-		start = r.next
-		s.dropBelow(g, start) // at once, since it counts for the stream's size
+		g, block := e.logs[i].log, e.logs[i].blocks[0]
+		if block.age > age {
+			return
+		}
+		isExpired := e.isExpired(g, block)
+		if isExpired {
+			e.dropped[g] += g.dropBelow(block.next)
+			if e.logs[i].blocks = e.logs[i].blocks[1:]; len(e.logs[i].blocks) > 0 {
+				continue
+			}
+		}
+		if e.logs = slices.Delete(e.logs, i, i+1); isExpired {
+			e.add(g)
+		}
 	}
-	return start == p.offsets.next
 }
 
 // reopenLanes searches for room for full lanes. Producers submit nothing to a full lane, so no
@@ -222,14 +264,22 @@ func (s *Store) reopenLanes() {
 	}
 }
 
-// expired returns a condition for the function free. It holds if a log's records in a segment of this age, in ms,
-// have expired.
+// expired returns the rule of retention for records that were committed this many ms ago.
 func (s *Store) expired(age int64) dropRule {
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
-		old := c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds()
-		large := c.RetentionBytes > 0 && s.streamBytes(c) > c.RetentionBytes
-		return (old || large) && (c.DropUndrained || g.Released() >= next)
+		return tooOld(age)(g, c, next) || c.RetentionBytes > 0 && mayExpire(g, c, next) && s.streamBytes(c) > c.RetentionBytes
 	}
+}
+
+// tooOld is like expired, by the retention time only.
+func tooOld(age int64) dropRule {
+	return func(g *Log, c metadata.StreamConfig, next int64) bool {
+		return c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds() && mayExpire(g, c, next)
+	}
+}
+
+func mayExpire(g *Log, c metadata.StreamConfig, next int64) bool {
+	return c.DropUndrained || releasedBelow(g, c, next)
 }
 
 func (s *Store) streamBytes(c metadata.StreamConfig) (sum int64) {
@@ -272,7 +322,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 			g.leaveSegment(seg.id, nextID, fate.next)
 			isRepacked = true
 		case fate.next > e.Base: // otherwise all were truncated, and the log's start stays
-			s.dropBelow(g, fate.next)
+			s.logDropped(g, g.dropBelow(fate.next))
 		}
 	}
 	if s.pool.hasRepacked.Store(isRepacked); isRepacked {
@@ -351,12 +401,16 @@ func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32
 	return false
 }
 
-// dropBelow moves a log's start to an offset.
-func (s *Store) dropBelow(g *Log, start int64) {
-	if fn := g.beforeFree.Load(); fn != nil {
+// dropBelow moves the log's start to an offset, and returns the number of undrained records below it.
+func (l *Log) dropBelow(start int64) (dropped int64) {
+	if fn := l.beforeFree.Load(); fn != nil {
 		(*fn)(start)
 	}
-	if dropped := g.advanceStart(start); dropped > 0 {
+	return l.advanceStart(start)
+}
+
+func (s *Store) logDropped(g *Log, dropped int64) {
+	if dropped > 0 {
 		s.log.Warn("records dropped before they were drained, as configured for their stream",
 			"partition", g.Partition(), "records", dropped, "logStart", g.StartOffset(), "droppedEver", g.Dropped())
 	}

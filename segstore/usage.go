@@ -58,7 +58,8 @@ func (s *Store) Usage() Usage {
 
 // capacity returns Usage.CapacityBytes.
 func (s *Store) capacity() int64 {
-	limit := s.pool.packLimit()
+	// The journal can't work with fewer slots than the reserved ones, one for each lane, and the next one.
+	limit := min(s.pool.packLimit(), s.pool.maxBytes-int64(s.reservedSlots()+max(s.usedLanes(), 1)+1)*s.cfg.SegmentBytes)
 	if free, err := s.fs.Free(s.cfg.segmentDir()); err == nil {
 		total, _, _ := s.pool.usage()
 		limit -= max(0, s.pool.maxBytes-total-free)
@@ -71,14 +72,10 @@ func (l *Log) backlogBytes() (inPacks, inJournal int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	first := max(l.start, l.releasedEnd())
-	all, undrained := l.end-l.start, l.end-first // records in the journal
-	for _, p := range l.packs.live {
-		inPacks += int64(p.liveShare(first) * float64(p.diskBytes()))
-		all -= max(0, p.next-max(p.First, l.start))
-		undrained -= max(0, p.next-max(p.First, first))
-	}
+	backlog := l.packedFrom(first)
+	all, undrained := l.end-l.start-l.packedFrom(l.start).records, l.end-first-backlog.records // in the journal
 	if undrained > 0 {
 		inJournal = int64(float64(l.bytes) * float64(undrained) / float64(max(all, undrained)))
 	}
-	return inPacks, inJournal
+	return backlog.disk, inJournal
 }
