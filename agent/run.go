@@ -71,9 +71,6 @@ func (a *Agent) run(ctx context.Context) error {
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
 		"mqtt", a.mqttAddresses(), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
-	if a.config.Internal.MemoryLimit > 0 {
-		process.UnmapProgram()
-	}
 
 	var failure error
 	select {

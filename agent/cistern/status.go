@@ -155,7 +155,8 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 	if s := d.Settings; s != nil && s.Revision > 0 {
 		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
 	}
-	t.add("process", fmt.Sprintf("pid %d, %s of memory, %.1f s of CPU", d.Process.PID, human.Bytes(d.Process.RSSBytes), d.Process.CPUSeconds))
+	t.add("process", fmt.Sprintf("pid %d, %s of memory (%s anonymous), %.1f s of CPU",
+		d.Process.PID, human.Bytes(d.Process.RSSBytes), human.Bytes(d.Process.AnonymousBytes), d.Process.CPUSeconds))
 	t.add("data", g.Data)
 	boardLines(&t, d.Board)
 	t.write(b, p)

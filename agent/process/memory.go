@@ -2,7 +2,6 @@ package process
 
 import (
 	"bytes"
-	"fmt"
 	"io/fs"
 	"math"
 	"os"
@@ -10,7 +9,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -106,31 +104,7 @@ func (h *heapLimit) releaseIfQuiet() {
 	unused := int64(heap) - int64(readMetric("/gc/heap/live:bytes"))
 	if total > h.bytes && unused >= unusedMin {
 		debug.FreeOSMemory()
-		UnmapProgram()
 	}
-}
-
-type addressRange struct{ start, end uintptr }
-
-// cleanMappings returns the read-only mappings of the file that has the address code. It omits those with pages that a
-// loader or a debugger has changed. smaps has the format of /proc/PID/smaps.
-func cleanMappings(smaps string, code uintptr) []addressRange {
-	byFile := map[string][]addressRange{}
-	var r addressRange
-	var file, program, access string
-	for line := range strings.Lines(smaps) {
-		switch f := strings.Fields(line); {
-		case len(f) >= 5 && !strings.HasSuffix(f[0], ":"):
-			fmt.Sscanf(f[0], "%x-%x", &r.start, &r.end)
-			access, file = f[1], f[3]+" "+f[4] // device and inode
-			if r.start <= code && code < r.end && f[4] != "0" {
-				program = file
-			}
-		case slices.Equal(f, []string{"Anonymous:", "0", "kB"}) && !strings.Contains(access, "w"):
-			byFile[file] = append(byFile[file], r)
-		}
-	}
-	return byFile[program]
 }
 
 // heapGrowth returns by how many percent the heap may grow between two collections. If possible, live heap,

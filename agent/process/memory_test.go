@@ -1,10 +1,8 @@
 package process
 
 import (
-	"fmt"
 	"math"
 	"runtime"
-	"slices"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -49,24 +47,6 @@ func TestReleaseAfterBurst(t *testing.T) {
 	}
 	if collects(1<<40, true) {
 		t.Error("a collection below the limit")
-	}
-}
-
-// Only pages that the program file has, too, are unmapped. Others would lose their content.
-func TestCleanMappings(t *testing.T) {
-	smaps := ""
-	for i, m := range []struct {
-		access, file string
-		changed      int
-	}{{"r-xp", "fe:00 7 /my cistern", 0}, {"r--p", "fe:00 7 /my cistern", 0}, {"r--p", "fe:00 7 /my cistern", 4},
-		{"rw-p", "fe:00 7 /my cistern", 0}, {"r--s", "fe:00 8 /raft.db", 0}, {"---p", "00:00 0", 0}} {
-		smaps += fmt.Sprintf("%x000-%x000 %s 00000000 %s\nAnonymous:  %d kB\nVmFlags: rd ex mr mw me\n", i+1, i+2, m.access, m.file, m.changed)
-	}
-	if got, want := cleanMappings(smaps, 0x1800), []addressRange{{0x1000, 0x2000}, {0x2000, 0x3000}}; !slices.Equal(got, want) {
-		t.Errorf("got %x, want %x", got, want)
-	}
-	if got := cleanMappings(smaps, 0x6800); got != nil {
-		t.Errorf("got %x for code outside of a file, want none", got)
 	}
 }
 

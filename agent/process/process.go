@@ -3,12 +3,11 @@
 package process
 
 import (
-	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"runtime"
 	"runtime/metrics"
-	"strconv"
 	"syscall"
 
 	"cistern/agent/status"
@@ -18,27 +17,26 @@ import (
 func Status() status.Process {
 	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
 	metrics.Read(sample)
+	rss, anonymous := residentBytes()
 	return status.Process{
-		PID:        os.Getpid(),
-		RSSBytes:   residentBytes(),
-		HeapBytes:  int64(sample[0].Value.Uint64()),
-		Goroutines: runtime.NumGoroutine(),
-		CPUSeconds: cpuSeconds(),
+		PID:            os.Getpid(),
+		RSSBytes:       rss,
+		AnonymousBytes: anonymous,
+		HeapBytes:      int64(sample[0].Value.Uint64()),
+		Goroutines:     runtime.NumGoroutine(),
+		CPUSeconds:     cpuSeconds(),
 	}
 }
 
-// residentBytes returns the resident memory of this process, or 0 if there is no /proc.
-func residentBytes() int64 {
-	b, err := os.ReadFile("/proc/self/statm") // pages: size resident shared ...
-	fields := bytes.Fields(b)
-	if err != nil || len(fields) < 2 {
-		return 0
+// residentBytes returns the RSS of this process and its anonymous part, or zeros if there is no /proc.
+func residentBytes() (rss, anonymous int64) {
+	statm, _ := os.ReadFile("/proc/self/statm")
+	var size, resident, fileBacked int64 // pages
+	if _, err := fmt.Sscan(string(statm), &size, &resident, &fileBacked); err != nil {
+		return 0, 0
 	}
-	pages, err := strconv.ParseInt(string(fields[1]), 10, 64)
-	if err != nil {
-		return 0
-	}
-	return pages * int64(os.Getpagesize())
+	page := int64(os.Getpagesize())
+	return resident * page, (resident - fileBacked) * page
 }
 
 // ErrRestart is the error of a part after which the gateway has to stop and start again: for an event of the board, new

@@ -2,8 +2,6 @@ package process
 
 import (
 	"math"
-	"os"
-	"runtime"
 
 	"golang.org/x/sys/unix"
 )
@@ -15,16 +13,6 @@ func cpuSeconds() float64 {
 		return 0
 	}
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
-}
-
-// UnmapProgram removes the pages of the program file from the resident memory, since many were only needed for the start or
-// for a burst. They stay in the page cache until the system needs the memory, and return when they are used. Errors are ignored.
-func UnmapProgram() {
-	maps, _ := os.ReadFile("/proc/self/smaps")
-	code, _, _, _ := runtime.Caller(0)
-	for _, r := range cleanMappings(string(maps), code) {
-		unix.Syscall(unix.SYS_MADVISE, r.start, r.end-r.start, unix.MADV_DONTNEED)
-	}
 }
 
 // totalMemory returns the computer's memory in bytes, or math.MaxUint64 if that is not known.

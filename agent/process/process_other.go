@@ -8,6 +8,3 @@ import (
 
 func cpuSeconds() float64 { return 0 }
 func totalMemory() uint64 { return math.MaxUint64 }
-
-// UnmapProgram does nothing on this system.
-func UnmapProgram() {}

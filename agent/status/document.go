@@ -188,11 +188,12 @@ type Source struct {
 
 // Process has the resources that the gateway's process uses.
 type Process struct {
-	PID        int     `json:"pid"`
-	RSSBytes   int64   `json:"rss_bytes"`
-	HeapBytes  int64   `json:"heap_bytes"`
-	Goroutines int     `json:"goroutines"`
-	CPUSeconds float64 `json:"cpu_seconds"`
+	PID            int     `json:"pid"`
+	RSSBytes       int64   `json:"rss_bytes"`       // includes pages of the binary, which the kernel can evict
+	AnonymousBytes int64   `json:"anonymous_bytes"` // the part of RSSBytes that no file backs: heap and stacks
+	HeapBytes      int64   `json:"heap_bytes"`
+	Goroutines     int     `json:"goroutines"`
+	CPUSeconds     float64 `json:"cpu_seconds"`
 }
 
 // BacklogTotal returns the sum over all streams.

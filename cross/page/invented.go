@@ -120,7 +120,7 @@ func (p *plant) Status() *status.Document {
 		Gateway: status.Gateway{Name: r.Gateway, Site: r.Site, Version: r.Software, Started: r.Started, UptimeSeconds: now.Sub(r.Started).Seconds(), Clock: r.Clock},
 		Health:  r.Warnings, Site: &status.Site{Name: r.Site, Formed: true},
 		Uplink:  drain.Uplink{Kind: "kafka", State: r.Uplink, Since: now.Add(-9 * time.Hour), Brokers: []string{"kafka.example.com:9093"}},
-		Process: status.Process{PID: 612, RSSBytes: 58 << 20},
+		Process: status.Process{PID: 612, RSSBytes: 58 << 20, AnonymousBytes: 37 << 20},
 	}
 	d.Storage.UsedBytes, d.Storage.MaxBytes, d.Storage.FreeBytes = 1340<<20, 8<<30, r.FreeBytes
 	for _, s := range r.Streams {

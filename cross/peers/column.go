@@ -35,9 +35,10 @@ var (
 	packets = number("packets/s", 1, (*result).packetsPerSecond)
 	start   = number("first PUBACK after start, s", 2, func(r *result) float64 { return r.startTime.Seconds() })
 
-	firstRSS = number("RSS MiB, 5 s after connecting", 0, func(r *result) float64 { return float64(r.before.RSS) / mib })
-	lastRSS  = number("RSS MiB at the end", 0, func(r *result) float64 { return float64(r.after.RSS) / mib })
-	peakRSS  = number("peak RSS MiB", 0, func(r *result) float64 { return float64(r.after.PeakRSS) / mib })
+	firstRSS  = number("RSS MiB, 5 s after connecting", 0, func(r *result) float64 { return float64(r.before.RSS) / mib })
+	lastRSS   = number("RSS MiB at the end", 0, func(r *result) float64 { return float64(r.after.RSS) / mib })
+	peakRSS   = number("peak RSS MiB", 0, func(r *result) float64 { return float64(r.after.PeakRSS) / mib })
+	anonymous = number("anonymous MiB at the end", 0, func(r *result) float64 { return float64(r.after.Anonymous) / mib })
 
 	written = number("bytes written per payload byte and replica", 1, func(r *result) float64 {
 		if r.after.written < 0 {

@@ -164,7 +164,7 @@ func (p *processes) counters() counters {
 	for _, process := range p.all {
 		u, err := process.Usage()
 		c.CPU += u.CPU
-		c.RSS, c.PeakRSS = max(c.RSS, u.RSS), max(c.PeakRSS, u.PeakRSS)
+		c.RSS, c.Anonymous, c.PeakRSS = max(c.RSS, u.RSS), max(c.Anonymous, u.Anonymous), max(c.PeakRSS, u.PeakRSS)
 		c.err = errors.Join(c.err, err)
 	}
 	if device, err := rig.DeviceOf(p.dir); err == nil {

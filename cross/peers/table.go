@@ -68,34 +68,34 @@ func tables(partitions int) []table {
 		name: "single", title: "One gateway",
 		remark:  "Cistern and NATS (`sync_interval: always`) sync each message before they confirm it. Mosquitto confirms from memory.",
 		rows:    rows([]server{singleCistern, singleNATS, singleMosquitto}, one, few, many),
-		columns: []column{rate, ratio, lasting, p50, p99, cpu, peakRSS},
+		columns: []column{rate, ratio, lasting, p50, p99, cpu, peakRSS, anonymous},
 	}, {
 		name: "idle", title: "Connections that only ping",
 		remark:  "Each client publishes one message, and then pings once a minute.",
 		rows:    rows([]server{singleCistern, singleMosquitto}, cell{clients: 10_000}),
-		columns: []column{firstRSS, lastRSS, peakRSS, core},
+		columns: []column{firstRSS, lastRSS, peakRSS, anonymous, core},
 	}, {
 		name: "site", title: "A site of three gateways",
 		remark: "Three replicas, beside NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
 			"The single client sends to each server in turn. CPU is the sum of the three processes, RSS that of the largest.\n" +
 			"Written bytes are counted by the disk, so they include those of other programs.",
 		rows:    slices.Concat(rows([]server{site, natsCluster}, one), rows([]server{site, byGateway, natsCluster}, few, many)),
-		columns: []column{rate, ratio, lasting, p50, p99, cpu, written, peakRSS},
+		columns: []column{rate, ratio, lasting, p50, p99, cpu, written, peakRSS, anonymous},
 	}, {
 		name: "partitions", title: "A site with few and with many partitions",
 		remark:  fmt.Sprintf("Each client has one topic. Their stream has %d partitions at most, and idle streams have the rest.", streamPartitionsMax),
 		rows:    rows([]server{cisternSite("16 partitions", 16, ""), cisternSite(fmt.Sprint(partitions, " partitions"), partitions, "")}, few),
-		columns: []column{rate, lasting, p50, p99, cpu, peakRSS},
+		columns: []column{rate, lasting, p50, p99, cpu, peakRSS, anonymous},
 	}, {
 		name: "rest", title: "A site at rest",
 		remark:  "Packets and CPU are the sums of the three processes, RSS is that of the largest. Counting packets needs root.",
 		rows:    rows([]server{site, natsCluster}, cell{}),
-		columns: []column{packets, core, lastRSS},
+		columns: []column{packets, core, lastRSS, anonymous},
 	}, {
 		name: "board", title: "A small board", isBoard: true,
 		remark:  "Cistern syncs each message before it confirms it. Mosquitto confirms from memory.",
 		rows:    rows([]server{singleCistern, singleMosquitto}, few, many, cell{1000, 1, 1}),
-		columns: []column{rate, ratio, lasting, p50, p99, core, peakRSS, start},
+		columns: []column{rate, ratio, lasting, p50, p99, core, peakRSS, anonymous, start},
 	}}
 }
 

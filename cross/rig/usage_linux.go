@@ -13,9 +13,10 @@ import (
 
 // Usage is the processor time and memory of a process.
 type Usage struct {
-	CPU     time.Duration // user and system, all threads
-	RSS     int64         // resident memory in bytes
-	PeakRSS int64         // highest RSS since the start
+	CPU       time.Duration // user and system, all threads
+	RSS       int64         // resident memory in bytes
+	Anonymous int64         // the part of RSS that no file backs
+	PeakRSS   int64         // highest RSS since the start
 }
 
 // Usage returns the process's numbers. The processor time is that of the scheduler, in nanoseconds: the
@@ -35,7 +36,7 @@ func (p *Process) Usage() (Usage, error) {
 		_, _ = fmt.Sscan(rest, &kib) // a process that has ended has no memory
 		return kib << 10
 	}
-	return Usage{CPU: time.Duration(cpu.Nano()), RSS: bytesOf("\nVmRSS:"), PeakRSS: bytesOf("\nVmHWM:")}, nil
+	return Usage{CPU: time.Duration(cpu.Nano()), RSS: bytesOf("\nVmRSS:"), Anonymous: bytesOf("\nRssAnon:"), PeakRSS: bytesOf("\nVmHWM:")}, nil
 }
 
 // DeviceOf returns the name of the block device with this folder. If the device is a

@@ -17,6 +17,6 @@ func TestUsageOfBusyProcess(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return u.CPU > 0 && u.RSS > 0 && u.PeakRSS >= u.RSS
+		return u.CPU > 0 && u.Anonymous > 0 && u.RSS > u.Anonymous && u.PeakRSS >= u.RSS
 	}, "a busy process to have used processor time")
 }

@@ -66,7 +66,7 @@ function show(d) {
   fill(section, {
     uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}` : uplink.state,
     flash: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
-    memory: human.bytes(process.rss_bytes),
+    memory: human.bytes(process.rss_bytes) + (process.anonymous_bytes ? ` (${human.bytes(process.anonymous_bytes)} anonymous)` : ''),
     uptime: human.seconds(gateway.uptime_seconds),
     version: human.version(gateway.version),
   })
