@@ -89,6 +89,36 @@ func Seconds(s float64) string {
 	return Age(time.Duration(min(s, 1e9) * float64(time.Second)))
 }
 
+// longestRough is the longest time that Roughly and About give as a number: 10 years, in seconds.
+const longestRough = 10 * 365 * 24 * 3600
+
+// Roughly formats an estimate in seconds with one rounded unit: 1 minute, 5 hours, 14 months, 10+ years.
+func Roughly(seconds int64) string {
+	const hour, day, year = 3600, 24 * 3600, 365 * 24 * 3600
+	in := func(unit int64, name string) string { return Plural(max(1, (seconds+unit/2)/unit), name) }
+	switch {
+	case seconds > longestRough:
+		return "10+ years"
+	case seconds >= 3*year:
+		return in(year, "year")
+	case seconds >= 90*day:
+		return in(year/12, "month")
+	case seconds >= 2*day:
+		return in(day, "day")
+	case seconds >= 2*hour:
+		return in(hour, "hour")
+	}
+	return in(60, "minute")
+}
+
+// About is Roughly for a sentence: about 14 months, more than 10 years.
+func About(seconds int64) string {
+	if seconds > longestRough {
+		return "more than 10 years"
+	}
+	return "about " + Roughly(seconds)
+}
+
 // OneLine joins the lines of an error with "; ", and drops repeated ones.
 func OneLine(s string) string {
 	var kept []string

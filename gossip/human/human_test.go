@@ -26,6 +26,18 @@ func TestNumbers(t *testing.T) {
 	}
 }
 
+func TestEstimates(t *testing.T) {
+	const day = 24 * 3600
+	for seconds, want := range map[int64]string{
+		1: "about 1 minute", 5400: "about 90 minutes", 9100: "about 3 hours", 2*day - 3600: "about 47 hours", 89 * day: "about 89 days",
+		425 * day: "about 14 months", 1300 * day: "about 4 years", 3651 * day: "more than 10 years", 1<<63 - 1: "more than 10 years",
+	} {
+		if got := About(seconds); got != want {
+			t.Errorf("%d s: %q, want %q", seconds, got, want)
+		}
+	}
+}
+
 func TestAges(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		0: "0s", 59 * time.Second: "59s", 61 * time.Second: "1m", 125 * time.Minute: "2h5m", 76 * time.Hour: "3d4h",
