@@ -92,6 +92,7 @@ func TestMetricsPage(t *testing.T) {
 	var d status.Document
 	fill(reflect.ValueOf(&d).Elem())
 	d.Board.Disks[0].PreEOL, d.Board.Disks[0].Recent.Seconds = board.PreEOLNormal, 1e6
+	d.Storage.Forecast.State = status.ForecastSteady
 	text := a.metricsOf(t, &d)
 
 	metrics := regexp.MustCompile(`(?m)^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n\w+(?:\{(.*)\})? `).FindAllStringSubmatch(text, -1)

@@ -60,6 +60,9 @@ func (r *Reporter) Status() *status.Document {
 
 func (r *Reporter) storageStatus() status.Storage {
 	s := status.Storage{Stats: r.store.Stats(), Lost: r.store.Losses()}
+	usage := r.store.Usage()
+	r.forecaster.observe(time.Now(), usage)
+	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
 	s.DailyWriteBudget, s.WriteBudgetWhy = r.cfg.WriteBudget, r.cfg.WriteBudgetWhy
 	s.WriteAllowance, s.WaitsForBudget = r.cfg.Budget.Status()
 	s.FreeBytes, _ = vfs.OS.Free(r.config.Gateway.Data) // 0 if it is not known

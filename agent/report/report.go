@@ -1,5 +1,6 @@
 // Package report says how a gateway is. The [Reporter] gathers the state of all parts in one status.Document (gather.go), and
-// finds the warnings in it (warnings.go). It inspects the board, and shows the worst warning on its LED (board.go). [Reports]
+// finds the warnings in it (warnings.go). It predicts when the disk is full (forecast.go).
+// It inspects the board, and shows the worst warning on its LED (board.go). [Reports]
 // sends a summary to the centre, and keeps the history of the site for the web page.
 //
 // It only reads from the other parts.
@@ -94,13 +95,14 @@ type Servers struct {
 type Reporter struct {
 	Reports *Reports
 
-	cfg       Config
-	config    *config.Config
-	store     *segstore.Store
-	health    *status.Health
-	warnings  status.Warner
-	lastBoard atomic.Pointer[status.Board] // nil before the first report of the board
-	received  rateMeter                    // of messages from devices and external brokers
+	cfg        Config
+	config     *config.Config
+	store      *segstore.Store
+	health     *status.Health
+	warnings   status.Warner
+	lastBoard  atomic.Pointer[status.Board] // nil before the first report of the board
+	received   rateMeter                    // of messages from devices and external brokers
+	forecaster forecaster
 }
 
 // New returns a Reporter.

@@ -8,11 +8,7 @@ import (
 	"cistern/agent/clock"
 	"cistern/agent/config"
 	"cistern/agent/status"
-	"cistern/gossip/human"
 )
-
-// nearlyFull is the share of max_bytes from which on the backlog is a warning.
-const nearlyFull = 0.8
 
 // warn updates all warnings, and adds the active ones to the status. Package status says how to add one.
 func (r *Reporter) warn(d *status.Document) {
@@ -39,15 +35,12 @@ func (r *Reporter) warn(d *status.Document) {
 func (r *Reporter) warnOfGateway(d *status.Document) {
 	h, s := r.health, &d.Storage
 	h.Update(status.StoreLatched, s.Latched, "%s", s.LatchCause)
-	isFull := s.Full || r.cfg.Flash.IsFull()
-	h.Update(status.DiskFullRefusing, isFull, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
-	h.Update(status.DiskNearlyFull, !isFull && backlogShare(d) > nearlyFull,
-		"waiting records take %.0f %% of %s", 100*backlogShare(d), human.Bytes(s.MaxBytes))
 	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := ZoneWarning(&r.config.Uplink)
 	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
 	r.warnings.Warn(h, d)
+	r.checkDisk(d)
 	noInput, loop := InputWarning(r.config), ""
 	for _, src := range d.Sources {
 		loop = cmp.Or(loop, src.Loop)
@@ -62,21 +55,6 @@ func (r *Reporter) warnOfGateway(d *status.Document) {
 	}
 	h.Update(status.SourceDown, noInput != "", "%s", noInput)
 	h.Update(status.SourceLoop, loop != "", "%s", loop)
-}
-
-// backlogShare estimates the share of max_bytes that undrained records take. Drained records can be deleted.
-func backlogShare(d *status.Document) float64 {
-	var stored, waiting int64
-	for _, s := range d.Streams {
-		for _, p := range s.Partitions {
-			stored += p.HighWatermark - p.StartOffset
-			waiting += p.Backlog.Records
-		}
-	}
-	if stored == 0 || d.Storage.MaxBytes == 0 {
-		return 0
-	}
-	return float64(waiting) / float64(stored) * float64(d.Storage.UsedBytes) / float64(d.Storage.MaxBytes)
 }
 
 // InputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.

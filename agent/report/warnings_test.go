@@ -16,23 +16,12 @@ import (
 )
 
 func TestWarningsOfGateway(t *testing.T) {
-	full := func(waiting int64) status.Document {
-		return status.Document{
-			Storage: status.Storage{Stats: segstore.Stats{UsedBytes: 90, MaxBytes: 100}},
-			Streams: []status.Stream{{Partitions: []status.Partition{{HighWatermark: 100, Backlog: status.Backlog{Records: waiting}}}}},
-		}
-	}
-	drained, waiting := full(10), full(100)
-	refusing := full(100)
-	refusing.Storage.Full = true
 	for name, test := range map[string]struct {
 		doc  status.Document
 		want status.Code // "" for none
 	}{
 		"no problem":      {status.Document{}, ""},
-		"full, drained":   {drained, ""},
-		"nearly full":     {waiting, status.DiskNearlyFull},
-		"full":            {refusing, status.DiskFullRefusing},
+		"full, drained":   {status.Document{Storage: status.Storage{Stats: segstore.Stats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
 		"latched":         {status.Document{Storage: status.Storage{Stats: segstore.Stats{Latched: true}}}, status.StoreLatched},
 		"uplink down":     {status.Document{Uplink: drain.Uplink{State: drain.UplinkDown}}, status.UplinkDown},
 		"uplink connects": {status.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},

@@ -68,6 +68,17 @@ type Storage struct {
 	WriteAllowance   int64           `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
 	WaitsForBudget   bool            `json:"waits_for_write_budget"` // confirmations did so in the last minute
 	Lost             []segstore.Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
+
+	// The first three are those of segstore.Usage. They include the partitions of which this gateway is a follower.
+	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take
+	BacklogBytes  int64    `json:"backlog_bytes"`  // disk space of the backlog once it is repacked
+	AddedBytes    int64    `json:"added_bytes"`    // disk space that the records since the start would take as a backlog
+	Forecast      Forecast `json:"forecast"`
+}
+
+// BacklogFraction returns the fraction of the capacity that the backlog takes, from 0 to 1.
+func (s *Storage) BacklogFraction() float64 {
+	return min(1, float64(s.BacklogBytes)/float64(max(1, s.CapacityBytes)))
 }
 
 // Stream is one stream and its partitions.

@@ -76,10 +76,18 @@ func (e *exposition) gateway(d *Document) {
 		e.Add("cistern_assertions_failed_total", "Violations of a rule between two parts of Cistern. Each is a bug.", failed[rule], "rule", string(rule))
 	}
 	s := &d.Storage
-	e.Add("cistern_storage_used_bytes", "Flash in use by the journal.", s.UsedBytes)
-	e.Add("cistern_storage_max_bytes", "Flash that the journal may use.", s.MaxBytes)
+	e.Add("cistern_storage_used_bytes", "Disk space in use by the journal and packed files, including drained records that are kept while there is room.", s.UsedBytes)
+	e.Add("cistern_storage_max_bytes", "Disk space that the journal and packed files may use.", s.MaxBytes)
 	e.Add("cistern_storage_free_bytes", "Free space of the file system.", s.FreeBytes)
 	e.Add("cistern_storage_written_bytes_total", "Bytes the journal wrote to the device.", s.BytesWritten)
+	e.Add("cistern_storage_capacity_bytes", "Disk space that a backlog can take: max_bytes without the journal's reserve, or less if the file system is short of space.", s.CapacityBytes)
+	e.Add("cistern_storage_backlog_bytes", "Disk space of the backlog once it is repacked, including partitions that this gateway follows.", s.BacklogBytes)
+	e.Add("cistern_storage_added_bytes_total", "Disk space that new records would take as a backlog. Its rate is the disk's growth during an outage.", s.AddedBytes)
+	s.Forecast.AddMetrics(&e.Exposition)
+	e.Add("cistern_storage_packed_files", "Packed files on disk.", s.PackedFiles)
+	e.Add("cistern_storage_packed_bytes", "Disk space of the packed files; part of the used bytes.", s.PackedBytes)
+	e.Add("cistern_storage_repack_written_bytes_total", "Bytes written by repacking; part of the written bytes.", s.RepackWritten)
+	e.Add("cistern_storage_repacked_segments_total", "Journal segments that were repacked.", s.RepackedSegments)
 	e.Add("cistern_write_budget_bytes", "Bytes the journal may write in a day; 0 without a budget.", s.DailyWriteBudget)
 	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before confirmations wait for the write budget.", s.WriteAllowance)
 	e.Add("cistern_write_budget_waiting", "1 if confirmations waited for the write budget in the last minute.", s.WaitsForBudget)
@@ -144,7 +152,7 @@ func (e *exposition) partition(p *Partition, labels []string) {
 func (e *exposition) backlog(p *Partition, labels []string) {
 	e.Add("cistern_drained_offset", "Offset below which every record has reached the centre; -1 if this gateway does not drain the partition.", p.Cursor, labels...)
 	e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", p.Backlog.Records, labels...)
-	e.Add("cistern_backlog_bytes", "Stored bytes of the waiting records.", p.Backlog.Bytes, labels...)
+	e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", p.Backlog.Bytes, labels...)
 	e.Add("cistern_backlog_oldest_seconds", "Age of the oldest waiting record; -1 without any.", p.Backlog.OldestSeconds, labels...)
 }
 

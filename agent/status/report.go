@@ -57,7 +57,8 @@ type Report struct {
 	Away            []string `json:"away,omitempty"`             // gateways of the site that this one can't reach
 	Left            []string `json:"left,omitempty"`             // gateways of the site that have stopped by order
 
-	FreeBytes    int64    `json:"free_bytes"`               // of the file system with the journal
+	FreeBytes    int64    `json:"free_bytes"` // of the file system with the journal
+	Forecast     Forecast `json:"forecast,omitzero"`
 	CardLifeUsed *float64 `json:"card_life_used,omitempty"` // percent; nil if the card does not report it
 	Celsius      *float64 `json:"celsius,omitempty"`        // of the hottest sensor; nil without a sensor
 
@@ -107,7 +108,7 @@ func NewReport(d *Document, next time.Duration) *Report {
 		Version: ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
 		Time: time.Now().UTC().Truncate(time.Second), Clock: d.Gateway.Clock, NextSeconds: int(math.Ceil(next.Seconds())),
 		Started: d.Gateway.Started.UTC().Truncate(time.Second),
-		Uplink:  d.Uplink.State, Centre: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes,
+		Uplink:  d.Uplink.State, Centre: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
 		Rates: Rates{roundRate(d.MQTT.ReceivedPerSecond), roundRate(d.Uplink.RecordsPerSecond), roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.addStreams(d)

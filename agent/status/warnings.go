@@ -129,7 +129,9 @@ var (
 		"Until they agree, it deletes records only if both allow it. If the site is right, correct the gateway's file and restart it; if the file is right, run there: `cistern site apply`.")
 	SettingsRefused = define("SETTINGS_REFUSED", Warn, "a gateway can't use the site's settings",
 		"Correct the reason that is named, in this gateway's file or with `cistern config set`. Until then it runs with its former settings.")
-	DiskNearlyFull = define("DISK_NEARLY_FULL", Warn, "the card is nearly full",
+	RepackFailing = define("REPACK_FAILING", Warn, "repacking fails, so the disk holds a much shorter backlog",
+		"Fix the error that is shown: free up space on the file system, correct the data directory's permissions, or replace the disk after I/O errors. The gateway retries by itself.")
+	DiskNearlyFull = define("DISK_NEARLY_FULL", Warn, "the disk is running out of space",
 		"Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be refused or dropped, depending on each stream's when_full.")
 	UnderVoltage = define("UNDER_VOLTAGE", Warn, "the board's supply voltage is too low",
 		"Use a power supply made for this board and a short cable, and unplug USB devices that need much power. A card that is written at low voltage can lose its data.")

@@ -50,6 +50,7 @@ func TestRulesAreComplete(t *testing.T) {
 // TestAlerts evaluates rules as Prometheus does, for series with one sample a minute.
 func TestAlerts(t *testing.T) {
 	const up = `up{job="cistern",site="plant-7",instance="a:7614"} `
+	const untilFull, filling = `cistern_storage_time_until_full_seconds{instance="a"} `, `cistern_storage_filling{instance="a"} `
 	const minute, hour = time.Minute, time.Hour
 	for name, c := range map[string]struct {
 		alert  string
@@ -57,20 +58,18 @@ func TestAlerts(t *testing.T) {
 		at     time.Duration
 		fires  bool
 	}{
-		"uplink down":             {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 1x30`, 20 * minute, true},
-		"uplink short down":       {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
-		"drain stopped":           {"CisternDrainStopped", `cistern_warning{code="DRAIN_STOPPED",instance="a"} 1x30`, 10 * minute, true},
-		"election":                {"CisternPartitionLeaderless", `cistern_warning{code="PARTITION_LEADERLESS",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
-		"gateway gone":            {"CisternGatewayUnreachable", up + "1x5 0x30", 20 * minute, true},
-		"gateway restarts":        {"CisternGatewayUnreachable", up + "1x5 0x3 1x30", 9 * minute, false},
-		"an update, then a trial": {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1x10 2x5 3x30`, 30 * minute, false},
-		"crash loop":              {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1+1x60`, 20 * minute, true},
-		"backlog grows": {"CisternFlashFullSoon", `cistern_backlog_bytes{job="cistern",instance="a",stream="mqtt",partition="0"} 0+1e6x600
-			cistern_storage_max_bytes{job="cistern",instance="a"} 1e9x600`, 9 * hour, true},
-		"backlog grows slowly": {"CisternFlashFullSoon", `cistern_backlog_bytes{job="cistern",instance="a",stream="mqtt",partition="0"} 0+1e5x600
-			cistern_storage_max_bytes{job="cistern",instance="a"} 1e9x600`, 9 * hour, false},
-		"backlog is drained": {"CisternFlashFullSoon", `cistern_backlog_bytes{job="cistern",instance="a",stream="mqtt",partition="0"} 9e8-1e6x600
-			cistern_storage_max_bytes{job="cistern",instance="a"} 1e9x600`, 9 * hour, false},
+		"uplink down":              {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 1x30`, 20 * minute, true},
+		"uplink short down":        {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
+		"drain stopped":            {"CisternDrainStopped", `cistern_warning{code="DRAIN_STOPPED",instance="a"} 1x30`, 10 * minute, true},
+		"election":                 {"CisternPartitionLeaderless", `cistern_warning{code="PARTITION_LEADERLESS",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
+		"gateway gone":             {"CisternGatewayUnreachable", up + "1x5 0x30", 20 * minute, true},
+		"gateway restarts":         {"CisternGatewayUnreachable", up + "1x5 0x3 1x30", 9 * minute, false},
+		"an update, then a trial":  {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1x10 2x5 3x30`, 30 * minute, false},
+		"crash loop":               {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1+1x60`, 20 * minute, true},
+		"backlog grows":            {"CisternDiskFullSoon", untilFull + "200000-60x60\n" + filling + "1x60", hour, true},
+		"backlog grows slowly":     {"CisternDiskFullSoon", untilFull + "3e7-60x60\n" + filling + "1x60", hour, false},
+		"small disk, no backlog":   {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x60", hour, false},
+		"small disk, short outage": {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x50 1x10", hour, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := fires(t, rules(t)[c.alert], c.series, c.at); got != c.fires {

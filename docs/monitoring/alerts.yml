@@ -38,15 +38,14 @@ groups:
           summary: "{{ $labels.instance }}: the gateway starts again and again"
           description: "`cistern bundle` collects its log and its state. The last lines of the log before a start have the reason."
 
-      - alert: CisternFlashFullSoon
-        expr: |
-          predict_linear(sum by (job, site, instance) (cistern_backlog_bytes)[6h:5m], 86400)
-            > on (job, site, instance) cistern_storage_max_bytes
-        for: 1h
+      # An early notice that covers a weekend. CisternDiskNearlyFull follows a day before the disk is full.
+      - alert: CisternDiskFullSoon
+        expr: cistern_storage_time_until_full_seconds < 3 * 86400 and cistern_storage_filling == 1
+        for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: flash will be full within a day"
-          description: "Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be refused or dropped, depending on each stream's when_full."
+          summary: "{{ $labels.instance }}: the disk will be full in {{ $value | humanizeDuration }}"
+          description: "Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be rejected or dropped, depending on each stream's when_full."
 
   # One rule for each warning of a gateway, with its cure. Made from agent/status/warnings.go.
   - name: cistern-warnings
@@ -338,12 +337,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a gateway can't use the site's settings"
           description: "Correct the reason that is named, in this gateway's file or with `cistern config set`. Until then it runs with its former settings. `cistern status` has the details."
+      - alert: CisternRepackFailing
+        expr: cistern_warning{code="REPACK_FAILING"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: repacking fails, so the disk holds a much shorter backlog"
+          description: "Fix the error that is shown: free up space on the file system, correct the data directory's permissions, or replace the disk after I/O errors. The gateway retries by itself. `cistern status` has the details."
       - alert: CisternDiskNearlyFull
         expr: cistern_warning{code="DISK_NEARLY_FULL"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the card is nearly full"
+          summary: "{{ $labels.instance }}: the disk is running out of space"
           description: "Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be refused or dropped, depending on each stream's when_full. `cistern status` has the details."
       - alert: CisternUnderVoltage
         expr: cistern_warning{code="UNDER_VOLTAGE"} == 1
