@@ -39,7 +39,7 @@ func startFleet(t *testing.T) (address string) {
 		{Site: "plant-7", Gateway: "gateway-1", Backlog: status.Backlog{Records: 1204, OldestSeconds: 3}, Rates: status.Rates{Received: 102, Drained: 200}},
 		{Site: "plant-7", Gateway: "gateway-2", Backlog: status.Backlog{OldestSeconds: -1},
 			Warnings: []status.ActiveWarning{{Warning: status.CardWorn.Warning(), Detail: "95 percent"}}},
-		{Site: "pumphouse", Gateway: "gateway-1", Backlog: status.Backlog{OldestSeconds: -1}},
+		{Site: "pumphouse", Gateway: "gateway-1", Backlog: status.Backlog{OldestSeconds: -1}, Forecast: status.Forecast{State: status.ForecastSteady, Seconds: 425 * 24 * 3600}},
 	} {
 		r.Version, r.NextSeconds, r.Uplink, r.Software = status.ReportVersion, 60, "up", "v1.4.0"
 		value, err := json.Marshal(r)
@@ -58,11 +58,11 @@ func TestFleet(t *testing.T) {
 		stderr string
 	}{
 		"table": {args: []string{"--brokers", address}, stdout: `(?s)^The card is almost worn out \(plant-7\)\. Nothing is lost\.\n\n0 devices → 3 gateways → Centre ✓\n` +
-			`.*\n    CARD_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
-			`\nplant-7 +0 +1,204  The card is almost worn out \(gateway-2\)\..*\npumphouse +0 +0  ok\n` +
+			`.*\ncould buffer about 14 months \(pumphouse\)\n.*\n    CARD_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
+			`\nplant-7 +0 +1,204 +-  The card is almost worn out \(gateway-2\)\..*\npumphouse +0 +0 +14 months  ok\n` +
 			`\ngateways +3 at 2 sites\n.*\nreports +by any client that may write to cistern\.status; `},
 		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All is well\. .*\ngateway-1  ok .*\ngateways  1 at 1 site\n`},
-		"wide":         {args: []string{"--brokers", address, "--wide"}, stdout: `\nplant-7/gateway-1 +ok +0 +1,204 +0B +3s +6s +102 +200 `},
+		"wide":         {args: []string{"--brokers", address, "--wide"}, stdout: `\nplant-7/gateway-1 +ok +0 +1,204 +0B +3s +- +6s +102 +200 `},
 		"unknown site": {args: []string{"--brokers", address, "--site", "plant"}, exit: 1, stderr: `^cistern: no gateway of a site "plant" has reported\nhint: `},
 		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "The card .*"well": false\n`},
 		"no topic":     {args: []string{"--brokers", address, "--topic", "other"}, exit: 1, stderr: `does not exist at the centre: no gateway has reported yet .*\nhint: .*kafka-topics\.sh .* --config cleanup\.policy=compact `},
@@ -181,7 +181,7 @@ func TestDeadGatewayInTable(t *testing.T) {
 	v := fleet.NewView(time.Now(), "", []fleet.Gateway{{Site: "a", Name: "g", State: fleet.Dead, Report: r}})
 	var b strings.Builder
 	showGateways(&b, &v, true)
-	if !regexp.MustCompile(`\na/g +down +- +- +0B +3s +- +- +- +- +- +0s `).MatchString(b.String()) {
+	if !regexp.MustCompile(`\na/g +down +- +- +0B +3s +- +- +- +- +- +- +0s `).MatchString(b.String()) {
 		t.Errorf("got\n%s", b.String())
 	}
 }

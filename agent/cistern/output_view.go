@@ -54,6 +54,9 @@ func showWay(b *strings.Builder, p colors, w *fleet.Way) {
 	}
 	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.of(w.Devices.Severity, w.Devices.Text), link(w.In), p.of(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.of(w.Centre.Severity, centre))
 	writeLine(b, "messages: %s in, %s, %s out", w.In.Text, w.Gateways.Note, w.Out.Text)
+	if w.Buffer != "" {
+		writeLine(b, "%s", printable(w.Buffer))
+	}
 }
 
 // showProblem prints a problem with its facts, its consequences and its cure.
@@ -138,14 +141,14 @@ const sitesMax, siteMax = 30, 20
 
 // showSites prints a table of the first sites, which are those with problems.
 func showSites(b *strings.Builder, sites []fleet.Site) {
-	t := table{left: []int{3}}
-	t.row("SITE", "DEVICES", "WAITING", "STATE")
+	t := table{left: []int{4}}
+	t.row("SITE", "DEVICES", "WAITING", "BUFFER", "STATE")
 	for _, s := range sites[:min(len(sites), sitesMax)] {
 		state := s.Summary.Text
 		if s.Summary.IsWell {
 			state = "ok"
 		}
-		t.row(clip(printable(s.Name), siteMax), human.Count(s.Devices), human.Count(s.Backlog.Records), printable(state))
+		t.row(clip(printable(s.Name), siteMax), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, printable(state))
 	}
 	t.write(b)
 	if len(sites) > sitesMax {
@@ -169,6 +172,7 @@ var gatewayColumns = []gatewayColumn{
 	{"WAITING", false, false, false, waitingText},
 	{"SIZE", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(r.Backlog.Bytes) }},
 	{"OLDEST", false, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Seconds(r.Backlog.OldestSeconds) }},
+	{"BUFFER", false, false, false, func(g *fleet.Gateway, _ *status.Report) string { return g.Buffer.Text }},
 	{"DONE IN", true, false, true, func(g *fleet.Gateway, _ *status.Report) string { return human.Seconds(g.EmptySeconds) }},
 	{"IN/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Rate(r.Rates.Received) }},
 	{"OUT/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Rate(r.Rates.Drained) }},

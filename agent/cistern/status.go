@@ -36,6 +36,9 @@ The columns count records:
 OLDEST is the age of the oldest waiting record. On a site, a STATE such as
 "at gateway-2" names the leader of a partition without a replica here.
 
+BUFFER is the longest outage that a gateway's disk could buffer at the usual
+rate of records, or, while the backlog grows, the time until the disk is full.
+
 --wide adds offsets: START (log start offset), HW (high watermark, below which
 all records are confirmed), END (log end offset), and NEXT, the offset of the
 next record to send to the centre.
@@ -137,7 +140,11 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 	if p := d.Uplink.Pacing; p != nil && (len(p.Schedule) > 0 || p.DailyBytes > 0) && g.TimeZone != "" {
 		t.add("time zone", printable(g.TimeZone))
 	}
+	t.add("buffer", bufferLine(&d.Storage))
 	t.add("flash", flashLine(&d.Storage))
+	if s := &d.Storage; s.PackedFiles > 0 {
+		t.add("packed", fmt.Sprintf("%s in %s; %s repacked since start", human.Bytes(s.PackedBytes), human.Plural(s.PackedFiles, "file"), human.Plural(s.RepackedSegments, "segment")))
+	}
 	t.add("budget", budgetLine(&d.Storage))
 	t.add("mqtt", mqttLine(&d.MQTT))
 	if d.Kafka != nil {
@@ -211,6 +218,10 @@ func uplinkLine(u *drain.Uplink) string {
 		line += "; " + printable(u.LastError)
 	}
 	return line
+}
+
+func bufferLine(s *status.Storage) string {
+	return fmt.Sprintf("the backlog takes %s of %s; %s", human.Bytes(s.BacklogBytes), human.Bytes(s.CapacityBytes), s.Forecast)
 }
 
 func flashLine(s *status.Storage) string {

@@ -247,6 +247,9 @@ func checkReport(key string, r *status.Report) error {
 	if slices.Min(numbers) < 0 || slices.Max(numbers) > countMax {
 		return errors.New("a number is negative or too large")
 	}
+	if s := r.Forecast.Seconds; s < 0 || s > status.MaxForecastSeconds {
+		return fmt.Errorf("the forecast is %d seconds", s)
+	}
 	rates := []float64{r.Rates.Received, r.Rates.Drained, r.Rates.DrainedBytes}
 	if slices.Min(rates) < 0 || slices.Max(rates) > countMax {
 		return errors.New("a rate is negative or too large")

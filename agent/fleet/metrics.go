@@ -14,6 +14,7 @@ func (v *View) WriteMetrics(w io.Writer) {
 		g := &v.Gateways[i]
 		count[g.Condition]++
 		e.Add("cistern_report_age_seconds", "Time since the last report of the gateway.", g.SeenSeconds, "site", g.Site, "gateway", g.Name)
+		g.Buffer.AddMetrics(&e, "site", g.Site, "gateway", g.Name)
 	}
 	for _, c := range conditions {
 		e.Add("cistern_gateways", "Gateways by their condition.", count[c], "condition", c)
@@ -27,7 +28,7 @@ func (v *View) WriteMetrics(w io.Writer) {
 	for i := range v.Sites {
 		s := &v.Sites[i]
 		e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", s.Backlog.Records, "site", s.Name)
-		e.Add("cistern_backlog_bytes", "Stored bytes of the waiting records.", s.Backlog.Bytes, "site", s.Name)
+		e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", s.Backlog.Bytes, "site", s.Name)
 		e.Add("cistern_backlog_oldest_seconds", "Age of the oldest waiting record; -1 without any.", s.Backlog.OldestSeconds, "site", s.Name)
 	}
 	e.Write(w)

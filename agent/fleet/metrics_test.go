@@ -13,6 +13,7 @@ import (
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
 	worn.Warnings = []status.ActiveWarning{{Warning: status.CardWorn.Warning()}}
+	worn.Forecast = status.Forecast{State: status.ForecastFilling, Seconds: 900}
 	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},
 		{Site: "a", Name: "g2", State: Alive, Report: report("a", "g2", 7)},
@@ -29,6 +30,8 @@ func TestWriteMetrics(t *testing.T) {
 		`cistern_warning{code="CLOCK_AHEAD",severity="warning",site="",gateway=""} 1`,
 		`cistern_report_age_seconds{site="a",gateway="g1"} 2.5`,
 		`cistern_backlog_records{site="a"} 12`,
+		`cistern_storage_time_until_full_seconds{site="a",gateway="g1"} 900`,
+		`cistern_storage_filling{site="a",gateway="g1"} 1`,
 	} {
 		if !strings.Contains(b.String(), "\n"+want+"\n") {
 			t.Errorf("there is no line %s in\n%s", want, b.String())

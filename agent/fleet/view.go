@@ -32,6 +32,7 @@ type Site struct {
 	Summary status.Summary `json:"summary"`
 	Sums
 	Streams []status.ReportStream `json:"streams"` // sorted by name
+	Buffer  Buffer                `json:"buffer"`  // the most urgent of its gateways
 }
 
 // Sums are the numbers of several gateways together. The records of a dead gateway don't count: others lead its partitions.
@@ -62,7 +63,8 @@ type Gateway struct {
 	StateText    string          `json:"state_text"`         // for people: ok, down, stopped, unknown, warning or error
 	SeenSeconds  float64         `json:"seen_seconds"`       // since its last sign of life; -1 if there was none
 	EmptySeconds float64         `json:"empty_seconds"`      // as in Sums
-	Report       *status.Report  `json:"report"`             // nil if none has arrived yet
+	Buffer       Buffer          `json:"buffer"`
+	Report       *status.Report  `json:"report"` // nil if none has arrived yet
 }
 
 // conditions has the values of Gateway.Condition.
@@ -124,6 +126,7 @@ func bySite(all []Gateway) iter.Seq[[]Gateway] {
 // newSite returns the sums of a site's gateways, and sets their conditions.
 func newSite(gateways []Gateway, problems []Problem) Site {
 	s := Site{Name: gateways[0].Site, Streams: []status.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: status.Backlog{OldestSeconds: -1}}}
+	s.Buffer = setBuffers(gateways)
 	severities := ownSeverities(problems)
 	for i := range gateways {
 		g, r := &gateways[i], gateways[i].Report

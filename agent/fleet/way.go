@@ -16,6 +16,9 @@ type Way struct {
 	Gateways Stage `json:"gateways"`
 	Out      Stage `json:"out"`
 	Centre   Stage `json:"centre"`
+
+	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none has a time.
+	Buffer string `json:"buffer,omitempty"`
 }
 
 // Stage is a station or a link of a Way.
@@ -35,6 +38,7 @@ func (s scope) way(problems []Problem) Way {
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},
 		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, status.UplinkCodes)},
 		Centre:   s.centre(problems),
+		Buffer:   s.bufferText(),
 	}
 	if w.Devices.Severity != "" {
 		w.Devices.Note = "connected, some refused"

@@ -71,13 +71,14 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		Backlog: b, Streams: []status.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
 		Rates: status.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
 		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []status.ActiveWarning{},
+		Forecast: status.Forecast{State: status.ForecastSteady, Seconds: int64(425+n%90) * 24 * 3600},
 	}
 	warn := func(c status.Code, detail string) {
 		r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: c.Warning(), Detail: detail, Since: now.Add(-47 * time.Minute)})
 	}
 	if p.paused.Load() {
 		warn(status.DrainPaused, fmt.Sprintf("alarms/%d, mqtt/%d", n%perSite, n%perSite))
-		r.Rates.Drained = 0
+		r.Rates.Drained, r.Forecast.State = 0, status.ForecastFilling
 	}
 	if n >= perSite {
 		r.Rates.Drained = r.Rates.Received
@@ -91,7 +92,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		g.State, g.SeenSeconds = fleet.Silent, 5200
 	case n%53 == 20:
 		warn(status.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
-		r.Uplink, r.Rates.Drained = drain.UplinkDown, 0
+		r.Uplink, r.Rates.Drained, r.Forecast.State = drain.UplinkDown, 0, status.ForecastFilling
 	}
 	return g
 }
@@ -123,6 +124,7 @@ func (p *plant) Status() *status.Document {
 		Process: status.Process{PID: 612, RSSBytes: 58 << 20, AnonymousBytes: 37 << 20},
 	}
 	d.Storage.UsedBytes, d.Storage.MaxBytes, d.Storage.FreeBytes = 1340<<20, 8<<30, r.FreeBytes
+	d.Storage.BacklogBytes, d.Storage.CapacityBytes, d.Storage.Forecast = 28*r.Backlog.Records, 8064<<20, r.Forecast
 	for _, s := range r.Streams {
 		stream := status.Stream{Name: s.Name, Backlog: s.Backlog}
 		for n := range 3 {

@@ -65,6 +65,7 @@ function show(d) {
   const {gateway, storage, uplink, process} = d
   fill(section, {
     uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}` : uplink.state,
+    backlog: storage.capacity_bytes ? `${human.bytes(storage.backlog_bytes)} of ${human.bytes(storage.capacity_bytes)}` : '-',
     flash: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
     memory: human.bytes(process.rss_bytes) + (process.anonymous_bytes ? ` (${human.bytes(process.anonymous_bytes)} anonymous)` : ''),
     uptime: human.seconds(gateway.uptime_seconds),

@@ -39,6 +39,7 @@ export function showSites(view) {
       devices: s.alive ? human.count(s.devices) : '-',
       received: s.alive ? human.rate(s.rates.received) : '-',
       waiting: s.alive || s.backlog.records ? human.count(s.backlog.records) : '-',
+      buffer: s.buffer.text,
     })
   })
   setText(field(sites, 'count'), human.count(view.sites.length + (view.more_sites ?? 0)))
@@ -59,6 +60,7 @@ export function showGateways(view) {
       received: r && isAlive ? human.rate(r.rates.received) : '-',
       waiting: isKnown ? human.count(r.backlog.records) : '-',
       oldest: isKnown ? human.seconds(r.backlog.oldest_seconds) : '-',
+      buffer: g.buffer.text,
       version: r ? human.version(r.software) : '-',
     })
   })

@@ -76,6 +76,7 @@ function showVerdict() {
 
 function showWay(view) {
   page('way').hidden = !view.total.gateways
+  showText(page('buffer'), view.way.buffer)
   for (const item of page('way').children) {
     const stage = view.way[item.dataset.stage]
     item.dataset.severity = stage.severity ?? ''

@@ -1,0 +1,60 @@
+package fleet
+
+import (
+	"slices"
+
+	"cistern/agent/status"
+)
+
+// Buffer is the time until a disk is full, as far as it is known now.
+type Buffer struct {
+	status.Forecast
+	Text string `json:"text"` // Forecast.Short
+}
+
+// setBuffers sets the Buffer of each gateway of a site, and returns the most urgent one.
+func setBuffers(site []Gateway) Buffer {
+	for i := range site {
+		f := site[i].forecast()
+		site[i].Buffer = Buffer{f, f.Short()}
+	}
+	return firstToFill(site).Buffer
+}
+
+// forecast returns the forecast of the gateway's latest report, brought up to date. No reports arrive during an outage,
+// which is when the forecast matters most. So the time of a silent gateway keeps running.
+func (g *Gateway) forecast() status.Forecast {
+	unknown := status.Forecast{State: status.ForecastUnknown}
+	if g.Report == nil {
+		return unknown
+	}
+	switch f := g.Report.Forecast; {
+	case g.State == Alive && (f.HasTime() || f.State == status.ForecastIdle):
+		return f
+	case g.State == Silent && f.HasTime():
+		return status.Forecast{State: status.ForecastPresumed, Seconds: max(0, f.Seconds-int64(max(0, g.SeenSeconds)))}
+	}
+	return unknown
+}
+
+// firstToFill returns the gateway with the most urgent Buffer. gateways must not be empty.
+func firstToFill(gateways []Gateway) Gateway {
+	return slices.MinFunc(gateways, func(a, b Gateway) int { return a.Buffer.Compare(b.Buffer.Forecast) })
+}
+
+// bufferText returns Way.Buffer.
+func (s scope) bufferText() string {
+	if len(s.gateways) == 0 {
+		return ""
+	}
+	switch g := firstToFill(s.gateways); {
+	case !g.Buffer.HasTime():
+		return ""
+	case !s.isSite:
+		return g.Buffer.String() + " (" + g.Site + ")"
+	case len(s.gateways) > 1 && g.Buffer.Filling():
+		return g.Buffer.String() + " (" + g.Name + ")"
+	default:
+		return g.Buffer.String()
+	}
+}
