@@ -5,6 +5,8 @@ import (
 
 	"cistern/agent/status"
 	"cistern/gossip/human"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
 // The backlog is a warning if it takes more than nearlyFull of the capacity, or will fill it within fullSoon seconds.
@@ -18,6 +20,32 @@ const (
 // droppingSeconds is how long after a drop a gateway that drains still counts as dropping.
 const droppingSeconds = 120
 
+// usage returns the store's usage, with the capacity up to the first rejected record. The heaviest senders are rejected
+// once only the reserve of their quotas is left, which on a large disk is months before it is all used.
+func (r *Reporter) usage() segstore.Usage {
+	u := r.store.Usage()
+	if !r.dropsOnly() {
+		u.CapacityBytes = max(0, u.CapacityBytes-r.cfg.Flash.Reserve())
+	}
+	return u
+}
+
+// dropsOnly reports whether records to drain have arrived, and all of them in streams that drop instead of rejecting.
+func (r *Reporter) dropsOnly() bool {
+	drops := false
+	for _, log := range r.store.Logs() {
+		c, _ := r.store.Stream(log.Partition().Stream)
+		if !c.Drains() || metadata.IsReserved(c.Name) || log.EndOffset() == 0 {
+			continue
+		}
+		if c.WhenFull == metadata.Refuse {
+			return false
+		}
+		drops = true
+	}
+	return drops
+}
+
 // checkDisk sets d.Storage.Forecast, and updates the warnings about disk space. The uplink's warnings must be up to date.
 func (r *Reporter) checkDisk(d *status.Document) {
 	h, s := r.health, &d.Storage
@@ -29,7 +57,7 @@ func (r *Reporter) checkDisk(d *status.Document) {
 	rejecting := s.Full || r.cfg.Flash.IsFull()
 	littleLeft := s.BacklogFraction() > nearlyFull
 	switch {
-	case rejecting, littleLeft && dropping(d, stalled):
+	case rejecting, s.BacklogFraction() == 1, littleLeft && dropping(d, stalled):
 		s.Forecast = status.Forecast{State: status.ForecastFull}
 	case s.RepackError != "": // Usage assumes repacking, without which a trickle takes a hundred times the space
 		s.Forecast = status.Forecast{State: status.ForecastUnknown}

@@ -44,6 +44,7 @@ func TestDiskWarnings(t *testing.T) {
 		{"dropping", down, 1000, 900, dropped(time.Hour), "disk full", status.DiskNearlyFull},
 		{"draining", up, 1000, 850, dropped(time.Hour), "could buffer about 6 days", status.DiskNearlyFull},
 		{"dropped by retention", up, 1000, 100, dropped(0), "could buffer about 38 days", ""},
+		{"in the reserve", down, 100, 105, nil, "disk full", status.DiskNearlyFull},
 		{"rejecting", down, 100, 95, func(d *status.Document) { d.Storage.Full = true }, "disk full", status.DiskFullRefusing},
 		{"repacking fails", up, 100, 0, func(d *status.Document) { d.Storage.RepackError = "I/O error" }, "time until full is unknown", status.RepackFailing},
 		{"recovered", up, 100, 0, nil, "could buffer about 4 days", ""},

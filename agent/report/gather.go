@@ -60,7 +60,7 @@ func (r *Reporter) Status() *status.Document {
 
 func (r *Reporter) storageStatus() status.Storage {
 	s := status.Storage{Stats: r.store.Stats(), Lost: r.store.Losses()}
-	usage := r.store.Usage()
+	usage := r.usage()
 	r.forecaster.observe(time.Now(), usage)
 	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
 	s.DailyWriteBudget, s.WriteBudgetWhy = r.cfg.WriteBudget, r.cfg.WriteBudgetWhy

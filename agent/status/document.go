@@ -69,8 +69,8 @@ type Storage struct {
 	WaitsForBudget   bool            `json:"waits_for_write_budget"` // confirmations did so in the last minute
 	Lost             []segstore.Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
 
-	// The first three are those of segstore.Usage. They include the partitions of which this gateway is a follower.
-	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take
+	// The first three follow from segstore.Usage. They include the partitions of which this gateway is a follower.
+	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take before records may be rejected or dropped
 	BacklogBytes  int64    `json:"backlog_bytes"`  // disk space of the backlog once it is repacked
 	AddedBytes    int64    `json:"added_bytes"`    // disk space that the records since the start would take as a backlog
 	Forecast      Forecast `json:"forecast"`

@@ -80,7 +80,7 @@ func (e *exposition) gateway(d *Document) {
 	e.Add("cistern_storage_max_bytes", "Disk space that the journal and packed files may use.", s.MaxBytes)
 	e.Add("cistern_storage_free_bytes", "Free space of the file system.", s.FreeBytes)
 	e.Add("cistern_storage_written_bytes_total", "Bytes the journal wrote to the device.", s.BytesWritten)
-	e.Add("cistern_storage_capacity_bytes", "Disk space that a backlog can take: max_bytes without the journal's reserve, or less if the file system is short of space.", s.CapacityBytes)
+	e.Add("cistern_storage_capacity_bytes", "Disk space that a backlog can take before records may be rejected or dropped: max_bytes less reserves, or less if the file system is short of space.", s.CapacityBytes)
 	e.Add("cistern_storage_backlog_bytes", "Disk space of the backlog once it is repacked, including partitions that this gateway follows.", s.BacklogBytes)
 	e.Add("cistern_storage_added_bytes_total", "Disk space that new records would take as a backlog. Its rate is the disk's growth during an outage.", s.AddedBytes)
 	s.Forecast.AddMetrics(&e.Exposition)

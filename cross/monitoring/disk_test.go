@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -56,10 +57,12 @@ func TestFullDisk(t *testing.T) {
 			}
 		}
 	}()
-	rigtest.Must(t, g.AwaitStatus(ctx, func(d *status.Document) bool { return d.Storage.Forecast.State == status.ForecastFull }))
+	rigtest.Must(t, g.AwaitStatus(ctx, func(d *status.Document) bool {
+		return slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == status.DiskFullRefusing })
+	}))
 
 	full := scrape(t, g)
-	if used := panelValue(t, usedPanel, full); used < 0.8 || used > 1.1 {
+	if used := panelValue(t, usedPanel, full); used < 0.8 || used > 1.2 {
 		t.Errorf("full disk: %q shows %.0f %%, want a value from the panel's red line at 80 %% to about 100 %%", usedPanel, 100*used)
 	}
 	if seconds := panelValue(t, timePanel, full); seconds != 0 {

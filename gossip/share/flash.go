@@ -81,6 +81,14 @@ func NewFlash(max int64, report func(Shortage)) *Flash {
 	return &Flash{max: max, report: report, due: make(chan struct{}, 1), room: max / countedPart, accounts: map[accountKey]*account{}}
 }
 
+// Reserve returns the free bytes below which Flash may begin to reject records.
+func (f *Flash) Reserve() int64 {
+	if f == nil {
+		return 0
+	}
+	return f.max / clientPart
+}
+
 // Take counts a record or a batch of a client. It returns false if it has to be refused for now.
 func (f *Flash) Take(h Holder, client string, size int) bool {
 	if f == nil {
