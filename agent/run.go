@@ -111,12 +111,18 @@ func (a *Agent) open() error {
 	return nil
 }
 
+// room returns the bytes that records can still take. Store.Room omits the journal slots that repacking is about to free.
+func (a *Agent) room(ctx context.Context, atMost int64) int64 {
+	u := a.store.Usage()
+	return max(a.store.Room(ctx, atMost), u.CapacityBytes-u.BacklogBytes)
+}
+
 // start starts all parts but the servers for operators and devices, which serve starts.
 func (a *Agent) start(parts *supervisor) {
 	parts.start("journal", a.store.Run)
 	a.site.Start(parts.start)
 	parts.start("tables", a.tables.run)
-	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.store.Room) })
+	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.room) })
 	parts.start("retained messages", a.retained.Run)
 	a.startGroups(parts)
 	parts.start("clock", a.bootTimes.Run)

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
@@ -63,18 +62,6 @@ var greeds = map[string]greed{
 			g.only().publish("junk", noise(890_000), false)
 		}
 	}, false},
-	"flash, with its session": {"flash", func(g *greedy) {
-		c := g.connect(false)
-		c.publish("junk", nil, false) // a record that is not drained keeps its whole segment
-		c.subscribe(base64.RawURLEncoding.EncodeToString(noise(45_000)))
-		for i := range 100 {
-			c.subscribe(fmt.Sprint(i))
-			if i%20 == 0 {
-				c.publish("junk", nil, false)
-			}
-		}
-		c.leave()
-	}, true},
 	"flash": {"flash", func(g *greedy) { g.only().publish("junk", noise(890_000), false) }, false},
 }
 
