@@ -191,8 +191,9 @@ test-kafka-all: ## all tests of the drain with three versions of Apache Kafka
 sim: ## simulate the replication protocol with random faults: 20,000 new seeds
 	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=20000 $(GO) test -count=1 -timeout 30m -v ./cross/sim
 
-sim-seams: ## the same with the real journal, drain, table and clients together: 3,000 new seeds
+sim-seams: ## the same with the real journal, drain, table and clients together: 3,000 new seeds; and of repacking
 	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 $(GO) test -count=1 -timeout 60m ./cross/sim/seams
+	CISTERN_SIM_SEEDS=500 $(GO) test -count=1 -timeout 30m -run TestRepackingModel ./segstore
 
 # A mount namespace of its own: containers of other tests would inherit its mounts, and keep the cards busy.
 operations: ## operators copy cards, move gateways and rebuild the centre: 300 new seeds with power cuts (root)

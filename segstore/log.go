@@ -340,7 +340,7 @@ func (l *Log) liveEnd(id uint64, base, next int64) int64 {
 func (l *Log) advanceStart(offset int64) (dropped int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if offset <= l.start {
+	if offset = min(offset, l.end); offset <= l.start { // the log may have been truncated since the caller looked
 		return 0
 	}
 	if asReleased := min(offset, l.released); l.cursor >= 0 && asReleased > max(l.start, l.cursor) {

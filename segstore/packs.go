@@ -21,7 +21,7 @@ type pack struct {
 	next int64
 
 	verified atomic.Bool // this process has read the whole file back from the disk
-	damaged  atomic.Bool // a read has failed: the file does not replace any other copy
+	damaged  atomic.Bool // a read has failed: the file does not replace any other copy, and is rewritten when all its records can be read
 
 	keepUntil time.Duration // Clock.Mono: of a pack that another one replaces; see settleTime. Log.mu guards it
 	retryAt   atomic.Int64  // Clock.Mono: see mergeOverlaps

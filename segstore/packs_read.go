@@ -157,6 +157,9 @@ func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
 	}
 	index, err := p.ReadIndex(f)
 	if err != nil {
+		if isFlashDamage(err) {
+			p.damaged.Store(true)
+		}
 		if index, err = p.FindBlocks(f); err != nil {
 			return index, err
 		}
@@ -197,7 +200,7 @@ type packDamage struct {
 
 func (d packDamage) Error() string {
 	if d.offsets.first == d.offsets.next {
-		return fmt.Sprintf("%v; no record is lost by that", d.cause)
+		return fmt.Sprintf("%v; readers search for the blocks instead", d.cause)
 	}
 	return fmt.Sprintf("records %d to %d can't be read: %v", d.offsets.first, d.offsets.next-1, d.cause)
 }

@@ -75,7 +75,7 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 }
 
 // errNoBatch means that no batch in the journal has the offset.
-var errNoBatch = errors.New("the journal has no batch with these offsets")
+var errNoBatch = errors.New("no file has a batch with these offsets")
 
 var errRecycled = errors.New("the segment was freed")
 

@@ -203,8 +203,8 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		}
 		oldest := pass[0].seg
 		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
-		frees := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
-		return frees && (isUrgent || hasWaited && fillsFiles())
+		gainsSpace := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
+		return gainsSpace && (isUrgent || hasWaited && fillsFiles())
 	}
 	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
 		plan, ok := s.planSegment(ctx, seg, isUrgent)
@@ -214,7 +214,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 				more += segment.PageSize // its file ends with a part of a page
 			}
 		}
-		if !ok || bytes+more > room && len(plan.parts) > 0 {
+		if !ok || bytes+more > room {
 			if isDue() {
 				return pass
 			}
@@ -342,7 +342,7 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 		}
 		k := slices.IndexFunc(r.ratios, func(known logRatio) bool { return known.ref == sample.log.ref })
 		if k < 0 {
-			ratio, _ := sample.log.sampleRatio(sample.offsets, sampleBytes, !isUrgent)
+			ratio := sample.log.sampleRatio(sample.offsets, sampleBytes, !isUrgent)
 			k, r.ratios = len(r.ratios), append(r.ratios, logRatio{sample.log.ref, float32(ratio)})
 		}
 		parts[i].packedBytes = int64(float64(parts[i].bytes) * float64(r.ratios[k].ratio))
@@ -350,8 +350,8 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 }
 
 // sampleRatio compresses up to size bytes of batches from the beginning of a range. It returns their size in a pack, relative to
-// that of their frames in the journal. If it can't read any, ok is false and the ratio is 1.
-func (l *Log) sampleRatio(r offsets, size int, isPaced bool) (ratio float64, ok bool) {
+// that of their frames in the journal. It returns 1 if it can't read any.
+func (l *Log) sampleRatio(r offsets, size int, isPaced bool) float64 {
 	b := l.synced()
 	b.limit, b.isPaced = min(b.limit, r.next), isPaced
 	var raw []byte
@@ -367,11 +367,11 @@ func (l *Log) sampleRatio(r offsets, size int, isPaced bool) (ratio float64, ok 
 		}
 	}
 	if batches == 0 {
-		return 1, false
+		return 1
 	}
 	frames := float64(len(raw) + batches*segment.FrameHeaderLen)
 	sample := raw[:min(len(raw), size)] // a single batch may be much larger
-	return float64(l.store.codec.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames, true
+	return float64(l.store.codec.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames
 }
 
 // isReadable reads parts without writing anything, so that retrying a damaged segment does not wear the disk.
@@ -450,39 +450,6 @@ func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
 	}
 }
 
-// smallPacksBefore returns the records of the packs that a new one should replace. The new one begins at first, and will
-// have about size bytes of its own. room is the space that merging may take; it is reduced.
-//
-// A pack is merged if it has at most twice the bytes of all behind it. So the sizes of a log's small packs fall
-// geometrically: there are only a few, and a record is copied only a few times before it rests in a large one.
-func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRange) {
-	fileBytes := l.store.cfg.SegmentBytes
-	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
-		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < fileBytes/2
-		fits := p.Size()+size <= fileBytes && p.Size() <= *room
-		if p.offsets.next != first || p.IsPatch || p.damaged.Load() || !isSmall || !fits {
-			break
-		}
-		ranges = append(l.agedRanges(p), ranges...)
-		first, size, *room = p.offsets.first, size+p.Size(), *room-p.Size()
-	}
-	return ranges
-}
-
-// agedRanges returns the live records of a pack, block by block.
-func (l *Log) agedRanges(p packView) (ranges []agedRange) {
-	index, _ := l.store.blocksOf(p.pack) // reading the records fails too, unless they have another copy
-	for at := p.offsets.first; at < p.offsets.next; {
-		b, ok := blockAt(index, at, p.Next)
-		if !ok || p.IsVersion1() {
-			b.Age = l.ageOf(at)
-		}
-		ranges = append(ranges, agedRange{offsets{at, min(b.Next, p.offsets.next)}, b.Age})
-		at = b.Next
-	}
-	return ranges
-}
-
 // markPacked notes the logs whose records in a segment have a reliable copy. isNew means that it was just written.
 func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 	s.reclaimMu.Lock()
@@ -505,84 +472,6 @@ func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 	}
 	seg.need.Store(nil)
 	seg.isAllPacked = isAll && len(seg.packedLogs) > 0
-}
-
-// overlaps returns the first group of a log's packs that should be one: a damaged pack and its patches, patches that
-// follow each other, or packs that a crash has left together with their replacement.
-func (l *Log) overlaps() []packView {
-	s, now := l.store, l.store.cfg.Clock.Mono()
-	isDue := func(p packView) bool {
-		// Until a checkpoint has the producers of its batches, a start must be able to tell that it is a patch: see Patched.
-		isNewPatch := p.IsPatch && s.since(max(p.CreatedAge, s.ageBase)) < settleTime
-		return !isNewPatch && now >= time.Duration(p.retryAt.Load())
-	}
-	packs := l.packsIn(allOffsets)
-	for len(packs) > 0 {
-		n, next, size := 1, packs[0].offsets.next, packs[0].Size()
-		for ; n < len(packs); n++ {
-			p := packs[n]
-			continuesPatch := p.offsets.first == next && p.IsPatch && packs[n-1].IsPatch && size < s.cfg.SegmentBytes/2
-			if p.offsets.first >= next && !continuesPatch {
-				break
-			}
-			next, size = max(next, p.offsets.next), size+p.Size()
-		}
-		if n > 1 && !slices.ContainsFunc(packs[:n], func(p packView) bool { return !isDue(p) }) {
-			return packs[:n]
-		}
-		packs = packs[n:]
-	}
-	return nil
-}
-
-func (s *Store) hasOverlaps() bool {
-	return slices.ContainsFunc(s.Logs(), func(g *Log) bool { return g.overlaps() != nil })
-}
-
-// mergeOverlaps rewrites one group of overlapping packs, and reports whether it found one. That repairs a damaged pack for good.
-func (s *Store) mergeOverlaps(ctx context.Context) bool {
-	s.repacker.lock <- struct{}{}
-	defer s.repacker.release()
-	for _, g := range s.Logs() {
-		group := g.overlaps()
-		if group == nil {
-			continue
-		}
-		w := packWriter{ctx: ctx, log: g, mergesPatches: true}
-		if w.retireCopies(group) {
-			return true
-		}
-		var ranges []agedRange
-		all, size := offsets{math.MaxInt64, 0}, int64(0)
-		for _, p := range group {
-			ranges, size = append(ranges, g.agedRanges(p)...), size+p.Size()
-			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
-			p.retryAt.Store(int64(s.cfg.Clock.Mono() + repackDelay))
-		}
-		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
-		if size > s.pool.packRoom() || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
-			return ctx.Err() == nil
-		}
-		err := w.write(all, w.logSource(ranges))
-		if _, isUnreadable := errors.AsType[*sourceError](err); !isUnreadable && !errors.Is(err, errLogChanged) {
-			s.noteRepackResult(ctx, err)
-		}
-		return err == nil
-	}
-	return false
-}
-
-// retireCopies retires the packs of a group that newer ones cover, and reports whether there were some. That writes nothing.
-func (w *packWriter) retireCopies(group []packView) (retired bool) {
-	for _, p := range group {
-		w.verifyOld(p.pack)
-	}
-	w.log.mu.Lock()
-	defer w.log.mu.Unlock()
-	for _, p := range group {
-		retired = w.log.retireCovered(p.pack, true) || retired
-	}
-	return retired
 }
 
 // trimJournal deletes the spare slots that exceed MaxBytes. It also deletes those that the journal has no use for after it

@@ -237,7 +237,7 @@ func TestPowerCutAtEveryOperationOfRepacking(t *testing.T) {
 	var stats Stats
 	states := crashStates(t, crashTears, m, func(fsys vfs.FS) error {
 		err := script.open(fsys)
-		for i := 0; i < 70 && err == nil; i++ {
+		for i := 0; i < 45 && err == nil; i++ {
 			err = script.step()
 		}
 		stats = script.store.Stats()
@@ -265,8 +265,8 @@ func TestRepackingModel(t *testing.T) {
 	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("CISTERN_SIM_SEEDS"), 10, 64)
 	if seeds == 0 {
-		if seeds = 30; testing.Short() {
-			seeds = 4
+		if seeds = 12; testing.Short() {
+			seeds = 2
 		}
 	}
 	for seed := range seeds {

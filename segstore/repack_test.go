@@ -159,9 +159,17 @@ func (b *backlog) repair(lost ...offsets) {
 	}
 }
 
+// runLong marks a test with tens of thousands of commits on one goroutine. The race detector would need minutes for it.
+func runLong(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it is long, and has no concurrency")
+	}
+	t.Parallel()
+}
+
 // A trickle takes a few dozen bytes for each reading, for a few percent more writes, and the journal keeps its slots.
 func TestTrickleIsRepacked(t *testing.T) {
-	t.Parallel()
+	runLong(t)
 	const n = 20_000
 	b := newBacklog(t, 128, nil)
 	b.trickle(n)
@@ -183,10 +191,7 @@ func TestTrickleIsRepacked(t *testing.T) {
 
 // With the real size of segments, repacking writes less than 5 % more.
 func TestRepackingWritesLittle(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it writes 160 MB")
-	}
-	t.Parallel()
+	runLong(t)
 	clock := &testClock{}
 	cfg := clock.config(noSync{vfs.OS}, 0)
 	cfg.Dir, cfg.SegmentBytes, cfg.MaxBytes = t.TempDir(), 0, 64<<20
@@ -206,7 +211,7 @@ func TestRepackingWritesLittle(t *testing.T) {
 
 // The number of files depends on the bytes of the backlog and the number of partitions, not on how long it has lasted.
 func TestManySlowPartitions(t *testing.T) {
-	t.Parallel()
+	runLong(t)
 	const partitions = 40
 	b := newBacklog(t, 512, func(c *metadata.StreamConfig) { c.Partitions = partitions })
 	for i := range 20_000 {
@@ -323,7 +328,7 @@ func TestRepackingOnFullDisk(t *testing.T) {
 		hasRun, isFileSystem bool
 	}{{"max_bytes", true, false}, {"max_bytes without Run", false, false}, {"file system", true, true}} {
 		t.Run(test.name, func(t *testing.T) {
-			t.Parallel()
+			runLong(t)
 			b, limit := newBacklog(t, slots, nil), int64(slots*SegmentBytesMin)
 			if test.isFileSystem {
 				b.slots, b.wrap = 10*slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
@@ -580,9 +585,27 @@ func TestBitRotInPack(t *testing.T) {
 	}
 }
 
+// A pack that has lost only its index costs no records, and is rewritten without a replica.
+func TestPackWithoutIndexIsRewritten(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.trickle(1000)
+	b.settle()
+	p := b.first().packsIn(allOffsets)[0]
+	b.restart(func() { b.overwrite(b.pool.pathOf(p.name), int64(p.IndexPos)+5, []byte("rot")) })
+	if r := b.verify(); len(r.Problems) > 0 || len(r.Mended) != 1 {
+		t.Errorf("problems %q, mended %q; want only a note about %s", r.Problems, r.Mended, p.name)
+	}
+	b.wantIntact()
+	b.settle()
+	if r := b.verify(); len(r.Problems)+len(r.Mended) > 0 {
+		t.Errorf("problems %q, mended %q; want the file rewritten", r.Problems, r.Mended)
+	}
+	b.wantIntact()
+}
+
 // Whichever packed file is missing, its records count as lost and not as expired, at every start.
 func TestMissingPackIsReported(t *testing.T) {
-	t.Parallel()
+	runLong(t)
 	for _, which := range []string{"first", "middle", "last"} {
 		b := newBacklog(t, 64, nil)
 		b.trickle(4000)
@@ -681,7 +704,7 @@ func TestExpiredPackWaitsForTheStart(t *testing.T) {
 
 // A stream that may drop its backlog is repacked first, loses its oldest records, and counts them.
 func TestDropOldestInPacks(t *testing.T) {
-	t.Parallel()
+	runLong(t)
 	for name, change := range map[string]func(*metadata.StreamConfig){
 		"when full":       func(c *metadata.StreamConfig) { c.WhenFull = metadata.DropOldest },
 		"retention bytes": func(c *metadata.StreamConfig) { c.DropUndrained, c.RetentionBytes = true, 4*SegmentBytesMin },
@@ -699,7 +722,7 @@ func TestDropOldestInPacks(t *testing.T) {
 
 // A stream that exceeds its size loses the oldest records of all its partitions alike.
 func TestRetentionBytesAcrossPartitions(t *testing.T) {
-	t.Parallel()
+	runLong(t)
 	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.Partitions, c.DropUndrained, c.RetentionBytes = 4, true, 100<<10 })
 	for i := range 16_000 {
 		b.clock.advance(time.Second)
@@ -847,7 +870,7 @@ func TestVersion1Patches(t *testing.T) {
 
 // Usage predicts how many more readings fit, before and after they are repacked, and whether they are drained or not.
 func TestUsagePredictsCapacity(t *testing.T) {
-	t.Parallel()
+	runLong(t)
 	b := newBacklog(t, 24, nil)
 	perReading := func(n int) float64 {
 		before := b.Usage().AddedBytes

@@ -43,7 +43,7 @@ func (s *Store) Usage() Usage {
 		isStale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
 		if (isStale || gr.ratio == 0 && journalBytes > 0) && samples < maxUsageSamples {
 			end := g.EndOffset()
-			gr.ratio, _ = g.sampleRatio(offsets{end - usageSampleRecords, end}, s.blockBytes(), false)
+			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, s.blockBytes(), false)
 			gr.sampled, samples = appended, samples+1
 		}
 		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))

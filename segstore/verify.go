@@ -12,7 +12,6 @@ import (
 	"sync"
 
 	"cistern/segstore/batch"
-	"cistern/segstore/vfs"
 )
 
 // VerifyReport is the result of Verify.
@@ -61,11 +60,7 @@ func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 		return v.finish(nil), nil
 	}
 	defer s.Close()
-	for _, f := range in.slots {
-		if f.id > 0 && f.damaged == nil {
-			v.report.Segments++
-		}
-	}
+	v.report.Segments = len(s.segments)
 	for ref, g := range s.refs {
 		if !g.removed.Load() {
 			v.logs[ref] = &verifiedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
@@ -88,7 +83,7 @@ func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 	for _, ref := range slices.Sorted(maps.Keys(v.logs)) {
 		v.read(v.logs[ref], math.MaxInt64)
 		v.addLostEnd(v.logs[ref])
-		v.addRepairs(v.logs[ref].log)
+		v.addRepairs(v.logs[ref])
 	}
 	v.report.Lost = s.Losses()
 	return v.finish(s.lostLogs), nil
@@ -154,8 +149,9 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 	}
 }
 
-// addRepairs lists the log's patches, and the damage in its packs that has cost no records.
-func (v *verifier) addRepairs(g *Log) {
+// addRepairs lists the log's patches, and its damaged packs if these have cost no records.
+func (v *verifier) addRepairs(log *verifiedLog) {
+	g := log.log
 	for _, p := range g.packsIn(allOffsets) {
 		if p.IsPatch && !p.damaged.Load() {
 			place := ""
@@ -165,12 +161,9 @@ func (v *verifier) addRepairs(g *Log) {
 			}
 			v.repaired.add("%s: records %d to %d can't be read%s, and are in the patch %s", g.Partition(), p.offsets.first, p.offsets.next-1, place, p.name)
 		}
-		_ = g.store.withPack(p.pack, false, func(f vfs.File) error { // the log was read before, so a failure is known
-			if _, err := p.ReadIndex(f); err != nil {
-				v.repaired.add("%s: %v", p.name, packDamage{cause: err})
-			}
-			return nil
-		})
+		if p.damaged.Load() && log.Missing == 0 {
+			v.repaired.add("%s is damaged, but all its records can be read; the gateway will rewrite it", p.name)
+		}
 	}
 }
 

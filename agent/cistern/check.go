@@ -146,7 +146,7 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 		writeLine(b, "%s", problem)
 	}
 	if len(r.Mended) > 0 {
-		b.WriteString("mended, from another gateway or another copy:\n")
+		b.WriteString("mended:\n")
 	}
 	for _, mended := range r.Mended {
 		writeLine(b, "%s", mended)

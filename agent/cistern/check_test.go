@@ -68,7 +68,7 @@ cistern dump
 	s.run("mended", `
 cistern check
 stdout ': all damage is mended$'
-stdout '^mended, from another gateway or another copy:$'
+stdout '^mended:$'
 stdout 'records 5 to 5 can.t be read .*00000000\.seg'
 cistern check --json
 stdout '"mended": \[$'
