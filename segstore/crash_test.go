@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,10 +52,10 @@ func script(fsys vfs.FS, m *model) (err error) {
 }
 
 func crashConfig(fsys vfs.FS) Config {
-	mono := time.Duration(0)
+	var mono atomic.Int64
 	return Config{Dir: "store", FS: fsys, SegmentBytes: SegmentBytesMin, MaxBytes: 10 * SegmentBytesMin,
 		Clock: Clock{Wall: func() time.Time { return time.UnixMilli(0) },
-			Mono: func() time.Duration { mono += time.Millisecond; return mono }}}
+			Mono: func() time.Duration { return time.Duration(mono.Add(int64(time.Millisecond))) }}}
 }
 
 func (m *model) run(s *Store, start int) error {

@@ -111,11 +111,11 @@ func (l *Log) Bytes() int64 {
 	return l.bytes + l.packedFrom(l.start).raw
 }
 
-// storedBytes is like Bytes, but counts repacked batches by their size on disk.
+// storedBytes is like Bytes, but counts repacked batches by their compressed size.
 func (l *Log) storedBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.bytes + l.packedFrom(l.start).disk
+	return l.bytes + l.packedFrom(l.start).compressed
 }
 
 // Dropped returns the number of records that were dropped before they were drained.

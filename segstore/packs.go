@@ -250,8 +250,10 @@ func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
 
 // packedSize is about the size of some packed records.
 type packedSize struct {
-	records   int64
-	raw, disk int64 // bytes: uncompressed, and in their files
+	records    int64
+	raw        int64 // bytes, uncompressed
+	compressed int64 // bytes in their files
+	disk       int64 // the same in whole pages
 }
 
 // packedFrom returns the size of the records in the log's packs, from an offset on. Those with several copies count once.
@@ -259,8 +261,11 @@ type packedSize struct {
 func (l *Log) packedFrom(offset int64) (size packedSize) {
 	for _, p := range l.packs.live {
 		records := max(0, p.next-max(offset, p.First))
-		share := float64(records) / float64(p.Next-p.First)
-		size.records, size.raw, size.disk = size.records+records, size.raw+int64(share*float64(p.RawBytes)), size.disk+int64(share*float64(p.diskBytes()))
+		shareOf := func(bytes int64) int64 { return int64(float64(bytes) * float64(records) / float64(p.Next-p.First)) }
+		size.records += records
+		size.raw += shareOf(p.RawBytes)
+		size.compressed += shareOf(p.Size())
+		size.disk += shareOf(p.diskBytes())
 		offset = max(offset, p.next)
 	}
 	return size

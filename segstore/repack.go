@@ -198,13 +198,15 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
 	// isDue reports whether a pass that can't get more segments now should run.
 	isDue := func() bool {
-		if len(pass) == 0 {
+		gainsSpace := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
+		if len(pass) == 0 || !gainsSpace {
 			return false
 		}
 		oldest := pass[0].seg
 		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
-		gainsSpace := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
-		return gainsSpace && (isUrgent || hasWaited && fillsFiles())
+		// More segments would take the room that it needs, for its own records and for the small packs that it merges.
+		isLastChance := len(pass) >= s.pool.journalSlots()/2 && room < 2*bytes+2*s.cfg.SegmentBytes
+		return isUrgent || isLastChance || hasWaited && fillsFiles()
 	}
 	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
 		plan, ok := s.planSegment(ctx, seg, isUrgent)

@@ -232,6 +232,21 @@ func TestManySlowPartitions(t *testing.T) {
 	}
 }
 
+// The store has too few slots for a pass that is worth its files. The background repacks all the same, before a lane has to.
+func TestManyPartitionsInSmallStore(t *testing.T) {
+	const partitions = 100
+	b := newBacklog(t, 36, func(c *metadata.StreamConfig) { c.Partitions = partitions })
+	for i := range 800 {
+		before := b.Stats().RepackWritten
+		mustAppend(t, b.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % partitions)}), reading(i))
+		if before == 0 && b.Stats().RepackWritten > 0 {
+			t.Fatal("the first pass has delayed a commit")
+		}
+		b.clock.advance(10 * time.Second)
+		b.maintain()
+	}
+}
+
 // Dense segments stay as they are, and so do drained ones that would be expensive to repack.
 func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 	for name, test := range map[string]struct {

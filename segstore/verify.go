@@ -152,15 +152,23 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 // addRepairs lists the log's patches, and its damaged packs if these have cost no records.
 func (v *verifier) addRepairs(log *verifiedLog) {
 	g := log.log
-	for _, p := range g.packsIn(allOffsets) {
-		if p.IsPatch && !p.damaged.Load() {
-			place := ""
-			_, err := g.readJournal(p.offsets.first, g.synced(), nil, 1)
-			if lost, ok := errors.AsType[*CorruptError](err); ok && lost.File != "" {
-				place = " from " + lost.File
-			}
-			v.repaired.add("%s: records %d to %d can't be read%s, and are in the patch %s", g.Partition(), p.offsets.first, p.offsets.next-1, place, p.name)
+	for at := int64(0); ; {
+		first, last, ok := g.Patched(at)
+		if !ok {
+			break
 		}
+		for next, end, more := g.Patched(last + 1); more && next == last+1; next, end, more = g.Patched(last + 1) {
+			last = end
+		}
+		place := ""
+		_, err := g.readJournal(first, g.synced(), nil, 1)
+		if lost, ok := errors.AsType[*CorruptError](err); ok && lost.File != "" {
+			place = " from " + lost.File
+		}
+		v.repaired.add("%s: records %d to %d can't be read%s, and were fetched from another gateway", g.Partition(), first, last, place)
+		at = last + 1
+	}
+	for _, p := range g.packsIn(allOffsets) {
 		if p.damaged.Load() && log.Missing == 0 {
 			v.repaired.add("%s is damaged, but all its records can be read; the gateway will rewrite it", p.name)
 		}

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"fmt"
 	"slices"
 
 	"cistern/agent/status"
@@ -70,8 +71,11 @@ func (r *Reporter) checkDisk(d *status.Document) {
 		horizon = fullSoonEnd
 	}
 	soon := s.Forecast.Filling() && s.Forecast.Seconds < horizon
-	h.Update(status.DiskNearlyFull, !rejecting && (littleLeft || soon),
-		"the backlog takes %.0f %% of %s; %s", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
+	detail := fmt.Sprintf("the backlog takes %.0f %% of %s; %s", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
+	if s.CapacityBytes == 0 {
+		detail = fmt.Sprintf("the file system has %s free, which leaves almost no room for a backlog", human.Bytes(s.FreeBytes))
+	}
+	h.Update(status.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
 	h.Update(status.DiskFullRefusing, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(status.RepackFailing, s.RepackError != "", "%s", s.RepackError)
 }

@@ -17,11 +17,12 @@ import (
 	"cistern/gossip/await"
 )
 
-// beforeFirstRelease is the former version while there is no tag: the last commit before 0.9.0.
+// beforeFirstRelease is the former version while there is no tag: the last commit before 0.9.0. It has data
+// format 1, which cannot read packed files, so there is no way back to it.
 const beforeFirstRelease = "2ad84d37"
 
 // buildFormer compiles the newest release before HEAD, and returns the path of its program.
-func buildFormer(t *testing.T) string {
+func buildFormer(t *testing.T) (program string, isRelease bool) {
 	t.Helper()
 	run := func(name string, args ...string) string {
 		c := exec.CommandContext(t.Context(), name, args...)
@@ -40,7 +41,7 @@ func buildFormer(t *testing.T) string {
 	run("git", "archive", "-o", archive, revision)
 	run("tar", "-xf", archive, "-C", source)
 	must(t, rig.Build(t.Context(), source, dir, "cistern/agent/cistern"))
-	return filepath.Join(dir, "cistern")
+	return filepath.Join(dir, "cistern"), len(tags) > 0
 }
 
 // loginPort is the port of a listener that needs a user.
@@ -54,32 +55,37 @@ func TestUpgradeAndBack(t *testing.T) {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	former := rig.Programs{Cistern: buildFormer(t), Centre: programs.Centre}
+	program, goesBack := buildFormer(t)
+	former := rig.Programs{Cistern: program, Centre: programs.Centre}
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")
 		must(t, os.WriteFile(users, nil, 0o600))
 		s, err := start(t.Context(), former, 1, &Site{isFormer: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
 		must(t, err)
 		closeAtEnd(t, s)
-		checkCentre(t, s, upgradeAndBack(t, s, "--file", users))
+		checkCentre(t, s, upgradeAndBack(t, s, goesBack, "--file", users))
 	})
 	t.Run("site", func(t *testing.T) {
 		s, err := start(t.Context(), former, 3, &Site{isFormer: true, toml: Stream(3, 2) + loginListener, siteTOML: "rebalance_after = '10s'"}) // a retired key
 		must(t, err)
 		closeAtEnd(t, s)
-		finishAndCheck(t, s, upgradeAndBack(t, s))
+		finishAndCheck(t, s, upgradeAndBack(t, s, goesBack))
 	})
 }
 
-// upgradeAndBack changes the version of all gateways twice, and returns the stopped devices. The uplink is down during the
+// upgradeAndBack changes the version of all gateways, with goesBack twice, and returns the stopped devices. The uplink is down during the
 // change of the first gateway, and for the others it is up. userFlags are for `cistern user add`.
-func upgradeAndBack(t *testing.T, s *Site, userFlags ...string) *Fleet {
+func upgradeAndBack(t *testing.T, s *Site, goesBack bool, userFlags ...string) *Fleet {
 	ctx := t.Context()
 	subscriber := s.Subscribe(ctx, "subscriber", 1, s.Gateways...)
 	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)
 	kept := &keptState{retained: map[string]string{}, passwords: map[string]string{}, userFlags: userFlags}
 	awaitCentre(t, s)
-	for _, program := range []string{programs.Cistern, s.programs.Cistern} {
+	versions := []string{programs.Cistern}
+	if goesBack {
+		versions = append(versions, s.programs.Cistern)
+	}
+	for _, program := range versions {
 		s.Uplink.Cut()
 		for _, g := range s.Gateways {
 			kept.add(t, s, g)
