@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -396,10 +397,14 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 					out[i].size = size
 					return s.readSlotHead(&out[i], file)
 				})
+				if errors.Is(errs[w], fs.ErrNotExist) { // a running gateway has deleted it, while an Inspector reads the store
+					out[i].size, errs[w] = -1, nil
+				}
 			}
 		})
 	}
 	wg.Wait()
+	out = slices.DeleteFunc(out, func(f slotInfo) bool { return f.size < 0 })
 	for _, f := range out {
 		s.pool.total += f.size
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"sync"
 
@@ -59,7 +60,7 @@ func (s *Store) readPackHeaders(names []fileName) []foundPack {
 		})
 	}
 	wg.Wait()
-	return found
+	return slices.DeleteFunc(found, func(f foundPack) bool { return errors.Is(f.err, fs.ErrNotExist) }) // see listSlots
 }
 
 var errForeignPack = errors.New("the file belongs to another store")
