@@ -168,7 +168,8 @@ func (p *pool) isWaiting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
-	return hasPack || p.freed > p.durable && (len(p.spare) == 0 || p.total > p.maxBytes)
+	isShort := len(p.spare) == 0 || p.total > p.maxBytes
+	return hasPack || isShort && p.freed > p.durable
 }
 
 // canTradeSlot reports whether a new segment would cost no spare slot, since its snapshot makes a freed one spare.

@@ -317,12 +317,12 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 			g.bytes -= e.Bytes
 			g.mu.Unlock()
 		}
-		switch {
+		switch next := g.liveEnd(seg.id, e.Base, fate.next); { // the log may have been truncated during the sync
 		case fate.isPacked:
-			g.leaveSegment(seg.id, nextID, fate.next)
+			g.leaveSegment(seg.id, nextID, next)
 			isRepacked = true
-		case fate.next > e.Base: // otherwise all were truncated, and the log's start stays
-			s.logDropped(g, g.dropBelow(fate.next))
+		case next > e.Base: // otherwise all were truncated, and the log's start stays
+			s.logDropped(g, g.dropBelow(next))
 		}
 	}
 	if s.pool.hasRepacked.Store(isRepacked); isRepacked {
