@@ -12,6 +12,13 @@ import (
 // Packs are merged in two ways, both by reading the log and writing a new pack. A pass takes in the small packs before
 // its records, which bounds the number of files. And groups of damaged or overlapping packs are rewritten as one.
 
+// largePackBytes returns the size from which on a pack is not merged any more. Merging costs writes, and each file costs a
+// read at the start. So a store may have about a thousand files, or one for each half of a segment if that is more.
+func (s *Store) largePackBytes() int64 {
+	const files, least = 1024, 256 << 10
+	return min(max(s.pool.maxBytes/files, least), s.cfg.SegmentBytes/2)
+}
+
 // smallPacksBefore returns the records of the packs that a new one should replace. The new one begins at first, and will
 // have about size bytes of its own. room is the space that merging may take; it is reduced.
 //
@@ -20,7 +27,7 @@ import (
 func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRange) {
 	fileBytes := l.store.cfg.SegmentBytes
 	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
-		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < fileBytes/2
+		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < l.store.largePackBytes()
 		fits := p.Size()+size <= fileBytes && p.Size() <= *room
 		if p.offsets.next != first || p.IsPatch || p.damaged.Load() || !isSmall || !fits {
 			break
