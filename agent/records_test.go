@@ -31,15 +31,19 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 		if len(onSite) == 0 {
 			t.Fatal("no record on site")
 		}
-		for _, r := range append(consume(t, centre.ListenAddrs()[0], 3), onSite...) {
+		for i, r := range append(onSite, consume(t, centre.ListenAddrs()[0], 3)...) {
+			wantCodec := metadata.CodecGzip
+			if i < len(onSite) {
+				wantCodec = metadata.CodecNone // a small batch is stored uncompressed
+			}
 			var names []string
 			for _, h := range r.Headers {
 				if h.Key != "cistern.time" && h.Key != "cistern.clock" { // they depend on the centre and on this machine
 					names = append(names, h.Key)
 				}
 			}
-			if got, codec := strings.Join(names, " "), metadata.Codec(r.Attrs.CompressionType()); got != want || codec != metadata.CodecGzip {
-				t.Errorf("%q: got %s in %s, want %s in gzip", settings, got, codec, want)
+			if got, codec := strings.Join(names, " "), metadata.Codec(r.Attrs.CompressionType()); got != want || codec != wantCodec {
+				t.Errorf("%q: got %s in %s, want %s in %s", settings, got, codec, want, wantCodec)
 			}
 		}
 		end()

@@ -33,7 +33,7 @@ func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.P
 	shaper, origin := shape.New(shape.Config{BootAt: o.cfg.BootAt}), o.exportOrigin()
 	for i, log := range logs {
 		for _, r := range ranges[i] {
-			err := export.Read(ctx, log, r, shaper, func(p *export.Piece) error {
+			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *export.Piece) error {
 				p.Origin = origin
 				return emit(p)
 			})

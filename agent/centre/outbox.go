@@ -192,13 +192,19 @@ func (o *Outbox) beginTenures(logs []*segstore.Log) error {
 	return nil
 }
 
+// codecOf returns the codec of a stream. An orphaned stream has that of its origin.
+func (o *Outbox) codecOf(stream string) metadata.Codec {
+	return o.cfg.Stream(metadata.Origin(stream)).Codec
+}
+
 func (o *Outbox) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
 		Shaper: shape.New(shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, Repairer: o.cfg.Replicas.Repairer(),
-		LaneOf: func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		LaneOf:  func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		CodecOf: o.codecOf,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
 				o.quarantine.wake()

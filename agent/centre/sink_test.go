@@ -1,6 +1,7 @@
 package centre
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -8,8 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/mosquittotest"
@@ -21,6 +25,11 @@ import (
 // drainRecord runs the agent's drain until the end of the test, and appends a record.
 func (g *gateway) drainRecord(t *testing.T) {
 	t.Helper()
+	g.runDrain(t)
+	g.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("21.5")})
+}
+
+func (g *gateway) runDrain(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- g.Drain.Run(ctx) }()
@@ -30,7 +39,6 @@ func (g *gateway) drainRecord(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	g.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("21.5")})
 }
 
 func secretFile(t *testing.T, text string) string {
@@ -70,5 +78,27 @@ func TestUplinkSecretsMissing(t *testing.T) {
 		if err := New(Config{File: newConfig(t, toml), Logins: new(certs.Logins)}).CheckUplink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
 			t.Errorf("%s: got %v, want an error for /nowhere", toml, err)
 		}
+	}
+}
+
+// Ingest stores a small batch uncompressed. On the uplink it has the codec of its stream all the same.
+func TestSmallBatchReachesKafkaCompressed(t *testing.T) {
+	address := startKafka(t, kfake.SeedTopics(1, "mqtt")).ListenAddrs()[0]
+	g := open(t, fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", address))
+	g.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: today.UnixMilli(), Value: bytes.Repeat([]byte("21.5,"), 200)})
+	g.runDrain(t)
+	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	fetches := client.PollFetches(ctx)
+	if err := fetches.Err(); err != nil {
+		t.Fatal(err)
+	}
+	if got := metadata.Codec(fetches.Records()[0].Attrs.CompressionType()); got != metadata.CodecGzip {
+		t.Errorf("got codec %s, want gzip", got)
 	}
 }

@@ -62,6 +62,9 @@ type Config struct {
 	Site    string                     // for the ids of records, see Traits.Identified
 	LaneOf  func(stream string) string // the stream's lane at the Limiter; nil: all streams share one
 
+	// CodecOf returns the codec of a stream, for its small batches: see batch.SmallBytes. nil: they are sent as they are stored.
+	CodecOf func(stream string) metadata.Codec
+
 	// Linger is the longest time for which new records wait for others to be merged with. With 0, only records
 	// that are waiting anyway are merged.
 	Linger time.Duration
@@ -86,6 +89,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.LaneOf == nil {
 		c.LaneOf = func(string) string { return "" }
+	}
+	if c.CodecOf == nil {
+		c.CodecOf = func(string) metadata.Codec { return metadata.CodecNone }
 	}
 	if c.OnCursor == nil {
 		c.OnCursor = func(metadata.PartitionID, int64) {}

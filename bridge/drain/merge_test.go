@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
@@ -109,5 +110,19 @@ func TestOldRecordsLeaveAfterLongLinger(t *testing.T) {
 		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, Tenure{}, Config{Sink: sink, Linger: linger})
 		time.Sleep(linger + time.Second)
 		wantPieces(t, "after the wait", b.answerAll(), Range{0, 20})
+	})
+}
+
+func TestLoneSmallBatchIsCompressed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 0)
+		log.append(t, 200, 200, 200, 200, 200) // the same value five times
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(8 << 10), CodecOf: func(string) metadata.Codec { return metadata.CodecSnappy }})
+		sent := b.sink.take()
+		wantPieces(t, "at the start", sent, Range{0, 5})
+		if h, err := batch.ParseHeader(sent[0].b); err != nil || h.Codec() != metadata.CodecSnappy {
+			t.Errorf("got codec %s, want snappy; error: %v", h.Codec(), err)
+		}
+		b.answer(sent)
 	})
 }

@@ -71,6 +71,7 @@ func (a *attempt) options(h *batch.Header, taken *times) shape.Options {
 	o := a.bounds()
 	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
+	o.StreamCodec = a.d.cfg.CodecOf(a.log.Partition().Stream)
 	o.OwnTime = a.traits.Times.Replaced
 	if !o.OwnTime && !taken.accepts(h) {
 		o.OwnTime, o.Newest = true, taken.now

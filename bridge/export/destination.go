@@ -194,7 +194,7 @@ func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[i
 	}
 	for p, end := range ends {
 		log := d.Store.Log(metadata.PartitionID{Stream: in.stream.Name, Partition: p})
-		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, func(piece *Piece) error {
+		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, metadata.CodecNone, func(piece *Piece) error {
 			if piece.Lost != "" {
 				return nil
 			}

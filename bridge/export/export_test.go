@@ -17,6 +17,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/shape"
+	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -150,7 +151,7 @@ func TestTimestampsAreCorrected(t *testing.T) {
 	l.add(t, false, batch.Record{Timestamp: bootAt + 9})
 	shaper := shape.New(shape.Config{BootAt: func(boot string) (int64, bool) { return bootAt, boot == "known" }})
 	var got []string
-	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, func(p *Piece) error {
+	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, metadata.CodecNone, func(p *Piece) error {
 		for rest := p.Batches; len(rest) > 0; {
 			var r kmsg.RecordBatch
 			one, more, err := batch.Next(rest)
@@ -268,5 +269,20 @@ func TestBadManifests(t *testing.T) {
 		if _, err := ReadManifest(dir); err == nil || errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
 		}
+	}
+}
+
+func TestSmallBatchesAreExportedCompressed(t *testing.T) {
+	l := newLog("mqtt", 0, 0)
+	l.codec = metadata.CodecNone
+	l.add(t, false, slices.Repeat([]batch.Record{{Value: bytes.Repeat([]byte("reading "), 12)}}, 10)...)
+	var got []metadata.Codec
+	err := Read(t.Context(), l, drain.Range{To: l.next}, nil, metadata.CodecLZ4, func(p *Piece) error {
+		h, err := batch.Verify(p.Batches)
+		got = append(got, h.Codec())
+		return err
+	})
+	if want := []metadata.Codec{metadata.CodecLZ4}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got codecs %v, want %v; error: %v", got, want, err)
 	}
 }

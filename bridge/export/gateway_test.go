@@ -15,6 +15,7 @@ import (
 // memLog is the log of a partition, in memory.
 type memLog struct {
 	id      metadata.PartitionID
+	codec   metadata.Codec
 	start   int64
 	batches [][]byte
 	next    int64
@@ -24,13 +25,13 @@ type memLog struct {
 const testEpoch = 7
 
 func newLog(stream string, partition int32, start int64) *memLog {
-	return &memLog{id: metadata.PartitionID{Stream: stream, Partition: partition}, start: start, next: start, lost: map[int64]int64{}}
+	return &memLog{id: metadata.PartitionID{Stream: stream, Partition: partition}, codec: metadata.CodecZstd, start: start, next: start, lost: map[int64]int64{}}
 }
 
 // add appends a batch of records.
 func (l *memLog) add(t *testing.T, unset bool, records ...batch.Record) {
 	t.Helper()
-	b := batch.NewBuilder(metadata.CodecZstd)
+	b := batch.NewBuilder(l.codec)
 	if unset {
 		b.MarkClockUnset()
 	}
@@ -117,7 +118,7 @@ func (g *gateway) Export(ctx context.Context, _ Query, give func(*Piece) error) 
 			ranges = g.ranges
 		}
 		for _, r := range ranges {
-			err := Read(ctx, l, r, nil, func(p *Piece) error {
+			err := Read(ctx, l, r, nil, metadata.CodecGzip, func(p *Piece) error {
 				if pieces++; pieces == g.fail {
 					return errPulled
 				}

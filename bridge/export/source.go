@@ -68,8 +68,8 @@ type Log interface {
 // Read calls give with the records of a log that are in a range. Of a batch that is only partly in
 // the range, give gets only that part, since the drain may have sent the other one. Read removes
 // headers that only gateways use. shaper corrects the timestamps of records that were stored before
-// the clock was set. A piece is valid until give returns.
-func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, give func(*Piece) error) error {
+// the clock was set. Small batches that are stored uncompressed get codec. A piece is valid until give returns.
+func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, codec metadata.Codec, give func(*Piece) error) error {
 	var read, batches []byte
 	for next := in.From; next < in.To; {
 		if err := ctx.Err(); err != nil {
@@ -87,7 +87,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, gi
 		case err != nil:
 			return err
 		default:
-			if err := p.add(read, in.To, shaper); err != nil {
+			if err := p.add(read, in.To, shaper, codec); err != nil {
 				return err
 			}
 			batches = p.Batches
@@ -104,7 +104,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, gi
 }
 
 // add appends the batches in read to p, up to offset to. It leaves out records that p already has.
-func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper) error {
+func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)
@@ -112,7 +112,7 @@ func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper) error {
 			return err
 		}
 		shaper.Correct(one)
-		part, err := shaper.Next(one, nil, shape.Options{From: from, RecordsMax: int32(next - from)})
+		part, err := shaper.Next(one, nil, shape.Options{From: from, RecordsMax: int32(next - from), StreamCodec: codec})
 		if err != nil {
 			return fmt.Errorf("splitting a batch at offset %d: %w", from, err)
 		}

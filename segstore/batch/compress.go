@@ -20,6 +20,10 @@ var (
 	lz4Compressors = sync.Pool{New: func() any { return new(lz4.Compressor) }}
 )
 
+// SmallBytes is the size up to which a stored batch may be uncompressed although its stream has a codec: one page of the
+// journal. Package ingest has the reasons. Whoever sends such a batch over a slow link compresses it.
+const SmallBytes = 4 << 10
+
 // zstdWindow is how far back zstd looks for repetitions. Records resemble their neighbours in the
 // batch, so a larger window would find little, and cost memory here and at every reader.
 const zstdWindow = 128 << 10

@@ -54,7 +54,7 @@ type collector struct {
 type waitingBatch struct {
 	partition     *partition
 	builder       *batch.Builder
-	codec         metadata.Codec // of the builder
+	codec         metadata.Codec // of the stream
 	clock         clockMark      // of the first record
 	producer      batch.Producer // identifies the clock if it is not set, see clocks
 	acks          metadata.Acks
@@ -194,11 +194,9 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	if n := len(c.freeBatches); n > 0 {
 		b, c.freeBatches = c.freeBatches[n-1], c.freeBatches[:n-1]
 	} else {
-		b = &waitingBatch{}
+		b = &waitingBatch{builder: new(batch.Builder)}
 	}
-	if b.builder == nil || b.codec != p.config.Codec {
-		b.builder, b.codec = batch.NewBuilder(p.config.Codec), p.config.Codec
-	}
+	b.codec = p.config.Codec
 	b.partition, b.acks, b.clock, b.producer = p, p.config.Acks, clock, c.clocks.batchProducer(clock)
 	if clock.unset {
 		b.builder.MarkClockUnset()

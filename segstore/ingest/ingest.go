@@ -2,7 +2,7 @@
 // Kafka's record accumulator, in front of a journal instead of a network.
 //
 // Records that wait for the same partition become one batch, which is compressed
-// here, once. The batches of all partitions of a lane become one commit, with one
+// here if that saves a page. The batches of all partitions of a lane become one commit, with one
 // write and one flush. A commit starts when its first record has waited for its
 // stream's commit window and the previous commit has ended, or when CommitBytes
 // are waiting.

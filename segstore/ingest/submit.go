@@ -81,12 +81,7 @@ func (s *journalState) report(e event) {
 // submit builds the batches of a group and submits them to the journal.
 func (c *collector) submit(g *group) {
 	c.takeBatches(g)
-	for i, b := range g.batches {
-		s := c.building[i]
-		if s.Data, s.Err = b.builder.AppendTo(s.Data[:0], b.producer); s.Err != nil {
-			c.acc.cfg.Logger.Error("batch can't be built", "partition", b.partition.id, "error", s.Err)
-		}
-	}
+	c.build(g)
 	c.trackGroup(g)
 	for _, s := range c.building {
 		switch {

@@ -78,8 +78,8 @@ func (ws *workers) put(w *worker) {
 }
 
 // rebuild builds a batch from the first n stored batches of run, or fewer. It begins with the record at o.From. first is
-// the header of the first stored batch. If this one needs no change, and can't be merged with the next one, rebuild
-// returns errVerbatim.
+// the header of the first stored batch. If this one needs no change, can't be merged with the next one, and does not
+// become smaller, rebuild returns errVerbatim.
 func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, o *Options) (Piece, error) {
 	w := s.workers.get()
 	defer s.workers.put(w)
@@ -88,10 +88,11 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, o *Opt
 	codec, level := o.compression(first, n)
 	w.sizeMax = sizeMax(run[:first.Size()], codec, o.bytesMax())
 	err := w.gather(run, n, o)
+	isOptional := !needed && w.builder.Count() <= int(first.Count)
 	switch {
 	case err != nil && (needed || errors.Is(err, batch.ErrChecksum)):
 		return Piece{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
-	case !needed && w.builder.Count() <= int(first.Count):
+	case err != nil, isOptional && !o.needsCompression(first):
 		return Piece{}, errVerbatim
 	}
 	if first.ClockUnset() {
@@ -99,6 +100,9 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, o *Opt
 	}
 	if err := w.finish(codec, level, o); err != nil {
 		return Piece{}, err
+	}
+	if isOptional && len(w.out) >= first.Size() {
+		return Piece{}, errVerbatim
 	}
 	batch.Stamp(w.out, from, first.LeaderEpoch)
 	h, err := batch.ParseHeader(w.out)
@@ -122,15 +126,19 @@ func usedBytes(run []byte, next int64) (used int) {
 }
 
 // compression returns the codec and the gzip level (0: the fastest) for a new batch. It is made of n stored ones, and h is
-// the header of the first. The codec of a small batch does not show that of its stream, since it may be stored uncompressed.
+// the header of the first.
 func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, level int) {
+	codec = h.Codec()
+	if o.needsCompression(h) {
+		codec = o.StreamCodec
+	}
 	switch {
 	case n > 1:
 		return o.bestCodec(), mergeLevel
-	case o.Uncompressed, o.Envelope, !o.reads(h.Codec()):
+	case o.Uncompressed, o.Envelope, !o.reads(codec):
 		return o.bestCodec(), 0
 	}
-	return h.Codec(), 0
+	return codec, 0
 }
 
 // sizeMax returns the size limit of a batch before compression. limit is the limit after it. sizeMax assumes the

@@ -1,6 +1,7 @@
 // Package shape makes pieces from stored batches. A piece is a batch as it is sent to the centre:
 //
 //   - the stored batch itself, without decompressing it
+//   - a small stored batch, compressed with the codec of its stream
 //   - the stored batch with newer timestamps: only its header changes
 //   - several small stored batches, merged
 //   - some records of a stored batch, if the centre accepts no more at once, or has the others
@@ -85,6 +86,8 @@ type Options struct {
 	// Codecs that the centre reads, the best first; nil: all. Every centre reads uncompressed
 	// batches.
 	Codecs []metadata.Codec
+	// StreamCodec is the codec of the stream. A small batch that was stored uncompressed gets it: see batch.SmallBytes.
+	StreamCodec metadata.Codec
 	// Uncompressed leaves new batches uncompressed, for a reader that takes them apart again.
 	Uncompressed bool
 	// OwnTime adds the header message.HeaderTime to every record.
@@ -99,6 +102,12 @@ type Options struct {
 func (o *Options) mustRebuild(h *batch.Header) bool {
 	return o.Identified || o.OwnTime || o.Envelope || o.From > h.BaseOffset || !o.reads(h.Codec()) ||
 		o.RecordsMax > 0 && h.Count > o.RecordsMax || o.BytesMax > 0 && h.Size() > o.BytesMax
+}
+
+// needsCompression reports whether a stored batch is uncompressed only because it is small.
+func (o *Options) needsCompression(h *batch.Header) bool {
+	isSmall := h.Codec() == metadata.CodecNone && h.Size() <= batch.SmallBytes
+	return isSmall && o.StreamCodec != metadata.CodecNone && !o.Uncompressed
 }
 
 // bytesMax returns the size limit of a new batch.
@@ -162,7 +171,7 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 		return Piece{}, fmt.Errorf("offset %d lies behind the batch of offsets %d to %d", o.From, h.BaseOffset, h.LastOffset())
 	}
 	s = cmp.Or(s, plain)
-	if n := o.Span(run).Batches; n > 1 || o.mustRebuild(&h) {
+	if n := o.Span(run).Batches; n > 1 || o.mustRebuild(&h) || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, &o)
 		if err == errHeaders {
 			o.Identified, o.OwnTime, o.RecordsMax = false, false, 1

@@ -2,7 +2,9 @@ package shape
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -152,4 +154,55 @@ func benchmark(b *testing.B, s *Shaper, run []byte, records int, o Options) {
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*records), "ns/record")
 	b.ReportMetric(float64(pieces)/float64(b.N), "pieces")
+}
+
+// A small batch costs the same bytes on the uplink, whether it was stored compressed or not.
+func TestSmallBatchesGetTheCodecOfTheirStream(t *testing.T) {
+	for name, o := range map[string]Options{
+		"unchanged":     {},
+		"with ids":      {Identified: true, Flow: "north/telemetry/3"},
+		"partly sent":   {From: 2},
+		"only gzip":     {Codecs: []metadata.Codec{metadata.CodecGzip}},
+		"with new time": {Newest: now},
+	} {
+		for _, codec := range []metadata.Codec{metadata.CodecGzip, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
+			records := readings(0, 10)
+			want := next(t, nil, stored(t, codec, 0, 3, false, records), o)
+			o := o
+			o.StreamCodec = codec
+			got := next(t, nil, stored(t, metadata.CodecNone, 0, 3, false, records), o)
+			if !bytes.Equal(got.Bytes, want.Bytes) {
+				t.Errorf("%s, %s: got %d bytes in %s, want the same as %d in %s", name, codec, len(got.Bytes), got.Header.Codec(), len(want.Bytes), want.Header.Codec())
+			}
+		}
+	}
+}
+
+func TestUncompressedBatchesThatAreSentUnchanged(t *testing.T) {
+	random := make([]byte, 2000)
+	rand.NewChaCha8([32]byte{}).Read(random)
+	gzip := Options{StreamCodec: metadata.CodecGzip}
+	for _, test := range []struct {
+		name    string
+		records []batch.Record
+		options Options
+	}{
+		{"the stream has no codec", readings(0, 10), Options{}},
+		{"upstream takes single messages", readings(0, 10), Options{StreamCodec: metadata.CodecGzip, Uncompressed: true}},
+		{"large, as a Kafka client sent it", readings(0, 100), gzip},
+		{"incompressible", []batch.Record{{Value: random}}, gzip},
+	} {
+		if p := next(t, nil, stored(t, metadata.CodecNone, 0, 3, false, test.records), test.options); p.Copied {
+			t.Errorf("%s: got a new batch in %s, want the stored one", test.name, p.Header.Codec())
+		}
+	}
+}
+
+func TestDamagedSmallBatchIsNotCompressed(t *testing.T) {
+	one := stored(t, metadata.CodecNone, 0, 3, false, readings(0, 10))
+	one[len(one)-30] ^= 1
+	_, err := plain.Next(one, nil, Options{StreamCodec: metadata.CodecGzip})
+	if _, ok := errors.AsType[*DamageError](err); !ok {
+		t.Errorf("got error %v, want a DamageError: a new checksum would hide the damage", err)
+	}
 }

@@ -1,0 +1,70 @@
+package ingest
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+func TestBatchesAreCompressedToSavePages(t *testing.T) {
+	for _, test := range []struct {
+		name       string
+		readings   []int // of each partition, in one commit
+		compressed []bool
+	}{
+		{"a few readings", []int{5}, []bool{false}},
+		{"nearly a page", []int{25}, []bool{false}},
+		{"more than a page", []int{30}, []bool{true}},
+		{"partitions that share a page", []int{10, 10, 3}, []bool{false, false, false}},
+		{"partitions that would take two pages", []int{15, 15, 1}, []bool{true, true, false}},
+		{"room behind a large batch", []int{5, 50, 5}, []bool{false, true, false}},
+		{"no room behind a large batch", []int{13, 50, 13}, []bool{true, true, true}},
+	} {
+		for _, codec := range []metadata.Codec{metadata.CodecGzip, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
+			t.Run(fmt.Sprint(test.name, "/", codec), func(t *testing.T) {
+				var want []metadata.Codec
+				for _, isCompressed := range test.compressed {
+					want = append(want, map[bool]metadata.Codec{true: codec, false: metadata.CodecNone}[isCompressed])
+				}
+				if got := commitReadings(t, codec, test.readings); !slices.Equal(got, want) {
+					t.Errorf("batches of %v readings: got codecs %v, want %v", test.readings, got, want)
+				}
+			})
+		}
+	}
+}
+
+// commitReadings stores a batch of readings of about 150 bytes in each partition, in one commit, and returns their codecs.
+func commitReadings(t *testing.T, codec metadata.Codec, readings []int) (codecs []metadata.Codec) {
+	t.Helper()
+	c := stream("a", int32(len(readings)), time.Second)
+	c.Codec = codec
+	s := openStore(t, c)
+	acc := New(Config{Store: s})
+	for i, n := range readings {
+		for k := range n {
+			r := batch.Record{Key: []byte("shop/lathe-1/x_position"), Value: fmt.Appendf(nil,
+				`{"seq":%6d,"time":"2026-03-02T08:00:00.614Z","machine":"lathe-1","item":"x_position","unit":"mm","value":75.%05d}`, k, k*7919%100000)}
+			if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a", Partition: int32(i)}, &r, nil, 0); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	acc.Close() // commits without waiting for the window
+	for i, n := range readings {
+		stored, err := s.Log(metadata.PartitionID{Stream: "a", Partition: int32(i)}).Read(0, nil, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		h, err := batch.Verify(stored)
+		if err != nil || int(h.Count) != n {
+			t.Fatalf("partition %d: got a batch of %d records, want %d; error: %v", i, h.Count, n, err)
+		}
+		codecs = append(codecs, h.Codec())
+	}
+	return codecs
+}
