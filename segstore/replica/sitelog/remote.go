@@ -145,6 +145,7 @@ func (l *Logs) Update() {
 	maps.DeleteFunc(l.logs, func(_ metadata.PartitionID, log *Log) bool { return log.isUnused() })
 	for _, log := range l.logs {
 		log.update()
+		log.HighWatermark() // ends the wait of Open if the replica here is in sync now
 		n := log.source()
 		if n == metadata.NoNode {
 			continue

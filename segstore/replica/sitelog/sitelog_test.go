@@ -377,3 +377,40 @@ func TestEndsBefore(t *testing.T) {
 		}
 	})
 }
+
+// unregistered has no in-sync replica until isRegistered is set, like a gateway that has just started.
+type unregistered struct {
+	Replicas
+	isRegistered atomic.Bool
+}
+
+func (u *unregistered) Readable(p metadata.PartitionID) (*segstore.Log, bool) {
+	log, inSync := u.Replicas.Readable(p)
+	return log, inSync && u.isRegistered.Load()
+}
+
+func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 1, 1, 1)
+		replicas := &unregistered{Replicas: site.Gateways[0].Replicas}
+		logs := New(Config{Replicas: replicas, Peers: testPeers{site, 1}, Logger: slog.New(slog.DiscardHandler)})
+		opened := make(chan error, 1)
+		go func() {
+			_, err := logs.Open(p)
+			opened <- err
+		}()
+		synctest.Wait()
+		if len(opened) > 0 {
+			t.Fatal("Open has returned before the high watermark was known")
+		}
+		replicas.isRegistered.Store(true)
+		logs.MetadataChanged()
+		synctest.Wait()
+		if len(opened) == 0 {
+			t.Error("Open still waits, although the replica here is in sync")
+		}
+		if err := <-opened; err != nil {
+			t.Error(err)
+		}
+	})
+}
