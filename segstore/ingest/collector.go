@@ -55,6 +55,7 @@ type waitingBatch struct {
 	partition     *partition
 	builder       *batch.Builder
 	codec         metadata.Codec // of the stream
+	hasWindow     bool           // its commit window is not 0
 	clock         clockMark      // of the first record
 	producer      batch.Producer // identifies the clock if it is not set, see clocks
 	acks          metadata.Acks
@@ -215,6 +216,7 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 
 // enqueue adds a batch to those of the next group. mu is held.
 func (c *collector) enqueue(b *waitingBatch, window time.Duration) {
+	b.hasWindow = window > 0
 	deadline := time.Now().Add(window)
 	if len(c.waiting) == 0 || deadline.Before(c.deadline) {
 		c.deadline = deadline

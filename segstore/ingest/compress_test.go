@@ -38,6 +38,29 @@ func TestBatchesAreCompressedToSavePages(t *testing.T) {
 	}
 }
 
+func TestGzipLevel(t *testing.T) {
+	waiting := func(bytes int, hasWindow bool) *waitingBatch {
+		b := &waitingBatch{builder: new(batch.Builder), hasWindow: hasWindow}
+		if _, err := b.builder.Append(&batch.Record{Value: make([]byte, bytes)}); err != nil {
+			t.Fatal(err)
+		}
+		return b
+	}
+	for _, test := range []struct {
+		name    string
+		batches []*waitingBatch
+		want    int
+	}{
+		{"a commit window", []*waitingBatch{waiting(10<<10, true)}, thoroughLevel},
+		{"one batch is urgent", []*waitingBatch{waiting(10<<10, true), waiting(100, false)}, 0},
+		{"a large commit", []*waitingBatch{waiting(40<<10, true), waiting(40<<10, true)}, 0},
+	} {
+		if got := gzipLevel(&group{batches: test.batches}); got != test.want {
+			t.Errorf("%s: got level %d, want %d", test.name, got, test.want)
+		}
+	}
+}
+
 // commitReadings stores a batch of readings of about 150 bytes in each partition, in one commit, and returns their codecs.
 func commitReadings(t *testing.T, codec metadata.Codec, readings []int) (codecs []metadata.Codec) {
 	t.Helper()
