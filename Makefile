@@ -165,7 +165,7 @@ test-container: ## the image for each platform: read-only, as an ordinary user, 
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
 
 e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
-	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools
+	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools ./cross/bench
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
 	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/site

@@ -5,15 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"cistern/cross/rig"
 	"cistern/cross/smallboard"
@@ -77,7 +72,7 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 	defer board.Close()
 	g := c.site.Gateway
 	defer g.Kill() // before the board is closed
-	if err := moveToBoard(ctx, g, board); err != nil {
+	if err := moveGateway(ctx, g, board.Dir, board.CommandPrefix); err != nil {
 		return r, err
 	}
 	if err := c.replay.connect(g.Address); err != nil {
@@ -102,7 +97,7 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 	if err != nil {
 		return r, err
 	}
-	r.peakMiB = float64(usage.PeakRSS) / (1 << 20)
+	r.peakMiB = mib(usage.PeakRSS)
 	return r, c.verify(ctx)
 }
 
@@ -128,37 +123,24 @@ func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*messag
 	return t, during, err
 }
 
-// moveToBoard restarts a gateway on the board, with its data directory on the card and nothing of it in the page cache.
-func moveToBoard(ctx context.Context, g *rig.Gateway, board *smallboard.Board) error {
+// moveGateway restarts a gateway with a command prefix, with its data directory in dir and nothing of it in the page cache.
+func moveGateway(ctx context.Context, g *rig.Gateway, dir string, commandPrefix []string) error {
 	if err := g.Terminate(); err != nil {
 		return err
 	}
-	onCard := filepath.Join(board.Dir, "data")
-	if out, err := exec.CommandContext(ctx, "mv", g.Data, onCard).CombinedOutput(); err != nil {
-		return fmt.Errorf("moving the data directory to the card: %w: %s", err, out)
-	}
-	if err := os.Symlink(onCard, g.Data); err != nil {
+	moved := filepath.Join(dir, "data")
+	if err := moveDir(ctx, g.Data, moved); err != nil {
 		return err
 	}
-	syscall.Sync()
-	if err := filepath.WalkDir(onCard, evictFromPageCache); err != nil {
+	if err := os.Symlink(moved, g.Data); err != nil {
 		return err
 	}
-	g.CommandPrefix = board.CommandPrefix
+	if err := evictDir(moved); err != nil {
+		return err
+	}
+	g.CommandPrefix = commandPrefix
 	if err := g.Start(ctx); err != nil {
 		return err
 	}
 	return awaitListening(ctx, g.Address, g.Process())
-}
-
-func evictFromPageCache(path string, entry fs.DirEntry, err error) error {
-	if err != nil || !entry.Type().IsRegular() {
-		return err
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 }

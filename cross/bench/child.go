@@ -13,8 +13,9 @@ const childArgument = "measure"
 
 // tasks are the tasks of a child. Input and result are JSON.
 var tasks = map[string]func(in string) (any, error){
-	"fill":  task(fillStore),
-	"drain": task(measureDrain),
+	"fill":     task(fillStore),
+	"drain":    task(measureDrain),
+	"simulate": task(simulate),
 }
 
 func task[In, Out any](do func(In) (Out, error)) func(string) (any, error) {

@@ -105,7 +105,7 @@ func (m mqttCase) startBridge(ctx context.Context, c *cell) (string, error) {
 func (m mqttCase) startMosquitto(ctx context.Context, c *cell, more string) (string, error) {
 	program, err := rig.FindMosquitto()
 	if err != nil {
-		return "", fmt.Errorf("%w; ARGS='-part live,catch-up,board,failover' runs without it", err)
+		return "", fmt.Errorf("%w; ARGS='-part live,catch-up,board,failover,outage' runs without it", err)
 	}
 	address, err := rig.FreeAddress()
 	if err != nil {

@@ -24,6 +24,9 @@ var referenceSections = []section{
 	{"mqtt", mqttUpstream},
 	{"board", onSmallBoard},
 	{"failover", failover},
+	{"disk", diskSpace},
+	{"repacking", repacking},
+	{"outage", outage},
 }
 
 // referenceLink is a link, with the loads that are measured on it.
@@ -47,6 +50,9 @@ type workload struct {
 	rate    int // if not 0, replaces the rates of the links
 	backlog int // if not 0, replaces the backlogs of the links and the board
 	standin bool
+
+	readings int    // if not 0, replaces outageReadings
+	baseline string // binary for "repacking"
 
 	dataFile string
 	data     *dataset.Set
@@ -72,8 +78,10 @@ func (w *workload) defineFlags() {
 		w.nodes = []int{n}
 		return nil
 	})
-	flag.Func("rate", "`readings` per second in live and failover (default: 4, 100 and on LTE 1,000; 1,000 in failover)", positive(&w.rate))
+	flag.Func("rate", "`readings` per second in live, failover, disk and repacking (default: 4, 100 and on LTE 1,000; 1,000 in failover; 100 and 1,000 in repacking)", positive(&w.rate))
 	flag.Func("backlog", "`readings` in the backlog of catch-up, mqtt and board (default: depends on the link)", positive(&w.backlog))
+	flag.Func("readings", "`number` of readings in outage (default: 10,000,000)", positive(&w.readings))
+	flag.StringVar(&w.baseline, "baseline", "", "binary `file` of a gateway without repacking; repacking compares with it")
 	flag.BoolVar(&w.standin, "standin", false, "use the fake Kafka broker, which needs no Java, instead of Apache Kafka")
 }
 
@@ -122,12 +130,20 @@ type cell struct {
 	cutShort bool
 }
 
-// newKafkaCell returns a cell with Kafka as its upstream and without gateways. Its directory is in parent.
-func (p *plan) newKafkaCell(ctx context.Context, link rig.Link, parent string) (_ *cell, err error) {
+// sharedKafka returns the upstream, which it starts if necessary.
+func (p *plan) sharedKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
 	if p.kafka == nil {
 		if p.kafka, err = p.startKafka(ctx); err != nil {
 			return nil, fmt.Errorf("starting Kafka: %w", err)
 		}
+	}
+	return p.kafka, nil
+}
+
+// newKafkaCell returns a cell with Kafka as its upstream and without gateways. Its directory is in parent.
+func (p *plan) newKafkaCell(ctx context.Context, link rig.Link, parent string) (_ *cell, err error) {
+	if _, err := p.sharedKafka(ctx); err != nil {
+		return nil, err
 	}
 	c := &cell{upstream: p.kafka.address, replay: newReplay(p.data)}
 	defer c.closeOnError(&err)

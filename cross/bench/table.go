@@ -29,6 +29,7 @@ func (t table) row(cells ...any) {
 
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 func millis(d time.Duration) float64  { return d.Seconds() * 1000 }
+func mib(bytes int64) float64         { return float64(bytes) / (1 << 20) }
 func tenths(n float64) string         { return fmt.Sprintf("%.1f", n) }
 func times(ratio float64) string      { return fmt.Sprintf("%.2f ×", ratio) }
 func count(n float64) string          { return fmt.Sprintf("%.0f", n) }

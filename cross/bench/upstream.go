@@ -123,17 +123,26 @@ func (k *kafkaUpstream) newUplink() (*rig.Uplink, error) {
 	return rig.NewUplinkOn(l), nil
 }
 
-// observe returns an observer of the records from now on, without those of the other sites. These keep
-// writing until it is stopped.
-func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (*observer, error) {
+// observe returns an observer of the records from now on, as for tail.
+func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (_ *observer, err error) {
+	o := &observer{uplink: uplink}
+	if o.sync, o.stop, err = k.tail(ctx, o.add); err != nil {
+		return nil, err
+	}
+	return o, nil
+}
+
+// tail calls add with the records from now on, without those of the other sites. These keep writing until stop is
+// called. readToEnd returns when add has got all that the topic has at that time.
+func (k *kafkaUpstream) tail(ctx context.Context, add func(...*kgo.Record)) (readToEnd func(context.Context) error, stop func(), err error) {
 	client, err := k.client()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	t := &topicTail{client: client}
 	if t.next, err = t.endOffsets(ctx); err != nil {
 		client.Close()
-		return nil, err
+		return nil, nil, err
 	}
 	from := map[int32]kgo.Offset{}
 	for partition, offset := range t.next {
@@ -143,14 +152,13 @@ func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (*obser
 
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	o := &observer{uplink: uplink, sync: t.sync, stop: func() {
+	running.Go(func() { t.consume(ctx, add) })
+	running.Go(func() { t.keepBusy(ctx) })
+	return t.sync, func() {
 		cancel()
 		client.Close()
 		running.Wait()
-	}}
-	running.Go(func() { t.consume(ctx, o) })
-	running.Go(func() { t.keepBusy(ctx) })
-	return o, nil
+	}, nil
 }
 
 // topicTail follows the end of the topic.
@@ -162,12 +170,12 @@ type topicTail struct {
 	err  error           // the first failure of consume or keepBusy
 }
 
-func (t *topicTail) consume(ctx context.Context, o *observer) {
+func (t *topicTail) consume(ctx context.Context, add func(...*kgo.Record)) {
 	for ctx.Err() == nil {
 		fetches := t.client.PollFetches(ctx)
 		t.fail(fetches.Err())
 		all := fetches.Records()
-		o.add(slices.DeleteFunc(slices.Clone(all), func(r *kgo.Record) bool { return bytes.HasPrefix(r.Key, []byte(foreignKey)) })...)
+		add(slices.DeleteFunc(slices.Clone(all), func(r *kgo.Record) bool { return bytes.HasPrefix(r.Key, []byte(foreignKey)) })...)
 		t.mu.Lock()
 		for _, r := range all {
 			t.next[r.Partition] = r.Offset + 1

@@ -80,29 +80,31 @@ func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gatew
 		fmt.Fprintf(&c, "[uplink.kafka]\nbrokers = [%q]\ncreate_topics = true\n\n", uplink)
 	}
 	c.WriteString(more)
-	return g, os.WriteFile(g.config(), []byte(c.String()), 0o644)
+	return g, os.WriteFile(g.ConfigFile(), []byte(c.String()), 0o644)
 }
 
 // Set sets a key of [gateway] or [status] in the configuration. Call it before Start.
 func (g *Gateway) Set(table, key string, value any) error {
-	text, err := os.ReadFile(g.config())
+	text, err := os.ReadFile(g.ConfigFile())
 	if err != nil {
 		return err
 	}
 	header := "[" + table + "]\n"
 	changed := strings.Replace(string(text), header, fmt.Sprintf("%s%s = %#v\n", header, key, value), 1)
-	return os.WriteFile(g.config(), []byte(changed), 0o644)
+	return os.WriteFile(g.ConfigFile(), []byte(changed), 0o644)
 }
 
 // SetProgram replaces the program of Start and Run, as an update does.
 func (g *Gateway) SetProgram(binary string) { g.binary = binary }
 
 func (g *Gateway) socket() string { return filepath.Join(g.dir, "s") }
-func (g *Gateway) config() string { return filepath.Join(g.dir, "cistern.toml") }
+
+// ConfigFile returns the path of the local config.
+func (g *Gateway) ConfigFile() string { return filepath.Join(g.dir, "cistern.toml") }
 
 // Start runs the gateway and returns when it answers a status request.
 func (g *Gateway) Start(ctx context.Context) error {
-	line := append(slices.Clone(g.CommandPrefix), g.binary, "run", "--config", g.config())
+	line := append(slices.Clone(g.CommandPrefix), g.binary, "run", "--config", g.ConfigFile())
 	p, err := Start(nil, line[0], line[1:]...)
 	if err != nil {
 		return err
@@ -159,7 +161,7 @@ func (g *Gateway) Status(ctx context.Context) (*status.Document, error) {
 // Run runs another command of the program, like "check", with this gateway's
 // configuration and returns its output.
 func (g *Gateway) Run(args ...string) (string, error) {
-	return command(g.binary, append(args, "--config", g.config())...)
+	return command(g.binary, append(args, "--config", g.ConfigFile())...)
 }
 
 // AwaitDrained returns when the gateway has no backlog. progress, if not nil, is called

@@ -2,9 +2,11 @@ package rig
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -39,7 +41,18 @@ func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir 
 	return s, nil
 }
 
-func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string) error {
+// NewSiteOn is StartMembersOn for a caller that adds and starts the n gateways itself, with AddMember.
+func NewSiteOn(p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
+	s := &Site{Uplink: uplink, dir: dir}
+	if err := s.prepare(p, n); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// prepare makes the keys and the gossip addresses of a site of n gateways.
+func (s *Site) prepare(p Programs, n int) error {
 	if out, err := command(p.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)
 	}
@@ -49,6 +62,13 @@ func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string)
 			return err
 		}
 		s.join = append(s.join, gossip)
+	}
+	return nil
+}
+
+func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string) error {
+	if err := s.prepare(p, n); err != nil {
+		return err
 	}
 	for range n {
 		if _, err := s.AddMember(p, n, more); err != nil {
@@ -114,6 +134,18 @@ func (s *Site) AddMember(p Programs, expect int, more string) (*Gateway, error) 
 		s.Gateway = g
 	}
 	return g, nil
+}
+
+// Erase kills a gateway and removes its data directory. Start then runs an empty replacement with the same name,
+// which joins the others.
+func (s *Site) Erase(g *Gateway) error {
+	g.Kill()
+	text, err := os.ReadFile(g.ConfigFile())
+	if err != nil {
+		return err
+	}
+	text = regexp.MustCompile(`bootstrap_expect = \d+`).ReplaceAll(text, fmt.Append(nil, "bootstrap_expect = ", len(s.Gateways)))
+	return errors.Join(os.WriteFile(g.ConfigFile(), text, 0o644), os.RemoveAll(g.Data))
 }
 
 // AwaitInSync returns when every running gateway accepts devices and reports a leader

@@ -19,15 +19,18 @@ type Usage struct {
 	PeakRSS   int64         // highest RSS since the start
 }
 
-// Usage returns the process's numbers. The processor time is that of the scheduler, in nanoseconds: the
+// Usage returns the process's numbers.
+func (p *Process) Usage() (Usage, error) { return UsageOf(p.PID()) }
+
+// UsageOf returns the numbers of a process. The processor time is that of the scheduler, in nanoseconds: the
 // ticks in /proc are too coarse for a process at rest.
-func (p *Process) Usage() (Usage, error) {
+func UsageOf(pid int) (Usage, error) {
 	const schedulerClock = 2 // CPUCLOCK_SCHED; the id is made as in clock_getcpuclockid(3)
 	var cpu unix.Timespec
-	if err := unix.ClockGettime(int32(^p.PID()<<3|schedulerClock), &cpu); err != nil {
-		return Usage{}, fmt.Errorf("processor time of process %d: %w", p.PID(), err)
+	if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &cpu); err != nil {
+		return Usage{}, fmt.Errorf("processor time of process %d: %w", pid, err)
 	}
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID()))
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return Usage{}, err
 	}

@@ -24,6 +24,8 @@ const (
 	// The board runs for a quarter of each period. A short period is closer to a slow core than
 	// Linux's default of 100 ms, in which the server would stand still for 75 ms.
 	boardPeriod = 10 * time.Millisecond
+	// boardShares is far above the default of 1,024, so that other programs on this machine don't delay the board's quarter.
+	boardShares = 100_000
 )
 
 // Board is a simulated small board. While it exists, this process runs on the other cores.
@@ -31,6 +33,7 @@ type Board struct {
 	Dir           string   // on the board's SD card
 	CommandPrefix []string // runs the command that follows it on the board
 
+	disk     *rig.Disk
 	syncTime time.Duration // measured on the card
 	undo     []func()
 }
@@ -56,6 +59,9 @@ func (b *Board) String() string {
 	return fmt.Sprintf("One core for %s of every %s, %d MiB of memory with the page cache, and ext4 on a card that syncs in %.2f ms (measured).",
 		boardPeriod/4, boardPeriod, boardBytes>>20, b.syncTime.Seconds()*1000)
 }
+
+// Counters returns the statistics of the SD card's block device, which include the file system's own writes.
+func (b *Board) Counters() (rig.Counters, error) { return b.disk.Counters() }
 
 // Close removes the board. Its processes must have ended.
 func (b *Board) Close() {
@@ -99,7 +105,8 @@ func (b *Board) limit() error {
 	}
 	return errors.Join(
 		b.addGroup(string(own), "memory", limit{"limit_in_bytes", boardBytes}, limit{"swappiness", 0}),
-		b.addGroup(string(own), "cpu", limit{"cfs_period_us", boardPeriod.Microseconds()}, limit{"cfs_quota_us", boardPeriod.Microseconds() / 4}))
+		b.addGroup(string(own), "cpu", limit{"cfs_period_us", boardPeriod.Microseconds()}, limit{"cfs_quota_us", boardPeriod.Microseconds() / 4},
+			limit{"shares", boardShares}))
 }
 
 // limit is a file of a control group, without the name of its controller.
@@ -152,7 +159,7 @@ func (b *Board) mountCard() error {
 		return err
 	}
 	b.undo = append(b.undo, disk.Close)
-	b.Dir = disk.Dir
+	b.disk, b.Dir = disk, disk.Dir
 	b.syncTime, err = rig.SyncTime(b.Dir)
 	return err
 }

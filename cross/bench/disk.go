@@ -1,0 +1,179 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"time"
+
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/cross/rig"
+	"cistern/segstore/packed"
+)
+
+const peerReadings = 100_000
+
+// diskLoad is a rate, and the readings that share a commit at it. The write budget of an SD card causes the windows.
+type diskLoad struct {
+	rate, perCommit int
+	window          time.Duration
+	when            string
+}
+
+var diskLoads = []diskLoad{
+	{4, 1, 0, "any disk"},
+	{100, 5, 50 * time.Millisecond, "50 ms window"},
+	{1000, 1, 0, "SSD"},
+	{1000, 5, 0, "SD card"},
+	{1000, 25, 25 * time.Millisecond, "25 ms window"},
+	{1000, 50, 50 * time.Millisecond, "50 ms window"},
+}
+
+// diskSpace measures the disk space that a reading takes in a long backlog.
+func diskSpace(ctx context.Context, p *plan) error {
+	t := newTable(p.out, "Disk space", "Cistern stores readings in simulated time until it rejects one. Its bytes are those of the packed files, without the journal. "+
+		"The peers queue the readings for a subscriber that is offline.",
+		"server", "readings/s", "readings per commit", "bytes per reading", "readings in 64 MiB")
+	var single float64
+	for _, l := range diskLoads {
+		if p.rate > 0 && l.rate != p.rate {
+			continue
+		}
+		each, readings, err := p.measureDiskSpace(ctx, l)
+		if err != nil {
+			return fmt.Errorf("%d readings/s, %s: %w", l.rate, l.when, err)
+		}
+		t.row("Cistern", l.rate, fmt.Sprintf("%d (%s)", l.perCommit, l.when), tenths(each), readings)
+		p.figure(fmt.Sprintf("disk bytes per reading at %d/s, %d per commit", l.rate, l.perCommit), each, atMost(40))
+		if l.perCommit == 1 {
+			single = max(single, each)
+		}
+	}
+	for _, peer := range []struct {
+		name  string
+		start startPeer
+	}{{"Mosquitto", startQueuingMosquitto}, {"NATS JetStream", p.startNATS}} {
+		each, err := p.measurePeerDiskSpace(ctx, peer.start)
+		if err != nil {
+			return fmt.Errorf("%s: %w", peer.name, err)
+		}
+		t.row(peer.name, "any", "–", tenths(each), count(64<<20/each))
+		p.comparison.Cost("disk space", "bytes per reading", single, peer.name, each)
+	}
+	return nil
+}
+
+func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesEach float64, readings int64, err error) {
+	dir, err := os.MkdirTemp(p.card, "")
+	if err != nil {
+		return 0, 0, err
+	}
+	defer os.RemoveAll(dir)
+	g, err := rig.NewGateway("", dir, filepath.Join(dir, "data"), "", "[storage]\nmax_bytes = \"64MiB\"\n") // only for its config
+	if err != nil {
+		return 0, 0, err
+	}
+	s := simulation{ConfigFile: g.ConfigFile(), Dir: g.Data, PerCommit: l.perCommit, Window: l.window, UntilFull: true, schedule: schedule{
+		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: either(p, math.MaxInt32, 20_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
+	r, err := s.run(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	bytesEach, err = packedBytesPerRecord(s.Dir)
+	return bytesEach, r.Readings, err
+}
+
+// packedBytesPerRecord returns the disk space of a store's packed files, divided by the records in them.
+func packedBytesPerRecord(dir string) (float64, error) {
+	var bytes, records int64
+	err := eachFile(dir, func(f *os.File, info fs.FileInfo) error {
+		if filepath.Ext(f.Name()) != ".pack" {
+			return nil
+		}
+		h, err := packed.ReadHeader(f, info.Size())
+		bytes, records = bytes+allocated(info), records+h.Next-h.First
+		return err
+	})
+	if err == nil && records == 0 {
+		err = errors.New("nothing was repacked")
+	}
+	return float64(bytes) / float64(records), err
+}
+
+// startPeer starts a broker that stores its messages in dir, as the cell's only one. It returns the MQTT address.
+type startPeer func(ctx context.Context, c *cell, dir string) (string, error)
+
+func startQueuingMosquitto(ctx context.Context, c *cell, dir string) (string, error) {
+	return mqttCase{inflight: defaultInflight}.startMosquitto(ctx, c, fmt.Sprintf("persistence true\npersistence_location %s/\n", dir))
+}
+
+// startNATS compiles the version of nats-server that cross/peers names.
+func (p *plan) startNATS(ctx context.Context, c *cell, dir string) (string, error) {
+	if err := rig.Build(ctx, "cross/peers", p.dir, "github.com/nats-io/nats-server/v2"); err != nil {
+		return "", err
+	}
+	address, err := rig.FreeAddress()
+	if err != nil {
+		return "", err
+	}
+	file := filepath.Join(c.dir, "nats.conf")
+	config := fmt.Sprintf("server_name: bench\nlisten: \"127.0.0.1:-1\"\njetstream { store_dir: %q }\nmqtt { listen: %q }\n", dir, address)
+	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
+		return "", err
+	}
+	process, err := rig.Start(nil, filepath.Join(p.dir, "nats-server"), "-c", file)
+	if err != nil {
+		return "", err
+	}
+	c.brokers = append(c.brokers, process)
+	return address, awaitListening(ctx, address, process)
+}
+
+func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytesEach float64, err error) {
+	c := &cell{replay: newReplay(p.data)}
+	defer c.close()
+	if c.dir, err = os.MkdirTemp(p.card, ""); err != nil {
+		return 0, err
+	}
+	dir := filepath.Join(c.dir, "data")
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return 0, err
+	}
+	address, err := start(ctx, c, dir)
+	if err != nil {
+		return 0, err
+	}
+	if err := subscribeAndLeave(address); err != nil {
+		return 0, err
+	}
+	if err := c.replay.connect(address); err != nil {
+		return 0, err
+	}
+	messages := c.replay.next(either(p, peerReadings, 3000))
+	if err := c.replay.publishSerially(ctx, messages); err != nil {
+		return 0, err
+	}
+	if err := c.brokers[0].Interrupt(); err != nil { // Mosquitto writes its database only now
+		return 0, err
+	}
+	used, err := diskUsage(dir)
+	if bytesEach = float64(used) / float64(len(messages)); err == nil && bytesEach < 10 {
+		err = fmt.Errorf("it has not stored the readings: its directory has %d bytes", used)
+	}
+	return bytesEach, err
+}
+
+// subscribeAndLeave leaves a persistent session that has subscribed to all readings.
+func subscribeAndLeave(address string) error {
+	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetClientID("offline").SetCleanSession(false).SetAutoReconnect(false))
+	if err := wait(client.Connect()); err != nil {
+		return err
+	}
+	defer client.Disconnect(1000)
+	return wait(client.Subscribe("shop/#", 1, nil))
+}

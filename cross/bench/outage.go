@@ -1,0 +1,375 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/agent/status"
+	mqttrecord "cistern/bridge/mqtt/message"
+	"cistern/cross/load"
+	"cistern/cross/rig"
+	"cistern/gossip/retry"
+)
+
+const (
+	outageReadings = 10_000_000
+	outageLength   = 30 * 24 * time.Hour
+	outageSeeks    = 20
+	outageLimit    = time.Hour // of a catch-up or the drain; it only ends a run that is far from its goals
+)
+
+// outage takes the backlog of a long outage through a crash, a replay and a replaced gateway to Kafka.
+//
+// The simulation can't replicate, so the site has one gateway at first. Two empty ones join it, and then the
+// first is replaced. So Kafka gets records that were copied between gateways, and repacked there.
+func outage(ctx context.Context, p *plan) (err error) {
+	o := &outageRun{plan: p, schedule: schedule{DataFile: p.dataFile, Readings: cmp.Or(p.readings, either(p, outageReadings, 30_000))}}
+	o.Start, o.Interval = time.Now().Add(-outageLength), outageLength/time.Duration(o.Readings)
+	o.maxBytes = either(p, "1GiB", "64MiB")
+	o.table = newTable(p.out, "A 30-day outage", fmt.Sprintf("%d readings, one per commit, on gateways with `max_bytes = %q`.", o.Readings, o.maxBytes), "step", "result")
+	defer o.close()
+	for _, step := range []func(context.Context) error{o.formSite, o.store, o.restart, o.seek, o.addGateways, o.replaceGateway, o.drain} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type outageRun struct {
+	*plan
+	schedule
+	maxBytes string
+	table    table
+	site     *rig.Site
+	programs rig.Programs
+	emptyRSS int64 // of the first gateway without a backlog
+}
+
+func (o *outageRun) close() {
+	if o.site != nil {
+		o.site.Close()
+	}
+}
+
+func (o *outageRun) addMember(expect int) (*rig.Gateway, error) {
+	return o.site.AddMember(o.programs, expect, fmt.Sprintf("[storage]\nmax_bytes = %q\n[kafka]\nlisten = \"KAFKA_ADDRESS\"\n", o.maxBytes))
+}
+
+// formSite starts the first gateway, with the uplink down, and stops it again.
+func (o *outageRun) formSite(ctx context.Context) (err error) {
+	if o.programs.Cistern, err = o.gatewayProgram(ctx); err != nil {
+		return err
+	}
+	upstream, err := o.sharedKafka(ctx)
+	if err != nil {
+		return err
+	}
+	dir, err := os.MkdirTemp(o.dir, "")
+	if err != nil {
+		return err
+	}
+	uplink, err := upstream.newUplink()
+	if err != nil {
+		return err
+	}
+	uplink.SetLink(rig.LTE)
+	if o.site, err = rig.NewSiteOn(o.programs, 3, uplink, dir); err != nil {
+		return err
+	}
+	g, err := o.addMember(1)
+	if err != nil {
+		return err
+	}
+	if err := g.Start(ctx); err != nil {
+		return err
+	}
+	if err := o.site.AwaitInSync(ctx); err != nil {
+		return err
+	}
+	o.emptyRSS = peakRSS(g)
+	return g.Terminate()
+}
+
+func (o *outageRun) store(ctx context.Context) error {
+	g := o.site.Gateway
+	dir, err := os.MkdirTemp(o.card, "")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	s := simulation{schedule: o.schedule, ConfigFile: g.ConfigFile(), Dir: filepath.Join(dir, "data"), PerCommit: 1}
+	if err := moveDir(ctx, g.Data, s.Dir); err != nil {
+		return err
+	}
+	r, err := s.run(ctx)
+	if err != nil {
+		return fmt.Errorf("storing the readings: %w", err)
+	}
+	if r.Commits < int64(o.Readings) {
+		return fmt.Errorf("%d readings were stored in only %d commits", o.Readings, r.Commits)
+	}
+	if err := moveDir(ctx, s.Dir, g.Data); err != nil {
+		return err
+	}
+	used, err := diskUsage(g.Data)
+	if err != nil {
+		return err
+	}
+	each := float64(used) / float64(o.Readings)
+	o.report("store", "%d commits in %.0f s; the data directory has %.0f MiB, %.1f bytes per reading", r.Commits, r.Seconds, mib(used), each)
+	o.figure("outage: disk bytes per reading, with the journal", each, atMost(40))
+
+	// The first tenth is left out: buffers and caches are still filling.
+	early, late := r.Memory[1], r.Memory[len(r.Memory)-1]
+	o.report("memory after 20 % and 100 %", "RSS %.1f and %.1f MiB, live heap %.1f and %.1f MiB, both with the data set",
+		mib(early.RSS), mib(late.RSS), mib(early.LiveHeap), mib(late.LiveHeap))
+	o.figure("outage: growth of the live heap from 20 % to 100 % of the backlog, MiB", mib(late.LiveHeap-early.LiveHeap), atMost(1))
+	return nil
+}
+
+// restart starts the gateway whose simulation was killed, and publishes the reading behind the schedule.
+func (o *outageRun) restart(ctx context.Context) error {
+	g := o.site.Gateway
+	readings := newSeries(o.data)
+	for range o.Readings {
+		readings.advance()
+	}
+	if err := evictDir(g.Data); err != nil {
+		return err
+	}
+	began := time.Now()
+	if err := g.Start(ctx); err != nil {
+		return err
+	}
+	if err := awaitListening(ctx, g.Address, g.Process()); err != nil {
+		return err
+	}
+	device, err := load.Dial(g.Address, "device")
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+	if err := device.Publish(readings.next()); err != nil {
+		return fmt.Errorf("no PUBACK after the restart: %w\n%s", err, g.Process().Output())
+	}
+	acked := time.Since(began) // the reading may only be parked
+	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
+	defer cancel()
+	if err := g.AwaitStatus(ctx, func(d *status.Document) bool { return readingsIn(d).HighWatermark > int64(o.Readings) }); err != nil {
+		return err
+	}
+	readable := time.Since(began)
+	o.report("restart after kill -9, cold page cache", "first PUBACK after %.2f s, its record readable after %.2f s; peak RSS %.0f MiB, %.0f MiB without a backlog",
+		acked.Seconds(), readable.Seconds(), mib(peakRSS(g)), mib(o.emptyRSS))
+	o.figure("outage: restart after kill -9 until a new record is readable, s", readable.Seconds(), atMost(1))
+	return nil
+}
+
+// seek measures how long a new Kafka consumer at the gateway waits for the first record of a time.
+func (o *outageRun) seek(ctx context.Context) error {
+	var took []float64
+	for n := range outageSeeks {
+		i := (2*n + 1) * (o.Readings / outageSeeks / 2)
+		for i > 0 && o.timeOf(i-1) == o.timeOf(i) {
+			i--
+		}
+		if err := evictDir(o.site.Gateway.Data); err != nil {
+			return err
+		}
+		began := time.Now()
+		offset, err := firstOffsetAt(ctx, o.site.Gateway.Kafka, o.timeOf(i))
+		if err != nil {
+			return fmt.Errorf("seeking reading %d by its time: %w", i, err)
+		}
+		if offset != int64(i) {
+			return fmt.Errorf("seeking reading %d by its time: got offset %d", i, offset)
+		}
+		took = append(took, time.Since(began).Seconds())
+	}
+	o.report(fmt.Sprintf("%d seeks by time, cold page cache", outageSeeks), "first record after %.3f s (median), %.3f s at most", median(took), slices.Max(took))
+	o.figure("outage: slowest seek by time, s", slices.Max(took), atMost(1))
+	return nil
+}
+
+func firstOffsetAt(ctx context.Context, address string, unixMilli int64) (int64, error) {
+	client, err := kgo.NewClient(kgo.SeedBrokers(address),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{readingsPartition.Stream: {0: kgo.NewOffset().AfterMilli(unixMilli)}}))
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
+	defer cancel()
+	fetches := client.PollRecords(ctx, 1)
+	if err := fetches.Err(); err != nil {
+		return 0, err
+	}
+	return fetches.Records()[0].Offset, nil
+}
+
+func (o *outageRun) addGateways(ctx context.Context) error {
+	for range 2 {
+		if _, err := o.addMember(3); err != nil {
+			return err
+		}
+	}
+	return o.catchUp(ctx, "two empty gateways join", o.site.Gateways[1:]...)
+}
+
+func (o *outageRun) replaceGateway(ctx context.Context) error {
+	if err := o.site.Erase(o.site.Gateway); err != nil {
+		return err
+	}
+	return o.catchUp(ctx, "an empty gateway replaces the first", o.site.Gateway)
+}
+
+// catchUp starts empty gateways, and waits until all three have the whole backlog and are in sync.
+func (o *outageRun) catchUp(ctx context.Context, step string, empty ...*rig.Gateway) error {
+	ctx, cancel := context.WithTimeout(ctx, outageLimit)
+	defer cancel()
+	began := time.Now()
+	for _, g := range empty {
+		if err := g.Start(ctx); err != nil {
+			return err
+		}
+	}
+	for _, g := range o.site.Gateways {
+		if err := o.awaitBacklog(ctx, g); err != nil {
+			return fmt.Errorf("%s: %s has not caught up: %w\n%s", step, g.Name, err, g.Process().Output())
+		}
+	}
+	took := time.Since(began)
+	used, err := diskUsage(empty[0].Data)
+	o.report(step, "in sync after %.0f s, with %.0f MiB on disk; peak RSS %.0f MiB", took.Seconds(), mib(used), mib(peakRSS(empty...)))
+	return err
+}
+
+// awaitBacklog polls slowly, since a status costs the gateway CPU time.
+func (o *outageRun) awaitBacklog(ctx context.Context, g *rig.Gateway) error {
+	for g.Running() {
+		if d, err := g.Status(ctx); err == nil && o.hasBacklog(d) {
+			return nil
+		}
+		if err := retry.Sleep(ctx, time.Second/2); err != nil {
+			return err
+		}
+	}
+	return errors.New("it has ended")
+}
+
+func (o *outageRun) hasBacklog(d *status.Document) bool {
+	p := readingsIn(d)
+	isComplete := p.StartOffset == 0 && p.EndOffset > int64(o.Readings)
+	return isComplete && len(p.ISR) == len(o.site.Gateways)
+}
+
+// readingsIn returns the status of readingsPartition, which is zero if the gateway does not know it yet.
+func readingsIn(d *status.Document) status.Partition {
+	for _, s := range d.Streams {
+		if s.Name == readingsPartition.Stream && len(s.Partitions) > 0 {
+			return s.Partitions[0]
+		}
+	}
+	return status.Partition{}
+}
+
+// drain ends the outage.
+func (o *outageRun) drain(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, outageLimit)
+	defer cancel()
+	check := &sequenceCheck{schedule: &o.schedule, want: newSeries(o.data)}
+	readToEnd, stop, err := o.kafka.tail(ctx, check.add)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	total, uplink := o.Readings+1, o.site.Uplink
+	began, before := time.Now(), uplink.Traffic()
+	uplink.Restore(o.kafka.address)
+	err = poll(ctx, outageLimit, func() bool {
+		arrived, err := check.result()
+		return arrived >= total || err != nil
+	})
+	t := transfer{interval: time.Since(began), records: total, traffic: uplink.Traffic().Since(before)}
+	if _, wrong := check.result(); err == nil && wrong == nil { // duplicates could still follow
+		if err = (&cell{site: o.site}).awaitDrained(ctx); err == nil {
+			err = readToEnd(ctx)
+		}
+	}
+	if arrived, wrong := check.result(); err != nil || wrong != nil || arrived != total {
+		return fmt.Errorf("%d of %d readings are in Kafka: %v", arrived, total, cmp.Or(wrong, err))
+	}
+	o.report("drain over LTE", "all in Kafka after %.0f s, exactly once and in order; %.0f %% of the link's rate, %.1f bytes per reading; peak RSS %.0f MiB",
+		t.interval.Seconds(), t.percentOf(rig.LTE), t.bytesEach(), mib(peakRSS(o.site.Gateways...)))
+	o.figure("outage: minutes until the backlog is in Kafka", t.interval.Minutes(), atMost(15))
+	return nil
+}
+
+func (o *outageRun) report(step, format string, values ...any) {
+	o.table.row(step, fmt.Sprintf(format, values...))
+}
+
+// sequenceCheck compares the records of one partition with a schedule, and keeps none of them.
+type sequenceCheck struct {
+	*schedule
+
+	mu   sync.Mutex
+	want *series
+	err  error // the first difference
+}
+
+func (c *sequenceCheck) add(records ...*kgo.Record) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range records {
+		if c.err != nil {
+			return
+		}
+		i := c.want.taken
+		topic, payload := c.want.next()
+		switch {
+		case string(r.Key) != topic || !bytes.Equal(r.Value, payload):
+			c.err = fmt.Errorf("record %d is %s %s, want %s %s", i, r.Key, r.Value, topic, payload)
+		case i < c.Readings && ownTime(r) != c.timeOf(i):
+			c.err = fmt.Errorf("record %d has the time %d, want %d", i, ownTime(r), c.timeOf(i))
+		}
+	}
+}
+
+func (c *sequenceCheck) result() (arrived int, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.want.taken, c.err
+}
+
+// ownTime returns when the gateway got a record, in ms since 1970. If the topic would delete it for its age, that is in a header.
+func ownTime(r *kgo.Record) int64 {
+	for _, h := range r.Headers {
+		if h.Key == mqttrecord.HeaderTime {
+			ms, _ := strconv.ParseInt(string(h.Value), 10, 64) // 0 is wrong for every record
+			return ms
+		}
+	}
+	return r.Timestamp.UnixMilli()
+}
+
+// peakRSS returns the highest resident memory of any of the gateways since its start. One that has ended has none.
+func peakRSS(gateways ...*rig.Gateway) (peak int64) {
+	for _, g := range gateways {
+		usage, _ := g.Process().Usage()
+		peak = max(peak, usage.PeakRSS)
+	}
+	return peak
+}

@@ -1,0 +1,43 @@
+//go:build e2e
+
+package main
+
+import (
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"cistern/cross/dataset"
+)
+
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == childArgument {
+		main()
+		return
+	}
+	m.Run()
+}
+
+// The quick outage has more readings than its disks could hold without repacking.
+func TestOutage(t *testing.T) {
+	dir, err := os.MkdirTemp("", "bench-") // t.TempDir is too long for the path of a socket
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	p := &plan{out: t.Output(), dir: dir, quick: true, workload: workload{standin: true}}
+	if p.card, err = os.MkdirTemp("/dev/shm", "cistern-bench-"); err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(p.card)
+	if p.data, err = dataset.Load(""); err != nil {
+		t.Fatal(err)
+	}
+	defer p.workload.close()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer cancel()
+	if err := outage(ctx, p); err != nil {
+		t.Error(err)
+	}
+}
