@@ -182,8 +182,8 @@ func (g *gateway) step(rng *rand.Rand, want map[string]string, n int) {
 	}
 }
 
-// The disk has become full while no values could be rewritten, and each segment has one. They are repacked, so the
-// segments are freed all the same, within the store's limit.
+// Each segment has a value, and no table runs that could rewrite them. They are repacked, so the segments are freed all
+// the same, within the store's limit.
 func TestValueInEachSegment(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
@@ -192,18 +192,11 @@ func TestValueInEachSegment(t *testing.T) {
 	want := content(g.table)
 	g.stop()
 	store := g.open()
-	var err error
-	for err == nil {
-		key := fmt.Sprint("key-", len(want))
-		if err = commit(t, store, g.table.id.Stream, key, "value"); err == nil {
-			want[key] = "value"
-			noise := make([]byte, 20_000)
-			_, _ = crand.Read(noise) // it never fails
-			err = commit(t, store, otherStream, "", string(noise))
-		}
-	}
-	if !errors.Is(err, segstore.ErrFull) {
-		t.Fatal(err)
+	for i := range 200 { // four times the size of the store
+		key, noise := fmt.Sprint("key-", i), make([]byte, 20_000)
+		_, _ = crand.Read(noise) // it never fails
+		await.NoError(t, errors.Join(commit(t, store, g.table.id.Stream, key, "value"), commit(t, store, otherStream, "", string(noise))))
+		want[key] = "value"
 	}
 	await.NoError(t, store.Close())
 	g.start()
