@@ -53,7 +53,7 @@ CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
 RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 
 # Tests that repeat one step until a limit is reached. They are slow with the race detector: race-all has them.
-REPETITIVE = TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel
+REPETITIVE = TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel|TestLostRegions|TestDamagedFiles|TestFreedRoomIsUsed
 
 race: ## the core under the race detector (needs a C compiler)
 	$(RACE) -skip '^($(REPETITIVE))$$' $(CORE)
@@ -165,10 +165,10 @@ test-container: ## the image for each platform: read-only, as an ordinary user, 
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
 
 e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
-	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools ./cross/bench
+	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
-	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/site
+	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/site ./cross/bench
 
 test-upgrade: ## the last release, this version, and back, with backlog and devices (root, a git clone with its tags)
 	$(GO) test -tags e2e,verify -count=1 -timeout 30m -run TestUpgrade -v ./cross/site

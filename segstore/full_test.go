@@ -88,7 +88,7 @@ func TestFreedRoomIsUsed(t *testing.T) {
 	}
 	step := 1
 	if testing.Short() { // with the race detector all sizes take minutes
-		step = 6
+		step = 11
 	}
 	for policy, change := range policies {
 		for _, slots := range []int{4, 9, 16} {

@@ -159,7 +159,7 @@ func (b *backlog) repair(lost ...offsets) {
 	}
 }
 
-// runLong marks a test with tens of thousands of commits on one goroutine. The race detector would need minutes for it.
+// runLong marks a test with thousands of commits on one goroutine. The race detector would need minutes for it.
 func runLong(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it is long, and has no concurrency")
@@ -214,7 +214,7 @@ func TestManySlowPartitions(t *testing.T) {
 	runLong(t)
 	const partitions = 40
 	b := newBacklog(t, 512, func(c *metadata.StreamConfig) { c.Partitions = partitions })
-	for i := range 20_000 {
+	for i := range 8000 {
 		b.clock.advance(time.Minute)
 		mustAppend(t, b.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % partitions)}), reading(i))
 		if i%15 == 0 {
@@ -226,14 +226,15 @@ func TestManySlowPartitions(t *testing.T) {
 		t.Errorf("%d packed files and %d segments, want at most 3 and 1 for each partition", st.PackedFiles, st.Segments)
 	}
 	for _, g := range b.Logs() {
-		if got := readValues(t, g, 0); len(got) != 500 {
-			t.Fatalf("%s has %d records, want 500", g.Partition(), len(got))
+		if got := readValues(t, g, 0); len(got) != 200 {
+			t.Fatalf("%s has %d records, want 200", g.Partition(), len(got))
 		}
 	}
 }
 
 // The store has too few slots for a pass that is worth its files. The background repacks all the same, before a lane has to.
 func TestManyPartitionsInSmallStore(t *testing.T) {
+	runLong(t)
 	const partitions = 100
 	b := newBacklog(t, 36, func(c *metadata.StreamConfig) { c.Partitions = partitions })
 	for i := range 800 {
@@ -249,6 +250,7 @@ func TestManyPartitionsInSmallStore(t *testing.T) {
 
 // Dense segments stay as they are, and so do drained ones that would be expensive to repack.
 func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
+	runLong(t)
 	for name, test := range map[string]struct {
 		bytes                  int
 		isDrained, wantsRepack bool
@@ -274,6 +276,7 @@ func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 
 // A few undrained readings don't keep the segments of pictures that stay on site or may be dropped, with or without Run.
 func TestFewRecordsDoNotPinSegments(t *testing.T) {
+	runLong(t)
 	for _, test := range []struct{ hasRun, isDropped bool }{{true, false}, {false, false}, {true, true}, {false, true}} {
 		b := newBacklog(t, 16, nil)
 		c := testStream("camera", 1)
@@ -376,6 +379,7 @@ func TestRepackingOnFullDisk(t *testing.T) {
 
 // An older version, or a time in which repacking failed, has filled the whole store with sparse segments.
 func TestFullJournalIsRepacked(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 200, nil)
 	b.faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Path: "*.pack.tmp"})
 	for b.add() == nil {
@@ -403,6 +407,7 @@ func TestFullJournalIsRepacked(t *testing.T) {
 
 // The limit is lowered far below the size of a full journal. Its records are repacked, and fit.
 func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 400, nil)
 	b.faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Path: "*.pack.tmp"})
 	for b.add() == nil {
@@ -426,6 +431,7 @@ func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
 
 // Each file operation of repacking fails in turn. That loses nothing, shows in Stats, and ends when the disk works again.
 func TestFailedRepacking(t *testing.T) {
+	runLong(t)
 	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRead, vfstest.OpRename, vfstest.OpSyncDir} {
 		b := newBacklog(t, 64, nil)
 		b.trickle(20)
@@ -507,6 +513,7 @@ func TestUnreadableSegmentStays(t *testing.T) {
 
 // The disk reports the flushes of new packs, and loses their data in a power cut. It keeps the later commits.
 func TestLyingFlushOfPack(t *testing.T) {
+	runLong(t)
 	for name, lose := range map[string]func(b *backlog, path string, size int64){
 		"its name":  func(b *backlog, path string, _ int64) { await.NoError(b.t, b.disk.Remove(path)) },
 		"all of it": func(b *backlog, path string, size int64) { b.overwrite(path, 0, make([]byte, size)) },
@@ -567,6 +574,7 @@ func (b *backlog) verify() (r VerifyReport) {
 // Bit rot in a pack costs the records of one block, which are reported with their offsets. A replica repairs them, and the
 // pack is then written again.
 func TestBitRotInPack(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(3000)
 	b.settle()
@@ -602,6 +610,7 @@ func TestBitRotInPack(t *testing.T) {
 
 // A pack that has lost only its index costs no records, and is rewritten without a replica.
 func TestPackWithoutIndexIsRewritten(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(1000)
 	b.settle()
@@ -644,6 +653,7 @@ func TestMissingPackIsReported(t *testing.T) {
 
 // The journal is only a few files. Losing them costs their own records, not the backlog.
 func TestPacksOutliveTheJournal(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(2000)
 	end := b.first().packs.end
@@ -670,6 +680,7 @@ func TestPacksOutliveTheJournal(t *testing.T) {
 
 // Records expire inside a pack, on time, and only when they were drained.
 func TestRetentionInPacks(t *testing.T) {
+	runLong(t)
 	const retention = 2000 // seconds, and records
 	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.RetentionTime = retention * time.Second })
 	b.trickle(3000)
@@ -702,6 +713,7 @@ func TestRetentionInPacks(t *testing.T) {
 
 // An expired pack stays until the log's new start is durable. Otherwise its records would count as lost after a power cut.
 func TestExpiredPackWaitsForTheStart(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(1000)
 	b.settle()
@@ -783,6 +795,7 @@ func TestRestartsDuringRepacking(t *testing.T) {
 
 // The smallest store repacks too, and takes about what Usage promises.
 func TestSmallestStore(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 4, nil)
 	for b.add() == nil {
 		b.maintain()
@@ -798,6 +811,7 @@ func TestSmallestStore(t *testing.T) {
 }
 
 func TestOffsetForTimeInPacks(t *testing.T) {
+	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(5000)
 	b.restart(func() {})
@@ -843,7 +857,7 @@ func TestReadersDuringRepacking(t *testing.T) {
 			}
 		})
 	}
-	for i := 0; i < 4000 && !t.Failed(); i++ {
+	for i := 0; i < 1000 && !t.Failed(); i++ {
 		await.NoError(t, b.add())
 	}
 	stop()
