@@ -29,7 +29,10 @@ func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRan
 	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
 		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < l.store.largePackBytes()
 		fits := p.Size()+size <= fileBytes && p.Size() <= *room
-		if p.offsets.next != first || p.IsPatch || p.damaged.Load() || !isSmall || !fits {
+		isAdjacent := p.offsets.next == first
+		isOrdinary := !p.IsPatch && !p.damaged.Load() // the others are left to mergeOverlaps
+		isWorthMerging := isSmall && fits
+		if !isAdjacent || !isOrdinary || !isWorthMerging {
 			break
 		}
 		ranges = append(l.agedRanges(p), ranges...)
@@ -66,7 +69,8 @@ func (l *Log) overlaps() []packView {
 		n, next, size := 1, packs[0].offsets.next, packs[0].Size()
 		for ; n < len(packs); n++ {
 			p := packs[n]
-			continuesPatch := p.offsets.first == next && p.IsPatch && packs[n-1].IsPatch && size < s.cfg.SegmentBytes/2
+			arePatches := p.IsPatch && packs[n-1].IsPatch
+			continuesPatch := arePatches && p.offsets.first == next && size < s.cfg.SegmentBytes/2
 			if p.offsets.first >= next && !continuesPatch {
 				break
 			}

@@ -242,7 +242,8 @@ func (l *Log) retireCovered(p *pack, replacesPatches bool) bool {
 			continue
 		}
 		isNewer := func(q *pack) bool {
-			return q.name.number > old.name.number && q.isReliable() && (old.IsPatch || !q.IsPatch)
+			mayReplace := old.IsPatch || !q.IsPatch // a patch replaces only patches
+			return mayReplace && q.name.number > old.name.number && q.isReliable()
 		}
 		redundant[old] = l.packs.coveredTo(max(old.First, l.start), isNewer) >= old.next
 	}

@@ -206,7 +206,8 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
 		// More segments would take the room that it needs, for its own records and for the small packs that it merges.
 		isLastChance := len(pass) >= s.pool.journalSlots()/2 && room < 2*bytes+2*s.cfg.SegmentBytes
-		return isUrgent || isLastChance || hasWaited && fillsFiles()
+		isOverdue := hasWaited && fillsFiles()
+		return isUrgent || isLastChance || isOverdue
 	}
 	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
 		plan, ok := s.planSegment(ctx, seg, isUrgent)

@@ -122,7 +122,11 @@ func (s *Store) freeFirst(l *lane, may dropRule) bool {
 	var owner *Log
 	for _, g := range s.logsOf(l) {
 		p, ok := g.firstPack()
-		if ok && (owner == nil || p.NewestAge < oldest.NewestAge) && !s.needs(need{g, p.offsets.next}, may) {
+		if !ok {
+			continue
+		}
+		isOldest := owner == nil || p.NewestAge < oldest.NewestAge
+		if isOldest && !s.needs(need{g, p.offsets.next}, may) {
 			oldest, owner = p, g
 		}
 	}
@@ -167,7 +171,8 @@ func (s *Store) retain() {
 			if isOldest {
 				blocks.expireUpTo(seg.age) // a stream that is too large loses its oldest records, wherever they are
 			}
-			isFreed := isSettled && (isOldest || seg.isAllPacked) && s.free(seg, s.expired(now-seg.age))
+			isCandidate := isOldest || seg.isAllPacked // records expire in order, repacked segments are freed anywhere
+			isFreed := isSettled && isCandidate && s.free(seg, s.expired(now-seg.age))
 			isOldest = isOldest && isFreed
 		}
 		blocks.expireUpTo(now)

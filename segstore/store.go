@@ -56,7 +56,7 @@ type Clock struct {
 // Log. The segments of all journals come from one pool.
 //
 // Each lane has a committer goroutine, started by Open and ended by Close. Run zeroes spare
-// segments, repacks, applies retention and repairs latched lanes. All other methods run on the caller's
+// segments, repacks, applies retention and repairs failed lanes. All other methods run on the caller's
 // goroutine.
 type Store struct {
 	cfg    Config
@@ -241,7 +241,7 @@ func (s *Store) Logs() []*Log {
 	return slices.SortedFunc(maps.Values(s.logs), func(a, b *Log) int { return a.Partition().Compare(b.Partition()) })
 }
 
-// Run zeroes spare segments, repacks, applies retention and repairs latched lanes, until ctx
+// Run zeroes spare segments, repacks, applies retention and repairs failed lanes, until ctx
 // ends.
 func (s *Store) Run(ctx context.Context) error {
 	var background sync.WaitGroup

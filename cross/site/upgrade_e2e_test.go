@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/await"
 )
 
-// beforeFirstRelease is the former version while there is no tag: the last commit before 0.9.0. It has data
+// beforeFirstRelease is the previous version while there is no tag: the last commit before 0.9.0. It has data
 // format 1, which cannot read packed files, so there is no way back to it.
 const beforeFirstRelease = "2ad84d37"
 

@@ -10,7 +10,8 @@
 // clients and its faults. At the end all faults are repaired. Then the centre must have each confirmed record once and in
 // order, and all gateways must have the same batches and the same table. The assertions of gossip/invariant are on.
 //
-// A third of the seeds keep their records on small disks, which repack them. Half of the seeds have orders from the centre. A device must get each once and in order, or its sender a receipt with the reason.
+// A third of the seeds keep their records on small disks, which repack them. Half of the seeds have commands from the upstream.
+// A device must get each once and in order, or its sender a receipt with the reason.
 //
 // Unlike in package sim, the parts run in their own goroutines. So a seed may need some attempts to repeat a violation.
 //
