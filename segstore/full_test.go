@@ -8,6 +8,7 @@ import (
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -142,5 +143,54 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 	}
 	if total := f.Stats().TotalBytes; total > int64(f.slots+2)*SegmentBytesMin {
 		f.t.Errorf("%s: the store has grown to %d bytes, want at most %d", name, total, int64(f.slots+2)*SegmentBytesMin)
+	}
+}
+
+// A store at its limit has only drained records, and a pack has left it one spare slot. One lane takes that slot just before
+// the other needs one. The other lane's batch is accepted, however full its segment is.
+func TestLanesCompeteForLastSpareSlot(t *testing.T) {
+	const slots, batchesPerSegment = 12, SegmentBytesMin / segment.PageSize
+	for level := range batchesPerSegment {
+		t.Run(fmt.Sprint(level, " more batches"), func(t *testing.T) {
+			f := newFullStore(t, metadata.Lanes[:2], slots, slots, segment.PageSize, func(*metadata.StreamConfig) {})
+			first, second := f.Logs()[0], f.Logs()[1]
+			for range slots * batchesPerSegment {
+				f.appendDrained(first)
+			}
+			for range 1 + level {
+				f.appendDrained(second)
+			}
+			for f.deleteSlot(1) {
+			}
+			await.NoError(t, f.allocate(f.pool.maxBytes-f.Stats().TotalBytes, false))
+			f.beginEmptySegment(first)
+			f.appendDrained(second)
+			if total := f.Stats().TotalBytes; total > f.pool.maxBytes {
+				t.Errorf("the store has grown to %d bytes, want at most %d", total, f.pool.maxBytes)
+			}
+		})
+	}
+}
+
+func (f *fullStore) appendDrained(g *Log) {
+	f.t.Helper()
+	mustAppend(f.t, g, noise(f.valueBytes))
+	g.Release(g.EndOffset())
+}
+
+// beginEmptySegment makes a log's lane take a slot for a batch that is then rejected, so that nothing is written there yet.
+func (f *fullStore) beginEmptySegment(g *Log) {
+	f.t.Helper()
+	rejected := errors.New("rejected")
+	reject := func(*batch.Header, int64) (int32, error) { return 0, rejected }
+	for {
+		before := f.lastID()
+		if _, err := f.Commit(Entry{Log: g, Batch: makeBatch(f.t, noise(f.valueBytes)), Admit: reject}); !errors.Is(err, rejected) {
+			f.t.Fatalf("error %v, want %v", err, rejected)
+		}
+		if f.lastID() > before {
+			return
+		}
+		f.appendDrained(g)
 	}
 }

@@ -263,7 +263,7 @@ func (l *lane) commit(groups []*Group) {
 		for i := range g.Entries {
 			e := &g.Entries[i]
 			if e.Err = refused; refused == nil {
-				e.Err = l.place(e)
+				e.Err = l.placeOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
 				refused = e.Err
@@ -273,6 +273,20 @@ func (l *lane) commit(groups []*Group) {
 	l.flush()
 	if l.enc.Cap() > encoderKeep && !l.begun {
 		l.enc = segment.Encoder{}
+	}
+}
+
+// placeOrAwaitSlot is like place, but returns ErrFull only if no other lane can make a freed slot usable either. l.work is held,
+// and may be released between two commits.
+func (l *lane) placeOrAwaitSlot(e *Entry) error {
+	for {
+		if err := l.place(e); !errors.Is(err, errSlotsPending) {
+			return err
+		}
+		if !l.awaitList() {
+			l.full.Store(true)
+			return ErrFull
+		}
 	}
 }
 

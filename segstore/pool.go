@@ -162,6 +162,13 @@ func (p *pool) mark() (mark uint64, useful bool) {
 	return p.freed, p.freed > p.durable
 }
 
+// durableMark returns the highest mark that makeSpare was called with.
+func (p *pool) durableMark() uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.durable
+}
+
 // isWaiting reports whether freed space is needed, and waits for a list of the live segments to be on flash: no slot is
 // spare, the files exceed maxBytes, or a pack is to be removed.
 func (p *pool) isWaiting() bool {

@@ -18,9 +18,13 @@ const retentionInterval = 5 * time.Second
 // fullRetry is the pause after a search that found no room.
 const fullRetry = 200 * time.Millisecond
 
+// errSlotsPending means that slots were freed, but that the lane's segment has no room for the list of live segments that
+// makes them usable. Another lane has to write it: see lane.awaitList.
+var errSlotsPending = errors.New("the free slots wait for a list of the live segments")
+
 // takeSlot returns a slot for a new segment of l. If there is none, it frees the oldest segments
-// that may be dropped, beginning with the lane of the lowest priority. If facts is set, it may use the
-// last slots, and make a new one beyond the limit.
+// that may be dropped, beginning with the lane of the lowest priority. It returns ErrFull or errSlotsPending if that does not
+// help. If facts is set, it may use the last slots, and make a new one beyond the limit.
 func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 	if facts {
 		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) {
@@ -38,9 +42,13 @@ func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 			return 0, err
 		}
 		slot, err := s.pool.take(s.reservedSlots())
-		if !errors.Is(err, ErrFull) || s.pool.room() > s.reservedSlots() {
+		if !errors.Is(err, ErrFull) {
 			return slot, err
 		}
+		if s.pool.room() > s.reservedSlots() && s.pool.isWaiting() {
+			return 0, errSlotsPending
+		}
+		// Another lane or the repacker has taken the room, or has made some since.
 	}
 }
 
@@ -253,11 +261,7 @@ func (s *Store) reopenLanes() {
 			l.full.Store(s.findRoom(l, s.reservedSlots()+1) != nil)
 		}
 	}
-	for _, l := range s.lanes { // the lane that needs a slot may have no room for the list
-		l.work.Lock()
-		l.listLive() // its error latches the lane
-		l.work.Unlock()
-	}
+	s.listLiveInAnyLane()
 	if s.pool.isWaiting() && s.pool.canTradeSlot() { // no lane has room for the list, and none will begin a segment by itself
 		l := s.factsLane()
 		l.work.Lock()

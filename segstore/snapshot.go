@@ -147,8 +147,14 @@ func (l *lane) appendFacts() (keys []string, mark uint64) {
 
 // listLive writes a list of the live segments in a commit of its own, if all free slots wait for that. l.work is held.
 func (l *lane) listLive() error {
-	if l.latched != nil || l.file == nil || l.pos == 0 || !l.store.pool.isWaiting() {
+	isWritable := l.latched == nil && l.file != nil
+	if !isWritable || !l.store.pool.isWaiting() {
 		return nil
+	}
+	if l.pos == 0 { // the segment's snapshot has to come first, and is older than some of the freed slots
+		if err := l.commitFacts(&change{}); err != nil || !l.store.pool.isWaiting() {
+			return err
+		}
 	}
 	l.enc.Reset(l.header, l.pos)
 	if l.room() <= 0 {
@@ -158,6 +164,26 @@ func (l *lane) listLive() error {
 	l.changes = append(l.changes, &change{})
 	l.flush()
 	return l.latched
+}
+
+// listLiveInAnyLane calls listLive for each lane, since the one that needs a slot may have no room for the list. No lock is held.
+func (s *Store) listLiveInAnyLane() {
+	for _, l := range s.lanes {
+		l.work.Lock()
+		l.listLive() // its error latches the lane
+		l.work.Unlock()
+	}
+}
+
+// awaitList lets another lane write the list that the freed slots wait for, and reports whether it is worth asking for a slot
+// again. l.work is held and no commit is open. It releases l.work meanwhile, since that lane may be waiting for this one.
+func (l *lane) awaitList() bool {
+	pool := l.store.pool
+	before := pool.durableMark()
+	l.work.Unlock()
+	l.store.listLiveInAnyLane()
+	l.work.Lock()
+	return !pool.isWaiting() || pool.durableMark() > before
 }
 
 // liveSegments returns a snapshot of nothing but the live segments. l.work is held.
