@@ -160,9 +160,7 @@ func TestLanesCompeteForLastSpareSlot(t *testing.T) {
 			for range 1 + level {
 				f.appendDrained(second)
 			}
-			for f.deleteSlot(1) {
-			}
-			await.NoError(t, f.allocate(f.pool.maxBytes-f.Stats().TotalBytes, false))
+			f.leaveOneSpareSlot()
 			f.beginEmptySegment(first)
 			f.appendDrained(second)
 			if total := f.Stats().TotalBytes; total > f.pool.maxBytes {
@@ -176,6 +174,14 @@ func (f *fullStore) appendDrained(g *Log) {
 	f.t.Helper()
 	mustAppend(f.t, g, noise(f.valueBytes))
 	g.Release(g.EndOffset())
+}
+
+// leaveOneSpareSlot takes all the space that a pack can get.
+func (f *fullStore) leaveOneSpareSlot() {
+	f.t.Helper()
+	for f.deleteSlot(1) {
+	}
+	await.NoError(f.t, f.allocate(f.pool.maxBytes-f.Stats().TotalBytes, false))
 }
 
 // beginEmptySegment makes a log's lane take a slot for a batch that is then rejected, so that nothing is written there yet.
@@ -192,5 +198,33 @@ func (f *fullStore) beginEmptySegment(g *Log) {
 			return
 		}
 		f.appendDrained(g)
+	}
+}
+
+// A state entry takes the last spare slot, and the records of the same group commit fill its segment. They leave room for the list
+// that makes the slots which they have freed usable.
+func TestFirstCommitLeavesRoomForList(t *testing.T) {
+	const slots, batchesPerSegment = 16, SegmentBytesMin / segment.PageSize
+	for batches := batchesPerSegment / 2; batches <= batchesPerSegment; batches++ {
+		t.Run(fmt.Sprint(batches, " batches"), func(t *testing.T) {
+			f := newFullStore(t, []string{metadata.DefaultLane}, slots, slots, segment.PageSize, func(*metadata.StreamConfig) {})
+			g := f.Logs()[0]
+			for f.lastID() <= slots || g.lane.pos < SegmentBytesMin-segment.PageSize {
+				f.appendDrained(g)
+			}
+			f.leaveOneSpareSlot()
+			f.state.mu.Lock()
+			cursor, _ := f.state.set("cursor", []byte("1"))
+			f.state.mu.Unlock()
+			records := &Group{}
+			for range batches {
+				records.Entries = append(records.Entries, Entry{Log: g, Batch: makeBatch(t, noise(f.valueBytes))})
+			}
+			g.lane.commit([]*Group{{change: &change{put: []stateEntry{cursor}}}, records})
+			for _, e := range records.Entries {
+				await.NoError(t, e.Err)
+			}
+			f.appendDrained(g)
+		})
 	}
 }

@@ -276,14 +276,19 @@ func (l *lane) commit(groups []*Group) {
 	}
 }
 
-// placeOrAwaitSlot is like place, but returns ErrFull only if no other lane can make a freed slot usable either. l.work is held,
-// and may be released between two commits.
+// placeOrAwaitSlot is like place. If the freed slots wait for a list of the live segments, it lets another lane write that, and
+// returns ErrFull only if none can. l.work is held, but released between two commits: lanes must not wait for each other's locks.
 func (l *lane) placeOrAwaitSlot(e *Entry) error {
+	pool := l.store.pool
 	for {
+		listed := pool.durableMark()
 		if err := l.place(e); !errors.Is(err, errSlotsPending) {
 			return err
 		}
-		if !l.awaitList() {
+		l.work.Unlock()
+		l.store.listLiveInAnyLane()
+		l.work.Lock()
+		if pool.isWaiting() && pool.durableMark() == listed {
 			l.full.Store(true)
 			return ErrFull
 		}

@@ -190,7 +190,8 @@ func (l *lane) fits(need int) bool {
 		l.begun = true
 	}
 	room := l.room()
-	if l.pos > 0 && l.store.pool.isExhausted() {
+	isFirst := l.pos == 0 && len(l.placed)+len(l.changes) == 0 // it may need the whole segment
+	if !isFirst && l.store.pool.isExhausted() {
 		room -= int(l.header.SizeBytes) / listShare
 	}
 	return need <= room

@@ -19,7 +19,7 @@ const retentionInterval = 5 * time.Second
 const fullRetry = 200 * time.Millisecond
 
 // errSlotsPending means that slots were freed, but that the lane's segment has no room for the list of live segments that
-// makes them usable. Another lane has to write it: see lane.awaitList.
+// makes them usable. Another lane has to write it: see lane.placeOrAwaitSlot.
 var errSlotsPending = errors.New("the free slots wait for a list of the live segments")
 
 // takeSlot returns a slot for a new segment of l. If there is none, it frees the oldest segments

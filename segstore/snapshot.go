@@ -175,17 +175,6 @@ func (s *Store) listLiveInAnyLane() {
 	}
 }
 
-// awaitList lets another lane write the list that the freed slots wait for, and reports whether it is worth asking for a slot
-// again. l.work is held and no commit is open. It releases l.work meanwhile, since that lane may be waiting for this one.
-func (l *lane) awaitList() bool {
-	pool := l.store.pool
-	before := pool.durableMark()
-	l.work.Unlock()
-	l.store.listLiveInAnyLane()
-	l.work.Lock()
-	return !pool.isWaiting() || pool.durableMark() > before
-}
-
 // liveSegments returns a snapshot of nothing but the live segments. l.work is held.
 func (l *lane) liveSegments() []byte {
 	snap := snapshot{Lane: l.index + 1, From: logKeys, To: logKeys}
