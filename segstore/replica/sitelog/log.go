@@ -84,6 +84,9 @@ func (l *Log) update() {
 	log, inSync := l.cfg.Replicas.Readable(l.id)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if inSync && !l.inSync {
+		l.notify() // the replica's own high watermark counts from now on, and may be ahead
+	}
 	l.inSync, l.isHere = inSync, l.isHere && inSync
 	if log == l.log {
 		return

@@ -414,3 +414,21 @@ func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
 		}
 	})
 }
+
+// The replica here gets the last record before it counts as in sync. No further record comes that would wake the subscriber.
+func TestSubscriberWakesWhenTheReplicaHereIsInSync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 1, 1, 1)
+		replicas := &unregistered{Replicas: site.Gateways[0].Replicas}
+		site.logs[1] = New(Config{Replicas: replicas, Peers: testPeers{site, 1}, Logger: slog.New(slog.DiscardHandler)})
+		s := site.subscribe(1, p)
+		site.produce(p, 3)
+		synctest.Wait()
+		if next := s.next.Load(); next != 0 {
+			t.Fatalf("the subscriber is at offset %d before the replica is in sync, want 0", next)
+		}
+		replicas.isRegistered.Store(true)
+		site.logs[1].MetadataChanged()
+		s.await(3)
+	})
+}
