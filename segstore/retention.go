@@ -239,15 +239,15 @@ func (e *blockExpiry) expireUpTo(age int64) {
 		if block.age > age {
 			return
 		}
-		isExpired := e.isExpired(g, block)
-		if isExpired {
-			e.dropped[g] += g.dropBelow(block.next)
-			if e.logs[i].blocks = e.logs[i].blocks[1:]; len(e.logs[i].blocks) > 0 {
-				continue
-			}
+		if !e.isExpired(g, block) { // then the log's later blocks stay too
+			e.logs = slices.Delete(e.logs, i, i+1)
+			continue
 		}
-		if e.logs = slices.Delete(e.logs, i, i+1); isExpired {
-			e.add(g)
+		e.dropped[g] += g.dropBelow(block.next)
+		e.logs[i].blocks = e.logs[i].blocks[1:]
+		if len(e.logs[i].blocks) == 0 {
+			e.logs = slices.Delete(e.logs, i, i+1)
+			e.add(g) // with its next blocks
 		}
 	}
 }
@@ -276,15 +276,23 @@ func (s *Store) reopenLanes() {
 // expired returns the rule of retention for records that were committed this many ms ago.
 func (s *Store) expired(age int64) dropRule {
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
-		return tooOld(age)(g, c, next) || c.RetentionBytes > 0 && mayExpire(g, c, next) && s.streamBytes(c) > c.RetentionBytes
+		return mayExpire(g, c, next) && (exceedsRetentionTime(c, age) || s.exceedsRetentionBytes(c))
 	}
 }
 
 // tooOld is like expired, by the retention time only.
 func tooOld(age int64) dropRule {
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
-		return c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds() && mayExpire(g, c, next)
+		return mayExpire(g, c, next) && exceedsRetentionTime(c, age)
 	}
+}
+
+func exceedsRetentionTime(c metadata.StreamConfig, age int64) bool {
+	return c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds()
+}
+
+func (s *Store) exceedsRetentionBytes(c metadata.StreamConfig) bool {
+	return c.RetentionBytes > 0 && s.streamBytes(c) > c.RetentionBytes
 }
 
 func mayExpire(g *Log, c metadata.StreamConfig, next int64) bool {
