@@ -19,7 +19,8 @@ gateway knows them.
     $ cistern partitions --json | jq '.[] | select(.under_replicated)'
 
 The first of the REPLICAS is the preferred leader. LAG is the number of records
-that the slowest follower is behind; only the leader knows it.
+that the slowest follower is behind; only the leader knows it. A replica that is
+"eligible to lead" is not in sync, but has every acknowledged record.
 
 --wide adds the offsets of this gateway's own replica: START (log start offset),
 HW (high watermark, below which all records are confirmed), and END (log end
@@ -79,6 +80,9 @@ func partitionNote(d *status.Document, p *partitionJSON) string {
 	}
 	if d.Site != nil && p.Leader != "" && len(p.ISR) < p.MinInsync {
 		notes = append(notes, fmt.Sprintf("confirms nothing: min_insync is %d", p.MinInsync))
+	}
+	if len(p.ELR) > 0 {
+		notes = append(notes, "eligible to lead: "+strings.Join(p.ELR, ", "))
 	}
 	if p.Drainer != "" && p.Drainer != p.Leader {
 		notes = append(notes, "sent to the centre by "+p.Drainer)

@@ -191,11 +191,8 @@ func (s *stoppedMember) plan(self quorum.Server) string {
 	return b.String()
 }
 
-// inSync returns the ISR of a partition. If it is empty, it returns the last one that was not.
+// inSync returns the ISR and the ELR of a partition. If the ISR is empty, it returns the last one that was not.
 func inSync(img *metadata.Image, id metadata.PartitionID) []string {
 	p := img.Partition(id)
-	if len(p.ISR) == 0 {
-		return img.NamesOf(p.LastISR)
-	}
-	return img.NamesOf(p.ISR)
+	return img.NamesOf(slices.Concat(p.ISR, p.ELR, p.LastISR))
 }

@@ -232,7 +232,8 @@ func (s *Site) register(ctx context.Context) error {
 		return nil
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
-		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: len(s.lost) > 0, SetAside: s.owner.SetAside, Kafka: c.Kafka.AdvertisedAddress(s.Address)}
+		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: len(s.lost) > 0, Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
+		SetAside: s.owner.SetAside, Kafka: c.Kafka.AdvertisedAddress(s.Address)}
 	for _, src := range c.MQTT.Sources {
 		r.Sources = append(r.Sources, src.URL)
 	}
@@ -252,6 +253,12 @@ func (s *Site) register(ctx context.Context) error {
 	s.mu.Unlock()
 	s.log.Info("registered with the site", "incarnation", want.incarnation)
 	return s.Replicas.Registered(want.node, want.incarnation)
+}
+
+// isFirstRegistration reports whether the site has not registered this process yet.
+func (s *Site) isFirstRegistration() bool {
+	_, incarnation := s.Registration()
+	return incarnation == 0
 }
 
 // repairLost is called after the registration has reported the partitions whose records flash has lost, and before this

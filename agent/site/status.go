@@ -232,7 +232,7 @@ func (s *Site) asideReplication() status.Replication {
 // replication returns the site's metadata of a partition.
 func replication(p *metadata.PartitionState, image *metadata.Image) status.Replication {
 	r := status.Replication{LeaderEpoch: p.LeaderEpoch, Replicas: image.NamesOf(p.Replicas), ISR: image.NamesOf(p.ISR),
-		UnderReplicated: len(p.ISR) < len(p.Replicas), Unclean: p.Unclean}
+		ELR: image.NamesOf(p.ELR), UnderReplicated: len(p.ISR) < len(p.Replicas), Unclean: p.Unclean}
 	if p.Leader != metadata.NoNode {
 		r.Leader = image.NameOf(p.Leader)
 	} else {
@@ -243,6 +243,11 @@ func replication(p *metadata.PartitionState, image *metadata.Image) status.Repli
 
 // awaited returns the gateways, the card or the records that a partition without a leader waits for.
 func awaited(p *metadata.PartitionState, image *metadata.Image) string {
+	return strings.Join(append(image.NamesOf(p.ELR), awaitedLast(p, image)), " or ")
+}
+
+// awaitedLast is like awaited, for the last in-sync replica alone.
+func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 	nodes, logs := p.ISR, image.CompleteLogs(p)
 	switch {
 	case logs.Store == "":

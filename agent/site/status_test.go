@@ -56,6 +56,7 @@ func TestAwaited(t *testing.T) {
 		want  string
 	}{
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}}, 0, "g3"},
+		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}, ELR: []metadata.NodeID{2}}, 0, "g2 or g3"},
 		{empty, 0, "the former card of g1"},
 		{empty, 1, "the former card of g1"},
 		{empty, 2, "g3, or until `cistern site remove NAME`"},

@@ -138,6 +138,7 @@ type Replication struct {
 	DrainEpoch      int32            `json:"drain_epoch,omitempty"`
 	Replicas        []string         `json:"replicas,omitempty"` // the preferred leader first
 	ISR             []string         `json:"isr,omitempty"`
+	ELR             []string         `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
 	MinInsync       int              `json:"min_insync,omitempty"`
 	UnderReplicated bool             `json:"under_replicated,omitempty"` // fewer in sync than replicas
 	Followers       []Follower       `json:"followers,omitempty"`        // nil unless Role is leader

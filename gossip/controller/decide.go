@@ -33,6 +33,7 @@ type Policy struct {
 	FenceAfter     time.Duration // from the death of a gateway until it is fenced
 	RegisterWithin time.Duration // from the restart of a gateway until its old incarnation is fenced, if it does not register
 	ReplaceAfter   time.Duration // from the death of a gateway until others get its replicas; longer than a reboot
+	RescueAfter    time.Duration // the same, for a replica without which its partition stays below min_insync
 	RebalanceAfter time.Duration // from the return of a gateway until it gets leaderships and replicas again
 	DrainAfter     time.Duration // from the loss of an uplink until another gateway drains; the uplink of that one must have worked as long
 	DrainBackAfter time.Duration // from the return of a leader's uplink until the leader drains its partitions again
@@ -45,7 +46,7 @@ type Policy struct {
 
 // DefaultPolicy returns the policy for a site of small gateways.
 func DefaultPolicy() Policy {
-	return Policy{RegisterWithin: 10 * time.Second, ReplaceAfter: 15 * time.Minute, RebalanceAfter: 2 * time.Minute,
+	return Policy{RegisterWithin: 10 * time.Second, ReplaceAfter: 15 * time.Minute, RescueAfter: 10 * time.Second, RebalanceAfter: 2 * time.Minute,
 		DrainAfter: 10 * time.Second, DrainBackAfter: time.Minute,
 		MovesMax: 4, LeadersMax: 4, DrainersMax: 16, ChangesMax: 64}
 }
@@ -66,7 +67,9 @@ func Decide(now time.Time, img *metadata.Image, live []Liveness, p Policy) []met
 	d.resumes()
 	d.sources()
 	d.drainers()
-	d.replicas()
+	if !d.rescue() { // a second reassignment of the same partition would be refused
+		d.replicas()
+	}
 	d.preferred()
 	return d.changes
 }
@@ -113,6 +116,7 @@ func (d *decider) leaders() {
 			d.elect(id, p, n)
 			return
 		}
+		d.readmit(id, p)
 		n := successor(d.img, p, metadata.NoNode)
 		if n == metadata.NoNode || n == p.Leader {
 			return
@@ -142,8 +146,10 @@ func (d *decider) steady(m *metadata.Member) bool {
 }
 
 // isGone reports whether a gateway has been dead for ReplaceAfter, so that others get its replicas.
-func (d *decider) isGone(n metadata.NodeID) bool {
+func (d *decider) isGone(n metadata.NodeID) bool { return d.isDeadFor(n, d.policy.ReplaceAfter) }
+
+func (d *decider) isDeadFor(n metadata.NodeID, least time.Duration) bool {
 	m := d.img.Members[n]
 	l, known := d.live[m.Name]
-	return m.Fenced && known && !l.Alive && l.For >= d.policy.ReplaceAfter
+	return m.Fenced && known && !l.Alive && l.For >= least
 }

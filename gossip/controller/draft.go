@@ -57,14 +57,15 @@ func (d *draft) clocks() map[string]metadata.Clock {
 	return own(&d.img.Clocks, &d.ownClocks)
 }
 
-// put sets the state of a partition. Before that, it completes the reassignment and
-// elects a leader if possible.
+// put sets the state of a partition. Before that, it completes the reassignment,
+// elects a leader if possible, and updates the ELR.
 //
 // Only put raises the epochs. It raises each at most once per change, and none if the
 // state is the same. With newLeaderEpoch, the leader epoch rises even if the leader stays.
 func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLeaderEpoch bool) {
-	old := d.old.Partition(id)
-	next = d.withLeader(completeReassignment(d.old.Streams[id.Stream].Config, next))
+	old, config := d.old.Partition(id), d.old.Streams[id.Stream].Config
+	next = d.withLeader(completeReassignment(config, next))
+	next.ELR = nextELR(config, old, &next)
 	if len(next.ISR) > 0 {
 		next.LastISR, next.LastLost, next.LastLogs = nil, false, metadata.Logs{}
 	}
@@ -116,21 +117,22 @@ func byID(img *metadata.Image, keep func(m *metadata.Member) bool) []metadata.Me
 	return out
 }
 
-// equalState reports whether two states are equal except for their epochs. It uses reflection,
+// equalState reports whether two states are equal except for their epochs and ELRs. It uses reflection,
 // so that it also compares fields that are added later.
 func equalState(a, b *metadata.PartitionState) bool {
 	x, y := reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()
 	for i := range x.NumField() {
 		f, g := x.Field(i), y.Field(i)
 		none := f.Kind() == reflect.Slice && f.Len() == 0 && g.Len() == 0 // nil equals empty
-		if !none && !slices.Contains(epochFields, x.Type().Field(i).Name) && !reflect.DeepEqual(f.Interface(), g.Interface()) {
+		if !none && !slices.Contains(unversionedFields, x.Type().Field(i).Name) && !reflect.DeepEqual(f.Interface(), g.Interface()) {
 			return false
 		}
 	}
 	return true
 }
 
-var epochFields = []string{"LeaderEpoch", "PartitionEpoch"}
+// unversionedFields are the fields whose change does not raise the partition epoch.
+var unversionedFields = []string{"LeaderEpoch", "PartitionEpoch", "ELR"}
 
 // without returns a new slice with the elements of list that are not in out.
 func without(list []metadata.NodeID, out ...metadata.NodeID) []metadata.NodeID {

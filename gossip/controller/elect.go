@@ -2,6 +2,7 @@ package controller
 
 import (
 	"slices"
+	"strings"
 
 	"cistern/gossip/metadata"
 )
@@ -65,6 +66,7 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 	next.ISR, next.Leader = []metadata.NodeID{n}, n
 	next.Unclean++
 	d.put(e.Partition, next, true)
+	d.disqualify(e.Partition, p.Replicas...) // the new leader's log decides what is acknowledged
 	return metadata.Result{}
 }
 
@@ -87,8 +89,8 @@ func (d *draft) uncleanLeader(p *metadata.PartitionState) metadata.NodeID {
 
 // waitingFor explains why a partition has no leader.
 func (d *draft) waitingFor(p *metadata.PartitionState) string {
-	if len(p.ISR) > 0 {
-		return "waiting for " + d.img.NameOf(p.ISR[0])
+	if complete := slices.Concat(p.ISR, p.ELR); len(complete) > 0 {
+		return "waiting for " + strings.Join(d.img.NamesOf(complete), " or ")
 	}
 	if len(p.LastISR) > 0 {
 		return d.img.NameOf(p.LastISR[0]) + " was the last one and has lost its records"

@@ -9,7 +9,7 @@ import (
 )
 
 // TestPartitionStateFields checks equalState and Clone for every field of PartitionState, also for fields that are added
-// later. equalState ignores only epochs.
+// later. equalState ignores only epochs and the ELR.
 func TestPartitionStateFields(t *testing.T) {
 	for i := range reflect.TypeFor[metadata.PartitionState]().NumField() {
 		var before, after metadata.PartitionState
@@ -33,7 +33,7 @@ func TestPartitionStateFields(t *testing.T) {
 		default:
 			t.Fatalf("%s is a %s: add a case to this test", name, f.Kind())
 		}
-		if equalState(&before, &after) != slices.Contains(epochFields, name) {
+		if equalState(&before, &after) != slices.Contains(unversionedFields, name) {
 			t.Errorf("%s: equalState ignores a change", name)
 		}
 	}

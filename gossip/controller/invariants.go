@@ -96,6 +96,8 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 		return fmt.Errorf("the ISR has duplicates, or members that are no replicas")
 	case len(without(p.LastISR, p.Replicas...)) > 0 || (len(p.ISR) == 0) != (len(p.LastISR) > 0) || (p.LastLost || p.LastLogs.Store != "") && len(p.LastISR) == 0:
 		return fmt.Errorf("LastISR is not a replica, or does not match the ISR")
+	case !slices.Equal(p.ELR, nextELR(img.Streams[id.Stream].Config, p, p)):
+		return fmt.Errorf("the ELR has members that are in sync or no replicas, or the partition can acknowledge records without them")
 	case p.Leader != metadata.NoNode && !mayLead(img, p, p.Leader):
 		return fmt.Errorf("the leader is fenced or not in sync")
 	case p.Leader == metadata.NoNode && candidate != metadata.NoNode:
@@ -163,6 +165,8 @@ func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
 		return fmt.Errorf("an epoch fell, or rose by more than one step")
 	case changed != (partitionRise == step):
 		return fmt.Errorf("the partition epoch has to rise with each change, and only then")
+	case len(without(a.ELR, slices.Concat(b.ISR, b.ELR)...)) > 0:
+		return fmt.Errorf("a replica became eligible that was not in sync")
 	case a.Leader != b.Leader && leaderRise == 0:
 		return fmt.Errorf("a new leader in the same epoch")
 	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && (leaderRise == 0 || len(a.ISR) != 1):

@@ -8,8 +8,8 @@ import (
 )
 
 // fence removes a dead gateway from every leadership and every ISR. If it is the last
-// member of an ISR it stays there, and the partition waits for it: no other replica has
-// all confirmed records (KIP-966).
+// member of an ISR it stays there, and the partition has no leader until it returns or Decide
+// elects an eligible replica.
 func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	m, ok := d.img.Members[f.Node]
 	switch {

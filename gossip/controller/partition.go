@@ -11,7 +11,7 @@ import (
 func (d *draft) withPartition(id metadata.PartitionID, r metadata.Result) metadata.Result {
 	if p := d.img.Partition(id); p != nil {
 		c := p.Clone()
-		r.Partition = &c
+		r.Partition, r.MinInsync = &c, MinInsync(d.img.Streams[id.Stream].Config, p.Settled())
 	}
 	return r
 }
@@ -27,6 +27,7 @@ func (d *draft) alterPartition(a *metadata.AlterPartition) metadata.Result {
 		next := *p
 		next.ISR = within(p.Replicas, a.ISR)
 		d.put(a.Partition, next, false)
+		d.disqualify(a.Partition, a.Incomplete...)
 	}
 	return d.withPartition(a.Partition, r)
 }

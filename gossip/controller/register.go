@@ -52,16 +52,20 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	m.SetAside = slices.Clone(r.SetAside[max(0, len(r.SetAside)-metadata.AsideMax):])
 	d.members()[m.ID] = m
 
+	hasLostRecords := otherCard || newIncarnation && r.Unclean
 	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next, newLeaderEpoch := *p, false
 		switch {
-		case otherCard, newIncarnation && r.Unclean:
+		case hasLostRecords:
 			next = leaveISR(next, &old, otherCard)
 		case newIncarnation && p.Leader == m.ID:
 			// The restart may have lost records that were not synced. A follower may still have them.
 			next.Leader, newLeaderEpoch = nextLeader(d.img, p), true
 		}
 		d.put(id, next, newLeaderEpoch)
+		if hasLostRecords || newIncarnation && r.Restored {
+			d.disqualify(id, m.ID)
+		}
 	})
 	return metadata.Result{Node: m.ID, Incarnation: m.Incarnation}
 }

@@ -37,16 +37,53 @@ func (d *decider) replicas() {
 	}
 }
 
-// filling returns the number of replicas that are being filled. It does not count those on
-// fenced gateways, which make no progress.
-func (d *decider) filling() (n int) {
-	each(d.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
-		for _, a := range p.Adding {
-			if !p.InISR(a) && !d.img.Members[a].Fenced {
-				n++
-			}
+// rescue replaces dead replicas of partitions that have too few others to reach min_insync. These acknowledge nothing, so they
+// wait neither for ReplaceAfter nor for the moves of other partitions. It reports whether it has proposed a change.
+func (d *decider) rescue() (proposed bool) {
+	var short []metadata.PartitionID
+	budget := d.policy.MovesMax
+	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		if p.Leader != metadata.NoNode && len(p.ISR) < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) {
+			short, budget = append(short, id), budget-d.fillingOf(p)
 		}
 	})
+	if len(short) == 0 {
+		return false
+	}
+	usable, up := newPlacement(d.img, byID(d.img, d.usable), 0), newPlacement(d.img, byID(d.img, d.isUp), 0)
+	isDead := func(n metadata.NodeID) bool { return d.isDeadFor(n, d.policy.RescueAfter) }
+	for _, id := range short {
+		p := d.img.Partition(id)
+		alive := slices.DeleteFunc(slices.Clone(p.Replicas), isDead)
+		dead := slices.DeleteFunc(finalReplicas(p), func(n metadata.NodeID) bool { return !isDead(n) })
+		needed := min(MinInsync(d.img.Streams[id.Stream].Config, p.Settled())-len(alive), len(dead))
+		if needed <= 0 || budget <= 0 {
+			continue
+		}
+		by := usable.pick(id, p.Replicas, needed)
+		by = append(by, up.pick(id, slices.Concat(p.Replicas, by), needed-len(by))...) // an evacuated gateway is better than none
+		next := slices.Concat(without(finalReplicas(p), dead[:len(by)]...), by)
+		if len(by) > 0 && d.reassign(id, p, next) {
+			proposed, budget = true, budget-len(by)
+		}
+	}
+	return proposed
+}
+
+// filling returns the number of replicas that are being filled.
+func (d *decider) filling() (n int) {
+	each(d.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { n += d.fillingOf(p) })
+	return n
+}
+
+// fillingOf returns the number of replicas of p that are being filled. It does not count those that make no progress: on fenced
+// gateways, or without a leader.
+func (d *decider) fillingOf(p *metadata.PartitionState) (n int) {
+	for _, a := range without(p.Adding, p.ISR...) {
+		if !d.img.Members[a].Fenced && p.Leader != metadata.NoNode {
+			n++
+		}
+	}
 	return n
 }
 

@@ -1,6 +1,10 @@
 package controller
 
-import "cistern/gossip/metadata"
+import (
+	"slices"
+
+	"cistern/gossip/metadata"
+)
 
 // resume makes a replica the leader of a partition that has none. Decide proposes it only if no confirmed
 // record is lost by it. resume does not check that again.
@@ -17,22 +21,36 @@ func (d *draft) resume(r *metadata.Resume) metadata.Result {
 	if m, ok := d.img.Members[r.Node]; !ok || m.Fenced || !p.IsReplica(r.Node) {
 		return d.withPartition(r.Partition, refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", r.Partition, d.img.NameOf(r.Node)))
 	}
+	isEligible := r.Incarnation != 0
+	if isEligible && r.Incarnation != d.img.Incarnation(r.Node) {
+		return d.withPartition(r.Partition, refuse(metadata.ErrStaleIncarnation, "%s: %s has registered again", r.Partition, d.img.NameOf(r.Node)))
+	}
 	next := *p
 	next.ISR = []metadata.NodeID{r.Node}
 	d.put(r.Partition, next, true)
+	if !isEligible { // the other logs may differ from the new leader's
+		d.disqualify(r.Partition, p.Replicas...)
+	}
 	return d.withPartition(r.Partition, metadata.Result{})
 }
 
 // resumes proposes a leader for partitions that have none, if no confirmed record is lost by it.
 func (d *decider) resumes() {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		if c, ok := ElectEligible(d.img, id); ok {
+			if !slices.ContainsFunc(p.ISR, d.isReturning) {
+				d.propose(c)
+			}
+			return
+		}
 		if n := d.resumer(p); n != metadata.NoNode {
 			d.propose(metadata.Change{Resume: &metadata.Resume{Partition: id, PartitionEpoch: p.PartitionEpoch, Node: n}})
 		}
 	})
 }
 
-// resumer returns the replica that can become the leader of a partition without one, or NoNode.
+// resumer returns the replica that can become the leader of a partition without one and without an eligible replica
+// that is alive, or NoNode.
 //
 // This is the last in-sync replica, if its gateway is alive and has the logs. If these logs were set aside, their
 // records are drained from there, and any replica may lead. resumer then selects the replica with the oldest

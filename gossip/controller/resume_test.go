@@ -246,6 +246,7 @@ func TestResumeAfterNewCard(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newCardSite(t, 1)
+			s.alterStream("s", func(c *metadata.StreamConfig) { c.MinInsync = 1 }) // so that no replica is eligible
 			s.stop("d")
 			s.settle(time.Hour) // a, b and c have the replicas
 			s.stop("a")
@@ -279,6 +280,7 @@ func TestResumeAfterNewCard(t *testing.T) {
 // partition resumes without the old name.
 func TestResumeAfterRename(t *testing.T) {
 	s := newCardSite(t, 1)
+	s.alterStream("s", func(c *metadata.StreamConfig) { c.MinInsync = 1 }) // so that no replica is eligible
 	s.stop("d")
 	s.settle(time.Hour) // a, b and c have the replicas
 	for _, n := range []string{"b", "c", "a"} {

@@ -77,6 +77,9 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	}
 	s := &metadata.StreamState{ID: old.ID, Config: c, Partitions: make([]metadata.PartitionState, len(old.Partitions), c.Partitions)}
 	copy(s.Partitions, old.Partitions)
+	for i := range s.Partitions {
+		s.Partitions[i].ELR = nextELR(c, &old.Partitions[i], &old.Partitions[i]) // the new settings may let the leader acknowledge again
+	}
 	n := Replicas(c, len(candidates))
 	pl := newPlacement(d.img, candidates, added*n)
 	for i := range added {

@@ -21,8 +21,8 @@ func TestTableReplicas(t *testing.T) {
 	s.decide(time.Hour)
 	s.decide(time.Hour, 2)
 	p := s.img.Partition(part(name, 0))
-	if len(p.Replicas) != 9 || len(p.ISR) != 8 || MinInsync(s.img.Streams[name].Config, p.Settled()) != 2 {
-		t.Errorf("got %+v, want 9 replicas, 8 in sync, and min_insync 2", p)
+	if len(p.Replicas) != 9 || len(p.ISR) != 8 || MinInsync(s.img.Streams[name].Config, p.Settled()) != 3 {
+		t.Errorf("got %+v, want 9 replicas, 8 in sync, and min_insync 3", p)
 	}
 	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 2}})
 	if p := s.img.Partition(part(name, 0)); len(p.Replicas) != 8 || slices.Contains(p.Replicas, 2) {

@@ -75,6 +75,9 @@ type Register struct {
 	// Unclean means that the flash has lost confirmed records. The gateway leaves
 	// every ISR, like one with a new StoreID.
 	Unclean bool
+	// Restored means that the disk was restored from an older image. The gateway leaves every ELR. It may stay in
+	// an ISR, whose other members are compared with it.
+	Restored bool `msgpack:",omitempty"`
 	// SetAside are complete former logs that the gateway keeps on its card apart from its current ones, with
 	// the incarnations in which they were set aside. The gateway drains them itself. Only the last AsideMax
 	// are stored.
@@ -120,6 +123,8 @@ type AlterPartition struct {
 	PartitionEpoch int32
 	ISR            []NodeID
 	Incarnations   []uint64 // of the members of ISR, in order
+	// Incomplete are replicas that lack acknowledged records. They leave the ISR without becoming eligible.
+	Incomplete []NodeID `msgpack:",omitempty"`
 }
 
 // Elect elects the leader of a partition. Without Unclean, Node has to be in the ISR.
@@ -131,12 +136,15 @@ type Elect struct {
 	Unclean        bool
 }
 
-// Resume elects a leader for a partition that has none, if no confirmed record gets lost: the
-// log of the last in-sync replica is back, or was set aside and is drained from there.
+// Resume elects a leader for a partition that has none, if no confirmed record gets lost: Node is an
+// eligible leader replica, or the log of the last in-sync replica is back, or was set aside and is drained from there.
 type Resume struct {
 	Partition      PartitionID
 	PartitionEpoch int32
 	Node           NodeID
+	// Incarnation is set if Node is an eligible leader replica. The change is refused if Node has registered
+	// again, since it may have reported a loss then.
+	Incarnation uint64 `msgpack:",omitempty"`
 }
 
 // Reassign sets the replicas of a partition. Replicas that leave remain in the ISR
@@ -199,6 +207,7 @@ type Result struct {
 	Node        NodeID          `msgpack:"n,omitempty"`   // Register
 	Incarnation uint64          `msgpack:"inc,omitempty"` // Register
 	Partition   *PartitionState `msgpack:"p,omitempty"`   // AlterPartition, Elect, Reassign, Resume: the current state
+	MinInsync   int             `msgpack:"min,omitempty"` // of Partition
 }
 
 // Reasons for refusing a Change, named like Kafka's error codes if there is one.

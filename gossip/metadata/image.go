@@ -78,10 +78,13 @@ type PartitionState struct {
 	Leader   NodeID
 
 	LeaderEpoch    int32 // rises when another gateway becomes leader, and when the leader restarts
-	PartitionEpoch int32 // rises with every change of a field
+	PartitionEpoch int32 // rises with every change of a field other than ELR
 
+	// ELR are the eligible leader replicas (KIP-966): they are not in the ISR, but have every acknowledged
+	// record. It is empty unless the ISR is smaller than min_insync.
+	ELR []NodeID `msgpack:",omitempty"`
 	// LastISR is the last member of the ISR, while ISR is empty. Any other leader
-	// would lose confirmed records.
+	// that is not in ELR would lose confirmed records.
 	LastISR []NodeID
 	// LastLost means that the gateway in LastISR has another card now. Records that
 	// only this gateway had are lost, so it is the worst choice as a leader.
@@ -110,7 +113,7 @@ func (p *PartitionState) Settled() int { return len(p.Replicas) - len(p.Adding) 
 func (p *PartitionState) Clone() PartitionState {
 	c := *p
 	c.Replicas, c.ISR, c.LastISR = slices.Clone(p.Replicas), slices.Clone(p.ISR), slices.Clone(p.LastISR)
-	c.Adding, c.Removing = slices.Clone(p.Adding), slices.Clone(p.Removing)
+	c.ELR, c.Adding, c.Removing = slices.Clone(p.ELR), slices.Clone(p.Adding), slices.Clone(p.Removing)
 	return c
 }
 

@@ -187,9 +187,13 @@ func higherLimit[T ~int64](a, b T) T {
 // DefaultReplicas is the number of replicas unless StreamConfig.Replicas is set.
 const DefaultReplicas = 3
 
-// DefaultMinInsync returns 2 for three replicas or more, else 1.
+// DefaultMinInsync returns 3 for five replicas or more, 2 for three or four, else 1. So a complete replica is left when one
+// gateway of three fails, or two of five.
 func DefaultMinInsync(replicas int) int {
-	if replicas >= 3 {
+	switch {
+	case replicas >= 5:
+		return 3
+	case replicas >= 3:
 		return 2
 	}
 	return 1

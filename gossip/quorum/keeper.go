@@ -278,6 +278,8 @@ func kindOf(c metadata.Change) string {
 		return "form"
 	case c.Fence != nil:
 		return "fence"
+	case c.AlterPartition != nil:
+		return "alter partition"
 	case c.Elect != nil:
 		return "elect"
 	case c.Reassign != nil:

@@ -97,7 +97,7 @@ func inspect(s *store) (Report, error) {
 	return r, nil
 }
 
-// Lost returns the partitions without an in-sync replica among the survivors. They
+// Lost returns the partitions without an in-sync or eligible replica among the survivors. They
 // need an unclean election.
 func (r *Report) Lost(survivors []string) (lost []metadata.PartitionID) {
 	alive := func(n metadata.NodeID) bool { return slices.Contains(survivors, r.Image.Members[n].Name) }
@@ -107,7 +107,7 @@ func (r *Report) Lost(survivors []string) (lost []metadata.PartitionID) {
 			if len(insync) == 0 {
 				insync = p.LastISR
 			}
-			if !slices.ContainsFunc(insync, alive) {
+			if !slices.ContainsFunc(slices.Concat(insync, p.ELR), alive) {
 				lost = append(lost, metadata.PartitionID{Stream: name, Partition: int32(i)})
 			}
 		}

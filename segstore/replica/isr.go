@@ -60,6 +60,11 @@ func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 			r.Incarnations[i] = f.incarnation // the incarnation that caught up
 		}
 	}
+	for _, n := range p.state.ISR {
+		if f := p.followers[n]; f != nil && p.lost(f) {
+			r.Incomplete = append(r.Incomplete, n)
+		}
+	}
 	return r
 }
 
@@ -158,6 +163,10 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, answe
 			// epoch. The next image has them.
 			p.resigned, p.electAfter = max(p.resigned, p.state.LeaderEpoch), now+electRetry
 		} else {
+			// min_insync may have risen since the last image. The controller relies on it for the eligible replicas.
+			if s.PartitionEpoch > p.state.PartitionEpoch {
+				p.minInsync = max(p.minInsync, answer.MinInsync)
+			}
 			p.adopt(s)
 		}
 	}

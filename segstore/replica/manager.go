@@ -374,7 +374,7 @@ func (m *Manager) Others(p metadata.PartitionID) (nodes []metadata.NodeID, known
 	if state == nil || self == metadata.NoNode {
 		return nil, false
 	}
-	for _, n := range slices.Concat(state.ISR, state.LastISR, state.Replicas) {
+	for _, n := range slices.Concat(state.ISR, state.ELR, state.LastISR, state.Replicas) {
 		if _, member := image.Members[n]; member && n != self && !slices.Contains(nodes, n) {
 			nodes = append(nodes, n)
 		}

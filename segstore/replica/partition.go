@@ -128,7 +128,9 @@ func (p *Partition) ApplyImage(now time.Duration, state *metadata.PartitionState
 		p.known, p.state = false, metadata.PartitionState{}
 		return p.takeRole(now)
 	}
-	p.minInsync = minInsync
+	if !p.known || state.PartitionEpoch >= p.state.PartitionEpoch {
+		p.minInsync = minInsync
+	}
 	p.noteIncarnation(p.opt.Self, incarnation(p.opt.Self))
 	for _, n := range state.Replicas {
 		p.noteIncarnation(n, incarnation(n))

@@ -209,3 +209,21 @@ func TestLeaderResignsAfterJournalFailure(t *testing.T) {
 	site.elect(A, allGateways, A)
 	site.append(A)
 }
+
+// KIP-966: min_insync rises to 2, and leader A learns that only from the controller's response to its ISR change. B is
+// eligible to lead from then on, so A must not acknowledge records without it.
+func TestMinInsyncComesWithTheISR(t *testing.T) {
+	site := newManualSite(t, 0)
+	site.minInsync = 1
+	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
+	site.write(A, 1)
+	leader, oldImage := site.gateways[A], site.state.Clone()
+	site.now += 2 * ReplicaLagMaxDefault
+	response := site.grant(A)
+	response.MinInsync = 2
+	leader.Altered(site.now, leader.requestedISR, response, nil)
+	leader.ApplyImage(site.now, &oldImage, func(n metadata.NodeID) uint64 { return site.incarnations[n] }, 1)
+	if hw := leader.HighWatermark(); hw != 0 || len(response.Partition.ISR) != 1 {
+		t.Errorf("got the high watermark %d with the ISR %v, want 0 with A alone", hw, response.Partition.ISR)
+	}
+}

@@ -1,0 +1,204 @@
+package controller
+
+import (
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+func (s *site) wantELR(id metadata.PartitionID, want ...metadata.NodeID) {
+	s.t.Helper()
+	if p := s.img.Partition(id); !slices.Equal(p.ELR, want) {
+		s.t.Fatalf("%s has the ELR %v, want %v: %+v", id, p.ELR, want, p)
+	}
+}
+
+func (s *site) alterStream(name string, change func(*metadata.StreamConfig)) {
+	s.t.Helper()
+	c := s.img.Streams[name].Config
+	change(&c)
+	s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
+}
+
+// wantAvailable checks that every partition has a leader and min_insync replicas in sync.
+func (s *site) wantAvailable(history string) {
+	s.t.Helper()
+	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		if need := MinInsync(s.img.Streams[id.Stream].Config, p.Settled()); p.Leader == metadata.NoNode || len(p.ISR) < need || p.Unclean > 0 {
+			s.t.Fatalf("%s: %s is %+v, want a leader and %d replicas in sync", history, id, p, need)
+		}
+	})
+}
+
+// A site is shut down in any order. Then any gateway of three, or any two of five, stay off.
+func TestShutdownInAnyOrder(t *testing.T) {
+	for seed := range uint64(80) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		names := []string{"a", "b", "c", "d", "e"}[:3+2*(seed%2)]
+		s := newSite(t, names...)
+		s.stream("s", 2, len(names), 0)
+		s.stream(metadata.TablePrefix+"users", 1, 0, 0)
+		for _, i := range r.Perm(len(names)) {
+			s.fence(metadata.NodeID(i + 1))
+		}
+		var dead []metadata.NodeID
+		for k, i := range r.Perm(len(names)) {
+			if k < len(names)/2 {
+				dead = append(dead, metadata.NodeID(i+1))
+			} else {
+				s.start(names[i])
+			}
+		}
+		s.decide(time.Second, dead...)
+		s.wantAvailable("after a shutdown")
+	}
+}
+
+// Gateways 2 and 1 are eligible and last in sync, and both are off.
+func TestEligibilityEnds(t *testing.T) {
+	register := func(change func(*metadata.Register)) func(*site) {
+		return func(s *site) {
+			r := s.registration("b")
+			change(r)
+			s.do(metadata.Change{Register: r})
+		}
+	}
+	alter := func(change func(*metadata.StreamConfig)) func(*site) {
+		return func(s *site) { s.alterStream("s", change) }
+	}
+	for name, c := range map[string]struct {
+		do       func(*site)
+		eligible bool
+	}{
+		"restart":           {register(func(*metadata.Register) {}), true},
+		"higher min_insync": {alter(func(c *metadata.StreamConfig) { c.MinInsync = 3 }), true},
+		"lost records":      {register(func(r *metadata.Register) { r.Unclean = true }), false},
+		"new disk":          {register(func(r *metadata.Register) { r.StoreID = "new" }), false},
+		"restored disk":     {register(func(r *metadata.Register) { r.Restored = true }), false},
+		"min_insync 1":      {alter(func(c *metadata.StreamConfig) { c.MinInsync = 1 }), false},
+		"acks leader":       {alter(func(c *metadata.StreamConfig) { c.Acks = metadata.AcksLeader }), false},
+		"removal":           {func(s *site) { s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 2}}) }, false},
+		"unclean election": {func(s *site) {
+			s.start("c")
+			s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: 3, PartitionEpoch: AnyEpoch, Unclean: true}})
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSiteOfThree(t)
+			s.fence(3)
+			s.wantELR(s0)
+			s.fence(2)
+			s.fence(1)
+			s.wantELR(s0, 2)
+			c.do(s)
+			if c.eligible {
+				s.wantELR(s0, 2)
+			} else {
+				s.wantELR(s0)
+			}
+		})
+	}
+}
+
+func TestIncompleteFollowerIsNotEligible(t *testing.T) {
+	s := newSiteOfThree(t)
+	shrink := s.alter(s0, 1)
+	shrink.AlterPartition.Incomplete = []metadata.NodeID{2}
+	s.do(shrink)
+	s.wantELR(s0, 3)
+	s.do(s.alter(s0, 1, 2))
+	s.wantELR(s0)
+}
+
+// The eligible replica reports a loss between Decide and Apply.
+func TestEligibleReplicaRegistersAgain(t *testing.T) {
+	s := newSiteOfThree(t)
+	for _, n := range []metadata.NodeID{3, 2, 1} {
+		s.fence(n)
+	}
+	s.start("b")
+	election, _ := ElectEligible(s.img, s0)
+	r := s.registration("b")
+	r.Unclean = true
+	s.do(metadata.Change{Register: r})
+	s.refused(election, metadata.ErrStaleIncarnation)
+}
+
+func TestEligibleReplicaWaitsForReturningLeader(t *testing.T) {
+	s := newSiteOfThree(t)
+	for _, n := range []metadata.NodeID{3, 2, 1} {
+		s.fence(n)
+	}
+	s.start("b")
+	s.decide(time.Second, 3)
+	s.want(s0, "-1/1 [1 2 3] [1]")
+	s.decide(DefaultPolicy().RegisterWithin, 3)
+	s.want(s0, "2/2 [1 2 3] [2]")
+	s.wantELR(s0, 1)
+}
+
+// The only in-sync replica is alive, but its disk has failed, so no follower can catch up.
+func TestEligibleReplicaReplacesStalledLeader(t *testing.T) {
+	s := newSiteOfThree(t)
+	s.fence(3)
+	s.fence(2)
+	s.start("b")
+	s.slow = []metadata.NodeID{1}
+	for range 2 {
+		for _, c := range Decide(time.UnixMilli(1), s.img, s.alive(time.Second, 3), DefaultPolicy()) {
+			s.do(c)
+		}
+	}
+	s.want(s0, "2/1 [1 2 3] [1 2]")
+}
+
+// Two gateways of five fail at once. Partitions that had replicas on both get another one long before ReplaceAfter.
+func TestRescue(t *testing.T) {
+	s := newSite(t, "a", "b", "c", "d", "e")
+	s.stream("s", 30, 0, 0)
+	s.fence(4)
+	s.fence(5)
+	short := 0
+	each(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
+		if len(p.ISR) == 1 {
+			short++
+		}
+	})
+	if due := s.decide(time.Second, 4, 5); len(due) > 0 {
+		t.Errorf("got %d changes after a second, want none", len(due))
+	}
+	if due := s.decide(DefaultPolicy().RescueAfter, 4, 5); len(due) != short || short <= DefaultPolicy().MovesMax {
+		t.Errorf("got %d changes for %d partitions below min_insync, want one each, and more than MovesMax", len(due), short)
+	}
+	s.wantAvailable("after two failures")
+}
+
+// Raft logs and snapshots from before the ELR lack it. They must still lead to the same leaders, ISRs and epochs.
+func TestApplyDoesNotDependOnELR(t *testing.T) {
+	withoutELR := func(img *metadata.Image) *metadata.Image {
+		img = deepClone(img)
+		each(img, func(_ metadata.PartitionID, p *metadata.PartitionState) { p.ELR = nil })
+		return img
+	}
+	eligible := 0
+	for seed := range uint64(6) {
+		w := &randomChanges{newSite(t), rand.New(rand.NewPCG(seed, 1))}
+		for range 400 {
+			c, before := w.change(), withoutELR(w.img)
+			if !reflect.DeepEqual(before, deepClone(w.img)) {
+				eligible++
+			}
+			w.apply(c)
+			if got, _ := Apply(before, before.Index+1, c); !reflect.DeepEqual(withoutELR(got), withoutELR(w.img)) {
+				t.Fatalf("seed %d: %s has another result without the ELR", seed, describe(c))
+			}
+		}
+	}
+	if eligible == 0 {
+		t.Error("no image had an ELR")
+	}
+}
