@@ -62,7 +62,7 @@ var topicNumbers = structs(str, values(fixed(4)))
 
 // requestLayouts has the requests that a Server can have routes for.
 var requestLayouts = map[kmsg.Key]layout{
-	kmsg.Produce: upTo(9, str.since(3), fixed(2+4), topics(fixed(4), blob)),
+	kmsg.Produce: upTo(10, str.since(3), fixed(2+4), topics(fixed(4), blob)),
 	kmsg.Fetch: upTo(12, fixed(4+4+4), fixed(4).since(3), fixed(1).since(4), fixed(4+4).since(7),
 		topics(fixed(4+8+4), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12)), topicNumbers.since(7), str.since(11)),
 	kmsg.ListOffsets:          upTo(6, fixed(4), fixed(1).since(2), topics(fixed(4+8), fixed(4).until(0), fixed(4).since(4))),
@@ -94,7 +94,7 @@ var requestLayouts = map[kmsg.Key]layout{
 
 // responseLayouts has the responses that may be larger than ResponseBytesMax.
 var responseLayouts = map[kmsg.Key]layout{
-	kmsg.Produce: upTo(9, topics(fixed(4+2+8), fixed(8).since(2), fixed(8).since(5), structs(fixed(4), str).since(8), str.since(8)), fixed(4).since(1)),
+	kmsg.Produce: upTo(10, topics(fixed(4+2+8), fixed(8).since(2), fixed(8).since(5), structs(fixed(4), str).since(8), str.since(8)), fixed(4).since(1)),
 	kmsg.Fetch: upTo(12, fixed(4).since(1), fixed(2+4).since(7),
 		topics(fixed(4+2+8), fixed(8).since(4), fixed(8).since(5), structs(fixed(8+8)).since(4), fixed(4).since(11), blob)),
 }

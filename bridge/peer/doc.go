@@ -3,12 +3,12 @@
 // from the leader to its followers. Begin with Peers, the sending side, and
 // Server, the receiving side.
 //
-// The gateways speak the Kafka protocol: Produce version 9 for [replica.Append],
+// The gateways speak the Kafka protocol: Produce version 10 for [replica.Append],
 // and Fetch version 12 for [replica.FetchRequest]. Batches travel unchanged.
 //
 //	gateway that got the records                        leader
-//	Produce ─▶ queue ─▶ sender ── Produce v9, pipelined ──▶ Server ─▶ Service.Produce
-//	  Done  ◀────────── reader ◀─ answers, in order ─────── writer ◀─ Done, in any order
+//	Produce ─▶ queue ─▶ sender ─ Produce v10, pipelined ──▶ Server ─▶ Service.Produce
+//	  Done  ◀────────── reader ◀─ results, as they come ─── writer ◀─ Done, in any order
 //	follower
 //	Fetch ────────────────────── Fetch v12, long poll ────▶ Server ─▶ Service.Fetch
 //
@@ -16,16 +16,20 @@
 // each Fetch under way ([FetchesMax]), so that a long poll never delays a batch.
 // Each connection has its own goroutine, so that a slow gateway does not delay others.
 //
-// # Produce, version 9
+// # Produce, version 10
 //
 // A request has at most one batch for each partition, as Kafka demands. The next
 // batch of that partition goes into a later request. Up to [RequestsInFlight]
 // requests may be under way. Acks are -1 or 1. An Append with AcksNone is sent with
 // 1, because the sender needs the answer to know the next sequence number.
 //
-// Answers have the order of the requests. So a partition that waits for its
-// followers delays the answers of later requests, but for [ProduceWait] at most. Then
-// the leader answers, with REQUEST_TIMED_OUT for each batch that is not done. For the
+// Responses have the order of the requests, so in Kafka a partition that waits for its followers delays all others on
+// the connection. Here a response has the results that are ready, whichever requests their batches came with. The results of
+// one partition keep the order of its batches. A request gets its response when all its batches are done, or after 20 ms.
+// If results are outstanding and no request is open, the sender polls with an empty request. Price: one more
+// request for each commit that takes longer than that. Version 9 had Kafka's rule, and is not spoken any more.
+//
+// A batch that is not done after [ProduceWait] gets the result REQUEST_TIMED_OUT. For the
 // sender this is the same as a lost connection ([replica.ErrUnreachable]): it does not
 // know whether the batch was stored. It sends the batch again, and the leader
 // recognises a repeated batch by its sequence number.

@@ -178,7 +178,7 @@ func FuzzRequests(f *testing.F) {
 	req := encodeFetchRequest(&replica.FetchRequest{Partitions: []replica.FetchPartition{{}}})
 	req.Version = 12
 	f.Add(req.AppendTo(nil))
-	f.Add((&kmsg.ProduceRequest{Version: 9, Acks: -1, Topics: []kmsg.ProduceRequestTopic{{Topic: "s", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}}).AppendTo(nil))
+	f.Add((&kmsg.ProduceRequest{Version: 10, Acks: -1, Topics: []kmsg.ProduceRequestTopic{{Topic: "s", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}}).AppendTo(nil))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		fetch := &kmsg.FetchRequest{Version: 12}
 		if _, err := kafka.CheckRequest(fetch, body, fetchElementsMax); err == nil && fetch.ReadFrom(body) == nil {
@@ -186,16 +186,16 @@ func FuzzRequests(f *testing.F) {
 				t.Errorf("got %+v, want a request within the limits", r)
 			}
 		}
-		produce := &kmsg.ProduceRequest{Version: 9}
+		produce := &kmsg.ProduceRequest{Version: 10}
 		if _, err := kafka.CheckRequest(produce, body, produceElementsMax); err == nil && produce.ReadFrom(body) == nil {
-			answers := 0
-			pending, batches := newPendingProduce(produce, func(kmsg.Response) { answers++ })
-			for _, a := range batches {
+			responses, rs := 0, newResults(ProduceWait)
+			for _, a := range rs.add(produce, func(kmsg.Response) { responses++ }) {
 				finish(a, 0, nil)
 			}
-			pending.answer()
-			if answers != 1 {
-				t.Errorf("got %d answers, want 1", answers)
+			rs.mu.Lock()
+			defer rs.mu.Unlock()
+			if len(rs.pending) > 0 || responses+len(rs.open) != 1 {
+				t.Errorf("%d partitions are pending after %d responses, want none after one", len(rs.pending), responses)
 			}
 		}
 	})

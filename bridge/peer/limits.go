@@ -20,12 +20,18 @@ const (
 	RequestsInFlight     = 32      // unanswered Produce requests to one gateway
 	bytesInFlight        = 1 << 20 // size of their batches; the last request may exceed it
 
+	// While the batches without a result exceed bytesInFlight, only partitions with fewer bytes than this among them may send.
+	// So a leader's slow disk holds back the sender, but a stuck partition does not hold back the others.
+	partitionWindow = 64 << 10
+
 	// QueueMax and QueueBytesMax limit the batches that wait for one gateway. Further ones are
 	// refused at once.
 	QueueMax      = 8192
 	QueueBytesMax = 32 << 20
 
-	// ProduceWait is the maximum time between a Produce request's arrival and its answer.
+	// resultWait is how long a response waits for further results, and so the most that one partition delays another.
+	resultWait = 20 * time.Millisecond
+	// ProduceWait is the maximum time between a batch's arrival and its result.
 	ProduceWait = 10 * time.Second
 	idleAfter   = time.Minute // after the last request the connection for Produce is closed
 

@@ -3,17 +3,20 @@ package peer
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 
+	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// call is one Produce request under way.
+// call is one Produce request under way. One without batches polls for results.
 type call struct {
 	sender  *sender
+	conn    *kafka.Conn
 	batches []*replica.Append // in the order of the request
 	bytes   int               // size of the batches
 }
@@ -32,7 +35,10 @@ type encoder struct {
 }
 
 func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
-	e.req.Acks = int16(requestAcks(batches[0].Acks))
+	e.req.Acks = int16(metadata.AcksAll)
+	if len(batches) > 0 {
+		e.req.Acks = int16(requestAcks(batches[0].Acks))
+	}
 	e.req.TimeoutMillis = int32(ProduceWait.Milliseconds())
 	e.req.Topics = e.req.Topics[:0]
 	e.partitions = slices.Grow(e.partitions[:0], len(batches)) // must not be reallocated in the loop
@@ -50,29 +56,82 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 // release drops the references to the batches of the last request.
 func (e *encoder) release() { clear(e.partitions) }
 
-// answered passes the result of the request to every batch. A Server answers for them in the order of the request.
+// answered passes each result of a response to the oldest sent batch of its partition.
 func (c *call) answered(resp kmsg.Response, err error) {
-	c.sender.ended(c, err)
-	to := c.sender.remote.to
+	s := c.sender
+	defer s.ended(c) // after the results, or the sender would poll for them
 	if err != nil {
-		refuse(c.batches, unreachable(to, err))
 		return
 	}
-	rest := c.batches
 	for _, t := range resp.(*kmsg.ProduceResponse).Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
-			if len(rest) == 0 || rest[0].Partition != (metadata.PartitionID{Stream: t.Topic, Partition: p.Partition}) {
-				continue
+			a := s.takeSent(metadata.PartitionID{Stream: t.Topic, Partition: p.Partition})
+			if a == nil {
+				s.abandon(c.conn)
+				return
 			}
 			if p.ErrorCode != 0 {
 				p.BaseOffset = -1
 			}
-			finish(rest[0], p.BaseOffset, errorOf(p.ErrorCode, to.Name, p.ErrorMessage))
-			rest = rest[1:]
+			finish(a, p.BaseOffset, errorOf(p.ErrorCode, s.remote.to.Name, p.ErrorMessage))
 		}
 	}
-	c.sender.refuse(rest, errNoAnswer)
 }
 
-var errNoAnswer = errors.New("its answer does not mention the batch")
+var errStrayResult = errors.New("its response has a result for a batch that was not sent")
+
+// sentBatches has the batches that were sent on the present connection, and have no result yet.
+type sentBatches struct {
+	byPartition map[metadata.PartitionID]sentList
+	count       int
+	bytes       int
+}
+
+type sentList struct {
+	batches []*replica.Append // oldest first
+	bytes   int
+}
+
+func (s *sentBatches) add(a *replica.Append) {
+	if s.byPartition == nil {
+		s.byPartition = map[metadata.PartitionID]sentList{}
+	}
+	l := s.byPartition[a.Partition]
+	s.byPartition[a.Partition] = sentList{append(l.batches, a), l.bytes + len(a.Batch)}
+	s.count++
+	s.bytes += len(a.Batch)
+}
+
+// take removes the oldest batch of a partition. It returns nil if there is none.
+func (s *sentBatches) take(p metadata.PartitionID) *replica.Append {
+	l, ok := s.byPartition[p]
+	if !ok {
+		return nil
+	}
+	a := l.batches[0]
+	l.batches[0] = nil
+	if s.byPartition[p] = (sentList{l.batches[1:], l.bytes - len(a.Batch)}); len(l.batches) == 1 {
+		delete(s.byPartition, p)
+	}
+	s.count--
+	s.bytes -= len(a.Batch)
+	return a
+}
+
+// removeAll returns all batches, in order for each partition.
+func (s *sentBatches) removeAll() (all []*replica.Append) {
+	for _, p := range slices.SortedFunc(maps.Keys(s.byPartition), metadata.PartitionID.Compare) {
+		all = append(all, s.byPartition[p].batches...)
+	}
+	*s = sentBatches{}
+	return all
+}
+
+// hasRoom reports whether another batch of a partition may be sent: see partitionWindow.
+func (s *sentBatches) hasRoom(p metadata.PartitionID) bool {
+	if s.count >= QueueMax || s.bytes >= QueueBytesMax {
+		return false
+	}
+	return s.bytes < bytesInFlight || s.byPartition[p].bytes < partitionWindow
+}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -248,12 +249,12 @@ func TestBlockedGateway(t *testing.T) {
 // A batch is never confirmed by the answer for another partition.
 func TestAnswerForAnotherPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := answering(t, &kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{
+		p := answering(t, &kmsg.ProduceResponse{Version: 10, Topics: []kmsg.ProduceResponseTopic{
 			{Topic: "s", Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: 1}}},
 			{Topic: "other", Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: 0}}},
 		}})
-		if a := produceOne(t, p, metadata.Member{}, 1); !errors.Is(a.Err, errNoAnswer) || !errors.Is(a.Err, replica.ErrUnreachable) {
-			t.Errorf("got %v, want errNoAnswer and ErrUnreachable", a.Err)
+		if a := produceOne(t, p, metadata.Member{}, 1); !errors.Is(a.Err, errStrayResult) || !errors.Is(a.Err, replica.ErrUnreachable) {
+			t.Errorf("got %v, want errStrayResult and ErrUnreachable", a.Err)
 		}
 	})
 }
@@ -307,6 +308,81 @@ func TestAnswersInOrder(t *testing.T) {
 		for _, a := range held {
 			if a.Partition.Partition == 1 {
 				finish(a, 3, nil) // after the answer, which must do no harm
+			}
+		}
+	})
+}
+
+// TestStuckPartitionDelaysNoOther: the leader never finishes the batches of one partition, which are more than fit any window. Those
+// of another partition get their results after resultWait at most, whether or not they share a request with them.
+func TestStuckPartitionDelaysNoOther(t *testing.T) {
+	for _, size := range []int{10, 100 << 10, 900 << 10} {
+		synctest.Test(t, func(t *testing.T) {
+			const flush = 5 * time.Millisecond
+			var stuckBytes atomic.Int64
+			to, _ := start(t, &Server{Service: &service{produce: func(batches []*replica.Append) {
+				for _, a := range batches {
+					if a.Partition.Stream == "stuck" {
+						stuckBytes.Add(int64(len(a.Batch)))
+						continue
+					}
+					time.AfterFunc(flush, func() { finish(a, int64(number(a)), nil) })
+				}
+			}}}, 1)
+			p, stuck, healthy := startPeers(t, Config{}), newAnswers(t), newAnswers(t)
+			data, n := make([]byte, size), min(3*RequestsInFlight, QueueBytesMax/2/size)
+			for i := range n {
+				a := stuck.batch("stuck", 0, metadata.AcksAll, i)
+				a.Batch = data
+				began := time.Now()
+				p.Produce(to, []*replica.Append{a, healthy.batch("healthy", 0, metadata.AcksAll, i)})
+				if got := <-healthy.all; got.Err != nil || got.BaseOffset != int64(i) {
+					t.Fatalf("batch %d: offset %d, %v", i, got.BaseOffset, got.Err)
+				}
+				if took := time.Since(began); took > resultWait+flush {
+					t.Fatalf("batch %d beside stuck ones of %d bytes took %s, want at most %s", i, size, took, resultWait+flush)
+				}
+			}
+			if got, limit := stuckBytes.Load(), int64(bytesInFlight+size); got > limit {
+				t.Errorf("the leader holds %d bytes of the stuck partition, want at most %d", got, limit)
+			}
+			for i, a := range stuck.next(n) {
+				if !errors.Is(a.Err, replica.ErrUnreachable) {
+					t.Errorf("stuck batch %d: %v, want ErrUnreachable", i, a.Err)
+				}
+			}
+		})
+	}
+}
+
+// TestResultsReachTheirBatches: batches finish after random delays, some after their timeout. Each gets its own result, in the order
+// of its partition.
+func TestResultsReachTheirBatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const partitions, each, timeout = 2 * ProducePartitionsMax, 4, time.Second
+		delays := []time.Duration{0, time.Millisecond, resultWait, 3 * resultWait, 2 * timeout}
+		delay := func(a *replica.Append) time.Duration { return delays[number(a)*7919%10007%len(delays)] }
+		to, _ := start(t, &Server{produceWait: timeout, Service: &service{produce: func(batches []*replica.Append) {
+			for _, a := range batches {
+				time.AfterFunc(delay(a), func() { finish(a, int64(number(a)), nil) })
+			}
+		}}}, 1)
+		p, o := startPeers(t, Config{}), newAnswers(t)
+		for n := range partitions * each {
+			p.Produce(to, []*replica.Append{o.batch("s", int32(n%partitions), metadata.AcksAll, n)})
+		}
+		seen := map[int32]int{}
+		for _, a := range o.next(partitions * each) {
+			if want := seen[a.Partition.Partition]*partitions + int(a.Partition.Partition); number(a) != want {
+				t.Fatalf("%s: got the result of batch %d, want %d", a.Partition, number(a), want)
+			}
+			seen[a.Partition.Partition]++
+			want := int64(number(a))
+			if delay(a) > timeout {
+				want = -1
+			}
+			if a.BaseOffset != want {
+				t.Fatalf("batch %d: offset %d, %v; want offset %d", number(a), a.BaseOffset, a.Err, want)
 			}
 		}
 	})

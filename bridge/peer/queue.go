@@ -33,8 +33,8 @@ func (q *queue) add(a *replica.Append) bool {
 
 // take moves the batches of the next request to dst: at most one of each partition, all with the
 // same acks, within the limits of a request. Partitions whose batch does not fit are first in the
-// next request.
-func (q *queue) take(dst []*replica.Append) []*replica.Append {
+// next request, and so are those for which hasRoom is false.
+func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) bool) []*replica.Append {
 	var skipped, again []metadata.PartitionID
 	bytes := 0
 	fits := func(a *replica.Append) bool {
@@ -44,7 +44,7 @@ func (q *queue) take(dst []*replica.Append) []*replica.Append {
 	for _, p := range q.turns {
 		list := q.waiting[p]
 		head := list[0]
-		if !fits(head) {
+		if !fits(head) || !hasRoom(p) {
 			skipped = append(skipped, p)
 			continue
 		}

@@ -19,7 +19,7 @@ import (
 // versions has the supported versions of each request. The gateways of a site are updated one after
 // the other, so the meaning of a version must never change: add another one instead.
 var versions = map[kmsg.Key]kafka.VersionRange{
-	kmsg.Produce: {Min: 9, Max: 9},
+	kmsg.Produce: {Min: 10, Max: 10},
 	kmsg.Fetch:   {Min: 12, Max: 12},
 }
 

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,9 +31,10 @@ type sender struct {
 	mu       sync.Mutex
 	closed   bool
 	queue    queue
-	unsent   []*replica.Append // batches that were queued when the connection was lost; run refuses them
-	requests int               // number of requests in flight
-	bytes    int               // size of their batches
+	sent     sentBatches
+	stray    bool // the connection was closed for errStrayResult
+	requests int  // number of requests in flight
+	bytes    int  // size of their batches
 }
 
 // add queues batches. If there is no room for one, it refuses that one and all after it. add calls
@@ -79,8 +81,8 @@ func (s *sender) run(ctx context.Context) {
 		}
 		err = s.send(ctx, conn)
 		conn.Close()
-		<-conn.Done() // now all sent batches are answered
-		s.refuseUnsent(err)
+		<-conn.Done() // no further result arrives
+		s.rejectSent(cmp.Or(err, conn.Err()))
 		if err != nil && ctx.Err() == nil {
 			s.remote.log.Warn("lost the connection to a gateway", "error", err)
 			s.remote.reportReset(err)
@@ -117,13 +119,11 @@ func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
 	defer idle.Stop()
 	var enc encoder
 	for {
-		if call := s.take(); call != nil {
+		if call := s.take(conn); call != nil {
 			err := conn.Start(enc.request(call.batches), call.answered)
 			enc.release()
 			if err != nil {
-				conn.Close()
-				<-conn.Done() // earlier batches are answered first
-				call.answered(nil, err)
+				s.ended(call)
 				return err
 			}
 			continue
@@ -144,44 +144,70 @@ func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
 func (s *sender) isIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.requests == 0 && s.queue.count == 0
+	return s.requests+s.sent.count+s.queue.count == 0
 }
 
 // take returns the next request, or nil if none can be sent now.
-func (s *sender) take() *call {
+func (s *sender) take(conn *kafka.Conn) *call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.queue.count == 0 || s.requests >= RequestsInFlight || s.bytes >= bytesInFlight {
+	if s.requests >= RequestsInFlight || s.bytes >= bytesInFlight {
 		return nil
 	}
-	c := &call{sender: s, batches: s.queue.take(nil)}
+	batches := s.queue.take(nil, s.sent.hasRoom)
+	mustPoll := s.requests == 0 && s.sent.count > 0 // the leader needs a request to respond to
+	if len(batches) == 0 && !mustPoll {
+		return nil
+	}
+	c := &call{sender: s, conn: conn, batches: batches}
 	c.sort()
 	for _, a := range c.batches {
 		c.bytes += len(a.Batch)
+		s.sent.add(a)
 	}
 	s.requests++
 	s.bytes += c.bytes
 	return c
 }
 
-// ended removes a request from those in flight. If it got no answer, ended also moves all queued
-// batches to unsent: on the next connection they would be stored before the failed ones.
-func (s *sender) ended(c *call, err error) {
+// takeSent returns the batch that the next result of a partition belongs to, or nil.
+func (s *sender) takeSent(p metadata.PartitionID) *replica.Append {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stray {
+		return nil
+	}
+	return s.sent.take(p)
+}
+
+// abandon ends a connection whose results don't match the sent batches.
+func (s *sender) abandon(conn *kafka.Conn) {
+	s.mu.Lock()
+	s.stray = true
+	s.mu.Unlock()
+	conn.Close()
+}
+
+// ended removes a request from those in flight.
+func (s *sender) ended(c *call) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests--
 	s.bytes -= c.bytes
-	if err != nil {
-		s.unsent = append(s.unsent, s.queue.removeAll()...)
-	}
 	retry.Wake(s.wake)
 }
 
-// refuseUnsent refuses the batches that were queued when the connection was lost.
-func (s *sender) refuseUnsent(err error) {
+// rejectSent rejects the batches that have no result at the end of a connection. The queued ones fail with them: on the next
+// connection they would be stored first.
+func (s *sender) rejectSent(err error) {
 	s.mu.Lock()
-	batches := s.unsent
-	s.unsent = nil
+	batches := s.sent.removeAll()
+	if len(batches) > 0 {
+		batches = append(batches, s.queue.removeAll()...)
+	}
+	if s.stray {
+		err, s.stray = errStrayResult, false
+	}
 	s.mu.Unlock()
 	s.refuse(batches, err)
 }

@@ -90,15 +90,14 @@ func (s *Server) recall(r *replica.ReadRequest) *replica.ReadAnswer {
 }
 
 func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
-	p, batches := newPendingProduce(req.(*kmsg.ProduceRequest), respond)
+	if conn.State == nil {
+		conn.State = newResults(cmp.Or(s.produceWait, ProduceWait))
+	}
+	batches := conn.State.(*results).add(req.(*kmsg.ProduceRequest), respond)
 	if len(batches) == 0 {
-		p.answer()
 		return
 	}
-	isNewest := s.fence.run(conn, func() {
-		p.answerAfter(cmp.Or(s.produceWait, ProduceWait))
-		s.Service.Produce(batches)
-	})
+	isNewest := s.fence.run(conn, func() { s.Service.Produce(batches) })
 	if !isNewest {
 		s.Logger.Info("refused late batches of a gateway's former process", "gateway", port.PeerName(conn.NetConn()), "batches", len(batches))
 	}

@@ -3,6 +3,7 @@ package forward
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -34,15 +35,58 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 			a.Done(a)
 			continue
 		}
-		f.route(a.Partition).submit(&ingest.Batch{Partition: a.Partition, Acks: a.Acks, Records: int(h.Count), Data: a.Batch, Done: func(b *ingest.Batch) {
-			a.BaseOffset, a.Err = b.BaseOffset, leaderError(b.Err)
-			a.Done(a)
-		}})
+		f.route(a.Partition).submitForClient(a, int(h.Count))
 	}
 	if len(numbered) > 0 {
 		f.cfg.Leader.Deliver(numbered)
 	}
 	f.outbox.flush()
+}
+
+// submitForClient queues a Kafka client's batch that has no producer id.
+func (r *route) submitForClient(a *replica.Append, records int) {
+	answered := false // guarded by r.mu
+	answer := func(offset int64, err error) {
+		if !answered {
+			answered, a.BaseOffset, a.Err = true, offset, err
+			a.Done(a)
+		}
+	}
+	b := &ingest.Batch{Partition: a.Partition, Acks: a.Acks, Records: records, Data: a.Batch}
+	b.Done = func(b *ingest.Batch) { answer(b.BaseOffset, leaderError(b.Err)) }
+	r.submit(b, func(err error) { answer(-1, err) })
+}
+
+// releaseClients gives Kafka clients an error for their queued batches if the partition is stuck. The batches stay in the queue,
+// since they have their place in its sequence. But a client gets no later response on its connection before this one,
+// and its request holds memory that all clients share. r.mu is held.
+func (r *route) releaseClients(now time.Time) {
+	lacksReplicas := errors.Is(r.q.cause, replica.ErrNotEnoughReplicas)
+	if !lacksReplicas && !errors.Is(r.q.cause, replica.ErrNoLeader) {
+		return
+	}
+	for _, it := range r.q.waiting() {
+		isStuck := lacksReplicas || now.Sub(it.since) >= RefuseAfter // an election takes less
+		if it.release != nil && isStuck {
+			it.release(r.stuckError(lacksReplicas))
+			it.release = nil
+		}
+	}
+}
+
+// stuckError returns an error that does not claim that the batch was not stored.
+func (r *route) stuckError(lacksReplicas bool) error {
+	if lacksReplicas {
+		return fmt.Errorf("%s: %w", r.id, replica.ErrNotEnoughReplicasAfterAppend)
+	}
+	return fmt.Errorf("%s: %w: it has no leader", r.id, replica.ErrUnreachable)
+}
+
+// lacksReplicas reports whether the leader rejects the queued batches for lack of replicas. The ISR may not show that.
+func (r *route) lacksReplicas() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return !r.q.Idle() && errors.Is(r.q.cause, replica.ErrNotEnoughReplicas)
 }
 
 // CheckAvailable returns an error if a batch would wait in memory until other gateways are back, since it can't be parked.
@@ -60,7 +104,7 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader
-	case len(p.ISR) < f.cfg.MinInsync(id):
+	case len(p.ISR) < f.cfg.MinInsync(id), !f.cfg.IsAlone && f.route(id).lacksReplicas():
 		return replica.ErrNotEnoughReplicas
 	}
 	return nil

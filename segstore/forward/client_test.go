@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
@@ -85,6 +86,27 @@ func TestClientsWithoutReplicas(t *testing.T) {
 		}
 		g.wantRecords(p, 1)
 	})
+}
+
+// A partition gets stuck while a client's batch is queued. The client gets an error, so its connection is free for other
+// partitions, and the batch is stored once when the partition works again.
+func TestClientOfStuckPartition(t *testing.T) {
+	for cause, want := range map[error]error{replica.ErrNotEnoughReplicas: replica.ErrNotEnoughReplicasAfterAppend, replica.ErrNoLeader: replica.ErrUnreachable} {
+		synctest.Test(t, func(t *testing.T) {
+			g, p := newGateway(t, 2, "s"), metadata.PartitionID{Stream: "s"}
+			g.image.Streams["s"].Partitions[0] = metadata.PartitionState{Leader: 1, ISR: []metadata.NodeID{1, 2}}
+			g.setLeaderError(cause)
+			began := time.Now()
+			if a := <-g.send(p, 1, metadata.AcksAll); !errors.Is(a.Err, want) {
+				t.Errorf("got %v, want %v", a.Err, want)
+			}
+			if took := time.Since(began); took > RefuseAfter+BackoffMax {
+				t.Errorf("after %v the client waited for %s", cause, took)
+			}
+			g.setLeaderError(nil)
+			g.wantRecords(p, 1)
+		})
+	}
 }
 
 // send submits a batch with record n. The channel gets its answer.

@@ -191,7 +191,7 @@ func (f *Forwarder) Submit(batches []*ingest.Batch) {
 		return
 	}
 	for _, b := range batches {
-		f.route(b.Partition).submit(b)
+		f.route(b.Partition).submit(b, nil)
 	}
 	f.outbox.flush()
 }

@@ -30,6 +30,8 @@ type Item struct {
 	attempts int   // number of attempts without an answer
 	next     int64 // for a batch from the parked log: the offset after it; else 0
 
+	release func(error) // answers a Kafka client ahead of the result, see releaseClients; nil for other senders
+
 	needsReplicas bool // it is being parked, which does not confirm it
 }
 

@@ -68,10 +68,11 @@ func (r *route) step(event func(*Queue, time.Time) *Effects) {
 	r.f.outbox.flush()
 }
 
-func (r *route) submit(b *ingest.Batch) {
+// submit queues a batch. release may be nil: see Item.
+func (r *route) submit(b *ingest.Batch, release func(error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Owner: b, Withdraw: b.Withdraw, Offset: -1}
+	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Owner: b, Withdraw: b.Withdraw, Offset: -1, release: release}
 	if r.closed || r.f.stopped.Load() {
 		it.Err = ingest.ErrUnavailable
 		r.answer(it)
@@ -158,7 +159,11 @@ func (r *route) wake() {
 
 // handleAnswer passes the leader's answer to an attempt to the queue.
 func (r *route) handleAnswer(a *Attempt) {
-	r.step(func(q *Queue, now time.Time) *Effects { return q.Answered(now, a, a.BaseOffset, a.Err) })
+	r.step(func(q *Queue, now time.Time) *Effects {
+		effects := q.Answered(now, a, a.BaseOffset, a.Err)
+		r.releaseClients(now)
+		return effects
+	})
 }
 
 // answer answers a batch of ingest.

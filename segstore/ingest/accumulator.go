@@ -23,6 +23,7 @@ const (
 	// For leaders on other gateways:
 	collectorsMax = 8               // of one lane
 	pendingShare  = 4               // each collector may hold PendingBytesMax divided by this
+	ownShare      = 16              // a partition below this fraction of a collector's memory is not held back by stuck ones
 	roomWaitMax   = 5 * time.Second // how long Append waits for room, since a leader may be unreachable for days
 )
 
@@ -66,6 +67,7 @@ type partition struct {
 
 	config metadata.StreamConfig
 	open   *waitingBatch // the batch for the next record, nil if no record waits
+	held   int           // its part of collector.held
 	late   int           // number of unanswered batches for which no group waits any more
 }
 

@@ -108,12 +108,12 @@ func (c *collector) releaseBatch(s *sent) {
 	if _, ok := c.unanswered[s]; !ok {
 		return // failUnanswered has answered it meanwhile
 	}
-	c.held -= s.bytes
+	c.hold(s.partition, -s.bytes)
 	c.overdraft.add(-1, s.draws...)
 	if s.group != nil {
 		c.batchDone(s.group)
 	} else {
-		s.partition.late--
+		c.addLate(s.partition, -1)
 		if s.partition.late < lateMax {
 			c.resume(s.partition.open)
 		}
@@ -144,9 +144,10 @@ func (c *collector) endLateGroups(now time.Time) time.Duration {
 		for _, s := range g.sent {
 			if s.group == g {
 				s.group = nil
-				s.partition.late++
+				c.addLate(s.partition, 1)
 			}
 		}
+		c.notifyRoom() // see limit
 		g.pending = 1
 		c.batchDone(g)
 	}
@@ -174,7 +175,7 @@ func (c *collector) failUnanswered() {
 	c.mu.Lock()
 	all := slices.SortedFunc(maps.Keys(c.unanswered), func(a, b *sent) int { return cmp.Compare(a.number, b.number) })
 	for _, s := range all {
-		c.held -= s.bytes
+		c.hold(s.partition, -s.bytes)
 		c.overdraft.add(-1, s.draws...)
 	}
 	clear(c.unanswered)

@@ -21,7 +21,7 @@ import (
 type collector struct {
 	acc *Accumulator
 
-	// mu guards the fields of this block, and config, open and late of the collector's partitions. It is never held while a
+	// mu guards the fields of this block, and config, open, held and late of the collector's partitions. It is never held while a
 	// batch is compressed or a Completion is called. bytes and records are the sums over waiting, and held is at least
 	// bytes. The open batch of a partition is in waiting or in deferred. A batch that collect has taken belongs to its
 	// group until release.
@@ -32,6 +32,7 @@ type collector struct {
 	commitBytes int                  // the smallest CommitBytes of the waiting batches
 	records     int                  // in waiting
 	held        int                  // bytes in waiting and in batches without an answer
+	late        int                  // late batches of all partitions
 	overdraft   overdraft            // the part of held that was added beyond the limit
 	outstanding int                  // unfinished groups
 	delay       segstore.CommitDelay // counts records
@@ -134,7 +135,7 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	size := b.builder.Size() - before
 	b.bytes += size
-	c.held += size
+	c.hold(p, size)
 	if !b.deferredUntil.IsZero() {
 		return nil
 	}
@@ -178,12 +179,28 @@ func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 }
 
 // limit returns how many bytes may be in memory when a record of p is added. Partitions with late
-// batches may fill only half of the memory. The other half is reserved for other partitions. mu is held.
+// batches may fill only half of the memory. The other half is reserved for other partitions. But a burst can fill
+// it before its partition turns out to be stuck, so a partition that holds little may exceed the limit. mu is held.
 func (c *collector) limit(p *partition) int {
-	if p.late > 0 {
+	switch {
+	case p.late > 0:
 		return c.acc.pendingMax / 2
+	case p.held < c.acc.pendingMax/ownShare && c.late > 0:
+		return c.acc.pendingMax * pendingShare
 	}
 	return c.acc.pendingMax
+}
+
+// hold adds bytes, which may be negative, to the memory that p holds. mu is held.
+func (c *collector) hold(p *partition, bytes int) {
+	c.held += bytes
+	p.held += bytes
+}
+
+// addLate adds n, which may be negative, to the late batches of p. mu is held.
+func (c *collector) addLate(p *partition, n int) {
+	c.late += n
+	p.late += n
 }
 
 // begin opens a new batch for p, for records with this clock mark. mu is held.

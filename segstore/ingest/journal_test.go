@@ -264,6 +264,25 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 	})
 }
 
+// A burst fills all memory before its partition turns out to be stuck. Other partitions wait only until that is known.
+func TestBurstToStuckPartition(t *testing.T) {
+	j := newFakeJournal(stream("a", 2, 0))
+	j.answersAtOnce[1] = true
+	inBubble(t, Config{PendingBytesMax: pendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+		if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 100<<10)}, nil, 0); err != nil {
+			t.Fatal(err)
+		}
+		c, began := &answers{}, time.Now()
+		for n := range uint64(100) {
+			put(t, acc, 1, n, c)
+			synctest.Wait()
+		}
+		if took := time.Since(began); took > groupWaitMax {
+			t.Errorf("the other partition waited for %s, want at most %s", took, groupWaitMax)
+		}
+	})
+}
+
 // A partition with late answers can fill half of the memory only.
 func TestMemoryOfLatePartition(t *testing.T) {
 	cfg := stream("a", 2, 0)

@@ -113,7 +113,7 @@ func (c *collector) takeBatches(g *group) {
 		s.waiters, b.waiters = b.waiters, s.waiters
 		s.draws, b.draws = b.draws, nil
 		s.noteWithdrawable(s.waiters)
-		c.held += batchOverhead
+		c.hold(s.partition, batchOverhead)
 		c.lastNumber++
 		s.number = c.lastNumber
 		c.unanswered[s] = struct{}{}
@@ -143,7 +143,7 @@ func (c *collector) trackGroup(g *group) {
 		c.release(b)
 		s := g.sent[i]
 		if s.partition.late > 0 {
-			s.partition.late++
+			c.addLate(s.partition, 1)
 			continue
 		}
 		s.group = g

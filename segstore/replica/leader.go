@@ -18,6 +18,7 @@ type leadState struct {
 	prevEpoch  int32 // the epoch of the log's last record then, -1: it was empty
 	followers  map[metadata.NodeID]*follower
 	alter      alter
+	lagging    int // members of the ISR that are late: see lacksReplicas
 
 	admittedBefore int64 // offset behind the last batch that was admitted before the epoch began
 }
@@ -125,14 +126,30 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 		err = fmt.Errorf("an in-sync replica may have more batches of producer %d: %w", h.Producer.ID, ErrNoLeader)
 	}
 	// The batches that follow a refused one get the same error. A gap in the sequence would be a fatal error for some clients.
-	if n := len(p.state.ISR); acks == metadata.AcksAll && n < p.minInsync && !isDuplicate(err) {
-		err = fmt.Errorf("%d of %d in sync: %w", n, p.minInsync, ErrNotEnoughReplicas)
+	if acks == metadata.AcksAll && p.lacksReplicas() && !isDuplicate(err) {
+		err = fmt.Errorf("%d of %d in sync: %w", len(p.state.ISR)-p.lagging, p.minInsync, ErrNotEnoughReplicas)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", p.id, err)
 	}
 	p.producers.Observe(h, base)
 	return p.epoch, nil
+}
+
+// lacksReplicas reports whether this leader can't acknowledge records until replicas come back. Late followers do not count,
+// although they may stay in the ISR: see keepsSuccessors.
+func (p *Partition) lacksReplicas() bool {
+	return p.role == RoleLeader && len(p.state.ISR)-p.lagging < p.minInsync
+}
+
+// countLagging updates leadState.lagging.
+func (p *Partition) countLagging(now time.Duration) {
+	p.lagging = 0
+	for _, n := range p.state.ISR {
+		if f := p.followers[n]; f != nil && p.late(now, f) {
+			p.lagging++
+		}
+	}
 }
 
 // rollback removes batches from offset base on from the table of producers: they were not written,

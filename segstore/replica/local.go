@@ -55,6 +55,11 @@ type waiting struct {
 	end  int64
 }
 
+// isSameBatch reports whether w waits for the batch at these offsets. Old duplicates have no base, and may share an end.
+func (w waiting) isSameBatch(base, end int64) bool {
+	return base >= 0 && w.base == base && w.end == end
+}
+
 // newLocal opens a replica. It loads the stored high watermark and producers, and reads the batches
 // after them from the log.
 func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, error) {
@@ -155,6 +160,9 @@ func (l *local) appended(a *Append, e *segstore.Entry) {
 
 // wait answers an append once the high watermark has reached its end. The leader epoch does not
 // matter then: every later leader has the same bytes below the high watermark.
+//
+// An append never waits for replicas that are gone, since a Kafka client gets no later response meanwhile. And only the
+// latest retry of a batch waits, so retries don't pile up.
 func (l *local) wait(a *Append, base, end int64) {
 	l.mu.Lock()
 	switch {
@@ -164,10 +172,20 @@ func (l *local) wait(a *Append, base, end int64) {
 	case l.p.Role() != RoleLeader:
 		l.mu.Unlock()
 		a.fail(ErrNotLeader)
+	case l.p.lacksReplicas():
+		l.mu.Unlock()
+		a.fail(ErrNotEnoughReplicasAfterAppend)
 	default:
 		i := len(l.waiting) // a duplicate may end before appends that came earlier
 		for i > 0 && l.waiting[i-1].end > end {
 			i--
+		}
+		if i > 0 && l.waiting[i-1].isSameBatch(base, end) {
+			earlier := l.waiting[i-1].a
+			l.waiting[i-1].a = a
+			l.mu.Unlock()
+			earlier.fail(errRetried)
+			return
 		}
 		l.waiting = slices.Insert(l.waiting, i, waiting{a, base, end})
 		l.mu.Unlock()
@@ -246,8 +264,12 @@ func (l *local) finish(e Effects) {
 		l.m.counts.broken.Add(1)
 		l.m.log.Error("partition stopped: the site's state contradicts the log; the replica here neither leads nor follows until the gateway is restarted", "partition", l.id, "reason", e.Broken)
 	}
-	if e.Resigned || e.Broken != "" {
-		failed, l.waiting = l.waiting, nil
+	var reason error
+	switch {
+	case e.Resigned || e.Broken != "":
+		failed, l.waiting, reason = l.waiting, nil, ErrNotLeader
+	case l.p.lacksReplicas():
+		failed, l.waiting, reason = l.waiting, nil, ErrNotEnoughReplicasAfterAppend
 	}
 	if len(l.waiting) == 0 {
 		l.waiting = nil
@@ -268,7 +290,7 @@ func (l *local) finish(e Effects) {
 		w.a.answer(w.base, nil)
 	}
 	for _, w := range failed {
-		w.a.fail(ErrNotLeader)
+		w.a.fail(reason)
 	}
 }
 

@@ -154,6 +154,53 @@ func TestTooFewReplicasInSync(t *testing.T) {
 	})
 }
 
+// Followers stop while a batch waits for them. It fails as soon as they are late, also if they stay in the ISR, and so does each
+// retry. When they are back, the batch is acknowledged and stored once.
+func TestAppendsDoNotWaitForMissingReplicas(t *testing.T) {
+	for _, c := range []struct{ minInsync, stopped int }{{3, 1}, {2, 2}} {
+		synctest.Test(t, func(t *testing.T) {
+			site, d := newFakeSite(t, 3, 1, c.minInsync), &fakeProducer{id: 3}
+			site.produce(d.batch(t, 1), testPartition)
+			lead := site.leader(testPartition)
+			stopped := site.others(lead)[:c.stopped]
+			for _, g := range stopped {
+				g.kill()
+			}
+			one, began := d.batch(t, 1), time.Now()
+			results := make(chan error, 100)
+			for range cap(results) {
+				lead.m.Produce([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(a *Append) { results <- a.Err }}})
+			}
+			time.Sleep(ReplicaLagMaxDefault / 4)
+			if waiting := cap(results) - len(results); waiting != 1 {
+				t.Errorf("%+v: %d copies of a batch wait, want 1", c, waiting)
+			}
+			var last error
+			for range cap(results) {
+				last = <-results
+			}
+			for _, err := range []error{last, lead.deliver(one, testPartition)} {
+				if !errors.Is(err, ErrNotEnoughReplicasAfterAppend) {
+					t.Errorf("%+v: got %v, want ErrNotEnoughReplicasAfterAppend", c, err)
+				}
+			}
+			next := d.batch(t, 1)
+			if err := lead.deliver(next, testPartition); !errors.Is(err, ErrNotEnoughReplicas) {
+				t.Errorf("%+v: the next batch: got %v, want ErrNotEnoughReplicas", c, err)
+			}
+			if took := time.Since(began); took > 2*ReplicaLagMaxDefault {
+				t.Errorf("%+v: the errors took %s", c, took)
+			}
+			for _, g := range stopped {
+				g.start()
+			}
+			site.produce(one, testPartition)
+			site.produce(next, testPartition)
+			site.awaitEqualLogs(testPartition, 3)
+		})
+	}
+}
+
 func BenchmarkManagerAppend(b *testing.B) {
 	site := newFakeSite(b, 3, 1, 2)
 	d := &fakeProducer{id: 5}

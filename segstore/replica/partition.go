@@ -209,6 +209,7 @@ func (p *Partition) nextRole() Role {
 func (p *Partition) act(now time.Duration, fx Effects) Effects {
 	fx = p.updateWatermark(fx)
 	if p.role == RoleLeader {
+		p.countLagging(now)
 		fx.Alter = p.nextAlter(now)
 	}
 	return fx

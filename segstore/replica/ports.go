@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -144,3 +145,10 @@ var (
 	ErrJournal            = errors.New("its journal accepts no records now: `cistern status` there shows the reason")                   // KAFKA_STORAGE_ERROR
 	ErrUnreachable        = errors.New("no answer")                                                                                     // not used between gateways; a batch may have been appended
 )
+
+// ErrNotEnoughReplicasAfterAppend is ErrNotEnoughReplicas for a batch that is in the leader's log. It is acknowledged to a retry once
+// enough replicas have it (NOT_ENOUGH_REPLICAS_AFTER_APPEND).
+var ErrNotEnoughReplicasAfterAppend = fmt.Errorf("stored, but not acknowledged: %w", ErrNotEnoughReplicas)
+
+// errRetried ends the wait of an append whose sender has given up on it, and sent the batch again.
+var errRetried = fmt.Errorf("%w: a retry of the batch waits in its place", ErrUnreachable)

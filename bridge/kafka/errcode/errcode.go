@@ -21,6 +21,7 @@ var codes = []struct {
 	{replica.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch},
 	{replica.ErrStaleIncarnation, kerr.StaleBrokerEpoch},
 	{replica.ErrOffsetOutOfRange, kerr.OffsetOutOfRange},
+	{replica.ErrNotEnoughReplicasAfterAppend, kerr.NotEnoughReplicasAfterAppend},
 	{replica.ErrNotEnoughReplicas, kerr.NotEnoughReplicas},
 	{replica.ErrUnknownProducer, kerr.UnknownProducerID},
 	{replica.ErrOutOfOrderSequence, kerr.OutOfOrderSequenceNumber},
