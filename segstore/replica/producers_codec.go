@@ -7,9 +7,11 @@ import (
 	"math"
 )
 
-// ProducersBytesMax limits an encoded table. If not all producers fit, the first ones of Producers.byRank
-// are kept, gateways before clients. The others have no unconfirmed batches, and start with a new id.
+// ProducersBytesMax limits an encoded table, so that it fits the padding of a commit. See Encode for the producers that are kept.
 const ProducersBytesMax = 1900
+
+// fullWindows is the number of producers that are stored with all their known batches, however many others there are.
+const fullWindows = 8
 
 const producersVersion = 1
 
@@ -20,36 +22,62 @@ var errProducers = errors.New("producers: malformed table")
 //	1       version
 //	varint  end
 //	varint  epoch that the log had there + 1
-//	        for each producer, at most ProducersMax, gateways first, by rank:
+//	        for each producer, by rank:
 //	8         id
 //	1         batches known, +0x80 when there were older ones
 //	          for each, newest first:
 //	varint      end of the one after it (of the table, for the newest) - its end
 //	varint      its last sequence (newest), or the difference from the next one's
 //	varint      records
+//
+// Producers never expire, and each start of a gateway leaves one behind, so a table soon has more than fit. Gateways and
+// clients then take turns, each kind by rank. The newest batch of a producer is enough to recognize all its retries: earlier
+// ones only give a retry its offset, and save reading the log after an unclean election. They get the space that is left.
 func (ps *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(ps.end))
 	b = binary.AppendUvarint(b, uint64(ps.epoch+1))
-	ids := append(ps.byRank(false), ps.byRank(true)...)
-	for _, id := range ids[:min(len(ids), ProducersMax)] { // DecodeProducers reads no more
-		one := ps.byID[id].encode(id, ps.end)
-		if len(b)+len(one) > ProducersBytesMax {
+	ids, room := alternate(ps.byRank(false), ps.byRank(true)), ProducersBytesMax-len(b)
+	var entries [][]byte
+	for i, id := range ids {
+		batches := 1
+		if i < fullWindows {
+			batches = ProducerWindow
+		}
+		entry := ps.byID[id].encode(id, ps.end, batches)
+		if len(entry) > room {
 			break
 		}
-		b = append(b, one...)
+		entries, room = append(entries, entry), room-len(entry)
+	}
+	for i, entry := range entries {
+		if full := ps.byID[ids[i]].encode(ids[i], ps.end, ProducerWindow); len(full)-len(entry) <= room {
+			entry, room = full, room-(len(full)-len(entry))
+		}
+		b = append(b, entry...)
 	}
 	return b
 }
 
-func (p *producer) encode(id, end int64) []byte {
+// alternate returns a[0], b[0], a[1], b[1] and so on, and then the rest of the longer list.
+func alternate(a, b []int64) []int64 {
+	all, n := make([]int64, 0, len(a)+len(b)), min(len(a), len(b))
+	for i := range n {
+		all = append(all, a[i], b[i])
+	}
+	return append(append(all, a[n:]...), b[n:]...)
+}
+
+// encode returns the producer with at most that many of its newest batches.
+func (p *producer) encode(id, end int64, batches int) []byte {
 	b := binary.BigEndian.AppendUint64(nil, uint64(id))
-	head := byte(p.n)
-	if p.more {
+	batches = min(batches, p.n)
+	head := byte(batches)
+	if p.more || batches < p.n {
 		head |= 0x80
 	}
 	b = append(b, head)
 	var next int32
-	for i := p.n - 1; i >= 0; i-- {
+	for i := p.n - 1; i >= p.n-batches; i-- {
 		s := p.window[i]
 		b = binary.AppendUvarint(b, uint64(end-s.end))
 		b = binary.AppendUvarint(b, uint64((int64(next)-int64(s.last))&sequenceMask))
@@ -71,8 +99,8 @@ func DecodeProducers(b []byte) (*Producers, error) {
 	for len(d.b) > 0 && d.err == nil {
 		id, p := d.producer(t.end)
 		t.empty = t.empty || p != nil && p.n == 0
-		if t.byID[id] = p; len(t.byID) > ProducersMax {
-			return nil, fmt.Errorf("%w: more than %d", errProducers, ProducersMax)
+		if t.byID[id] = p; len(t.byID) > ProducersMax+ClientProducersMax {
+			return nil, fmt.Errorf("%w: more than %d", errProducers, ProducersMax+ClientProducersMax)
 		}
 	}
 	return t, d.err

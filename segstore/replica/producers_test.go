@@ -171,6 +171,47 @@ func TestProducersEncodeIsBounded(t *testing.T) {
 	}
 }
 
+// However many producers of either kind a table has collected, the 30 latest of each kind are in its checkpoint, and all
+// their retries are recognized.
+func TestCheckpointKeepsLatestProducersOfBothKinds(t *testing.T) {
+	const latest = 30
+	for _, perRound := range []struct{ gateways, clients int }{{1, 1}, {1, 10}, {10, 1}, {1, 0}, {0, 1}} {
+		ps := NewProducers()
+		ps.end = 1 << 40
+		var gateways, clients []int64
+		const records, firstSequence = 1000, 1 << 29
+		write := func(id int64) int64 {
+			for i := range int32(ProducerWindow) {
+				ps.Observe(header(id, firstSequence+i*records, records), ps.End())
+			}
+			return id
+		}
+		for round := range 100 {
+			for range perRound.gateways {
+				gateways = append(gateways, write(gatewayIDBit|int64(len(gateways))))
+			}
+			for range perRound.clients {
+				clients = append(clients, write(ClientProducerID("app", NewClientID(), 0)))
+			}
+			encoded := ps.Encode()
+			stored, err := DecodeProducers(encoded)
+			if err != nil || len(encoded) > ProducersBytesMax {
+				t.Fatalf("%+v, round %d: %d bytes, error %v", perRound, round, len(encoded), err)
+			}
+			for _, ids := range [][]int64{gateways, clients} {
+				for _, id := range ids[max(0, len(ids)-latest):] {
+					for i := range int32(ProducerWindow) {
+						if err := stored.checkSequence(header(id, firstSequence+i*records, records)); !isDuplicate(err) {
+							t.Fatalf("%+v, round %d: retry of batch %d of producer %x: %v, want a duplicate", perRound, round, i, id, err)
+						}
+					}
+				}
+			}
+			ps = stored // a restart
+		}
+	}
+}
+
 func FuzzDecodeProducers(f *testing.F) {
 	p := NewProducers()
 	for i := range int64(20) {
