@@ -170,6 +170,7 @@ func (o *Outbox) tenure(log *segstore.Log) drain.Tenure {
 	t := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", o.store.ID())}
 	if metadata.IsForeign(log.Partition().Stream) {
 		t.Epoch, t.Alone = drain.EpochForeign, false
+		t.Acked = replica.StoredHighWatermark(o.store, log.Partition())
 	}
 	return t
 }
@@ -197,14 +198,23 @@ func (o *Outbox) codecOf(stream string) metadata.Codec {
 	return o.cfg.Stream(metadata.Origin(stream)).Codec
 }
 
+// addUnproven stores records for the warning POSSIBLE_DUPLICATES. A failed write does not stop the drain: the status has them
+// until the next restart.
+func (o *Outbox) addUnproven(u drain.Unproven) {
+	if err := drain.AddUnproven(o.store.State(), u); err != nil {
+		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
+	}
+}
+
 func (o *Outbox) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
 		Shaper: shape.New(shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, Repairer: o.cfg.Replicas.Repairer(),
-		LaneOf:  func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
-		CodecOf: o.codecOf,
+		LaneOf:     func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		CodecOf:    o.codecOf,
+		OnUnproven: o.addUnproven,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
 				o.quarantine.wake()

@@ -15,6 +15,7 @@ import (
 func (o *Outbox) Describe(d *status.Document) {
 	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
 	d.Storage.Lost = append(d.Storage.Lost, o.quarantine.losses()...)
+	d.Unproven = drain.LoadUnproven(o.store.State())
 	o.describeQuarantine(d)
 }
 

@@ -114,6 +114,9 @@ func (f *Folder) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) e
 	if err := f.setAside(keep); err != nil {
 		return err
 	}
+	if err := f.reportKeptParked(); err != nil {
+		return err
+	}
 	if isComplete {
 		all := append(o.SetAside, metadata.Logs{Store: f.storeName(o), Incarnation: f.Store.Incarnation() * metadata.StartStep})
 		o.SetAside = all[max(0, len(all)-metadata.AsideMax):]
@@ -159,6 +162,24 @@ func (f *Folder) addParkedCursors() error {
 			if err := f.Store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
 				return err
 			}
+		}
+	}
+	return nil
+}
+
+// reportKeptParked reports the parked records that the gateway takes along as possible duplicates. Its next leaders would not
+// recognize those that an earlier one has already received.
+func (f *Folder) reportKeptParked() error {
+	for _, log := range f.Store.Logs() {
+		p := log.Partition()
+		c, _ := f.Store.Stream(p.Stream)
+		isKept := strings.HasPrefix(p.Stream, metadata.ParkedPrefix) && log.Released() < log.EndOffset()
+		if !isKept || !c.Drains() || metadata.IsTable(p.Stream) {
+			continue
+		}
+		u := drain.Unproven{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
+		if err := drain.AddUnproven(f.Store.State(), u); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -34,6 +34,8 @@ type Document struct {
 	Settings   *SettingsState   `json:"settings,omitempty"`  // nil if the site has no settings of its own
 	Quarantine *Quarantine      `json:"set_aside,omitempty"` // nil if the quarantine is empty
 
+	Unproven drain.UnprovenList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
+
 	LastReports []*Report `json:"last_reports,omitempty"` // of the gateways that are dead or have left, if this one has them
 
 	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the start of the process

@@ -38,6 +38,7 @@ func (w *Warner) Warn(h *Health, d *Document) {
 	defer w.mu.Unlock()
 	w.warnOfDrain(h, d)
 	warnOfLost(h, d)
+	warnOfUnproven(h, d)
 	var violations []string
 	for _, v := range d.Violations {
 		violations = append(violations, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))

@@ -99,6 +99,8 @@ var (
 		"No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart.")
 	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
 		"Raise max_bytes in [storage], or bring the uplink back sooner. The warning ends when the gateway has run for eight days.")
+	PossibleDuplicates = define("POSSIBLE_DUPLICATES", Warn, "records may have arrived twice or out of order",
+		"Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`.")
 	Quarantined = define("QUARANTINED", Warn, "records are in quarantine",
 		"`cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`.")
 	TimeLimitNear = define("TIME_LIMIT_NEAR", Warn, "waiting records are almost too old for the centre",

@@ -20,6 +20,7 @@ type attempt struct {
 	name         string       // of the flow, in the ids of records
 	next         int64        // first offset that was not sent in this attempt
 	hasAck       bool         // a batch was acknowledged in this attempt: the whole window may be used
+	hasReported  bool         // see reportDoubted
 	flights      []flight     // pieces in flight, oldest first
 	results      chan outcome // has room for every flight
 	chunk        *chunk       // read, not all sent; nil: none
@@ -249,6 +250,7 @@ func (a *attempt) send() {
 		pass:       a.request.use(),
 	}
 	a.assertProducer(f.first(), f.next())
+	a.reportDoubted(f.first(), f.next())
 	a.flights = append(a.flights, f)
 	f.memory.inFlight++
 	a.next = f.next()

@@ -77,6 +77,10 @@ type Config struct {
 	// must not block.
 	OnCursor func(p metadata.PartitionID, offset int64)
 
+	// OnUnproven is called before records are sent that may arrive twice, or after newer ones: see AddUnproven. The flow waits
+	// for it. The same records may be reported again. It may be nil.
+	OnUnproven func(Unproven)
+
 	Logger *slog.Logger     // nil: slog.Default
 	Now    func() time.Time // nil: time.Now
 }
@@ -92,6 +96,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.CodecOf == nil {
 		c.CodecOf = func(string) metadata.Codec { return metadata.CodecNone }
+	}
+	if c.OnUnproven == nil {
+		c.OnUnproven = func(Unproven) {}
 	}
 	if c.OnCursor == nil {
 		c.OnCursor = func(metadata.PartitionID, int64) {}

@@ -177,6 +177,9 @@ func (f *flow) sendAgain(lost []flowRecord, from int64) error {
 	for _, r := range lost {
 		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too
 		f.reportLost(r.Position, r.End)
+		if hasNewer := f.cursor.Position > from; hasNewer && r.Position < r.End {
+			f.reportUnproven(r.Position, r.End, DoubtResent)
+		}
 		flows = append(flows, newFlow(f.partition, Backfill, r))
 	}
 	err := f.put(func() (undo func()) {

@@ -18,13 +18,14 @@ import (
 // The order of its locks is admin or checking, then saving or notifying, then mu.
 type partition struct {
 	// Constant.
-	d      *Drainer
-	log    Log
-	id     metadata.PartitionID
-	tenure Tenure
-	logger *slog.Logger
-	ended  chan struct{} // closed when run has returned
-	more   chan struct{} // gets a value when a range was added
+	d       *Drainer
+	log     Log
+	id      metadata.PartitionID
+	tenure  Tenure
+	doubted *doubted // the record's
+	logger  *slog.Logger
+	ended   chan struct{} // closed when run has returned
+	more    chan struct{} // gets a value when a range was added
 
 	cancel context.CancelFunc // nil: not started; guarded by Drainer.mu
 	outer  context.Context    // the context of run, which an interruption does not end; run sets it before a flow starts
@@ -102,7 +103,7 @@ func (p *partition) load() error {
 	}
 	begun := r.begin(p.tenure, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
-	p.times, p.fork, p.proof = r.Times, r.Fork, r.Proof
+	p.times, p.fork, p.proof, p.doubted = r.Times, r.Fork, r.Proof, r.Doubted
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.show() // the status depends on end
@@ -120,7 +121,7 @@ func (p *partition) load() error {
 
 // record returns the record to store. The caller holds p.mu.
 func (p *partition) record() *record {
-	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof}
+	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof, Doubted: p.doubted}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

@@ -44,6 +44,8 @@ type record struct {
 	// Fork is the beginning of the live flow's tenure; nil: it can't be undone.
 	Fork  *fork `msgpack:"fork,omitempty"`
 	Proof proof `msgpack:"proof,omitempty"`
+	// Doubted is set when the log is orphaned; nil: upstream recognizes all of its records.
+	Doubted *doubted `msgpack:"doubted,omitempty"`
 }
 
 // flowRecord is one flow with the offsets [From, End). End is 0 for the live flow, which has no end.

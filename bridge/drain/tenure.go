@@ -32,6 +32,8 @@ type Tenure struct {
 	Seed int64
 	// Folder is the ID of the data folder, used if Seed is 0. Copies of a card have the same ID.
 	Folder string
+	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by its former site.
+	Acked int64
 }
 
 const (
@@ -49,6 +51,9 @@ func (r *record) begin(t Tenure, log Log) bool {
 		return false
 	}
 	r.undoTenure(log)
+	if t.Epoch == EpochForeign && r.Doubted == nil {
+		r.Doubted = r.doubtsOf(log, t.Acked)
+	}
 	r.Seeds.learn(t.Epoch, t.Seed)
 	former := *r
 	r.Fork = nil

@@ -17,16 +17,47 @@ func define(name string) Exception {
 
 // Exceptions to "no acknowledged record is lost".
 var (
-	AllCopiesDestroyed = define("all-copies-destroyed")
-	OnlyDiskLied       = define("only-disk-lied")
+	AllCopiesDestroyed  = define("all-copies-destroyed")
+	OnlyDiskLied        = define("only-disk-lied")
+	AllCopiesCorrupted  = define("all-copies-corrupted")
+	UncleanElection     = define("unclean-election")
+	RemovedAfterRestore = define("removed-after-restore")
+	UpstreamLostRecords = define("upstream-lost-records")
+	UpstreamLookupWrong = define("upstream-lookup-wrong")
+	WeakAcks            = define("weak-acks")
+	QoS0                = define("qos0")
+	DroppedByPolicy     = define("dropped-by-policy")
+	Skipped             = define("skipped")
+	MessageRejected     = define("message-rejected")
+	DeadLettered        = define("dead-lettered")
+	MQTTUpstreamDrops   = define("mqtt-upstream-drops")
 )
 
 // Exceptions to "no record arrives twice".
 var (
-	DeviceResends = define("device-resends")
+	DeviceResends          = define("device-resends")
+	QoS2Failover           = define("qos2-failover")
+	SourceResends          = define("source-resends")
+	LeaderForgotProducer   = define("leader-forgot-producer")
+	OrphanedDuplicates     = define("orphaned-duplicates")
+	DiskRolledBack         = define("disk-rolled-back")
+	StaleDrainer           = define("stale-drainer")
+	UpstreamForgotProducer = define("upstream-forgot-producer")
+	AtLeastOnceUpstream    = define("at-least-once-upstream")
+	Imported               = define("imported")
 )
 
 // Exceptions to "records arrive in order".
 var (
-	ParkedOrder = define("parked-order")
+	ParkedOrder              = define("parked-order")
+	OrphanedOrder            = define("orphaned-order")
+	UpstreamPartitionChanges = define("upstream-partition-changes")
+	ResentOrder              = define("resent-order")
+	UpstreamReplaced         = define("upstream-replaced")
+	LiveFirst                = define("live-first")
+)
+
+// Exceptions to "records arrive unchanged".
+var (
+	TimestampReplaced = define("timestamp-replaced")
 )

@@ -53,13 +53,10 @@
 //
 // # Limits
 //
-//   - Order is kept for batches that pass through one gateway. A device that moves to
-//     another one may overtake its own records that are still parked here.
-//   - If a device does not wait for the confirmation, and publishes its record again on
-//     another connection, the record is stored twice, unless it was withdrawn in time.
-//   - A batch is stored twice if its answer was lost, and it is sent again after the leader
-//     has forgotten the producer. The same happens if a request reaches a leader after this
-//     gateway has given the batch new numbers.
+// docs/guarantees.md has the cases in which records are stored twice or out of order: parked-order,
+// device-resends and leader-forgot-producer. The last one includes a request that reaches a
+// leader after this gateway has given the batch new numbers.
+//
 //   - A parked batch that a leader refuses for good (its stream was deleted, its flash is
 //     full) is kept and sent again. Confirmed records are never dropped.
 //   - At most ReadersMax partitions hand over at a time. Each has ReadBytesMax or one batch

@@ -46,6 +46,13 @@ func (c checkpoint) encode() []byte {
 	return append(b, c.producers...)
 }
 
+// StoredHighWatermark returns the high watermark in a log's checkpoint, or 0 if it has none that can be read. The true one
+// was at least as high.
+func StoredHighWatermark(s *segstore.Store, id metadata.PartitionID) int64 {
+	c, _ := loadCheckpoint(s.State(), id)
+	return c.HighWatermark
+}
+
 // Unclean returns the partitions that lost confirmed records on this gateway's flash: their log is
 // damaged, or ends below the stored high watermark. The gateway must report them when it
 // registers.

@@ -1,0 +1,155 @@
+package drain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/gossip/metadata"
+)
+
+// Doubt is the reason why records were sent without proof that they arrive exactly once and in order.
+type Doubt string
+
+// Values of Doubt. They are stored, and part of the status.
+const (
+	// DoubtOrphaned: the records are at the end of an orphaned replica. Its former site may have stored them again at
+	// other offsets, or may drain them with another producer id.
+	DoubtOrphaned Doubt = "orphaned"
+	// DoubtParked: the records were parked when the gateway changed its site or name. A leader of the former site may
+	// already have them, from this disk or from a copy of it.
+	DoubtParked Doubt = "parked"
+	// DoubtResent: upstream had lost the records, and already had newer ones when they were sent again.
+	DoubtResent Doubt = "resent"
+)
+
+// Unproven is a range of records that may arrive upstream twice, or after newer ones.
+type Unproven struct {
+	Stream    string `json:"stream" msgpack:"s"` // the log's name at that time; see metadata.Origin
+	Partition int32  `json:"partition" msgpack:"p"`
+	First     int64  `json:"first" msgpack:"f"` // offsets in that log, both inclusive
+	Last      int64  `json:"last" msgpack:"l"`
+	Doubt     Doubt  `json:"reason" msgpack:"d"`
+}
+
+// Records returns the number of records in the range.
+func (u Unproven) Records() int64 { return u.Last + 1 - u.First }
+
+// isLike reports whether two ranges differ only in their offsets.
+func (u Unproven) isLike(o Unproven) bool {
+	return u.Stream == o.Stream && u.Partition == o.Partition && u.Doubt == o.Doubt
+}
+
+// UnprovenList is what a gateway has sent without proof since an operator last dismissed it.
+type UnprovenList struct {
+	Ranges []Unproven `json:"ranges" msgpack:"r"` // the newest last; at most one for each log and reason
+	// Unlisted is the number of records in older ranges, for which the list has no room.
+	Unlisted int64 `json:"records_unlisted,omitempty" msgpack:"u,omitempty"`
+}
+
+// Records returns how many records may be affected at most.
+func (l UnprovenList) Records() int64 {
+	n := l.Unlisted
+	for _, u := range l.Ranges {
+		n += u.Records()
+	}
+	return n
+}
+
+const (
+	unprovenKey = "unproven"
+	// maxUnproven keeps the list below segstore.StateValueMax with the longest stream names.
+	maxUnproven = 20
+)
+
+// unprovenMu serializes changes of the list, which is read, changed and written.
+var unprovenMu sync.Mutex
+
+// LoadUnproven returns the list in a gateway's own state. A list that can't be decoded counts as empty.
+func LoadUnproven(state State) (l UnprovenList) {
+	if err := msgpack.Unmarshal(state.Get(unprovenKey), &l); err != nil {
+		return UnprovenList{}
+	}
+	return l
+}
+
+// AddUnproven adds a range to the list in a gateway's own state, and returns when that is durable. The error is that of
+// State.PutSync.
+func AddUnproven(state State, u Unproven) error {
+	unprovenMu.Lock()
+	defer unprovenMu.Unlock()
+	l := LoadUnproven(state)
+	if i := slices.IndexFunc(l.Ranges, u.isLike); i >= 0 {
+		known := l.Ranges[i]
+		if u.First, u.Last = min(u.First, known.First), max(u.Last, known.Last); u == known {
+			return nil
+		}
+		l.Ranges = slices.Delete(l.Ranges, i, i+1)
+	}
+	if l.Ranges = append(l.Ranges, u); len(l.Ranges) > maxUnproven {
+		l.Unlisted, l.Ranges = l.Unlisted+l.Ranges[0].Records(), l.Ranges[1:]
+	}
+	b, err := msgpack.Marshal(l)
+	if err != nil {
+		return fmt.Errorf("encoding the unproven records: %w", err)
+	}
+	return state.PutSync(unprovenKey, b)
+}
+
+// DismissUnproven empties the list in a gateway's own state. The error is that of State.PutSync.
+func DismissUnproven(state State) error {
+	unprovenMu.Lock()
+	defer unprovenMu.Unlock()
+	if len(state.Get(unprovenKey)) == 0 {
+		return nil
+	}
+	return state.PutSync(unprovenKey, nil)
+}
+
+// doubted is the part of an orphaned log that another gateway may send with other producer ids or sequence numbers. Upstream
+// does not recognize such records, so not finding them there proves nothing.
+type doubted struct {
+	From  int64 `msgpack:"from"`
+	To    int64 `msgpack:"to"`
+	Doubt Doubt `msgpack:"why"`
+}
+
+// doubtsOf returns the doubted part of a log that has just been orphaned, or nil if it has none. acked is Tenure.Acked.
+//
+// The former site has the acknowledged records at the same offsets. It sends them with the same producer ids if its cursor
+// already had their tenure; the ids of later tenures are derived on both sides, from seeds that may differ.
+func (r *record) doubtsOf(log Log, acked int64) *doubted {
+	d := &doubted{To: log.EndOffset()}
+	switch {
+	case strings.Contains(log.Partition().Stream, metadata.ParkedPrefix):
+		d.From, d.Doubt = log.StartOffset(), DoubtParked
+	case r.Seeds.Seed != 0:
+		d.From, d.Doubt = max(log.StartOffset(), min(acked, r.endOf(log))), DoubtOrphaned
+	default:
+		return nil // a standalone gateway's log: copies of its disk use the same ids
+	}
+	if d.From >= d.To {
+		return nil
+	}
+	return d
+}
+
+// reportDoubted reports the rest of the doubted records before the first of them is sent. Those that the flow has found
+// upstream are not sent, and so are not reported.
+func (a *attempt) reportDoubted(first, next int64) {
+	d := a.doubted
+	if d == nil || a.hasReported {
+		return
+	}
+	if first < d.To && d.From < next {
+		a.hasReported = true
+		a.reportUnproven(max(first, d.From), d.To, d.Doubt)
+	}
+}
+
+func (p *partition) reportUnproven(first, next int64, why Doubt) {
+	p.d.cfg.OnUnproven(Unproven{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: why})
+}

@@ -1,0 +1,76 @@
+package drain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// An orphaned log reports the records that its former site may send under other ids, unless upstream has them under its own. The
+// log has the offsets 0 to 39 in epoch 0 and 40 to 59 in epoch 1, and the offsets below 10 are drained.
+func TestOrphanReportsUnprovenRecords(t *testing.T) {
+	for name, c := range map[string]struct {
+		former Tenure // the last one that the cursor knows
+		acked  int64
+		want   []Range
+	}{
+		"all acknowledged":      {Tenure{Epoch: 1, Seed: 7}, 60, nil},
+		"unacknowledged end":    {Tenure{Epoch: 1, Seed: 7}, 50, []Range{{50, 60}}},
+		"tenure not in cursor":  {Tenure{Epoch: 0, Seed: 7}, 60, []Range{{40, 60}}},
+		"partly drained before": {Tenure{Epoch: 1, Seed: 7}, 0, []Range{{10, 60}}},
+		"standalone gateway":    {Tenure{Epoch: 1, Alone: true}, 0, nil},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			log := newFakeLog(t, 0, 4)
+			log.replaceEnd(t, 40, 2)
+			before := startDrainWith(t, log, nil, c.former, Config{})
+			before.answer(before.sink.take())
+			before.sink.take()
+			before.stop()
+
+			state := newFakeState(nil)
+			report := func(u Unproven) {
+				if err := AddUnproven(state, u); err != nil {
+					t.Error(err)
+				}
+			}
+			startDrainWith(t, log, before.state, Tenure{Epoch: EpochForeign, Acked: c.acked}, Config{Sink: before.sink, OnUnproven: report}).answerAll()
+			synctest.Wait()
+			var got []Range
+			for _, u := range LoadUnproven(state).Ranges {
+				got = append(got, Range{u.First, u.Last + 1})
+			}
+			if !slices.Equal(got, c.want) {
+				t.Errorf("got reports %v, want %v", got, c.want)
+			}
+		})
+	}
+}
+
+// The list counts each record once, fits into the state with the longest names, and forgets no count.
+func TestUnprovenList(t *testing.T) {
+	state := newFakeState(nil)
+	const logs, first = 3 * maxUnproven, 1 << 60
+	for n := range logs {
+		name := fmt.Sprint(metadata.ForeignPrefix, strings.Repeat("x", 2*len(metadata.ParkedPrefix)+metadata.StreamNameMax), n)
+		for _, from := range []int64{first + 5, first, first + 2} {
+			if err := AddUnproven(state, Unproven{Stream: name, First: from, Last: first + 9, Doubt: DoubtOrphaned}); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if got := LoadUnproven(state).Records(); got != 10*logs {
+		t.Errorf("got %d records, want %d", got, 10*logs)
+	}
+	if size := len(state.Get(unprovenKey)); size > segstore.StateValueMax {
+		t.Errorf("the list takes %d bytes, want at most %d", size, segstore.StateValueMax)
+	}
+	if err := DismissUnproven(state); err != nil || LoadUnproven(state).Records() != 0 {
+		t.Errorf("after DismissUnproven: got %+v and error %v, want an empty list", LoadUnproven(state), err)
+	}
+}
