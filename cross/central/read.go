@@ -18,6 +18,8 @@ type Record struct {
 	Offset    int64
 	Key       string // MQTT topic
 	Value     []byte
+
+	ProducerID int64
 }
 
 // Reader reads records from a broker. It ignores the address in the metadata, so that it still
@@ -73,7 +75,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 		fetches.EachRecord(func(k *kgo.Record) {
 			end := ends[k.Partition]
 			if k.Offset < end {
-				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value})
+				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value, k.ProducerID})
 			}
 			if k.Offset >= end-1 {
 				delete(from, k.Partition)

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+
+	"cistern/cross/guarantees"
 )
 
 // copyFolder copies the content of a folder and syncs it.
@@ -64,8 +66,10 @@ func wipe(ctx context.Context, g *gateway) error {
 // replaceCard deletes all data of a gateway and calls fill with the empty data folder.
 func (g *gateway) replaceCard(ctx context.Context, fill func(data string) error) error {
 	return g.whileOff(ctx, func() error {
-		err := g.w.trackDestroyed(ctx, func() error {
-			if err := errors.Join(g.w.onOldCards.find(g.data()), os.RemoveAll(g.data())); err != nil {
+		err := g.w.trackDestroyed(ctx, guarantees.AllCopiesDestroyed, func() error {
+			reported, err := g.takeInventory()
+			g.w.reported = append(g.w.reported, reported...)
+			if err := errors.Join(err, os.RemoveAll(g.data())); err != nil {
 				return err
 			}
 			if err := os.Mkdir(g.data(), 0o755); err != nil {
@@ -104,7 +108,6 @@ func swap(ctx context.Context, w *walk, args []string) error {
 
 func rename(ctx context.Context, g *gateway) error {
 	return g.whileOff(ctx, func() error {
-		g.recordSiteChange()
 		g.renamed++
 		return nil
 	})

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"cistern/cross/central"
+	"cistern/cross/guarantees"
 	"cistern/cross/rig"
 )
 
@@ -57,7 +58,7 @@ func backUp(_ context.Context, w *walk, _ []string) error {
 }
 
 func restoreCentre(ctx context.Context, w *walk, _ []string) error {
-	return w.trackDestroyed(ctx, func() error {
+	return w.trackDestroyed(ctx, guarantees.UpstreamLostRecords, func() error {
 		return w.whileCentreIsOff(func() error {
 			if err := os.RemoveAll(w.centreData()); err != nil {
 				return err
@@ -93,5 +94,8 @@ func replaceCentre(ctx context.Context, w *walk, _ []string) error {
 
 func deleteTopic(ctx context.Context, w *walk, _ []string) error {
 	defer w.uplink.Hold()() // or the topic gets records that seenAtCentre never has
-	return w.trackDestroyed(ctx, func() error { return central.NewReader(w.centre.Address()).Delete(ctx, stream) })
+	return w.trackDestroyed(ctx, guarantees.UpstreamLostRecords, func() error {
+		maps.Copy(w.deleted, w.seenAtCentre)
+		return central.NewReader(w.centre.Address()).Delete(ctx, stream)
+	})
 }

@@ -3,9 +3,14 @@
 // sites, or restore and replace the centre. In between, gateways lose power and the uplink is cut.
 //
 // Each seed gives a random sequence of such operations on real gateway processes, while
-// devices publish to every gateway. At the end all gateways are started and connected, and
-// must drain all records. A record may be missing only if an operation has destroyed the last
-// card with it, or the last in-sync replica. To find these, the test searches for the bytes of all records on the cards.
+// devices publish to every gateway. Then each site of three or more is shut down, and has to
+// acknowledge and drain records without one of its gateways. At the end all gateways are started
+// and connected, and must drain all records.
+//
+// A record may be missing, duplicated or late only under an exception of docs/guarantees.md whose
+// cause has affected that very record, and duplicated only if a gateway has warned of its offset:
+// see oracle_test.go. To find out, the test reads all logs on the disks, and searches for the bytes
+// of all records before and after each operation that destroys some.
 //
 //	go test ./cross/operations    20 fixed seeds
 //	make operations               300 new seeds, with power cuts that lose unsynced data
@@ -21,7 +26,6 @@
 //	CISTERN_OPERATIONS_LIMIT     timeout of a step in seconds
 //	CISTERN_OPERATIONS_SHRINK=1  remove the steps that are not needed for a fault
 //	CISTERN_OPERATIONS_LOGS=1    print the output of all gateways after a fault
-//	CISTERN_OPERATIONS_STRICT=1  fail for known faults, too (see known_test.go)
 //
 // Begin with the list of operations in steps_test.go.
 package operations

@@ -9,69 +9,101 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/status"
 	"cistern/cross/rig"
+	"cistern/gossip/await"
 )
 
 // checkInterval is the time between two checks of the centre.
 const checkInterval = 50 * time.Millisecond
 
-// finish starts and connects all gateways, and waits until all records have arrived. It
-// returns the remaining faults.
-func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
+// startAll starts and connects all gateways, and waits until each has acknowledged a record.
+func (w *walk) startAll(ctx context.Context) error {
 	w.connect()
 	for _, g := range w.gateways {
 		if err := g.start(ctx); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	for _, g := range w.gateways {
 		if err := g.awaitRecords(ctx, 1); err != nil {
-			return nil, err
+			return err
 		}
+	}
+	return nil
+}
+
+// finish starts and connects all gateways, and waits until all records have arrived. It returns the faults that no exception covers.
+func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
+	if err := w.startAll(ctx); err != nil {
+		return nil, err
 	}
 	for _, g := range w.gateways {
 		if err := g.device.stop(); err != nil {
 			return nil, err
 		}
 	}
-	if missing, err := w.awaitArrival(ctx); err != nil || len(missing) > 0 {
-		return missing, err
+	if err := w.awaitArrival(ctx); err != nil {
+		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // missing records have used up the time
+	defer cancel()
 	for _, g := range w.gateways {
-		if err := g.cutPower(); err != nil {
+		if err := errors.Join(g.noteReports(ctx), g.cutPower()); err != nil {
+			return nil, err
+		}
+		if _, err := g.takeInventory(); err != nil {
 			return nil, err
 		}
 	}
 	w.uplink.Cut() // no more records can arrive
-	return w.findFaults(ctx)
+	upstream, err := w.readCentre(ctx)
+	if err != nil {
+		return nil, err
+	}
+	faults, excused := w.judge(w.ledger, upstream)
+	w.excused, w.status = excused, w.explain(faults, upstream)+w.status
+	return faults, nil
 }
 
-// awaitArrival waits until no record is missing and no gateway has a backlog. If ctx ends
-// before that, it returns the missing records.
-func (w *walk) awaitArrival(ctx context.Context) (missing []rig.Fault, err error) {
+// noteReports notes the possible duplicates of which a running gateway warns.
+func (g *gateway) noteReports(ctx context.Context) error {
+	var d *status.Document
+	if err := g.AwaitStatus(ctx, func(now *status.Document) bool { d = now; return true }); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == status.PossibleDuplicates }) {
+		g.w.reported = append(g.w.reported, d.Unproven.Ranges...)
+	}
+	return nil
+}
+
+// awaitArrival waits until no record is missing and no gateway has a backlog. It is no error if ctx ends while records are missing.
+func (w *walk) awaitArrival(ctx context.Context) error {
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
-	for {
-		faults, err := w.findFaults(ctx)
+	for isMissing := false; ; {
+		upstream, err := w.readCentre(ctx)
 		backlog := w.hasBacklog(ctx)
 		switch {
-		case ctx.Err() != nil && len(missing) > 0:
+		case ctx.Err() != nil && isMissing:
 			w.status = w.allStatus()
-			return missing, nil
+			return nil
 		case ctx.Err() != nil:
-			return nil, fmt.Errorf("all records are at the centre, but gateways still report a backlog: %w\n%s", context.Cause(ctx), w.allStatus())
+			return fmt.Errorf("all records are at the centre, but gateways still report a backlog: %w\n%s", context.Cause(ctx), w.allStatus())
 		case err != nil:
-			return nil, err
+			return err
 		}
-		missing = slices.DeleteFunc(faults, func(f rig.Fault) bool { return f.Kind != rig.Lost })
-		if len(missing) == 0 && !backlog {
-			return nil, nil
+		faults, _ := w.judge(w.ledger, upstream)
+		isMissing = slices.ContainsFunc(faults, func(f rig.Fault) bool { return f.Kind == rig.Lost })
+		if !isMissing && !backlog {
+			return nil
 		}
 		select {
 		case <-warnings.C:
 			for _, g := range w.gateways {
 				if err := g.followWarnings(ctx); err != nil {
-					return nil, err
+					return err
 				}
 			}
 		case <-time.After(checkInterval):
@@ -87,43 +119,9 @@ func (w *walk) hasBacklog(ctx context.Context) bool {
 	})
 }
 
-// findFaults compares the centre with the ledger. Records that were destroyed, or that an
-// earlier centre has, may be missing.
-func (w *walk) findFaults(ctx context.Context) ([]rig.Fault, error) {
-	v, err := w.centre.Compare(ctx, w.ledger, stream)
-	if err != nil {
-		return nil, err
-	}
-	var faults []rig.Fault
-	for _, f := range v.Faults {
-		_, isDestroyed := w.destroyed[record{f.Topic, f.Seq}]
-		_, isAtOldCentre := w.atOldCentres[record{f.Topic, f.Seq}]
-		_, isOnOldCard := w.onOldCards[record{f.Topic, f.Seq}]
-		if f.Kind == rig.Lost && (isDestroyed || isAtOldCentre || isOnOldCard && w.isUnclean) || f.Kind == rig.Disordered && (isAtOldCentre || w.spansSiteChange(f)) {
-			continue
-		}
-		faults = append(faults, f)
-	}
-	return faults, nil
-}
-
-// recordSiteChange is called before the gateway's logs change their site. If other gateways have these
-// logs as well, older records may arrive after newer ones, because each gateway drains
-// independently. See docs/replace.md.
-func (g *gateway) recordSiteChange() {
-	if g.site != "" && len(g.w.members(g.site)) > 1 {
-		g.w.siteChanges[g.topic()] = append(g.w.siteChanges[g.topic()], g.w.ledger.Next(g.topic()))
-	}
-}
-
-// spansSiteChange reports whether the logs changed their site between the two records of a fault.
-func (w *walk) spansSiteChange(f rig.Fault) bool {
-	return slices.ContainsFunc(w.siteChanges[f.Topic], func(at int64) bool { return f.Seq < at && at <= f.After })
-}
-
 // kinds returns the kinds of the faults, the worst first.
 func kinds(faults []rig.Fault) []string {
-	return slices.DeleteFunc([]string{rig.Lost, rig.Invented, rig.Duplicated, rig.Disordered}, func(kind string) bool {
+	return slices.DeleteFunc([]string{rig.Lost, rig.Invented, rig.Duplicated, rig.Disordered, moved}, func(kind string) bool {
 		return !slices.ContainsFunc(faults, func(f rig.Fault) bool { return f.Kind == kind })
 	})
 }

@@ -169,7 +169,11 @@ func (g *gateway) shutDown() error {
 }
 
 func (g *gateway) keepLog() {
-	g.w.log = append(g.w.log, fmt.Sprintf("%s:\n%s", g.Name, g.Process().Output()))
+	output := g.Process().Output()
+	g.w.log = append(g.w.log, fmt.Sprintf("%s:\n%s", g.Name, output))
+	for _, match := range keptAs.FindAllStringSubmatch(output, -1) {
+		g.w.orphaned = append(g.w.orphaned, match[1])
+	}
 }
 
 // whileOff calls do while the gateway is off. If it was running before, it is started again.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/cross/guarantees"
 	"cistern/cross/rig"
 	"cistern/cross/rig/rigtest"
 	"cistern/gossip/await"
@@ -137,14 +138,15 @@ func runSteps(t *testing.T, steps []step) *outcome {
 // Kinds of errors beside those of rig.Fault.
 const (
 	stepFailed   = "a step failed"
+	notLive      = "a site stopped without one gateway"
 	finishFailed = "the final check failed"
 )
 
 // outcome is the result of a sequence of steps.
 type outcome struct {
-	steps     []step // steps that were performed
-	confirmed int64  // number of confirmed records
-	destroyed int    // number of records that steps have destroyed
+	steps     []step                       // steps that were performed
+	confirmed int64                        // number of confirmed records
+	excused   map[guarantees.Exception]int // number of faults by exception
 	notes     []string
 	kinds     []string // of err, the worst first; nil without an error
 	err       error
@@ -177,6 +179,14 @@ func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
 	o.kinds = []string{stepFailed}
 	if err == nil {
 		o.kinds = []string{finishFailed}
+		err = withTimeout(t, w.startAll)
+	}
+	if err == nil {
+		o.kinds = []string{notLive}
+		err = withTimeout(t, func(ctx context.Context) error { return w.checkLiveness(ctx, len(o.steps)) })
+	}
+	if err == nil {
+		o.kinds = []string{finishFailed}
 		err = withTimeout(t, func(ctx context.Context) error {
 			faults, err := w.finish(ctx)
 			if err == nil && len(faults) > 0 {
@@ -192,7 +202,7 @@ func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
 		o.log = w.allOutput()
 	}
 	o.notes = w.notes
-	o.confirmed, o.destroyed = w.ledger.Tally().Confirmed, len(w.destroyed)
+	o.confirmed, o.excused = w.ledger.Tally().Confirmed, w.excused
 	return o
 }
 
@@ -204,7 +214,7 @@ func withTimeout(t *testing.T, do func(context.Context) error) error {
 	return do(ctx)
 }
 
-// report logs the steps, and fails the test after an error that is not known. With
+// report logs the steps, and fails the test after an error. With
 // CISTERN_OPERATIONS_SHRINK it first removes the steps that are not needed for the error.
 func (o *outcome) report(t *testing.T) {
 	if o.err != nil && os.Getenv("CISTERN_OPERATIONS_SHRINK") != "" {
@@ -218,10 +228,8 @@ func (o *outcome) report(t *testing.T) {
 	for _, n := range o.notes {
 		fmt.Fprintf(&list, "     %s\n", n)
 	}
-	t.Logf("%d records confirmed, %d destroyed by these steps\n%s", o.confirmed, o.destroyed, &list)
-	if known := o.knownReasons(); known != "" {
-		t.Logf("known fault: %s\n%v", known, o.err)
-	} else if o.err != nil {
+	t.Logf("%d records acknowledged; exceptions: %v\n%s", o.confirmed, o.excused, &list)
+	if o.err != nil {
 		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_STEPS='%s' go test -run TestSteps -v ./cross/operations\n%s", o.err, strings.TrimSuffix(script.String(), "; "), o.log)
 	}
 }

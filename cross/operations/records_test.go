@@ -10,8 +10,11 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"cistern/cross/central"
+	"cistern/cross/guarantees"
+	"cistern/gossip/metadata"
 )
 
 // record identifies a record by its MQTT topic and sequence number.
@@ -23,10 +26,20 @@ type record struct {
 // records is a set of records.
 type records map[record]struct{}
 
+func (r records) has(one record) bool {
+	_, ok := r[one]
+	return ok
+}
+
 const payloadStart = `{"topic":`
 
 func payload(topic string, seq int64) []byte {
 	return fmt.Appendf(nil, payloadStart+`%q,"seq":%d}`, topic, seq)
+}
+
+func parseRecord(payload []byte) (r record, ok bool) {
+	err := json.Unmarshal(payload, &r)
+	return r, err == nil
 }
 
 // find adds all records whose payload is in a file of the folder, whatever its format.
@@ -72,19 +85,24 @@ func (w *walk) existing(ctx context.Context) (records, error) {
 }
 
 func (w *walk) atCentre(ctx context.Context) (records, error) {
+	all, err := w.readCentre(ctx)
 	stored := records{}
-	err := central.NewReader(w.centre.Address()).Each(ctx, stream, func(r central.Record) {
-		var k record
-		if json.Unmarshal(r.Value, &k) == nil {
-			stored[k] = struct{}{}
+	for _, u := range all {
+		if r, ok := parseRecord(u.Value); ok {
+			stored[r] = struct{}{}
 		}
-	})
+	}
 	return stored, err
 }
 
-// trackDestroyed calls do and updates w.destroyed. do may destroy records or restore
+func (w *walk) readCentre(ctx context.Context) (all []central.Record, err error) {
+	err = central.NewReader(w.centre.Address()).Each(ctx, stream, func(r central.Record) { all = append(all, r) })
+	return all, err
+}
+
+// trackDestroyed calls do and updates w.gone, with e for the records that it destroys. do may destroy records or restore
 // destroyed ones. The centre must be running before and after.
-func (w *walk) trackDestroyed(ctx context.Context, do func() error) error {
+func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do func() error) error {
 	before, err := w.existing(ctx)
 	if err != nil {
 		return err
@@ -97,9 +115,23 @@ func (w *walk) trackDestroyed(ctx context.Context, do func() error) error {
 		return err
 	}
 	for r := range after {
-		delete(w.destroyed, r)
+		if w.gone[r] != guarantees.UncleanElection || !before.has(r) {
+			delete(w.gone, r)
+		}
 		delete(before, r)
 	}
-	maps.Copy(w.destroyed, before)
+	for r := range before {
+		w.gone[r] = e
+	}
 	return nil
+}
+
+// noteUncleanElection notes the records that an unclean election may have discarded: a replaced disk had them in a replica of the
+// partition. A gateway that was not in sync may still have their bytes, in a parked log that it has handed over, or unsynced.
+func (w *walk) noteUncleanElection(p metadata.PartitionID) {
+	for r, locations := range w.inventory {
+		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {
+			w.gone[r] = guarantees.UncleanElection
+		}
+	}
 }

@@ -35,9 +35,6 @@ func formSite(ctx context.Context, w *walk, args []string) error {
 		g.site = args[0]
 	}
 	for _, g := range w.gateways {
-		g.recordSiteChange()
-	}
-	for _, g := range w.gateways {
 		if err := g.start(ctx); err != nil {
 			return err
 		}
@@ -54,14 +51,12 @@ func join(ctx context.Context, w *walk, args []string) error {
 			}
 		}
 		g.site = args[1]
-		g.recordSiteChange()
 		return nil
 	})
 }
 
 func leave(ctx context.Context, g *gateway) error {
 	return g.whileOff(ctx, func() error {
-		g.recordSiteChange()
 		g.site = ""
 		return nil
 	})
@@ -78,7 +73,6 @@ func forget(ctx context.Context, g *gateway) error {
 
 func removeRaft(ctx context.Context, g *gateway) error {
 	return g.whileOff(ctx, func() error {
-		g.recordSiteChange()
 		return os.RemoveAll(filepath.Join(g.data(), "quorum", "raft.db"))
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/cross/guarantees"
 	"cistern/cross/rig"
 	"cistern/gossip/metadata"
 )
@@ -28,24 +29,18 @@ type walk struct {
 	centres   int            // number of replaced centres
 	keys      map[string]int // number of key changes by site
 
-	// Records that may be missing at the centre
-	destroyed    records // destroyed by operations
-	atOldCentres records // at a replaced centre
+	oracle
 	seenAtCentre records // at the current centre, now or earlier
+	excused      map[guarantees.Exception]int
 
-	// An unclean election gives up the records of the replaced cards. A gateway that was not in sync may still have had their
-	// bytes: in a parked log that it has handed over, or unsynced.
-	onOldCards records
-	isUnclean  bool
-
-	siteChanges map[string][]int64 // by topic: next sequence number at each change of the logs' site
-	notes       []string           // commands that were run because of warnings
-	status      string             // status of all gateways when records did not arrive
-	log         []string           // output of all processes that ended
+	notes  []string // commands that were run because of warnings
+	status string   // what explains the faults at the end
+	log    []string // output of all processes that ended
 }
 
 func newWalk(p rig.Programs, dir string) *walk {
-	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), destroyed: records{}, atOldCentres: records{}, seenAtCentre: records{}, onOldCards: records{}, keys: map[string]int{}, siteChanges: map[string][]int64{}}
+	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), keys: map[string]int{},
+		oracle: newOracle(), seenAtCentre: records{}}
 }
 
 // begin starts the centre and gateway a.

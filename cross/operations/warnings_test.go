@@ -81,7 +81,7 @@ func (g *gateway) electLeaders(d *status.Document) error {
 			}
 			id := fmt.Sprintf("%s/%d", s.Name, p.Partition)
 			if _, err := g.Run("partitions", "elect", id, "--unclean", "--yes"); err == nil { // after an error, the next call tries again
-				g.w.isUnclean = true
+				g.w.noteUncleanElection(s.ID(&p))
 				g.w.note("%s has no leader: cistern partitions elect --unclean", id)
 			}
 		}
@@ -151,7 +151,6 @@ func (g *gateway) recoverAlone(servers []quorum.Server) error {
 
 // forgetSite runs cistern site remove without a name. It is no error if the gateway has no site, or was never started with its card.
 func (g *gateway) forgetSite() error {
-	g.recordSiteChange()
 	_, err := g.Run("site", "remove", "--yes")
 	if err != nil && (strings.Contains(err.Error(), "does not belong to a site") || strings.Contains(err.Error(), "holds no store")) {
 		return nil

@@ -1,0 +1,80 @@
+package operations
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"regexp"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// location is the place of one copy of a record on a disk.
+type location struct {
+	disk   string // see gateway.topic
+	log    metadata.PartitionID
+	epoch  int32
+	offset int64
+
+	lastEpoch int32 // of the log
+}
+
+func (l location) isInLogOf(o location) bool { return l.disk == o.disk && l.log == o.log }
+
+// inventory has the locations of records.
+type inventory map[record][]location
+
+// batchBytesMax is the largest size of a batch in this test.
+const batchBytesMax = 4 << 20
+
+// readLogs adds the records in the logs of a stopped gateway, including its parked and orphaned logs.
+func (v inventory) readLogs(disk string, store *segstore.Store) error {
+	for _, log := range store.Logs() {
+		id := log.Partition()
+		if metadata.Origin(id.Stream) != stream {
+			continue
+		}
+		log.SetHighWatermark(log.EndOffset()) // Read stops there
+		for next := log.StartOffset(); next < log.EndOffset(); {
+			raw, err := log.Read(next, nil, 1)
+			if err != nil {
+				return fmt.Errorf("disk %s, %s: %w", disk, id, err)
+			}
+			h, err := batch.Verify(raw)
+			if err != nil {
+				return fmt.Errorf("disk %s, %s: %w", disk, id, err)
+			}
+			next = h.BaseOffset
+			for stored, err := range batch.Records(raw, batchBytesMax) {
+				if err != nil {
+					return fmt.Errorf("disk %s, %s: %w", disk, id, err)
+				}
+				if r, ok := parseRecord(stored.Value); ok {
+					v[r] = append(v[r], location{disk, id, h.LeaderEpoch, next, log.LastEpoch()})
+				}
+				next++
+			}
+		}
+	}
+	return nil
+}
+
+// takeInventory notes the records on a stopped gateway's disk, before the disk is erased or at the end. It returns the possible
+// duplicates that are stored there.
+func (g *gateway) takeInventory() ([]drain.Unproven, error) {
+	if files, err := os.ReadDir(g.data()); err != nil || len(files) == 0 {
+		return nil, err
+	}
+	store, _, err := segstore.OpenDryRun(segstore.Config{Dir: g.data(), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return nil, fmt.Errorf("reading the disk of %s: %w", g.id, err)
+	}
+	defer store.Close()
+	return drain.LoadUnproven(store.State()).Ranges, g.w.inventory.readLogs(g.topic(), store)
+}
+
+// keptAs finds the name of an orphaned stream in a gateway's log.
+var keptAs = regexp.MustCompile(`level=WARN .* kept_as=(\S+)`)
