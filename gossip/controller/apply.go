@@ -58,6 +58,12 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 		return d.beginEra(c.BeginEra)
 	case c.Resume != nil:
 		return d.resume(c.Resume)
+	case c.Adopt != nil:
+		return d.adopt(c.Adopt)
+	case c.PutLoss != nil:
+		return d.putLoss(c.PutLoss)
+	case c.DismissLosses != nil:
+		return d.dismissLosses(c.DismissLosses)
 	}
 	return refuse(metadata.ErrInvalid, "this version does not know this kind of change")
 }

@@ -78,6 +78,10 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLe
 		next.LeaderEpoch += step
 	}
 	next.PartitionEpoch = old.PartitionEpoch + step
+	if next.Unclean > old.Unclean {
+		next.UncleanEpoch = next.LeaderEpoch
+		d.noteUncleanElection(id, old)
+	}
 	d.stream(id.Stream).Partitions[id.Partition] = next
 	d.resetDrainer(id, &next)
 }

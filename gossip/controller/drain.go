@@ -29,7 +29,7 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 		return refuse(metadata.ErrInvalidUpdateVersion, "%s: cursor number %d comes after number %d", x.Partition, x.Seq, old.Seq)
 	}
 	if _, known := d.img.Drains[x.Partition]; !known || !equal || x.Seq != old.Seq {
-		old.LeaderEpoch, old.Cursor, old.Seq = x.LeaderEpoch, bytes.Clone(x.Cursor), x.Seq
+		old.LeaderEpoch, old.Cursor, old.Seq, old.Backlog = x.LeaderEpoch, bytes.Clone(x.Cursor), x.Seq, x.Backlog
 		d.drains()[x.Partition] = old
 	}
 	return metadata.Result{}

@@ -15,9 +15,9 @@ import (
 // before the ELR still replays to the same leaders and epochs: see DESIGN.md.
 
 // hasFrozenWatermark reports whether a partition can't acknowledge records with its ISR. A stream with weaker acks
-// acknowledges them on the leader alone, so a replica outside of its ISR may lack any number.
+// acknowledges them on the leader alone, so a replica outside of its ISR may lack any number. An adopted stream takes no records at all.
 func hasFrozenWatermark(c metadata.StreamConfig, p *metadata.PartitionState) bool {
-	return c.Acks == metadata.AcksAll && len(p.ISR) < MinInsync(c, p.Settled())
+	return metadata.IsAdopted(c.Name) || c.Acks == metadata.AcksAll && len(p.ISR) < MinInsync(c, p.Settled())
 }
 
 // nextELR returns the ELR of next, the state that follows old.

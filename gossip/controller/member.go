@@ -20,7 +20,7 @@ func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	case m.Fenced:
 		return metadata.Result{}
 	}
-	m.Fenced, m.FencedAt = true, d.at
+	m.Fenced, m.FencedAt, m.HasHandedOver = true, d.at, f.HasHandedOver
 	d.members()[m.ID] = m
 	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next := *p
@@ -68,6 +68,7 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 		return refuse(metadata.ErrNotAllowed, "%s is needed: without it, too few replicas of %s are in sync; wait until others have caught up, "+
 			"or give its records up (cistern partitions elect --unclean)", m.Name, listSome(needed))
 	}
+	d.noteDiskGone(&m)
 	delete(d.members(), m.ID)
 	for name, n := range d.old.Sources {
 		if n == m.ID {

@@ -37,7 +37,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
 	m.Weight, m.Sources, m.Kafka = max(r.Weight, 1), slices.Clone(r.Sources), r.Kafka
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
-	m.Fenced, m.FencedAt = false, 0
+	m.Fenced, m.FencedAt, m.HasHandedOver = false, 0, false
 	if newIncarnation || old.Fenced {
 		m.Incarnation++ // requests of the fenced incarnation remain invalid
 	}
@@ -51,6 +51,9 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	m.HasLost = m.HasLost || r.Unclean
 	m.SetAside = slices.Clone(r.SetAside[max(0, len(r.SetAside)-metadata.AsideMax):])
 	d.members()[m.ID] = m
+	if otherCard {
+		d.noteDiskGone(&old)
+	}
 
 	hasLostRecords := otherCard || newIncarnation && r.Unclean
 	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {

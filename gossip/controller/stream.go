@@ -47,6 +47,9 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	if err := validStream(c); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
+	if metadata.IsAdopted(c.Name) {
+		return refuse(metadata.ErrNotAllowed, "stream %q has orphaned records, and can't be created or altered", c.Name)
+	}
 	old := d.img.Streams[c.Name]
 	if old != nil {
 		c.FirstTarget = old.Config.FirstTarget
@@ -95,8 +98,9 @@ func validStream(c metadata.StreamConfig) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
+	isOfSite := strings.HasPrefix(c.Name, metadata.TablePrefix) || metadata.IsAdopted(c.Name)
 	switch {
-	case metadata.IsReserved(c.Name) && !strings.HasPrefix(c.Name, metadata.TablePrefix):
+	case metadata.IsReserved(c.Name) && !isOfSite:
 		return fmt.Errorf("stream %q: names that begin with %s are the gateway's own", c.Name, metadata.ReservedPrefix)
 	case c.Acks < metadata.AcksAll || c.Acks > metadata.AcksLeader:
 		return fmt.Errorf("stream %q: acks is %d, allowed are -1 (all), 0 and 1", c.Name, c.Acks)

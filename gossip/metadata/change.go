@@ -28,6 +28,9 @@ type Change struct {
 	PutClock       *PutClock       `msgpack:"clock,omitempty"`
 	BeginEra       *BeginEra       `msgpack:"era,omitempty"`
 	Resume         *Resume         `msgpack:"resume,omitempty"`
+	Adopt          *Adopt          `msgpack:"adopt,omitempty"`
+	PutLoss        *Loss           `msgpack:"loss,omitempty"` // replaces the Loss with the same cause, gateway and store
+	DismissLosses  *DismissLosses  `msgpack:"dismiss,omitempty"`
 }
 
 // Kinds returns the number of kinds that are set. A valid change has one.
@@ -92,6 +95,8 @@ const AsideMax = 8
 type Fence struct {
 	Node        NodeID
 	Incarnation uint64
+	// HasHandedOver is set by a gateway that fences itself at a clean stop, if it has no parked records.
+	HasHandedOver bool `msgpack:",omitempty"`
 }
 
 // Evacuate moves the leaderships of a gateway to others. With On false, the gateway may lead again.
@@ -108,6 +113,18 @@ type RemoveMember struct{ Node NodeID }
 type PutStream struct {
 	Config StreamConfig
 	Alter  bool
+}
+
+// Adopt makes the orphaned logs of a gateway a stream of the site, so that they are replicated, and drained even if that
+// gateway fails. The stream takes no new records. The gateway leads all partitions, and is their only in-sync replica at first.
+// Repeating the change has no effect.
+type Adopt struct {
+	Node        NodeID
+	Incarnation uint64
+	Config      StreamConfig // Name is an AdoptedName
+	LeaderEpoch int32        // higher than the epochs in the logs
+	Cursors     [][]byte     // by partition; see Drain
+	Backlogs    []int64      // by partition; see Drain
 }
 
 // DeleteStream removes a stream with its records.
@@ -165,7 +182,8 @@ type PutDrain struct {
 	Cursor      []byte
 	// Seq numbers the cursors that a drainer proposes in the same epochs. A cursor
 	// that arrives after a later one is refused. 0: the cursor has no number.
-	Seq int64
+	Seq     int64
+	Backlog int64 `msgpack:",omitempty"` // see Drain
 }
 
 // DrainsMax limits the cursors of one PutDrains. The proposer also has to respect
@@ -192,6 +210,9 @@ type PutClock struct {
 	Node   NodeID // the gateway that booted
 	BootAt int64  // time of the boot, Unix ms
 }
+
+// DismissLosses removes the listed entries from Image.Losses. One that has changed since the operator saw it stays.
+type DismissLosses struct{ Losses []Loss }
 
 // AssignSource assigns the gateway that reads an external broker.
 type AssignSource struct {

@@ -47,9 +47,11 @@ type Member struct {
 	StoreSince uint64 `msgpack:",omitempty"`
 	SetAside   []Logs `msgpack:",omitempty"` // see Register
 
-	Fenced    bool  // declared dead: leads no partition, and is in an ISR only as its last member
-	Evacuated bool  `msgpack:"Draining"` // an operator has moved its leaderships away; see Evacuate
-	FencedAt  int64 // Unix ms at the proposer of Fence
+	Fenced    bool // declared dead: leads no partition, and is in an ISR only as its last member
+	Evacuated bool `msgpack:"Draining"` // an operator has moved its leaderships away; see Evacuate
+	// HasHandedOver is Fence.HasHandedOver of the current fence.
+	HasHandedOver bool  `msgpack:",omitempty"`
+	FencedAt      int64 // Unix ms at the proposer of Fence
 }
 
 // Logs identifies the state of all logs on a gateway's card during one run of its process.
@@ -97,6 +99,9 @@ type PartitionState struct {
 	Adding, Removing []NodeID
 	// Unclean counts the unclean elections, which operators request.
 	Unclean int32
+	// UncleanEpoch is the leader epoch that began with the last unclean election. A replica whose log ends in an earlier
+	// epoch may have acknowledged records that the leader lacks.
+	UncleanEpoch int32 `msgpack:",omitempty"`
 }
 
 // InISR reports whether n is in sync.
@@ -139,6 +144,8 @@ type Drain struct {
 	// identify a single drainer.
 	Epoch int32
 	Seq   int64 // number of Cursor in these epochs; see PutDrain
+	// Backlog is the number of records behind Cursor, for a partition of an adopted stream. Otherwise it is 0.
+	Backlog int64 `msgpack:",omitempty"`
 }
 
 // Clock is the time at which a gateway booted. It is determined later, when the clock is set.
@@ -147,6 +154,31 @@ type Clock struct {
 	BootAt int64  // Unix ms
 	Index  uint64 // of the change that created this entry; beyond ClocksMax the lowest is deleted
 }
+
+// LossCause is the reason for a Loss.
+type LossCause string
+
+// Causes of losses. The first two are certain. After the others, records are lost if the named gateway had any that no other one has.
+const (
+	LossDamaged         LossCause = "damaged"          // a disk has lost records that no other replica has
+	LossDropped         LossCause = "dropped"          // retention has deleted records before they were drained
+	LossUncleanElection LossCause = "unclean_election" // a replica that may lack records was elected
+	LossReplaced        LossCause = "replaced"         // a gateway that may have had parked records was removed, or has another disk
+)
+
+// Loss notes that acknowledged records were lost, or may have been. The site keeps it until an operator dismisses it, so it
+// outlives the disk and the gateway that it is about.
+type Loss struct {
+	Cause   LossCause `json:"cause"`
+	Gateway string    `json:"gateway"`
+	Store   string    `json:"-"`                // the disk, for LossDamaged and LossDropped
+	Stream  string    `json:"stream,omitempty"` // for LossUncleanElection
+	// Records is the number of records: at least so many for a certain cause, else at most so many. It is 0 if that is unknown.
+	Records int64 `json:"records"`
+}
+
+// MaxLosses limits Image.Losses.
+const MaxLosses = 64
 
 // Image is the site's metadata after a change. A published image is never modified;
 // see Clone.
@@ -158,6 +190,7 @@ type Image struct {
 	Drains  map[PartitionID]Drain
 	Sources map[string]NodeID // external broker → the gateway that reads it
 	Clocks  map[string]Clock  // by boot ID; at most ClocksMax
+	Losses  []Loss            // oldest first; replace the slice, never modify it
 	NextID  NodeID            // for the next new member
 	Era     uint64            // the current one; see BeginEra
 	Salt    uint64            // of that BeginEra; 0: there was none

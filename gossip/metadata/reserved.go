@@ -1,6 +1,10 @@
 package metadata
 
-import "strings"
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
 
 // ReservedPrefix begins the names of internal streams, which no configuration may use. Each gateway
 // has its own, except for tables, which belong to the site.
@@ -10,8 +14,8 @@ const ReservedPrefix = "cistern."
 const (
 	// ParkedPrefix begins the stream of batches that wait for a partition's leader.
 	ParkedPrefix = ReservedPrefix + "parked."
-	// ForeignPrefix begins a stream that was set aside with its records, because the
-	// gateway joined another site or left one. Eight hex digits and a dot follow.
+	// ForeignPrefix begins an orphaned stream: its logs no longer belong to the stream that they were written for,
+	// because the gateway joined or left a site, or because the site continued without them. See OrphanName and AdoptedName.
 	ForeignPrefix = ReservedPrefix + "foreign."
 	// RetryPrefix begins the name under which the drain has records that the centre refused, and that
 	// are sent again. Hex digits and a dot follow. No store has such a stream.
@@ -32,7 +36,7 @@ const (
 
 	foreignDigits = 8
 	// reservedRoom is the number of bytes by which a reserved name may exceed StreamNameMax.
-	reservedRoom = len(ForeignPrefix) + foreignDigits + 1 + len(ParkedPrefix)
+	reservedRoom = len(ForeignPrefix) + 2*(foreignDigits+1) + len(ParkedPrefix)
 )
 
 // Streams of the downlink, with one partition each. They are ordinary streams of the site, but only gateways write to them.
@@ -49,11 +53,38 @@ func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefi
 
 // IsOfGateway reports whether a stream belongs to one gateway, and not to its site.
 func IsOfGateway(name string) bool {
-	return IsForeign(name) || name == RefusedStream || name == StatusStream
+	return IsForeign(name) && !IsAdopted(name) || name == RefusedStream || name == StatusStream
 }
 
 // IsForeign reports whether name is that of a stream that was set aside.
 func IsForeign(name string) bool { return strings.HasPrefix(name, ForeignPrefix) }
+
+// OrphanName returns the name of an orphaned stream that belongs to one gateway: ForeignPrefix, number in eight hex digits, a
+// dot, and the stream's previous name. A gateway gives later orphans higher numbers, so their names sort by age.
+func OrphanName(number uint32, previous string) string {
+	return fmt.Sprintf("%s%08x.%s", ForeignPrefix, number, previous)
+}
+
+// AdoptedName returns the name under which a site replicates an orphaned stream: see Adopt. It is like OrphanName, with a dash
+// and id in eight hex digits after the number. id must be random, because other gateways use the same numbers.
+func AdoptedName(number, id uint32, previous string) string {
+	return fmt.Sprintf("%s%08x-%08x.%s", ForeignPrefix, number, id, previous)
+}
+
+// ParseOrphanName returns the arguments of OrphanName or AdoptedName. ok is false for any other name.
+func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
+	rest, isOrphan := strings.CutPrefix(name, ForeignPrefix)
+	ids, previous, _ := strings.Cut(rest, ".")
+	digits, _, _ := strings.Cut(ids, "-")
+	n, err := strconv.ParseUint(digits, 16, 32)
+	return uint32(n), previous, isOrphan && err == nil
+}
+
+// IsAdopted reports whether name is an AdoptedName.
+func IsAdopted(name string) bool {
+	rest, isOrphan := strings.CutPrefix(name, ForeignPrefix)
+	return isOrphan && strings.IndexAny(rest, "-.") == foreignDigits && rest[foreignDigits] == '-'
+}
 
 // IsRetry reports whether name is that of records that the centre refused, and that are sent again.
 func IsRetry(name string) bool { return strings.HasPrefix(name, RetryPrefix) }

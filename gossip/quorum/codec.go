@@ -59,9 +59,10 @@ type imageRecord struct {
 	Streams []*metadata.StreamState
 	Drains  []drainRecord
 	Sources []sourceRecord
-	Clocks  []clockRecord `msgpack:",omitempty"`
-	Era     uint64        `msgpack:",omitempty"`
-	Salt    uint64        `msgpack:",omitempty"`
+	Clocks  []clockRecord   `msgpack:",omitempty"`
+	Losses  []metadata.Loss `msgpack:",omitempty"`
+	Era     uint64          `msgpack:",omitempty"`
+	Salt    uint64          `msgpack:",omitempty"`
 }
 
 type drainRecord struct {
@@ -99,6 +100,7 @@ func encodeImage(m *metadata.Image) ([]byte, error) {
 	for _, name := range slices.Sorted(maps.Keys(m.Sources)) {
 		r.Sources = append(r.Sources, sourceRecord{name, m.Sources[name]})
 	}
+	r.Losses = m.Losses
 	for _, boot := range slices.Sorted(maps.Keys(m.Clocks)) {
 		r.Clocks = append(r.Clocks, clockRecord{boot, m.Clocks[boot]})
 	}
@@ -125,6 +127,7 @@ func decodeImage(b []byte) (*metadata.Image, error) {
 		m.Drains[metadata.PartitionID{Stream: d.Stream, Partition: d.Partition}] = metadata.Drain{
 			LeaderEpoch: d.LeaderEpoch, Cursor: d.Cursor, Node: d.Node, Epoch: d.Epoch, Seq: d.Seq}
 	}
+	m.Losses = r.Losses
 	for _, c := range r.Clocks {
 		m.Clocks[c.Boot] = c.Clock
 	}

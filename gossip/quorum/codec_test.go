@@ -50,6 +50,7 @@ func TestImageEncoding(t *testing.T) {
 // Snapshots of all versions can be read.
 func TestImageVersions(t *testing.T) {
 	img := testImage()
+	img.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "a", Store: "1f", Records: 3}}
 	img.Clocks["boot"] = metadata.Clock{Node: 1, BootAt: 5, Index: 3}
 	img.Drains[metadata.PartitionID{Stream: "two"}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9}
 	img.Era, img.Salt = 1, 2

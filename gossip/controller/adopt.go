@@ -1,0 +1,48 @@
+package controller
+
+import (
+	"bytes"
+
+	"cistern/gossip/metadata"
+)
+
+// HasRoomToAdopt reports whether a site may adopt a stream with this number of partitions. The last quarter of its streams and
+// partitions is left for tables and for the streams in the configuration.
+func HasRoomToAdopt(img *metadata.Image, partitions int32) bool {
+	return len(img.Streams) < metadata.StreamsMax*3/4 && countPartitions(img)+int(partitions) <= PartitionsMax*3/4
+}
+
+// adopt makes a gateway's orphaned logs a stream of the site. It begins with one replica; Decide adds the others.
+func (d *draft) adopt(a *metadata.Adopt) metadata.Result {
+	c := a.Config
+	if err := validStream(c); err != nil {
+		return refuse(metadata.ErrInvalid, "%s", err)
+	}
+	m, isMember := d.img.Members[a.Node]
+	switch {
+	case !metadata.IsAdopted(c.Name) || a.LeaderEpoch < 0:
+		return refuse(metadata.ErrInvalid, "stream %q in leader epoch %d can't be adopted", c.Name, a.LeaderEpoch)
+	case len(a.Cursors) != int(c.Partitions) || len(a.Backlogs) != int(c.Partitions):
+		return refuse(metadata.ErrInvalid, "stream %q has %d partitions, but %d cursors and %d backlogs", c.Name, c.Partitions, len(a.Cursors), len(a.Backlogs))
+	case d.img.Streams[c.Name] != nil:
+		return metadata.Result{}
+	case !isMember:
+		return unknownMember(a.Node)
+	case m.Incarnation != a.Incarnation || m.Fenced:
+		return refuse(metadata.ErrStaleIncarnation, "%s is fenced, or not in incarnation %d", m.Name, a.Incarnation)
+	case !HasRoomToAdopt(d.img, c.Partitions):
+		return refuse(metadata.ErrNotAllowed, "stream %q: the site has too many streams or partitions", c.Name)
+	}
+	s := &metadata.StreamState{ID: d.img.Index, Config: c}
+	for i, cursor := range a.Cursors {
+		if len(cursor) > CursorBytesMax {
+			return refuse(metadata.ErrInvalid, "%s/%d: the cursor has %d bytes, at most %d are allowed", c.Name, i, len(cursor), CursorBytesMax)
+		}
+		owner := []metadata.NodeID{a.Node}
+		s.Partitions = append(s.Partitions, metadata.PartitionState{Replicas: owner, ISR: owner, Leader: a.Node, LeaderEpoch: a.LeaderEpoch})
+		id := metadata.PartitionID{Stream: c.Name, Partition: int32(i)}
+		d.drains()[id] = metadata.Drain{LeaderEpoch: a.LeaderEpoch, Cursor: bytes.Clone(cursor), Backlog: a.Backlogs[i]}
+	}
+	d.streams()[c.Name] = s
+	return metadata.Result{}
+}

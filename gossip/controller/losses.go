@@ -1,0 +1,90 @@
+package controller
+
+import (
+	"cmp"
+	"slices"
+
+	"cistern/gossip/metadata"
+)
+
+// MayPark reports whether gateways of the site acknowledge records that only they have, when they can't reach a leader. Then no
+// other gateway knows of these records.
+func MayPark(img *metadata.Image) bool {
+	for name, s := range img.Streams {
+		if metadata.IsReserved(name) || metadata.IsOfDownlink(name) || !s.Config.Drains() {
+			continue
+		}
+		needsOneCopy := func(p metadata.PartitionState) bool { return MinInsync(s.Config, p.Settled()) == 1 }
+		if s.Config.Acks != metadata.AcksAll || slices.ContainsFunc(s.Partitions, needsOneCopy) {
+			return len(img.Members) > 1
+		}
+	}
+	return false
+}
+
+// noteDiskGone is called when the site continues without the logs that m has registered.
+func (d *draft) noteDiskGone(m *metadata.Member) {
+	isKept := d.img.IsSetAside(m.Logs())
+	hasVanished := m.Fenced && !m.HasHandedOver
+	if hasVanished && !isKept && MayPark(d.old) {
+		d.addLoss(metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name})
+	}
+}
+
+// noteUncleanElection is called with the state of a partition before its unclean election.
+func (d *draft) noteUncleanElection(id metadata.PartitionID, p *metadata.PartitionState) {
+	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Stream: metadata.Origin(id.Stream), Records: d.old.Drains[id].Backlog}
+	if last := slices.Concat(p.ISR, p.LastISR); len(last) > 0 {
+		loss.Gateway = d.old.NameOf(last[0])
+	}
+	if metadata.IsAdopted(id.Stream) && loss.Records == 0 { // all were drained
+		return
+	}
+	if i := indexOfLoss(d.img.Losses, loss); i >= 0 { // another partition of the stream
+		earlier := d.img.Losses[i].Records
+		if loss.Records += earlier; earlier == 0 || loss.Records == earlier {
+			loss.Records = 0
+		}
+	}
+	d.addLoss(loss)
+}
+
+func indexOfLoss(all []metadata.Loss, l metadata.Loss) int {
+	return slices.IndexFunc(all, func(other metadata.Loss) bool {
+		other.Records = l.Records
+		return other == l
+	})
+}
+
+// addLoss adds a loss, or replaces the one that differs only in Records. If the list is full, the oldest entry makes room: the
+// warning stays all the same.
+func (d *draft) addLoss(l metadata.Loss) {
+	all := slices.Clone(d.img.Losses)
+	if i := indexOfLoss(all, l); i >= 0 {
+		all[i] = l
+	} else {
+		all = append(all, l)
+	}
+	d.img.Losses = all[max(0, len(all)-metadata.MaxLosses):]
+}
+
+// putLoss stores a loss that a gateway has found on its disk.
+func (d *draft) putLoss(l *metadata.Loss) metadata.Result {
+	if err := cmp.Or(checkText("gateway", l.Gateway, NameMax, true), checkText("store ID", l.Store, NameMax, true)); err != nil {
+		return refuse(metadata.ErrInvalid, "%s", err)
+	}
+	isOfDisk := l.Cause == metadata.LossDamaged || l.Cause == metadata.LossDropped
+	if !isOfDisk || l.Stream != "" || l.Records < 0 {
+		return refuse(metadata.ErrInvalid, "a gateway can't report this loss")
+	}
+	d.addLoss(*l)
+	return metadata.Result{}
+}
+
+func (d *draft) dismissLosses(x *metadata.DismissLosses) metadata.Result {
+	d.img.Losses = slices.DeleteFunc(slices.Clone(d.img.Losses), func(l metadata.Loss) bool { return slices.Contains(x.Losses, l) })
+	if len(d.img.Losses) == 0 {
+		d.img.Losses = nil
+	}
+	return metadata.Result{}
+}
