@@ -3,6 +3,7 @@ package segstore
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -75,7 +76,7 @@ func fillAside(s *Store, round int) error {
 	}
 	for p := range int32(2) {
 		g := s.Log(metadata.PartitionID{Stream: "a", Partition: p})
-		for _, kind := range []string{"drain/", "replica/", "stream/"} {
+		for _, kind := range []string{"drain/", "replica/", "dismissed/", "stream/"} {
 			if err := s.State().PutSync(kind+g.Partition().String(), []byte{byte(round)}); err != nil {
 				return err
 			}
@@ -252,5 +253,76 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 	}
 	if keys := s.State().Keys("start/"); len(keys) > 0 {
 		t.Errorf("got facts %v about removed streams, want none", keys)
+	}
+}
+
+// splitModel counts the steps of a script that orphans partition 1 of two.
+type splitModel struct{ isFilled, isOrphaned bool }
+
+func (m *splitModel) script(fsys vfs.FS) error {
+	s, err := Open(asideConfig(fsys))
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if err := fillAside(s, 0); err != nil {
+		return err
+	}
+	m.isFilled = true
+	if _, err := s.OrphanPartitions("a", []int32{1}); err != nil {
+		return err
+	}
+	m.isOrphaned = true
+	_, err = s.Commit(Entry{Log: s.Log(metadata.PartitionID{Stream: "a", Partition: 1}), Batch: makeBatch(&testing.T{}, "new")})
+	return err
+}
+
+// The power fails before each operation. Partition 0 stays as it is. The records and facts of partition 1 are under exactly one name.
+func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
+	m := &splitModel{}
+	for _, w := range crashStates(t, crashTears[:3], m, m.script) {
+		if !w.model.isFilled {
+			continue
+		}
+		t.Run(w.name, func(t *testing.T) {
+			s := openStore(t, asideConfig(w.disk))
+			defer s.Close()
+			var got []string
+			for _, g := range s.Logs() {
+				p := g.Partition()
+				if hasCursor := s.State().Get("drain/"+p.String()) != nil; g.EndOffset() >= 10 || hasCursor {
+					got = append(got, fmt.Sprint(p, " ", g.EndOffset(), " ", hasCursor))
+				}
+			}
+			want := []string{"a/0 10 true", metadata.OrphanName(s.Log(metadata.PartitionID{Stream: "a"}).ref, "a") + "/1 10 true"}
+			if len(s.Streams()) == 1 && !w.model.isOrphaned {
+				want[1] = "a/1 10 true"
+			}
+			if !slices.Equal(got, want) || len(s.Unclean()) > 0 {
+				t.Errorf("logs with the old records or a cursor: %q, want %q; unclean: %v", got, want, s.Unclean())
+			}
+		})
+	}
+}
+
+// Later orphans sort after earlier ones, also after those that were copied from another gateway.
+func TestOrphanNamesSortByAge(t *testing.T) {
+	s := openStore(t, asideConfig(vfstest.NewPowerCut()))
+	defer s.Close()
+	copied := metadata.AdoptedName(0x500, 7, "a")
+	if err := errors.Join(fillAside(s, 0), s.PutStream(testStream(copied, 1))); err != nil {
+		t.Fatal(err)
+	}
+	own, err1 := s.SetAside("a")
+	adopted, err2 := s.PrepareAdoption(own)
+	again, err3 := s.SetAside(copied)
+	if err := errors.Join(err1, err2, err3); err != nil {
+		t.Fatal(err)
+	}
+	if names := []string{copied, again, adopted, own}; !slices.IsSorted(names) {
+		t.Errorf("%q are not sorted", names)
+	}
+	if !metadata.IsAdopted(adopted) || metadata.IsAdopted(again) || metadata.Origin(adopted) != "a" {
+		t.Errorf("got %q for adoption and %q after it, want only the first as adopted, both of the stream a", adopted, again)
 	}
 }

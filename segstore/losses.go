@@ -2,6 +2,7 @@ package segstore
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -25,6 +26,7 @@ type Loss struct {
 	Records   int64   `json:"records"`                 // number of lost records; the range may have others between them
 	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's end is lost as well: at most as many records as fit these bytes
 	Seconds   float64 `json:"seconds"`                 // since the loss was found, without the time during which the store was closed
+	Dismissed bool    `json:"dismissed,omitempty"`     // see Store.DismissLosses
 }
 
 const (
@@ -38,7 +40,7 @@ type loss struct {
 	Ref         uint32
 	First, Last int64
 	Age         int64 // of the store, in ms
-	Unused      bool  // always false
+	Dismissed   bool
 	Kept        int64 // records from First to Last that are not lost
 	Unknown     int64
 }
@@ -48,10 +50,47 @@ func (s *Store) Losses() (out []Loss) {
 	for _, l := range s.losses() {
 		if g := s.logByRef(l.Ref); g != nil {
 			p := g.Partition()
-			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Kept, l.Unknown, s.since(l.Age).Seconds()})
+			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Kept, l.Unknown, s.since(l.Age).Seconds(), l.Dismissed})
 		}
 	}
 	return out
+}
+
+// NewlyDropped returns the number of records that were dropped before they were drained, since the last DismissLosses.
+func (l *Log) NewlyDropped() int64 {
+	dismissed, _ := binary.Varint(l.store.state.Get(dismissedFact + l.Partition().String())) // 0 without a value
+	return max(0, l.Dropped()-dismissed)
+}
+
+// HasNewLosses reports whether a stream has lost or dropped records that are not dismissed. Removing it would forget them.
+func (s *Store) HasNewLosses(stream string) bool {
+	isNew := func(l Loss) bool { return l.Stream == stream && !l.Dismissed }
+	hasDropped := func(g *Log) bool { return g.Partition().Stream == stream && g.NewlyDropped() > 0 }
+	return slices.ContainsFunc(s.Losses(), isNew) || slices.ContainsFunc(s.Logs(), hasDropped)
+}
+
+// DismissLosses notes that an operator has seen the losses and drops so far. It changes Loss.Dismissed and NewlyDropped, durably unless
+// it returns an error of the journal. A loss that grows later is no longer dismissed.
+func (s *Store) DismissLosses() error {
+	for _, g := range s.Logs() {
+		if g.NewlyDropped() > 0 {
+			s.state.Put(dismissedFact+g.Partition().String(), binary.AppendVarint(nil, g.Dropped()))
+		}
+	}
+	s.lossesMu.Lock()
+	all := s.losses()
+	for i := range all {
+		all[i].Dismissed = true
+	}
+	b, err := msgpack.Marshal(all)
+	if err == nil && len(all) > 0 {
+		s.state.Put(lossesKey, b)
+	}
+	s.lossesMu.Unlock()
+	if err != nil {
+		return err
+	}
+	return s.SaveFacts()
 }
 
 // AddLoss adds records to Losses: no replica has them any more. It leaves out records that are in Losses already,
@@ -142,6 +181,7 @@ func (l loss) merge(k loss) loss {
 		l.Kept += k.Kept // else all of k is lost
 	}
 	l.Kept += max(0, k.First-l.Last-1, l.First-k.Last-1)
+	l.Dismissed = l.Dismissed && k.Dismissed
 	l.First, l.Last, l.Unknown = min(l.First, k.First), max(l.Last, k.Last), max(l.Unknown, k.Unknown)
 	return l
 }

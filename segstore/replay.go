@@ -163,7 +163,7 @@ func (s *Store) restoreStream(g *Log) error {
 		return nil
 	}
 	if s.logs[id] != nil { // another log has its name now
-		id.Stream = fmt.Sprintf("%s%08x.%s", metadata.ForeignPrefix, g.ref, metadata.Origin(id.Stream))
+		id.Stream = metadata.OrphanName(g.ref, metadata.Origin(id.Stream))
 		id.Partition = 0
 	}
 	s.log.Warn("flash lost the settings of a stream: the partition continues with default settings", "partition", id)

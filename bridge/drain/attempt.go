@@ -190,6 +190,9 @@ func (a *attempt) fill() error {
 				return err
 			}
 		}
+		if ok, err := a.checkOlderLogs(); !ok || err != nil {
+			return err
+		}
 		if ok, err := a.checkSenderAge(); !ok || err != nil {
 			return err
 		}
@@ -209,6 +212,18 @@ func (a *attempt) fill() error {
 		a.send()
 	}
 	return nil
+}
+
+// checkOlderLogs reports whether the next piece may be sent. If the site has older records to send first, it ends the attempt as
+// soon as no piece is in flight. An orphaned log may include records of this flow, so the next attempt looks up its position.
+func (a *attempt) checkOlderLogs() (bool, error) {
+	switch {
+	case !a.isStrict() || !a.d.cfg.AwaitsOlder(a.id):
+		return true, nil
+	case len(a.flights) > 0:
+		return false, nil
+	}
+	return false, errCheckCentre
 }
 
 // commit makes the flow's identity and InDoubt durable before a piece is sent. It returns false if it has to wait until no

@@ -53,6 +53,10 @@ type Config struct {
 	// CutOff reports whether this gateway has lost the connection to its site. It may be nil.
 	CutOff func() bool
 
+	// AwaitsOlder reports whether the site is draining older records of a partition's stream, perhaps at another gateway. In
+	// strict order the partition waits for them. It is called before each batch, and may be nil.
+	AwaitsOlder func(metadata.PartitionID) bool
+
 	Repairer    Repairer // nil: there are no other replicas, and records that flash lost are gaps
 	BufferBytes int      // limit of all read buffers together; 0: BufferBytesDefault
 
@@ -99,6 +103,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.OnUnproven == nil {
 		c.OnUnproven = func(Unproven) {}
+	}
+	if c.AwaitsOlder == nil {
+		c.AwaitsOlder = func(metadata.PartitionID) bool { return false }
 	}
 	if c.OnCursor == nil {
 		c.OnCursor = func(metadata.PartitionID, int64) {}

@@ -14,3 +14,17 @@ func DrainedOffset(stored []byte, log Log) (int64, error) {
 	}
 	return lowest, nil
 }
+
+// Backlog returns the number of records below end that a stored record has neither drained nor given up. It returns an
+// error if the record can't be decoded.
+func Backlog(stored []byte, end int64) (int64, error) {
+	r, err := decodeRecord(stored)
+	if err != nil {
+		return 0, err
+	}
+	n := max(0, end-r.Live.reached())
+	for _, f := range r.Older {
+		n += max(0, min(f.End, end)-f.reached())
+	}
+	return n, nil
+}

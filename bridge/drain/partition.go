@@ -308,17 +308,21 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 // olderLogsInterval is how often awaitOlderLogs checks whether an older log can't be drained now.
 const olderLogsInterval = time.Second
 
-// awaitOlderLogs waits in strict order until the partition's older logs are drained. These are logs that the
-// gateway has set aside. It does not wait for a log that can't be drained now.
+// awaitOlderLogs waits in strict order until the partition's older logs are drained. These are orphaned logs,
+// here or at another gateway. It does not wait for a log that can't be drained now.
 func (f *flow) awaitOlderLogs(ctx context.Context) {
 	for f.isStrict() {
 		f.d.mu.Lock()
 		done := f.d.olderDone
 		f.d.mu.Unlock()
-		if !f.d.isOlderLogDue(f.id) {
+		switch {
+		case f.d.isOlderLogDue(f.id):
+			f.setState(StateWaiting, "")
+		case f.d.cfg.AwaitsOlder(f.id):
+			f.setState(StateWaiting, "the site drains older, orphaned records of this stream first")
+		default:
 			return
 		}
-		f.setState(StateWaiting, "")
 		select {
 		case <-ctx.Done():
 			return
@@ -347,11 +351,17 @@ func (d *Drainer) isOlderLogDue(id metadata.PartitionID) bool {
 	return slices.ContainsFunc(order, func(o *partition) bool { return isOlder(o.id, id) && o.isDue(requestedChecks) })
 }
 
-// isOlder reports whether o is an older log of partition p: it was set aside, and p is in use or was set aside
-// later. The names of such streams sort by age. Quarantined records that are sent again don't count.
+// isOlder reports whether o is an older log of partition p.
 func isOlder(o, p metadata.PartitionID) bool {
-	return metadata.IsForeign(o.Stream) && !metadata.IsRetry(o.Stream) && o.Partition == p.Partition && metadata.Origin(o.Stream) == metadata.Origin(p.Stream) &&
-		(!metadata.IsForeign(p.Stream) || o.Stream < p.Stream)
+	return o.Partition == p.Partition && IsOlderStream(o.Stream, p.Stream)
+}
+
+// IsOlderStream reports whether older is an orphaned stream with the same origin as newer, which is in use or was orphaned later. The
+// names of orphaned streams sort by age. Quarantined records that are sent again don't count.
+func IsOlderStream(older, newer string) bool {
+	isOrphan := metadata.IsForeign(older) && !metadata.IsRetry(older)
+	isEarlier := !metadata.IsForeign(newer) || older < newer
+	return isOrphan && isEarlier && metadata.Origin(older) == metadata.Origin(newer)
 }
 
 // isDue reports whether the partition can send records now, or has to check whether the centre has lost some.

@@ -47,11 +47,13 @@ const (
 // begin starts a new live flow for the tenure, and reports whether it did. Within a tenure the flow stays the
 // same, even if the drain moves to another gateway.
 func (r *record) begin(t Tenure, log Log) bool {
-	if t.Epoch == EpochStored || r.Live.LogEpoch == t.Epoch && !t.Alone {
+	isPartialCopy := t.Epoch == EpochForeign && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
+	isSameTenure := r.Live.LogEpoch == t.Epoch && !t.Alone && !isPartialCopy
+	if t.Epoch == EpochStored || isSameTenure {
 		return false
 	}
 	r.undoTenure(log)
-	if t.Epoch == EpochForeign && r.Doubted == nil {
+	if t.Epoch == EpochForeign && r.Doubted == nil && !isPartialCopy {
 		r.Doubted = r.doubtsOf(log, t.Acked)
 	}
 	r.Seeds.learn(t.Epoch, t.Seed)
