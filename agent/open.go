@@ -175,6 +175,8 @@ func (a *Agent) openStatus() error {
 	status.GetLogins.Handle(s, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
 		return ReadLogins(&a.config, q.User), nil
 	})
+	status.Dismiss.Handle(s, a.dismiss)
+	status.DismissHere.Handle(s, a.dismissHere)
 	a.outbox.HandleOrders(s)
 	if a.hasPeers() {
 		a.site.HandleOrders(s)

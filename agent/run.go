@@ -149,6 +149,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.awaitSite(ctx, parts); err != nil {
 		return err
 	}
+	a.outbox.Orphans.AwaitAdoption(ctx)
 	if _, err := a.newRouter(); err != nil {
 		return err
 	}

@@ -89,14 +89,20 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 		}
 		if log != nil && !d.isBegun && !now.Before(d.from) {
 			d.isBegun, d.seq, d.isFirst = true, image.Drains[p].Seq, isOfEarlierEra(image.Drains[p], epochs.leader)
+			if metadata.IsAdopted(p.Stream) {
+				d.adopted = log
+			}
 			begun = append(begun, log)
 		}
 	}
 	c.mu.Unlock()
 	for _, log := range begun {
 		tenure := drain.Tenure{Epoch: assigned[log.Partition()].leader}
-		if !c.isOwn(log.Partition()) { // copies of a card would share a seed
-			tenure.Seed = logSeed(image, log.Partition())
+		switch p := log.Partition(); {
+		case metadata.IsAdopted(p.Stream): // its records keep the producer ids of their origin
+			tenure.Epoch = drain.EpochForeign
+		case !c.isOwn(p): // copies of a card would share a seed
+			tenure.Seed = logSeed(image, p)
 		}
 		c.begin(log, tenure)
 	}
@@ -192,4 +198,16 @@ func (c *Cursors) isBegun(p metadata.PartitionID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.drains[p] != nil && c.drains[p].isBegun
+}
+
+// isDraining reports whether a drain of the stream has yet to end here.
+func (c *Cursors) isDraining(stream string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for p := range c.drains {
+		if p.Stream == stream {
+			return true
+		}
+	}
+	return false
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -81,6 +82,8 @@ type draining struct {
 	latestSeq int64
 	counted   int64 // drained offset at the last count
 
+	adopted *segstore.Log // the log, if it is of an adopted stream and the drain has begun
+
 	isFirst bool // the site has no cursor of the partition yet, or one of an earlier era
 }
 
@@ -100,7 +103,7 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 	return metadata.PartitionID{Stream: stream, Partition: int32(n)}, nil
 }
 
-// isOwn reports whether the log of p was set aside, or belongs to a site of one.
+// isOwn reports whether the log of p is orphaned and not adopted, or belongs to a site of one.
 func (c *Cursors) isOwn(p metadata.PartitionID) bool {
 	return c.cfg.IsAlone || metadata.IsOfGateway(p.Stream)
 }
@@ -141,6 +144,9 @@ func (c *Cursors) Put(key string, value []byte) {
 		if d.isFirst {
 			d.isFirst, c.due = false, c.lastPut // write it at once: gateways that leave the site need it
 		}
+		if d.adopted != nil && (d.backlog(value) == 0) != (c.cfg.Quorum.Image().Drains[p].Backlog == 0) {
+			c.due = c.lastPut // newer records wait for these, also at other gateways
+		}
 	}
 }
 
@@ -168,7 +174,16 @@ func (c *Cursors) PutSync(key string, value []byte) error {
 }
 
 func (d *draining) change(p metadata.PartitionID, value []byte, seq int64) metadata.PutDrain {
-	return metadata.PutDrain{Partition: p, LeaderEpoch: d.leader, Epoch: d.epoch, Cursor: value, Seq: seq}
+	return metadata.PutDrain{Partition: p, LeaderEpoch: d.leader, Epoch: d.epoch, Cursor: value, Seq: seq, Backlog: d.backlog(value)}
+}
+
+// backlog returns metadata.Drain.Backlog for a cursor.
+func (d *draining) backlog(cursor []byte) int64 {
+	if d.adopted == nil {
+		return 0
+	}
+	n, _ := drain.Backlog(cursor, d.adopted.EndOffset()) // the drain has just encoded it
+	return n
 }
 
 // end forgets a partition that another gateway drains.
@@ -220,6 +235,11 @@ func (c *Cursors) writeToSite(ctx context.Context, puts []metadata.PutDrain) err
 	_, err := c.cfg.Propose(ctx, metadata.Change{PutDrains: &metadata.PutDrains{Drains: puts}})
 	if err != nil {
 		c.cfg.Logger.Debug("drain positions were not written to the site", "error", err)
+		if slices.ContainsFunc(puts, func(p metadata.PutDrain) bool { return metadata.IsAdopted(p.Partition.Stream) }) {
+			c.mu.Lock()
+			c.due = time.Now() // see Put
+			c.mu.Unlock()
+		}
 	}
 	return err
 }

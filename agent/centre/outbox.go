@@ -2,7 +2,6 @@ package centre
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -50,6 +49,7 @@ type Site interface {
 	SettingsHere(metadata.StreamConfig) metadata.StreamConfig
 	IsOutside() bool
 	WithQuarantine() []string
+	DrainOf(metadata.NodeID) (uplink string, isStopped bool)
 	CheckMajority() error
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 }
@@ -58,6 +58,7 @@ type Site interface {
 type Outbox struct {
 	Drain   *drain.Drainer // nil without an uplink, and before Open
 	Cursors *Cursors
+	Orphans *Orphans
 
 	cfg        Config
 	config     *config.Config
@@ -85,6 +86,8 @@ func New(c Config) *Outbox {
 		cursors.Propose, cursors.Settings = c.Site.Propose, c.Site.SettingsHere
 	}
 	o.Cursors = NewCursors(cursors)
+	o.Orphans = NewOrphans(OrphansConfig{CursorsConfig: cursors, Cursors: o.Cursors,
+		DrainOf: func(n metadata.NodeID) (string, bool) { return c.Site.DrainOf(n) }})
 	return o
 }
 
@@ -112,11 +115,13 @@ func (o *Outbox) openDrain() error {
 	o.Drain = drain.New(o.drainConfig())
 	o.advanceRetries() // before other logs can add to the quarantine: see removeUnpassed
 	o.Cursors.update() // a site of one has assigned its partitions already
-	return o.drainForeignStreams()
+	o.Orphans.cfg.Drain = o.Drain
+	return o.Orphans.Update(context.Background()) // before newer logs are drained
 }
 
 // Start calls start for each part of the outbox. Each runs until its context ends.
 func (o *Outbox) Start(start func(name string, run func(context.Context) error)) {
+	start("orphaned logs", o.Orphans.Run)
 	if o.Drain == nil {
 		return
 	}
@@ -125,16 +130,12 @@ func (o *Outbox) Start(start func(name string, run func(context.Context) error))
 	start("drain assignments", o.Cursors.Run)
 }
 
-// Poll has to be called every few seconds. It lets the limiter notice a new hour or day, watches the link and the backlog, and drains
-// streams that were set aside.
+// Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and watches the link and the backlog.
 func (o *Outbox) Poll() {
 	if o.Drain != nil {
 		o.pollLink()
 	}
 	o.limiter.Poll()
-	if err := o.drainForeignStreams(); err != nil {
-		o.log.Warn("streams that were set aside can't be drained", "error", err)
-	}
 }
 
 // SaveCounts saves the uplink's byte counts in the journal, before that is closed.
@@ -165,16 +166,6 @@ func (o *Outbox) addDrain(log drain.Log, tenure drain.Tenure) error {
 	return o.Drain.Add(log, tenure)
 }
 
-// tenure returns the drain's tenure of a log without other replicas.
-func (o *Outbox) tenure(log *segstore.Log) drain.Tenure {
-	t := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", o.store.ID())}
-	if metadata.IsForeign(log.Partition().Stream) {
-		t.Epoch, t.Alone = drain.EpochForeign, false
-		t.Acked = replica.StoredHighWatermark(o.store, log.Partition())
-	}
-	return t
-}
-
 // beginTenures begins a tenure for each log of a site of one, before it takes records. The card may be a copy, whose new
 // records must not get the producer ids of another one. It does so without an uplink too: that may be configured after the card
 // was copied. Then all copies send the records that they share with the same producer ids.
@@ -186,7 +177,8 @@ func (o *Outbox) beginTenures(logs []*segstore.Log) error {
 		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsOfGateway(stream) {
 			continue
 		}
-		if _, err := storedDrainer(log, o.Cursors, o.tenure(log)); err != nil {
+		tenure := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", o.store.ID())}
+		if _, err := storedDrainer(log, o.Cursors, tenure); err != nil {
 			return err
 		}
 	}
@@ -211,7 +203,7 @@ func (o *Outbox) drainConfig() drain.Config {
 		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
 		Shaper: shape.New(shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
-		CutOff: o.Cursors.IsCutOff, Repairer: o.cfg.Replicas.Repairer(),
+		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
 		LaneOf:     func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
 		CodecOf:    o.codecOf,
 		OnUnproven: o.addUnproven,
@@ -243,41 +235,6 @@ func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 			return s.Since, s.State == drain.UplinkUp
 		},
 	})
-}
-
-// drainForeignStreams drains streams that were set aside. It removes a stream when retention has deleted all of its
-// records.
-func (o *Outbox) drainForeignStreams() error {
-	var errs []error
-	for _, c := range o.store.Streams() {
-		if metadata.IsForeign(c.Name) {
-			errs = append(errs, o.drainForeignStream(c))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-func (o *Outbox) drainForeignStream(c metadata.StreamConfig) error {
-	logs := make([]*segstore.Log, c.Partitions)
-	for n := range logs {
-		logs[n] = o.store.Log(metadata.PartitionID{Stream: c.Name, Partition: int32(n)})
-	}
-	isEmpty := !slices.ContainsFunc(logs, func(log *segstore.Log) bool { return log.StartOffset() < log.EndOffset() })
-	for _, log := range logs {
-		switch {
-		case o.Drain == nil:
-		case isEmpty:
-			<-o.Drain.Remove(log.Partition())
-		case !o.drainsHere(log.Partition()) && c.Drains():
-			if err := o.addDrain(log, o.tenure(log)); err != nil {
-				return err
-			}
-		}
-	}
-	if isEmpty {
-		return o.store.Remove(c.Name)
-	}
-	return nil
 }
 
 // releaseDrained sets the released offset of each log after a start, so that retention can delete drained and exported

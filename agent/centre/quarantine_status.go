@@ -101,6 +101,16 @@ func (q *quarantine) losses() []segstore.Loss {
 	return all
 }
 
+// dismissLosses dismisses what losses returns.
+func (q *quarantine) dismissLosses() error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.store == nil {
+		return nil
+	}
+	return q.store.DismissLosses()
+}
+
 // describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
 func (o *Outbox) describeQuarantine(d *status.Document) {
 	here := o.quarantine.partitions()

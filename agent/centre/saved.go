@@ -28,11 +28,13 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 		if isSaved && isUnchanged(before, image, p) {
 			continue
 		}
-		if isSaved && !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch() {
+		isAdopted := metadata.IsAdopted(p.Stream) // it has no new records, and needs no seed
+		mayHaveDiverged := !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch()
+		if isSaved && mayHaveDiverged && !isAdopted {
 			continue // the site may have gone on without some of these records, and has given their offsets to others
 		}
 		cursor := siteCursor(store, image, p, 0)
-		lacksSeed := isOfEarlierEra(drained, partition.LeaderEpoch)
+		lacksSeed := isOfEarlierEra(drained, partition.LeaderEpoch) && !isAdopted
 		if lacksSeed {
 			cursor = drain.LearnSeed(cursor, partition.LeaderEpoch, logSeed(image, p))
 		}

@@ -1,6 +1,7 @@
 package centre
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -17,6 +18,11 @@ func (o *Outbox) Describe(d *status.Document) {
 	d.Storage.Lost = append(d.Storage.Lost, o.quarantine.losses()...)
 	d.Unproven = drain.LoadUnproven(o.store.State())
 	o.describeQuarantine(d)
+}
+
+// Dismiss dismisses the possible duplicates, and the losses of the dead-letter queue.
+func (o *Outbox) Dismiss() error {
+	return errors.Join(drain.DismissUnproven(o.store.State()), o.quarantine.dismissLosses())
 }
 
 // UplinkState returns drain.Uplink.State.
@@ -54,7 +60,8 @@ func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 	for _, c := range o.streams() {
 		s := o.streamStatus(c, drains, now)
 		if metadata.IsForeign(c.Name) || o.site.IsOutside() {
-			if s.Backlog.Records == 0 {
+			hasDropped := slices.ContainsFunc(s.Partitions, func(p status.Partition) bool { return p.NewlyDropped > 0 })
+			if s.Backlog.Records == 0 && !hasDropped {
 				continue
 			}
 			s.Origin = metadata.Origin(c.Name)
@@ -72,7 +79,9 @@ func (o *Outbox) streams() (all []metadata.StreamConfig) {
 		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
 	}
 	for _, c := range o.store.Streams() {
-		if metadata.IsForeign(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name) {
+		isOrphan := metadata.IsForeign(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
+		isListed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
+		if isOrphan && !isListed {
 			all = append(all, c)
 		}
 	}
@@ -92,8 +101,16 @@ func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.Parti
 			if o.site.IsOutside() {
 				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
 			}
-			p.Dropped, p.DroppedSeconds = log.Dropped(), log.SinceDrop().Seconds()
+			p.Dropped, p.NewlyDropped, p.DroppedSeconds = log.Dropped(), log.NewlyDropped(), log.SinceDrop().Seconds()
 			p.Backlog = o.backlog(log, &p, now)
+		}
+		if parked := o.store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + c.Name, Partition: n}); parked != nil {
+			p.Dropped, p.NewlyDropped = p.Dropped+parked.Dropped(), p.NewlyDropped+parked.NewlyDropped()
+		}
+		if metadata.IsAdopted(c.Name) && !o.hasWholeCopy(id) {
+			if x, isKnown := o.site.Image().Drains[id]; isKnown {
+				p.Backlog.Records = x.Backlog
+			}
 		}
 		out.Backlog.Add(p.Backlog)
 		out.Dropped += p.Dropped
@@ -101,6 +118,12 @@ func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.Parti
 		out.Partitions = append(out.Partitions, p)
 	}
 	return out
+}
+
+// hasWholeCopy reports whether this gateway has an in-sync replica of a partition.
+func (o *Outbox) hasWholeCopy(id metadata.PartitionID) bool {
+	_, inSync := o.cfg.Replicas.Readable(id)
+	return inSync
 }
 
 // backlog returns the records of a partition that are not at the centre yet.

@@ -71,7 +71,7 @@ var absences = map[string]status.Warning{Silent: silentGateway, Dead: status.Gat
 
 // lastingCodes are the warnings that still count when their gateway is dead or has left: only it knows them. The other gateways know
 // the rest better.
-var lastingCodes = slices.Concat(status.LossCodes, status.RiskCodes, []status.Code{status.RecordsParked})
+var lastingCodes = slices.Concat(status.LossCodes, uncountedRiskCodes, []status.Code{status.RecordsParked})
 
 // unknownCodes are the problems behind which any other may hide.
 var unknownCodes = []status.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, centreUnreadable, stillReading}
@@ -80,7 +80,7 @@ var unknownCodes = []status.Code{silentGateway.Code, invalidReport.Code, unknown
 // is a consequence.
 var causes = func() []cause {
 	ofCard := []status.Code{status.MessagesUnconfirmed, status.RecordsParked, status.UnderReplicated}
-	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced, status.AddressVacant}, ofCard...)
+	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced, status.AddressVacant, status.OrphansUnreplicated}, ofCard...)
 	ofUplink := []status.Code{status.DiskNearlyFull, status.TimeLimitNear}
 	return []cause{
 		{status.StoreLatched, ofCard}, {status.DiskFullRefusing, append(ofCard, status.ShareUsedUp)},

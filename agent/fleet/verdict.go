@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -53,37 +54,107 @@ func (s scope) verdict(problems []Problem) status.Summary {
 	return status.Summary{Text: cause + ". " + s.effect(problems), Severity: problems[0].Severity}
 }
 
-// progress describes the messages of gateways without a problem.
+// progress describes the messages of gateways without a problem. A replica may still be catching up, or a gateway restarting.
 func (s scope) progress() string {
+	durability := s.durability()
 	switch b := s.sums.Backlog; {
+	case durability.OneCopy > 0:
+		return oneCopyText(durability.OneCopy)
+	case durability.FewCopies > 0:
+		return messagesAre(durability.FewCopies) + " not fully replicated yet."
+	case durability != status.Durability{}:
+		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != drain.UplinkNone }):
 		return "Messages are safe here, but no centre is configured."
-	case b.Records == 1 && b.OldestSeconds >= waitingMin:
-		return "1 message is waiting."
 	case b.Records > 0 && b.OldestSeconds >= waitingMin:
-		return human.Plural(b.Records, "message") + " are waiting."
+		return messagesAre(b.Records) + " waiting."
 	}
 	return "All messages are safe."
 }
 
-// effect returns the worst that the problems mean for messages. It says that nothing is lost only if all gateways are known.
+// effect returns the worst that the problems mean for messages, and how many have only one copy. It says that nothing is lost only
+// if all gateways are known, and that messages are safe only if each has its configured copies.
 func (s scope) effect(problems []Problem) string {
-	isAway := s.sums.Alive < s.sums.Gateways
+	durability := s.durability()
+	harm := s.harm(problems, durability)
 	switch {
+	case durability.OneCopy > 0:
+		return strings.TrimSpace(harm + " " + oneCopyText(durability.OneCopy))
+	case harm != "":
+		return harm
+	case hasAny(problems, status.IntakeCodes) && durability == status.Durability{}:
+		return "Stored messages are safe."
+	}
+	return "Nothing is lost."
+}
+
+// harm returns the worst that has happened to messages, or may have. It returns "" if all are known to be within reach.
+func (s scope) harm(problems []Problem, d status.Durability) string {
+	isAway := s.sums.Alive < s.sums.Gateways
+	isOutOfReach := hasAny(problems, status.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach)
+	isCounted := func(b status.Bound) bool { return b.Records > 0 && !b.IsUnknown }
+	switch {
+	case hasAny(problems, status.LossCodes) && d.Lost == 1:
+		return "At least 1 message was lost."
+	case hasAny(problems, status.LossCodes) && d.Lost > 1:
+		return "At least " + human.Plural(d.Lost, "message") + " were lost."
 	case hasAny(problems, status.LossCodes):
 		return "Messages were lost."
-	case hasAny(problems, status.RiskCodes):
+	case isCounted(d.MaybeLost) && !hasAny(problems, uncountedRiskCodes):
+		return "Up to " + human.Plural(d.MaybeLost.Records, "message") + " may be lost."
+	case hasAny(problems, status.RiskCodes), d.MaybeLost != status.Bound{}:
 		return "Messages may be lost."
 	case hasAny(problems, status.RefusalCodes):
 		return "New messages are refused."
 	case s.isUnread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
-	case hasAny(problems, status.OutOfReachCodes), isAway && s.any((*Gateway).hasOutOfReach):
+	case isCounted(d.OutOfReach) && !d.MayBeParked:
+		return "Up to " + messagesAre(d.OutOfReach.Records) + " out of reach."
+	case isOutOfReach, d.OutOfReach != status.Bound{}:
 		return "Some messages are out of reach."
-	case hasAny(problems, status.IntakeCodes):
-		return "Stored messages are safe."
+	case d.MayBeParked:
+		return "Some messages may be out of reach."
 	}
-	return "Nothing is lost."
+	return ""
+}
+
+// uncountedRiskCodes are the risks whose records status.Durability does not count.
+var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(status.RiskCodes), func(c status.Code) bool { return c == status.RecordsGivenUp })
+
+// durability returns the counts of all gateways that are alive. The others' reports are out of date, except for their losses.
+func (s scope) durability() (sum status.Durability) {
+	sites := map[string]status.Durability{}
+	for i := range s.gateways {
+		g := &s.gateways[i]
+		if g.Report == nil {
+			continue
+		}
+		own, ofSite := g.Report.Durability, sites[g.Site]
+		if g.State != Alive {
+			own = status.Durability{Lost: own.Lost}
+		}
+		ofSite.Merge(own)
+		sites[g.Site] = ofSite
+	}
+	for _, ofSite := range sites {
+		sum.Add(ofSite)
+	}
+	sum.IsPartial = sum.IsPartial && s.any(func(g *Gateway) bool { return g.State == Alive && g.Report == nil })
+	return sum
+}
+
+func messagesAre(n int64) string {
+	if n == 1 {
+		return "1 message is"
+	}
+	return human.Plural(n, "message") + " are"
+}
+
+func oneCopyText(n int64) string {
+	if n == 1 {
+		return "1 message has only one copy."
+	}
+	return human.Plural(n, "message") + " have only one copy."
 }
 
 func (s scope) any(holds func(*Gateway) bool) bool {

@@ -110,7 +110,7 @@ func TestVerdict(t *testing.T) {
 		"dead with parked records": {func(s site) { s.kill(); s.warn(status.RecordsParked, own, 3) },
 			"g3 is down. Some messages are out of reach.", "warning GATEWAY_DEAD +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(status.RecordsLost, own, 3) },
-			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST; g3 warning; ..!.."},
+			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
 		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(status.SiteNoQuorum, own, 1) },
 			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(status.UnderReplicated, about("g3"), 1, 2) },

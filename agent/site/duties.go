@@ -40,9 +40,6 @@ func (s *Site) run(ctx context.Context) error {
 			if err := s.checkOwner(image.Site); err != nil {
 				return err
 			}
-			if s.Replicas.Diverged() { // the site went on without records that only this gateway has
-				return s.restartWithoutLogs()
-			}
 			s.apply(before, image)
 			before = image
 			if s.mustAnnounce(image) {
@@ -302,6 +299,9 @@ func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfi
 func (s *Site) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
+		if metadata.IsAdopted(name) {
+			continue
+		}
 		own, ok := s.config.Stream(name)
 		own.FirstTarget, own.CommitBytes = st.Config.FirstTarget, st.Config.CommitBytes // they have no keys
 		if !ok {

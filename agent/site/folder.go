@@ -131,7 +131,7 @@ func (f *Folder) setAside(keep func(metadata.StreamConfig) bool) error {
 	if err := f.addParkedCursors(); err != nil {
 		return err
 	}
-	for _, c := range f.Store.Streams() {
+	for _, c := range f.Store.StreamsByAge() {
 		if metadata.IsOfGateway(c.Name) || keep(c) {
 			continue
 		}

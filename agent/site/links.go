@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/drain"
 	"cistern/gossip"
 	"cistern/gossip/metadata"
 	"cistern/gossip/port"
@@ -63,6 +64,18 @@ func (s *Site) isUnreached(n metadata.NodeID) bool {
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
 		return m.Name == s.name && slices.Contains(m.Meta.Unreached.List(), name)
 	})
+}
+
+// DrainOf returns the state of a gateway's uplink as gossip knows it, and whether its drain has stopped. The uplink of a gateway
+// that is not alive is drain.UplinkDown.
+func (s *Site) DrainOf(n metadata.NodeID) (uplink string, isStopped bool) {
+	name := s.Quorum.Image().NameOf(n)
+	for _, m := range s.presentMembers() {
+		if m.Name == name {
+			return m.Meta.Uplink, m.Meta.DrainStopped
+		}
+	}
+	return drain.UplinkDown, false
 }
 
 // presentMembers returns the gateways that gossip calls alive, with this one.

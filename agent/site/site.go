@@ -202,7 +202,7 @@ func (s *Site) openQuorum(profile quorum.Profile) (err error) {
 	if err := s.claimLogs(); err != nil {
 		return err
 	}
-	s.lost = slices.DeleteFunc(replica.Unclean(s.store), func(p metadata.PartitionID) bool { return metadata.IsForeign(p.Stream) })
+	s.lost = slices.DeleteFunc(replica.Unclean(s.store), func(p metadata.PartitionID) bool { return metadata.IsOfGateway(p.Stream) })
 	s.removal, err = newRemoval(s.store.State(), s.ID())
 	return err
 }
@@ -282,6 +282,7 @@ func (s *Site) Start(start func(name string, run func(context.Context) error)) {
 	start("addresses", s.remember)
 	start("card", s.reportStalls)
 	start("links", s.reportLinks)
+	start("losses", s.reportLosses)
 }
 
 // runQuorum runs the quorum. If raft does not stop in time that is no error, since all agreed changes are on flash.
@@ -350,7 +351,9 @@ func (s *Site) Leave(limit time.Duration) {
 	if leader, _ := s.Quorum.Leader(); incarnation == 0 || leader == "" {
 		return
 	}
-	if _, err := s.Propose(ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}); err != nil {
+	hasParked := slices.ContainsFunc(s.Forward.Status().Partitions, func(p forward.PartitionStatus) bool { return p.Parked > 0 })
+	fence := metadata.Fence{Node: node, Incarnation: incarnation, HasHandedOver: !hasParked}
+	if _, err := s.Propose(ctx, metadata.Change{Fence: &fence}); err != nil {
 		s.log.Warn("leaderships could not be handed over before stopping", "error", err)
 	}
 }

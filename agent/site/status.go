@@ -34,6 +34,8 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 	if err := s.Gossip.Search().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
 	}
+	d.Site.MayPark = controller.MayPark(image)
+	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), func(l metadata.Loss) bool { return l.Store == s.diskID() })
 	d.Site.Address = s.floatingStatus()
 	d.Site.NoOperators = len(s.Users.operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.Users.unsigned()
@@ -196,13 +198,17 @@ func (s *Site) describePartitions(d *status.Document, image *metadata.Image) {
 		stream := &d.Streams[i]
 		for k := range stream.Partitions {
 			p := &stream.Partitions[k]
-			if stream.Origin != "" {
+			id := metadata.PartitionID{Stream: stream.Name, Partition: p.Partition}
+			isAdopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
+			if stream.Origin != "" && !isAdopted {
+				c, _ := s.store.Stream(stream.Name)
 				p.Replication = s.asideReplication()
+				p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.expect()))
 				continue
 			}
-			id := metadata.PartitionID{Stream: stream.Name, Partition: p.Partition}
 			if state := image.Partition(id); state != nil {
 				p.Replication = replication(state, image)
+				p.WantedCopies = controller.Replicas(image.Streams[stream.Name].Config, len(image.Members))
 				p.MinInsync = controller.MinInsync(image.Streams[stream.Name].Config, state.Settled())
 			}
 			if by, _, epoch := image.Drainer(id); by != metadata.NoNode && !stream.SiteOnly {

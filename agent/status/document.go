@@ -105,7 +105,8 @@ type Partition struct {
 	HighWatermark  int64   `json:"high_watermark"`
 	EndOffset      int64   `json:"end_offset"`
 	Dropped        int64   `json:"records_dropped"`
-	DroppedSeconds float64 `json:"dropped_seconds"` // running time of the gateway since the last drop, over restarts
+	NewlyDropped   int64   `json:"records_newly_dropped,omitempty"` // since `cistern dismiss`
+	DroppedSeconds float64 `json:"dropped_seconds"`                 // running time of the gateway since the last drop, over restarts
 	Lost           int64   `json:"records_lost"`
 	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal end, which may have had more records
 	InQuarantine   int64   `json:"records_set_aside"`            // in this gateway's quarantine now

@@ -46,6 +46,7 @@ type Report struct {
 	Streams     []ReportStream `json:"streams"`                // the largest backlog first, at most ReportStreamsMax
 	MoreStreams int            `json:"more_streams,omitempty"` // number of streams that are left out
 	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most ReportStreamsMax
+	Durability  Durability     `json:"durability,omitzero"`
 	Rates       Rates          `json:"rates"`
 	Uplink      string         `json:"uplink"`           // as in drain.Uplink.State
 	Centre      string         `json:"centre,omitempty"` // as in drain.Uplink.Kind
@@ -112,6 +113,7 @@ func NewReport(d *Document, next time.Duration) *Report {
 		Rates: Rates{roundRate(d.MQTT.ReceivedPerSecond), roundRate(d.Uplink.RecordsPerSecond), roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.addStreams(d)
+	r.Durability = d.Durability()
 	r.Left = d.Site.Names(func(m *Member) bool { return m.State == MemberLeft })
 	r.Away = d.Site.Names((*Member).IsDead)
 	r.addBoard(d.Board)

@@ -48,6 +48,9 @@ type Site struct {
 	replica.Stats
 	Parking forward.Counts `json:"parking"` // since the start of the process
 
+	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
+	Losses  []metadata.Loss `json:"losses,omitempty"`   // not dismissed yet; without those in this gateway's Storage and Streams
+
 	Mending []Mending `json:"mending"` // records that flash lost and that are not restored yet
 }
 
@@ -140,13 +143,14 @@ type Replication struct {
 	ISR             []string         `json:"isr,omitempty"`
 	ELR             []string         `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
 	MinInsync       int              `json:"min_insync,omitempty"`
+	WantedCopies    int              `json:"wanted_copies,omitempty"`    // the configured number of replicas, but at most that of the site's gateways
 	UnderReplicated bool             `json:"under_replicated,omitempty"` // fewer in sync than replicas
 	Followers       []Follower       `json:"followers,omitempty"`        // nil unless Role is leader
 	Starved         *replica.Starved `json:"starved,omitempty"`          // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64            `json:"records_truncated,omitempty"`
 	FetchError      string           `json:"unfed,omitempty"`             // why the follower here gets no records from its leader
 	Stopped         string           `json:"stopped,omitempty"`           // why the replica here has stopped until a restart
-	Unclean         int32            `json:"elections_unclean,omitempty"` // number in all time; each lost records
+	Unclean         int32            `json:"elections_unclean,omitempty"` // number in all time; each may have lost records
 }
 
 // Values of Replication.Role.

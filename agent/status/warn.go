@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"cistern/agent/settings"
 	"cistern/agent/update"
@@ -24,12 +23,9 @@ const namesMax = 5 // in the detail of a warning
 type Warner struct {
 	drainStopped atomic.Bool // result of Stopped
 
-	mu               sync.Mutex
-	stalls           map[string]stall               // drain flows without progress, by partition and position
-	stuck            map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
-	counted          bool                           // uncleanElections is set
-	uncleanElections int64                          // number at the last call
-	lastUnclean      time.Time                      // when that number last rose; zero if it did not
+	mu     sync.Mutex
+	stalls map[string]stall               // drain flows without progress, by partition and position
+	stuck  map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
 }
 
 // Warn sets and clears the warnings for d.
@@ -47,25 +43,10 @@ func (w *Warner) Warn(h *Health, d *Document) {
 	slow, gateways := d.slowCards()
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
 	h.SetSubject(CardSlow, Subject{About: gateways})
-	givenUp := ""
 	if d.Site != nil {
 		warnOfSite(h, d)
-		unclean := warnOfPartitions(h, d)
-		if d.Site.Formed && w.isUncleanRecent(unclean, h.now()) { // before, the elections are unknown
-			givenUp = human.Plural(unclean, "unclean election")
-		}
+		warnOfPartitions(h, d)
 	}
-	h.Update(RecordsGivenUp, givenUp != "", "%s so far", givenUp)
-}
-
-// isUncleanRecent stores the number of unclean elections, and reports whether it rose within
-// lossWarningTime. The first call only stores it: the previous process has warned of those elections.
-func (w *Warner) isUncleanRecent(elections int64, now time.Time) bool {
-	if w.counted && elections > w.uncleanElections {
-		w.lastUnclean = now
-	}
-	w.counted, w.uncleanElections = true, elections
-	return !w.lastUnclean.IsZero() && now.Sub(w.lastUnclean) < lossWarningTime
 }
 
 // joinNames returns the first namesMax names, and the number of the others.

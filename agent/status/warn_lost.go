@@ -1,22 +1,16 @@
 package status
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/forward"
 )
-
-// lossWarningTime is how long a gateway has to run after a loss until the warning ends. An operator who
-// checks once a week sees it.
-const lossWarningTime = 8 * 24 * time.Hour
-
-func isRecent(seconds float64) bool { return seconds < lossWarningTime.Seconds() }
 
 // CountLost adds the lost records in Storage.Lost to the counts of their partitions and streams.
 func (d *Document) CountLost() {
@@ -36,12 +30,12 @@ func (d *Document) CountLost() {
 	}
 }
 
-// lost describes the recent losses of each partition.
+// lost describes the losses of each partition that are not dismissed.
 func (d *Document) lost() (all []string) {
 	sums := map[string]*segstore.Loss{}
 	var names []string
 	for _, l := range d.Storage.Lost {
-		if !isRecent(l.Seconds) {
+		if l.Dismissed {
 			continue
 		}
 		name := fmt.Sprintf("of %s/%d", metadata.Origin(l.Stream), l.Partition)
@@ -80,16 +74,46 @@ func lossText(name string, l *segstore.Loss) string {
 // warnOfLost sets and clears the warnings about lost and dropped records.
 func warnOfLost(h *Health, d *Document) {
 	lost := d.lost()
-	isParked := func(text string) bool { return strings.Contains(text, " parked for ") }
-	if d.Site != nil && d.Site.Parking.Lost > 0 && !slices.ContainsFunc(lost, isParked) {
-		lost = append(lost, human.Plural(d.Site.Parking.Lost, "parked record")+" since the start") // their offsets are not known
+	var dropped, givenUp []string
+	for i := range d.Streams {
+		if s := &d.Streams[i]; s.newlyDropped() > 0 {
+			dropped = append(dropped, human.Plural(s.newlyDropped(), "record")+" of "+cmp.Or(s.Origin, s.Name))
+		}
 	}
-	var dropped []string
-	for _, s := range d.Streams {
-		if slices.ContainsFunc(s.Partitions, func(p Partition) bool { return p.Dropped > 0 && isRecent(p.DroppedSeconds) }) {
-			dropped = append(dropped, human.Plural(s.Dropped, "record")+" of "+s.Name)
+	for _, l := range d.siteLosses() {
+		records := "records"
+		if l.Records > 0 {
+			records = human.Plural(l.Records, "record")
+		}
+		switch l.Cause {
+		case metadata.LossDamaged:
+			lost = append(lost, records+" on "+l.Gateway)
+		case metadata.LossDropped:
+			dropped = append(dropped, records+" on "+l.Gateway)
+		case metadata.LossUncleanElection:
+			if l.Records > 0 {
+				records = "up to " + records
+			}
+			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", records, l.Stream, l.Gateway))
+		default:
+			givenUp = append(givenUp, "any records that were parked on the previous disk of "+l.Gateway)
 		}
 	}
 	h.Update(RecordsLost, len(lost) > 0, "%s", joinNames(lost))
 	h.Update(RecordsDropped, len(dropped) > 0, "%s so far", joinNames(dropped))
+	h.Update(RecordsGivenUp, len(givenUp) > 0, "%s", joinNames(givenUp))
+}
+
+func (s *Stream) newlyDropped() (n int64) {
+	for i := range s.Partitions {
+		n += s.Partitions[i].NewlyDropped
+	}
+	return n
+}
+
+func (d *Document) siteLosses() []metadata.Loss {
+	if d.Site == nil {
+		return nil
+	}
+	return d.Site.Losses
 }

@@ -41,6 +41,8 @@ func warnOfSite(h *Health, d *Document) {
 	warnOfAddress(h, s.Address)
 	warnOfParked(h, d)
 	warnOfReplicas(h, d)
+	orphans := d.unreplicatedOrphans()
+	h.Update(OrphansUnreplicated, len(orphans) > 0, "%s", joinNames(orphans))
 	h.Update(MendingWaits, len(s.Mending) > 0, "%s", joinNames(s.mendingTexts()))
 	h.Update(RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))
 }
@@ -87,9 +89,8 @@ func (d *Document) stranded() (all []string) {
 	return all
 }
 
-// warnOfPartitions sets and clears the warnings about leaders and stopped replicas. It returns the number of unclean
-// elections of all partitions.
-func warnOfPartitions(h *Health, d *Document) (unclean int64) {
+// warnOfPartitions sets and clears the warnings about leaders and stopped replicas.
+func warnOfPartitions(h *Health, d *Document) {
 	var leaderless, starved, stopped []string
 	if d.Site.ReplicaError != "" {
 		stopped = append(stopped, d.Site.ReplicaError)
@@ -99,7 +100,6 @@ func warnOfPartitions(h *Health, d *Document) (unclean int64) {
 			break
 		}
 		name := s.ID(p).String()
-		unclean += int64(p.Unclean)
 		if p.Stopped != "" {
 			stopped = append(stopped, name+": "+p.Stopped)
 		}
@@ -116,7 +116,6 @@ func warnOfPartitions(h *Health, d *Document) (unclean int64) {
 	h.Update(ReplicaStopped, len(stopped) > 0, "%s", joinNames(stopped))
 	h.Update(ReplicaStarved, len(starved) > 0, "%s", joinNames(starved))
 	h.Update(PartitionLeaderless, len(leaderless) > 0, "%s", joinNames(leaderless))
-	return unclean
 }
 
 // warnOfReplicas sets and clears the warning about replicas that are out of sync.

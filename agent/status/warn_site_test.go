@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
 	"cistern/segstore/forward"
@@ -111,7 +112,7 @@ func TestSiteWarnings(t *testing.T) {
 		}, []Code{ConfigDiffers}, "1, 2, 3, 4, 5 and 2 more"},
 		{"lost records", func(d *Document) {
 			d.Site.ConfigDiffs = nil
-			d.Storage.Lost = []segstore.Loss{{Stream: "mqtt", First: 7, Last: 9, Records: 3}, {Stream: "mqtt", Partition: 1, First: 5, Last: 5, Records: 1, Seconds: lossWarningTime.Seconds() - 1},
+			d.Storage.Lost = []segstore.Loss{{Stream: "mqtt", First: 7, Last: 9, Records: 3}, {Stream: "mqtt", Partition: 1, First: 5, Last: 5, Records: 1, Seconds: (8*24*time.Hour - time.Second).Seconds()},
 				{Stream: "mqtt", First: 20, Last: 29, Records: 2, Seconds: 60}}
 		}, []Code{RecordsLost}, "5 records of mqtt/0 (offsets 7 to 29; found 0s ago), 1 record of mqtt/1 (offset 5; found 7d23h ago)"},
 		{"lost end of the journal", func(d *Document) {
@@ -120,11 +121,16 @@ func TestSiteWarnings(t *testing.T) {
 		{"lost parked records", func(d *Document) {
 			d.Storage.Lost = []segstore.Loss{{Stream: forward.ParkedPrefix + "mqtt", First: 7, Last: 7, Records: 1}}
 		}, []Code{RecordsLost}, "1 record parked for mqtt/0 (offset 7; found 0s ago)"},
-		{"lost eight days ago", func(d *Document) { d.Storage.Lost[0].Seconds = lossWarningTime.Seconds() }, nil, ""},
+		{"lost a month ago", func(d *Document) { d.Storage.Lost[0].Seconds = 30 * 24 * 3600 }, []Code{RecordsLost}, "1 record parked for mqtt/0 (offset 7; found 30d0h ago)"},
+		{"loss dismissed", func(d *Document) { d.Storage.Lost[0].Dismissed = true }, nil, ""},
 		{"dropped records", func(d *Document) {
-			d.Streams[0].Dropped, d.Streams[0].Partitions[0].Dropped = 8, 8
+			d.Streams[0].Partitions[0].Dropped, d.Streams[0].Partitions[0].NewlyDropped = 20, 8
 		}, []Code{RecordsDropped}, "8 records of mqtt so far"},
-		{"dropped eight days ago", func(d *Document) { d.Streams[0].Partitions[0].DroppedSeconds = lossWarningTime.Seconds() }, nil, ""},
+		{"drop dismissed", func(d *Document) { d.Streams[0].Partitions[0].NewlyDropped = 0 }, nil, ""},
+		{"loss on a disk that was replaced since", func(d *Document) {
+			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "b", Records: 4}}
+		}, []Code{RecordsLost}, "4 records on b"},
+		{"site's losses dismissed", func(d *Document) { d.Site.Losses = nil }, nil, ""},
 		{"slow card within the grace period", func(d *Document) {
 			m := &d.Site.Members[1]
 			m.FlushSeconds, m.QuorumLeader, m.Leads = 4, true, 3
@@ -149,8 +155,12 @@ func TestSiteWarnings(t *testing.T) {
 		{"no leader", func(*Document) { now = now.Add(electionGrace) }, []Code{PartitionLeaderless}, "mqtt/1"},
 		{"new leader", func(d *Document) { d.Streams[0].Partitions[1].Leader = "a" }, nil, ""},
 		{"no leader again", func(d *Document) { d.Streams[0].Partitions[1].Leader = "" }, nil, ""},
-		{"unclean election", func(d *Document) { d.Streams[0].Partitions[1].Leader, d.Streams[0].Partitions[1].Unclean = "c", 1 }, []Code{RecordsGivenUp}, "1 unclean election so far"},
-		{"unclean election long ago", func(*Document) { now = now.Add(lossWarningTime) }, nil, ""},
+		{"unclean election", func(d *Document) {
+			d.Streams[0].Partitions[1].Leader = "c"
+			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossUncleanElection, Gateway: "b", Stream: "mqtt"}}
+		}, []Code{RecordsGivenUp}, "records of mqtt that only b had before an unclean election"},
+		{"a year later", func(*Document) { now = now.Add(365 * 24 * time.Hour) }, []Code{RecordsGivenUp}, "records of mqtt that only b had before an unclean election"},
+		{"election dismissed", func(d *Document) { d.Site.Losses = nil }, nil, ""},
 	} {
 		step.change(d)
 		j.Warn(&h, d)

@@ -45,6 +45,11 @@ func (c Code) Rank() int {
 	return slices.IndexFunc(Warnings, func(w Warning) bool { return w.Code == c })
 }
 
+// IsDismissible reports whether the warning is about a past event, and stays until an operator dismisses it.
+func (c Code) IsDismissible() bool {
+	return slices.Contains([]Code{RecordsGivenUp, RecordsLost, RecordsDropped, PossibleDuplicates}, c)
+}
+
 // Codes of all warnings.
 var (
 	StoreLatched = define("STORE_LATCHED", Failing, "a write to the card has failed",
@@ -91,14 +96,14 @@ var (
 		"Allow UDP to the port of gossip in [site], in both directions. Until then the gateways use TCP instead, which takes more packets and notices a failure later.")
 	CardFailing = define("CARD_FAILING", Warn, "the card is worn out or refuses writes",
 		"Replace it now: stop the gateway and copy its data folder to a new card. On a site, remove the gateway instead, and let it join again with an empty card.")
-	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "confirmed records were given up",
-		"They reach the centre only if a gateway that still has them comes back. To avoid this, drain a gateway before it leaves a site, and elect only leaders that are in sync.")
+	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "acknowledged records may be lost",
+		"If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsLost = define("RECORDS_LOST", Warn, "a card lost confirmed records",
-		"Replace the card, which may lose more. No other gateway has these records; the warning ends when the gateway has run for eight days.")
+		"No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsMended = define("RECORDS_MENDED", Warn, "a card lost records, which were restored",
 		"No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart.")
 	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
-		"Raise max_bytes in [storage], or bring the uplink back sooner. The warning ends when the gateway has run for eight days.")
+		"Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`.")
 	PossibleDuplicates = define("POSSIBLE_DUPLICATES", Warn, "records may have arrived twice or out of order",
 		"Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`.")
 	Quarantined = define("QUARANTINED", Warn, "records are in quarantine",
@@ -121,6 +126,8 @@ var (
 		"If this lasts, check the network between the gateways: UDP and TCP to gossip in [site], TCP to listen. While this lasts, the gateway leads no partition.")
 	RecordsParked = define("RECORDS_PARKED", Warn, "records are waiting for another gateway",
 		"Bring back the gateways that are named: then the leader gets the records in order. They are confirmed, and on flash.")
+	OrphansUnreplicated = define("ORPHANS_UNREPLICATED", Warn, "orphaned records have only one copy",
+		"Keep this disk until its records from before it joined the site, or from before an election, are replicated or drained. If this lasts, check that the other gateways are up and have free space.")
 	UnderReplicated = define("UNDER_REPLICATED", Warn, "replicas are out of sync",
 		"Bring back the gateways that are named. If one more fails until then, devices may get no confirmation, and records may be lost.")
 	ReplicaStopped = define("REPLICA_STOPPED", Warn, "a replica has stopped",
@@ -246,9 +253,9 @@ var (
 // Warnings by their effect on messages.
 var (
 	// LossCodes: confirmed messages are lost.
-	LossCodes = []Code{RecordsGivenUp, RecordsLost, RecordsDropped}
+	LossCodes = []Code{RecordsLost, RecordsDropped}
 	// RiskCodes: confirmed messages may be lost.
-	RiskCodes = []Code{MendingWaits, AssertionFailed, DataInMemory, DataInContainer}
+	RiskCodes = []Code{RecordsGivenUp, MendingWaits, AssertionFailed, DataInMemory, DataInContainer}
 	// RefusalCodes: a gateway confirms no messages.
 	RefusalCodes = []Code{StoreLatched, DiskFullRefusing, MessagesUnconfirmed, SiteForming, GatewayRemoved, CertificateUnusable}
 	// OutOfReachCodes: confirmed messages may be only on gateways that are away.

@@ -31,6 +31,11 @@ func (c *card) saveState() {
 	}
 }
 
+// emptyLog replaces the replica's log by an empty one.
+func (c *card) emptyLog() {
+	c.log, c.highWatermark, c.producers, c.producersEnd, c.earlier = journal{}, 0, nil, 0, nil
+}
+
 // lostCommitsMax is how many synced commits a lying card may lose.
 const lostCommitsMax = 30
 

@@ -74,12 +74,6 @@ func (g *gateway) handleFetched(request replica.FetchPartition, a replica.Fetche
 	step := g.part.Fetched(g.s.now, request, &a)
 	g.checked = min(g.checked, g.part.HighWatermark())
 	g.applyEffects(step.Effects)
-	if step.Lost > 0 {
-		g.s.count("truncations of confirmed records")
-		if !g.s.check.unclean && g.s.check.uncleanEpoch == 0 {
-			g.s.violate("D", "%s truncates %d confirmed records", g.name, step.Lost)
-		}
-	}
 	if errors.Is(step.Err, replica.ErrDiverged) {
 		if g.setAside(step.Err) {
 			return
@@ -118,28 +112,25 @@ func (g *gateway) appendFetched(step *replica.FollowerStep, again func()) {
 // divergedTimeout is how long a gateway waits for a leader that has all its batches.
 const divergedTimeout = 3 * time.Second
 
-// setAside restarts a gateway with an empty log if its own has committed batches that the
-// leader lacks. The old log is kept and drained, as in replica.Manager and the agent. It
-// returns false until divergedTimeout has passed.
+// setAside gives a gateway an empty log if its own may have committed batches that the leader lacks. The old log is kept and
+// drained, as in replica.Manager, and the site is not told. It returns false until divergedTimeout has passed.
 func (g *gateway) setAside(reason error) bool {
 	s := g.s
-	if !s.MayDiverge {
+	if !s.MayDiverge && s.partitionState().Unclean == 0 {
 		s.violate("D", "%s: %v", g.name, reason)
 		return true
 	}
 	if g.divergedSince == 0 {
 		g.divergedSince = s.now
 	}
-	if p := s.partitionState(); s.now-g.divergedSince < divergedTimeout || len(p.ISR) == 0 || len(p.ISR) == 1 && p.InISR(g.id) {
+	if s.now-g.divergedSince < divergedTimeout {
 		return false
 	}
 	s.count("logs set aside")
 	s.trace("%s sets its log aside: %v", g.name, reason)
 	s.check.setAside(&g.card.log)
-	g.crash(false)
-	parked := g.card.parked
-	g.newCard()
-	g.card.parked = parked
+	g.crash(false) // the simplest way to end all that refers to the old log
+	g.card.emptyLog()
 	g.boot()
 	return true
 }

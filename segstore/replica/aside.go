@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -17,9 +18,37 @@ import (
 // election may bring one.
 const divergedWait = 10 * time.Second
 
-// neededWait is how long a replica that has diverged after an unclean election waits while the site needs this gateway. Others
-// are usually in sync before that. But two gateways may wait for each other.
-const neededWait = 5 * time.Minute
+// A follower stops copying an adopted stream while its backlog takes more than maxAdoptedFill of the disk's capacity. Otherwise
+// gateways that join with full disks would fill each other's, and the site would reject new records.
+const (
+	maxAdoptedFill = 0.75
+	noRoomRetry    = 30 * time.Second // each attempt fetches up to FetchBytesMax in vain
+	roomCheckAge   = 2 * time.Second  // see segstore.Store.Usage
+)
+
+var errNoRoomForOrphans = errors.New("the disk has no room for a copy of these orphaned records: restore the uplink, or raise max_bytes in [storage]")
+
+// roomCheck caches the result of hasRoomFor.
+type roomCheck struct {
+	mu         sync.Mutex
+	validUntil time.Duration
+	hasRoom    bool
+}
+
+// hasRoomFor reports whether this follower may store more records of a partition.
+func (m *Manager) hasRoomFor(id metadata.PartitionID) bool {
+	if !metadata.IsAdopted(id.Stream) {
+		return true
+	}
+	r := &m.room
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if m.now() >= r.validUntil {
+		u := m.cfg.Store.Usage()
+		r.hasRoom, r.validUntil = float64(u.BacklogBytes) < maxAdoptedFill*float64(u.CapacityBytes), m.now()+roomCheckAge
+	}
+	return r.hasRoom
+}
 
 // streamKey is the key under which the store keeps the site's id of a log's stream.
 func streamKey(id metadata.PartitionID) string { return "stream/" + id.String() }
@@ -47,8 +76,11 @@ func (m *Manager) checkStream(name string, id uint64) error {
 }
 
 // FreeName frees the name of a stream for new, empty logs. A stream without records is
-// removed. One with records is set aside, under the name that FreeName returns.
+// removed. One with records, or with losses that the operator has yet to see, is set aside, under the name that FreeName returns.
 func FreeName(store *segstore.Store, stream string) (aside string, err error) {
+	if store.HasNewLosses(stream) {
+		return store.SetAside(stream)
+	}
 	if err = store.Remove(stream); errors.Is(err, segstore.ErrNotEmpty) {
 		return store.SetAside(stream)
 	}
@@ -67,7 +99,7 @@ func TruncateUnconfirmed(store *segstore.Store) error {
 			return err
 		}
 		to := max(c.HighWatermark, log.StartOffset())
-		isReplica := !metadata.IsOfGateway(id.Stream) && !strings.HasPrefix(id.Stream, metadata.ParkedPrefix)
+		isReplica := !metadata.IsOfGateway(id.Stream) && !metadata.IsAdopted(id.Stream) && !strings.HasPrefix(id.Stream, metadata.ParkedPrefix)
 		if !isReplica || stream.Acks != metadata.AcksAll || to >= log.EndOffset() {
 			continue
 		}
@@ -80,79 +112,116 @@ func TruncateUnconfirmed(store *segstore.Store) error {
 
 // setAside closes a stream's replicas here, and frees the stream's name.
 func (m *Manager) setAside(name string) error {
-	m.close(name)
+	m.closeStream(name)
 	aside, err := FreeName(m.cfg.Store, name)
 	if err != nil || aside == "" {
 		return err
 	}
 	m.log.Warn("the site has a new stream of this name: the records of the old one are kept under another name, and drained from there", "stream", name, "kept_as", aside)
-	for _, log := range m.cfg.Store.Logs() {
-		if log.Partition().Stream == aside {
-			log.SetHighWatermark(log.EndOffset()) // it has no leader that would move it
-		}
-	}
+	m.exposeOrphans(aside)
 	return nil
 }
 
-// close closes a stream's replicas here, until Apply opens its logs again.
-func (m *Manager) close(stream string) {
+// exposeOrphans lets readers have all records of an orphaned stream. It has no leader that would move its high watermarks.
+func (m *Manager) exposeOrphans(stream string) {
+	for _, log := range m.cfg.Store.Logs() {
+		if log.Partition().Stream == stream {
+			log.SetHighWatermark(log.EndOffset())
+		}
+	}
+}
+
+// closeStream closes a stream's replicas here, until Apply opens its logs again.
+func (m *Manager) closeStream(stream string) {
 	for _, l := range m.all() {
-		if l.id.Stream != stream {
-			continue
-		}
-		m.mu.Lock()
-		delete(m.locals, l.id)
-		m.mu.Unlock()
-		l.mu.Lock()
-		l.save() // the high watermark stays with the log under its new name
-		l.closed = true
-		l.mu.Unlock()
-		l.apply(nil, m.Image(), 0)
-	}
-}
-
-// Diverged reports whether the logs here should be set aside at the next start. The gateway then starts
-// with empty logs, as with a new card. Diverged is true if a leader has lacked confirmed records of a
-// replica here for divergedWait, unless a partition needs this gateway as its last in-sync replica.
-func (m *Manager) Diverged() bool {
-	if m.isNeeded.Load() {
-		return false
-	}
-	return slices.ContainsFunc(m.all(), func(l *local) bool {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		return l.divergedSince > 0 && m.now()-l.divergedSince >= divergedWait
-	})
-}
-
-// needs reports whether a partition needs a gateway as its last in-sync replica.
-func needs(image *metadata.Image, gateway metadata.NodeID) bool {
-	for _, s := range image.Streams {
-		for i := range s.Partitions {
-			if p := &s.Partitions[i]; len(p.ISR) == 1 && p.InISR(gateway) || slices.Contains(p.LastISR, gateway) {
-				return true
-			}
+		if l.id.Stream == stream {
+			m.closeLocal(l)
 		}
 	}
-	return false
 }
 
-// isStillNeeded reports whether the log has diverged for neededWait, and a partition still needs this gateway. The mutex is
-// held.
-func (l *local) isStillNeeded() bool {
-	return l.divergedSince > 0 && l.m.now()-l.divergedSince >= neededWait && l.m.isNeeded.Load()
+func (m *Manager) closeLocal(l *local) {
+	m.mu.Lock()
+	delete(m.locals, l.id)
+	m.mu.Unlock()
+	l.mu.Lock()
+	l.save() // the high watermark stays with the log under its new name
+	l.closed = true
+	l.mu.Unlock()
+	l.apply(nil, m.Image(), 0)
+}
+
+// orphanDiverged orphans the logs of a stream's replicas that have diverged from their leaders, so that their records are drained.
+// These replicas continue with empty logs; the other replicas of this gateway are not affected.
+func (m *Manager) orphanDiverged(stream string) {
+	m.applying.Lock()
+	var partitions []int32
+	for _, l := range m.all() {
+		// Partitions usually diverge together. One orphaned stream for each would multiply the number of logs.
+		if l.id.Stream == stream && l.hasDivergedFor(divergedWait/2) {
+			partitions = append(partitions, l.id.Partition)
+			m.closeLocal(l)
+		}
+	}
+	if len(partitions) == 0 {
+		m.applying.Unlock()
+		return
+	}
+	slices.Sort(partitions)
+	if name, err := m.cfg.Store.OrphanPartitions(stream, partitions); err != nil {
+		m.log.Error("diverged replicas can't be orphaned, and stay out of sync; trying again", "stream", stream, "partitions", partitions, "error", err)
+	} else {
+		m.exposeOrphans(name)
+		m.log.Warn("the leaders lack records that may have been acknowledged: these logs are orphaned, and will be drained", "stream", stream, "partitions", partitions, "kept_as", name)
+	}
+	m.applied = nil
+	m.applying.Unlock()
+	_ = m.Apply(m.Image()) // the caller's next Apply reports an error
+}
+
+// hasDivergedFor reports whether the leader has lacked records of this log for d.
+func (l *local) hasDivergedFor(d time.Duration) bool {
+	since := time.Duration(l.divergedSince.Load())
+	return since > 0 && l.m.now()-since >= d
+}
+
+// RemoveDeleted removes the logs of an adopted stream if the site has deleted it, which it does only when all its records are drained.
+// It returns false if the site has the stream, or has never had it. The caller must have applied metadata that include
+// this process's registration.
+func (m *Manager) RemoveDeleted(stream string) (bool, error) {
+	m.applying.Lock()
+	defer m.applying.Unlock()
+	c, _ := m.cfg.Store.Stream(stream)
+	image := m.Image()
+	wasReplicated := false
+	var restarts []segstore.Entry
+	for n := range c.Partitions {
+		id := metadata.PartitionID{Stream: stream, Partition: n}
+		createdAt := m.cfg.Store.State().Get(streamKey(id)) // a stream's ID is the index of the change that created it
+		wasReplicated = wasReplicated || len(createdAt) == 8 && binary.BigEndian.Uint64(createdAt) < image.Index
+		if log := m.cfg.Store.Log(id); log.StartOffset() < log.EndOffset() {
+			restarts = append(restarts, segstore.Entry{Log: log, Restart: true, Offset: log.EndOffset()})
+		}
+	}
+	if !metadata.IsAdopted(stream) || !wasReplicated || image.Streams[stream] != nil {
+		return false, nil
+	}
+	m.closeStream(stream)
+	if len(restarts) > 0 {
+		if _, err := m.cfg.Store.Commit(restarts...); err != nil {
+			return true, fmt.Errorf("empty stream %q: %w", stream, err)
+		}
+	}
+	return true, m.cfg.Store.Remove(stream)
 }
 
 // noteDiverged notes since when the leader's answers fail with ErrDiverged. err is nil for a good
-// answer.
+// answer. l.mu is held.
 func (l *local) noteDiverged(err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch {
-	case !errors.Is(err, ErrDiverged):
-		l.divergedSince = 0
-	case l.divergedSince == 0:
-		l.divergedSince = l.m.now()
+	if errors.Is(err, ErrDiverged) {
+		l.divergedSince.CompareAndSwap(0, int64(l.m.now()))
+	} else {
+		l.divergedSince.Store(0)
 	}
 }
 

@@ -227,35 +227,65 @@ func TestCardsFromOlderImages(t *testing.T) {
 		site.fence(whole)
 		site.fill(&fakeProducer{id: 9}, 1)
 		whole.start()
-		if whole.m.Diverged() {
-			t.Error("Diverged at once, want true only after divergedWait")
-		}
-		await.True(t, whole.m.Diverged, "the complete replica to report that it has diverged")
-		if end := whole.store.Log(testPartition).EndOffset(); end != 50 {
-			t.Errorf("the complete log ends at %d, want 50", end)
+		want := whole.readAll()
+		site.awaitEqualLogs(testPartition, 40)
+		if kept := whole.readOrphan(testPartition); !bytes.Equal(kept, want) {
+			t.Errorf("the orphaned log has %d bytes, want the %d of the complete replica", len(kept), len(want))
 		}
 	}))
 }
 
-// A replica that has diverged waits for neededWait, since other gateways may get in sync. Only then does it count as needed.
-func TestDivergedReplicaWaits(t *testing.T) {
+// readOrphan returns the batches of the orphaned log of a partition, or nil if there is none.
+func (g *fakeGateway) readOrphan(id metadata.PartitionID) []byte {
+	for _, l := range g.store.Logs() {
+		p := l.Partition()
+		if metadata.IsForeign(p.Stream) && metadata.Origin(p.Stream) == id.Stream && p.Partition == id.Partition {
+			return readLog(g.site.t, l)
+		}
+	}
+	return nil
+}
+
+// A replica returns after an unclean election, with acknowledged records that the new leader lacks. They are kept, even
+// though its stored high watermark does not show that they were acknowledged, and though another partition has no other replica.
+func TestAcknowledgedTailSurvivesUncleanElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &Manager{start: time.Now()}
-		l := &local{m: m}
-		m.isNeeded.Store(true)
-		for _, test := range []struct {
-			wait time.Duration
-			want bool
-		}{{time.Second, false}, {neededWait - time.Second, false}, {time.Second, true}} {
-			time.Sleep(test.wait)
-			if got := l.isStillNeeded(); got != test.want {
-				t.Errorf("after %s: got %v, want %v", m.now(), got, test.want)
-			}
-			l.noteDiverged(ErrDiverged)
+		site := newFakeSite(t, 2, 2, 1)
+		d, other := &fakeProducer{id: 5}, metadata.PartitionID{Stream: "s", Partition: 1}
+		site.fill(d, 3)
+		site.produce((&fakeProducer{id: 6}).batch(t, 7), other)
+		site.awaitEqualLogs(testPartition, 30)
+		site.awaitEqualLogs(other, 7)
+		last, first := site.leader(testPartition), site.follower()
+		first.fail()
+		site.fill(d, 2)
+		want := last.readAll()
+		last.fail()
+		last.forgetCheckpoint(testPartition)
+
+		first.start()
+		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: first.node, PartitionEpoch: -1, Unclean: true}})
+		site.fill(&fakeProducer{id: 9}, 1)
+		last.start()
+		site.awaitEqualLogs(testPartition, 40)
+		if kept := last.readOrphan(testPartition); !bytes.Equal(kept, want) {
+			t.Errorf("the orphaned log has %d bytes, want %d", len(kept), len(want))
 		}
-		m.isNeeded.Store(false)
-		if l.isStillNeeded() {
-			t.Error("still needed, although other gateways are in sync")
+		if kept := last.readOrphan(other); len(kept) > 0 {
+			t.Errorf("the other partition has %d bytes in an orphaned log, want none", len(kept))
 		}
+		site.awaitEqualLogs(other, 7)
 	})
+}
+
+// forgetCheckpoint makes the stored high watermark of a stopped gateway as old as it can be after a crash.
+func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
+	store, err := segstore.Open(g.storeConfig())
+	if err != nil {
+		g.site.t.Fatal(err)
+	}
+	_, err = store.State().Drop(checkpointKey(id), func(string) bool { return true })
+	if err = errors.Join(err, store.Close()); err != nil {
+		g.site.t.Fatal(err)
+	}
 }

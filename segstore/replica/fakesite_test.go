@@ -139,9 +139,13 @@ func (site *fakeSite) state(p metadata.PartitionID) metadata.PartitionState {
 	return site.image.Partition(p).Clone()
 }
 
+func (g *fakeGateway) storeConfig() segstore.Config {
+	return segstore.Config{Dir: g.dir, FS: g.flash, MaxBytes: 64 << 20, SegmentBytes: g.site.segmentBytes}
+}
+
 func (g *fakeGateway) start() {
 	t := g.site.t
-	store, err := segstore.Open(segstore.Config{Dir: g.dir, FS: g.flash, MaxBytes: 64 << 20, SegmentBytes: g.site.segmentBytes})
+	store, err := segstore.Open(g.storeConfig())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -370,8 +374,7 @@ func (site *fakeSite) awaitEqualLogs(p metadata.PartitionID, end int64) {
 // awaitEnd waits until a gateway's high watermark is end.
 func (g *fakeGateway) awaitEnd(p metadata.PartitionID, end int64) {
 	g.site.t.Helper()
-	log := g.store.Log(p)
-	await.True(g.site.t, func() bool { return log.HighWatermark() == end }, "the high watermark %d at gateway %d", end, g.node)
+	await.True(g.site.t, func() bool { return g.store.Log(p).HighWatermark() == end }, "the high watermark %d at gateway %d", end, g.node)
 }
 
 func (site *fakeSite) isInSync(g *fakeGateway) bool {

@@ -180,6 +180,9 @@ func (f *fetcher) hasRequested(p FetchPartition) bool {
 // success.
 func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 	l := f.m.local(p)
+	if l == nil { // its log was orphaned meanwhile
+		return
+	}
 	if err == nil {
 		delete(f.refused, p)
 		l.setFetchError("")
@@ -191,6 +194,9 @@ func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 		f.refused[p] = refused
 	}
 	pause := refused.backoff.NextExact()
+	if errors.Is(err, errNoRoomForOrphans) {
+		pause = noRoomRetry
+	}
 	refused.until = f.m.now() + pause/2 + rand.N(pause)
 	if 2*pause > fetchRetryMax && !refused.logged {
 		refused.logged = true
@@ -307,14 +313,17 @@ func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 func (l *local) fetched(requested FetchPartition, answer *FetchedPartition) (pendingFetch, []segstore.Entry, error) {
 	l.mu.Lock()
 	step := l.p.Fetched(l.m.now(), requested, answer)
+	l.noteDiverged(step.Err)
 	l.finish(step.Effects)
 	c := pendingFetch{l: l, step: step}
-	l.noteDiverged(step.Err)
 	switch {
 	case step.Err != nil:
 		return c, nil, fmt.Errorf("%s: %w", l.id, step.Err)
+	case len(step.Records) > 0 && !l.m.hasRoomFor(l.id):
+		l.fetchWritten(c, nil) // the released offset may make room
+		return c, nil, fmt.Errorf("%s: %w", l.id, errNoRoomForOrphans)
 	case step.Truncate:
-		l.m.log.Warn("log truncated: the leader has other records at these offsets", "partition", l.id, "to", step.Offset, "records", l.log.EndOffset()-step.Offset, "confirmed", step.Lost, "epoch", step.LeaderEpoch)
+		l.m.log.Warn("log truncated: the leader has other records at these offsets", "partition", l.id, "to", step.Offset, "records", l.log.EndOffset()-step.Offset, "epoch", step.LeaderEpoch)
 		return c, []segstore.Entry{{Log: l.log, Truncate: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
 	case step.Restart:
 		l.m.log.Warn("log restarted: the leader no longer has the next records", "partition", l.id, "at", step.Offset, "end", l.log.EndOffset())

@@ -27,7 +27,6 @@ type FollowerStep struct {
 	Records     []byte // whole batches to append verbatim; then call Synced or Failed
 	Agrees      bool   // the log is the beginning of the leader's
 	Released    int64  // if Agrees: the leader's released offset
-	Lost        int64  // confirmed records that the step removes, after an unclean election
 	Err         error  // the leader refused, or its answer is invalid: fetch again later; or ErrDiverged
 	Effects
 
@@ -145,41 +144,44 @@ func (p *Partition) cutDiverging(s *FollowerStep, a *FetchedPartition) {
 	}
 }
 
-// setTruncation makes the step a truncation. Records below the high watermark were confirmed: only an unclean
-// election may remove them.
+// setTruncation makes the step a truncation, unless that may remove acknowledged records.
 func (p *Partition) setTruncation(s *FollowerStep, to int64) {
-	p.truncations++
-	s.Truncate, s.Offset = true, to
-	p.discardConfirmed(s, to)
-}
-
-// restart makes the step a restart at the leader's log start. Log start and high watermark move
-// there together (KAFKA-9491).
-func (p *Partition) restart(s *FollowerStep, at int64) {
-	p.truncations++
-	s.Restart, s.Offset = true, at
-	if at < s.request.Offset {
-		p.discardConfirmed(s, at)
+	if s.Err = p.checkCut(to); s.Err == nil {
+		p.truncations++
+		s.Truncate, s.Offset = true, to
 	}
 }
 
-// ErrDiverged means that a follower has confirmed records that its leader lacks. Nothing is truncated
-// off: the log has to be set aside unless another leader has them.
+// restart makes the step a restart at the leader's log start, unless that may remove acknowledged records that the leader
+// never had. Log start and high watermark move there together (KAFKA-9491).
+func (p *Partition) restart(s *FollowerStep, at int64) {
+	if s.Err = p.checkCut(at); s.Err == nil {
+		p.truncations++
+		s.Restart, s.Offset = true, at
+	}
+}
+
+// ErrDiverged means that a follower may have acknowledged records that its leader lacks. They are never truncated: the log is
+// orphaned instead, unless another leader has them.
 var ErrDiverged = errors.New("this replica has records that its leader lacks")
 
-// discardConfirmed lowers the high watermark if the step removes confirmed records. Only an unclean
-// election allows that, and only if the log can't be set aside. Otherwise the step becomes ErrDiverged.
-func (p *Partition) discardConfirmed(s *FollowerStep, to int64) {
-	if to >= p.hw {
-		return
+// checkCut returns ErrDiverged unless the log may be truncated to an offset, or restarted there.
+//
+// Records below the high watermark were acknowledged. Those above it may be too, since a follower learns it late and stores it
+// lazily. That is harmless as long as every leader has all acknowledged records, which an unclean election ends. So a log from
+// before such an election is never cut, not even at a log start beyond its end: the leader may have freed other records there.
+func (p *Partition) checkCut(to int64) error {
+	lastEpoch := p.log.LastEpoch()
+	switch {
+	case p.without(WithoutAssertions):
+		p.hw = min(p.hw, max(to, p.log.StartOffset()))
+	case p.log.StartOffset() == p.log.PlacedOffset(): // it has no records
+	case to < p.hw:
+		return fmt.Errorf("%w: all below %d was acknowledged, and the leader of epoch %d agrees up to %d only", ErrDiverged, p.hw, p.epoch, to)
+	case lastEpoch < p.state.UncleanEpoch:
+		return fmt.Errorf("%w: its log ends in epoch %d, before the unclean election of epoch %d", ErrDiverged, lastEpoch, p.state.UncleanEpoch)
 	}
-	mayRemove := p.state.Unclean > 0 && (p.opt.IsNeeded == nil || p.opt.IsNeeded())
-	if !mayRemove && !p.without(WithoutAssertions) {
-		s.Truncate, s.Restart = false, false
-		s.Err = fmt.Errorf("%w: all below %d was confirmed, and the leader of epoch %d agrees up to %d only", ErrDiverged, p.hw, p.epoch, to)
-		return
-	}
-	s.Lost, p.hw, s.Moved = p.hw-to, max(to, p.log.StartOffset()), true
+	return nil
 }
 
 // AdmitFetched is called by the journal right before it places a follower's batch at base. It returns

@@ -24,7 +24,8 @@ type local struct {
 	log    *segstore.Log
 	rounds *rounds // of its lane
 
-	isQuiet atomic.Bool // tick has nothing to do; changed under mu
+	isQuiet       atomic.Bool  // tick has nothing to do; changed under mu
+	divergedSince atomic.Int64 // the time.Duration since which fetches fail with ErrDiverged; 0: they don't
 
 	mu                 sync.Mutex
 	p                  *Partition
@@ -39,7 +40,6 @@ type local struct {
 	closed             bool          // the log was set aside: its checkpoint is not stored any more
 	left               bool          // the site has no replica here any more
 	truncating         bool          // truncateTail is truncating the log
-	divergedSince      time.Duration // since when the leader lacks confirmed records of this log, 0: it has them all
 	restoringProducers bool          // restoreProducers is running
 	fetchError         string        // why this follower has got no records from its leader for a second or longer
 	mustRepair         bool          // it may lack records, and RepairAll has not started yet
@@ -74,7 +74,7 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	}
 	self, incarnation := m.Self()
 	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached,
-		IsNeeded: l.isStillNeeded, IsAlone: m.cfg.IsAlone})
+		IsAlone: m.cfg.IsAlone})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
@@ -103,6 +103,7 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	drainer, _, _ := image.Drainer(l.id)
 	l.setDrainer(drainer)
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
+		l.divergedSince.Store(0) // the next leader may have the records
 		level := slog.LevelInfo
 		if l.m.cfg.IsAlone {
 			level = slog.LevelDebug

@@ -86,7 +86,7 @@ type Manager struct {
 	watchers    retry.Watchers
 	wg          sync.WaitGroup
 
-	isNeeded atomic.Bool  // a partition needs this gateway as its last in-sync replica
+	room     roomCheck
 	gaveUpAt atomic.Int64 // time of the last request for another leader, as a time.Duration
 
 	repairer *repair.Repairer
@@ -144,6 +144,9 @@ func (m *Manager) Run(ctx context.Context) error {
 		maySleep := m.cfg.IsAlone // the readers of other sites need their updates
 		for _, l := range m.all() {
 			l.tick()
+			if l.hasDivergedFor(divergedWait) {
+				m.orphanDiverged(l.id.Stream)
+			}
 			maySleep = maySleep && l.isQuiet.Load()
 		}
 		m.currentReaders().Update()
@@ -244,7 +247,6 @@ func (m *Manager) Apply(image *metadata.Image) error {
 
 // applyPartitions applies the state of all partitions, and returns the first error.
 func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (failure error) {
-	m.isNeeded.Store(needs(image, self))
 	moved := false
 	for name, s := range image.Streams {
 		if err := m.checkStream(name, s.ID); err != nil {

@@ -28,9 +28,6 @@ type Options struct {
 	Slow func(metadata.NodeID) bool
 	// Unreached reports whether this gateway can't connect to another one that is alive; nil: it can.
 	Unreached func(metadata.NodeID) bool
-	// IsNeeded reports whether partitions need this gateway as their last in-sync replica for long, so that it can't set its
-	// logs aside. Then it truncates confirmed records after an unclean election. nil: it is needed.
-	IsNeeded func() bool
 	// IsAlone: see Config.
 	IsAlone bool
 	// Without switches rules off, so that the simulator can show that each is needed.

@@ -289,6 +289,7 @@ func TestStoredProducersAfterUncleanElection(t *testing.T) {
 		site.gateways[C].log.place(oneRecord(1, noProducer), site.state.LeaderEpoch)
 	}
 	site.sync(C)
+	site.gateways[B].hw = 0 // its stored high watermark is older than its table
 	site.follow(C, B)
 	if stored.Align(site.gateways[B].log); stored.End() != 0 || len(stored.byID) != 0 {
 		t.Fatal("the table has producers of replaced records")

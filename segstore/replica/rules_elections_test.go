@@ -165,38 +165,43 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	})
 }
 
-// The in-sync replicas are lost. C has fewer records than were confirmed, and leads. B truncates its confirmed records, and
-// reports how many, only after an unclean election, and only if it can't set its log aside.
-func TestOnlyUncleanElectionRemovesConfirmedRecords(t *testing.T) {
-	for _, test := range []struct {
-		unclean            int32
-		isNeeded, diverges bool
-	}{{0, true, true}, {1, true, false}, {1, false, true}} {
+// The in-sync replicas are lost. C has fewer records than were acknowledged, and leads. B does not cut its log if it knows that its records
+// were acknowledged, or if they are older than an unclean election.
+func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
+	for name, test := range map[string]struct {
+		isUnclean     bool
+		highWatermark int64 // of B
+		leaderStart   int64 // 0: the leader has freed no records
+		diverges      bool
+	}{
+		"known as acknowledged":                   {highWatermark: 3, diverges: true},
+		"not acknowledged":                        {highWatermark: 1},
+		"unclean election, old high watermark":    {isUnclean: true, highWatermark: 1, diverges: true},
+		"unclean election, leader's log is later": {isUnclean: true, highWatermark: 1, leaderStart: 9, diverges: true},
+		"leader's log is later":                   {highWatermark: 3, leaderStart: 9},
+	} {
 		site := newManualSite(t, 0)
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(3, A, B)
 		site.fetch(A, C)
-		site.state.Unclean = test.unclean
-		site.gateways[B].opt.IsNeeded = func() bool { return test.isNeeded }
 		site.follow(A, B, C)
 		site.elect(metadata.NoNode, nil, allGateways...)
-		for _, n := range allGateways {
-			if r := site.gateways[n].Role(); r != RoleIdle {
-				t.Fatalf("without a leader, gateway %d has the role %s, want idle", n, r)
-			}
-		}
 		site.gateways[C].log.cut(1)
 		site.gateways[C].storedHW = 1
 		site.start(C)
+		if test.isUnclean {
+			site.state.Unclean, site.state.UncleanEpoch = 1, site.state.LeaderEpoch+1
+		}
 		site.elect(C, []metadata.NodeID{C}, B, C)
+		site.gateways[B].hw = test.highWatermark
 		r := site.request(B)
 		a := site.answer(C, B, r)
+		if test.leaderStart > 0 {
+			a.Diverging, a.Err, a.LogStart = nil, ErrOffsetOutOfRange, test.leaderStart
+		}
 		s := site.gateways[B].Fetched(site.now, r, &a)
-		switch {
-		case test.diverges && (!errors.Is(s.Err, ErrDiverged) || s.Truncate || s.Broken != ""):
-			t.Fatalf("%+v: %+v, want ErrDiverged", test, s)
-		case !test.diverges && (s.Broken != "" || !s.Truncate || s.Offset != 1 || s.Lost != 2 || s.HighWatermark != 1):
-			t.Fatalf("after an unclean election: %+v, want a truncation to 1 that removes 2 confirmed records", s)
+		if diverges, cuts := errors.Is(s.Err, ErrDiverged), s.Truncate || s.Restart; diverges != test.diverges || cuts == test.diverges {
+			t.Errorf("%s: %+v, want ErrDiverged: %v, and a cut otherwise", name, s, test.diverges)
 		}
 	}
 }

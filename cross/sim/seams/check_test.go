@@ -41,7 +41,7 @@ const settleTime = 12 * time.Second
 // settle waits until the site has been idle for settleTime. If that takes too long, it returns the reason.
 func (s *site) settle() (err error) {
 	for limit, idleSince := time.Now().Add(s.settleWithin), time.Now(); time.Since(idleSince) < settleTime; time.Sleep(time.Second) {
-		s.repair() // a gateway stops to set its logs aside
+		s.repair()
 		synctest.Wait()
 		s.checkDrained()
 		if err = s.whyBusy(); err != nil {

@@ -126,9 +126,7 @@ func (s *site) lie(*gateway) func() {
 	end := s.blackout()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !g.mustAside {
-		g.card = flushed
-	}
+	g.card = flushed
 	return end
 }
 
@@ -150,7 +148,7 @@ func (s *site) replaceCard(g *gateway) func() {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.card, g.lastImage, g.aside = vfstest.NewPowerCut(), metadata.NewImage(), nil
+	g.card, g.lastImage = vfstest.NewPowerCut(), metadata.NewImage()
 	g.logs++
 	return g.boot
 }

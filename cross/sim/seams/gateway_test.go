@@ -8,7 +8,6 @@ import (
 	"net"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,10 +40,8 @@ type gateway struct {
 
 	process    *process          // nil while it is down
 	card       *vfstest.PowerCut // of the running process, or for the next one
-	logs       int               // counts new cards, and logs that were set aside
+	logs       int               // counts new cards
 	starts     uint64
-	mustAside  bool            // the next process sets its logs aside
-	aside      []metadata.Logs // logs that were set aside on this card
 	lastImage  *metadata.Image
 	cut        map[*gateway]bool
 	isUplinkUp bool
@@ -77,6 +74,7 @@ type process struct {
 	ingest     *ingest.Accumulator
 	table      *table.Table
 	cursors    *centre.Cursors
+	orphans    *centre.Orphans
 	drain      *drain.Drainer
 	logs       *sitelog.Logs // nil without orders, like downlink
 	downlink   *downlink.Downlink
@@ -87,7 +85,6 @@ type process struct {
 	booted   time.Time
 	dialled  time.Time // its first requests to other gateways wait until then
 	lastStop *metadata.Image
-	aside    []metadata.Logs
 	lost     []metadata.PartitionID // partitions with lost records that the site does not know yet
 
 	mu       sync.Mutex
@@ -107,17 +104,15 @@ func (g *gateway) boot() {
 	}
 	g.starts++
 	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), flash: vfstest.NewFaulty(g.card), storeID: fmt.Sprint(g.name, g.logs), start: g.starts,
-		lastStop: g.lastImage, aside: g.aside, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{}}
-	mustAside := g.mustAside
-	g.mustAside = false
+		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{}}
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	p.booted, p.dialled = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
 	p.log.Info("boots")
-	p.openStore(mustAside)
+	p.openStore()
 	p.openReplicas()
 	sink := p.openDrain()
-	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.follow}
+	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run, p.follow}
 	if s.hasOrders {
 		p.parts = append(p.parts, p.openDownlink(sink)...)
 	}
@@ -133,20 +128,14 @@ func (p *process) must(err error) {
 	}
 }
 
-func (p *process) openStore(mustAside bool) {
+func (p *process) openStore() {
 	var err error
 	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFlash{p.flash, p}, MaxBytes: p.s.flash, SegmentBytes: segstore.SegmentBytesMin,
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}, Logger: p.log})
 	if err != nil {
 		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
 	}
-	for _, c := range p.store.Streams() {
-		if mustAside && !metadata.IsOfGateway(c.Name) && !strings.HasPrefix(c.Name, metadata.ParkedPrefix) {
-			_, err := replica.FreeName(p.store, c.Name)
-			p.must(err)
-		}
-	}
-	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsForeign(id.Stream) })
+	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsOfGateway(id.Stream) })
 	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies && !p.s.hasCounted(bitRot) {
 		p.s.t.Errorf("gateway %s has lost confirmed records of %v, although its card has kept all synced writes", p.g.name, p.lost)
 	}
@@ -188,22 +177,37 @@ func (p *process) batchBytes() int {
 func (p *process) openDrain() *kafkasink.Sink {
 	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Logger: p.log})
 	p.must(err)
-	p.cursors = centre.NewCursors(centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
+	cursors := centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
-		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }})
+		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
+	p.cursors = centre.NewCursors(cursors)
 	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
-		OnCursor: func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
+		AwaitsOlder: func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
+		OnCursor:    func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
-		switch c, _ := p.store.Stream(log.Partition().Stream); {
-		case !c.Drains():
-		case metadata.IsForeign(c.Name):
-			p.must(p.drain.Add(log, drain.Tenure{Epoch: drain.EpochForeign, Folder: p.storeID}))
-		default:
+		if c, _ := p.store.Stream(log.Partition().Stream); c.Drains() {
 			p.must(centre.RestoreReleased(p.store, log))
 		}
 	}
+	p.orphans = centre.NewOrphans(centre.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, DrainOf: p.drainOf})
+	p.must(p.orphans.Update(p.ctx))
 	return sink
+}
+
+// drainOf stands in for gossip.
+func (p *process) drainOf(n metadata.NodeID) (uplink string, isStopped bool) {
+	m, isMember := p.Image().Members[n]
+	if !isMember {
+		return drain.UplinkDown, false
+	}
+	g := p.s.gatewayOf(m)
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	if g.process == nil || !g.isUplinkUp {
+		return drain.UplinkDown, false
+	}
+	return drain.UplinkUp, false
 }
 
 // run runs all parts until the process ends.
@@ -226,12 +230,11 @@ func (p *process) follow(ctx context.Context) error {
 	for before := p.Image(); ctx.Err() == nil; {
 		p.receive(p.s.image())
 		image := p.Image()
-		if p.replicas.Diverged() {
-			p.setAside()
-			return nil
-		}
 		if err := p.replicas.Apply(image); err != nil {
 			p.log.Warn("a replica can't be opened", "error", err)
+		}
+		if slices.ContainsFunc(p.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsForeign(c.Name) }) {
+			p.s.count(logsSetAside)
 		}
 		p.cursors.UpdateReleased(before, image)
 		if image != before {
@@ -266,7 +269,7 @@ func (p *process) isRegisteredAs(m metadata.Member) bool {
 }
 
 func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
-	r.Unclean, r.SetAside = len(p.lost) > 0, p.aside
+	r.Unclean = len(p.lost) > 0
 	result, err := p.order(ctx, metadata.Change{Register: &r})
 	if err == nil && r.Unclean {
 		p.s.count("unclean starts")
@@ -278,20 +281,6 @@ func (p *process) register(ctx context.Context, r metadata.Register) (metadata.R
 		_ = p.replicas.Registered(result.Node, result.Incarnation) // follow repeats Apply
 	}
 	return result, err
-}
-
-// setAside restarts the gateway with empty logs. It drains the old ones.
-func (p *process) setAside() {
-	p.s.count(logsSetAside)
-	_ = p.store.SaveFacts()
-	if !p.crash(false) {
-		return
-	}
-	p.s.mu.Lock()
-	defer p.s.mu.Unlock()
-	p.g.mustAside = true
-	p.g.aside = append(p.g.aside, metadata.Logs{Store: p.storeID, Incarnation: (p.start + 1) * metadata.StartStep})
-	p.g.logs++
 }
 
 // crash ends the gateway's process, if it runs.

@@ -1,0 +1,57 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"cistern/agent/status"
+)
+
+// dismiss carries out status.Dismiss. The site's metadata come last: a gateway reports its own losses again until it has dismissed them.
+func (a *Agent) dismiss(ctx context.Context, r status.DismissRequest) (status.DismissResponse, error) {
+	if !a.hasPeers() {
+		return a.dismissHere(ctx, r)
+	}
+	if err := a.site.CheckMajority(); err != nil {
+		return status.DismissResponse{}, err
+	}
+	response, err := a.dismissHere(ctx, r)
+	if err != nil {
+		return response, err
+	}
+	var others []string
+	for _, m := range a.site.Members() {
+		if !m.Self {
+			others = append(others, m.Name)
+		}
+	}
+	ask := func(c *status.Client) (status.DismissResponse, error) { return status.DismissHere.Send(ctx, c, r) }
+	for _, reply := range status.Ask(a.site, others, ask) {
+		if reply.Err != nil {
+			response.Missed = append(response.Missed, fmt.Sprintf("%s (%v)", reply.Gateway, reply.Err))
+		}
+		for _, w := range reply.Answer.Warnings {
+			if !slices.ContainsFunc(response.Warnings, func(known status.ActiveWarning) bool { return known.Code == w.Code }) {
+				response.Warnings = append(response.Warnings, w)
+			}
+		}
+	}
+	if r.DryRun {
+		return response, nil
+	}
+	return response, a.site.DismissLosses(ctx)
+}
+
+// dismissHere carries out status.DismissHere.
+func (a *Agent) dismissHere(_ context.Context, r status.DismissRequest) (response status.DismissResponse, err error) {
+	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w status.ActiveWarning) bool { return !w.Code.IsDismissible() })
+	if r.DryRun {
+		return response, nil
+	}
+	for _, w := range response.Warnings {
+		a.log.Warn("an operator has dismissed a warning", "code", string(w.Code), "detail", w.Detail)
+	}
+	return response, errors.Join(a.store.DismissLosses(), a.outbox.Dismiss())
+}
