@@ -36,6 +36,9 @@ type Meta struct {
 	Voter         bool   `msgpack:"vo,omitempty" json:"-"`                             // a voter of the quorum
 	Unreached     Names  `msgpack:"un,omitempty" json:"unreached,omitempty"`           // gateways that are alive, but to whose site port it can't connect
 	LosesLarge    Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
+	// InheritedRecords and InheritedAt describe the records that it parked before its last start: see forward.Inherited.
+	InheritedRecords int64 `msgpack:"pr,omitempty" json:"-"`
+	InheritedAt      int64 `msgpack:"pt,omitempty" json:"-"`
 	// RareHeartbeats: see quorum.Config.
 	RareHeartbeats bool `msgpack:"rh,omitempty" json:"-"`
 	Resting        bool `msgpack:"r,omitempty" json:"-"` // it is idle, and sends heartbeats; set by Run, see rest.go

@@ -324,7 +324,9 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	stats := s.store.Stats()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed, noMajority := s.ID(), s.CheckMajority() != nil
+	inherited := s.Forward.Inherited()
 	return func(m *gossip.Meta) {
+		m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt
 		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.HasQuarantine
 		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, drain.Uplink, free, stats.Latched, flush
 	}

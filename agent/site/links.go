@@ -12,6 +12,7 @@ import (
 	"cistern/gossip/port"
 	"cistern/gossip/quorum"
 	"cistern/gossip/retry"
+	"cistern/segstore/forward"
 )
 
 // linkTimeout is the time for a probe of another gateway's site port. TCP repeats a lost SYN twice within it.
@@ -76,6 +77,16 @@ func (s *Site) DrainOf(n metadata.NodeID) (uplink string, isStopped bool) {
 		}
 	}
 	return drain.UplinkDown, false
+}
+
+// inheritedElsewhere implements forward.Config.InheritedElsewhere.
+func (s *Site) inheritedElsewhere() (all []forward.Inherited) {
+	for _, m := range s.presentMembers() {
+		if m.Name != s.name {
+			all = append(all, forward.Inherited{Records: m.Meta.InheritedRecords, LastAt: m.Meta.InheritedAt})
+		}
+	}
+	return all
 }
 
 // presentMembers returns the gateways that gossip calls alive, with this one.

@@ -163,9 +163,10 @@ func (s *Site) open() error {
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.openReplicas(
 		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, ReplicaLagMax: c.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},
-		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter})
+		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
-	return nil
+	inherited := s.Forward.Inherited() // the others have to learn it together with this gateway's return
+	return s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt })
 }
 
 // findAddresses reads the addresses of the other gateways, and sets that of this one. It returns its host.

@@ -22,6 +22,7 @@
 // answer for ParkAfter is appended to the parked log on this gateway's flash, and
 // confirmed. New batches are parked too, until the leader answers. Then the parked batches
 // are handed over: sent to the leader in order. New ones wait in memory meanwhile.
+// If several gateways have parked batches, one that was down goes first: see inherited.go.
 //
 // If a stream promises more replicas, parking would confirm nothing. Its batches wait in
 // memory. Above ingest's limits devices are refused. When the process ends, the devices

@@ -43,6 +43,8 @@ type Config struct {
 	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
 	// wait that long for a confirmation. 0 stands for ParkAfterDefault. See also Forwarder.SetRoundTrip.
 	ParkAfter time.Duration
+	// InheritedElsewhere returns Forwarder.Inherited of the other gateways that are alive. It may be nil.
+	InheritedElsewhere func() []Inherited
 	// IsAlone is set on a site of one. Its leader is this process, so an answer is never lost, and no other leader follows.
 	// Batches then get no numbers and no queue, and are never parked. MinInsync is not used.
 	IsAlone bool
@@ -63,6 +65,7 @@ type Forwarder struct {
 	outbox  outbox
 	readers readers
 	jobs    jobs
+	others  handoverProgress
 
 	mu      sync.RWMutex
 	routes  map[metadata.PartitionID]*route

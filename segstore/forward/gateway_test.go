@@ -26,6 +26,8 @@ func inBubble(t *testing.T, test func(t *testing.T)) {
 
 // testGateway is a gateway with a real store, Accumulator and Forwarder. All partitions have a fake leader.
 type testGateway struct {
+	elsewhere Inherited // of another gateway; mu guards it
+
 	t   *testing.T
 	dir string
 
@@ -66,9 +68,10 @@ func (g *testGateway) open() {
 		g.t.Fatal(err)
 	}
 	g.f = New(Config{Store: g.store, Leader: g,
-		Image:     func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
-		Changed:   func() (<-chan struct{}, func()) { return g.changed, func() {} },
-		MinInsync: func(metadata.PartitionID) int { return g.minInsync }})
+		InheritedElsewhere: func() []Inherited { g.mu.Lock(); defer g.mu.Unlock(); return []Inherited{g.elsewhere} },
+		Image:              func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
+		Changed:            func() (<-chan struct{}, func()) { return g.changed, func() {} },
+		MinInsync:          func(metadata.PartitionID) int { return g.minInsync }})
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- g.f.Run(ctx) }()

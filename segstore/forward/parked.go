@@ -92,6 +92,10 @@ func (r *route) readBack(buf []byte) []byte {
 	r.mu.Lock()
 	from, log := r.readFrom, r.log
 	r.mu.Unlock()
+	if r.f.mustYield(from < r.inheritedEnd) {
+		r.step(func(q *Queue, now time.Time) *Effects { return q.ReadBack(now, nil, errOlderFirst) })
+		return buf
+	}
 	batches, err := log.Read(from, buf[:0], ReadBytesMax)
 	var corrupt *segstore.CorruptError
 	switch {

@@ -20,6 +20,9 @@ type route struct {
 	closed bool
 	log    *segstore.Log // the parked log; nil: not created yet
 
+	inheritedEnd int64 // end of the parked log at the start; see Inherited
+	inheritedAt  int64
+
 	// From the last metadata.
 	leaderEpoch    int32
 	partitionEpoch int32
@@ -49,6 +52,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 		r.log.Release(pos)
 	}
 	if r.hadParked = pos < end; r.hadParked {
+		r.inheritedEnd, r.inheritedAt = end, lastTimestamp(r.log)
 		f.log.Warn("forward: found parked batches of an earlier process", "partition", id, "records", end-pos)
 	}
 	r.q = NewQueue(id, f.parkAfter, newProducerID, func(acks metadata.Acks) bool { return f.ConfirmsParked(id, acks) }, pos, end, remap, time.Now())

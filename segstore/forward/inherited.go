@@ -1,0 +1,83 @@
+package forward
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// A device moves to another gateway when its own goes down. So the records that a gateway parked before it went down are older
+// than those that the device has parked elsewhere since. They are handed over first, which takes no clock. Timestamps decide only
+// between two gateways that both have such records.
+
+// Inherited describes the records that a gateway parked before its last start, and has not handed over yet.
+type Inherited struct {
+	Records int64
+	LastAt  int64 // timestamp of the newest one, in Unix ms by that gateway's clock
+}
+
+// errOlderFirst pauses the handover of a parked log.
+var errOlderFirst = errors.New("another gateway hands over its older parked records first")
+
+// inheritedPatience is how long parked records wait for another gateway that makes no progress.
+const inheritedPatience = time.Minute
+
+// lastTimestamp returns the timestamp of a log's last batch, or 0 if it can't be read.
+func lastTimestamp(log *segstore.Log) int64 {
+	raw, _ := log.Read(log.EndOffset()-1, nil, 1)
+	h, err := batch.ParseHeader(raw)
+	if err != nil {
+		return 0
+	}
+	return h.MaxTimestamp
+}
+
+// Inherited returns this gateway's inherited records. The others get it as Config.InheritedElsewhere.
+func (f *Forwarder) Inherited() (sum Inherited) {
+	for _, r := range f.all() {
+		r.mu.Lock()
+		pos, _ := r.q.Position()
+		if pos < r.inheritedEnd {
+			sum = Inherited{sum.Records + r.inheritedEnd - pos, max(sum.LastAt, r.inheritedAt)}
+		}
+		r.mu.Unlock()
+	}
+	return sum
+}
+
+// handoverProgress notices when other gateways stop handing over their inherited records.
+type handoverProgress struct {
+	mu      sync.Mutex
+	records int64
+	since   time.Time
+}
+
+// isMoving reports whether the number of records has changed within inheritedPatience.
+func (p *handoverProgress) isMoving(records int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if records != p.records {
+		p.records, p.since = records, time.Now()
+	}
+	return time.Since(p.since) < inheritedPatience
+}
+
+// mustYield reports whether a parked record has to wait for older ones at another gateway.
+func (f *Forwarder) mustYield(isInherited bool) bool {
+	if f.cfg.InheritedElsewhere == nil {
+		return false
+	}
+	var own Inherited
+	if isInherited {
+		own = f.Inherited()
+	}
+	records, hasOlder := int64(0), false
+	for _, other := range f.cfg.InheritedElsewhere() {
+		records += other.Records
+		hasOlder = hasOlder || other.Records > 0 && (!isInherited || other.LastAt < own.LastAt)
+	}
+	return f.others.isMoving(records) && hasOlder
+}

@@ -1,0 +1,62 @@
+package forward
+
+import (
+	"math"
+	"testing"
+	"time"
+
+	"cistern/segstore/replica"
+)
+
+func (g *testGateway) setElsewhere(x Inherited) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.elsewhere = x
+}
+
+// Another gateway returns with records that it parked before it went down. Those parked here wait for them, unless they
+// are from before a restart as well, and older. They do not wait for a gateway that makes no progress.
+func TestOlderParkedRecordsGoFirst(t *testing.T) {
+	for name, test := range map[string]struct {
+		restarts bool
+		otherAt  int64
+		waits    bool
+	}{
+		"parked by this process, whatever the clocks show": {otherAt: math.MaxInt64, waits: true},
+		"both were down, the other one first":              {restarts: true, otherAt: 1, waits: true},
+		"both were down, this one first":                   {restarts: true, otherAt: math.MaxInt64},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				g, c := newGateway(t, 1, "s"), &answers{}
+				g.setLeaderError(replica.ErrNoLeader)
+				g.publish(p0, 1, 10, c)
+				g.await("answers", c.reached(10))
+				want := int64(0)
+				if test.restarts {
+					g.close()
+					g.open()
+					want = 10
+				}
+				if got := g.f.Inherited().Records; got != want {
+					t.Errorf("%d inherited records, want %d", got, want)
+				}
+				g.setElsewhere(Inherited{Records: 100, LastAt: test.otherAt})
+				g.setLeaderError(nil)
+				for left := int64(99); left > 90; left-- {
+					time.Sleep(inheritedPatience / 2)
+					g.setElsewhere(Inherited{Records: left, LastAt: test.otherAt})
+				}
+				if waits := len(g.f.Status().Partitions) > 0; waits != test.waits {
+					t.Errorf("records wait while the other gateway makes progress: %v, want %v", waits, test.waits)
+				}
+				time.Sleep(inheritedPatience)
+				g.wantRecords(p0, 10)
+				g.awaitHandedOver()
+				if got := g.f.Inherited(); got != (Inherited{}) {
+					t.Errorf("inherited after the handover: %+v, want none", got)
+				}
+			})
+		})
+	}
+}
