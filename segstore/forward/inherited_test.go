@@ -3,6 +3,7 @@ package forward
 import (
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/segstore/replica"
@@ -41,6 +42,7 @@ func TestOlderParkedRecordsGoFirst(t *testing.T) {
 				if got := g.f.Inherited().Records; got != want {
 					t.Errorf("%d inherited records, want %d", got, want)
 				}
+				synctest.Wait() // until the last attempt has failed
 				g.setElsewhere(Inherited{Records: 100, LastAt: test.otherAt})
 				g.setLeaderError(nil)
 				for left := int64(99); left > 90; left-- {
