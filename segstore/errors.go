@@ -53,7 +53,7 @@ var ErrOffsetOutOfRange = errors.New("offset out of range")
 // ErrUnknownStream means that no such stream or partition exists.
 var ErrUnknownStream = errors.New("unknown stream or partition")
 
-// CorruptError means that confirmed records can't be read back.
+// CorruptError means that acknowledged records are lost on this disk. An I/O error does not prove that: see UnreadableError.
 type CorruptError struct {
 	Stream      string
 	Partition   int32

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -40,7 +41,7 @@ const lockFile = "lock"
 // Open opens the store in cfg.Dir, or makes one. After a crash it reads one
 // page of every sealed segment and packed file, and scans the last segment of each lane. A commit that a
 // power cut tore there was never confirmed. Open fails with ErrInUse if
-// another process has the store.
+// another process has the store, and with the disk's error if it can't read what it needs: that proves no loss.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -64,6 +65,9 @@ func Open(cfg Config) (*Store, error) {
 	}
 	if err := s.open(); err != nil {
 		s.closeFiles()
+		if errors.Is(err, syscall.EIO) {
+			err = fmt.Errorf("%w; check the disk's contacts and power, and if a sector stays bad, copy the disk with ddrescue", err)
+		}
 		return nil, fmt.Errorf("open store %s: %w", cfg.Dir, err)
 	}
 	s.opened.Segments, s.opened.Damaged, s.opened.Took = len(s.segments), int(s.stats.damaged.Load()), time.Since(began)
@@ -169,7 +173,7 @@ func (s *Store) storeOfFiles() (id segment.StoreID, ok bool, err error) {
 			if count[h.Store]++; count[h.Store] > count[id] {
 				id = h.Store
 			}
-		case !isFlashDamage(err):
+		case !provesDamage(err):
 			return id, false, err
 		}
 	}
@@ -256,7 +260,9 @@ func (s *Store) recover() error {
 	s.pool.nextSlot = max(s.pool.nextSlot, s.witness.NextSlot)
 	byLane, foreign := make([][]slotInfo, len(s.lanes)), ""
 	bySlot := map[uint32]slotInfo{}
-	s.findLanes(slots)
+	if err := s.findLanes(slots); err != nil {
+		return err
+	}
 	s.findForeign(slots)
 	for _, f := range slots {
 		bySlot[f.slot] = f
@@ -433,11 +439,16 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 	if _, err := file.ReadAt(page, 0); err != nil {
 		return err
 	}
-	if allZero(page) && neverWritten(file, f.size) {
-		f.spare = true
-		return nil
+	if allZero(page) {
+		var err error
+		if f.spare, err = neverWritten(file, f.size); f.spare || err != nil {
+			return err
+		}
 	}
 	h, hasNoLane, err := s.header(file, f.size)
+	if isDeviceError(err) {
+		return err
+	}
 	f.id, f.first, f.lane, f.hasNoLane, f.damaged = h.ID, h.FirstSeq, h.Lane, hasNoLane, err
 	if err == nil && h.Store != s.id {
 		f.damaged = ErrForeign
@@ -446,7 +457,7 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 }
 
 // findLanes finds the lanes of segments that lost their headers.
-func (s *Store) findLanes(files []slotInfo) {
+func (s *Store) findLanes(files []slotInfo) error {
 	partitions := map[uint32]uint8{}
 	for ref, g := range s.refs {
 		partitions[ref] = g.lane.index
@@ -467,8 +478,12 @@ func (s *Store) findLanes(files []slotInfo) {
 				f.lane, err = before.lane, nil
 			}
 		}
+		if isDeviceError(err) {
+			return err
+		}
 		f.damaged = err
 	}
+	return nil
 }
 
 // logRange is the part of one partition in a segment, as in the footer's summary. Only Open
@@ -489,14 +504,14 @@ func summarize(x segment.Index) []logRange {
 
 // neverWritten reports whether a file with an empty first page is empty. It reads only some of the
 // pages, since segments are written from the front.
-func neverWritten(f vfs.File, size int64) bool {
+func neverWritten(f vfs.File, size int64) (bool, error) {
 	page := make([]byte, segment.PageSize)
 	for at := int64(segment.PageSize); at+segment.PageSize <= size; at *= 2 {
 		if _, err := f.ReadAt(page, at); err != nil || !allZero(page) {
-			return false
+			return false, err
 		}
 	}
-	return true
+	return true, nil
 }
 
 func allZero(b []byte) bool { return bytes.Count(b, []byte{0}) == len(b) }

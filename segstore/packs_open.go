@@ -68,7 +68,7 @@ var errForeignPack = errors.New("the file belongs to another store")
 // addLogsOfPacks makes the logs that only their packs know of: the disk has lost the journal of their lane.
 func (s *Store) addLogsOfPacks() error {
 	for _, f := range s.foundPacks {
-		if f.err != nil && f.err != errForeignPack && !isFlashDamage(f.err) {
+		if f.err != nil && f.err != errForeignPack && !provesDamage(f.err) {
 			return fmt.Errorf("%s: %w", f.name, f.err)
 		}
 		if f.err == nil && !f.IsPatch {
@@ -224,6 +224,7 @@ func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 			return err
 		})
 		f.damaged.Store(err != nil || len(damage[f.pack]) > 0)
+		damage[f.pack] = slices.DeleteFunc(damage[f.pack], func(d packDamage) bool { return isDeviceError(d.cause) }) // readers retry these
 	}
 	return damage
 }

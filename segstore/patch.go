@@ -22,7 +22,7 @@ type patch struct {
 	generation uint64 // Log.truncations when the batches were checked
 }
 
-// Patch stores batches that flash has lost, and that were fetched from another replica. raw has whole
+// Patch stores batches that the disk has lost or fails to read, and that were fetched from another replica. raw has whole
 // batches without a gap. Patch leaves out batches that can be read here or have expired. kept is the
 // number of records that are on flash again.
 //
@@ -51,6 +51,7 @@ func (l *Log) Patch(raw []byte) (kept int64, err error) {
 			return 0, fmt.Errorf("%s: patch offsets %d to %d: %w", l.Partition(), p.first, p.next-1, err)
 		}
 		kept += p.next - p.first
+		s.readFailures.forget(l, p.offsets)
 	}
 	return kept, nil
 }
@@ -217,16 +218,16 @@ func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 		return false, l.foreignError("it has offsets %d to %d of leader epoch %d, in the log they are of another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
 	}
 	buf, err := l.readTo(l.synced, h.BaseOffset, nil, len(one))
-	c, isCorrupt := errors.AsType[*CorruptError](err)
+	failed, isFailed := failedRange(err)
 	switch {
 	case err == nil && bytes.HasPrefix(buf, one), errors.Is(err, ErrOffsetOutOfRange):
 		return false, nil
 	case err == nil:
 		return false, l.foreignError("the batch at %d can be read here, and differs", h.BaseOffset)
-	case !isCorrupt:
+	case !isFailed:
 		return false, err
-	case c.LastOffset < h.LastOffset():
-		return false, l.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), c.FirstOffset, c.LastOffset)
+	case failed.next < h.NextOffset():
+		return false, l.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), failed.first, failed.next-1)
 	}
 	return true, nil
 }
@@ -241,8 +242,8 @@ func (l *Log) hasEpochOf(h batch.Header) bool {
 	if known {
 		return l.ofEpoch(h.BaseOffset, h.NextOffset(), h.LeaderEpoch)
 	}
-	return l.epochNear(h.BaseOffset-1, func(c *CorruptError) int64 { return c.FirstOffset - 1 }) == h.LeaderEpoch &&
-		l.epochNear(h.NextOffset(), func(c *CorruptError) int64 { return c.LastOffset + 1 }) == h.LeaderEpoch
+	return l.epochNear(h.BaseOffset-1, func(r offsets) int64 { return r.first - 1 }) == h.LeaderEpoch &&
+		l.epochNear(h.NextOffset(), func(r offsets) int64 { return r.next }) == h.LeaderEpoch
 }
 
 // neighboursMax limits the lost batches that epochNear skips.
@@ -250,11 +251,11 @@ const neighboursMax = 64
 
 // epochNear returns the leader epoch of the batch at offset. If it is lost, next returns the
 // offset to try instead. The result is -1 if no batch can be read.
-func (l *Log) epochNear(offset int64, next func(*CorruptError) int64) int32 {
+func (l *Log) epochNear(offset int64, next func(offsets) int64) int32 {
 	for range neighboursMax {
 		b, err := l.readTo(l.synced, offset, nil, 1)
-		if c, ok := errors.AsType[*CorruptError](err); ok {
-			offset = next(c)
+		if failed, ok := failedRange(err); ok {
+			offset = next(failed)
 			continue
 		}
 		if h, parsed := batch.ParseHeader(b); err == nil && parsed == nil {

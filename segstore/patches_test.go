@@ -160,8 +160,8 @@ func TestDamagedPatch(t *testing.T) {
 	g := pair.store.Log(pid(0))
 	mustPatch(t, g, patch)
 	f.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*" + packSuffix, Err: syscall.EIO})
-	if _, err := g.Read(first, nil, 1); !errors.Is(err, ErrReadFailed) {
-		t.Errorf("read while the disk fails: %v, want ErrReadFailed", err)
+	if _, err := g.Read(first, nil, 1); !errors.As(err, new(*UnreadableError)) {
+		t.Errorf("read while the disk fails: %v, want an UnreadableError", err)
 	}
 	f.Clear()
 	pair.wantSame()

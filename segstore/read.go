@@ -23,7 +23,8 @@ import (
 // appends none.
 //
 // Errors: ErrOffsetOutOfRange if offset is below the start or above the high watermark;
-// *CorruptError if flash has lost the batch. After any other error the caller should try again.
+// *CorruptError if the disk has lost the batch: it returned other bytes, or no file has it. After any other error, such as an
+// *UnreadableError, the caller should try again.
 func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	return l.readTo(l.visible, offset, buf, sizeMax)
 }
@@ -65,7 +66,7 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		case err != nil && after.packChanges != b.packChanges:
 			buf = out[:len(buf)] // the record may have moved to a new pack
 		default:
-			err = l.store.readFailures.judge(l, offset, err)
+			err = l.store.readFailures.note(l, offset, err)
 			if err != nil {
 				l.reportUnreadable(err)
 			}
@@ -218,6 +219,10 @@ const errUnclean = syscall.Errno(117)
 func isFlashDamage(err error) bool {
 	return slices.ContainsFunc(flashDamages, func(damage error) bool { return errors.Is(err, damage) })
 }
+
+// provesDamage reports whether the disk has returned wrong bytes, or too few. Open fails after any other error, since what it
+// concludes from a missing part stays in effect when the disk works again.
+func provesDamage(err error) bool { return isFlashDamage(err) && !isDeviceError(err) }
 
 var flashDamages = []error{packed.ErrDamaged, segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
 

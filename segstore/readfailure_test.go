@@ -4,48 +4,67 @@ import (
 	"errors"
 	"syscall"
 	"testing"
-	"time"
 
 	"cistern/gossip/await"
-	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Records count as lost only if the device fails to read them for longer than readGrace.
-func TestShortReadFailureLosesNothing(t *testing.T) {
-	flash, now := vfstest.NewFaulty(vfstest.NewPowerCut()), time.Duration(0)
-	s := openStore(t, Config{Dir: "store", FS: flash, MaxBytes: 64 << 20, Clock: Clock{Wall: time.Now, Mono: func() time.Duration { return now }}})
-	defer s.Close()
-	await.NoError(t, errors.Join(s.PutStream(metadata.DefaultStreamConfig("s")), s.SetWithoutReplicas()))
-	g := s.Log(metadata.PartitionID{Stream: "s"})
-	mustAppend(t, g, "reading")
-	isLostAfter := func(d time.Duration) bool {
-		flash.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "*.seg"})
-		defer flash.Clear()
-		for end := now + d; now < end; now += time.Second {
-			_, _ = g.Read(0, nil, 1)
+// However long the disk fails to read segments or packed files, no reader is told of a loss: not even repacking, retention and
+// the search for losses. The store lists the records as unreadable until the disk works again, also if nobody reads them.
+func TestReadErrorsLoseNothing(t *testing.T) {
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.EBADMSG, syscall.ENODEV} {
+		b := newBacklog(t, 64, nil)
+		await.NoError(t, b.SetWithoutReplicas())
+		b.trickle(200)
+		g := b.first()
+		b.forgetPacks()
+		b.faults.Inject(vfstest.Rule{Op: vfstest.OpRead, Err: errno})
+		for range 3 {
+			for _, offset := range []int64{0, g.HighWatermark() - 1} {
+				if _, err := g.Read(offset, nil, 1); !errors.Is(err, errno) || errors.As(err, new(*CorruptError)) {
+					t.Fatalf("offset %d: got %v, want %v and no CorruptError", offset, err, errno)
+				}
+			}
+			b.settle() // hours pass
+			b.recheckUnreadable()
 		}
-		_, err := g.Read(0, nil, 1)
-		_, isCorrupt := errors.AsType[*CorruptError](err)
-		if !errors.Is(err, syscall.EIO) || isCorrupt != (len(s.Losses()) > 0) {
-			t.Fatalf("error %v with the losses %+v", err, s.Losses())
+		if len(b.Stats().Unreadable) == 0 {
+			t.Errorf("%v: no records are listed as unreadable", errno)
 		}
-		return isCorrupt
+		b.faults.Clear()
+		b.recheckUnreadable()
+		if unreadable, losses := b.Unreadable(), b.Losses(); len(unreadable)+len(losses) > 0 {
+			t.Errorf("%v: the disk works again, but %v are unreadable and %v lost", errno, unreadable, losses)
+		}
+		b.wantIntact()
 	}
-	for range 3 {
-		if isLostAfter(readGrace - time.Second) {
-			t.Fatal("the record counts as lost after a short failure")
+}
+
+// Open either fails or finds everything, whichever files can't be read, after a stop or a power cut.
+func TestReadErrorsAtOpenLoseNothing(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	b.trickle(200)
+	for _, path := range []string{"*.seg", "*" + packSuffix, witnessFile} {
+		for _, failures := range []int{0, 1, 2, 5} {
+			for _, stop := range []func(func()){b.restart, b.cutPower} {
+				stop(func() {
+					faults := vfstest.NewFaulty(b.disk)
+					faults.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: path, Fail: failures})
+					s, err := Open(b.clock.config(faults, b.slots))
+					faults.Clear()
+					if err != nil {
+						if !errors.Is(err, syscall.EIO) {
+							t.Fatalf("%s: %v, want EIO", path, err)
+						}
+						return
+					}
+					if damage, unclean := s.Damage(), s.Unclean(); len(damage)+len(unclean) > 0 {
+						t.Errorf("%d failed reads of %s: Open reports the damage %q, and %v as unclean", failures, path, damage, unclean)
+					}
+					await.NoError(t, s.Close())
+				})
+				b.wantIntact()
+			}
 		}
-		if _, err := g.Read(0, nil, 1); err != nil {
-			t.Fatal(err)
-		}
-	}
-	isLostAfter(time.Second)
-	now += 2 * readGrace
-	if isLostAfter(time.Second) {
-		t.Fatal("the record counts as lost after two short failures without a read between them")
-	}
-	if !isLostAfter(readGrace) {
-		t.Error("the record does not count as lost after a long failure")
 	}
 }

@@ -71,7 +71,7 @@ func (l *lane) peek(f slotInfo) (p *part, used bool, err error) {
 		p = &part{f.id, snap.From, snap.To}
 		return errors.Join(err, errSeen)
 	}, func(*segment.Damage) {})
-	if errors.Is(err, errSeen) || f.sealed && isFlashDamage(err) {
+	if errors.Is(err, errSeen) || f.sealed && provesDamage(err) {
 		err = nil
 	}
 	return p, used, err
@@ -107,7 +107,7 @@ func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
 	}
 	l.header, r.end, err = l.store.scan(f.slot, seqEnd, r.commit, func(d *segment.Damage) { l.store.reportDamage(l, d) })
 	l.header.Lane = f.lane
-	if f.sealed && isFlashDamage(err) {
+	if f.sealed && provesDamage(err) {
 		err = nil // the loss is reported next
 	}
 	if f.sealed && r.lastSeq != f.last {

@@ -51,6 +51,8 @@ type Stats struct {
 	LatchCause string `json:"latch_cause,omitempty"`
 	Full       bool   `json:"full"` // a lane has no space for records
 
+	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error
+
 	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
 }
 
@@ -78,6 +80,11 @@ func (s *Store) Stats() Stats {
 	st.RepackWritten, st.RepackedSegments = s.stats.repackWritten.Load(), s.stats.repacked.Load()
 	if failure := s.repacker.failure.Load(); failure != nil {
 		st.RepackError = *failure
+	}
+	const maxListed = 8
+	unreadable := s.Unreadable()
+	for _, u := range unreadable[:min(len(unreadable), maxListed)] {
+		st.Unreadable = append(st.Unreadable, u.Error())
 	}
 	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patchUsage()
 	for _, l := range s.lanes {

@@ -247,6 +247,11 @@ func (s *Store) Run(ctx context.Context) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	background.Go(func() { s.repackInBackground(ctx) })
+	background.Go(func() { // not in the loop below, which a bad sector would hold up
+		for retry.Sleep(ctx, retentionInterval) == nil {
+			s.recheckUnreadable()
+		}
+	})
 	tick := retry.NewTicker(retentionInterval)
 	defer tick.Stop()
 	failing := false // the last search for losses ended with an error

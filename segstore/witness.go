@@ -113,7 +113,7 @@ func (s *Store) readWitness() (w *witness, err error) {
 				w = x
 			case errors.Is(err, errNoWitness):
 				failure = err
-			case err != nil && !isFlashDamage(err):
+			case err != nil && !provesDamage(err): // this half may be the newer one
 				return err
 			}
 		}

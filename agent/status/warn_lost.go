@@ -99,6 +99,7 @@ func warnOfLost(h *Health, d *Document) {
 			givenUp = append(givenUp, "any records that were parked on the previous disk of "+l.Gateway)
 		}
 	}
+	h.Update(DiskUnreadable, len(d.Storage.Unreadable) > 0, "%s", joinNames(d.Storage.Unreadable))
 	h.Update(RecordsLost, len(lost) > 0, "%s", joinNames(lost))
 	h.Update(RecordsDropped, len(dropped) > 0, "%s so far", joinNames(dropped))
 	h.Update(RecordsGivenUp, len(givenUp) > 0, "%s", joinNames(givenUp))

@@ -96,6 +96,8 @@ var (
 		"Allow UDP to the port of gossip in [site], in both directions. Until then the gateways use TCP instead, which takes more packets and notices a failure later.")
 	CardFailing = define("CARD_FAILING", Warn, "the card is worn out or refuses writes",
 		"Replace it now: stop the gateway and copy its data folder to a new card. On a site, remove the gateway instead, and let it join again with an empty card.")
+	DiskUnreadable = define("DISK_UNREADABLE", Warn, "the disk fails to read records",
+		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "acknowledged records may be lost",
 		"If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsLost = define("RECORDS_LOST", Warn, "a card lost confirmed records",
@@ -255,7 +257,7 @@ var (
 	// LossCodes: confirmed messages are lost.
 	LossCodes = []Code{RecordsLost, RecordsDropped}
 	// RiskCodes: confirmed messages may be lost.
-	RiskCodes = []Code{RecordsGivenUp, MendingWaits, AssertionFailed, DataInMemory, DataInContainer}
+	RiskCodes = []Code{RecordsGivenUp, MendingWaits, AssertionFailed, DataInMemory, DataInContainer, DiskUnreadable}
 	// RefusalCodes: a gateway confirms no messages.
 	RefusalCodes = []Code{StoreLatched, DiskFullRefusing, MessagesUnconfirmed, SiteForming, GatewayRemoved, CertificateUnusable}
 	// OutOfReachCodes: confirmed messages may be only on gateways that are away.

@@ -162,8 +162,8 @@ func (a *attempt) showState() {
 		a.setState(StateDraining, a.split.note)
 	case a.request.granted() != nil:
 		a.setState(StatePaced, "")
-	case a.mending.lost != nil:
-		a.setState(StateMending, a.mending.reason())
+	case a.mending.reason != "":
+		a.setState(StateMending, a.mending.reason)
 	case a.next < a.highWatermark():
 		a.setState(StateDraining, a.split.note)
 	default:

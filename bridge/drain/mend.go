@@ -33,8 +33,8 @@ type mending struct {
 	cancel func()
 	until  time.Time // the next attempt to read the log
 	timer  *time.Timer
-	lost   *segstore.CorruptError // the range that the attempt waits for; nil: none
-	first  int64                  // first and last offset of the range that was restored last
+	reason string // why the attempt waits; "": it does not
+	first  int64  // first and last offset of the range that was restored last
 	last   int64
 }
 
@@ -52,10 +52,6 @@ func (m *mending) isWaiting() bool { return time.Now().Before(m.until) }
 // retry ends the wait, since the records may be restored.
 func (m *mending) retry() { m.until = time.Time{} }
 
-func (m *mending) reason() string {
-	return fmt.Sprintf("flash lost records %d to %d here; waiting until another replica restores them", m.lost.FirstOffset, m.lost.LastOffset)
-}
-
 // mend has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errMending
 // if the attempt has to wait, and lost if no replica has the records.
 func (a *attempt) mend(lost *segstore.CorruptError) error {
@@ -67,13 +63,25 @@ func (a *attempt) mend(lost *segstore.CorruptError) error {
 	again := lost.FirstOffset == w.first && lost.LastOffset == w.last
 	switch {
 	case state == repair.Nowhere:
-		w.lost = nil
+		w.reason = ""
 		return lost
 	case state == repair.Repaired && !again:
-		w.lost, w.first, w.last = nil, lost.FirstOffset, lost.LastOffset
+		w.reason, w.first, w.last = "", lost.FirstOffset, lost.LastOffset
 		return nil
 	}
-	w.lost = lost
+	return a.awaitRecords(fmt.Sprintf("flash lost records %d to %d here; waiting until another replica restores them", lost.FirstOffset, lost.LastOffset))
+}
+
+// awaitDisk waits for records that the disk fails to read. They are never skipped, except by an operator. On a site, the
+// Repairer fetches them by itself.
+func (a *attempt) awaitDisk(u *segstore.UnreadableError) error {
+	return a.awaitRecords(fmt.Sprintf("the disk can't read records %d to %d; retrying: %v", u.FirstOffset, u.LastOffset, u.Cause))
+}
+
+// awaitRecords has the attempt read again after MendInterval or the next repair. It returns errMending.
+func (a *attempt) awaitRecords(reason string) error {
+	w := &a.mending
+	w.reason = reason
 	w.until = time.Now().Add(MendInterval)
 	w.timer.Reset(MendInterval)
 	if a.ticket != nil { // other partitions may need the memory

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +23,8 @@ type damagedLog struct {
 	asked int                    // calls of Repair
 	reads int                    // attempts to read a lost batch
 	ended chan struct{}
+
+	isUnreadable bool // the disk fails to read the batches, but has not lost them
 }
 
 func newDamagedLog(log *fakeLog, state repair.State, bases ...int64) *damagedLog {
@@ -44,6 +47,9 @@ func (d *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
 				return buf, nil
 			}
 			d.reads++
+			if d.isUnreadable {
+				return buf, &segstore.UnreadableError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: syscall.EIO}
+			}
 			return buf, &segstore.CorruptError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: errors.New("lost on flash")}
 		}
 		buf, rest = append(buf, rest[:h.Size()]...), rest[h.Size():]
@@ -202,4 +208,31 @@ func TestMendStop(t *testing.T) {
 			t.Errorf("got the cursor %+v, want position 10", c)
 		}
 	})
+}
+
+// The flow waits for records that the disk fails to read, until it reads them or an operator skips them.
+func TestUnreadableRecords(t *testing.T) {
+	for name, want := range map[string][]int64{"disk recovers": {20, 30, 40, 50}, "operator skips": {30, 40, 50}} {
+		runInBubble(t, name, func(t *testing.T) {
+			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Nowhere, 20)
+			r.isUnreadable = true
+			b := startDamagedDrain(t, r, r)
+			wantBases(t, "before the unreadable records", b.answerAll(), 0, 10)
+			time.Sleep(time.Hour)
+			wantBases(t, "an hour later", b.answerAll())
+			if s := b.Status().Partitions[0]; s.State != StateMending || !strings.Contains(s.Reason, "records 20 to 29") {
+				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, StateMending)
+			}
+			if name == "disk recovers" {
+				r.setStates(repair.Repaired, false)
+			} else if _, err := b.Skip(t.Context(), testPartition, 30, "bad sector", false); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			wantBases(t, "afterwards", b.answerAll(), want...)
+			if missed := b.Status().Partitions[0].Missed; missed != 0 {
+				t.Errorf("%d records count as lost, want none", missed)
+			}
+		})
+	}
 }

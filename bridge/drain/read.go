@@ -64,7 +64,7 @@ func (a *attempt) read() (bool, error) {
 		if err == nil && len(buf) > 0 {
 			a.chunk = newChunk(buf, a.ticket, &a.d.pool)
 			a.chunk.next, a.chunk.end = cmp.Or(batch.EndOffset(a.chunk.buf), a.next), hw
-			a.ticket, a.mending.lost = nil, nil
+			a.ticket, a.mending.reason = nil, ""
 			return true, nil
 		}
 		a.d.pool.put(buf)
@@ -143,6 +143,9 @@ func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 func (a *attempt) handleReadError(err error) error {
 	if errors.Is(err, segstore.ErrOffsetOutOfRange) && a.log.StartOffset() > a.next && len(a.flights) == 0 {
 		return nil // retention was faster: read finds the gap
+	}
+	if unreadable, ok := errors.AsType[*segstore.UnreadableError](err); ok {
+		return a.awaitDisk(unreadable)
 	}
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
 	if ok {

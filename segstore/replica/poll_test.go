@@ -2,7 +2,9 @@ package replica
 
 import (
 	"errors"
+	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"cistern/gossip/metadata"
@@ -14,28 +16,33 @@ import (
 // fakeFlash is a file system that can delay syncs and fail.
 type fakeFlash struct {
 	vfs.FS
-	blockSyncs atomic.Bool   // syncs wait for unblock
-	unblock    chan struct{} // closed by the test
-	isFull     atomic.Bool   // files can't be created
-	beforeRead atomic.Pointer[func() error]
+	blockSyncs  atomic.Bool   // syncs wait for unblock
+	unblock     chan struct{} // closed by the test
+	isFull      atomic.Bool   // files can't be created
+	badSegments atomic.Bool   // reads of segments fail
+	beforeRead  atomic.Pointer[func() error]
 }
 
 type fakeFile struct {
 	vfs.File
 	flash *fakeFlash
+	name  string
 }
 
 func (flash *fakeFlash) Open(name string) (vfs.File, error) {
 	f, err := flash.FS.Open(name)
-	return fakeFile{f, flash}, err
+	return fakeFile{f, flash, name}, err
 }
 
 func (flash *fakeFlash) OpenRead(name string) (vfs.File, error) {
 	f, err := flash.FS.OpenRead(name)
-	return fakeFile{f, flash}, err
+	return fakeFile{f, flash, name}, err
 }
 
 func (f fakeFile) ReadAt(b []byte, at int64) (int, error) {
+	if f.flash.badSegments.Load() && strings.HasSuffix(f.name, ".seg") {
+		return 0, syscall.EIO
+	}
 	if read := f.flash.beforeRead.Load(); read != nil {
 		if err := (*read)(); err != nil {
 			return 0, err

@@ -344,6 +344,31 @@ func TestScrubRepairsLostRecords(t *testing.T) {
 	})
 }
 
+// Records that a disk fails to read are fetched from another replica, whoever has tried to read them. If there is none,
+// they are never given up.
+func TestUnreadableRecords(t *testing.T) {
+	for _, gateways := range []int{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			site, sent := newFilledSite(t, gateways, 1, 1, 1)
+			g := site.gateways[0]
+			log := g.store.Log(testPartition)
+			await.True(t, func() bool { return log.HighWatermark() == 10 }, "the high watermark")
+			g.flash.badSegments.Store(true)
+			for range 60 {
+				if _, err := g.m.ReadCommitted(log, 0, nil, 1); errors.As(err, new(*segstore.CorruptError)) {
+					t.Fatalf("%d gateways: %v", gateways, err)
+				}
+				time.Sleep(time.Second)
+			}
+			g.wantRepaired(int64(gateways-1) * 10)
+			g.flash.badSegments.Store(false)
+			if got := g.readAll(); len(got) != len(sent[0]) || len(g.store.Losses()) > 0 {
+				t.Errorf("%d gateways: %d bytes and the losses %v, want %d and none", gateways, len(got), g.store.Losses(), len(sent[0]))
+			}
+		})
+	}
+}
+
 // A gateway that does not know the partition, or can't read now, does not report that it lacks the records.
 func TestRecallOfUnknownOrUnreadableLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -14,6 +15,9 @@ const (
 	// replayTailBytes limits the part of a log that a site of one reads at its start. Version 0.9 stored the table of
 	// producers only a second after a batch of a Kafka client, so a whole backlog may be behind it.
 	replayTailBytes = 16 << 20
+	// replayPatience is how long a partition takes no records while the disk fails to read the producers of its last batches.
+	// A bad sector must not stop it for good. The records themselves are not given up.
+	replayPatience = 30 * time.Second
 )
 
 // replay restores the table of producers from the stored one and all later batches. Batches that
@@ -136,6 +140,11 @@ func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) er
 		if buf, err = l.log.ReadPlaced(at, buf[:0], replayBytes); err != nil {
 			if c := (*segstore.CorruptError)(nil); errors.As(err, &c) {
 				at = c.LastOffset + 1 // the next reader of these records logs the loss
+				continue
+			}
+			if u, ok := errors.AsType[*segstore.UnreadableError](err); ok && u.Lasted >= replayPatience {
+				l.m.log.Warn("records can't be read to find their producers: a late retry of them may be stored twice", "error", err)
+				at = u.LastOffset + 1
 				continue
 			}
 			if start := l.log.StartOffset(); errors.Is(err, segstore.ErrOffsetOutOfRange) && start > at {

@@ -213,6 +213,8 @@ func (r *Repairer) MetadataChanged() {
 
 // Run fetches the ranges that are due, until ctx ends.
 func (r *Repairer) Run(ctx context.Context) {
+	unreadable, cancel := r.cfg.Store.WatchUnreadable()
+	defer cancel()
 	for ctx.Err() == nil {
 		e, wait := r.next()
 		if e != nil && wait <= 0 {
@@ -227,6 +229,18 @@ func (r *Repairer) Run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-r.wake:
 		case <-due:
+		case <-unreadable:
+			r.scheduleUnreadable()
+		}
+	}
+}
+
+// scheduleUnreadable fetches the records that the disk fails to read. If no other replica has them, they are not lost: the
+// disk may come back.
+func (r *Repairer) scheduleUnreadable() {
+	for _, u := range r.cfg.Store.Unreadable() {
+		if others, _ := r.cfg.Site.Others(u.Partition); len(others) > 0 {
+			r.schedule(lossKey{u.Partition, u.FirstOffset}, u.LastOffset)
 		}
 	}
 }

@@ -83,13 +83,13 @@ func (s *scrubber) read(p place, sizeMax int) (next place, read int64) {
 	raw, err := log.Read(p.offset, nil, sizeMax)
 	read = int64(len(raw))
 	s.scrubbed.Add(read)
-	lost := (*segstore.CorruptError)(nil)
+	lost, unreadable := (*segstore.CorruptError)(nil), (*segstore.UnreadableError)(nil)
 	switch {
 	case errors.As(err, &lost):
 		s.Repair(p.id, lost.FirstOffset, lost.LastOffset)
 		return place{p.id, lost.LastOffset + 1}, read
-	case errors.Is(err, segstore.ErrReadFailed): // until the records can be read, or count as lost
-		return place{p.id, max(p.offset, 1)}, 0
+	case errors.As(err, &unreadable): // the store keeps trying
+		return place{p.id, unreadable.LastOffset + 1}, scrubBytes
 	case errors.Is(err, segstore.ErrOffsetOutOfRange): // it expired meanwhile
 		return place{p.id, max(log.StartOffset(), 1)}, read
 	case err != nil: // not a damaged record
