@@ -28,6 +28,7 @@ import (
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
 	"cistern/firmware/board"
+	"cistern/gossip/incident"
 	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -40,6 +41,7 @@ type Agent struct {
 	version        string
 	log            *slog.Logger
 	recent         *bundle.Log // the latest lines of log
+	incidents      *incident.Recorder
 	started        time.Time
 	clock          *clock.Clock
 	today          func() time.Time // for the uplink's hours; nil except in tests
@@ -84,8 +86,9 @@ type Agent struct {
 func New(c config.Config, version string, log *slog.Logger) *Agent {
 	c.Gateway.Name = Name(&c.Gateway)
 	recent := new(bundle.Log)
-	log = keepRecent(log, recent)
-	return &Agent{config: c, version: version, log: log, recent: recent,
+	incidents := new(incident.Recorder)
+	log = incidents.Watch(keepRecent(log, recent))
+	return &Agent{config: c, version: version, log: log, recent: recent, incidents: incidents,
 		clock: clock.New(clock.Machine()), health: &status.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
 }
 

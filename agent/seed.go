@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/retained"
 	"cistern/gossip/atomicfile"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
@@ -94,7 +95,7 @@ func (a *Agent) startSeed(ctx context.Context, parts *supervisor) {
 	seed, err := readSeed(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			a.log.Error("the retained messages of the former broker can't be read", "file", path, "error", err)
+			a.log.Error("the retained messages of the former broker can't be read", incident.StateLost.Attr(), "file", path, "error", err)
 		}
 		return
 	}

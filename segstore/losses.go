@@ -12,6 +12,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )
@@ -150,7 +151,7 @@ func (s *Store) storeLoss(x loss) bool {
 		b, err = msgpack.Marshal(all)
 	}
 	if err != nil {
-		s.log.Error("a loss could not be stored", "error", err)
+		s.log.Error("a loss could not be stored", incident.TaskFailed.Attr(), "error", err)
 		return false
 	}
 	s.state.Put(lossesKey, b)

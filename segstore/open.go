@@ -17,6 +17,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
@@ -143,7 +144,7 @@ func (s *Store) checkFacts() error {
 func (s *Store) replaceWitness(why error) (w *witness, err error) {
 	w = &witness{}
 	if w.Store, s.witnessMissing, err = s.storeOfFiles(); err != nil || s.witnessMissing {
-		s.log.Error("without the witness the journal may be incomplete: all partitions count as unclean", "error", why)
+		s.log.Error("without the witness the journal may be incomplete: all partitions count as unclean", incident.DiskDamage.Attr(), "error", why)
 		return w, err
 	}
 	_, err = rand.Read(w.Store[:])

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
@@ -128,7 +129,7 @@ func (l *Log) restoreEnd() {
 	if l.packs.end <= l.end || l.removed.Load() {
 		return
 	}
-	l.store.log.Error("the journal ends before the packed files of a log: the log continues behind these, and later records are lost",
+	l.store.log.Error("the journal ends before the packed files of a log: the log continues behind these, and later records are lost", incident.DiskDamage.Attr(),
 		"partition", l.Partition(), "journalEnd", l.end, "end", l.packs.end)
 	for _, p := range l.packs.live {
 		if p.next > l.end && p.LastEpoch != l.epochs.last() {
@@ -281,7 +282,7 @@ func (l *Log) reportMissing(r offsets) {
 	l.packs.missing = append(l.packs.missing, r)
 	s.stats.damaged.Add(1)
 	text := fmt.Sprintf("%s: the packed file with records %d to %d is missing or damaged", l.Partition(), r.first, r.next-1)
-	s.log.Error("the disk lost acknowledged records", "error", text)
+	s.log.Error("the disk lost acknowledged records", incident.DiskDamage.Attr(), "error", text)
 	key := fmt.Sprintf("%spacked/%d-%d", damageKeys, l.ref, r.next)
 	if s.state.Get(key) != nil {
 		return // an earlier start has reported it

@@ -2,10 +2,14 @@ package segstore
 
 import (
 	"errors"
+	"log/slog"
+	"slices"
 	"syscall"
 	"testing"
 
 	"cistern/gossip/await"
+	"cistern/gossip/incident"
+	"cistern/segstore/segment"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -66,5 +70,27 @@ func TestReadErrorsAtOpenLoseNothing(t *testing.T) {
 				b.wantIntact()
 			}
 		}
+	}
+}
+
+// A last commit that can't be read after a crash is reported: it may have been acknowledged. An intact journal is not.
+func TestTornCommitIsAnIncident(t *testing.T) {
+	for _, isTorn := range []bool{false, true} {
+		b := newBacklog(t, 64, nil)
+		b.trickle(3)
+		lane := b.first().lane
+		path, last := b.pool.path(lane.slot), lane.pos-segment.PageSize
+		b.cutPower(func() {
+			if isTorn {
+				b.overwrite(path, last+segment.CommitHeaderLen+30, []byte("noise"))
+			}
+			var incidents incident.Recorder
+			cfg := b.clock.config(b.disk, b.slots)
+			cfg.Logger = incidents.Watch(slog.New(slog.DiscardHandler))
+			await.NoError(t, openStore(t, cfg).Close())
+			if got := incidents.All(); slices.ContainsFunc(got, func(i incident.Incident) bool { return i.Kind == incident.TornCommit }) != isTorn {
+				t.Errorf("torn: %t; got the incidents %v", isTorn, got)
+			}
+		})
 	}
 }

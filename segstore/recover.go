@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -183,9 +184,22 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 	if l.file, err = l.store.fs.Open(l.store.pool.path(seg.slot)); err != nil {
 		return err
 	}
+	l.reportTornCommit()
 	// Commits that the scan accepted may be in memory only: kill -9 between a
 	// write and its sync leaves them so. They must be on flash before they are read.
 	return l.file.Sync()
+}
+
+// reportTornCommit logs a commit behind the end of the active segment whose header is intact. A power cut during its write leaves
+// it so, unacknowledged. But so does a disk that damages it after the flush, and nothing tells the two apart.
+func (l *lane) reportTornCommit() {
+	b := make([]byte, segment.CommitHeaderLen)
+	if _, err := l.file.ReadAt(b, l.pos); err != nil {
+		return // the scan has read it a moment ago, or the segment is full
+	}
+	if h, err := segment.ParseCommitHeader(b, segment.IdentityOf(l.store.id, l.active.id)); err == nil && h.Seq == l.seq {
+		l.store.log.Warn("the journal ends with a commit that can't be read", incident.TornCommit.Attr(), "lane", l.name(), "bytes", h.Length)
+	}
 }
 
 // adoptOlder adds a sealed segment to the store. If a power cut lost its footer, a scan
@@ -237,7 +251,7 @@ func (l *lane) apply(id uint64, holds []logRange) {
 	for _, h := range holds {
 		g := l.store.refs[h.ref]
 		if g == nil {
-			l.store.log.Error("a segment holds batches of an unknown partition", "segment", id, "partition", h.ref)
+			l.store.log.Error("a segment holds batches of an unknown partition", incident.DiskDamage.Attr(), "segment", id, "partition", h.ref)
 			continue
 		}
 		if h.truncatedTo >= 0 {
@@ -413,7 +427,7 @@ func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 // partition of the lane may have had records there.
 func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 	s.stats.damaged.Add(1)
-	s.log.Error("flash lost confirmed commits", "lane", l.name(), "error", d)
+	s.log.Error("flash lost confirmed commits", incident.DiskDamage.Attr(), "lane", l.name(), "error", d)
 	note := func() {
 		key := damageKey(l, d.SegmentID) + fmt.Sprintf("%010d", d.From)
 		if s.state.Get(key) != nil {

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"
@@ -159,14 +160,14 @@ func (s *Store) bindNames() error {
 func (s *Store) restoreStream(g *Log) error {
 	id := g.Partition()
 	if id.Stream == "" {
-		s.log.Error("flash lost the name of a partition: its records are kept, and can be seen with `cistern dump`", "partition", g.ref, "lane", g.lane.name())
+		s.log.Error("flash lost the name of a partition: its records are kept, and can be seen with `cistern dump`", incident.DiskDamage.Attr(), "partition", g.ref, "lane", g.lane.name())
 		return nil
 	}
 	if s.logs[id] != nil { // another log has its name now
 		id.Stream = metadata.OrphanName(g.ref, metadata.Origin(id.Stream))
 		id.Partition = 0
 	}
-	s.log.Warn("flash lost the settings of a stream: the partition continues with default settings", "partition", id)
+	s.log.Warn("flash lost the settings of a stream: the partition continues with default settings", incident.StateLost.Attr(), "partition", id)
 	c, known := s.streams[id.Stream]
 	if !known {
 		c = metadata.DefaultStreamConfig(id.Stream)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -316,7 +317,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	}
 	x, err := s.summary(seg)
 	if err != nil {
-		s.log.Error("segment can't be freed: its footer can't be read", "segment", seg.id, "error", err)
+		s.log.Error("segment can't be freed: its footer can't be read", incident.TaskFailed.Attr(), "segment", seg.id, "error", err)
 		return false
 	}
 	fates, ok := s.fatesOf(seg, x, may)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"cistern/gossip/incident"
 	"cistern/segstore/segment"
 )
 
@@ -95,7 +96,7 @@ func (s *State) Put(key string, value []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.set(key, value); err != nil {
-		s.log.Error("a fact is not stored", "error", err)
+		s.log.Error("a fact is not stored", incident.TaskFailed.Attr(), "error", err)
 		return
 	}
 	s.dirty[key] = struct{}{}

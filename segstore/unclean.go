@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 )
 
@@ -65,7 +66,7 @@ func (s *Store) checkWitness() {
 			continue
 		}
 		l.lostEnd = true
-		s.log.Error("flash lost confirmed commits: the journal ends too early", "lane", l.name(), "end", l.confirmed.Load(), "knownEnd", w.Commits[i])
+		s.log.Error("flash lost confirmed commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", l.name(), "end", l.confirmed.Load(), "knownEnd", w.Commits[i])
 		if !w.Clean {
 			l.setUnclean()
 		}
@@ -77,7 +78,7 @@ func (s *Store) checkWitness() {
 			continue
 		}
 		g.tailFirst, g.tailNext = g.end, x.End
-		s.log.Error("flash lost confirmed records: the log does not end at its known end", "partition", g.Partition(), "end", g.end, "knownEnd", x.End)
+		s.log.Error("flash lost confirmed records: the log does not end at its known end", incident.DiskDamage.Attr(), "partition", g.Partition(), "end", g.end, "knownEnd", x.End)
 		s.state.Put(g.uncleanKey(), []byte{1})
 	}
 	for _, g := range s.Logs() {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
@@ -138,7 +139,7 @@ func (c *Cursors) begin(log *segstore.Log, tenure drain.Tenure) {
 		c.cfg.Replicas.SetCursor(log, at)
 	}
 	if err := c.cfg.Add(log, tenure); err != nil {
-		c.cfg.Logger.Error("partition is not drained", "partition", p, "error", err)
+		c.cfg.Logger.Error("partition is not drained", incident.TaskFailed.Attr(), "partition", p, "error", err)
 	}
 }
 

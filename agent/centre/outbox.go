@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica"
@@ -161,7 +162,7 @@ func (o *Outbox) isForCentre(log *segstore.Log) bool {
 // addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
 func (o *Outbox) addDrain(log drain.Log, tenure drain.Tenure) error {
 	if err := o.quarantine.removeUnpassed(log, o.Cursors); err != nil {
-		o.log.Warn("a quarantined record may be sent twice", "partition", log.Partition(), "error", err)
+		o.log.Warn("a quarantined record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
 	}
 	return o.Drain.Add(log, tenure)
 }

@@ -28,6 +28,7 @@ func (r *Reporter) Status() *status.Document {
 		Sources: []status.Source{},
 
 		Violations: invariant.All(),
+		Incidents:  r.cfg.Incidents.All(),
 	}
 	if servers := r.cfg.Servers(); servers != nil {
 		d.MQTT, d.Sources = r.mqttStatus(servers), servers.Sources()
@@ -45,6 +46,7 @@ func (r *Reporter) Status() *status.Document {
 	d.MQTT.ReceivedPerSecond = r.received.update(now, received)
 	if r.cfg.Site == nil {
 		r.cfg.Outbox.Describe(d)
+		d.OpenError = r.cfg.OpenError()
 	} else {
 		r.cfg.Site.Describe(d, r.cfg.Outbox.Describe)
 	}

@@ -27,6 +27,7 @@ import (
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
 	"cistern/firmware/board"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/share"
 	"cistern/segstore"
@@ -35,6 +36,9 @@ import (
 
 // Config of a Reporter.
 type Config struct {
+	Incidents *incident.Recorder
+	OpenError func() string // see status.Document
+
 	File       *config.Config // the gateway's configuration
 	Version    string
 	InstanceID string    // of this data folder on this computer

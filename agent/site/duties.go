@@ -83,6 +83,9 @@ func (s *Site) applyToReplicas(image *metadata.Image) {
 	}
 }
 
+// ReplicaError returns why a replica can't be stored or opened here, or "" if all can.
+func (s *Site) ReplicaError() string { return s.replicaError.Load().(string) }
+
 // dropFenced ends requests to and from gateways that were just fenced. Otherwise they would wait for a timeout.
 func (s *Site) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/process"
 	"cistern/bridge/drain"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
@@ -193,14 +194,14 @@ func (f *Folder) saveLastCursors(of *logOwner) {
 	case err == nil && (r.Site == of.Site || of.Site == ""):
 		f.saveCursors(metadata.NewImage(), r.Image)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		f.Logger.Warn("the quorum's file can't be read: this gateway may have only drain cursors of some minutes ago", "error", err)
+		f.Logger.Warn("the quorum's file can't be read: this gateway may have only drain cursors of some minutes ago", incident.Duplicates.Attr(), "error", err)
 	}
 }
 
 // saveCursors calls SaveCursors, and logs an error.
 func (f *Folder) saveCursors(before, image *metadata.Image) {
 	if err := f.SaveCursors(before, image); err != nil {
-		f.Logger.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", "error", err)
+		f.Logger.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", incident.Duplicates.Attr(), "error", err)
 	}
 }
 

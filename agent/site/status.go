@@ -26,7 +26,7 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 	image := s.Image()
 	d.Site = s.status(image)
 	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.OtherKey()
-	d.Site.ConfigDiffs, d.Site.Stats, d.Site.ReplicaError = []string{}, s.Replicas.Stats(), s.replicaError.Load().(string)
+	d.Site.ConfigDiffs, d.Site.Stats, d.Site.ReplicaError = []string{}, s.Replicas.Stats(), s.ReplicaError()
 	if !s.cfg.IsChanging() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}

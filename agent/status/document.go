@@ -9,6 +9,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
+	"cistern/gossip/incident"
 	"cistern/gossip/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -39,6 +40,8 @@ type Document struct {
 	LastReports []*Report `json:"last_reports,omitempty"` // of the gateways that are dead or have left, if this one has them
 
 	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the start of the process
+	Incidents  []incident.Incident    `json:"incidents,omitempty"`         // since the start of the process
+	OpenError  string                 `json:"open_error,omitempty"`        // why a standalone gateway can't open a partition; a site has Site.ReplicaError
 }
 
 // Summary is the verdict: the worst problem, and what it means for messages.

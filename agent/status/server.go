@@ -136,7 +136,7 @@ func (s *Server) Addr() net.Addr { return s.tcp }
 // add makes an HTTP server for l. Run starts it.
 func (s *Server) add(l net.Listener, clients audience, connections int) {
 	srv := &http.Server{
-		Handler:           s.handler(clients),
+		Handler:           s.reportPanics(s.handler(clients)),
 		ReadHeaderTimeout: readTimeout, // not ReadTimeout, which would end a tail
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    headerBytesMax,

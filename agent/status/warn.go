@@ -35,11 +35,8 @@ func (w *Warner) Warn(h *Health, d *Document) {
 	w.warnOfDrain(h, d)
 	warnOfLost(h, d)
 	warnOfUnproven(h, d)
-	var violations []string
-	for _, v := range d.Violations {
-		violations = append(violations, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))
-	}
-	h.Update(AssertionFailed, len(violations) > 0, "%s", joinNames(violations))
+	warnOfIncidents(h, d)
+	h.Update(PartitionUnopened, d.OpenError != "", "%s", d.OpenError)
 	slow, gateways := d.slowCards()
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
 	h.SetSubject(CardSlow, Subject{About: gateways})

@@ -58,6 +58,8 @@ var (
 		"Bring the uplink back, or raise max_bytes in [storage] if the card has room; devices send their messages again. Leave the card in: it has the waiting records.")
 	MessagesUnconfirmed = define("MESSAGES_UNCONFIRMED", Failing, "devices get no confirmation",
 		"Bring back the gateways that are named, or correct the reason. Until then the messages wait in memory, and devices send them again.")
+	PartitionUnopened = define("PARTITION_UNOPENED", Failing, "a partition can't be opened, and accepts no records",
+		"Fix the error that is shown; the gateway retries by itself. After I/O errors, check the disk's contacts and power.")
 	SiteNoQuorum = define("SITE_NO_QUORUM", Failing, "the site has no majority",
 		"Bring gateways back, or the network between them: until then, the site may confirm and send nothing. If they are gone for good, run `cistern site remove` with their names.")
 	DrainStopped = define("DRAIN_STOPPED", Failing, "the centre answers, but takes no records",
@@ -100,6 +102,18 @@ var (
 		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "acknowledged records may be lost",
 		"If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`.")
+	JournalIncomplete = define("JOURNAL_INCOMPLETE", Warn, "the journal may be incomplete",
+		"No missing record is known, but this gateway has the only copy. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day.")
+	DiskDamaged = define("DISK_DAMAGED", Warn, "a disk lost data that it had flushed",
+		"The gateway fetches missing records from the other replicas. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day.")
+	DuplicateCheckFailed = define("DUPLICATE_CHECK_FAILED", Warn, "a check for duplicates has failed, so records may arrive twice",
+		"Fix the error that is shown, and check whether consumers got records of that time twice. The warning ends after a day.")
+	StateLost = define("STATE_LOST", Warn, "sessions, users, retained messages or offsets may be missing",
+		"Check what is named, and create or publish it again. If the disk has lost it, replace the disk; the warning ends after a day.")
+	MessagesMissed = define("MESSAGES_MISSED", Warn, "messages have not reached a subscriber or this gateway",
+		"Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one; the warning ends after a day.")
+	TaskFailed = define("TASK_FAILED", Warn, "a background task has failed",
+		"Fix the error that is shown, and restart the gateway. Otherwise the warning ends a day after the last failure.")
 	RecordsLost = define("RECORDS_LOST", Warn, "a card lost confirmed records",
 		"No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsMended = define("RECORDS_MENDED", Warn, "a card lost records, which were restored",
@@ -234,6 +248,8 @@ var (
 		"Gateways that have been in touch remember each other, and `cistern site join` needs no mDNS. This note ends with join, or with mdns = false in [site].")
 	NoOperators = define("NO_OPERATORS", Info, "this site has no operators, so the thief of a card could operate it",
 		"Make your key, and add the line that is printed to the configuration of each gateway: `cistern operator`.")
+	LastCommitDiscarded = define("LAST_COMMIT_DISCARDED", Info, "the journal's last commit was unreadable at startup",
+		"This is normal after a power cut: its messages were not acknowledged. Without one, replace the disk, which may have lost acknowledged records; the note ends after a day.")
 	UnderVoltageOnce = define("UNDER_VOLTAGE_ONCE", Info, "the board's supply voltage was too low at times",
 		"Use a stronger power supply or a shorter cable. The note ends with a restart of the gateway.")
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
@@ -257,13 +273,13 @@ var (
 	// LossCodes: confirmed messages are lost.
 	LossCodes = []Code{RecordsLost, RecordsDropped}
 	// RiskCodes: confirmed messages may be lost.
-	RiskCodes = []Code{RecordsGivenUp, MendingWaits, AssertionFailed, DataInMemory, DataInContainer, DiskUnreadable}
+	RiskCodes = []Code{RecordsGivenUp, MendingWaits, AssertionFailed, DataInMemory, DataInContainer, DiskUnreadable, JournalIncomplete}
 	// RefusalCodes: a gateway confirms no messages.
-	RefusalCodes = []Code{StoreLatched, DiskFullRefusing, MessagesUnconfirmed, SiteForming, GatewayRemoved, CertificateUnusable}
+	RefusalCodes = []Code{PartitionUnopened, StoreLatched, DiskFullRefusing, MessagesUnconfirmed, SiteForming, GatewayRemoved, CertificateUnusable}
 	// OutOfReachCodes: confirmed messages may be only on gateways that are away.
 	OutOfReachCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaStarved}
 	// IntakeCodes: some devices can't deliver or receive their messages.
-	IntakeCodes = append([]Code{SourceDown, AddressVacant}, deviceCodes...)
+	IntakeCodes = append([]Code{SourceDown, MessagesMissed, AddressVacant}, deviceCodes...)
 	// UplinkCodes: records are held up on their way to the centre.
 	UplinkCodes = []Code{DrainStopped, Quarantined, RecordsStranded, UplinkDown, FallingBehind, BudgetSpent, ScheduleClosed, DrainPaused}
 )

@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -327,7 +328,7 @@ func (c *conn) recoverIDs(s *session.State) {
 			}
 		})
 		if err != nil {
-			c.s.limiter.Warn("mqtt: the search for QoS 2 messages of a failed gateway has failed, so they may be stored twice", "client", c.client, "partition", p.String(), "error", err)
+			c.s.limiter.Warn("mqtt: the search for QoS 2 messages of a failed gateway has failed, so they may be stored twice", incident.Duplicates.Attr(), "client", c.client, "partition", p.String(), "error", err)
 		}
 	}
 }

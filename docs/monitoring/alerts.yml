@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: devices get no confirmation"
           description: "Bring back the gateways that are named, or correct the reason. Until then the messages wait in memory, and devices send them again. `cistern status` has the details."
+      - alert: CisternPartitionUnopened
+        expr: cistern_warning{code="PARTITION_UNOPENED"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a partition can't be opened, and accepts no records"
+          description: "Fix the error that is shown; the gateway retries by itself. After I/O errors, check the disk's contacts and power. `cistern status` has the details."
       - alert: CisternSiteNoQuorum
         expr: cistern_warning{code="SITE_NO_QUORUM"} == 1
         for: 5m
@@ -204,20 +211,69 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the card is worn out or refuses writes"
           description: "Replace it now: stop the gateway and copy its data folder to a new card. On a site, remove the gateway instead, and let it join again with an empty card. `cistern status` has the details."
+      - alert: CisternDiskUnreadable
+        expr: cistern_warning{code="DISK_UNREADABLE"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the disk fails to read records"
+          description: "Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`. `cistern status` has the details."
       - alert: CisternRecordsGivenUp
         expr: cistern_warning{code="RECORDS_GIVEN_UP"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: confirmed records were given up"
-          description: "They reach the centre only if a gateway that still has them comes back. To avoid this, drain a gateway before it leaves a site, and elect only leaders that are in sync. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: acknowledged records may be lost"
+          description: "If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+      - alert: CisternJournalIncomplete
+        expr: cistern_warning{code="JOURNAL_INCOMPLETE"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the journal may be incomplete"
+          description: "No missing record is known, but this gateway has the only copy. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day. `cistern status` has the details."
+      - alert: CisternDiskDamaged
+        expr: cistern_warning{code="DISK_DAMAGED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a disk lost data that it had flushed"
+          description: "The gateway fetches missing records from the other replicas. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day. `cistern status` has the details."
+      - alert: CisternDuplicateCheckFailed
+        expr: cistern_warning{code="DUPLICATE_CHECK_FAILED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a check for duplicates has failed, so records may arrive twice"
+          description: "Fix the error that is shown, and check whether consumers got records of that time twice. The warning ends after a day. `cistern status` has the details."
+      - alert: CisternStateLost
+        expr: cistern_warning{code="STATE_LOST"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: sessions, users, retained messages or offsets may be missing"
+          description: "Check what is named, and create or publish it again. If the disk has lost it, replace the disk; the warning ends after a day. `cistern status` has the details."
+      - alert: CisternMessagesMissed
+        expr: cistern_warning{code="MESSAGES_MISSED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: messages have not reached a subscriber or this gateway"
+          description: "Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one; the warning ends after a day. `cistern status` has the details."
+      - alert: CisternTaskFailed
+        expr: cistern_warning{code="TASK_FAILED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a background task has failed"
+          description: "Fix the error that is shown, and restart the gateway. Otherwise the warning ends a day after the last failure. `cistern status` has the details."
       - alert: CisternRecordsLost
         expr: cistern_warning{code="RECORDS_LOST"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a card lost confirmed records"
-          description: "Replace the card, which may lose more. No other gateway has these records; the warning ends when the gateway has run for eight days. `cistern status` has the details."
+          description: "No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternRecordsMended
         expr: cistern_warning{code="RECORDS_MENDED"} == 1
         for: 15m
@@ -231,7 +287,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: records were dropped to make room"
-          description: "Raise max_bytes in [storage], or bring the uplink back sooner. The warning ends when the gateway has run for eight days. `cistern status` has the details."
+          description: "Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+      - alert: CisternPossibleDuplicates
+        expr: cistern_warning{code="POSSIBLE_DUPLICATES"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: records may have arrived twice or out of order"
+          description: "Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternQuarantined
         expr: cistern_warning{code="QUARANTINED"} == 1
         for: 15m
@@ -302,6 +365,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: records are waiting for another gateway"
           description: "Bring back the gateways that are named: then the leader gets the records in order. They are confirmed, and on flash. `cistern status` has the details."
+      - alert: CisternOrphansUnreplicated
+        expr: cistern_warning{code="ORPHANS_UNREPLICATED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: orphaned records have only one copy"
+          description: "Keep this disk until its records from before it joined the site, or from before an election, are replicated or drained. If this lasts, check that the other gateways are up and have free space. `cistern status` has the details."
       - alert: CisternUnderReplicated
         expr: cistern_warning{code="UNDER_REPLICATED"} == 1
         for: 15m

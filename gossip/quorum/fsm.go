@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip/controller"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
@@ -58,7 +59,7 @@ func (m *machine) Apply(l *raft.Log) any {
 		next, result, err = applyGuarded(img, l.Index, c)
 	}
 	if err != nil {
-		m.log.Error("an invalid change was skipped", "index", l.Index, "error", err)
+		m.log.Error("an invalid change was skipped", incident.Panic.Attr(), "index", l.Index, "error", err)
 		skipped := *img
 		skipped.Index = l.Index
 		next, result = &skipped, metadata.Refusal(metadata.ErrInvalid, err.Error())

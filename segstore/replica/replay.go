@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/gossip/incident"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -83,7 +84,7 @@ func (l *local) restoreProducers(ctx context.Context) {
 		return l.log.PlacedOffset()
 	}, func(h *batch.Header) { all.Observe(h, h.BaseOffset) })
 	if err != nil {
-		l.m.log.Error("the log can't be read to find the batches of its producers: some producers continue with new ids, and a late retry may be appended twice", "partition", l.id, "error", err)
+		l.m.log.Error("the log can't be read to find the batches of its producers: some producers continue with new ids, and a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -126,7 +127,7 @@ func (l *local) addRepaired(first, next int64) {
 		}
 	})
 	if err != nil {
-		l.m.log.Warn("mended records can't be read to find the batches of their producers: a late retry may be refused, or appended twice",
+		l.m.log.Warn("mended records can't be read to find the batches of their producers: a late retry may be refused, or appended twice", incident.Duplicates.Attr(),
 			"partition", l.id, "first", first, "last", next-1, "error", err)
 	}
 }
@@ -143,7 +144,7 @@ func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) er
 				continue
 			}
 			if u, ok := errors.AsType[*segstore.UnreadableError](err); ok && u.Lasted >= replayPatience {
-				l.m.log.Warn("records can't be read to find their producers: a late retry of them may be stored twice", "error", err)
+				l.m.log.Warn("records can't be read to find their producers: a late retry of them may be stored twice", incident.Duplicates.Attr(), "error", err)
 				at = u.LastOffset + 1
 				continue
 			}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -165,7 +166,7 @@ func (t *Table) follow() bool {
 			continue
 		}
 		if err := t.read(v, buf); err != nil {
-			t.c.Logger.Error("the log of a table can't be read", "table", t.c.Name, "offset", v.next, "error", err)
+			t.c.Logger.Error("the log of a table can't be read", incident.TaskFailed.Attr(), "table", t.c.Name, "offset", v.next, "error", err)
 			return false
 		}
 	}
@@ -196,7 +197,7 @@ func (t *Table) skipLost(v *values, err error) bool {
 	if !ok || t.c.Replicas != nil && t.c.Replicas.Repairer().Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
 		return false
 	}
-	t.c.Logger.Error("values of a table may be lost or old: flash lost records that no other gateway has",
+	t.c.Logger.Error("values of a table may be lost or old: flash lost records that no other gateway has", incident.StateLost.Attr(),
 		"table", t.c.Name, "first", lost.FirstOffset, "last", lost.LastOffset)
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
@@ -42,7 +43,7 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer share.Ho
 			rank += math.MinInt64 / 2
 		}
 		claims = append(claims, share.Claim{Holder: most, Name: g.name, Size: g.size, Rank: rank, End: func() {
-			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", "group", g.name, "holder", most)
+			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", g.name, "holder", most)
 			deletions = append(deletions, g.keys...)
 		}})
 	}

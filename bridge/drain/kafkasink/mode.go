@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/incident"
 )
 
 // Mode is the protection against duplicate records at the centre.
@@ -112,7 +113,7 @@ func (p centrePartition) changeMode(ctx context.Context, c *drain.Cursor, mode M
 			return err
 		}
 		if err != nil {
-			p.sink.cfg.Logger.Warn("can't look up at the centre which records arrived in the last mode", "target", p.to.String(), "was", was.String(), "error", err)
+			p.sink.cfg.Logger.Warn("can't look up at the centre which records arrived in the last mode", incident.Duplicates.Attr(), "target", p.to.String(), "was", was.String(), "error", err)
 		}
 	}
 	p.sink.cfg.Logger.Info("the uplink's mode has changed", "target", p.to.String(), "from", was.String(), "to", mode.String(), "position", c.Position)

@@ -7,6 +7,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 )
 
@@ -91,7 +92,7 @@ func (p centrePartition) checkSearchError(c *drain.Cursor, opening drain.Opening
 		return nil
 	}
 	*p.isBlind = true
-	p.sink.cfg.Logger.Warn("can't look up at the centre which records arrived before a crash: grant READ on the topic", "target", p.to.String(), "error", err)
+	p.sink.cfg.Logger.Warn("can't look up at the centre which records arrived before a crash: grant READ on the topic", incident.Duplicates.Attr(), "target", p.to.String(), "error", err)
 	return nil
 }
 

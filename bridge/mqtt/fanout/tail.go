@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/message"
+	"cistern/gossip/incident"
 	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -147,7 +148,7 @@ func (t *tail) advance(next int64) {
 func (t *tail) skip(next int64, err error) {
 	first := t.next.Load()
 	t.f.c.Missed.Add(int(min(next-first, math.MaxInt32)))
-	t.f.c.Logger.Warn("mqtt: subscribers miss records", "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
+	t.f.c.Logger.Warn("mqtt: subscribers miss records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
 	t.advance(next)
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/message"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
@@ -206,7 +207,7 @@ func (i *Index) skip(log *segstore.Log, at int64, err error) (next int64, _ erro
 }
 
 func (i *Index) warnLost(log *segstore.Log, from, next int64, err error) {
-	i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read",
+	i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read", incident.StateLost.Attr(),
 		"partition", log.Partition().String(), "first", from, "last", next-1, "error", err)
 }
 

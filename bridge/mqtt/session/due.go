@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/retry"
 )
 
@@ -213,7 +214,7 @@ func (d *Durable) isOldWill(id string, w *Will) bool {
 	}
 	d.lostWills++
 	if n := d.lostWills; n&(n-1) == 0 { // 1, 2, 4 and so on: there may be many
-		d.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", "client", id, "lost", n)
+		d.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", incident.StateLost.Attr(), "client", id, "lost", n)
 	}
 	return false
 }

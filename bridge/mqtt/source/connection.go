@@ -9,6 +9,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
 	"cistern/bridge/mqtt/pahoconn"
+	"cistern/gossip/incident"
 )
 
 // connection is one connection to the broker, with its own
@@ -104,6 +105,6 @@ func (c *connection) setConnected(present bool) {
 	})
 	c.log.Info("connected to external broker", "client_id", c.config.ClientID, "session_present", present)
 	if lost {
-		c.log.Warn("the broker has lost the session of this gateway, with all queued messages: check its persistence, autosave_interval and session expiry")
+		c.log.Warn("the broker has lost the session of this gateway, with all queued messages: check its persistence, autosave_interval and session expiry", incident.MessagesMissed.Attr())
 	}
 }

@@ -8,6 +8,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
 	"cistern/bridge/mqtt/pahoconn"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -121,5 +122,5 @@ func (c *connection) reject(m mqtt.Message, err error) {
 	c.state.rejected.Add(1)
 	text := fmt.Sprintf("message of %d bytes on topic %.100q: %v", len(m.Payload()), m.Topic(), err)
 	c.state.set(func(s *Status) { s.LastRejected = text })
-	c.rejected.Warn("a message can't be stored and was acknowledged", "message", text)
+	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "message", text)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -75,7 +76,7 @@ func (r *Repairer) removeMark(id metadata.PartitionID, nowhere int64, failure er
 	}
 	switch {
 	case failure != nil:
-		r.cfg.Logger.Error("the log can't be searched for missing records; they are fetched when they are read", "partition", id, "error", failure)
+		r.cfg.Logger.Error("the log can't be searched for missing records; they are fetched when they are read", incident.TaskFailed.Attr(), "partition", id, "error", failure)
 	case nowhere > 0:
 		r.cfg.Logger.Error("flash lost records here that no other replica has", "partition", id, "records", nowhere)
 	default:
