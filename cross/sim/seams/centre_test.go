@@ -21,7 +21,6 @@ type kafkaCentre struct {
 	s       *site
 	network kfake.VirtualNetwork
 	cluster *kfake.Cluster
-	lost    []*kgo.Record // records that it had before its topic was created again
 }
 
 func newCentre(s *site) *kafkaCentre {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/bridge/drain"
+	"cistern/cross/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -96,9 +97,6 @@ func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	arrived := s.centre.read(s.stream.Name)
-	if s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone) {
-		return // segstore/replica/DESIGN.md 11: confirmed records may be lost. A client repeats one that the centre has already.
-	}
 	s.checkOnce(arrived)
 	s.checkNoneLost(arrived)
 	s.checkTable()
@@ -112,9 +110,6 @@ func (s *site) check() {
 // checkReplicas reads all replicas, as scrubbing does. Once damage is repaired they must have the same batches, byte for byte,
 // whatever each has repacked.
 func (s *site) checkReplicas() {
-	if s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone) {
-		return // see check
-	}
 	image := s.image()
 	for _, id := range s.partitions() {
 		var replicas []*process
@@ -162,42 +157,35 @@ func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte)
 
 // checkOnce checks that no record is at the centre twice, or behind a later one of its origin.
 func (s *site) checkOnce(arrived []*kgo.Record) {
-	if s.stream.Acks != metadata.AcksAll || s.hasCounted(logsSetAside) {
-		return // leaders have lost batches, and their producers' sequence numbers with them
-	}
-	seen, last := map[int]*kgo.Record{}, map[record]int{}
+	seen, last := map[int]*kgo.Record{}, map[source]int{}
 	for _, r := range arrived {
 		n := indexOf(r.Value)
-		from := s.ledger.records[n]
-		from.isConfirmed = false
-		if first := seen[n]; first != nil {
-			s.t.Errorf("record %d (%s) is in partition %d at the offsets %d and %d, of the producers %d and %d", n, from.origin, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID)
+		from := s.ledger.records[n].source
+		switch first := seen[n]; {
+		case first != nil && !s.accept(s.whyTwice(n)):
+			s.t.Errorf("record %d is twice in partition %d, at the offsets %d and %d, of the producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
+			return
+		case first == nil && n < last[from] && !s.accept(s.whyLate(n)):
+			s.t.Errorf("record %d is behind record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
 			return
 		}
-		if n < last[from] && !s.hasCounted(centreLost) {
-			s.t.Errorf("record %d (%s) is behind record %d", n, from.origin, last[from])
-			return
-		}
-		seen[n], last[from] = r, n
+		seen[n], last[from] = r, max(n, last[from])
 	}
 }
 
-// checkNoneLost checks that each confirmed record is at the centre. If the centre has lost it, it may be missing unless all
-// replicas still have it: retention may have freed it before the drain knew.
+// checkNoneLost checks that each confirmed record is at the centre.
 func (s *site) checkNoneLost(arrived []*kgo.Record) {
 	isThere, onFlash := map[int]bool{}, s.recordsOnAllReplicas()
-	for _, r := range s.centre.lost {
-		isThere[indexOf(r.Value)] = !onFlash[indexOf(r.Value)]
-	}
 	for _, r := range arrived {
 		isThere[indexOf(r.Value)] = true
 	}
 	var missing []int
 	for n, r := range s.ledger.records {
-		if r.isConfirmed {
-			s.count("confirmed records")
+		if !r.isConfirmed {
+			continue
 		}
-		if r.isConfirmed && !isThere[n] {
+		s.count("confirmed records")
+		if !isThere[n] && !s.accept(s.whyLost(n, onFlash[n])) {
 			missing = append(missing, n)
 		}
 	}
@@ -242,9 +230,17 @@ func (s *site) checkTable() {
 			s.t.Errorf("gateway %s has the table %s, the first one has %s", g.name, values, first)
 		}
 	}
-	for key, confirmed := range s.ledger.values {
-		if got := indexOf(first[key]); got < confirmed && !s.hasCounted(logsSetAside) { // tables that were set aside are not merged
-			s.t.Errorf("key %s has the value %d, but %d was confirmed", key, got, confirmed)
+	id := metadata.PartitionID{Stream: metadata.TablePrefix + tableName}
+	for key, puts := range s.ledger.values {
+		got := indexOf(first[key])
+		for _, p := range puts {
+			switch {
+			case p.value <= got:
+			case s.onlyDiskLied(id, p.span):
+				s.accept(guarantees.OnlyDiskLied)
+			default:
+				s.t.Errorf("key %s has the value %d, but %+v was confirmed", key, got, p)
+			}
 		}
 	}
 }

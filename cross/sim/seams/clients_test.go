@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -19,23 +20,40 @@ import (
 
 // record is a message of a client. Its value is its index in the ledger.
 type record struct {
-	origin      string // records of one origin stay in order
-	partition   metadata.PartitionID
+	source
+	span
 	isConfirmed bool // with acks=all
+
+	// Causes of exceptions.
+	lostUpstream bool        // it was in the topic when that was deleted
+	isOrphaned   bool        // it was in an orphaned log
+	doubt        drain.Doubt // a gateway has reported it as a possible duplicate
+}
+
+// source has the records that stay in order.
+type source struct {
+	origin    string
+	partition metadata.PartitionID
+}
+
+// put is an acknowledged value of the table.
+type put struct {
+	value int
+	span
 }
 
 // ledger has all that clients have sent.
 type ledger struct {
 	mu      sync.Mutex
 	records []record
-	values  map[string]int // of the table: the last confirmed one of each key
+	values  map[string][]put // of the table, by key, oldest first
 }
 
 // add notes a new record, and returns it with its index.
 func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records = append(l.records, record{origin: origin, partition: p})
+	l.records = append(l.records, record{source: source{origin, p}, span: span{from: time.Now()}})
 	n := len(l.records) - 1
 	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
 }
@@ -48,12 +66,14 @@ func (p *process) confirm(n int, acks metadata.Acks) {
 	l := &p.s.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records[n].isConfirmed = true
+	if r := &l.records[n]; !r.isConfirmed {
+		r.isConfirmed, r.to = true, time.Now()
+	}
 }
 
 // startClients starts two devices and a writer of the table at each gateway, and Kafka clients of all kinds.
 func (s *site) startClients(ctx context.Context) {
-	s.ledger.values = map[string]int{}
+	s.ledger.values = map[string][]put{}
 	every := func(d time.Duration, do func()) {
 		s.running.Go(func() {
 			for retry.Sleep(ctx, s.upTo(2*d)) == nil {
@@ -137,12 +157,12 @@ func (g *gateway) put(value int) {
 	if p == nil {
 		return
 	}
-	key := fmt.Sprint(g.name, g.s.pick(4))
+	key, began := fmt.Sprint(g.name, g.s.pick(4)), time.Now()
 	if p.table.Put(p.ctx, key, []byte(strconv.Itoa(value))) == nil && g.running() == p {
 		l := &g.s.ledger
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.values[key] = value
+		l.values[key] = append(l.values[key], put{value, span{began, time.Now()}})
 	}
 }
 

@@ -7,8 +7,11 @@
 //	                                     └── controller ◀─────┴─────┘
 //
 // Only clock (testing/synctest), network, flash, raft and failure detector are simulated. A seed gives the site, its
-// clients and its faults. At the end all faults are repaired. Then the centre must have each confirmed record once and in
-// order, and all gateways must have the same batches and the same table. The assertions of gossip/invariant are on.
+// clients and its faults. Sites have one to five gateways. After the faults, and in half of the runs a clean shutdown of the
+// whole site, a minority stays dead: the others must acknowledge and drain, undelayed by a stream that is stuck (liveness_test.go).
+// At the end all faults are repaired. Then the centre must have each confirmed record once and in order, and all gateways
+// must have the same batches and the same table. exceptions_test.go has the only exceptions, for single records. The assertions
+// of gossip/invariant are on.
 //
 // A third of the seeds keep their records on small disks, which repack them. Half of the seeds have commands from the upstream.
 // A device must get each once and in order, or its sender a receipt with the reason.
@@ -18,6 +21,7 @@
 //	go test ./cross/sim/seams                                              a fixed set of seeds
 //	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 go test ./cross/sim/seams   3,000 new ones
 //	CISTERN_SIM_SEED=7 go test -count=10 ./cross/sim/seams                 one seed; a violation prints the gateways' logs
+//	CISTERN_SIM_FAULT="new card" go test ./cross/sim/seams                 each seed has this kind of fault, if it can
 //
 // Flash takes no time here: virtual time stands still while a goroutine waits for a mutex, and the journal holds one during a
 // flush. Package sim has slow cards.

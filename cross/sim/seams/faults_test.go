@@ -36,12 +36,13 @@ var faults = []fault{
 	{"pair cut", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.anyGateway()) }},
 	{"uplink of a gateway", 15 * time.Second, func(s *site, g *gateway) func() { return s.cutUplinks(g) }},
 	{"uplink of the site", 15 * time.Second, func(s *site, _ *gateway) func() { return s.cutUplinks(s.gateways...) }},
-	{"unreadable flash", 4 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
+	{"unreadable flash", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
 	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
 	{"leader moved", time.Second, (*site).moveLeader},
 	{centreLost, 15 * time.Second, (*site).loseCentre},
 	{"orders from a backup", 10 * time.Second, (*site).restoreOrders},
 	{bitRot, time.Second, (*site).rot},
+	{"clean stop", 8 * time.Second, func(_ *site, g *gateway) func() { g.shutDown(); return g.boot }},
 }
 
 const faultStep = 100 * time.Millisecond
@@ -102,14 +103,18 @@ func (s *site) blackout() func() {
 	for _, g := range s.gateways {
 		g.crash(true)
 	}
-	salt := uint64(s.pick(1 << 30))
-	s.commit(metadata.Change{BeginEra: &metadata.BeginEra{Era: s.image().Era + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
+	s.beginEra()
 	return func() {
 		for first, i := s.pick(len(s.gateways)), 0; i < len(s.gateways); i++ {
 			s.gateways[(first+i)%len(s.gateways)].boot()
 			time.Sleep(s.upTo(300 * time.Millisecond))
 		}
 	}
+}
+
+func (s *site) beginEra() {
+	salt := uint64(s.pick(1 << 30))
+	s.commit(metadata.Change{BeginEra: &metadata.BeginEra{Era: s.image().Era + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 }
 
 // lie is a blackout in which the first gateway's card loses its last commits, although it had reported them as flushed.
@@ -122,8 +127,10 @@ func (s *site) lie(*gateway) func() {
 	s.mu.Lock()
 	flushed := g.card.Crash(0, vfstest.Tear{})
 	s.mu.Unlock()
+	cut := s.beginLie()
 	time.Sleep(s.upTo(time.Second))
 	end := s.blackout()
+	cut()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g.card = flushed
@@ -254,7 +261,12 @@ func (s *site) moveLeader(g *gateway) func() {
 func (s *site) loseCentre(*gateway) func() {
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // requests in flight arrive
-	s.centre.lost = append(s.centre.lost, s.centre.read(s.stream.Name)...)
+	lost := s.centre.read(s.stream.Name)
+	s.ledger.mu.Lock()
+	for _, r := range lost {
+		s.ledger.records[indexOf(r.Value)].lostUpstream = true
+	}
+	s.ledger.mu.Unlock()
 	s.centre.recreate(s.stream.Name)
 	reconnect()
 	time.Sleep(s.upTo(2 * time.Second))

@@ -31,8 +31,6 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-const logsSetAside = "logs set aside"
-
 // gateway has the state that outlives a process. site.mu guards it.
 type gateway struct {
 	s    *site
@@ -65,6 +63,10 @@ type process struct {
 	ctx  context.Context
 	stop context.CancelFunc
 	log  *slog.Logger
+
+	isStopping    atomic.Bool                   // it does not register any more
+	ended         chan struct{}                 // closed when its store is closed
+	markedOrphans map[metadata.PartitionID]bool // only follow uses it
 
 	flash      *vfstest.Faulty
 	duringSync atomic.Pointer[func()] // is called once, in the next flush
@@ -104,7 +106,8 @@ func (g *gateway) boot() {
 	}
 	g.starts++
 	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), flash: vfstest.NewFaulty(g.card), storeID: fmt.Sprint(g.name, g.logs), start: g.starts,
-		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{}}
+		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{},
+		ended: make(chan struct{}), markedOrphans: map[metadata.PartitionID]bool{}}
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	p.booted, p.dialled = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
@@ -158,7 +161,10 @@ func (p *process) latestImage() *metadata.Image {
 
 func (p *process) minInsync(id metadata.PartitionID) int {
 	if metadata.IsTable(id.Stream) {
-		return 2
+		return metadata.DefaultMinInsync(len(p.s.gateways))
+	}
+	if id.Stream == strictStream {
+		return len(p.s.gateways)
 	}
 	return p.s.stream.MinInsync
 }
@@ -183,6 +189,7 @@ func (p *process) openDrain() *kafkasink.Sink {
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = centre.NewCursors(cursors)
 	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
+		OnUnproven:  p.noteUnproven,
 		AwaitsOlder: func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
 		OnCursor:    func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
@@ -218,7 +225,8 @@ func (p *process) run() {
 	}
 	parts.Wait()
 	p.ingest.Close()
-	_ = p.store.Close() // its card has no power
+	_ = p.store.Close() // after a crash its card has no power
+	close(p.ended)
 }
 
 // follow registers the process, and applies the site's metadata.
@@ -233,9 +241,7 @@ func (p *process) follow(ctx context.Context) error {
 		if err := p.replicas.Apply(image); err != nil {
 			p.log.Warn("a replica can't be opened", "error", err)
 		}
-		if slices.ContainsFunc(p.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsForeign(c.Name) }) {
-			p.s.count(logsSetAside)
-		}
+		p.markOrphans()
 		p.cursors.UpdateReleased(before, image)
 		if image != before {
 			_ = centre.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
@@ -244,7 +250,8 @@ func (p *process) follow(ctx context.Context) error {
 		before = image
 		m, r := image.Members[node], p.registration()
 		isDue := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
-		if isDue && image.Index > 0 && !p.store.Stats().Latched {
+		isAble := !p.store.Stats().Latched && !p.isStopping.Load()
+		if isDue && isAble && image.Index > 0 {
 			if result, err := p.register(ctx, r); err == nil {
 				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
 				continue

@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
+	"cistern/cross/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -38,6 +39,7 @@ type order struct {
 	topic    string
 	isLost   bool // with the centre, which went back to a backup
 	receipts []downlink.State
+	span     // until its last receipt
 }
 
 // desk sends orders at the centre, and reads their receipts. A device takes them on site.
@@ -102,7 +104,7 @@ func (s *site) sendOrder() {
 	topic := fmt.Sprint(s.pick(devices), []string{"/set", "/set", "/set", "/open"}[s.pick(4)])
 	d.mu.Lock()
 	id := []byte(strconv.Itoa(len(d.orders)))
-	d.orders = append(d.orders, order{topic: topic})
+	d.orders = append(d.orders, order{topic: topic, span: span{from: time.Now()}})
 	d.mu.Unlock()
 	r := &kgo.Record{Topic: ordersTopic, Key: []byte(topic), Value: id, Headers: []kgo.RecordHeader{{Key: message.HeaderReceipt, Value: id}}}
 	if s.pick(4) == 0 {
@@ -166,27 +168,34 @@ func (s *site) readReceipts(ctx context.Context) {
 			s.desk.mu.Lock()
 			o := &s.desk.orders[indexOf([]byte(r.ID))]
 			o.receipts = append(o.receipts, r.State)
+			if r.State != downlink.Stored && o.to.IsZero() {
+				o.to = time.Now()
+			}
 			s.desk.mu.Unlock()
 		}
 	}
 }
 
-// mayLoseOrders reports whether the site may have lost confirmed records.
-func (s *site) mayLoseOrders() bool {
-	return s.hasCounted(logsSetAside) || s.hasCounted(lyingCard) && s.hasCounted(lyingCardAlone)
+// isExcused reports whether an order or its receipts were under way when the only disk lied.
+func (s *site) isExcused(o *order) bool {
+	for _, stream := range []string{metadata.OrdersStream, metadata.ReceiptsStream, metadata.TablePrefix + downlink.TableName} {
+		if s.onlyDiskLied(metadata.PartitionID{Stream: stream}, o.span) {
+			return s.accept(guarantees.OnlyDiskLied)
+		}
+	}
+	return false
 }
 
 // whyOrdersWait returns an error unless the device has taken each order, or its sender knows why not.
 func (s *site) whyOrdersWait() error {
-	if s.mayLoseOrders() {
-		return nil
-	}
 	s.desk.mu.Lock()
 	defer s.desk.mu.Unlock()
 	for n, o := range s.desk.orders {
 		isTaken, isStored := slices.Contains(s.desk.taken, n), slices.Contains(o.receipts, downlink.Stored)
 		isEnded := slices.Contains(o.receipts, downlink.Expired) || slices.Contains(o.receipts, downlink.Refused)
-		if isTaken && !isStored || !isTaken && !isEnded && (isStored || !o.isLost) {
+		isDue := !isTaken && !isEnded && (isStored || !o.isLost)
+		lacksReceipt := isTaken && !isStored
+		if (isDue || lacksReceipt) && !s.isExcused(&o) {
 			return fmt.Errorf("order %d, %+v: taken is %t; the device is at offset %d", n, o, isTaken, s.desk.next)
 		}
 	}
@@ -195,15 +204,14 @@ func (s *site) whyOrdersWait() error {
 
 // checkOrders checks that the device has each order once, and in order for each topic. No receipt may claim more than happened.
 func (s *site) checkOrders() {
-	if s.mayLoseOrders() {
-		return
-	}
 	s.desk.mu.Lock()
 	defer s.desk.mu.Unlock()
 	last := map[string]int{}
 	for _, n := range s.desk.taken {
 		o := s.desk.orders[n]
-		if before, ok := last[o.topic]; ok && n <= before || !strings.HasSuffix(o.topic, "/set") {
+		before, ok := last[o.topic]
+		isLate := ok && n <= before && !s.isExcused(&o)
+		if isLate || !strings.HasSuffix(o.topic, "/set") {
 			s.t.Errorf("the device got order %d, %+v; all: %v", n, o, s.desk.taken)
 		}
 		last[o.topic] = n

@@ -19,9 +19,6 @@ const (
 	// stallsFor is how long a gateway that can't lead is not elected again. On real sites that is RebalanceAfter. A drain
 	// needs one leader for drain.QuietTime to pass a gap.
 	stallsFor = 2 * drain.QuietTime
-
-	// Events that the checks need to know.
-	lyingCardAlone = "lying card alone in sync"
 )
 
 // quorum stands for raft: it applies all changes in one order.
@@ -51,16 +48,7 @@ func (s *site) commit(c metadata.Change) metadata.Result {
 			time.AfterFunc(s.upTo(3*s.delay), func() { p.receive(after) })
 		}
 	}
-	if _, lies := s.intervals[lyingCard]; lies && len(s.gateways) > 0 {
-		liar, _ := after.Member(s.gateways[0].name)
-		for _, stream := range after.Streams {
-			for _, p := range stream.Partitions {
-				if len(p.ISR) == 1 && p.InISR(liar.ID) {
-					s.count(lyingCardAlone)
-				}
-			}
-		}
-	}
+	s.watchLies(after)
 	return r
 }
 

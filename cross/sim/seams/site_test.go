@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"os"
 	"sync"
 	"testing"
 	"time"
@@ -18,13 +19,14 @@ const tableName = "values"
 
 // options are the conditions of a run. They follow from the seed.
 type options struct {
-	gateways  int
-	stream    metadata.StreamConfig
-	flash     int64         // bytes of each card
-	delay     time.Duration // of a message, at most
-	hasOrders bool
-	faultTime time.Duration
-	intervals map[string]time.Duration // between faults of a kind, average; kinds without one never occur
+	gateways        int
+	stream          metadata.StreamConfig
+	flash           int64         // bytes of each card
+	delay           time.Duration // of a message, at most
+	hasOrders       bool
+	hasStrictStream bool
+	faultTime       time.Duration
+	intervals       map[string]time.Duration // between faults of a kind, average; kinds without one never occur
 
 	settleWithin time.Duration // from the end of the faults until all records are at the centre
 }
@@ -49,7 +51,7 @@ func randomOptions(seed uint64) options {
 		o.flash, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
-		if r.IntN(3) == 0 {
+		if r.IntN(3) == 0 || f.name == os.Getenv("CISTERN_SIM_FAULT") {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
@@ -62,6 +64,15 @@ func randomOptions(seed uint64) options {
 			delete(o.intervals, newCard)
 		}
 	}
+	switch r.IntN(8) {
+	case 0:
+		o.gateways, c.Replicas, c.MinInsync = 1, 1, 1
+	case 1:
+		o.gateways, c.Replicas, c.MinInsync = 2, 2, 1
+	case 2:
+		o.gateways, c.Replicas, c.MinInsync = 5, 5, metadata.DefaultMinInsync(5)
+	}
+	o.hasStrictStream = o.gateways >= 3 && o.flash > 2<<20 && r.IntN(2) == 0
 	o.stream = c
 	return o
 }
@@ -81,6 +92,7 @@ type site struct {
 	mu     sync.Mutex // guards the following, and the fields of gateways
 	rng    *rand.Rand
 	counts map[string]int
+	lies   []*lie
 	trace  bytes.Buffer
 }
 
@@ -101,6 +113,8 @@ func run(t *testing.T, seed uint64, isTraced bool) *site {
 		s.startOrders(ctx, clients)
 	}
 	s.injectFaults()
+	time.AfterFunc(5*time.Second, stopClients)
+	s.checkLiveness(ctx)
 	s.repair()
 	stopClients()
 	if err := s.settle(); err != nil {
@@ -131,6 +145,9 @@ func (s *site) form(ctx context.Context) {
 	streams := []metadata.StreamConfig{s.stream, table.Stream(tableName)}
 	if s.hasOrders {
 		streams = append(streams, s.orderStreams()...)
+	}
+	if s.hasStrictStream {
+		streams = append(streams, s.strictConfig())
 	}
 	for _, c := range streams {
 		c.Codec = metadata.CodecNone
