@@ -25,6 +25,8 @@ type client struct {
 	input io.Writer
 	sent  []string // readings since the last check
 
+	ackedBefore []string // those of them that were acknowledged before the fault
+
 	mu     sync.Mutex
 	output map[string]map[string]int // number of lines by their first word and their reading
 	reason string                    // of the last refused reading

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/cross/guarantees"
 	"cistern/cross/rig"
 	"cistern/cross/rig/rigtest"
 	"cistern/gossip/await"
@@ -120,6 +121,9 @@ func TestLibrariesLoseNothing(t *testing.T) {
 		t.Logf("%s: %s", g.Name, fault.name)
 		for n := range readings {
 			if n == readingsBefore {
+				for _, c := range clients {
+					c.noteFault()
+				}
 				publishAt.Restore(next.Address) // new connections go to the next gateway
 				fault.begin(t, g, next)
 				subscribeAt.Cut()
@@ -164,6 +168,25 @@ func readStored(t *testing.T, g *rig.Gateway) map[string]map[string]int {
 	return stored
 }
 
+// noteFault notes which readings were acknowledged before a fault began.
+func (c *client) noteFault() {
+	c.ackedBefore = slices.DeleteFunc(slices.Clone(c.sent), func(r string) bool { return c.count("confirmed", r) == 0 })
+}
+
+// exception returns the exception under which the n-th reading may be stored twice, or "".
+func (c *client) exception(fault string, n int, reading string) guarantees.Exception {
+	isQoS2 := n%2 == 1
+	switch {
+	case slices.Contains(c.ackedBefore, reading):
+		return ""
+	case !isQoS2:
+		return guarantees.DeviceResends
+	case fault == "paused" && n < readingsBefore: // the paused gateway stores it when it continues
+		return guarantees.QoS2Failover
+	}
+	return ""
+}
+
 // check compares the published readings with those that are stored and received.
 func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 	problems := map[string][]string{}
@@ -182,8 +205,7 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 		addIf(isRefused && stored[r] == 0, "refused, and not stored")
 		addIf(!isRefused && stored[r] == 0, "missing")
 		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "confirmed, but missing")
-		mayBeTwice := fault == "paused" && n < readingsBefore // the paused gateway stores it when it continues, see docs/mqtt.md
-		addIf(isQoS2 && stored[r] > 1 && !mayBeTwice, "stored twice")
+		addIf(stored[r] > 1 && c.exception(fault, n, r) == "", "stored twice")
 		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")
 		addIf(isQoS2 && stored[r] == 1 && c.count("got", r) > 1, "received twice")
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"cistern/cross/guarantees"
 	"cistern/gossip/await"
 	"cistern/segstore/batch"
 )
@@ -123,7 +124,7 @@ func TestRecordsLostByBrokerAreSentAgain(t *testing.T) {
 	}
 }
 
-// If a topic is deleted and created again, the drain continues at its cursor.
+// If a topic is deleted and created again, it gets the old records once more, and the new ones.
 func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "again"), 0)
 	log.fill(t, 10, 10)
@@ -144,10 +145,15 @@ func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 	log.fill(t, 10, 10)
 	g.awaitDrained()
 	g.stop()
-	// Some records may arrive twice: the broker may refuse the first batches, because it does not know
-	// the topic yet, and accept later ones.
+	// The broker may reject the first batches because it does not know the topic yet, and accept later ones. So the records that were
+	// in flight may arrive twice, and ahead of the older ones.
+	const firstNew = 100
 	got := received(t, sharedBroker(t), log)
-	for _, want := range sent(log, 100) {
+	isNew := func(v string) bool { return slices.Contains(sent(log, firstNew), v) }
+	if old, want := slices.DeleteFunc(slices.Clone(got), isNew), sent(log, 0)[:firstNew]; !slices.Equal(old, want) {
+		t.Errorf("got the old records %q, want %q: %s covers only new ones", old, want, guarantees.UpstreamForgotProducer)
+	}
+	for _, want := range sent(log, firstNew) {
 		if !slices.Contains(got, want) {
 			t.Errorf("record %s is not among the %d records at the broker", want, len(got))
 		}

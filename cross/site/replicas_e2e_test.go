@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"cistern/agent/status"
+	"cistern/cross/guarantees"
+	"cistern/cross/rig"
 	"cistern/gossip/await"
 )
 
@@ -96,6 +98,8 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	time.Sleep(3 * time.Second) // until its checkpoint has some of them: segstore/replica/DESIGN.md 12
 	must(t, f.Stop())
 	last.Kill()
+	lastBeforeElection := map[string]int64{}
+	s.Ledger.EachConfirmed(func(topic string, seq int64) { lastBeforeElection[topic] = seq })
 	must(t, s.Net.EndCuts())
 	must(t, others[1].Start(ctx))
 	must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
@@ -128,8 +132,11 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	}, "the records that only the lost gateway had to reach the centre")
 	v, err := s.Centre.Compare(ctx, s.Ledger, stream)
 	must(t, err)
-	if v.Duplicated > 0 {
-		t.Errorf("%d records are at the centre twice, want none; %s", v.Duplicated, v.Example)
+	for _, f := range v.Faults {
+		isOrphan := f.Seq <= lastBeforeElection[f.Topic] && f.After > lastBeforeElection[f.Topic]
+		if f.Kind != rig.Disordered || !isOrphan {
+			t.Fatalf("got the fault %+v, want none but %s, for records from before the election", f, guarantees.OrphanedOrder)
+		}
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/mqtt/source"
 	"cistern/cross/central"
+	"cistern/cross/guarantees"
 	"cistern/cross/rig"
 	"cistern/gossip/await"
 )
@@ -27,6 +28,8 @@ const (
 	sourceMessages = 3000
 	sourceRate     = 500 // messages a second
 	sourceKills    = 3
+	sourceTopics   = 7
+	sourceInFlight = 500 // unacknowledged messages that the broker allows
 )
 
 // One gateway of the site subscribes to an external Mosquitto broker. When it is killed,
@@ -45,11 +48,13 @@ func TestSourceFailsOverWithoutLoss(t *testing.T) {
 	reader := awaitReader(t, s)
 	published := make(chan error, 1)
 	go func() { published <- publishTo(ctx, s, broker) }()
+	var publishedAtKill []int64
 	for range sourceKills {
 		time.Sleep(sourceMessages * time.Second / sourceRate / (sourceKills + 1)) // spread over the delivery
 		was := reader
 		was.Kill()
 		killed := time.Now()
+		publishedAtKill = append(publishedAtKill, s.Ledger.Tally().Published)
 		reader = awaitReader(t, s)
 		t.Logf("%s subscribed %s after %s was killed", reader.Gateway.Name, rounded(time.Since(killed)), was.Gateway.Name)
 		must(t, was.Start(ctx))
@@ -68,6 +73,28 @@ func TestSourceFailsOverWithoutLoss(t *testing.T) {
 	if v.Lost != 0 || v.Disordered != 0 || v.Invented != 0 || v.Confirmed != sourceMessages {
 		t.Errorf("%d published, %d lost, %d out of order, %d invented; %s", v.Confirmed, v.Lost, v.Disordered, v.Invented, v.Example)
 	}
+	if numbers := notInFlight(v.Faults, publishedAtKill); len(numbers) > 0 {
+		t.Errorf("the messages %v arrived twice, which %s does not cover; the kills were after %v messages", numbers, guarantees.SourceResends, publishedAtKill)
+	}
+}
+
+// notInFlight returns the numbers of the duplicated messages that can't have been in flight at a kill. Those of one kill were
+// published before it, and are at most sourceInFlight apart.
+func notInFlight(faults []rig.Fault, publishedAtKill []int64) (numbers []int64) {
+	for _, f := range faults {
+		if f.Kind == rig.Duplicated {
+			line := int64(f.Topic[len(f.Topic)-1] - '0')
+			numbers = append(numbers, (f.Seq-1)*sourceTopics+line)
+		}
+	}
+	slices.Sort(numbers)
+	for _, published := range publishedAtKill {
+		if len(numbers) > 0 {
+			end := min(published, numbers[0]+sourceInFlight)
+			numbers = slices.DeleteFunc(numbers, func(n int64) bool { return n < end })
+		}
+	}
+	return numbers
 }
 
 func startMosquitto(t *testing.T, s *Site, broker string) {
@@ -80,7 +107,7 @@ func startMosquitto(t *testing.T, s *Site, broker string) {
 	}
 	config := filepath.Join(t.TempDir(), "mosquitto.conf")
 	must(t, os.WriteFile(config, fmt.Appendf(nil,
-		"listener %s %s\nallow_anonymous true\npersistence false\nmax_queued_messages 0\nmax_inflight_messages 500\n", mqttPort, s.DeviceHost.IP), 0o644))
+		"listener %s %s\nallow_anonymous true\npersistence false\nmax_queued_messages 0\nmax_inflight_messages %d\n", mqttPort, s.DeviceHost.IP, sourceInFlight), 0o644))
 	line := append(s.DeviceHost.commandPrefix(), binary, "-c", config)
 	p, err := rig.Start(nil, line[0], line[1:]...)
 	must(t, err)
@@ -132,7 +159,7 @@ func publishTo(ctx context.Context, s *Site, broker string) error {
 	defer pace.Stop()
 	for sent := range sourceMessages {
 		<-pace.C
-		topic := fmt.Sprintf("plant/line%d", sent%7)
+		topic := fmt.Sprintf("plant/line%d", sent%sourceTopics)
 		seq := s.Ledger.Next(topic)
 		payload := fmt.Appendf(nil, `{"seq":%d}`, seq)
 		s.Ledger.Published(topic, seq, payload)
