@@ -51,6 +51,7 @@ var (
 var (
 	ParkedOrder              = define("parked-order")
 	OrphanedOrder            = define("orphaned-order")
+	LeftSiteOrder            = define("left-site-order")
 	UpstreamPartitionChanges = define("upstream-partition-changes")
 	ResentOrder              = define("resent-order")
 	UpstreamReplaced         = define("upstream-replaced")

@@ -67,6 +67,7 @@ func wipe(ctx context.Context, g *gateway) error {
 func (g *gateway) replaceCard(ctx context.Context, fill func(data string) error) error {
 	return g.whileOff(ctx, func() error {
 		err := g.w.trackDestroyed(ctx, guarantees.AllCopiesDestroyed, func() error {
+			g.noteErasure()
 			reported, err := g.takeInventory()
 			g.w.reported = append(g.w.reported, reported...)
 			if err := errors.Join(err, os.RemoveAll(g.data())); err != nil {

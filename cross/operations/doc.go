@@ -10,7 +10,8 @@
 // A record may be missing, duplicated or late only under an exception of docs/guarantees.md whose
 // cause has affected that very record, and duplicated only if a gateway has warned of its offset:
 // see oracle_test.go. To find out, the test reads all logs on the disks, and searches for the bytes
-// of all records before and after each operation that destroys some.
+// of all records before and after each operation that destroys some. A gateway that could know of a
+// loss must not say in its health summary that all is safe: see summary_test.go.
 //
 //	go test ./cross/operations    20 fixed seeds
 //	make operations               300 new seeds, with power cuts that lose unsynced data

@@ -48,8 +48,15 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // missing records have used up the time
 	defer cancel()
+	last := map[string]*status.Document{} // by disk
 	for _, g := range w.gateways {
-		if err := errors.Join(g.noteReports(ctx), g.cutPower()); err != nil {
+		if err := g.AwaitStatus(ctx, func(d *status.Document) bool { last[g.topic()] = d; return true }); err != nil {
+			return nil, err
+		}
+		w.noteReports(last[g.topic()])
+	}
+	for _, g := range w.gateways {
+		if err := g.cutPower(); err != nil {
 			return nil, err
 		}
 		if _, err := g.takeInventory(); err != nil {
@@ -63,19 +70,22 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	}
 	faults, excused := w.judge(w.ledger, upstream)
 	w.excused, w.status = excused, w.explain(faults, upstream)+w.status
-	return faults, nil
+	if len(faults) > 0 {
+		return faults, nil
+	}
+	arrived, err := w.atCentre(ctx)
+	lost := lostRecords(w.ledger, arrived, w.seenAtCentre, w.atOldCentres)
+	for disk, d := range last {
+		err = errors.Join(err, w.checkSummary(disk, d, lost))
+	}
+	return nil, err
 }
 
-// noteReports notes the possible duplicates of which a running gateway warns.
-func (g *gateway) noteReports(ctx context.Context) error {
-	var d *status.Document
-	if err := g.AwaitStatus(ctx, func(now *status.Document) bool { d = now; return true }); err != nil {
-		return err
-	}
+// noteReports notes the possible duplicates of which a gateway warns.
+func (w *walk) noteReports(d *status.Document) {
 	if slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == status.PossibleDuplicates }) {
-		g.w.reported = append(g.w.reported, d.Unproven.Ranges...)
+		w.reported = append(w.reported, d.Unproven.Ranges...)
 	}
-	return nil
 }
 
 // awaitArrival waits until no record is missing and no gateway has a backlog. It is no error if ctx ends while records are missing.

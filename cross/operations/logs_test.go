@@ -19,7 +19,7 @@ type location struct {
 	epoch  int32
 	offset int64
 
-	lastEpoch int32 // of the log
+	lastEpoch int32 // of all logs on the disk
 }
 
 func (l location) isInLogOf(o location) bool { return l.disk == o.disk && l.log == o.log }
@@ -32,6 +32,10 @@ const batchBytesMax = 4 << 20
 
 // readLogs adds the records in the logs of a stopped gateway, including its parked and orphaned logs.
 func (v inventory) readLogs(disk string, store *segstore.Store) error {
+	var lastEpoch int32
+	for _, log := range store.Logs() {
+		lastEpoch = max(lastEpoch, log.LastEpoch())
+	}
 	for _, log := range store.Logs() {
 		id := log.Partition()
 		if metadata.Origin(id.Stream) != stream {
@@ -53,7 +57,7 @@ func (v inventory) readLogs(disk string, store *segstore.Store) error {
 					return fmt.Errorf("disk %s, %s: %w", disk, id, err)
 				}
 				if r, ok := parseRecord(stored.Value); ok {
-					v[r] = append(v[r], location{disk, id, h.LeaderEpoch, next, log.LastEpoch()})
+					v[r] = append(v[r], location{disk, id, h.LeaderEpoch, next, lastEpoch})
 				}
 				next++
 			}

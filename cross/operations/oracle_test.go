@@ -25,10 +25,12 @@ type oracle struct {
 	gone         map[record]guarantees.Exception // records that an operation has destroyed or discarded
 	atOldCentres records                         // at an upstream cluster that was replaced
 	deleted      records                         // that were upstream when the topic was deleted
+	departures   map[string][]int64              // by topic: the next sequence number each time its gateway left the logs of a site
+	erasures     []erasure
 }
 
 func newOracle() oracle {
-	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldCentres: records{}, deleted: records{}}
+	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldCentres: records{}, deleted: records{}, departures: map[string][]int64{}}
 }
 
 // judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the number of the others.
@@ -111,8 +113,17 @@ func (o *oracle) lateness(r, newer record) guarantees.Exception {
 		return guarantees.OrphanedDuplicates
 	case o.isOrphanedWithout(r, newer) && len(o.disksOf(r, newer)) > 1: // a single gateway drains its older logs first
 		return guarantees.OrphanedOrder
+	case o.wasLeftBehind(r, newer):
+		return guarantees.LeftSiteOrder
 	}
 	return ""
+}
+
+// wasLeftBehind reports whether the device's gateway left its site between two records, without a copy of the older one.
+func (o *oracle) wasLeftBehind(r, newer record) bool {
+	hasLeft := slices.ContainsFunc(o.departures[r.Topic], func(at int64) bool { return r.Seq < at && at <= newer.Seq })
+	hasOrphan := slices.ContainsFunc(o.inventory[r], func(at location) bool { return at.disk == r.Topic && metadata.IsForeign(at.log.Stream) })
+	return hasLeft && !hasOrphan
 }
 
 // isReported reports whether a gateway has warned of a range in which r is.
@@ -135,14 +146,14 @@ func (o *oracle) isDoubted(r record) bool {
 }
 
 // hasTwoIdentities reports whether there is a cause for sending r with two producer ids. Otherwise upstream has to recognize it,
-// whatever a gateway has warned of. The causes are that it was parked, that it was stored twice, and that its site has begun two
-// eras without draining it.
+// whatever a gateway has warned of. The causes are that it was parked, that it was stored twice, and that its site has
+// restarted as a whole since, which may have lost the seed of its producer id.
 func (o *oracle) hasTwoIdentities(r record) bool {
 	first := o.inventory[r][0]
 	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
 		isStoredAgain := at.epoch != first.epoch || at.offset != first.offset
-		isBetweenEras := 0 < era(at.epoch) && era(at.epoch) < era(at.lastEpoch)
-		return isParked(at.log.Stream) || isStoredAgain || isBetweenEras
+		isOfEarlierEra := era(at.epoch) < era(at.lastEpoch)
+		return isParked(at.log.Stream) || isStoredAgain || isOfEarlierEra
 	})
 }
 
@@ -153,8 +164,14 @@ func isParked(stream string) bool { return strings.Contains(stream, metadata.Par
 // isOrphanedWithout reports whether r is in an orphaned log that a gateway has named, and that lacks newer.
 func (o *oracle) isOrphanedWithout(r, newer record) bool {
 	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
-		return slices.Contains(o.orphaned, at.log.Stream) && !slices.ContainsFunc(o.inventory[newer], at.isInLogOf)
+		return o.isNamed(at.log.Stream) && !slices.ContainsFunc(o.inventory[newer], at.isInLogOf)
 	})
+}
+
+// isNamed reports whether a gateway has named an orphaned stream in its log. An adoption changes the name, but keeps its number.
+func (o *oracle) isNamed(stream string) bool {
+	number, previous, isOrphan := metadata.ParseOrphanName(stream)
+	return isOrphan && slices.Contains(o.orphaned, metadata.OrphanName(number, previous))
 }
 
 // shareLog reports whether both records are in the same logs, so that the same drain sends them.
@@ -236,6 +253,8 @@ func TestOracle(t *testing.T) {
 		"resent without a report":      {upstream{2, 1, 3, 4, 5}, deleted, []rig.Fault{late(1, 2)}},
 		"moved with the site":          {arrived: upstream{1, 2, 3, 4, -5}},
 		"moved within a log":           {upstream{-1, 2, 3, 4, 5}, nil, []rig.Fault{{Kind: moved, Topic: "t", Seq: 1, After: 2}}},
+		"left behind in the site":      {arrived: upstream{1, 2, 3, 5, 4}, change: func(o *oracle) { unreported(o); o.departures["t"] = []int64{5} }},
+		"departure before both":        {upstream{1, 2, 3, 5, 4}, func(o *oracle) { unreported(o); o.departures["t"] = []int64{4} }, []rig.Fault{late(4, 5)}},
 		"lost":                         {upstream{1, 2, 3, 5}, nil, []rig.Fault{lost(4)}},
 		"lost beside a destroyed one": {upstream{3, 4, 5}, func(o *oracle) { o.gone[record{"t", 1}] = guarantees.AllCopiesDestroyed },
 			[]rig.Fault{lost(2)}},

@@ -27,6 +27,11 @@ func (w *walk) members(site string) []*gateway {
 	return slices.DeleteFunc(slices.Clone(w.gateways), func(g *gateway) bool { return g.site != site })
 }
 
+// noteDeparture is called when a stopped gateway leaves its site.
+func (g *gateway) noteDeparture() {
+	g.w.departures[g.topic()] = append(g.w.departures[g.topic()], g.w.ledger.Next(g.topic()))
+}
+
 func formSite(ctx context.Context, w *walk, args []string) error {
 	for _, g := range w.gateways {
 		if err := g.cutPower(); err != nil {
@@ -57,6 +62,7 @@ func join(ctx context.Context, w *walk, args []string) error {
 
 func leave(ctx context.Context, g *gateway) error {
 	return g.whileOff(ctx, func() error {
+		g.noteDeparture()
 		g.site = ""
 		return nil
 	})

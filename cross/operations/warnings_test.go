@@ -151,6 +151,7 @@ func (g *gateway) recoverAlone(servers []quorum.Server) error {
 
 // forgetSite runs cistern site remove without a name. It is no error if the gateway has no site, or was never started with its card.
 func (g *gateway) forgetSite() error {
+	g.noteDeparture()
 	_, err := g.Run("site", "remove", "--yes")
 	if err != nil && (strings.Contains(err.Error(), "does not belong to a site") || strings.Contains(err.Error(), "holds no store")) {
 		return nil
