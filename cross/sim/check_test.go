@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"cistern/cross/guarantees"
 	"cistern/segstore/forward"
 )
 
@@ -14,6 +15,7 @@ import (
 //	R  readers: committed batches never change, and there are no gaps
 //	W  writer: only one process appends in a leader epoch
 //	L  live: after the end of faults, all replicas are in sync and all batches confirmed
+//	A  available: while a minority stays dead, the others acknowledge new batches (stayDead)
 //	O  order: batches of one origin stay in order
 //	U  unique: no batch is in the log twice
 //
@@ -32,16 +34,16 @@ type checker struct {
 	placed        map[placement]int64 // uid of the batch at an offset and epoch, committed or not
 	writer        map[int32]origin    // by epoch
 
-	unclean           bool  // there was an unclean election, and its leader has not taken over yet
-	uncleanEpoch      int32 // of the last unclean leader that has taken over
-	wasLyingCardAlone bool  // the lying card was the only one in sync
-	lostOffsets       int64 // committed offsets that unclean elections lost
+	unclean      bool  // there was an unclean election, and its leader has not taken over yet
+	uncleanEpoch int32 // of the last unclean leader that has taken over
+	lostOffsets  int64 // committed offsets that unclean elections lost
 
 	// Used if logs may diverge. See recordDivergence.
 	diverged   bool
-	inSetAside map[int64]bool // uids of the batches in logs that were set aside
-	mustExist  map[int64]bool // uids that must be in a log or set aside
-	epoch      int32          // of the last committed batch
+	inSetAside map[int64]bool                 // uids of the batches in logs that were set aside
+	mustExist  map[int64]bool                 // uids that must be in a log or set aside
+	excused    map[int64]guarantees.Exception // by uid: batches that may be lost
+	epoch      int32                          // of the last committed batch
 }
 
 // position is the batch at an offset.
@@ -59,7 +61,7 @@ type placement struct {
 
 func newChecker(s *Simulation) *checker {
 	return &checker{s: s, offsets: map[int64]int64{}, everCommitted: map[int64]bool{}, origins: map[int64]origin{}, acked: map[int64]bool{},
-		inSetAside: map[int64]bool{}, mustExist: map[int64]bool{},
+		inSetAside: map[int64]bool{}, mustExist: map[int64]bool{}, excused: map[int64]guarantees.Exception{},
 		parked: map[int64]int{}, last: map[origin]int64{}, placed: map[placement]int64{}, writer: map[int32]origin{}}
 }
 
@@ -74,6 +76,7 @@ func (c *checker) batchAnswered(g *gateway, it *forward.Item) {
 		return
 	}
 	c.acked[uid] = true
+	c.s.noteServed(g, uid)
 	at, isCommitted := c.offsets[uid]
 	switch {
 	case isCommitted && it.Offset >= 0 && at != it.Offset:
@@ -153,7 +156,9 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 	for range b.next - b.base {
 		c.committed = append(c.committed, position{b.uid, b.epoch})
 	}
-	if n := c.replicas(b); n < c.s.MinInsync && !c.s.cardsLost && c.uncleanEpoch == 0 {
+	isCounted := c.diverged && c.everCommitted[b.uid] // when it was committed first, before the logs diverged
+	mayLackCopies := c.s.cardsLost || c.uncleanEpoch > 0 || isCounted
+	if n := c.replicas(b); n < c.s.MinInsync && !mayLackCopies {
 		c.s.violate("D", "%s commits offset %d, which is on %d cards, want %d", g.name, b.base, n, c.s.MinInsync)
 	}
 	isExact := c.uncleanEpoch == 0 && !c.diverged
@@ -238,6 +243,17 @@ func (c *checker) recordDivergence(from int64) {
 	c.committed = c.committed[:from]
 }
 
+// noteLies excuses the committed batches that the lying card lacks while it is the only one in sync.
+func (c *checker) noteLies() {
+	g, p := c.s.gateways[0], c.s.partitionState()
+	if !g.hasLyingCard() || len(p.ISR) != 1 || !p.InISR(c.s.nodeID(g)) {
+		return
+	}
+	for _, lost := range c.committed[min(g.card.log.EndOffset(), int64(len(c.committed))):] {
+		c.excused[lost.uid] = guarantees.OnlyDiskLied
+	}
+}
+
 // setAside saves the uids of the batches in a log that was set aside. They are drained from there.
 func (c *checker) setAside(log *journal) {
 	for i := range log.batches {
@@ -282,7 +298,11 @@ func (c *checker) finish() {
 		}
 	}
 	for uid := range c.mustExist {
-		if _, isCommitted := c.offsets[uid]; c.acked[uid] && !isCommitted && !c.inSetAside[uid] && !c.wasLyingCardAlone {
+		switch _, isCommitted := c.offsets[uid]; {
+		case !c.acked[uid] || isCommitted || c.inSetAside[uid]:
+		case c.excused[uid] != "":
+			c.s.count("batches lost: " + string(c.excused[uid]))
+		default:
 			c.s.violate("D", "batch %d was confirmed, but is neither in the log nor in one that was set aside", uid)
 		}
 	}

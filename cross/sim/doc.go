@@ -5,7 +5,7 @@
 // random numbers come from one seed, so the same seed gives the same run. A simulated minute
 // takes about ten milliseconds.
 //
-// A run has three to five gateways and one partition. Devices publish while gateways crash,
+// A run has one to five gateways and one partition. Devices publish while gateways crash,
 // are paused, or get empty cards; messages are lost, duplicated, delayed and reordered; and
 // power cuts remove data that was not synced.
 //
@@ -16,7 +16,9 @@
 //	                               │
 //	                            quorum: controller.Apply, Decide
 //
-// The kinds of faults and their frequency differ between seeds. At the end of a run all
+// The kinds of faults and their frequency differ between seeds. After the faults the site
+// may be shut down, and a minority stays dead: the others must acknowledge new batches within
+// a time limit (availability_test.go). At the end of a run all
 // faults are repaired. Then all replicas must be in sync, and all batches confirmed, within a
 // time limit.
 //

@@ -217,7 +217,8 @@ func (s *Simulation) evacuate(g *gateway) {
 	})
 }
 
-// endFaults ends all faults. With s.LeaveOne, all gateways but one are evacuated from then on.
+// endFaults ends all faults. With s.LeaveOne, all gateways but one are evacuated from then on,
+// but not during an outage.
 func (s *Simulation) endFaults() {
 	s.faultsEnded = s.now
 	s.makeReliable()
@@ -226,7 +227,7 @@ func (s *Simulation) endFaults() {
 	}
 	for _, g := range s.gateways {
 		g.noQuorum, g.suspectedUntil, g.failing = false, 0, false
-		evacuate := s.LeaveOne && g.n != int(s.Seed/2)%s.Gateways
+		evacuate := s.LeaveOne && s.outage.firstUID == 0 && g.n != int(s.Seed/2)%s.Gateways
 		if m, ok := s.image().Member(g.name); ok && m.Evacuated != evacuate {
 			s.commit(metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: evacuate}})
 		}

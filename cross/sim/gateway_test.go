@@ -56,9 +56,12 @@ type waiting struct {
 	answer    func(base int64, err error)
 }
 
-// boot starts a process with the data on the card.
+// boot starts a process with the data on the card, unless the gateway stays dead.
 func (g *gateway) boot() {
 	s := g.s
+	if slices.Contains(s.outage.dead, g) {
+		return
+	}
 	if !s.isOff(WithoutIncarnations) || g.card.starts == 0 {
 		g.card.starts++
 	}
@@ -95,6 +98,7 @@ func (g *gateway) crash(power bool) {
 	}
 	if power && g.hasLyingCard() {
 		g.card.loseCommits(&s.loop)
+		s.check.noteLies()
 	}
 	s.trace("%s dies, power cut %v: log %s", g.name, power, show(&g.card.log))
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/cross/guarantees"
 	"cistern/segstore/replica"
 )
 
@@ -23,7 +24,7 @@ func lyingCardAlone(seed uint64) Options {
 	o := lyingCard(seed)
 	o.MayDiverge, o.Intervals = false, [faultKinds]time.Duration{blackout: 4 * time.Second, power: 6 * time.Second}
 	o.Detect, o.LagMax, o.Replace = 8*time.Second, time.Second, 0
-	o.Loss, o.Lost, o.Late = 0, 0, 0
+	o.Loss, o.Lost, o.Late, o.StayDead = 0, 0, 0, false
 	return o
 }
 
@@ -39,8 +40,8 @@ func TestLyingCardLosesNothing(t *testing.T) {
 			for _, r := range reports {
 				sum.add(r)
 			}
-			t.Logf("%d elections, %d runs in which the lying card was alone in sync, %d elections requested by leaders, %d diverged logs, %d of them set aside",
-				sum.Counts["elections"], sum.Counts["lying card alone in sync"], sum.Counts["elections requested by leaders"], sum.Counts["diverged logs"], sum.Counts["logs set aside"])
+			t.Logf("%d elections, %d batches lost while the lying card was alone in sync, %d elections requested by leaders, %d diverged logs, %d of them set aside",
+				sum.Counts["elections"], sum.Counts["batches lost: "+string(guarantees.OnlyDiskLied)], sum.Counts["elections requested by leaders"], sum.Counts["diverged logs"], sum.Counts["logs set aside"])
 			for _, r := range reports {
 				if r.Violation != nil {
 					t.Errorf("seed %d: %s", r.Seed, r.Violation)
@@ -49,7 +50,7 @@ func TestLyingCardLosesNothing(t *testing.T) {
 		})
 	}
 	t.Run("without the succession rule", func(t *testing.T) {
-		const known = 58 // seed with a violation
+		const known = 73 // seed with a violation
 		for seed := uint64(known); seed < known+mutantSeeds; seed++ {
 			o := lyingCardAlone(seed)
 			o.Rules = replica.WithoutSuccession

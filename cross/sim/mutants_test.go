@@ -41,7 +41,7 @@ func (m mutant) options(seed uint64) Options {
 	if m.longDelays {
 		o.setLongDelays()
 	}
-	o.Rules, o.Mutation = m.rules|replica.WithoutAssertions, m.mutation
+	o.Rules, o.Mutation, o.StayDead = m.rules|replica.WithoutAssertions, m.mutation, false
 	return o
 }
 

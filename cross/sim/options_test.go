@@ -34,6 +34,7 @@ type Options struct {
 	LyingCard     bool          // the first gateway's card confirms flushes that it has not made
 	BreakLinks    bool          // the leader is cut off after the other faults; see linkFault
 	LeaveOne      bool          // all gateways but one stay evacuated after the faults
+	StayDead      bool          // a minority stays dead after the faults; see stayDead
 	MayDiverge    bool          // with LyingCard: logs may diverge if no confirmed record is lost
 
 	Intervals [faultKinds]time.Duration // between faults of each kind, average; if 0, never
@@ -79,6 +80,7 @@ func RandomOptions(seed uint64) Options {
 	if r.IntN(6) == 0 {
 		o.setLongDelays()
 	}
+	o.StayDead = seed/2%2 == 1
 	return o
 }
 

@@ -42,6 +42,9 @@ func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) 
 	}
 	process := g.process
 	s.after(d, func() {
+		if len(s.outage.dead) > 0 && !s.hasMajority() {
+			return
+		}
 		r := s.commit(c)
 		if s.chance(s.Lost) {
 			s.count("lost answers of the controller")
@@ -91,13 +94,13 @@ func (s *Simulation) partitionState() *metadata.PartitionState { return s.image(
 // recordElections updates counts and checker after a change, and triggers leaderPowerCut.
 func (s *Simulation) recordElections(before, after *metadata.Image) {
 	now, was := after.Partition(partition), before.Partition(partition)
+	if now != nil {
+		s.noteCompleteDisks(was, now)
+	}
 	if now == nil || was == nil {
 		return
 	}
-	if s.LyingCard && len(now.ISR) == 1 && now.InISR(s.nodeID(s.gateways[0])) && !s.check.wasLyingCardAlone {
-		s.count("lying card alone in sync")
-		s.check.wasLyingCardAlone = true
-	}
+	s.check.noteLies()
 	if now.LeaderEpoch != was.LeaderEpoch {
 		s.count("elections")
 	}
@@ -138,7 +141,16 @@ func (s *Simulation) decide() {
 	if s.Replace > 0 {
 		p.ReplaceAfter = s.Replace
 	}
+	if s.isOff(WithoutRescue) {
+		p.RescueAfter = p.ReplaceAfter
+	}
 	for _, c := range controller.Decide(time.UnixMilli(s.now.Milliseconds()), s.image(), live, p) {
+		if c.Resume != nil && c.Resume.Incarnation != 0 {
+			if s.isOff(WithoutELR) {
+				continue
+			}
+			s.count("elections of eligible replicas")
+		}
 		s.commit(c)
 	}
 	s.electUncleanly()
@@ -148,7 +160,7 @@ func (s *Simulation) decide() {
 // unclean election, if the options allow it or a card was lost.
 func (s *Simulation) electUncleanly() {
 	p := s.partitionState()
-	if p == nil || p.Leader != metadata.NoNode {
+	if p == nil || p.Leader != metadata.NoNode || s.outage.firstUID > 0 {
 		s.leaderSeen = s.now
 		return
 	}
@@ -156,8 +168,17 @@ func (s *Simulation) electUncleanly() {
 	if s.faultsEnded > 0 {
 		timeout = 6 * time.Second
 	}
-	if (s.Unclean || s.cardsLost) && s.now-s.leaderSeen > timeout {
-		s.commit(metadata.Change{Elect: &metadata.Elect{Partition: partition, Node: metadata.NoNode, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
+	if !s.Unclean && !s.cardsLost || s.now-s.leaderSeen <= timeout {
+		return
+	}
+	ends := map[metadata.NodeID]metadata.LogEnd{}
+	for _, n := range p.Replicas {
+		if g := s.byID(n); g.up && !s.image().Members[n].Fenced {
+			ends[n] = metadata.LogEnd{Epoch: g.card.log.LastEpoch(), Offset: g.card.log.EndOffset()}
+		}
+	}
+	if n := controller.MostComplete(p, ends); n != metadata.NoNode {
+		s.commit(metadata.Change{Elect: &metadata.Elect{Partition: partition, Node: n, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
 	}
 }
 
@@ -178,6 +199,8 @@ func describe(c metadata.Change) string {
 		return fmt.Sprintf("alter %+v", *c.AlterPartition)
 	case c.Elect != nil:
 		return fmt.Sprintf("elect %+v", *c.Elect)
+	case c.Resume != nil:
+		return fmt.Sprintf("resume %+v", *c.Resume)
 	case c.Reassign != nil:
 		return fmt.Sprintf("reassign %+v", *c.Reassign)
 	case c.Evacuate != nil:

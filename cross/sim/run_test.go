@@ -34,6 +34,7 @@ type Simulation struct {
 	cut         [][]bool          // connections that are cut, by sender and receiver
 	lastArrival [][]time.Duration // of messages that are not late, by sender and receiver
 	link        linkFault
+	outage      outage
 	quorum      quorum
 	check       *checker
 	uids        int64 // last uid of a batch
@@ -43,8 +44,9 @@ type Simulation struct {
 	faultsEnded          time.Duration // end of the phase with faults; 0 before
 	leaderSeen           time.Duration // last time when the partition had a leader
 	cardsLost            bool
-	rotten               []int64 // offsets of the batches that a card has lost
-	cutPowerWhenISRGrows bool    // see leaderPowerCut
+	completeDisks        map[metadata.NodeID]string // store IDs; see noteCompleteDisks
+	rotten               []int64                    // offsets of the batches that a card has lost
+	cutPowerWhenISRGrows bool                       // see leaderPowerCut
 	traced               func(string)
 }
 
@@ -56,6 +58,7 @@ type Report struct {
 	Counts         map[string]int  // of other events
 	UntilInSync    time.Duration   // from the end of faults until all replicas were in sync
 	UntilConfirmed time.Duration   // from the end of faults until all batches were confirmed
+	UntilAvailable time.Duration   // from the death of a minority until the others acknowledged again; 0 if they did not
 	Events         int
 }
 
@@ -76,6 +79,7 @@ func Run(seed uint64, o Options, traced func(string)) Report {
 	if o.Rot.Cards > 0 {
 		s.loseCards()
 	}
+	s.stayDead()
 	if !hasViolation() {
 		s.end()
 	}

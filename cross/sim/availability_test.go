@@ -1,0 +1,193 @@
+package sim
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+)
+
+// Mutations that only cost availability.
+const (
+	WithoutELR    Mutation = -2 // no eligible leader replica is elected (before KIP-966)
+	WithoutRescue Mutation = -3 // a partition below min_insync waits for ReplaceAfter
+)
+
+// availableWithin limits the time from the death of a minority until each survivor has a new batch acknowledged. It covers
+// failure detection, Policy.RescueAfter, filling a replica, and the batches that waited before.
+const availableWithin = 40 * time.Second
+
+// outage is the phase in which some gateways stay dead. See stayDead.
+type outage struct {
+	dead     []*gateway
+	firstUID int64        // of the batches that are published in this phase; 0 outside of it
+	served   map[int]bool // gateways that have had one of these acknowledged
+}
+
+// stayDead checks the invariant A. It runs after the faults, before all gateways are repaired.
+//
+// The site may be shut down first. Then as many gateways die for good as the quorum can spare, or one of two. No operator
+// helps. Each survivor must get a new batch committed, so that it can be drained. On a site of two it may be parked instead.
+//
+// The only excuse is that no complete disk is left: see hasCompleteSurvivor. It counts only if the history has
+// had a destroyed or lying disk, or an unclean election, or if at least min_insync gateways are dead.
+func (s *Simulation) stayDead() {
+	hasViolation := func() bool { return s.Violation != nil }
+	if !s.StayDead || hasViolation() {
+		return
+	}
+	s.faultsEnded = s.now
+	order := s.shuffled()
+	if s.chance(0.5) {
+		s.shutDown(order)
+	}
+	if s.chance(0.5) { // otherwise those that stopped last stay dead, which is the hardest case
+		order = s.shuffled()
+	}
+	dead := (s.Gateways - 1) / 2
+	if s.Gateways == 2 && s.MinInsync == 1 {
+		dead = 1
+	}
+	s.outage = outage{dead: order[s.Gateways-dead:], firstUID: s.uids + 1, served: map[int]bool{}}
+	for _, g := range s.outage.dead {
+		s.trace("%s stays dead", g.name)
+		if g.up {
+			g.crash(true)
+		}
+	}
+	s.endFaults()
+
+	began, isParking := s.now, s.Gateways == 2 && dead == 1
+	hadLoss := s.cardsLost || s.LyingCard || s.Counts["unclean elections"] > 0
+	mayBeExcused := !isParking && (hadLoss || dead >= s.MinInsync)
+	isExcused := func() bool { return mayBeExcused && !s.hasCompleteSurvivor() }
+	isServed := func() bool { return len(s.outage.served) == s.Gateways-dead }
+	s.until(began+availableWithin, func() bool { return hasViolation() || isServed() || isExcused() })
+	switch {
+	case hasViolation():
+	case isServed():
+		s.count(s.outageKind() + ": available")
+		s.UntilAvailable = s.now - began
+	case isExcused():
+		s.count(s.outageKind() + ": no complete disk left")
+	default:
+		s.violate("A", "%v after the death of %d of %d gateways, only %v have a new batch acknowledged: %s",
+			availableWithin, dead, s.Gateways, slices.Sorted(maps.Keys(s.outage.served)), s.describeState())
+	}
+	s.outage = outage{}
+}
+
+// outageKind names the counters of stayDead.
+func (s *Simulation) outageKind() string {
+	if s.MinInsync > len(s.outage.dead) {
+		return "fewer dead than min_insync"
+	}
+	return "min_insync or more dead"
+}
+
+func (s *Simulation) shuffled() []*gateway {
+	all := slices.Clone(s.gateways)
+	s.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+// shutDown stops all gateways cleanly in this order, while devices publish. A gateway announces that it leaves, so it is fenced at
+// once if the site still has a majority with it.
+func (s *Simulation) shutDown(order []*gateway) {
+	s.count("shutdowns of the whole site")
+	for _, g := range order {
+		if m, _ := s.image().Member(g.name); s.reachesQuorum(g) && s.hasMajority() {
+			s.commit(metadata.Change{Fence: &metadata.Fence{Node: m.ID, Incarnation: m.Incarnation}})
+		}
+		if g.up {
+			g.crash(false)
+		}
+		s.outage.dead = append(s.outage.dead, g)
+		s.until(s.now+s.randomTime(time.Second), func() bool { return s.Violation != nil })
+	}
+}
+
+func (s *Simulation) hasMajority() bool {
+	inTouch := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return !s.reachesQuorum(g) })
+	return 2*len(inTouch) > len(s.gateways)
+}
+
+// noteServed is called when a gateway has acknowledged a batch to a device.
+func (s *Simulation) noteServed(g *gateway, uid int64) {
+	isNew := s.outage.firstUID > 0 && uid >= s.outage.firstUID
+	if isNew && (s.check.everCommitted[uid] || s.Gateways == 2 && len(s.outage.dead) == 1) {
+		s.outage.served[g.n] = true
+	}
+}
+
+// noteCompleteDisks follows the disks that are certain to have every acknowledged record: those that were in sync when the
+// partition last had min_insync of them, or later. It does not use the ELR, which it checks.
+func (s *Simulation) noteCompleteDisks(was, now *metadata.PartitionState) {
+	img := s.image()
+	isUnclean := was != nil && was.Unclean != now.Unclean
+	if isUnclean || len(now.ISR) >= controller.MinInsync(img.Streams[stream].Config, now.Settled()) {
+		s.completeDisks = map[metadata.NodeID]string{}
+	}
+	for _, n := range now.ISR {
+		s.completeDisks[n] = img.Members[n].StoreID
+	}
+	maps.DeleteFunc(s.completeDisks, func(n metadata.NodeID, disk string) bool { return img.Members[n].StoreID != disk })
+}
+
+// hasCompleteSurvivor reports whether a gateway that is alive has one of these disks. If not, acknowledged records may exist
+// only on dead gateways, and the partition has to wait: docs/guarantees.md, "all-complete-replicas-down".
+func (s *Simulation) hasCompleteSurvivor() bool {
+	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
+		return g.up && !g.hasLyingCard() && s.completeDisks[s.nodeID(g)] == g.card.storeID
+	})
+}
+
+// siteOf returns options for a site of n gateways with these replicas, of which some stay dead.
+func siteOf(n, replicas, minInsync int) func(seed uint64) Options {
+	return func(seed uint64) Options {
+		o := RandomOptions(seed)
+		o.Gateways, o.Replicas, o.MinInsync, o.StayDead, o.FaultTime = n, replicas, minInsync, true, o.FaultTime/2
+		return o
+	}
+}
+
+// Sites of each size keep working with a dead minority. TestSimulation checks this too, for three to five gateways.
+func TestAvailability(t *testing.T) {
+	for _, site := range [][3]int{{1, 1, 1}, {2, 2, 1}, {2, 2, 2}, {3, 3, 2}, {5, 3, 2}, {5, 5, 3}} {
+		t.Run(fmt.Sprintf("%d gateways, %d replicas, min_insync %d", site[0], site[1], site[2]), func(t *testing.T) {
+			reports := runAll(seedNumbers(t, env(t, "CISTERN_SIM_SEEDS", 100)/10), siteOf(site[0], site[1], site[2]))
+			var times []time.Duration
+			for _, r := range reports {
+				if r.Violation != nil {
+					t.Errorf("seed %d: %s", r.Seed, r.Violation)
+				}
+				if r.UntilAvailable > 0 {
+					times = append(times, r.UntilAvailable)
+				}
+			}
+			if len(times) <= len(reports)/2 {
+				t.Fatalf("%d of %d runs were available, want most", len(times), len(reports))
+			}
+			t.Logf("available in %d of %d runs: %s", len(times), len(reports), medianAndP99(times))
+		})
+	}
+}
+
+// The simulator finds a site that stops without eligible leader replicas, or without the prompt replacement of replicas.
+func TestAvailabilityMutants(t *testing.T) {
+	for mutation, options := range map[Mutation]func(uint64) Options{WithoutELR: siteOf(3, 3, 2), WithoutRescue: siteOf(5, 3, 2)} {
+		var v *Violation
+		for seed := uint64(0); v == nil && seed < 100; seed++ {
+			o := options(seed)
+			o.Mutation = mutation
+			v = Run(seed, o, nil).Violation
+		}
+		if v == nil || v.Invariant != "A" {
+			t.Errorf("mutation %d: got %v, want a site that is not available", mutation, v)
+		}
+	}
+}
