@@ -288,7 +288,9 @@ func (l *Log) reportMissing(r offsets) {
 		return // an earlier start has reported it
 	}
 	l.unclean.Store(true)
-	s.state.Put(l.uncleanKey(), []byte{1})
+	if s.state.Get(l.uncleanKey()) == nil {
+		s.state.Put(l.uncleanKey(), []byte{uncleanPacksOnly})
+	}
 	if len(s.state.Keys(damageKeys)) < damageMax {
 		s.state.Put(key, []byte(text))
 	}

@@ -558,6 +558,9 @@ func TestLyingFlushOfPack(t *testing.T) {
 				if len(lost) == 0 || !ok || first != lost[0].first || !slices.Contains(b.Unclean(), pid(0)) {
 					t.Fatalf("lost are %v; Hole returns %d, %t, %v, and unclean are %v", lost, first, ok, err, b.Unclean())
 				}
+				if !b.Log(pid(0)).HasOnlyPackDamage() {
+					t.Error("HasOnlyPackDamage is false, although the journal is intact")
+				}
 				b.repair(lost...)
 				b.wantIntact()
 			})

@@ -11,8 +11,8 @@ import (
 
 // Unclean returns the partitions of which flash lost, or may have lost, confirmed
 // records. The reason is a flush that the card confirmed and did not do, damage in the
-// journal, or a lost witness file (see witness). This gateway must not count as in-sync for these
-// partitions. They stay unclean, also after restarts, until ForgetUnclean.
+// journal or in packed files, or a lost witness file (see witness). This gateway must not count as in-sync for these
+// partitions, unless Log.HasOnlyPackDamage. They stay unclean, also after restarts, until ForgetUnclean.
 //
 // A loss of records that are newer than the witness may leave no trace.
 func (s *Store) Unclean() []metadata.PartitionID {
@@ -23,6 +23,15 @@ func (s *Store) Unclean() []metadata.PartitionID {
 		}
 	}
 	return out
+}
+
+// uncleanPacksOnly is the value of a log's uncleanKey if only packed files are damaged. Other losses store 1.
+const uncleanPacksOnly = 2
+
+// HasOnlyPackDamage reports whether the log is in Store.Unclean only because packed files are missing or damaged. Its end
+// and its leader epochs are intact then. Reads report each lost record, and Patch can restore it.
+func (l *Log) HasOnlyPackDamage() bool {
+	return !l.lane.damaged.Load() && slices.Equal(l.store.state.Get(l.uncleanKey()), []byte{uncleanPacksOnly})
 }
 
 // ForgetUnclean is called when the gateways with the other replicas treat the replicas here

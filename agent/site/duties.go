@@ -11,6 +11,7 @@ import (
 	"cistern/gossip"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
+	"cistern/segstore/replica"
 	"cistern/segstore/replica/repair"
 	"cistern/segstore/vfs"
 )
@@ -232,7 +233,7 @@ func (s *Site) register(ctx context.Context) error {
 		return nil
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
-		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: len(s.lost) > 0, Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
+		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
 		SetAside: s.owner.SetAside, Kafka: c.Kafka.AdvertisedAddress(s.Address)}
 	for _, src := range c.MQTT.Sources {
 		r.Sources = append(r.Sources, src.URL)
@@ -255,6 +256,11 @@ func (s *Site) register(ctx context.Context) error {
 	return s.Replicas.Registered(want.node, want.incarnation)
 }
 
+// isUnclean returns metadata.Register.Unclean.
+func (s *Site) isUnclean() bool {
+	return slices.ContainsFunc(s.lost, func(id metadata.PartitionID) bool { return replica.MayLackEnd(s.store, id) })
+}
+
 // isFirstRegistration reports whether the site has not registered this process yet.
 func (s *Site) isFirstRegistration() bool {
 	_, incarnation := s.Registration()
@@ -262,8 +268,8 @@ func (s *Site) isFirstRegistration() bool {
 }
 
 // repairLost is called after the registration has reported the partitions whose records flash has lost, and before this
-// gateway follows a leader. The replicas fetch these records from other gateways. If no other one was in sync, the
-// partition has no leader until an operator elects one.
+// gateway follows a leader. The replicas fetch these records from other gateways. If the gateway has registered as
+// unclean and no other replica is in sync or eligible, the partition has no leader until an operator elects one.
 func (s *Site) repairLost() error {
 	if len(s.lost) == 0 {
 		return nil
@@ -271,7 +277,7 @@ func (s *Site) repairLost() error {
 	if err := repair.MarkMissing(s.store, s.lost); err != nil {
 		return err
 	}
-	s.log.Warn("flash lost confirmed records: this gateway counts as out of sync, and fetches the missing ones from other gateways; if no other one was in sync, `cistern partitions elect --unclean` goes on without them", "partitions", s.lost)
+	s.log.Warn("the disk lost acknowledged records: this gateway fetches them from other replicas", "partitions", s.lost, "out_of_sync", s.isUnclean())
 	s.lost = nil
 	return s.store.ForgetUnclean()
 }

@@ -70,17 +70,27 @@ type Mending struct {
 // mendingTexts describes each range in Mending, with its cure.
 func (s *Site) mendingTexts() (all []string) {
 	for _, m := range s.Mending {
-		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, m.cure()))
+		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, m.cure(s)))
 	}
 	return all
 }
 
 // cure returns the steps that bring the records back. If no other gateway can help, the cause is
 // this gateway's flash.
-func (m *Mending) cure() string {
-	var all []string
-	if len(m.Awaits) > 0 {
-		all = append(all, "bring "+strings.Join(m.Awaits, " or ")+" back; `cistern site remove NAME` if one is gone for good")
+func (m *Mending) cure(s *Site) string {
+	var all, away, alive []string
+	for _, name := range m.Awaits {
+		if member := s.Member(name); member != nil && member.State == MemberAlive {
+			alive = append(alive, name)
+		} else {
+			away = append(away, name)
+		}
+	}
+	if len(away) > 0 {
+		all = append(all, "bring "+strings.Join(away, " or ")+" back; `cistern site remove NAME` if one is gone for good")
+	}
+	if len(alive) > 0 {
+		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")
 	}
 	if len(m.Unproven) > 0 {
 		all = append(all, "let "+strings.Join(m.Unproven, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")

@@ -68,8 +68,8 @@ func TestSiteWarnings(t *testing.T) {
 		{"records restored", func(d *Document) { d.Site.ReplicaError = ""; d.Site.Mended = 12 }, []Code{RecordsMended}, "12 records since the start"},
 		{"records to be restored", func(d *Document) {
 			d.Site.Mended = 0
-			d.Site.Mending = []Mending{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}}}
-		}, []Code{MendingWaits}, "mqtt/0 offsets 20 to 29: bring b or c back; `cistern site remove NAME` if one is gone for good"},
+			d.Site.Mending = []Mending{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no answer"}}
+		}, []Code{MendingWaits}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is gone for good; waiting for b, which is up but has not sent them (no answer)"},
 		{"all restored", func(d *Document) { d.Site.Mending = nil }, nil, ""},
 		{"parked records", func(d *Document) { d.Streams[0].Parked = &Parked{Records: 5, Held: 2, OldestSeconds: 60} }, []Code{RecordsParked}, "5 records of mqtt"},
 		{"messages that wait for an election", func(d *Document) {

@@ -54,15 +54,28 @@ func StoredHighWatermark(s *segstore.Store, id metadata.PartitionID) int64 {
 }
 
 // Unclean returns the partitions that lost confirmed records on this gateway's flash: their log is
-// damaged, or ends below the stored high watermark. The gateway must report them when it
+// damaged, or ends below the stored high watermark. See MayLackEnd for what the gateway must report when it
 // registers.
 func Unclean(s *segstore.Store) []metadata.PartitionID {
 	lost := s.Unclean()
 	for _, log := range s.Logs() {
-		c, err := loadCheckpoint(s.State(), log.Partition())
-		if err == nil && c.HighWatermark > log.EndOffset() && !slices.Contains(lost, log.Partition()) {
+		if endsEarly(s, log) && !slices.Contains(lost, log.Partition()) {
 			lost = append(lost, log.Partition())
 		}
 	}
 	return lost
+}
+
+// MayLackEnd reports whether a partition from [Unclean] may have lost records without a trace, at the end of its log. The
+// gateway must then leave its ISRs. Otherwise the log only has known gaps, like those that the scrub finds: the replica
+// repairs them from the others, and may lead meanwhile.
+func MayLackEnd(s *segstore.Store, id metadata.PartitionID) bool {
+	log := s.Log(id)
+	return log == nil || !log.HasOnlyPackDamage() || endsEarly(s, log)
+}
+
+// endsEarly reports whether a log ends below its stored high watermark.
+func endsEarly(s *segstore.Store, log *segstore.Log) bool {
+	c, err := loadCheckpoint(s.State(), log.Partition())
+	return err == nil && c.HighWatermark > log.EndOffset()
 }
