@@ -16,11 +16,12 @@ names, or else the next replica. It must be in sync, so that no record is lost.
 
     $ cistern partitions elect mqtt/3 --leader gateway-2
 
-If all in-sync gateways are lost for good, --unclean elects one that lacks some
-records. Records that only the lost gateways had are given up, although devices
-got a confirmation for them. The command shows their offsets, and asks for
-confirmation. If one of the lost gateways may come back, wait for it instead. If
-no gateway with a replica is left, the one that runs the command leads. It may
+If all in-sync gateways are lost for good, --unclean elects the remaining replica
+with the most complete log: the highest leader epoch, then the highest offset.
+Records that only the lost gateways had are given up, although they were
+acknowledged. The command shows their offsets and the end of each log, and asks
+for confirmation. If one of the lost gateways may come back, wait for it. If no
+gateway with a replica is left, the one that runs the command leads. It may
 still have records from an earlier replica: the command shows how many.
 
     $ cistern partitions elect mqtt/3 --unclean
@@ -88,6 +89,9 @@ func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o s
 		} else {
 			leader := cmp.Or(a.Leader, "the best remaining gateway")
 			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, printable(a.GivenUp))
+			if a.Reason != "" {
+				writeLine(c.ErrOrStderr(), "%s.", printable(a.Reason))
+			}
 			if err := confirm(c, id.String()); err != nil {
 				return err
 			}

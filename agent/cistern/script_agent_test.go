@@ -159,7 +159,7 @@ func (f *fakeAgent) Elect(_ context.Context, o status.ElectOrder) (status.ElectA
 	case !o.Unclean:
 		return status.ElectAnswer{}, errors.New("replica is not eligible: no replica is in sync")
 	}
-	return status.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4"}, nil
+	return status.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
 }
 
 // ApplyStreams carries out status.ApplyStreams. It changes one stream.

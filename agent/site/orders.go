@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"cistern/agent/config"
 	"cistern/agent/operator"
@@ -58,95 +57,6 @@ func (s *Site) RemoveMember(ctx context.Context, o status.MemberOrder) error {
 	}
 	_, err = s.Order(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
 	return err
-}
-
-// Elect carries out status.Elect.
-func (s *Site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
-	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
-	image := s.Quorum.Image()
-	p := image.Partition(id)
-	if p == nil {
-		return status.ElectAnswer{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
-	}
-	to := metadata.NoNode
-	if o.To != "" {
-		m, err := s.member(o.To)
-		if err != nil {
-			return status.ElectAnswer{}, err
-		}
-		if m.Evacuated && !o.Unclean {
-			return status.ElectAnswer{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
-		}
-		to = m.ID
-	}
-	answer := status.ElectAnswer{Leader: o.To}
-	if o.Unclean && !electable(p, image) {
-		answer.GivenUp = s.givenUp(id, p, image)
-	}
-	if o.Unclean && !isAnyAlive(p.Replicas, image) {
-		if to == metadata.NoNode {
-			to, _ = s.Replicas.Self()
-		}
-		answer.Leader = image.NameOf(to)
-		if o.Try {
-			return answer, nil
-		}
-		var err error
-		if p, err = s.addReplica(ctx, id, p, to); err != nil {
-			return answer, err
-		}
-	}
-	elect := metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: o.Unclean}
-	if o.Try {
-		// Apply works on a clone of the image, so nothing changes.
-		if after, r := controller.Apply(image, image.Index+1, metadata.Change{Elect: &elect}); r.Err() == nil {
-			answer.Leader = after.NameOf(after.Partition(id).Leader)
-		}
-		return answer, nil
-	}
-	r, err := s.Order(ctx, metadata.Change{Elect: &elect})
-	if err != nil {
-		return answer, err
-	}
-	if r.Partition != nil {
-		answer.Leader = image.NameOf(r.Partition.Leader)
-	}
-	return answer, nil
-}
-
-// addReplica gives another gateway a replica of a partition whose replicas are all lost, so that it can lead. It may still
-// have records from an earlier replica.
-func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
-	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.ReplicasMax-1)]), to)
-	r, err := s.Order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
-	return r.Partition, err
-}
-
-// electable reports whether an in-sync replica is alive, so that no records are lost by an election.
-func electable(p *metadata.PartitionState, image *metadata.Image) bool {
-	return isAnyAlive(p.ISR, image)
-}
-
-func isAnyAlive(gateways []metadata.NodeID, image *metadata.Image) bool {
-	return slices.ContainsFunc(gateways, func(n metadata.NodeID) bool {
-		m, ok := image.Members[n]
-		return ok && !m.Fenced
-	})
-}
-
-// givenUp describes the records that an unclean election may lose, since only missing replicas have them.
-func (s *Site) givenUp(id metadata.PartitionID, p *metadata.PartitionState, image *metadata.Image) string {
-	last := p.LastISR
-	if len(last) == 0 {
-		last = p.ISR
-	}
-	names := strings.Join(image.NamesOf(last), ", ")
-	log := s.store.Log(id)
-	if log == nil {
-		return fmt.Sprintf("every record that only %s had", names)
-	}
-	return fmt.Sprintf("every record from offset %d on that only %s had (this gateway's replica has the records below offset %d; those below %d were confirmed)",
-		log.EndOffset(), names, log.EndOffset(), log.HighWatermark())
 }
 
 // alterStream returns the change that gives a stream of the site other settings.

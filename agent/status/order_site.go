@@ -31,7 +31,8 @@ type ElectOrder struct {
 // ElectAnswer is the result of an ElectOrder.
 type ElectAnswer struct {
 	Leader  string `json:"leader"`
-	GivenUp string `json:"given_up"` // text that names the offsets lost by the election; "" if none are
+	GivenUp string `json:"given_up"`         // text that names the offsets lost by the election; "" if none are
+	Reason  string `json:"reason,omitempty"` // why an unclean election takes this leader: the log end of each replica
 }
 
 // ErrNoSite is returned for an order to a site if the gateway has no site.

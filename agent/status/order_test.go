@@ -33,7 +33,7 @@ func roundTrip[Request, Answer any](t *testing.T, o Order[Request, Answer], requ
 }
 
 func TestOrders(t *testing.T) {
-	want := ElectAnswer{"b", "from 17 on"}
+	want := ElectAnswer{"b", "from 17 on", "b has the most complete log"}
 	if got := roundTrip(t, Elect, ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, Try: true}, want); got != want {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}

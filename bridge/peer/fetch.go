@@ -52,7 +52,7 @@ func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.Recal
 		return nil, err
 	}
 	if x := decodeReadAnswer(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
-		return &replica.RecallAnswer{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume}, nil
+		return &replica.RecallAnswer{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
 	}
 	return &replica.RecallAnswer{Err: fmt.Errorf("gateway %s sent no answer for %s", to.Name, r.Partition)}, nil
 }

@@ -19,6 +19,8 @@ const (
 	resumeTag      = 0x6374 // if the replica lacks the requested records: the next offset that it has
 	subscribersTag = 0x6375 // 1 if subscribers read the follower's log
 	producersTag   = 0x6376 // bytes: see replica.FetchedPartition.Producers
+	endOffsetTag   = 0x6377 // see replica.RecallAnswer.End
+	endEpochTag    = 0x6378
 )
 
 // setOffset sets a tagged field, unless offset is 0.

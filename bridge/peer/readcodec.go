@@ -2,6 +2,7 @@ package peer
 
 import (
 	"cistern/bridge/kafka/errcode"
+	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -49,6 +50,8 @@ func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 		p.Partition, p.ErrorCode, p.RecordBatches = x.Partition.Partition, errcode.Of(x.Err), x.Records
 		p.HighWatermark, p.LastStableOffset, p.LogStartOffset = x.HighWatermark, x.HighWatermark, x.LogStart
 		setOffset(&p.UnknownTags, resumeTag, x.Resume)
+		setOffset(&p.UnknownTags, endOffsetTag, x.End.Offset)
+		setOffset(&p.UnknownTags, endEpochTag, int64(x.End.Epoch))
 		addToAnswer(resp, x.Partition.Stream, p)
 	}
 	return resp
@@ -62,6 +65,7 @@ func decodeReadAnswer(resp *kmsg.FetchResponse, gateway string) *replica.ReadAns
 			Partition: id,
 			Err:       errorOf(p.ErrorCode, gateway, nil), LogStart: p.LogStartOffset, HighWatermark: p.HighWatermark,
 			Records: p.RecordBatches, Resume: offsetOf(&p.UnknownTags, resumeTag),
+			End: metadata.LogEnd{Epoch: int32(offsetOf(&p.UnknownTags, endEpochTag)), Offset: offsetOf(&p.UnknownTags, endOffsetTag)},
 		})
 	}
 	return a

@@ -27,11 +27,12 @@ func TestRecall(t *testing.T) {
 		}}}, 2)
 		p := startPeers(t, Config{})
 		for name, want := range map[string]*replica.RecallAnswer{
-			"records":    {Records: bytes.Repeat([]byte("x"), 1000)},
-			"damaged":    {Err: replica.ErrCorrupt, Resume: 30},
-			"expired":    {Err: replica.ErrOffsetOutOfRange, Resume: 1 << 40},
-			"not now":    {Err: replica.ErrNoLeader},
-			"no records": {Err: replica.ErrOffsetOutOfRange},
+			"records":        {Records: bytes.Repeat([]byte("x"), 1000)},
+			"damaged":        {Err: replica.ErrCorrupt, Resume: 30},
+			"expired":        {Err: replica.ErrOffsetOutOfRange, Resume: 1 << 40},
+			"not now":        {Err: replica.ErrNoLeader},
+			"no records":     {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: -1}},
+			"behind the end": {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: 7, Offset: 12}},
 		} {
 			answer = want
 			got, err := p.Recall(t.Context(), to, &replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000})
@@ -41,7 +42,7 @@ func TestRecall(t *testing.T) {
 			if request != (replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000}) {
 				t.Errorf("%s: got request %+v, want it unchanged", name, request)
 			}
-			if !errors.Is(got.Err, want.Err) || got.Resume != want.Resume || !bytes.Equal(got.Records, want.Records) {
+			if isSame := got.Resume == want.Resume && got.End == want.End && bytes.Equal(got.Records, want.Records); !isSame || !errors.Is(got.Err, want.Err) {
 				t.Errorf("%s: got %+v, want %+v", name, got, want)
 			}
 		}

@@ -86,7 +86,7 @@ func (s *Server) recall(r *replica.ReadRequest) *replica.ReadAnswer {
 	}
 	from := r.Partitions[0]
 	a := s.Service.Recall(&replica.RecallRequest{Partition: from.Partition, Offset: from.Offset, MaxBytes: r.MaxBytes})
-	return &replica.ReadAnswer{Partitions: []replica.ReadResult{{Partition: from.Partition, Err: a.Err, Records: a.Records, Resume: a.Resume}}}
+	return &replica.ReadAnswer{Partitions: []replica.ReadResult{{Partition: from.Partition, Err: a.Err, Records: a.Records, Resume: a.Resume, End: a.End}}}
 }
 
 func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {

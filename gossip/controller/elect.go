@@ -70,9 +70,21 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 	return metadata.Result{}
 }
 
-// uncleanLeader selects the leader of an unclean election. It prefers the last in-sync
-// replica, unless its card was replaced. Then come the other replicas, and last those
-// that a reassignment is adding.
+// MostComplete returns the best leader for an unclean election: the replica with the most complete log among those in ends
+// (KIP-966). Of equal ones it takes the first in p.Replicas. It returns NoNode if ends has no replica.
+func MostComplete(p *metadata.PartitionState, ends map[metadata.NodeID]metadata.LogEnd) metadata.NodeID {
+	best := metadata.NoNode
+	for _, n := range p.Replicas {
+		if end, ok := ends[n]; ok && (best == metadata.NoNode || end.IsAhead(ends[best])) {
+			best = n
+		}
+	}
+	return best
+}
+
+// uncleanLeader selects the leader of an unclean election that names none. Only earlier versions proposed these, and their
+// raft logs have to replay as before. It prefers the last in-sync replica, unless its card was replaced. Then come the
+// other replicas, and last those that a reassignment is adding.
 func (d *draft) uncleanLeader(p *metadata.PartitionState) metadata.NodeID {
 	settled := without(p.Replicas, p.Adding...)
 	lists := [][]metadata.NodeID{p.LastISR, settled, p.Replicas}

@@ -202,3 +202,23 @@ func TestApplyDoesNotDependOnELR(t *testing.T) {
 		t.Error("no image had an ELR")
 	}
 }
+
+func TestMostComplete(t *testing.T) {
+	type ends = map[metadata.NodeID]metadata.LogEnd
+	p := &metadata.PartitionState{Replicas: []metadata.NodeID{1, 2, 3}}
+	for name, c := range map[string]struct {
+		ends ends
+		want metadata.NodeID
+	}{
+		"no response":        {nil, metadata.NoNode},
+		"more records":       {ends{1: {Epoch: 4, Offset: 10}, 2: {Epoch: 4, Offset: 11}}, 2},
+		"later epoch":        {ends{1: {Epoch: 4, Offset: 90}, 3: {Epoch: 5, Offset: 11}}, 3},
+		"equal":              {ends{2: {Epoch: 4, Offset: 10}, 3: {Epoch: 4, Offset: 10}}, 2},
+		"new disk":           {ends{1: {Epoch: -1}, 2: {Epoch: 0, Offset: 1}}, 2},
+		"everything expired": {ends{1: {Epoch: 4, Offset: 10}, 2: {Epoch: -1, Offset: 50}}, 2},
+	} {
+		if got := MostComplete(p, c.ends); got != c.want {
+			t.Errorf("%s: got %d, want %d", name, got, c.want)
+		}
+	}
+}

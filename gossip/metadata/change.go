@@ -145,7 +145,8 @@ type AlterPartition struct {
 }
 
 // Elect elects the leader of a partition. Without Unclean, Node has to be in the ISR.
-// If Node is NoNode, the controller chooses one.
+// If Node is NoNode, the controller chooses one. It does not know the logs, so an unclean
+// election should name the node: see controller.MostComplete.
 type Elect struct {
 	Partition      PartitionID
 	Node           NodeID

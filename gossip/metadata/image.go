@@ -104,6 +104,21 @@ type PartitionState struct {
 	UncleanEpoch int32 `msgpack:",omitempty"`
 }
 
+// LogEnd is the end of a replica's log.
+type LogEnd struct {
+	Epoch  int32 // leader epoch of the last record; -1: the log has none
+	Offset int64 // behind the last record
+}
+
+// IsAhead reports whether e is the more complete log: it has a later leader epoch, or the same one and more records (KIP-966).
+// A log whose records have all expired has no epoch, and is compared by its offset.
+func (e LogEnd) IsAhead(o LogEnd) bool {
+	if e.Epoch == o.Epoch || min(e.Epoch, o.Epoch) < 0 {
+		return e.Offset > o.Offset
+	}
+	return e.Epoch > o.Epoch
+}
+
 // InISR reports whether n is in sync.
 func (p *PartitionState) InISR(n NodeID) bool { return slices.Contains(p.ISR, n) }
 

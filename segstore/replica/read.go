@@ -44,6 +44,8 @@ type ReadResult struct {
 	HighWatermark int64
 	Records       []byte // whole batches; the first contains the requested offset
 	Resume        int64  // set with ErrCorrupt
+
+	End metadata.LogEnd // only set for a RecallRequest: see RecallAnswer
 }
 
 // Read answers from the replicas here, as soon as one of the partitions has changed.

@@ -1,7 +1,10 @@
 package replica
 
 import (
+	"cmp"
+	"context"
 	"errors"
+	"math"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -20,6 +23,8 @@ type RecallAnswer struct {
 	Err     error
 	Records []byte // whole batches; the first contains the requested offset
 	Resume  int64  // the next offset that it has, 0: none
+
+	End metadata.LogEnd // of its synced log; only set if the requested offset is not below it
 }
 
 // Recall returns synced records to a gateway that lost them. They need not be confirmed, and this
@@ -30,8 +35,8 @@ func (m *Manager) Recall(r *RecallRequest) *RecallAnswer {
 	if l == nil { // this gateway may not know yet that it has a replica
 		return &RecallAnswer{Err: ErrNoLeader}
 	}
-	if r.Offset >= l.log.EndOffset() {
-		return &RecallAnswer{Err: ErrOffsetOutOfRange}
+	if end := l.log.EndOffset(); r.Offset >= end {
+		return &RecallAnswer{Err: ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: epochBefore(l.log, end), Offset: end}}
 	}
 	raw, err := l.log.ReadPlaced(r.Offset, nil, max(0, min(r.MaxBytes, FetchBytesMax)))
 	if err == nil {
@@ -44,4 +49,20 @@ func (m *Manager) Recall(r *RecallRequest) *RecallAnswer {
 		a.Resume = start
 	}
 	return a
+}
+
+// LogEnd returns the end of the replica of a partition on a gateway, which may be this one. The error is ErrUnreachable if
+// the gateway does not respond, and ErrNoLeader if it has not opened its replica yet.
+func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.PartitionID) (end metadata.LogEnd, err error) {
+	request := &RecallRequest{Partition: id, Offset: math.MaxInt64}
+	var response *RecallAnswer
+	if self, _ := m.Self(); of == self {
+		response = m.Recall(request)
+	} else if response, err = m.cfg.Peers.Recall(ctx, m.Image().Members[of], request); err != nil {
+		return end, err
+	}
+	if !errors.Is(response.Err, ErrOffsetOutOfRange) {
+		return end, cmp.Or(response.Err, ErrUnreachable)
+	}
+	return response.End, nil
 }

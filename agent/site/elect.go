@@ -1,0 +1,135 @@
+package site
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"cistern/agent/status"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+)
+
+// Elect carries out status.Elect.
+func (s *Site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
+	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
+	image := s.Quorum.Image()
+	p := image.Partition(id)
+	if p == nil {
+		return status.ElectAnswer{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
+	}
+	to := metadata.NoNode
+	if o.To != "" {
+		m, err := s.member(o.To)
+		if err != nil {
+			return status.ElectAnswer{}, err
+		}
+		if m.Evacuated && !o.Unclean {
+			return status.ElectAnswer{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
+		}
+		to = m.ID
+	}
+	change, hasEligible := controller.ElectEligible(image, id) // the controller may not have proposed it yet
+	switch {
+	case hasEligible && to != metadata.NoNode && to != change.Resume.Node:
+		return status.ElectAnswer{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
+	case hasEligible:
+	case o.Unclean && len(unfenced(p.ISR, image)) == 0:
+		return s.electUnclean(ctx, id, image, to, o.Try)
+	default:
+		change.Elect = &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: o.Unclean}
+	}
+	response := status.ElectAnswer{Leader: o.To}
+	if o.Try {
+		if after, r := controller.Apply(image, image.Index+1, change); r.Err() == nil { // Apply does not modify image
+			response.Leader = after.NameOf(after.Partition(id).Leader)
+		}
+		return response, nil
+	}
+	r, err := s.Order(ctx, change)
+	if err == nil && r.Partition != nil {
+		response.Leader = image.NameOf(r.Partition.Leader)
+	}
+	return response, err
+}
+
+// electUnclean elects a leader that may lack acknowledged records. If to is NoNode, that is the most complete replica, or this
+// gateway if no replica is left. With dryRun it only returns what would happen.
+func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response status.ElectAnswer, err error) {
+	p := image.Partition(id)
+	candidates := unfenced(p.Replicas, image)
+	ends := map[metadata.NodeID]metadata.LogEnd{}
+	for _, n := range candidates {
+		end, err := s.Replicas.LogEnd(ctx, n, id)
+		if err == nil {
+			ends[n] = end
+		} else if to == metadata.NoNode {
+			return response, fmt.Errorf("%s may have the most complete log of %s, but does not respond; try again, or choose with --leader: %w", image.NameOf(n), id, err)
+		}
+	}
+	best := controller.MostComplete(p, ends)
+	if len(candidates) == 0 {
+		best, _ = s.Replicas.Self()
+	}
+	if to == metadata.NoNode {
+		to = best
+	}
+	response.Leader, response.Reason = image.NameOf(to), describeEnds(p, image, ends, best)
+	if self, _ := s.Replicas.Self(); to == self && s.store.Log(id) != nil && len(candidates) == 0 {
+		ends[self] = metadata.LogEnd{Offset: s.store.Log(id).EndOffset()} // from an earlier replica
+	}
+	response.GivenUp = "every record that only " + lastComplete(p, image) + " had"
+	if end, ok := ends[to]; ok {
+		response.GivenUp = fmt.Sprintf("every record from offset %d on that only %s had", end.Offset, lastComplete(p, image))
+	}
+	if dryRun {
+		return response, nil
+	}
+	if len(candidates) == 0 {
+		if p, err = s.addReplica(ctx, id, p, to); err != nil {
+			return response, err
+		}
+	}
+	_, err = s.Order(ctx, metadata.Change{Elect: &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
+	return response, err
+}
+
+// lastComplete names the gateways that had every acknowledged record of a partition without a leader.
+func lastComplete(p *metadata.PartitionState, image *metadata.Image) string {
+	return strings.Join(image.NamesOf(slices.Concat(p.ISR, p.LastISR, p.ELR)), " and ")
+}
+
+// describeEnds returns status.ElectAnswer.Reason.
+func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[metadata.NodeID]metadata.LogEnd, best metadata.NodeID) string {
+	var texts []string
+	for _, n := range p.Replicas {
+		switch end, ok := ends[n]; {
+		case !ok:
+		case end.Epoch < 0:
+			texts = append(texts, fmt.Sprintf("%s is empty at offset %d", image.NameOf(n), end.Offset))
+		default:
+			texts = append(texts, fmt.Sprintf("%s ends at offset %d in leader epoch %d", image.NameOf(n), end.Offset, end.Epoch))
+		}
+	}
+	if len(texts) == 0 {
+		return "No gateway with a replica responds"
+	}
+	return image.NameOf(best) + " has the most complete log: " + strings.Join(texts, ", ")
+}
+
+// addReplica gives another gateway a replica of a partition whose replicas are all lost, so that it can lead. It may still
+// have records from an earlier replica.
+func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
+	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.ReplicasMax-1)]), to)
+	r, err := s.Order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
+	return r.Partition, err
+}
+
+// unfenced returns the gateways that the site does not consider dead.
+func unfenced(gateways []metadata.NodeID, image *metadata.Image) []metadata.NodeID {
+	return slices.DeleteFunc(slices.Clone(gateways), func(n metadata.NodeID) bool {
+		m, ok := image.Members[n]
+		return !ok || m.Fenced
+	})
+}
