@@ -16,8 +16,8 @@ names, or else the next replica. It must be in sync, so that no record is lost.
 
     $ cistern partitions elect mqtt/3 --leader gateway-2
 
-If all in-sync gateways are lost for good, --unclean elects the remaining replica
-with the most complete log: the highest leader epoch, then the highest offset.
+If all in-sync gateways are lost for good, --unclean elects the replica with the
+most complete log: the highest leader epoch, then the highest offset.
 Records that only the lost gateways had are given up, although they were
 acknowledged. The command shows their offsets and the end of each log, and asks
 for confirmation. If one of the lost gateways may come back, wait for it. If no

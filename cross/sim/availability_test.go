@@ -61,9 +61,9 @@ func (s *Simulation) stayDead() {
 	}
 	s.endFaults()
 
-	began, isParking := s.now, s.Gateways == 2 && dead == 1
+	began := s.now
 	hadLoss := s.cardsLost || s.LyingCard || s.Counts["unclean elections"] > 0
-	mayBeExcused := !isParking && (hadLoss || dead >= s.MinInsync)
+	mayBeExcused := !s.isParking() && (hadLoss || dead >= s.MinInsync)
 	isExcused := func() bool { return mayBeExcused && !s.hasCompleteSurvivor() }
 	isServed := func() bool { return len(s.outage.served) == s.Gateways-dead }
 	s.until(began+availableWithin, func() bool { return hasViolation() || isServed() || isExcused() })
@@ -116,12 +116,18 @@ func (s *Simulation) hasMajority() bool {
 	return 2*len(inTouch) > len(s.gateways)
 }
 
-// noteServed is called when a gateway has acknowledged a batch to a device.
-func (s *Simulation) noteServed(g *gateway, uid int64) {
+// noteServed is called when a batch is acknowledged to its device, and when it is committed. With parking, either may come first.
+func (s *Simulation) noteServed(uid int64) {
 	isNew := s.outage.firstUID > 0 && uid >= s.outage.firstUID
-	if isNew && (s.check.everCommitted[uid] || s.Gateways == 2 && len(s.outage.dead) == 1) {
-		s.outage.served[g.n] = true
+	isStored := s.check.everCommitted[uid] || s.isParking()
+	if isNew && isStored && s.check.acked[uid] {
+		s.outage.served[s.check.origins[uid].gateway] = true
 	}
+}
+
+// isParking reports whether one gateway of two stays dead. The other one has no majority, so it can only park batches.
+func (s *Simulation) isParking() bool {
+	return s.Gateways == 2 && len(s.outage.dead) == 1
 }
 
 // noteCompleteDisks follows the disks that are certain to have every acknowledged record: those that were in sync when the

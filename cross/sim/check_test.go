@@ -76,7 +76,7 @@ func (c *checker) batchAnswered(g *gateway, it *forward.Item) {
 		return
 	}
 	c.acked[uid] = true
-	c.s.noteServed(g, uid)
+	c.s.noteServed(uid)
 	at, isCommitted := c.offsets[uid]
 	switch {
 	case isCommitted && it.Offset >= 0 && at != it.Offset:
@@ -170,6 +170,7 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 		c.s.violate("O", "batch %d of gateway %d is behind batch %d", b.uid, by.gateway, c.last[by])
 	}
 	c.offsets[b.uid], c.everCommitted[b.uid], c.last[by] = b.base, true, b.uid
+	c.s.noteServed(b.uid)
 	c.epoch = max(c.epoch, g.part.LeaderEpoch())
 }
 

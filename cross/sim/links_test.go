@@ -94,7 +94,7 @@ func TestLeaderWithBrokenLinks(t *testing.T) {
 	t.Parallel()
 	run := func(seed uint64, change func(*Options)) *Violation {
 		o := RandomOptions(seed)
-		o.BreakLinks, o.LeaveOne, o.FaultTime = true, false, o.FaultTime/4
+		o.BreakLinks, o.LeaveOne, o.StayDead, o.FaultTime = true, false, false, o.FaultTime/4
 		change(&o)
 		return Run(seed, o, nil).Violation
 	}

@@ -18,9 +18,14 @@ func TestLastGatewayToStopStaysOff(t *testing.T) {
 	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(0, 0))
 	f := buildBacklog(t, s)
-	shutDown(t, s, s.Gateways...)
-	startAll(t, s, s.Gateways[:2]...)
-	awaitAvailable(t, s, f, s.Gateways[:2])
+	shutDown(t, s, s.Gateways[0])
+	awaitConfirmed(t, s, 50) // the first gateway lacks these
+	must(t, f.Stop())
+	must(t, s.Gateways[1].Terminate())
+	must(t, s.Gateways[2].Terminate())
+	survivors := s.Gateways[:2]
+	startAll(t, s, survivors...)
+	awaitAvailable(t, s, s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesMove, survivors...), survivors)
 }
 
 // buildBacklog cuts the uplink, and starts devices that publish until the test stops them.

@@ -14,19 +14,6 @@ import (
 	"cistern/gossip/await"
 )
 
-// awaitPartitions waits until wanted returns true for all partitions in the status of a
-// running gateway.
-func awaitPartitions(t *testing.T, s *Site, wanted func(p *status.Partition) bool) (d *status.Document) {
-	t.Helper()
-	await.True(t, func() bool {
-		var err error
-		d, err = s.AnyStatus(t.Context())
-		return err == nil && len(Partitions(d)) > 0 &&
-			!slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return !wanted(&p) })
-	}, "all partitions in the expected state")
-	return d
-}
-
 // Both followers are cut off, so the ISR is smaller than min_insync. The leader
 // confirms nothing, and its high watermark does not move. Then it is killed. Others lead,
 // and it truncates its unconfirmed records. (15 s)
@@ -138,13 +125,4 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 			t.Fatalf("got the fault %+v, want none but %s, for records from before the election", f, guarantees.OrphanedOrder)
 		}
 	}
-}
-
-func (s *Site) byName(name string) *Gateway {
-	for _, g := range s.Gateways {
-		if g.Gateway.Name == name {
-			return g
-		}
-	}
-	return nil
 }

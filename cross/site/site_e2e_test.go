@@ -347,3 +347,25 @@ func startAll(t *testing.T, s *Site, gateways ...*Gateway) {
 		must(t, <-done)
 	}
 }
+
+// awaitPartitions waits until wanted returns true for all partitions in the status of a
+// running gateway.
+func awaitPartitions(t *testing.T, s *Site, wanted func(p *status.Partition) bool) (d *status.Document) {
+	t.Helper()
+	await.True(t, func() bool {
+		var err error
+		d, err = s.AnyStatus(t.Context())
+		return err == nil && len(Partitions(d)) > 0 &&
+			!slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return !wanted(&p) })
+	}, "all partitions in the expected state")
+	return d
+}
+
+func (s *Site) byName(name string) *Gateway {
+	for _, g := range s.Gateways {
+		if g.Gateway.Name == name {
+			return g
+		}
+	}
+	return nil
+}
