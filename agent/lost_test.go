@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// TestLostRecordWarning: if flash damages a record there is a warning, also after a restart.
+// TestLostRecordWarning: if flash damages a record there is a warning, also after a restart, until it is dismissed.
 func TestLostRecordWarning(t *testing.T) {
 	a := newAgent(t, "")
 	stop := run(t, a)
@@ -39,10 +39,27 @@ func TestLostRecordWarning(t *testing.T) {
 	}
 	stop()
 	a = New(a.config, "test", testLog(t))
-	run(t, a)
+	stop = run(t, a)
 	a.awaitMQTT(t)
 	if d := a.Status(); !slices.ContainsFunc(d.Health, lost) {
 		t.Errorf("after a restart: got warnings %+v, want %s", d.Health, status.RecordsLost)
+	}
+	if r, err := a.dismiss(t.Context(), status.DismissRequest{}); err != nil || !slices.ContainsFunc(r.Warnings, lost) {
+		t.Errorf("dismiss: got %+v, %v, want %s", r, err, status.RecordsLost)
+	}
+	stop()
+	a = New(a.config, "test", testLog(t))
+	run(t, a)
+	a.awaitMQTT(t)
+	if d := a.Status(); slices.ContainsFunc(d.Health, lost) {
+		t.Errorf("after the dismissal and a restart: got warnings %+v", d.Health)
+	}
+	for range 2 {
+		a.append(t, p, batch.Record{Value: []byte("lost later")})
+	}
+	a.store.AddLoss(p, 2, 2)
+	if d := a.Status(); !hasWarning(d, status.RecordsLost) {
+		t.Errorf("after another loss: got warnings %+v, want %s", d.Health, status.RecordsLost)
 	}
 }
 

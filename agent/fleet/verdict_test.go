@@ -153,6 +153,37 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
+// TestSummaryCountsCopies: messages are called safe only if each has its configured copies. Otherwise the summary has the numbers.
+func TestSummaryCountsCopies(t *testing.T) {
+	type counts = status.Durability
+	for _, test := range []struct {
+		change func(site)
+		g1, g2 counts
+		want   string
+	}{
+		{func(site) {}, counts{FewCopies: 30}, counts{FewCopies: 2}, "All is well. 32 messages are not fully replicated yet."},
+		{func(site) {}, counts{FewCopies: 1, OneCopy: 1}, counts{IsPartial: true}, "All is well. 1 message has only one copy."},
+		{func(site) {}, counts{IsPartial: true}, counts{}, "All is well. All messages are safe."},
+		{func(s site) { s[1].Report = nil }, counts{IsPartial: true}, counts{}, "All is well. Some replicas are not in sync yet."},
+		{func(s site) { s.kill(); s.refuse("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
+		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
+		{site.kill, counts{OutOfReach: status.Bound{Records: 200}}, counts{OutOfReach: status.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
+		{site.kill, counts{FewCopies: 50, OneCopy: 50, MayBeParked: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
+		{func(s site) { s.warn(status.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200}}, counts{},
+			"A partition has no leader. Up to 200 messages may be lost."},
+		{func(s site) { s.warn(status.RecordsGivenUp, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200, IsUnknown: true}}, counts{},
+			"The site continued without a gateway's disk. Messages may be lost."},
+		{func(s site) { s.warn(status.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. At least 9 messages were lost."},
+	} {
+		s := newTestSite("a")
+		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2
+		test.change(s)
+		if got := NewView(start, "a", s).Summary.Text; got != test.want {
+			t.Errorf("got %q, want %q", got, test.want)
+		}
+	}
+}
+
 // TestEachWarningAtANeighbour: no warning of any gateway leaves the site well, and each makes a short verdict in the severity's colour.
 func TestEachWarningAtANeighbour(t *testing.T) {
 	for _, w := range status.Warnings {

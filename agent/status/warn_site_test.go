@@ -188,18 +188,6 @@ func TestStrandedRecords(t *testing.T) {
 }
 
 // A gateway that joins a site does not warn of the unclean elections before.
-func TestEarlierUncleanElections(t *testing.T) {
-	var c Warner
-	var h Health
-	c.Warn(&h, &Document{Site: &Site{}})
-	d := siteDocument()
-	d.Streams[0].Partitions[1].Unclean = 6
-	c.Warn(&h, d)
-	if slices.ContainsFunc(h.Active(), func(a ActiveWarning) bool { return a.Code == RecordsGivenUp }) {
-		t.Errorf("got %+v, want no RECORDS_GIVEN_UP", h.Active())
-	}
-}
-
 // TestNoMajority: a gateway that has just started does not report the loss of the majority, since it does not know the others
 // yet. Orders then wait instead of failing.
 func TestNoMajority(t *testing.T) {

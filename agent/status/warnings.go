@@ -100,7 +100,7 @@ var (
 		"Replace it now: stop the gateway and copy its data folder to a new card. On a site, remove the gateway instead, and let it join again with an empty card.")
 	DiskUnreadable = define("DISK_UNREADABLE", Warn, "the disk fails to read records",
 		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
-	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "acknowledged records may be lost",
+	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "the site continued without a gateway's disk",
 		"If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`.")
 	JournalIncomplete = define("JOURNAL_INCOMPLETE", Warn, "the journal may be incomplete",
 		"No missing record is known, but this gateway has the only copy. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day.")

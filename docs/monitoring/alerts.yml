@@ -223,7 +223,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: acknowledged records may be lost"
+          summary: "{{ $labels.instance }}: the site continued without a gateway's disk"
           description: "If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternJournalIncomplete
         expr: cistern_warning{code="JOURNAL_INCOMPLETE"} == 1

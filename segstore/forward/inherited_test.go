@@ -24,7 +24,7 @@ func TestOlderParkedRecordsGoFirst(t *testing.T) {
 		waits    bool
 	}{
 		"parked by this process, whatever the clocks show": {otherAt: math.MaxInt64, waits: true},
-		"both were down, the other one first":              {restarts: true, otherAt: 1, waits: true},
+		"both were down, the other one first":              {restarts: true, otherAt: math.MinInt64, waits: true},
 		"both were down, this one first":                   {restarts: true, otherAt: math.MaxInt64},
 	} {
 		t.Run(name, func(t *testing.T) {

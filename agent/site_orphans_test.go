@@ -1,0 +1,88 @@
+package agent
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/gossip/await"
+	"cistern/gossip/metadata"
+	"cistern/gossip/porttest"
+	"cistern/segstore/batch"
+)
+
+func hasWarning(d *status.Document, code status.Code) bool {
+	return slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code })
+}
+
+// A standalone gateway with a backlog joins a site, and is gone before the uplink returns. The other gateway drains that backlog
+// ahead of the site's own records. It also keeps warning of a record that the first one had lost.
+func TestBacklogFromBeforeTheSite(t *testing.T) {
+	t.Parallel()
+	const before, after = 20, 5
+	p, port := metadata.PartitionID{Stream: "mqtt"}, porttest.Number(t)
+	uplink := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['127.0.0.1:%d']\ntopic = '{stream}'\n", port)).config.Uplink
+	configs := siteOfTwo(t)
+	configs[0].Uplink, configs[1].Uplink = uplink, uplink
+	var want []string
+	publish := func(a *Agent, n int) {
+		for range n {
+			want = append(want, fmt.Sprint(len(want)))
+			a.append(t, p, batch.Record{Value: []byte(want[len(want)-1]), Timestamp: time.Now().UnixMilli()})
+		}
+	}
+
+	standalone := configs[1]
+	standalone.Site = config.Site{}
+	g1 := New(standalone, "test", testLog(t))
+	stop := run(t, g1)
+	g1.awaitMQTT(t)
+	publish(g1, before)
+	damaged := metadata.PartitionID{Stream: "mqtt", Partition: 1}
+	g1.append(t, damaged, batch.Record{Value: []byte("counted as lost"), Timestamp: time.Now().UnixMilli()})
+	g1.store.AddLoss(damaged, 0, 0)
+	stop()
+
+	g0, g1 := New(configs[0], "test", testLog(t)), New(configs[1], "test", testLog(t))
+	run(t, g0)
+	stop = run(t, g1)
+	await.True(t, func() bool { return len(g1.health.Active()) > 0 }, "g1 to be open")
+	if d := g1.Status(); !hasWarning(d, status.OrphansUnreplicated) || d.Durability().OneCopy != before+1 {
+		t.Errorf("before the site is formed: got %+v and the warnings %+v, want %d records with one copy", d.Durability(), d.Health, before+1)
+	}
+	electFirst(t, g0)
+	g0.awaitMQTT(t)
+	g1.awaitMQTT(t)
+	publish(g0, after)
+	await.True(t, func() bool {
+		return g1.Status().Durability() == status.Durability{Lost: 1} && g0.Status().Durability() == status.Durability{Lost: 1}
+	}, "both gateways to have all records, and to know of the loss")
+	g0.removeG1(t)
+	stop()
+
+	centre := newCentre(t, 4, kfake.Ports(port))
+	g0.outbox.Drain.RetryNow()
+	var got []string
+	for _, r := range consume(t, centre.ListenAddrs()[0], before+after+1) {
+		if string(r.Value) != "counted as lost" {
+			got = append(got, string(r.Value))
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("upstream has %q, want %q", got, want)
+	}
+	if d := g0.Status(); !hasWarning(d, status.RecordsLost) {
+		t.Errorf("after g1 was removed: got the warnings %+v, want %s", d.Health, status.RecordsLost)
+	}
+	if _, err := g0.dismiss(t.Context(), status.DismissRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	if d := g0.Status(); hasWarning(d, status.RecordsLost) {
+		t.Errorf("after the dismissal: got the warnings %+v", d.Health)
+	}
+}

@@ -1,0 +1,125 @@
+package controller
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+var adopted = part(metadata.AdoptedName(1, 2, "s"), 0)
+
+// adoption returns the change by which gateway n offers an orphaned log with 200 undrained records.
+func (s *site) adoption(n metadata.NodeID) metadata.Change {
+	c := metadata.DefaultStreamConfig(adopted.Stream)
+	c.MinInsync = 1
+	return metadata.Change{Adopt: &metadata.Adopt{Node: n, Incarnation: s.img.Incarnation(n), Config: c, LeaderEpoch: 70_000,
+		Cursors: [][]byte{{1}}, Backlogs: []int64{200}}}
+}
+
+// replaceDisk registers a gateway with an empty disk.
+func (s *site) replaceDisk(name string) {
+	s.t.Helper()
+	r := s.registration(name)
+	r.StoreID += "-new"
+	s.do(metadata.Change{Register: r})
+}
+
+func (s *site) wantLosses(want ...metadata.Loss) {
+	s.t.Helper()
+	if !slices.Equal(s.img.Losses, want) {
+		s.t.Fatalf("the losses are %+v, want %+v", s.img.Losses, want)
+	}
+}
+
+// An adopted stream gets its replicas. Any of them can lead afterwards, in whatever order the gateways stop.
+func TestAdoptedStreamIsReplicated(t *testing.T) {
+	s := newSite(t, "a", "b", "c")
+	s.do(s.adoption(2))
+	s.do(s.adoption(2)) // the response was lost
+	s.want(adopted, "2/70000 [2] [2]")
+	s.decide(time.Minute)
+	if p := s.img.Partition(adopted); len(p.ISR) != 3 {
+		t.Fatalf("got %+v, want three replicas in sync", p)
+	}
+	s.fence(1)
+	s.fence(3)
+	s.fence(2)
+	s.start("a")
+	s.decide(time.Minute, 2, 3)
+	if p := s.img.Partition(adopted); p.Leader != 1 {
+		t.Errorf("got %+v, want the first gateway that stopped as the leader", p)
+	}
+	s.wantLosses()
+}
+
+func TestAdoptionIsRejected(t *testing.T) {
+	s := newSite(t, "a", "b")
+	for want, change := range map[error]func(*metadata.Adopt){
+		metadata.ErrStaleIncarnation: func(a *metadata.Adopt) { a.Incarnation++ },
+		metadata.ErrUnknownMember:    func(a *metadata.Adopt) { a.Node = 9 },
+		metadata.ErrInvalid:          func(a *metadata.Adopt) { a.Config.Name = "s" },
+	} {
+		c := s.adoption(1)
+		change(c.Adopt)
+		s.refused(c, want)
+	}
+	s.refused(metadata.Change{PutStream: &metadata.PutStream{Config: s.adoption(1).Adopt.Config}}, metadata.ErrNotAllowed)
+	for _, name := range []string{"x", "y", "z"} {
+		s.stream(name, PartitionsMax/4, 1, 1)
+	}
+	s.refused(s.adoption(1), metadata.ErrNotAllowed)
+}
+
+// The only disk with an orphaned backlog is replaced before it was copied. The site waits for an operator, and then remembers the loss.
+func TestLossOfAdoptedStream(t *testing.T) {
+	s := newSite(t, "a", "b", "c")
+	s.do(s.adoption(1))
+	s.fence(1)
+	s.replaceDisk("a")
+	s.decide(time.Minute)
+	if p := s.img.Partition(adopted); p.Leader != metadata.NoNode {
+		t.Fatalf("got %+v, want no leader", p)
+	}
+	s.do(metadata.Change{Elect: &metadata.Elect{Partition: adopted, Node: metadata.NoNode, PartitionEpoch: AnyEpoch, Unclean: true}})
+	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Gateway: "a", Stream: "s", Records: 200}
+	s.wantLosses(loss)
+	if p := s.img.Partition(adopted); p.UncleanEpoch != p.LeaderEpoch {
+		t.Errorf("got %+v, want the leader epoch as UncleanEpoch", p)
+	}
+
+	damaged := metadata.Loss{Cause: metadata.LossDamaged, Gateway: "b", Store: "1f", Records: 3}
+	seen := []metadata.Loss{loss, damaged}
+	s.do(metadata.Change{PutLoss: &seen[1]})
+	damaged.Records++
+	s.do(metadata.Change{PutLoss: &damaged})
+	s.do(metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: seen}})
+	s.wantLosses(damaged) // it has grown since the operator saw it
+}
+
+// A disk that is gone may have had parked records, unless the site needs two copies or the gateway has handed all over.
+func TestLossOfParkedRecords(t *testing.T) {
+	gone := map[string]func(*site){
+		"new disk": func(s *site) { s.replaceDisk("a") },
+		"removed":  func(s *site) { s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 1}}) },
+	}
+	for name, goes := range gone {
+		for _, test := range []struct {
+			minInsync          int
+			hasHandedOver, may bool
+		}{{1, false, true}, {1, true, false}, {2, false, false}} {
+			t.Run(name, func(t *testing.T) {
+				s := newSite(t, "a", "b", "c")
+				s.stream("s", 1, 3, test.minInsync)
+				s.do(metadata.Change{Fence: &metadata.Fence{Node: 1, Incarnation: s.img.Incarnation(1), HasHandedOver: test.hasHandedOver}})
+				goes(s)
+				if test.may {
+					s.wantLosses(metadata.Loss{Cause: metadata.LossReplaced, Gateway: "a"})
+				} else {
+					s.wantLosses()
+				}
+			})
+		}
+	}
+}
