@@ -62,3 +62,11 @@ var (
 var (
 	TimestampReplaced = define("timestamp-replaced")
 )
+
+// Exceptions to "a partition keeps acknowledging and draining".
+var (
+	NoMajority              = define("no-majority")
+	AllCompleteReplicasDown = define("all-complete-replicas-down")
+	BelowMinInsync          = define("below-min-insync")
+	RepairWaits             = define("repair-waits")
+)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/cross/guarantees"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -73,7 +74,7 @@ func (s *Simulation) stayDead() {
 		s.count(s.outageKind() + ": available")
 		s.UntilAvailable = s.now - began
 	case isExcused():
-		s.count(s.outageKind() + ": no complete disk left")
+		s.count(s.outageKind() + ": " + string(guarantees.AllCompleteReplicasDown))
 	default:
 		s.violate("A", "%v after the death of %d of %d gateways, only %v have a new batch acknowledged: %s",
 			availableWithin, dead, s.Gateways, slices.Sorted(maps.Keys(s.outage.served)), s.describeState())
@@ -145,7 +146,7 @@ func (s *Simulation) noteCompleteDisks(was, now *metadata.PartitionState) {
 }
 
 // hasCompleteSurvivor reports whether a gateway that is alive has one of these disks. If not, acknowledged records may exist
-// only on dead gateways, and the partition has to wait: docs/guarantees.md, "all-complete-replicas-down".
+// only on dead gateways, and the partition has to wait: guarantees.AllCompleteReplicasDown.
 func (s *Simulation) hasCompleteSurvivor() bool {
 	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
 		return g.up && !g.hasLyingCard() && s.completeDisks[s.nodeID(g)] == g.card.storeID

@@ -13,7 +13,7 @@ import (
 )
 
 // A site of three with default replication is shut down cleanly, and the gateway that stopped last does not boot. The other two
-// acknowledge and drain. (15 s)
+// acknowledge and drain. (19 s, mostly idle)
 func TestLastGatewayToStopStaysOff(t *testing.T) {
 	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(0, 0))

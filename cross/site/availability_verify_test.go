@@ -147,3 +147,22 @@ func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 	}
 	awaitAvailable(t, s, s.StartFleet(t.Context(), partitions, interval, devicesStay, behind), s.Others(lost))
 }
+
+// A site of two is shut down, and only one gateway boots. It has no majority, but acknowledges and parks. (20 s)
+func TestOneOfTwoStaysOff(t *testing.T) {
+	for off := range 2 {
+		t.Run(fmt.Sprint("dead ", off), func(t *testing.T) {
+			s := startSite(t, 2, Stream(0, 0))
+			must(t, buildBacklog(t, s).Stop())
+			shutDown(t, s, s.Gateways...)
+			survivor := s.Gateways[1-off]
+			must(t, survivor.Start(t.Context()))
+			began := time.Now()
+			f := s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesStay, survivor)
+			awaitConfirmed(t, s, 1)
+			figure(t, "until one gateway of two acknowledges", time.Since(began), availableWithin)
+			awaitConfirmed(t, s, 100)
+			finishAndCheck(t, s, f)
+		})
+	}
+}
