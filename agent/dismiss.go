@@ -53,5 +53,5 @@ func (a *Agent) dismissHere(_ context.Context, r status.DismissRequest) (respons
 	for _, w := range response.Warnings {
 		a.log.Warn("an operator has dismissed a warning", "code", string(w.Code), "detail", w.Detail)
 	}
-	return response, errors.Join(a.store.DismissLosses(), a.outbox.Dismiss())
+	return response, errors.Join(a.store.DismissLosses(), a.outbox.Dismiss(), a.reporter.DismissIncidents())
 }

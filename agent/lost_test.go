@@ -13,6 +13,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -168,4 +169,30 @@ func damage(t *testing.T, data, value string) {
 		}
 	}
 	t.Fatalf("%q is in no segment file", value)
+}
+
+// An incident after which records may be lost stays a warning over a restart, until it is dismissed.
+func TestIncidentOutlastsRestart(t *testing.T) {
+	a := newAgent(t, "")
+	restart := func(stop func()) func() {
+		stop()
+		a = New(a.config, "test", testLog(t))
+		stop = run(t, a)
+		a.awaitMQTT(t)
+		return stop
+	}
+	stop := restart(func() {})
+	a.log.Error("the journal ends too early", incident.DiskDamage.Attr())
+	a.reporter.Poll()
+	stop = restart(stop)
+	if d := a.Status(); !hasWarning(d, status.JournalIncomplete) || !strings.HasSuffix(d.Summary.Text, "Messages may be lost.") {
+		t.Errorf("after a restart: got %q with %+v, want %s", d.Summary.Text, d.Health, status.JournalIncomplete)
+	}
+	if _, err := a.dismiss(t.Context(), status.DismissRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	restart(stop)
+	if d := a.Status(); !d.Summary.IsWell {
+		t.Errorf("after the dismissal and a restart: got %q", d.Summary.Text)
+	}
 }

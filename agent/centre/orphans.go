@@ -22,7 +22,7 @@ type OrphansConfig struct {
 	Cursors *Cursors       // of this gateway
 	Drain   *drain.Drainer // nil without an uplink
 	// DrainOf returns the state of a gateway's uplink, as in drain.Uplink.State, and whether its drain has stopped. The state
-	// of a gateway that is not alive is drain.UplinkDown.
+	// of NoNode, or of a gateway that is not alive, is drain.UplinkDown.
 	DrainOf func(metadata.NodeID) (uplink string, isStopped bool)
 }
 
@@ -36,16 +36,16 @@ type Orphans struct {
 	cfg      OrphansConfig
 	rejected map[string]bool // orphaned streams that the site would not adopt; only Update uses it
 
-	mu        sync.Mutex
-	offering  string                 // the stream that offer is handing over, and that therefore has no drain
-	image     *metadata.Image        // from which pending was computed
-	pending   []metadata.PartitionID // adopted partitions with a backlog that is not paused
-	downSince map[metadata.NodeID]time.Time
+	mu         sync.Mutex
+	offering   string                             // the stream that offer is handing over, and that therefore has no drain
+	image      *metadata.Image                    // from which pending was computed
+	pending    []metadata.PartitionID             // adopted partitions with a backlog that is not paused
+	stuckSince map[metadata.PartitionID]time.Time // see orphanPatience
 }
 
 // NewOrphans returns the orphans of a gateway.
 func NewOrphans(cfg OrphansConfig) *Orphans {
-	return &Orphans{cfg: cfg, rejected: map[string]bool{}, downSince: map[metadata.NodeID]time.Time{}}
+	return &Orphans{cfg: cfg, rejected: map[string]bool{}, stuckSince: map[metadata.PartitionID]time.Time{}}
 }
 
 // Run calls Update until ctx ends.
@@ -278,12 +278,12 @@ func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) boo
 	return isLeader && !isKept || isGone
 }
 
-// uplinkPatience is how long newer records wait for older ones whose drainer has no working uplink, although this gateway has. By
-// then the site has given that drain to another gateway, if one with a copy has an uplink.
-const uplinkPatience = time.Minute
+// orphanPatience is how long newer records wait for older ones that can't be drained, although this gateway's uplink works. That is
+// enough for an election, or to give their drain to a gateway with an uplink.
+const orphanPatience = time.Minute
 
 // AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted streams with the same
-// origin, since the number of partitions may differ. It does not wait for one that can't be drained now.
+// origin, since the number of partitions may differ. It does not wait for one that is paused, or stuck for long.
 func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
 	offering, image, pending := o.older()
 	return drain.IsOlderStream(offering, p.Stream) || slices.ContainsFunc(pending, func(older metadata.PartitionID) bool {
@@ -306,23 +306,21 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 	return o.offering, o.image, o.pending
 }
 
-// canDrain reports whether the drain of an adopted partition is likely to make progress.
+// canDrain reports whether the drain of an adopted partition makes progress, or may soon.
 func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
-	drainer, _, _ := image.Drainer(p)
-	if drainer == metadata.NoNode {
-		return false
-	}
 	self, _ := o.cfg.Replicas.Self()
+	drainer, _, _ := image.Drainer(p)
 	ownUplink, _ := o.cfg.DrainOf(self)
 	uplink, isStopped := o.cfg.DrainOf(drainer)
+	isWorking := uplink == drain.UplinkUp && !isStopped
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if uplink == drain.UplinkUp || ownUplink != drain.UplinkUp {
-		delete(o.downSince, drainer)
-		return !isStopped
+	if isWorking || ownUplink != drain.UplinkUp { // without an uplink, waiting costs nothing
+		delete(o.stuckSince, p)
+		return true
 	}
-	if _, ok := o.downSince[drainer]; !ok {
-		o.downSince[drainer] = time.Now()
+	if _, ok := o.stuckSince[p]; !ok {
+		o.stuckSince[p] = time.Now()
 	}
-	return time.Since(o.downSince[drainer]) < uplinkPatience
+	return time.Since(o.stuckSince[p]) < orphanPatience
 }

@@ -108,11 +108,11 @@ func (s scope) harm(problems []Problem, d status.Durability) string {
 		return "New messages are refused."
 	case s.isUnread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
-	case isCounted(d.OutOfReach) && !d.MayBeParked:
+	case isCounted(d.OutOfReach) && !d.MayBeAway:
 		return "Up to " + messagesAre(d.OutOfReach.Records) + " out of reach."
 	case isOutOfReach, d.OutOfReach != status.Bound{}:
 		return "Some messages are out of reach."
-	case d.MayBeParked:
+	case d.MayBeAway:
 		return "Some messages may be out of reach."
 	}
 	return ""

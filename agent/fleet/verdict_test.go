@@ -168,7 +168,7 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(s site) { s.kill(); s.refuse("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
 		{site.kill, counts{OutOfReach: status.Bound{Records: 200}}, counts{OutOfReach: status.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
-		{site.kill, counts{FewCopies: 50, OneCopy: 50, MayBeParked: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
+		{site.kill, counts{FewCopies: 50, OneCopy: 50, MayBeAway: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
 		{func(s site) { s.warn(status.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(status.RecordsGivenUp, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200, IsUnknown: true}}, counts{},

@@ -9,6 +9,7 @@ package report
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -107,11 +108,14 @@ type Reporter struct {
 	lastBoard  atomic.Pointer[status.Board] // nil before the first report of the board
 	received   rateMeter                    // of messages from devices and external brokers
 	forecaster forecaster
+
+	savingIncidents sync.Mutex
 }
 
 // New returns a Reporter.
 func New(c Config) *Reporter {
 	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health}
+	c.Incidents.Restore(r.storedIncidents())
 	r.Reports = newReports(&r.cfg, r.Status)
 	return r
 }
@@ -124,6 +128,7 @@ func (r *Reporter) Start(start func(name string, run func(context.Context) error
 
 // Poll has to be called every few seconds. It updates the warnings and the LED, and has a report sent if they have changed.
 func (r *Reporter) Poll() {
+	r.saveIncidents()
 	d := r.Status()
 	r.cfg.Board.Show(patternOf(d.Health))
 	r.Reports.check(d)

@@ -8,6 +8,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
+	"cistern/segstore"
 )
 
 const (
@@ -18,12 +19,12 @@ const (
 )
 
 // diskID returns metadata.Loss.Store. Unlike the ID that the gateway registers, it stays the same when logs are orphaned.
-func (s *Site) diskID() string { return fmt.Sprintf("%x", s.store.ID()) }
+func diskID(store *segstore.Store) string { return fmt.Sprintf("%x", store.ID()) }
 
 // ownLosses returns the losses on this gateway's disk that are not dismissed, at most one for each cause.
 func (s *Site) ownLosses() (all []metadata.Loss) {
-	damaged := metadata.Loss{Cause: metadata.LossDamaged, Gateway: s.name, Store: s.diskID()}
-	dropped := metadata.Loss{Cause: metadata.LossDropped, Gateway: s.name, Store: s.diskID()}
+	damaged := metadata.Loss{Cause: metadata.LossDamaged, Gateway: s.name, Store: diskID(s.store)}
+	dropped := metadata.Loss{Cause: metadata.LossDropped, Gateway: s.name, Store: diskID(s.store)}
 	isDamaged := false
 	for _, l := range s.store.Losses() {
 		if !l.Dismissed {

@@ -16,10 +16,10 @@ type Durability struct {
 	OneCopy   int64 `json:"one_copy,omitempty"`   // those of them that only this gateway has
 
 	// Several gateways may count the same records here.
-	Lost        int64 `json:"lost,omitempty"`          // at least so many are lost, and not dismissed
-	MaybeLost   Bound `json:"maybe_lost,omitzero"`     // their only disk was replaced, or an unclean election went on without them
-	OutOfReach  Bound `json:"out_of_reach,omitzero"`   // they are only on gateways that are away
-	MayBeParked bool  `json:"may_be_parked,omitempty"` // a gateway that is down may have records that no other one knows of
+	Lost       int64 `json:"lost,omitempty"`        // at least so many are lost, and not dismissed
+	MaybeLost  Bound `json:"maybe_lost,omitzero"`   // their only disk was replaced, or an unclean election went on without them
+	OutOfReach Bound `json:"out_of_reach,omitzero"` // they are only on gateways that are away
+	MayBeAway  bool  `json:"may_be_away,omitempty"` // a gateway that is not in touch may have records that this one does not know of
 
 	// IsPartial means that a partition lacks replicas, and another gateway counts its records.
 	IsPartial bool `json:"partial,omitempty"`
@@ -45,7 +45,7 @@ func (b Bound) max(o Bound) Bound {
 func (d *Durability) Merge(o Durability) {
 	d.FewCopies, d.OneCopy = d.FewCopies+o.FewCopies, d.OneCopy+o.OneCopy
 	d.Lost, d.MaybeLost, d.OutOfReach = max(d.Lost, o.Lost), d.MaybeLost.max(o.MaybeLost), d.OutOfReach.max(o.OutOfReach)
-	d.MayBeParked, d.IsPartial = d.MayBeParked || o.MayBeParked, d.IsPartial || o.IsPartial
+	d.MayBeAway, d.IsPartial = d.MayBeAway || o.MayBeAway, d.IsPartial || o.IsPartial
 }
 
 // Add adds the counts of another site.
@@ -62,7 +62,9 @@ func (d *Document) Durability() Durability {
 	if d.Site == nil {
 		return x
 	}
-	x.MayBeParked = d.Site.MayPark && len(d.Site.Dead()) > 0
+	mayHaveParked := d.Site.MayPark && len(d.Site.Dead()) > 0
+	mayHaveContinued := d.Site.hasNoQuorum() && !d.Site.isMajorityInTouch() // the metadata here may be out of date
+	x.MayBeAway = mayHaveParked || mayHaveContinued
 	for i := range d.Streams {
 		s := &d.Streams[i]
 		if s.SiteOnly {

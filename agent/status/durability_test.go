@@ -37,7 +37,7 @@ func TestDurability(t *testing.T) {
 		"a dead gateway may have parked records": {func(d *Document, _ *Partition) {
 			kill(d, "c")
 			d.Site.MayPark = true
-		}, Durability{FewCopies: 100, MayBeParked: true}},
+		}, Durability{FewCopies: 100, MayBeAway: true}},
 		"the last in-sync replica is dead": {func(d *Document, p *Partition) {
 			kill(d, "c")
 			p.Leader, p.ISR = "", []string{"c"}

@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/incident"
 )
 
-// incidentTime is how long a warning lasts after its last incident. The hints of the warnings state it.
+// incidentTime is how long a warning lasts after its last incident, unless it has to be dismissed. The hints of the warnings state it.
 const incidentTime = 24 * time.Hour
 
 // warnOfIncidents sets and clears the warnings that follow from events: failed assertions, and the messages of package incident.
@@ -25,25 +25,25 @@ func warnOfIncidents(h *Health, d *Document) {
 	}
 	update := func(code Code, texts []string) { h.Update(code, len(texts) > 0, "%s", joinNames(texts)) }
 
-	const untilRestart = 1<<63 - 1
-	bugs := recent(incident.Panic, untilRestart)
+	const unlimited = 1<<63 - 1
+	bugs := recent(incident.Panic, unlimited)
 	for _, v := range d.Violations {
 		bugs = append(bugs, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))
 	}
 	update(AssertionFailed, bugs)
 
 	var withCopies, withoutCopies []string
-	switch damage := recent(incident.DiskDamage, incidentTime); {
-	case len(d.lost()) > 0: // RecordsLost says more
+	switch {
+	case len(d.Storage.Lost) > 0: // RecordsLost says more, or has said so
 	case d.Site == nil:
-		withoutCopies = damage
+		withoutCopies = recent(incident.DiskDamage, unlimited)
 	case d.Site.Mended == 0: // otherwise RecordsMended does
-		withCopies = damage
+		withCopies = recent(incident.DiskDamage, incidentTime)
 	}
 	update(JournalIncomplete, withoutCopies)
 	update(DiskDamaged, withCopies)
 	update(LastCommitDiscarded, recent(incident.TornCommit, incidentTime))
-	update(DuplicateCheckFailed, recent(incident.Duplicates, incidentTime))
+	update(DuplicateCheckFailed, recent(incident.Duplicates, unlimited))
 	update(StateLost, recent(incident.StateLost, incidentTime))
 	update(MessagesMissed, recent(incident.MessagesMissed, incidentTime))
 	update(TaskFailed, recent(incident.TaskFailed, incidentTime))

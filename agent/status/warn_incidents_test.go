@@ -47,8 +47,9 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
 			}
 			time.Sleep(incidentTime)
-			if codes, _ := incidentCodes(&Document{Site: c.site, Incidents: r.All()}); len(codes) > 0 {
-				t.Errorf("%s: got %v a day later, want no warning", c.kind, codes)
+			lasts := c.want == JournalIncomplete || c.want == DuplicateCheckFailed
+			if codes, _ := incidentCodes(&Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
+				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)
 			}
 		})
 	}

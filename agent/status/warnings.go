@@ -47,7 +47,7 @@ func (c Code) Rank() int {
 
 // IsDismissible reports whether the warning is about a past event, and stays until an operator dismisses it.
 func (c Code) IsDismissible() bool {
-	return slices.Contains([]Code{RecordsGivenUp, RecordsLost, RecordsDropped, PossibleDuplicates}, c)
+	return slices.Contains([]Code{RecordsGivenUp, RecordsLost, RecordsDropped, JournalIncomplete, DiskDamaged, PossibleDuplicates, DuplicateCheckFailed}, c)
 }
 
 // Codes of all warnings.
@@ -103,11 +103,11 @@ var (
 	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "the site continued without a gateway's disk",
 		"If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`.")
 	JournalIncomplete = define("JOURNAL_INCOMPLETE", Warn, "the journal may be incomplete",
-		"No missing record is known, but this gateway has the only copy. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day.")
+		"No missing record is known; unless files were deleted or restored by hand, replace the disk. This warning stays until you dismiss it: `cistern dismiss`.")
 	DiskDamaged = define("DISK_DAMAGED", Warn, "a disk lost data that it had flushed",
 		"The gateway fetches missing records from the other replicas. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day.")
 	DuplicateCheckFailed = define("DUPLICATE_CHECK_FAILED", Warn, "a check for duplicates has failed, so records may arrive twice",
-		"Fix the error that is shown, and check whether consumers got records of that time twice. The warning ends after a day.")
+		"Fix the error that is shown, and check whether consumers got records of that time twice. This warning stays until you dismiss it: `cistern dismiss`.")
 	StateLost = define("STATE_LOST", Warn, "sessions, users, retained messages or offsets may be missing",
 		"Check what is named, and create or publish it again. If the disk has lost it, replace the disk; the warning ends after a day.")
 	MessagesMissed = define("MESSAGES_MISSED", Warn, "messages have not reached a subscriber or this gateway",

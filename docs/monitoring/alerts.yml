@@ -231,7 +231,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the journal may be incomplete"
-          description: "No missing record is known, but this gateway has the only copy. Unless files were deleted or restored by hand, replace the disk; the warning ends after a day. `cistern status` has the details."
+          description: "No missing record is known; unless files were deleted or restored by hand, replace the disk. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternDiskDamaged
         expr: cistern_warning{code="DISK_DAMAGED"} == 1
         for: 15m
@@ -245,7 +245,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a check for duplicates has failed, so records may arrive twice"
-          description: "Fix the error that is shown, and check whether consumers got records of that time twice. The warning ends after a day. `cistern status` has the details."
+          description: "Fix the error that is shown, and check whether consumers got records of that time twice. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternStateLost
         expr: cistern_warning{code="STATE_LOST"} == 1
         for: 15m

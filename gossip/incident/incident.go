@@ -82,6 +82,25 @@ func (r *Recorder) All() []Incident {
 	return all
 }
 
+// Restore adds the incidents of an earlier process, unless this one has had their kind. Their age counts from now.
+func (r *Recorder) Restore(earlier []Incident) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, x := range earlier {
+		if !slices.ContainsFunc(r.all, func(known Incident) bool { return known.Kind == x.Kind }) {
+			x.at = time.Now()
+			r.all = append(r.all, x)
+		}
+	}
+}
+
+// Dismiss forgets the incidents of these kinds.
+func (r *Recorder) Dismiss(kinds ...Kind) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.all = slices.DeleteFunc(r.all, func(x Incident) bool { return slices.Contains(kinds, x.Kind) })
+}
+
 func (r *Recorder) add(kind Kind, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -99,6 +99,7 @@ func (s *site) check() {
 	arrived := s.centre.read(s.stream.Name)
 	s.checkOnce(arrived)
 	s.checkNoneLost(arrived)
+	s.checkBacklogFirst(arrived)
 	s.checkTable()
 	for _, g := range s.gateways {
 		if lost := g.running().store.Losses(); len(lost) > 0 {

@@ -45,7 +45,10 @@ var faults = []fault{
 	{"clean stop", 8 * time.Second, func(_ *site, g *gateway) func() { g.shutDown(); return g.boot }},
 }
 
-const faultStep = 100 * time.Millisecond
+const (
+	faultStep       = 100 * time.Millisecond
+	summaryInterval = 4 * time.Second // on average
+)
 
 // injectFaults injects and ends faults for faultTime. At the end it ends them all.
 func (s *site) injectFaults() {
@@ -65,6 +68,9 @@ func (s *site) injectFaults() {
 				s.count(f.name)
 				all = append(all, active{time.Now().Add(s.upTo(f.lasts)), end})
 			}
+		}
+		if s.upTo(summaryInterval) <= faultStep {
+			s.checkSummary()
 		}
 		all = slices.DeleteFunc(all, func(a active) bool {
 			isOver := time.Now().After(a.until)
@@ -143,7 +149,7 @@ func (s *site) replaceCard(g *gateway) func() {
 	isAway := func(g *gateway) bool {
 		m, _ := s.image().Member(g.name)
 		p := g.running()
-		return p == nil || !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
+		return p == nil || s.hasUnknownOrphan(g) || !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
 	}
 	if lies || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newCard) || !s.isInSync() || slices.ContainsFunc(s.gateways, isAway) {
 		return nil

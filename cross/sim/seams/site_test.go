@@ -25,6 +25,7 @@ type options struct {
 	delay           time.Duration // of a message, at most
 	hasOrders       bool
 	hasStrictStream bool
+	hasBacklog      bool // a gateway brings one into the site
 	faultTime       time.Duration
 	intervals       map[string]time.Duration // between faults of a kind, average; kinds without one never occur
 
@@ -73,6 +74,7 @@ func randomOptions(seed uint64) options {
 		o.gateways, c.Replicas, c.MinInsync = 5, 5, metadata.DefaultMinInsync(5)
 	}
 	o.hasStrictStream = o.gateways >= 3 && o.flash > 2<<20 && r.IntN(2) == 0
+	o.hasBacklog = r.IntN(3) == 0
 	o.stream = c
 	return o
 }
@@ -115,6 +117,7 @@ func run(t *testing.T, seed uint64, isTraced bool) *site {
 	s.injectFaults()
 	time.AfterFunc(5*time.Second, stopClients)
 	s.checkLiveness(ctx)
+	s.checkSummary()
 	s.repair()
 	stopClients()
 	if err := s.settle(); err != nil {
@@ -134,6 +137,10 @@ func (s *site) form(ctx context.Context) {
 	s.commit(metadata.Change{Form: &metadata.Form{Site: s.stream.Name}})
 	for n := range s.options.gateways {
 		s.gateways = append(s.gateways, newGateway(s, string(rune('A'+n))))
+	}
+	afterStart := func() {}
+	if s.hasBacklog {
+		afterStart = s.joinWithBacklog()
 	}
 	for _, g := range s.gateways {
 		g.boot()
@@ -155,6 +162,7 @@ func (s *site) form(ctx context.Context) {
 			s.t.Fatal(r.Err())
 		}
 	}
+	afterStart()
 	time.Sleep(3 * time.Second)
 }
 

@@ -1,0 +1,186 @@
+package site
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/controller"
+	"cistern/gossip/human"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/forward"
+	"cistern/segstore/replica"
+)
+
+// Partitions describes where the records of a site's partitions are, as far as one gateway knows. The health summary is computed
+// from that. It needs neither gossip nor raft, so the simulator can check it.
+type Partitions struct {
+	Gateway   string // its name
+	Store     *segstore.Store
+	Replicas  *replica.Manager
+	Expect    int // bootstrap_expect
+	HasUplink bool
+}
+
+// Describe adds replicas, parked records and the site's losses to a status that has its streams and the site's members.
+func (s *Partitions) Describe(d *status.Document, image *metadata.Image, parked []forward.PartitionStatus) {
+	s.describeParked(d, parked, image)
+	s.describePartitions(d, image)
+	d.Site.Parked, d.Site.MayPark = d.ParkedTotal(), controller.MayPark(image)
+	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), func(l metadata.Loss) bool { return l.Store == diskID(s.Store) })
+}
+
+// describeParked adds the records that are parked here.
+func (s *Partitions) describeParked(d *status.Document, parked []forward.PartitionStatus, image *metadata.Image) {
+	for i := range d.Streams {
+		sum := &status.Parked{OldestSeconds: -1}
+		for _, p := range parked {
+			if p.Partition.Stream != d.Streams[i].Name {
+				continue
+			}
+			one := status.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Held: p.Held, OldestSeconds: -1, Reason: whyParked(&p, image, d.Site)}
+			if p.Parked+p.Held > 0 {
+				one.OldestSeconds = time.Since(p.Since).Seconds()
+			}
+			sum.Add(one)
+		}
+		d.Streams[i].Parked = sum
+	}
+}
+
+// parkedBytes estimates the size of a partition's parked records.
+func (s *Partitions) parkedBytes(p *forward.PartitionStatus) int64 {
+	log := s.Store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + p.Partition.Stream, Partition: p.Partition.Partition})
+	if log == nil || p.Parked == 0 {
+		return 0
+	}
+	return int64(float64(log.Bytes()) * float64(p.Parked) / float64(max(p.Parked, log.EndOffset()-log.StartOffset())))
+}
+
+// whyParked returns the reason why records of a partition are parked: the gateways that are not in touch, or the leader's
+// error.
+func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *status.Site) string {
+	state := image.Partition(p.Partition)
+	if state == nil || state.Leader == metadata.NoNode {
+		return fmt.Sprintf("%s has no leader", p.Partition)
+	}
+	leader := image.NameOf(state.Leader)
+	away := slices.DeleteFunc(image.NamesOf(state.ISR), func(name string) bool {
+		m := site.Member(name)
+		return m != nil && m.State == status.MemberAlive
+	})
+	switch {
+	case slices.Contains(away, leader):
+		return fmt.Sprintf("%s is led by %s, which is not in touch", p.Partition, leader)
+	case len(away) > 0:
+		return fmt.Sprintf("%s, led by %s, waits for %s: not in touch", p.Partition, leader, strings.Join(away, ", "))
+	case site.NoMajority() != "":
+		return "the site has no majority"
+	case p.Cause != "":
+		cause := p.Cause // without the prefixes that the leader and this gateway have added
+		for _, known := range []string{p.Partition.String(), "gateway " + leader, p.Partition.String()} {
+			cause = strings.TrimPrefix(cause, known+": ")
+		}
+		return fmt.Sprintf("%s, led by %s: %s", p.Partition, leader, human.OneLine(cause))
+	}
+	return ""
+}
+
+// describePartitions adds the replicas of each partition.
+func (s *Partitions) describePartitions(d *status.Document, image *metadata.Image) {
+	views := map[metadata.PartitionID]replica.View{}
+	for _, v := range s.Replicas.Views() {
+		views[v.Partition] = v
+	}
+	for i := range d.Streams {
+		stream := &d.Streams[i]
+		for k := range stream.Partitions {
+			p := &stream.Partitions[k]
+			id := metadata.PartitionID{Stream: stream.Name, Partition: p.Partition}
+			isAdopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
+			if stream.Origin != "" && !isAdopted {
+				c, _ := s.Store.Stream(stream.Name)
+				p.Replication = s.asideReplication()
+				p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.Expect))
+				continue
+			}
+			if state := image.Partition(id); state != nil {
+				p.Replication = replication(state, image)
+				p.WantedCopies = controller.Replicas(image.Streams[stream.Name].Config, len(image.Members))
+				p.MinInsync = controller.MinInsync(image.Streams[stream.Name].Config, state.Settled())
+			}
+			if by, _, epoch := image.Drainer(id); by != metadata.NoNode && !stream.SiteOnly {
+				p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
+			}
+			if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // at another gateway
+				p.State, p.Paused = drain.StatePaused, true
+			}
+			if v, ok := views[id]; ok {
+				s.describeView(&p.Replication, &v, image)
+				p.Reason = cmp.Or(v.Broken, p.Reason)
+			}
+		}
+	}
+}
+
+// asideReplication describes a partition that was set aside: this gateway has the only replica.
+func (s *Partitions) asideReplication() status.Replication {
+	name := s.Gateway
+	r := status.Replication{Role: status.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
+	if s.HasUplink {
+		r.Drainer = name
+	}
+	return r
+}
+
+// replication returns the site's metadata of a partition.
+func replication(p *metadata.PartitionState, image *metadata.Image) status.Replication {
+	r := status.Replication{LeaderEpoch: p.LeaderEpoch, Replicas: image.NamesOf(p.Replicas), ISR: image.NamesOf(p.ISR),
+		ELR: image.NamesOf(p.ELR), UnderReplicated: len(p.ISR) < len(p.Replicas), Unclean: p.Unclean}
+	if p.Leader != metadata.NoNode {
+		r.Leader = image.NameOf(p.Leader)
+	} else {
+		r.Awaits = awaited(p, image)
+	}
+	return r
+}
+
+// awaited returns the gateways, the card or the records that a partition without a leader waits for.
+func awaited(p *metadata.PartitionState, image *metadata.Image) string {
+	return strings.Join(append(image.NamesOf(p.ELR), awaitedLast(p, image)), " or ")
+}
+
+// awaitedLast is like awaited, for the last in-sync replica alone.
+func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
+	nodes, logs := p.ISR, image.CompleteLogs(p)
+	switch {
+	case logs.Store == "":
+		return "records that the flash of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
+	case image.IsSetAside(logs): // replicas that are not in touch may have more records than the others
+		nodes = slices.DeleteFunc(slices.Clone(p.Replicas), func(n metadata.NodeID) bool { return !image.Members[n].Fenced })
+		return strings.Join(image.NamesOf(nodes), ", ") + ", or until `cistern site remove NAME`"
+	case len(p.ISR) == 0:
+		return "the former card of " + strings.Join(image.NamesOf(p.LastISR), ", ")
+	}
+	return strings.Join(image.NamesOf(nodes), ", ")
+}
+
+// describeView adds the state of this gateway's replica.
+func (s *Partitions) describeView(r *status.Replication, v *replica.View, image *metadata.Image) {
+	if v.Role != replica.RoleIdle {
+		r.Role = v.Role.String()
+	}
+	r.Truncated, r.FetchError, r.Starved, r.Stopped = v.Truncated, v.FetchError, v.Starved, v.Broken
+	for _, f := range v.Followers {
+		one := status.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
+		if f.CaughtUp > 0 {
+			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())
+		}
+		r.Followers = append(r.Followers, one)
+	}
+}
