@@ -153,14 +153,14 @@ func unreportedReason(d *status.Document, p *partitionJSON) string {
 	return printable(p.Reason)
 }
 
-// partitionTitle returns the name of a partition for people. Logs of parked batches, and those of
-// an earlier site, are marked: they have offsets of their own.
+// partitionTitle returns the name of a partition for people. Logs of parked batches, and orphaned
+// ones, are marked: they have offsets of their own.
 func partitionTitle(name string) string {
 	if of, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
 		return of + " (parked)"
 	}
-	if metadata.IsForeign(name) { // written before the gateway changed its site
-		return metadata.Origin(name) + " (earlier)"
+	if metadata.IsForeign(name) {
+		return metadata.Origin(name) + " (orphaned)"
 	}
 	return name
 }

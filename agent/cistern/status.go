@@ -130,8 +130,8 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 		t.add("parked", parkedLine(d.ParkedTotal()))
 	}
 	t.add("waiting", backlogLine(d.BacklogTotal()))
-	if line := earlierLine(d); line != "" {
-		t.add("earlier", line)
+	if line := orphanedLine(d); line != "" {
+		t.add("orphaned", line)
 	}
 	t.add("uplink", uplinkLine(&d.Uplink))
 	if d.Uplink.Bottleneck != "" {
@@ -183,23 +183,18 @@ func backlogLine(b status.Backlog) string {
 	return fmt.Sprintf("%s, %s, oldest %s", human.Plural(b.Records, "record"), human.Bytes(b.Bytes), human.Seconds(b.OldestSeconds))
 }
 
-// earlierLine returns the undrained records from before the gateway changed its site, or "" without
-// any.
-func earlierLine(d *status.Document) string {
+// orphanedLine returns the backlog in orphaned logs, or "" without any.
+func orphanedLine(d *status.Document) string {
 	var all []string
 	for _, s := range d.Streams {
 		if s.Origin != "" {
-			all = append(all, fmt.Sprintf("%s, %s", s.Origin, human.Plural(s.Backlog.Records, "record")))
+			all = append(all, human.Plural(s.Backlog.Records, "record")+" of "+s.Origin)
 		}
 	}
 	if len(all) == 0 {
 		return ""
 	}
-	since := "this gateway joined the site"
-	if d.Site == nil {
-		since = "this gateway left its site"
-	}
-	return fmt.Sprintf("waiting from before %s: %s", since, strings.Join(all, "; "))
+	return strings.Join(all, ", ") + ", from before a change of site or an election; drained first"
 }
 
 func uplinkLine(u *drain.Uplink) string {

@@ -115,13 +115,13 @@ type Reporter struct {
 // New returns a Reporter.
 func New(c Config) *Reporter {
 	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health}
-	c.Incidents.Restore(r.storedIncidents())
 	r.Reports = newReports(&r.cfg, r.Status)
 	return r
 }
 
 // Start calls start for each part of the reporter. Each runs until its context ends.
 func (r *Reporter) Start(start func(name string, run func(context.Context) error)) {
+	r.cfg.Incidents.Restore(r.storedIncidents())
 	start("reports", r.Reports.run)
 	start("board", r.inspectBoard)
 }

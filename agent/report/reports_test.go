@@ -16,6 +16,7 @@ import (
 	"cistern/agent/tail"
 	"cistern/bridge/drain"
 	"cistern/gossip/await"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -32,7 +33,7 @@ func newReporter(t *testing.T) *Reporter {
 	}
 	records := ingest.New(ingest.Config{Store: store})
 	t.Cleanup(func() { records.Close(); store.Close() })
-	return New(Config{File: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
+	return New(Config{Incidents: new(incident.Recorder), File: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
 }
 
 // TestSendsFor: the first gateway with an uplink sends the reports of gateways without one.

@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/gossip/floating"
 	"cistern/gossip/human"
+	"cistern/gossip/metadata"
 )
 
 // warnOfSite sets and clears the warnings about the site and this gateway's part in it.
@@ -78,11 +79,11 @@ func warnOfParked(h *Health, d *Document) {
 	h.Update(MessagesUnconfirmed, len(unconfirmed) > 0, "%s", strings.Join(unconfirmed, "; "))
 }
 
-// stranded lists the streams of this gateway's former sites, if it has no uplink. No other gateway
+// stranded lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No other one
 // can drain them.
 func (d *Document) stranded() (all []string) {
 	for _, s := range d.Streams {
-		if s.Origin != "" && s.Origin != s.Name && d.Uplink.State == drain.UplinkNone {
+		if metadata.IsOfGateway(s.Name) && s.Origin != "" && d.Uplink.State == drain.UplinkNone {
 			all = append(all, fmt.Sprintf("%s of %s, kept as %s", human.Plural(s.Backlog.Records, "record"), s.Origin, s.Name))
 		}
 	}

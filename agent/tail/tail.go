@@ -141,7 +141,7 @@ func (s *Source) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanou
 	)
 	for _, c := range s.SiteStreams() {
 		for n := range c.Partitions {
-			if !isTailed(c.Name, q) {
+			if !isTailed(c.Name, q) || metadata.IsAdopted(c.Name) { // orphaned records are read only from a copy here
 				continue
 			}
 			opening.Go(func() {
