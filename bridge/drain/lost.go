@@ -177,7 +177,7 @@ func (f *flow) sendAgain(lost []flowRecord, from int64) error {
 	for _, r := range lost {
 		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too
 		f.reportLost(r.Position, r.End)
-		if hasNewer := f.cursor.Position > from; hasNewer && r.Position < r.End {
+		if r.Position < r.End && (f.cursor.Position > from || f.hasSentBehind(r, lost)) {
 			f.reportUnproven(r.Position, r.End, DoubtResent)
 		}
 		flows = append(flows, newFlow(f.partition, Backfill, r))
@@ -198,4 +198,20 @@ func (f *flow) sendAgain(lost []flowRecord, from int64) error {
 	f.keepFrom(later)
 	retry.Wake(f.more)
 	return nil
+}
+
+// hasSentBehind reports whether upstream has records of a later range than r, which it has lost. That happens when a
+// replica takes over that still has r, after retention had freed it on the previous drainer.
+func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	ranges := slices.Clone(f.drained)
+	for _, older := range f.older {
+		ranges = append(ranges, older.stored)
+	}
+	return slices.ContainsFunc(ranges, func(later flowRecord) bool {
+		isLost := slices.ContainsFunc(lost, func(l flowRecord) bool { return l.From == later.From })
+		isUpstream := !isLost && later.Position > later.From && !f.isInFormerTopic(later)
+		return isUpstream && later.From >= r.End
+	})
 }

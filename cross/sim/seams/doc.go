@@ -16,12 +16,13 @@
 // A third of the seeds keep their records on small disks, which repack them. Half of the seeds have commands from the upstream.
 // A device must get each once and in order, or its sender a receipt with the reason.
 //
-// Unlike in package sim, the parts run in their own goroutines. So a seed may need some attempts to repeat a violation.
+// Unlike in package sim, the parts run in their own goroutines. So a seed may need some attempts to repeat a violation, and
+// each violation saves the gateways' logs to a file.
 //
 //	go test ./cross/sim/seams                                              a fixed set of seeds
 //	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 go test ./cross/sim/seams   3,000 new ones
-//	CISTERN_SIM_SEED=7 go test -count=10 ./cross/sim/seams                 one seed; a violation prints the gateways' logs
-//	CISTERN_SIM_FAULT="new card" go test ./cross/sim/seams                 each seed has this kind of fault, if it can
+//	CISTERN_SIM_SEED=7 go test -count=10 ./cross/sim/seams                 one seed
+//	CISTERN_SIM_FAULT="kill,new card" go test ./cross/sim/seams            each seed has these faults, if it can
 //
 // Flash takes no time here: virtual time stands still while a goroutine waits for a mutex, and the journal holds one during a
 // flush. Package sim has slow cards.

@@ -130,6 +130,7 @@ func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
 
 // noteUnproven implements drain.Config.OnUnproven. It marks the records that the gateway reports.
 func (p *process) noteUnproven(u drain.Unproven) {
+	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {
 		mark := func(r *record) { r.doubt = u.Doubt }
 		for !p.markRecords(metadata.PartitionID{Stream: u.Stream, Partition: u.Partition}, u.First, u.Last+1, mark) {

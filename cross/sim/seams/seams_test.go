@@ -41,8 +41,7 @@ func TestSeams(t *testing.T) {
 		n = seedsShort
 	}
 	n = env(t, "CISTERN_SIM_SEEDS", n)
-	isTraced := os.Getenv("CISTERN_SIM_SEED") != ""
-	if isTraced {
+	if os.Getenv("CISTERN_SIM_SEED") != "" {
 		first, n = env(t, "CISTERN_SIM_SEED", 0), 1
 	}
 	var mu sync.Mutex
@@ -53,7 +52,7 @@ func TestSeams(t *testing.T) {
 			t.Logf("%8d × %s", counts[event], event)
 		}
 		for _, f := range faults {
-			if counts[f.name] == 0 && n >= 10*seedsDefault {
+			if counts[f.name] == 0 && n >= 10*seedsDefault && os.Getenv("CISTERN_SIM_FAULT") == "" {
 				t.Errorf("the fault %q never occurred", f.name)
 			}
 		}
@@ -62,7 +61,7 @@ func TestSeams(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				s := run(t, seed, isTraced)
+				s := run(t, seed)
 				mu.Lock()
 				defer mu.Unlock()
 				for event, n := range s.counts {

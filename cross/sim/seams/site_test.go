@@ -7,6 +7,9 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -52,7 +55,7 @@ func randomOptions(seed uint64) options {
 		o.flash, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
-		if r.IntN(3) == 0 || f.name == os.Getenv("CISTERN_SIM_FAULT") {
+		if r.IntN(3) == 0 || slices.Contains(strings.Split(os.Getenv("CISTERN_SIM_FAULT"), ","), f.name) {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
@@ -98,12 +101,10 @@ type site struct {
 	trace  bytes.Buffer
 }
 
-// run simulates a seed. With isTraced, a violation prints the logs of all gateways.
-func run(t *testing.T, seed uint64, isTraced bool) *site {
-	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}, log: slog.New(slog.DiscardHandler)}
-	if isTraced {
-		s.log = slog.New(slog.NewTextHandler(s, nil))
-	}
+// run simulates a seed.
+func run(t *testing.T, seed uint64) *site {
+	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}}
+	s.log = slog.New(slog.NewTextHandler(s, nil))
 	ctx, stop := context.WithCancel(t.Context())
 	defer s.close(stop)
 	s.form(ctx)
@@ -176,7 +177,12 @@ func (s *site) close(stop context.CancelFunc) {
 	s.centre.cluster.Close()
 	time.Sleep(time.Minute) // requests in flight arrive or time out
 	if s.t.Failed() {
-		s.t.Logf("%+v\n%v\n%s", s.options, s.counts, &s.trace)
+		// A violation may take thousands of attempts to repeat, so the logs of each are kept.
+		path := filepath.Join(os.TempDir(), "cistern-"+s.stream.Name+".log")
+		if err := os.WriteFile(path, s.trace.Bytes(), 0o644); err != nil {
+			s.t.Error(err)
+		}
+		s.t.Logf("%+v\n%v\nthe gateways' logs are in %s", s.options, s.counts, path)
 	}
 }
 
