@@ -35,6 +35,8 @@ type OrphansConfig struct {
 type Orphans struct {
 	cfg      OrphansConfig
 	rejected map[string]bool // orphaned streams that the site would not adopt; only Update uses it
+	// leaderlessSince has the adopted streams of which a partition has no leader; only Update uses it.
+	leaderlessSince map[string]time.Time
 
 	mu         sync.Mutex
 	offering   string                             // the stream that offer is handing over, and that therefore has no drain
@@ -45,7 +47,7 @@ type Orphans struct {
 
 // NewOrphans returns the orphans of a gateway.
 func NewOrphans(cfg OrphansConfig) *Orphans {
-	return &Orphans{cfg: cfg, rejected: map[string]bool{}, stuckSince: map[metadata.PartitionID]time.Time{}}
+	return &Orphans{cfg: cfg, rejected: map[string]bool{}, leaderlessSince: map[string]time.Time{}, stuckSince: map[metadata.PartitionID]time.Time{}}
 }
 
 // Run calls Update until ctx ends.
@@ -263,7 +265,7 @@ func (o *Orphans) deleteFinished(ctx context.Context) error {
 // isFinished reports whether an adopted stream is drained, and its records have expired here or are gone. Until then they can be sent
 // again if upstream loses them.
 func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) bool {
-	isLeader, isKept, isGone := false, false, false
+	isLeader, isKept := false, false
 	for n := range s.Partitions {
 		id := metadata.PartitionID{Stream: s.Config.Name, Partition: int32(n)}
 		if image.Drains[id].Backlog > 0 {
@@ -273,9 +275,25 @@ func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) boo
 		log := o.cfg.Store.Log(id)
 		isLeader = isLeader || role == replica.RoleLeader
 		isKept = isKept || log != nil && hasRecords(log)
-		isGone = isGone || s.Partitions[n].Leader == metadata.NoNode
 	}
-	return isLeader && !isKept || isGone
+	return o.isGone(s, time.Now()) || isLeader && !isKept
+}
+
+// goneAfter is how long an adopted stream has to be without a leader until its records count as gone. An election among eligible
+// leader replicas also leaves it without one for a moment.
+const goneAfter = 10 * time.Second
+
+func (o *Orphans) isGone(s *metadata.StreamState, now time.Time) bool {
+	name := s.Config.Name
+	if !slices.ContainsFunc(s.Partitions, func(p metadata.PartitionState) bool { return p.Leader == metadata.NoNode }) {
+		delete(o.leaderlessSince, name)
+		return false
+	}
+	since, ok := o.leaderlessSince[name]
+	if !ok {
+		o.leaderlessSince[name] = now
+	}
+	return ok && now.Sub(since) >= goneAfter
 }
 
 // orphanPatience is how long newer records wait for older ones that can't be drained, although this gateway's uplink works. That is

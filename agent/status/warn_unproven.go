@@ -9,9 +9,10 @@ import (
 )
 
 var doubtTexts = map[drain.Doubt]string{
-	drain.DoubtOrphaned: "the end of an orphaned log",
-	drain.DoubtParked:   "parked when the gateway changed its site or name",
-	drain.DoubtResent:   "sent again behind newer ones, since upstream had lost them",
+	drain.DoubtOrphaned:  "the end of an orphaned log",
+	drain.DoubtParked:    "parked when the gateway changed its site or name",
+	drain.DoubtResent:    "sent again behind newer ones, since upstream had lost them",
+	drain.DoubtRecreated: "sent while the topic was deleted and recreated",
 }
 
 // warnOfUnproven sets and clears the warning about records that were sent without proof.

@@ -29,6 +29,9 @@ func (f *flow) rememberSent(before Cursor) {
 // before the rest. If the centre has lost all records of the flow, the flow begins again at its first offset.
 func (f *flow) resend(before Cursor, first int64) error {
 	f.setHistory(historyLost) // older ranges are probably lost too
+	if before.Target != f.cursor.Target && first < f.cursor.Position {
+		f.reportUnproven(first, f.cursor.Position, DoubtRecreated)
+	}
 	switch {
 	case first <= f.from && first < f.cursor.Position:
 		return errCheckCentre // no record of this flow is lost
@@ -133,8 +136,13 @@ func (f *flow) findLost(ctx context.Context, drained []flowRecord) (again []flow
 		if r.Target.IsElsewhere(f.cursor.Target) || r.End <= f.log.StartOffset() {
 			break
 		}
+		isFormer := f.isInFormerTopic(r)
+		r.InDoubt = r.InDoubt || isFormer // its last batches may have reached the new topic
 		sender, err := f.d.cfg.Sink.Open(ctx, f.id, &r.Cursor, Opening{Flow: f.opening.Flow, First: true, Relocate: true})
-		if _, gone := errors.AsType[*LostError](err); gone {
+		if lost, gone := errors.AsType[*LostError](err); gone {
+			if isFormer && lost.First < r.Position { // they are sent again, and the older ones behind them
+				f.reportUnproven(max(drained[0].From, f.log.StartOffset()), r.End, DoubtRecreated)
+			}
 			again = append(again, f.fromStart(r))
 			continue
 		}

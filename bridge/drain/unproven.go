@@ -24,6 +24,9 @@ const (
 	DoubtParked Doubt = "parked"
 	// DoubtResent: upstream had lost the records, and already had newer ones when they were sent again.
 	DoubtResent Doubt = "resent"
+	// DoubtRecreated: batches for a deleted topic have reached its successor. Records that are sent again there have another
+	// producer id.
+	DoubtRecreated Doubt = "topic_recreated"
 )
 
 // Unproven is a range of records that may arrive upstream twice, or after newer ones.

@@ -40,6 +40,7 @@ var (
 	SourceResends          = define("source-resends")
 	LeaderForgotProducer   = define("leader-forgot-producer")
 	OrphanedDuplicates     = define("orphaned-duplicates")
+	TopicRecreated         = define("topic-recreated")
 	DiskRolledBack         = define("disk-rolled-back")
 	StaleDrainer           = define("stale-drainer")
 	UpstreamForgotProducer = define("upstream-forgot-producer")

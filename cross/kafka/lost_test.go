@@ -151,7 +151,7 @@ func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 	got := received(t, sharedBroker(t), log)
 	isNew := func(v string) bool { return slices.Contains(sent(log, firstNew), v) }
 	if old, want := slices.DeleteFunc(slices.Clone(got), isNew), sent(log, 0)[:firstNew]; !slices.Equal(old, want) {
-		t.Errorf("got the old records %q, want %q: %s covers only new ones", old, want, guarantees.UpstreamForgotProducer)
+		t.Errorf("got the old records %q, want %q: %s covers only new ones", old, want, guarantees.TopicRecreated)
 	}
 	for _, want := range sent(log, firstNew) {
 		if !slices.Contains(got, want) {

@@ -92,6 +92,9 @@ func (o *oracle) exception(f rig.Fault) guarantees.Exception {
 		if o.isDoubted(r) && o.hasTwoIdentities(r) {
 			return guarantees.OrphanedDuplicates
 		}
+		if o.isReported(r, drain.DoubtRecreated) {
+			return guarantees.TopicRecreated
+		}
 	case rig.Disordered:
 		return o.lateness(r, newer)
 	case moved:
@@ -109,6 +112,8 @@ func (o *oracle) lateness(r, newer record) guarantees.Exception {
 		return guarantees.UpstreamReplaced
 	case o.deleted.has(r) && o.isReported(r, drain.DoubtResent):
 		return guarantees.ResentOrder
+	case o.isReported(r, drain.DoubtRecreated):
+		return guarantees.TopicRecreated
 	case o.isDoubted(r):
 		return guarantees.OrphanedDuplicates
 	case o.isOrphanedWithout(r, newer) && len(o.disksOf(r, newer)) > 1: // a single gateway drains its older logs first

@@ -33,6 +33,11 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 			if g.seesAll(d.Site) {
 				return g.electLeaders(d)
 			}
+		case status.SiteConflict:
+			if g.isInLesserSite(ctx, d.Site) {
+				g.w.note("%s is in a second site with the same key: cistern site remove", g.Name)
+				return forget(ctx, g)
+			}
 		case status.SiteForming:
 			if n := len(g.w.members(g.site)); g.expect > n && d.Site.WaitsFor == "" {
 				g.w.note("%s waits for %d gateways, but its site has %d now: change bootstrap_expect", g.Name, g.expect, n)
@@ -52,6 +57,25 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 		g.removeFormerMembers(d.Site)
 	}
 	return nil
+}
+
+// isInLesserSite reports whether another site with the gateway's key has a majority and at least as many gateways. Of two
+// equal ones, that with the lower ID stays.
+func (g *gateway) isInLesserSite(ctx context.Context, own *status.Site) bool {
+	sizes, hasQuorum := map[string]int{}, map[string]bool{}
+	for _, m := range g.w.members(g.site) {
+		if d, err := m.Status(ctx); err == nil && d.Site != nil && d.Site.ID != "" {
+			sizes[d.Site.ID]++
+			hasQuorum[d.Site.ID] = hasQuorum[d.Site.ID] || d.Site.Quorum.HasQuorum
+		}
+	}
+	for id, size := range sizes {
+		isGreater := size > sizes[own.ID] || size == sizes[own.ID] && id < own.ID
+		if own.ID != "" && hasQuorum[id] && isGreater {
+			return true
+		}
+	}
+	return false
 }
 
 // hasLeft reports whether no gateway of this one's site has the name.
