@@ -7,7 +7,7 @@
 //	                                     └── controller ◀─────┴─────┘
 //
 // Only clock (testing/synctest), network, flash, raft and failure detector are simulated. A seed gives the site, its
-// clients and its faults. Sites have one to five gateways. After the faults, and in half of the runs a clean shutdown of the
+// clients and its faults. Sites have one to five gateways, or one is standalone. After the faults, and in half of the runs a clean shutdown of the
 // whole site, a minority stays dead: the others must acknowledge and drain, undelayed by a stream that is stuck (liveness_test.go).
 // At the end all faults are repaired. Then the centre must have each confirmed record once and in order, and all gateways
 // must have the same batches and the same table. exceptions_test.go has the only exceptions, for single records. The assertions

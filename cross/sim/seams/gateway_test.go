@@ -115,7 +115,10 @@ func (g *gateway) boot() {
 	p.openStore()
 	p.openReplicas()
 	sink := p.openDrain()
-	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run, p.follow}
+	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run}
+	if !s.isStandalone {
+		p.parts = append(p.parts, p.follow)
+	}
 	if s.hasOrders {
 		p.parts = append(p.parts, p.openDownlink(sink)...)
 	}
@@ -145,8 +148,12 @@ func (p *process) openStore() {
 }
 
 func (p *process) openReplicas() {
-	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Logger: p.log})
-	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync, Logger: p.log})
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, IsAlone: p.s.isStandalone, Logger: p.log})
+	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
+		IsAlone: p.s.isStandalone, Logger: p.log})
+	if p.s.isStandalone {
+		p.openStandalone()
+	}
 	p.ingest = ingest.New(ingest.Config{Store: p.store, Journal: p.forward, Logger: p.log})
 	p.table = table.New(table.Config{Name: tableName, Store: p.store, Records: p.ingest, Replicas: p.replicas, Logger: p.log})
 }
@@ -183,7 +190,7 @@ func (p *process) batchBytes() int {
 func (p *process) openDrain() *kafkasink.Sink {
 	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Logger: p.log})
 	p.must(err)
-	cursors := centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Logger: p.log,
+	cursors := centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, IsAlone: p.s.isStandalone, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
@@ -196,6 +203,9 @@ func (p *process) openDrain() *kafkasink.Sink {
 		if c, _ := p.store.Stream(log.Partition().Stream); c.Drains() {
 			p.must(centre.RestoreReleased(p.store, log))
 		}
+	}
+	if p.s.isStandalone {
+		p.must(p.store.SetWithoutReplicas())
 	}
 	p.orphans = centre.NewOrphans(centre.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, DrainOf: p.drainOf})
 	p.must(p.orphans.Update(p.ctx))

@@ -35,6 +35,9 @@ func (s *site) image() *metadata.Image {
 
 // commit applies a change. Each gateway gets the new metadata after a delay of its own.
 func (s *site) commit(c metadata.Change) metadata.Result {
+	if s.isStandalone {
+		return metadata.Result{} // it has no elections, eras or registrations
+	}
 	s.quorum.mu.Lock()
 	before := s.quorum.image
 	after, r := controller.Apply(before, before.Index+1, c)

@@ -27,6 +27,7 @@ type options struct {
 	flash           int64         // bytes of each card
 	delay           time.Duration // of a message, at most
 	hasOrders       bool
+	isStandalone    bool // the only gateway has no [site]
 	hasStrictStream bool
 	hasBacklog      bool // a gateway brings one into the site
 	faultTime       time.Duration
@@ -78,6 +79,9 @@ func randomOptions(seed uint64) options {
 	}
 	o.hasStrictStream = o.gateways >= 3 && o.flash > 2<<20 && r.IntN(2) == 0
 	o.hasBacklog = r.IntN(3) == 0
+	if o.isStandalone = o.gateways == 1 && r.IntN(3) > 0; o.isStandalone {
+		o.hasBacklog = false
+	}
 	o.stream = c
 	return o
 }
@@ -146,10 +150,23 @@ func (s *site) form(ctx context.Context) {
 	for _, g := range s.gateways {
 		g.boot()
 	}
+	if s.isStandalone {
+		return
+	}
 	s.running.Go(func() { s.control(ctx) })
 	for len(s.image().Members) < len(s.gateways) {
 		time.Sleep(10 * time.Millisecond)
 	}
+	for _, c := range s.streams() {
+		if r := s.commit(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
+			s.t.Fatal(r.Err())
+		}
+	}
+	afterStart()
+	time.Sleep(3 * time.Second)
+}
+
+func (s *site) streams() []metadata.StreamConfig {
 	streams := []metadata.StreamConfig{s.stream, table.Stream(tableName)}
 	if s.hasOrders {
 		streams = append(streams, s.orderStreams()...)
@@ -157,14 +174,10 @@ func (s *site) form(ctx context.Context) {
 	if s.hasStrictStream {
 		streams = append(streams, s.strictConfig())
 	}
-	for _, c := range streams {
-		c.Codec = metadata.CodecNone
-		if r := s.commit(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
-			s.t.Fatal(r.Err())
-		}
+	for i := range streams {
+		streams[i].Codec = metadata.CodecNone
 	}
-	afterStart()
-	time.Sleep(3 * time.Second)
+	return streams
 }
 
 // close ends all goroutines.

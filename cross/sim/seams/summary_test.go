@@ -22,6 +22,9 @@ import (
 func (s *site) checkSummary() {
 	synctest.Wait()
 	observer := s.anyGateway().running()
+	if s.isStandalone { // document describes a site
+		return
+	}
 	if observer == nil || s.stream.Acks != metadata.AcksAll { // weaker acks promise no copies
 		return
 	}
