@@ -50,10 +50,10 @@ func TestMinorityStaysDead(t *testing.T) {
 		{"one stopped, two killed", oneByOne, 3, 0, []int{2}},
 		{"rolling restart", rolling, 3, 0, []int{1}},
 		{"running", running, 5, 0, []int{0, 1}},
-		{"running", running, 5, 0, []int{2, 4}},
+		{"running", running, 5, 3, []int{2, 4}},
 		{"kill -9 of all", atOnce, 5, 0, []int{3, 4}},
-		{"shutdown", cleanly, 5, 0, []int{0, 4}},
-		{"shutdown", cleanly, 5, 5, []int{3, 4}},
+		{"shutdown", cleanly, 5, 3, []int{0, 4}},
+		{"shutdown", cleanly, 5, 0, []int{3, 4}},
 	} {
 		t.Run(fmt.Sprintf("%d gateways, replicas %d, %s, dead %v", c.gateways, c.replicas, c.history, c.dead), func(t *testing.T) {
 			s := startSite(t, c.gateways, Stream(c.replicas, 0))

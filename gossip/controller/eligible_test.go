@@ -159,7 +159,7 @@ func TestEligibleReplicaReplacesStalledLeader(t *testing.T) {
 // Two gateways of five fail at once. Partitions that had replicas on both get another one long before ReplaceAfter.
 func TestRescue(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")
-	s.stream("s", 30, 0, 0)
+	s.stream("s", 30, 3, 0)
 	s.fence(4)
 	s.fence(5)
 	short := 0
@@ -175,6 +175,21 @@ func TestRescue(t *testing.T) {
 		t.Errorf("got %d changes for %d partitions below min_insync, want one each, and more than MovesMax", len(due), short)
 	}
 	s.wantAvailable("after two failures")
+}
+
+// With default settings, any two gateways of five may stay off after a shutdown, even the last two that were in sync.
+func TestTwoOfFiveStayOff(t *testing.T) {
+	s := newSite(t, "a", "b", "c", "d", "e")
+	s.stream("s", 10, 0, 0)
+	s.decide(time.Second)
+	for _, n := range members(s.img) {
+		s.fence(n)
+	}
+	for _, name := range []string{"a", "b", "c"} {
+		s.start(name)
+	}
+	s.decide(time.Minute, 4, 5)
+	s.wantAvailable("without the last two")
 }
 
 // Raft logs and snapshots from before the ELR lack it. They must still lead to the same leaders, ISRs and epochs.

@@ -101,10 +101,10 @@ func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *meta
 			}
 		}
 	}
-	if more := min(wantedCount(c, next, pl.members)-len(next), budget); more > 0 {
+	if more := min(d.wantedCount(c, next, pl.members)-len(next), budget); more > 0 {
 		next = append(next, pl.pick(id, next, more)...)
 	}
-	for len(next) > configuredReplicas(c) {
+	for len(next) > Replicas(c, len(d.img.Members)) {
 		next = without(next, leastNeeded(p, next))
 	}
 	return next
@@ -112,14 +112,14 @@ func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *meta
 
 // wantedCount returns the number of replicas that a partition should have. have are the current
 // ones, and candidates the gateways that could get more.
-func wantedCount(c metadata.StreamConfig, have []metadata.NodeID, candidates []metadata.Member) int {
+func (d *decider) wantedCount(c metadata.StreamConfig, have []metadata.NodeID, candidates []metadata.Member) int {
 	there := len(have)
 	for i := range candidates {
 		if !slices.Contains(have, candidates[i].ID) {
 			there++
 		}
 	}
-	return Replicas(c, there)
+	return max(1, min(Replicas(c, len(d.img.Members)), there))
 }
 
 // missing returns the number of replicas that have to be placed. The gateways' shares
@@ -127,7 +127,7 @@ func wantedCount(c metadata.StreamConfig, have []metadata.NodeID, candidates []m
 func (d *decider) missing(candidates []metadata.Member) (n int) {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		have := finalReplicas(p)
-		n += max(0, wantedCount(d.img.Streams[id.Stream].Config, have, candidates)-len(have))
+		n += max(0, d.wantedCount(d.img.Streams[id.Stream].Config, have, candidates)-len(have))
 		for _, r := range have {
 			if d.isGone(r) {
 				n++

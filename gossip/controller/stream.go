@@ -11,21 +11,25 @@ import (
 // of a gateway's store, which may also have a parked stream for each partition.
 const PartitionsMax = 2048
 
-// Replicas returns the number of replicas for each partition of a stream: the configured
-// one, but at most the number of live gateways.
-func Replicas(c metadata.StreamConfig, live int) int {
-	return max(1, min(configuredReplicas(c), live))
+// Replicas returns the number of replicas that each partition of a stream should have on a site with this number of gateways.
+func Replicas(c metadata.StreamConfig, gateways int) int {
+	wanted := c.Replicas
+	switch {
+	case metadata.IsTable(c.Name):
+		wanted = gateways
+	case wanted == 0:
+		wanted = metadata.DefaultReplicas(gateways)
+	}
+	return max(1, min(wanted, gateways))
 }
 
-// configuredReplicas returns the number of replicas that the configuration asks for.
-func configuredReplicas(c metadata.StreamConfig) int {
-	if metadata.IsTable(c.Name) {
-		return metadata.MembersMax // every gateway
+// initialReplicas returns the most replicas that a new partition gets. Without a configured number it is the same on all sites,
+// so that raft logs of earlier versions replay to the same placement. Decide adds the others.
+func initialReplicas(c metadata.StreamConfig) int {
+	if c.Replicas == 0 && !metadata.IsTable(c.Name) {
+		return metadata.DefaultReplicas(0)
 	}
-	if c.Replicas > 0 {
-		return c.Replicas
-	}
-	return metadata.DefaultReplicas
+	return Replicas(c, metadata.MembersMax)
 }
 
 // MinInsync returns the number of gateways that must have a record on flash before it is
@@ -37,7 +41,7 @@ func MinInsync(c metadata.StreamConfig, replicas int) int {
 	if c.MinInsync > 0 {
 		return c.MinInsync
 	}
-	return metadata.DefaultMinInsync(min(replicas, configuredReplicas(c)))
+	return metadata.DefaultMinInsync(min(replicas, Replicas(c, metadata.MembersMax)))
 }
 
 // putStream creates a stream on the available gateways, or changes its configuration. If
@@ -83,7 +87,7 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	for i := range s.Partitions {
 		s.Partitions[i].ELR = nextELR(c, &old.Partitions[i], &old.Partitions[i]) // the new settings may let the leader acknowledge again
 	}
-	n := Replicas(c, len(candidates))
+	n := max(1, min(initialReplicas(c), len(candidates)))
 	pl := newPlacement(d.img, candidates, added*n)
 	for i := range added {
 		id := metadata.PartitionID{Stream: c.Name, Partition: int32(len(old.Partitions) + i)}
@@ -108,8 +112,8 @@ func validStream(c metadata.StreamConfig) error {
 		return fmt.Errorf("stream %q: when_full is %d, allowed are 0 (refuse) and 1 (drop_oldest)", c.Name, c.WhenFull)
 	case c.Partitioner > metadata.PartitionByGateway:
 		return fmt.Errorf("stream %q: partitioner is %d, allowed are 0 (key) and 1 (gateway)", c.Name, c.Partitioner)
-	case c.MinInsync > configuredReplicas(c):
-		return fmt.Errorf("stream %q: min_insync is %d, but only %d replicas are kept", c.Name, c.MinInsync, configuredReplicas(c))
+	case c.MinInsync > initialReplicas(c):
+		return fmt.Errorf("stream %q: min_insync is %d, but only %d replicas are certain; set replicas as well", c.Name, c.MinInsync, initialReplicas(c))
 	}
 	return nil
 }

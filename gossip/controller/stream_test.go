@@ -9,7 +9,7 @@ import (
 
 func TestReplicasAndMinInsync(t *testing.T) {
 	for _, x := range []struct{ configured, live, replicas, minInsync int }{
-		{0, 1, 1, 1}, {0, 2, 2, 1}, {0, 3, 3, 2}, {0, 16, 3, 2}, {0, 0, 1, 1},
+		{0, 1, 1, 1}, {0, 2, 2, 1}, {0, 3, 3, 2}, {0, 4, 3, 2}, {0, 5, 5, 3}, {0, 16, 5, 3}, {0, 0, 1, 1},
 		{1, 16, 1, 1}, {2, 16, 2, 1}, {5, 3, 3, 2}, {4, 16, 4, 2}, {5, 16, 5, 3},
 	} {
 		c := metadata.StreamConfig{Replicas: x.configured}

@@ -150,8 +150,8 @@ type StreamConfig struct {
 	DropUndrained  bool          `toml:"drop_undrained"`
 	WhenFull       WhenFull      `toml:"when_full"`
 
-	// For sites with several gateways. Replicas 0 stands for DefaultReplicas, or fewer
-	// on a smaller site. MinInsync is the number of gateways that must have a record on
+	// For sites with several gateways. Replicas 0 stands for DefaultReplicas, but at most
+	// the number of gateways. MinInsync is the number of gateways that must have a record on
 	// flash before it is confirmed; 0 stands for DefaultMinInsync.
 	Replicas  int `toml:"replicas"`
 	MinInsync int `toml:"min_insync"`
@@ -184,8 +184,14 @@ func higherLimit[T ~int64](a, b T) T {
 	return max(a, b)
 }
 
-// DefaultReplicas is the number of replicas unless StreamConfig.Replicas is set.
-const DefaultReplicas = 3
+// DefaultReplicas returns the number of replicas on a site with this number of gateways, unless StreamConfig.Replicas is set: 5 with
+// five or more, else 3. So the records survive as many failures as the quorum does.
+func DefaultReplicas(gateways int) int {
+	if gateways >= VotersMax {
+		return ReplicasMax
+	}
+	return 3
+}
 
 // DefaultMinInsync returns 3 for five replicas or more, 2 for three or four, else 1. So a complete replica is left when one
 // gateway of three fails, or two of five.
