@@ -90,9 +90,6 @@ func (s scope) effect(problems []Problem) string {
 
 // harm returns the worst that has happened to messages, or may have. It returns "" if all are known to be within reach.
 func (s scope) harm(problems []Problem, d status.Durability) string {
-	isAway := s.sums.Alive < s.sums.Gateways
-	isOutOfReach := hasAny(problems, status.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach)
-	isCounted := func(b status.Bound) bool { return b.Records > 0 && !b.IsUnknown }
 	switch {
 	case hasAny(problems, status.LossCodes) && d.Lost == 1:
 		return "At least 1 message was lost."
@@ -105,12 +102,25 @@ func (s scope) harm(problems []Problem, d status.Durability) string {
 	case hasAny(problems, status.RiskCodes), d.MaybeLost != status.Bound{}:
 		return "Messages may be lost."
 	case hasAny(problems, status.RefusalCodes):
-		return "New messages are refused."
+		return strings.TrimSpace("New messages are refused. " + outOfReachText(d))
 	case s.isUnread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
+	}
+	isAway := s.sums.Alive < s.sums.Gateways
+	if hasAny(problems, status.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach) {
+		d.OutOfReach.IsUnknown = d.OutOfReach.IsUnknown || d.OutOfReach.Records == 0
+	}
+	return outOfReachText(d)
+}
+
+func isCounted(b status.Bound) bool { return b.Records > 0 && !b.IsUnknown }
+
+// outOfReachText describes the messages that are only on gateways that are away, or returns "" if there are none.
+func outOfReachText(d status.Durability) string {
+	switch {
 	case isCounted(d.OutOfReach) && !d.MayBeAway:
 		return "Up to " + messagesAre(d.OutOfReach.Records) + " out of reach."
-	case isOutOfReach, d.OutOfReach != status.Bound{}:
+	case d.OutOfReach != status.Bound{}:
 		return "Some messages are out of reach."
 	case d.MayBeAway:
 		return "Some messages may be out of reach."

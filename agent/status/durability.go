@@ -124,6 +124,11 @@ func (d *Document) countCopies(x *Durability, s *Stream, p *Partition) {
 	case len(inTouch) >= p.WantedCopies:
 	case d.answersFor(p, false):
 		few, one := d.lackingCopies(p, inTouch)
+		// After a crash, acknowledged records are above the high watermark until the replicas have reported. If all gateways are
+		// back by then, no warning keeps the summary from calling them safe.
+		if few == 0 && len(d.Site.Dead()) == 0 {
+			few = max(0, p.EndOffset-p.HighWatermark)
+		}
 		x.FewCopies, x.OneCopy = x.FewCopies+few, x.OneCopy+one
 	default:
 		x.IsPartial = true

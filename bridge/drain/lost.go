@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -49,6 +50,10 @@ func (f *flow) resend(before Cursor, first int64) error {
 
 func (p *partition) reportLost(first, next int64) {
 	p.d.requestCheck()
+	// The site has most records of an orphaned replica too. Each log sends them again from its own start, with its own producer id.
+	if from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); p.isOrphanedReplica() && from < end {
+		p.reportUnproven(from, end, DoubtOrphaned)
+	}
 	p.logger.Error("the centre lost records that it had acknowledged; sending those again that are still on flash", "first", first, "next", next)
 }
 
@@ -222,4 +227,11 @@ func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 		isUpstream := !isLost && later.Position > later.From && !f.isInFormerTopic(later)
 		return isUpstream && later.From >= r.End
 	})
+}
+
+// isOrphanedReplica reports whether the log is orphaned, and a site has drained it before.
+func (p *partition) isOrphanedReplica() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return metadata.IsForeign(p.id.Stream) && p.seeds.Seed != 0
 }

@@ -25,9 +25,9 @@ type record struct {
 	isConfirmed bool // with acks=all
 
 	// Causes of exceptions.
-	lostUpstream bool        // it was in the topic when that was deleted
-	isOrphaned   bool        // it was in an orphaned log
-	doubt        drain.Doubt // a gateway has reported it as a possible duplicate
+	lostUpstream bool          // it was in the topic when that was deleted
+	isOrphaned   bool          // it was in an orphaned log
+	doubts       []drain.Doubt // with which gateways have reported it as a possible duplicate
 }
 
 // source has the records that stay in order.

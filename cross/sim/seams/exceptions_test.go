@@ -36,8 +36,10 @@ func (s *site) whyLost(n int, isOnAllReplicas bool) guarantees.Exception {
 // whyTwice returns the exception under which a record may be upstream twice. The ledger is locked.
 func (s *site) whyTwice(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
-	case r.doubt == drain.DoubtOrphaned:
+	case slices.Contains(r.doubts, drain.DoubtOrphaned):
 		return guarantees.OrphanedDuplicates
+	case slices.Contains(r.doubts, drain.DoubtRecreated):
+		return guarantees.UpstreamForgotProducer
 	case s.onlyDiskLied(r.partition, r.span): // it was drained, and the leader has lost it together with its sequence number
 		return guarantees.LeaderForgotProducer
 	}
@@ -47,7 +49,7 @@ func (s *site) whyTwice(n int) guarantees.Exception {
 // whyLate returns the exception under which a record may be upstream behind a later one of its origin. The ledger is locked.
 func (s *site) whyLate(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
-	case r.doubt == drain.DoubtResent:
+	case slices.Contains(r.doubts, drain.DoubtResent), slices.Contains(r.doubts, drain.DoubtRecreated):
 		return guarantees.ResentOrder
 	case r.isOrphaned:
 		return guarantees.OrphanedOrder
@@ -132,7 +134,7 @@ func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
 func (p *process) noteUnproven(u drain.Unproven) {
 	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {
-		mark := func(r *record) { r.doubt = u.Doubt }
+		mark := func(r *record) { r.doubts = append(r.doubts, u.Doubt) }
 		for !p.markRecords(metadata.PartitionID{Stream: u.Stream, Partition: u.Partition}, u.First, u.Last+1, mark) {
 			time.Sleep(faultStep)
 		}
