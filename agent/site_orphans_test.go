@@ -62,6 +62,13 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	await.True(t, func() bool {
 		return g1.Status().Durability() == status.Durability{Lost: 1} && g0.Status().Durability() == status.Durability{Lost: 1}
 	}, "both gateways to have all records, and to know of the loss")
+	pause := status.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
+	for _, pause.On = range []bool{true, false} {
+		await.True(t, func() bool { // the drains may not have begun
+			answer, _ := g0.outbox.PauseDrain(t.Context(), pause)
+			return len(answer.Done) == 2
+		}, "%+v to apply to mqtt/0 and its orphaned log", pause)
+	}
 	g0.removeG1(t)
 	stop()
 

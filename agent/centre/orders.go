@@ -26,7 +26,7 @@ func (o *Outbox) HandleOrders(server *status.Server) {
 func (o *Outbox) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
 	known := false
 	for _, c := range o.streams() {
-		if stream != "" && c.Name != stream {
+		if stream != "" && c.Name != stream && metadata.Origin(c.Name) != stream { // a stream includes its orphaned logs
 			continue
 		}
 		known = true

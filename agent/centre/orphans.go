@@ -166,7 +166,12 @@ func (o *Orphans) offer(ctx context.Context, c metadata.StreamConfig, logs []*se
 	defer o.setOffering("")
 	o.stopDrains(logs)
 	for _, log := range logs { // fix the producer ids, so that all drainers use the same ones
-		if _, err := storedDrainer(log, o.cfg.Store.State(), o.tenure(log)); err != nil {
+		d, err := storedDrainer(log, o.cfg.Store.State(), o.tenure(log))
+		origin := metadata.PartitionID{Stream: metadata.Origin(c.Name), Partition: log.Partition().Partition}
+		if err == nil && drain.IsPaused(o.cfg.Replicas.Image().Drains[origin].Cursor) {
+			err = d.Pause(ctx, log.Partition(), true)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -30,7 +30,10 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 		}
 		isAdopted := metadata.IsAdopted(p.Stream) // it has no new records, and needs no seed
 		mayHaveDiverged := !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch()
-		if isSaved && mayHaveDiverged && !isAdopted {
+		if isAdopted {
+			mayHaveDiverged = mayHaveDiverged && partition.Unclean > 0
+		}
+		if isSaved && mayHaveDiverged {
 			continue // the site may have gone on without some of these records, and has given their offsets to others
 		}
 		cursor := siteCursor(store, image, p, 0)

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica"
 )
 
 // Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
@@ -61,7 +62,7 @@ func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 		s := o.streamStatus(c, drains, now)
 		if metadata.IsForeign(c.Name) || o.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p status.Partition) bool { return p.NewlyDropped > 0 })
-			if s.Backlog.Records == 0 && !hasDropped {
+			if s.Backlog.Records == 0 && !hasDropped && !o.hasDiverged(c.Name) {
 				continue
 			}
 			s.Origin = metadata.Origin(c.Name)
@@ -118,6 +119,13 @@ func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.Parti
 		out.Partitions = append(out.Partitions, p)
 	}
 	return out
+}
+
+// hasDiverged reports whether a replica of an adopted stream has records here that the site has continued without.
+func (o *Outbox) hasDiverged(stream string) bool {
+	return metadata.IsAdopted(stream) && slices.ContainsFunc(o.cfg.Replicas.Views(), func(v replica.View) bool {
+		return v.Partition.Stream == stream && v.Diverged > 0
+	})
 }
 
 // hasWholeCopy reports whether this gateway has an in-sync replica of a partition.

@@ -110,6 +110,7 @@ func (d *Document) countCopies(x *Durability, s *Stream, p *Partition) {
 	complete := slices.Concat(p.ISR, p.ELR)
 	inTouch := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !d.Site.isInTouch(name) })
 	isOrphan := s.Origin != ""
+	x.FewCopies, x.OneCopy = x.FewCopies+p.Diverged, x.OneCopy+p.Diverged // at most so many; they are about to be orphaned
 	switch {
 	case p.WantedCopies == 0, isOrphan && p.Backlog.Records == 0: // the site does not have the partition, or it is drained
 	case len(inTouch) == 0:

@@ -51,6 +51,8 @@ func TestDurability(t *testing.T) {
 			orphan(d, p, "c")
 			p.Leader, p.ISR = "", nil
 		}, Durability{MaybeLost: Bound{Records: 100}}},
+		"a replica has diverged": {func(_ *Document, p *Partition) { p.Leader, p.ISR, p.Diverged = "b", []string{"b", "c"}, 40 },
+			Durability{FewCopies: 40, OneCopy: 40, IsPartial: true}},
 		"the same records lost on two disks": {func(d *Document, _ *Partition) {
 			d.Storage.Lost = []segstore.Loss{{Records: 4}, {Records: 50, Dismissed: true}}
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Records: 4}, {Cause: metadata.LossDropped, Records: 10}}

@@ -159,6 +159,7 @@ type Replication struct {
 	Starved         *replica.Starved `json:"starved,omitempty"`          // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64            `json:"records_truncated,omitempty"`
 	FetchError      string           `json:"unfed,omitempty"`             // why the follower here gets no records from its leader
+	Diverged        int64            `json:"records_diverged,omitempty"`  // undrained records of the replica here, if its leader lacks some of them
 	Stopped         string           `json:"stopped,omitempty"`           // why the replica here has stopped until a restart
 	Unclean         int32            `json:"elections_unclean,omitempty"` // number in all time; each may have lost records
 }

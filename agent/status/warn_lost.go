@@ -95,6 +95,8 @@ func warnOfLost(h *Health, d *Document) {
 				records = "up to " + records
 			}
 			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", records, l.Stream, l.Gateway))
+		case metadata.LossRecovered:
+			givenUp = append(givenUp, "any records that only the missing gateways had when the site was recovered at "+l.Gateway)
 		default:
 			givenUp = append(givenUp, "any records that were parked on the previous disk of "+l.Gateway)
 		}

@@ -101,7 +101,7 @@ var (
 	DiskUnreadable = define("DISK_UNREADABLE", Warn, "the disk fails to read records",
 		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "the site continued without a gateway's disk",
-		"If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`.")
+		"If a missing disk still works, start a gateway with it but without [site]: that drains its records. This warning stays until you dismiss it: `cistern dismiss`.")
 	JournalIncomplete = define("JOURNAL_INCOMPLETE", Warn, "the journal may be incomplete",
 		"No missing record is known; unless files were deleted or restored by hand, replace the disk. This warning stays until you dismiss it: `cistern dismiss`.")
 	DiskDamaged = define("DISK_DAMAGED", Warn, "a disk lost data that it had flushed",

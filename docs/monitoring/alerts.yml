@@ -224,7 +224,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the site continued without a gateway's disk"
-          description: "If the disk that is named still works, start a gateway with it, which drains the records. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+          description: "If a missing disk still works, start a gateway with it but without [site]: that drains its records. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternJournalIncomplete
         expr: cistern_warning{code="JOURNAL_INCOMPLETE"} == 1
         for: 15m

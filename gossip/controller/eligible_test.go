@@ -177,6 +177,23 @@ func TestRescue(t *testing.T) {
 	s.wantAvailable("after two failures")
 }
 
+// A stream is created during a shutdown, when only the last gateway is still registered. That one stays off.
+func TestStreamCreatedWhileGatewaysAreDown(t *testing.T) {
+	s := newSite(t, "a", "b", "c")
+	s.fence(1)
+	s.fence(2)
+	c := metadata.DefaultStreamConfig("s")
+	s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c, UseFenced: true}})
+	if p := s.img.Partition(part("s", 0)); MinInsync(c, p.Settled()) != 2 {
+		t.Errorf("got %+v, want three replicas, so that one gateway can't acknowledge records alone", p)
+	}
+	s.fence(3)
+	s.start("a")
+	s.start("b")
+	s.decide(time.Minute, 3)
+	s.wantAvailable("without the last gateway")
+}
+
 // With default settings, any two gateways of five may stay off after a shutdown, even the last two that were in sync.
 func TestTwoOfFiveStayOff(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")

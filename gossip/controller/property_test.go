@@ -76,7 +76,7 @@ func (r *randomChanges) change() metadata.Change {
 		if r.IntN(5) == 0 {
 			return metadata.Change{DeleteStream: &metadata.DeleteStream{Name: id.Stream}}
 		}
-		return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: r.IntN(2) == 0}}
+		return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: r.IntN(2) == 0, UseFenced: c.Partitions%2 == 0}}
 	case 6, 7, 8:
 		if r.img.Partition(id) == nil {
 			return metadata.Change{}

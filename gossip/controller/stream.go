@@ -2,6 +2,7 @@ package controller
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"cistern/gossip/metadata"
@@ -92,7 +93,14 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	for i := range added {
 		id := metadata.PartitionID{Stream: c.Name, Partition: int32(len(old.Partitions) + i)}
 		r := pl.chooseLeader(pl.pick(id, nil, n))
-		s.Partitions = append(s.Partitions, metadata.PartitionState{Replicas: r, ISR: r, Leader: r[0]})
+		state := metadata.PartitionState{Replicas: r, ISR: r, Leader: r[0]}
+		if p.UseFenced && n < initialReplicas(c) {
+			// Otherwise a gateway that is down for a moment would lower min_insync. An empty log lacks no record, so it is eligible.
+			fenced := newPlacement(d.img, byID(d.img, func(m *metadata.Member) bool { return m.Fenced }), 0)
+			state.Replicas = slices.Concat(r, fenced.pick(id, r, initialReplicas(c)-n))
+			state.ELR = nextELR(c, &metadata.PartitionState{ISR: state.Replicas}, &state)
+		}
+		s.Partitions = append(s.Partitions, state)
 	}
 	d.streams()[c.Name] = s
 	return metadata.Result{}

@@ -113,6 +113,9 @@ type RemoveMember struct{ Node NodeID }
 type PutStream struct {
 	Config StreamConfig
 	Alter  bool
+	// UseFenced places replicas of new partitions on fenced gateways, if there are too few others. Gateways always set it; changes
+	// in the raft logs of earlier versions lack it, and have to replay as they did then.
+	UseFenced bool `msgpack:",omitempty"`
 }
 
 // Adopt makes the orphaned logs of a gateway a stream of the site, so that they are replicated, and drained even if that

@@ -173,12 +173,13 @@ type Clock struct {
 // LossCause is the reason for a Loss.
 type LossCause string
 
-// Causes of losses. The first two are certain. After the others, records are lost if the named gateway had any that no other one has.
+// Causes of losses. The first two are certain. After the others, records are lost if the missing disks had any that no other one has.
 const (
 	LossDamaged         LossCause = "damaged"          // a disk has lost records that no other replica has
 	LossDropped         LossCause = "dropped"          // retention has deleted records before they were drained
 	LossUncleanElection LossCause = "unclean_election" // a replica that may lack records was elected
 	LossReplaced        LossCause = "replaced"         // a gateway that may have had parked records was removed, or has another disk
+	LossRecovered       LossCause = "recovered"        // the site was recovered at the named gateway, without its majority
 )
 
 // Loss notes that acknowledged records were lost, or may have been. The site keeps it until an operator dismisses it, so it

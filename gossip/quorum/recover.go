@@ -137,7 +137,7 @@ func Recover(dir string, self Server) (Report, error) {
 	}
 	self.Voter = true
 	before.NewSite = newSiteID()
-	m := &recovering{machine: newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite}
+	m := &recovering{machine: newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name}
 	c := raftConfig(&Config{Name: self.Name, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
 	_, nowhere := raft.NewInmemTransport(raft.ServerAddress(self.Address))
 	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, nowhere, configurationOf([]Server{self}))
@@ -154,6 +154,7 @@ func Recover(dir string, self Server) (Report, error) {
 type recovering struct {
 	*machine
 	site string
+	name string // of the gateway
 }
 
 // Snapshot implements raft.FSM.
@@ -163,6 +164,9 @@ func (r *recovering) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	img := r.machine.image.Load().Clone()
 	img.Site = r.site
+	if len(img.Members) > 2 { // the others were a majority, and may have acknowledged records that these metadata know nothing of
+		img.Losses = append(slices.Clip(img.Losses), metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name})
+	}
 	for name, st := range img.Streams {
 		st = st.Clone()
 		for i := range st.Partitions {

@@ -34,6 +34,7 @@ type View struct {
 	Partition metadata.PartitionID
 	Status
 	Truncated  int64    // records that truncations and restarts have removed
+	Diverged   int64    // undrained records of a log that is about to be orphaned: see ErrDiverged
 	Starved    *Starved // records that no replica has and that a follower waits for; nil: none
 	FetchError string   // why this follower gets no records from its leader, "" if it does
 }
@@ -51,6 +52,9 @@ func (m *Manager) Views() []View {
 			v.FetchError = m.fetcher(v.Leader).failure()
 		}
 		v.Truncated = l.log.Truncated()
+		if l.hasDivergedFor(0) {
+			v.Diverged = l.log.EndOffset() - max(l.log.StartOffset(), l.log.Released())
+		}
 		out = append(out, v)
 	}
 	return out
