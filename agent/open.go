@@ -60,7 +60,7 @@ func (a *Agent) openSite() (err error) {
 		OnChange:    func(before, image *metadata.Image) { a.outbox.Cursors.UpdateReleased(before, image) },
 		OnEvacuated: a.disconnectDevices,
 		Drain: func() site.DrainState {
-			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), HasQuarantine: a.outbox.HasQuarantine()}
+			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}
 		},
 		Revision:   func() int64 { return a.settings.Revision() },
 		IsChanging: func() bool { return a.settings.IsChanging() },

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
+	"cistern/segstore/replica"
 )
 
 // drainEpochs are the epochs in which the site has assigned a partition's drain to this gateway. If one of them changes,
@@ -187,6 +188,9 @@ func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
 	for p, x := range image.Drains {
 		log := c.cfg.Store.Log(p)
 		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {
+			continue
+		}
+		if replica.PredatesUncleanElection(log, image.Partition(p)) { // the cursor may be about other records at the same offsets
 			continue
 		}
 		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !c.isBegun(p) {

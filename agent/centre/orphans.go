@@ -267,17 +267,27 @@ func (o *Orphans) deleteFinished(ctx context.Context) error {
 	return nil
 }
 
+// isDrained reports whether an adopted partition has no backlog. Deleting it can't be undone, so its cursor has to cover the copy here
+// as well. log is nil if there is none.
+func isDrained(x metadata.Drain, log *segstore.Log) bool {
+	if x.Backlog > 0 || log == nil {
+		return x.Backlog == 0
+	}
+	backlog, err := drain.Backlog(x.Cursor, log.EndOffset())
+	return err == nil && backlog == 0
+}
+
 // isFinished reports whether an adopted stream is drained, and its records have expired here or are gone. Until then they can be sent
 // again if upstream loses them.
 func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) bool {
 	isLeader, isKept := false, false
 	for n := range s.Partitions {
 		id := metadata.PartitionID{Stream: s.Config.Name, Partition: int32(n)}
-		if image.Drains[id].Backlog > 0 {
+		log := o.cfg.Store.Log(id)
+		if !isDrained(image.Drains[id], log) || s.Partitions[n].Unclean > 0 { // a disk with more records would remove them if it returned
 			return false
 		}
 		_, role := o.cfg.Replicas.RoleOf(id)
-		log := o.cfg.Store.Log(id)
 		isLeader = isLeader || role == replica.RoleLeader
 		isKept = isKept || log != nil && hasRecords(log)
 	}

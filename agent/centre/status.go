@@ -36,8 +36,13 @@ func (o *Outbox) UplinkState() string {
 	return u.State
 }
 
-// HasQuarantine reports whether this gateway has quarantined records.
-func (o *Outbox) HasQuarantine() bool { return len(o.quarantine.partitions()) > 0 }
+// Quarantined returns the number of records in this gateway's dead-letter queue.
+func (o *Outbox) Quarantined() (records int64) {
+	for _, n := range o.quarantine.partitions() {
+		records += n
+	}
+	return records
+}
 
 // LosesLarge reports whether large packets to the centre get no answer, although small ones do.
 func (o *Outbox) LosesLarge() bool { return o.network.LosesLarge() }

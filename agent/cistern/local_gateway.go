@@ -167,7 +167,7 @@ func (g *localGateway) printConsequences(out io.Writer, c *config.Config) {
 	}
 	writeLine(out, "Retained messages go to the site. Sessions of devices end: they subscribe again.")
 	if g.running == nil || g.running.BacklogTotal().Records > 0 {
-		writeLine(out, "The gateway begins new logs: %s", recordsNotice(c))
+		writeLine(out, "The gateway begins new logs: %s", recordsNotice)
 	}
 }
 

@@ -25,13 +25,13 @@ type partitionJSON struct {
 
 func (p *partitionJSON) name() string { return fmt.Sprintf("%s/%d", p.Stream, p.Partition.Partition) }
 
-// title returns the name for a table. Names of streams from an earlier site are long, and therefore
+// title returns the name for a table. Names of orphaned streams are long, and therefore
 // shortened unless the table is wide.
 func (p *partitionJSON) title(wide bool) string {
 	if p.origin == "" || wide {
 		return p.name()
 	}
-	return fmt.Sprintf("%s/%d earlier", p.origin, p.Partition.Partition)
+	return fmt.Sprintf("%s/%d orphaned", p.origin, p.Partition.Partition)
 }
 
 func allPartitions(d *status.Document) []partitionJSON {

@@ -33,8 +33,8 @@ its next start it joins the site that it finds, also if it was removed there.
     $ cistern site remove
 
 It loses no record. In the same site it continues with its replicas. In another
-site, or after its removal, it keeps its old records apart and sends them to the
-centre itself; "cistern status" counts those that are waiting.
+site, or after its removal, its old records become orphaned logs. That site
+replicates and drains them; "cistern status" counts their backlog.
 `
 
 func newSiteRemove() *cobra.Command {

@@ -60,7 +60,7 @@ func errNoSite(c *config.Config) error {
 func (r *removal) leaveSite(c *cobra.Command, s *stoppedMember) error {
 	name := s.config.Gateway.Name
 	writeLine(c.OutOrStdout(), "%s will leave the site %s (id %s) and join the next one it finds. If that is another site, %s",
-		name, s.config.Gateway.Site, orDash(s.Site), recordsNotice(&s.config))
+		name, s.config.Gateway.Site, orDash(s.Site), recordsNotice)
 	if r.dry {
 		return nil
 	}
@@ -73,14 +73,8 @@ func (r *removal) leaveSite(c *cobra.Command, s *stoppedMember) error {
 	return writeLine(c.OutOrStdout(), "Done. Start the gateway. If it does not return to this site, run %s at a gateway there.", removeCommand([]string{name}))
 }
 
-// recordsNotice returns the end of a sentence about a gateway that joins another site. It names the way in which
-// the gateway's old records reach the centre.
-func recordsNotice(c *config.Config) string {
-	if c.Uplink.Centre() == config.CentreNone {
-		return "its old records are kept apart. Since the gateway has no [uplink], `cistern status` will name the commands that bring them into the site."
-	}
-	return "its old records are kept apart, and this gateway drains them itself."
-}
+// recordsNotice ends a sentence about a gateway that joins another site.
+const recordsNotice = "its old records become orphaned logs, which the site replicates and drains."
 
 // recoverSite makes the gateway the only voter of a site that has no majority without the named gateways.
 func (r *removal) recoverSite(c *cobra.Command, s *stoppedMember) error {

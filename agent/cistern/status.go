@@ -187,7 +187,7 @@ func backlogLine(b status.Backlog) string {
 func orphanedLine(d *status.Document) string {
 	var all []string
 	for _, s := range d.Streams {
-		if s.Origin != "" {
+		if s.Origin != "" && s.Backlog.Records > 0 {
 			all = append(all, human.Plural(s.Backlog.Records, "record")+" of "+s.Origin)
 		}
 	}

@@ -91,10 +91,8 @@ func (s scope) effect(problems []Problem) string {
 // harm returns the worst that has happened to messages, or may have. It returns "" if all are known to be within reach.
 func (s scope) harm(problems []Problem, d status.Durability) string {
 	switch {
-	case hasAny(problems, status.LossCodes) && d.Lost == 1:
-		return "At least 1 message was lost."
 	case hasAny(problems, status.LossCodes) && d.Lost > 1:
-		return "At least " + human.Plural(d.Lost, "message") + " were lost."
+		return "About " + human.Plural(d.Lost, "message") + " were lost."
 	case hasAny(problems, status.LossCodes):
 		return "Messages were lost."
 	case isCounted(d.MaybeLost) && !hasAny(problems, uncountedRiskCodes):

@@ -173,7 +173,7 @@ func TestSummaryCountsCopies(t *testing.T) {
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(status.RecordsGivenUp, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200, IsUnknown: true}}, counts{},
 			"The site continued without a gateway's disk. Messages may be lost."},
-		{func(s site) { s.warn(status.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. At least 9 messages were lost."},
+		{func(s site) { s.warn(status.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")
 		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2

@@ -234,7 +234,7 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
-		SetAside: s.owner.SetAside, Kafka: c.Kafka.AdvertisedAddress(s.Address)}
+		SetAside: s.owner.SetAside, Unreplicated: s.unreplicated(), Kafka: c.Kafka.AdvertisedAddress(s.Address)}
 	for _, src := range c.MQTT.Sources {
 		r.Sources = append(r.Sources, src.URL)
 	}
@@ -336,7 +336,7 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	inherited := s.Forward.Inherited()
 	return func(m *gossip.Meta) {
 		m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt
-		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.HasQuarantine
+		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.Quarantined > 0
 		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, drain.Uplink, free, stats.Latched, flush
 	}
 }

@@ -45,13 +45,17 @@ func (s *Site) ownLosses() (all []metadata.Loss) {
 	return all
 }
 
-// reportLosses copies this gateway's losses to the site's metadata. The usual response to a damaged disk is to replace it, and the
+// reportLosses copies this gateway's losses, and the number of records that only it has, to the site's metadata. The usual response to a damaged disk is to replace it, and the
 // warning has to survive that.
 func (s *Site) reportLosses(ctx context.Context) error {
 	reportedAt := map[metadata.LossCause]time.Time{}
+	var countedAt time.Time
 	for retry.Sleep(ctx, retry.UntilNext(lossCheckInterval)) == nil {
 		if leader, _ := s.Quorum.Leader(); leader == "" {
 			continue
+		}
+		if s.reportUnreplicated(ctx, time.Since(countedAt) < lossUpdateInterval) {
+			countedAt = time.Now()
 		}
 		known := s.Quorum.Image().Losses
 		for _, own := range s.ownLosses() {
@@ -66,6 +70,38 @@ func (s *Site) reportLosses(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// unreplicated returns the present value for metadata.Member.Unreplicated.
+func (s *Site) unreplicated() int64 {
+	records, image := s.cfg.Drain().Quarantined, s.Quorum.Image()
+	for _, log := range s.store.Logs() {
+		name := log.Partition().Stream
+		if !metadata.IsForeign(name) || image.Streams[name] != nil {
+			continue
+		}
+		if c, _ := s.store.Stream(name); c.Drains() {
+			records += max(0, log.EndOffset()-max(log.StartOffset(), log.Released()))
+		}
+	}
+	return records
+}
+
+// reportUnreplicated updates metadata.Member.Unreplicated, and reports whether it did. isRecent means that the last update was within
+// lossUpdateInterval. A number that keeps growing is then doubled, so that it stays an upper limit with few updates.
+func (s *Site) reportUnreplicated(ctx context.Context, isRecent bool) bool {
+	node, incarnation := s.Registration()
+	records, known := s.unreplicated(), s.Quorum.Image().Members[node].Unreplicated
+	switch {
+	case incarnation == 0 || records == known:
+		return false
+	case isRecent && records > known:
+		records *= 2
+	case isRecent && records > 0:
+		return false
+	}
+	_, err := s.Propose(ctx, metadata.Change{PutUnreplicated: &metadata.PutUnreplicated{Node: node, Incarnation: incarnation, Records: records}})
+	return err == nil
 }
 
 // DismissLosses removes all losses from the site's metadata. It fails without a majority, unless there are none.

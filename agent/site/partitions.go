@@ -31,6 +31,9 @@ type Partitions struct {
 func (s *Partitions) Describe(d *status.Document, image *metadata.Image, parked []forward.PartitionStatus) {
 	s.describeParked(d, parked, image)
 	s.describePartitions(d, image)
+	for i := range d.Site.Members {
+		d.Site.Members[i].Unreplicated = image.Members[d.Site.Members[i].ID].Unreplicated
+	}
 	d.Site.Parked, d.Site.MayPark = d.ParkedTotal(), controller.MayPark(image)
 	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), func(l metadata.Loss) bool { return l.Store == diskID(s.Store) })
 }

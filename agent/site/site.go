@@ -46,9 +46,9 @@ type Config struct {
 
 // DrainState is the state of this gateway's drain, which the other gateways get by gossip: see gossip.Meta.
 type DrainState struct {
-	Uplink        string
-	Stopped       bool
-	HasQuarantine bool
+	Uplink      string
+	Stopped     bool
+	Quarantined int64 // records in its dead-letter queue
 }
 
 // Site is a gateway as a member of its site.

@@ -16,7 +16,7 @@ type Durability struct {
 	OneCopy   int64 `json:"one_copy,omitempty"`   // those of them that only this gateway has
 
 	// Several gateways may count the same records here.
-	Lost       int64 `json:"lost,omitempty"`        // at least so many are lost, and not dismissed
+	Lost       int64 `json:"lost,omitempty"`        // lost and not dismissed, at the gateway with the most; replicas may differ a little
 	MaybeLost  Bound `json:"maybe_lost,omitzero"`   // their only disk was replaced, or an unclean election went on without them
 	OutOfReach Bound `json:"out_of_reach,omitzero"` // they are only on gateways that are away
 	MayBeAway  bool  `json:"may_be_away,omitempty"` // a gateway that is not in touch may have records that this one does not know of
@@ -65,6 +65,14 @@ func (d *Document) Durability() Durability {
 	mayHaveParked := d.Site.MayPark && len(d.Site.Dead()) > 0
 	mayHaveContinued := d.Site.hasNoQuorum() && !d.Site.isMajorityInTouch() // the metadata here may be out of date
 	x.MayBeAway = mayHaveParked || mayHaveContinued
+	for _, m := range d.Site.Members {
+		if m.Unreplicated > 0 && !d.Site.isInTouch(m.Name) {
+			x.OutOfReach.add(m.Unreplicated)
+		}
+	}
+	if q := d.Quarantine; q != nil && len(d.Site.Members) > 1 {
+		x.FewCopies, x.OneCopy = q.Records, q.Records
+	}
 	for i := range d.Streams {
 		s := &d.Streams[i]
 		if s.SiteOnly {

@@ -51,6 +51,11 @@ func TestDurability(t *testing.T) {
 			orphan(d, p, "c")
 			p.Leader, p.ISR = "", nil
 		}, Durability{MaybeLost: Bound{Records: 100}}},
+		"dead-lettered here": {func(d *Document, _ *Partition) { d.Quarantine = &Quarantine{Records: 5} }, Durability{FewCopies: 5, OneCopy: 5}},
+		"dead-lettered on a dead gateway": {func(d *Document, _ *Partition) {
+			kill(d, "c")
+			d.Site.Member("c").Unreplicated = 5
+		}, Durability{FewCopies: 100, OutOfReach: Bound{Records: 5}}},
 		"a replica has diverged": {func(_ *Document, p *Partition) { p.Leader, p.ISR, p.Diverged = "b", []string{"b", "c"}, 40 },
 			Durability{FewCopies: 40, OneCopy: 40, IsPartial: true}},
 		"the same records lost on two disks": {func(d *Document, _ *Partition) {

@@ -132,6 +132,8 @@ type Member struct {
 	Replicas    int             `json:"replicas"`  // number of partitions with a replica there
 
 	gossip.Meta
+
+	Unreplicated int64 `json:"records_unreplicated,omitempty"` // see metadata.Member
 }
 
 // IsDead reports whether gossip can't reach the member, although it was not stopped. A gateway that has just started

@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -75,30 +76,34 @@ func lossText(name string, l *segstore.Loss) string {
 func warnOfLost(h *Health, d *Document) {
 	lost := d.lost()
 	var dropped, givenUp []string
+	byOrigin := map[string]int64{}
 	for i := range d.Streams {
 		if s := &d.Streams[i]; s.newlyDropped() > 0 {
-			dropped = append(dropped, human.Plural(s.newlyDropped(), "record")+" of "+cmp.Or(s.Origin, s.Name))
+			byOrigin[cmp.Or(s.Origin, s.Name)] += s.newlyDropped()
 		}
 	}
+	for _, name := range slices.Sorted(maps.Keys(byOrigin)) {
+		dropped = append(dropped, human.Plural(byOrigin[name], "record")+" of "+name)
+	}
 	for _, l := range d.siteLosses() {
-		records := "records"
+		records, atMost := "records", "any records"
 		if l.Records > 0 {
 			records = human.Plural(l.Records, "record")
+			atMost = "up to " + records
 		}
 		switch l.Cause {
 		case metadata.LossDamaged:
 			lost = append(lost, records+" on "+l.Gateway)
 		case metadata.LossDropped:
-			dropped = append(dropped, records+" on "+l.Gateway)
-		case metadata.LossUncleanElection:
-			if l.Records > 0 {
-				records = "up to " + records
+			if len(byOrigin) == 0 { // replicas drop the same records, and the count here is more recent
+				dropped = append(dropped, records+" on "+l.Gateway)
 			}
-			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", records, l.Stream, l.Gateway))
+		case metadata.LossUncleanElection:
+			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", atMost, l.Stream, l.Gateway))
 		case metadata.LossRecovered:
-			givenUp = append(givenUp, "any records that only the missing gateways had when the site was recovered at "+l.Gateway)
+			givenUp = append(givenUp, atMost+" that only the missing gateways had when the site was recovered at "+l.Gateway)
 		default:
-			givenUp = append(givenUp, "any records that were parked on the previous disk of "+l.Gateway)
+			givenUp = append(givenUp, atMost+" that only the previous disk of "+l.Gateway+" had")
 		}
 	}
 	h.Update(DiskUnreadable, len(d.Storage.Unreadable) > 0, "%s", joinNames(d.Storage.Unreadable))

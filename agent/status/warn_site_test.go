@@ -158,8 +158,8 @@ func TestSiteWarnings(t *testing.T) {
 		{"unclean election", func(d *Document) {
 			d.Streams[0].Partitions[1].Leader = "c"
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossUncleanElection, Gateway: "b", Stream: "mqtt"}}
-		}, []Code{RecordsGivenUp}, "records of mqtt that only b had before an unclean election"},
-		{"a year later", func(*Document) { now = now.Add(365 * 24 * time.Hour) }, []Code{RecordsGivenUp}, "records of mqtt that only b had before an unclean election"},
+		}, []Code{RecordsGivenUp}, "any records of mqtt that only b had before an unclean election"},
+		{"a year later", func(*Document) { now = now.Add(365 * 24 * time.Hour) }, []Code{RecordsGivenUp}, "any records of mqtt that only b had before an unclean election"},
 		{"election dismissed", func(d *Document) { d.Site.Losses = nil }, nil, ""},
 	} {
 		step.change(d)

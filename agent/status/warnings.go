@@ -102,6 +102,12 @@ var (
 		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	RecordsGivenUp = define("RECORDS_GIVEN_UP", Warn, "the site continued without a gateway's disk",
 		"If a missing disk still works, start a gateway with it but without [site]: that drains its records. This warning stays until you dismiss it: `cistern dismiss`.")
+	RecordsLost = define("RECORDS_LOST", Warn, "a card lost confirmed records",
+		"No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`.")
+	RecordsMended = define("RECORDS_MENDED", Warn, "a card lost records, which were restored",
+		"No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart.")
+	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
+		"Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`.")
 	JournalIncomplete = define("JOURNAL_INCOMPLETE", Warn, "the journal may be incomplete",
 		"No missing record is known; unless files were deleted or restored by hand, replace the disk. This warning stays until you dismiss it: `cistern dismiss`.")
 	DiskDamaged = define("DISK_DAMAGED", Warn, "a disk lost data that it had flushed",
@@ -114,12 +120,6 @@ var (
 		"Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one; the warning ends after a day.")
 	TaskFailed = define("TASK_FAILED", Warn, "a background task has failed",
 		"Fix the error that is shown, and restart the gateway. Otherwise the warning ends a day after the last failure.")
-	RecordsLost = define("RECORDS_LOST", Warn, "a card lost confirmed records",
-		"No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`.")
-	RecordsMended = define("RECORDS_MENDED", Warn, "a card lost records, which were restored",
-		"No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart.")
-	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
-		"Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`.")
 	PossibleDuplicates = define("POSSIBLE_DUPLICATES", Warn, "records may have arrived twice or out of order",
 		"Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`.")
 	Quarantined = define("QUARANTINED", Warn, "records are in quarantine",
@@ -149,7 +149,7 @@ var (
 	ReplicaStopped = define("REPLICA_STOPPED", Warn, "a replica has stopped",
 		"Restart this gateway. If the replica stops again, move the data folder away and start: the gateway fetches its replicas from the others.")
 	ReplicaStarved = define("REPLICA_STARVED", Warn, "no gateway has the records that a replica needs",
-		"Bring an uplink back: the replica goes on when the drain has passed these offsets. To skip them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last of them.")
+		"Bring an uplink back: the replica goes on when the drain has passed these offsets. Skipping them also skips all earlier records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	ConfigDiffers = define("CONFIG_DIFFERS", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. If the site is right, correct the gateway's file and restart it; if the file is right, run there: `cistern site apply`.")
 	SettingsRefused = define("SETTINGS_REFUSED", Warn, "a gateway can't use the site's settings",

@@ -225,6 +225,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the site continued without a gateway's disk"
           description: "If a missing disk still works, start a gateway with it but without [site]: that drains its records. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+      - alert: CisternRecordsLost
+        expr: cistern_warning{code="RECORDS_LOST"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a card lost confirmed records"
+          description: "No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+      - alert: CisternRecordsMended
+        expr: cistern_warning{code="RECORDS_MENDED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a card lost records, which were restored"
+          description: "No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart. `cistern status` has the details."
+      - alert: CisternRecordsDropped
+        expr: cistern_warning{code="RECORDS_DROPPED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: records were dropped to make room"
+          description: "Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternJournalIncomplete
         expr: cistern_warning{code="JOURNAL_INCOMPLETE"} == 1
         for: 15m
@@ -267,27 +288,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a background task has failed"
           description: "Fix the error that is shown, and restart the gateway. Otherwise the warning ends a day after the last failure. `cistern status` has the details."
-      - alert: CisternRecordsLost
-        expr: cistern_warning{code="RECORDS_LOST"} == 1
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: a card lost confirmed records"
-          description: "No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
-      - alert: CisternRecordsMended
-        expr: cistern_warning{code="RECORDS_MENDED"} == 1
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: a card lost records, which were restored"
-          description: "No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart. `cistern status` has the details."
-      - alert: CisternRecordsDropped
-        expr: cistern_warning{code="RECORDS_DROPPED"} == 1
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: records were dropped to make room"
-          description: "Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternPossibleDuplicates
         expr: cistern_warning{code="POSSIBLE_DUPLICATES"} == 1
         for: 15m
@@ -392,7 +392,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: no gateway has the records that a replica needs"
-          description: "Bring an uplink back: the replica goes on when the drain has passed these offsets. To skip them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last of them. `cistern status` has the details."
+          description: "Bring an uplink back: the replica goes on when the drain has passed these offsets. Skipping them also skips all earlier records: `cistern drain skip STREAM/PARTITION --to OFFSET`. `cistern status` has the details."
       - alert: CisternConfigDiffers
         expr: cistern_warning{code="CONFIG_DIFFERS"} == 1
         for: 15m

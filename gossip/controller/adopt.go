@@ -42,7 +42,9 @@ func (d *draft) adopt(a *metadata.Adopt) metadata.Result {
 		s.Partitions = append(s.Partitions, metadata.PartitionState{Replicas: owner, ISR: owner, Leader: a.Node, LeaderEpoch: a.LeaderEpoch})
 		id := metadata.PartitionID{Stream: c.Name, Partition: int32(i)}
 		d.drains()[id] = metadata.Drain{LeaderEpoch: a.LeaderEpoch, Cursor: bytes.Clone(cursor), Backlog: a.Backlogs[i]}
+		m.Unreplicated = max(0, m.Unreplicated-a.Backlogs[i])
 	}
+	d.members()[m.ID] = m
 	d.streams()[c.Name] = s
 	return metadata.Result{}
 }

@@ -39,6 +39,7 @@ func TestAdoptedStreamIsReplicated(t *testing.T) {
 	s.do(s.adoption(2))
 	s.do(s.adoption(2)) // the response was lost
 	s.want(adopted, "2/70000 [2] [2]")
+	s.refused(metadata.Change{DeleteStream: &metadata.DeleteStream{Name: adopted.Stream}}, metadata.ErrNotAllowed)
 	s.decide(time.Minute)
 	if p := s.img.Partition(adopted); len(p.ISR) != 3 {
 		t.Fatalf("got %+v, want three replicas in sync", p)
@@ -122,4 +123,21 @@ func TestLossOfParkedRecords(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A gateway has records outside of the site's partitions: an orphaned log that it has not offered yet, or a dead-letter queue.
+func TestLossOfUnreplicatedRecords(t *testing.T) {
+	s := newSite(t, "a", "b", "c")
+	s.stream("s", 1, 0, 0)
+	r := s.registration("d")
+	r.Unreplicated = 205
+	d := s.do(metadata.Change{Register: r})
+	s.do(s.adoption(d.Node))
+	if got := s.img.Members[d.Node].Unreplicated; got != 5 {
+		t.Errorf("%d unreplicated records after the adoption of 200, want 5", got)
+	}
+	s.do(metadata.Change{PutUnreplicated: &metadata.PutUnreplicated{Node: d.Node, Incarnation: d.Incarnation, Records: 7}})
+	s.do(metadata.Change{Fence: &metadata.Fence{Node: d.Node, Incarnation: d.Incarnation, HasHandedOver: true}})
+	s.replaceDisk("d")
+	s.wantLosses(metadata.Loss{Cause: metadata.LossReplaced, Gateway: "d", Records: 7})
 }

@@ -62,6 +62,8 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 		return d.adopt(c.Adopt)
 	case c.PutLoss != nil:
 		return d.putLoss(c.PutLoss)
+	case c.PutUnreplicated != nil:
+		return d.putUnreplicated(c.PutUnreplicated)
 	case c.DismissLosses != nil:
 		return d.dismissLosses(c.DismissLosses)
 	}

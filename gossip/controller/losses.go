@@ -24,11 +24,30 @@ func MayPark(img *metadata.Image) bool {
 
 // noteDiskGone is called when the site continues without the logs that m has registered.
 func (d *draft) noteDiskGone(m *metadata.Member) {
-	isKept := d.img.IsSetAside(m.Logs())
-	hasVanished := m.Fenced && !m.HasHandedOver
-	if hasVanished && !isKept && MayPark(d.old) {
-		d.addLoss(metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name})
+	if !m.Fenced || d.img.IsSetAside(m.Logs()) { // the disk still works, and its gateway drains it
+		return
 	}
+	loss := metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name}
+	switch {
+	case !m.HasHandedOver && MayPark(d.old):
+		d.addUncertainLoss(loss)
+	case m.Unreplicated > 0:
+		loss.Records = m.Unreplicated
+		d.addUncertainLoss(loss)
+	}
+}
+
+func (d *draft) putUnreplicated(x *metadata.PutUnreplicated) metadata.Result {
+	m, ok := d.img.Members[x.Node]
+	switch {
+	case !ok:
+		return unknownMember(x.Node)
+	case m.Incarnation != x.Incarnation:
+		return refuse(metadata.ErrStaleIncarnation, "%s is in incarnation %d, not %d", m.Name, m.Incarnation, x.Incarnation)
+	}
+	m.Unreplicated = max(0, x.Records)
+	d.members()[m.ID] = m
+	return metadata.Result{}
 }
 
 // noteUncleanElection is called with the state of a partition before its unclean election.
@@ -40,9 +59,15 @@ func (d *draft) noteUncleanElection(id metadata.PartitionID, p *metadata.Partiti
 	if metadata.IsAdopted(id.Stream) && loss.Records == 0 { // all were drained
 		return
 	}
-	if i := indexOfLoss(d.img.Losses, loss); i >= 0 { // another partition of the stream
-		earlier := d.img.Losses[i].Records
-		if loss.Records += earlier; earlier == 0 || loss.Records == earlier {
+	d.addUncertainLoss(loss)
+}
+
+// addUncertainLoss adds a loss, or its records to an earlier one of the same kind. The sum is unknown if either number is.
+func (d *draft) addUncertainLoss(loss metadata.Loss) {
+	if i := indexOfLoss(d.img.Losses, loss); i >= 0 {
+		if earlier := d.img.Losses[i].Records; earlier > 0 && loss.Records > 0 {
+			loss.Records += earlier
+		} else {
 			loss.Records = 0
 		}
 	}

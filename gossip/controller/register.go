@@ -48,7 +48,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	if !known || otherCard {
 		m.StoreSince, m.HasLost = d.img.Index, false
 	}
-	m.HasLost = m.HasLost || r.Unclean
+	m.HasLost, m.Unreplicated = m.HasLost || r.Unclean, max(0, r.Unreplicated)
 	m.SetAside = slices.Clone(r.SetAside[max(0, len(r.SetAside)-metadata.AsideMax):])
 	d.members()[m.ID] = m
 	if otherCard {

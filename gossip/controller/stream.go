@@ -147,10 +147,14 @@ func (d *draft) deleteStream(x *metadata.DeleteStream) metadata.Result {
 		return refuse(metadata.ErrUnknownPartition, "there is no stream %.*q", metadata.StreamNameMax, x.Name)
 	}
 	delete(d.streams(), x.Name)
-	for id := range d.old.Drains {
-		if id.Stream == x.Name {
-			delete(d.drains(), id)
+	for id, drain := range d.old.Drains {
+		if id.Stream != x.Name {
+			continue
 		}
+		if drain.Backlog > 0 { // gateways would remove their copies
+			return refuse(metadata.ErrNotAllowed, "stream %q has orphaned records that are not drained", x.Name)
+		}
+		delete(d.drains(), id)
 	}
 	return metadata.Result{}
 }

@@ -11,26 +11,27 @@ import (
 type Change struct {
 	At int64 `msgpack:"at,omitempty"` // Unix ms at the proposer; used for ages, never for order
 
-	Form           *Form           `msgpack:"form,omitempty"`
-	Register       *Register       `msgpack:"reg,omitempty"`
-	Fence          *Fence          `msgpack:"fence,omitempty"`
-	Evacuate       *Evacuate       `msgpack:"drain,omitempty"`
-	RemoveMember   *RemoveMember   `msgpack:"remove,omitempty"`
-	PutStream      *PutStream      `msgpack:"stream,omitempty"`
-	DeleteStream   *DeleteStream   `msgpack:"delete,omitempty"`
-	AlterPartition *AlterPartition `msgpack:"alter,omitempty"`
-	Elect          *Elect          `msgpack:"elect,omitempty"`
-	Reassign       *Reassign       `msgpack:"reassign,omitempty"`
-	PutDrain       *PutDrain       `msgpack:"cursor,omitempty"`
-	AssignSource   *AssignSource   `msgpack:"source,omitempty"`
-	AssignDrain    *AssignDrain    `msgpack:"drainer,omitempty"`
-	PutDrains      *PutDrains      `msgpack:"cursors,omitempty"`
-	PutClock       *PutClock       `msgpack:"clock,omitempty"`
-	BeginEra       *BeginEra       `msgpack:"era,omitempty"`
-	Resume         *Resume         `msgpack:"resume,omitempty"`
-	Adopt          *Adopt          `msgpack:"adopt,omitempty"`
-	PutLoss        *Loss           `msgpack:"loss,omitempty"` // replaces the Loss with the same cause, gateway and store
-	DismissLosses  *DismissLosses  `msgpack:"dismiss,omitempty"`
+	Form            *Form            `msgpack:"form,omitempty"`
+	Register        *Register        `msgpack:"reg,omitempty"`
+	Fence           *Fence           `msgpack:"fence,omitempty"`
+	Evacuate        *Evacuate        `msgpack:"drain,omitempty"`
+	RemoveMember    *RemoveMember    `msgpack:"remove,omitempty"`
+	PutStream       *PutStream       `msgpack:"stream,omitempty"`
+	DeleteStream    *DeleteStream    `msgpack:"delete,omitempty"`
+	AlterPartition  *AlterPartition  `msgpack:"alter,omitempty"`
+	Elect           *Elect           `msgpack:"elect,omitempty"`
+	Reassign        *Reassign        `msgpack:"reassign,omitempty"`
+	PutDrain        *PutDrain        `msgpack:"cursor,omitempty"`
+	AssignSource    *AssignSource    `msgpack:"source,omitempty"`
+	AssignDrain     *AssignDrain     `msgpack:"drainer,omitempty"`
+	PutDrains       *PutDrains       `msgpack:"cursors,omitempty"`
+	PutClock        *PutClock        `msgpack:"clock,omitempty"`
+	BeginEra        *BeginEra        `msgpack:"era,omitempty"`
+	Resume          *Resume          `msgpack:"resume,omitempty"`
+	Adopt           *Adopt           `msgpack:"adopt,omitempty"`
+	PutLoss         *Loss            `msgpack:"loss,omitempty"` // replaces the Loss with the same cause, gateway and store
+	PutUnreplicated *PutUnreplicated `msgpack:"unreplicated,omitempty"`
+	DismissLosses   *DismissLosses   `msgpack:"dismiss,omitempty"`
 }
 
 // Kinds returns the number of kinds that are set. A valid change has one.
@@ -84,7 +85,8 @@ type Register struct {
 	// SetAside are complete former logs that the gateway keeps on its card apart from its current ones, with
 	// the incarnations in which they were set aside. The gateway drains them itself. Only the last AsideMax
 	// are stored.
-	SetAside []Logs `msgpack:",omitempty"`
+	SetAside     []Logs `msgpack:",omitempty"`
+	Unreplicated int64  `msgpack:",omitempty"` // see Member
 }
 
 // AsideMax limits Register.SetAside.
@@ -213,6 +215,13 @@ type PutClock struct {
 	Boot   string // the kernel's random boot ID
 	Node   NodeID // the gateway that booted
 	BootAt int64  // time of the boot, Unix ms
+}
+
+// PutUnreplicated updates Member.Unreplicated.
+type PutUnreplicated struct {
+	Node        NodeID
+	Incarnation uint64
+	Records     int64
 }
 
 // DismissLosses removes the listed entries from Image.Losses. One that has changed since the operator saw it stays.

@@ -46,6 +46,9 @@ type Member struct {
 	// StoreSince is the index of the change that registered StoreID first.
 	StoreSince uint64 `msgpack:",omitempty"`
 	SetAside   []Logs `msgpack:",omitempty"` // see Register
+	// Unreplicated is the number of undrained records on this gateway that are in no partition of the site: those in its dead-letter
+	// queue, and in orphaned logs that are not adopted. It may be too high. They are lost with its disk.
+	Unreplicated int64 `msgpack:",omitempty"`
 
 	Fenced    bool // declared dead: leads no partition, and is in an ISR only as its last member
 	Evacuated bool `msgpack:"Draining"` // an operator has moved its leaderships away; see Evacuate
@@ -178,7 +181,7 @@ const (
 	LossDamaged         LossCause = "damaged"          // a disk has lost records that no other replica has
 	LossDropped         LossCause = "dropped"          // retention has deleted records before they were drained
 	LossUncleanElection LossCause = "unclean_election" // a replica that may lack records was elected
-	LossReplaced        LossCause = "replaced"         // a gateway that may have had parked records was removed, or has another disk
+	LossReplaced        LossCause = "replaced"         // a gateway that may have had parked or unreplicated records was removed, or has another disk
 	LossRecovered       LossCause = "recovered"        // the site was recovered at the named gateway, without its majority
 )
 

@@ -66,13 +66,9 @@ type imageRecord struct {
 }
 
 type drainRecord struct {
-	Stream      string
-	Partition   int32
-	LeaderEpoch int32
-	Cursor      []byte
-	Node        metadata.NodeID `msgpack:",omitempty"`
-	Epoch       int32           `msgpack:",omitempty"`
-	Seq         int64           `msgpack:",omitempty"`
+	Stream         string
+	Partition      int32
+	metadata.Drain `msgpack:",inline"`
 }
 
 type clockRecord struct {
@@ -94,8 +90,7 @@ func encodeImage(m *metadata.Image) ([]byte, error) {
 		r.Streams = append(r.Streams, m.Streams[name])
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(m.Drains), metadata.PartitionID.Compare) {
-		d := m.Drains[p]
-		r.Drains = append(r.Drains, drainRecord{p.Stream, p.Partition, d.LeaderEpoch, d.Cursor, d.Node, d.Epoch, d.Seq})
+		r.Drains = append(r.Drains, drainRecord{p.Stream, p.Partition, m.Drains[p]})
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.Sources)) {
 		r.Sources = append(r.Sources, sourceRecord{name, m.Sources[name]})
@@ -124,8 +119,7 @@ func decodeImage(b []byte) (*metadata.Image, error) {
 		m.Streams[s.Config.Name] = s
 	}
 	for _, d := range r.Drains {
-		m.Drains[metadata.PartitionID{Stream: d.Stream, Partition: d.Partition}] = metadata.Drain{
-			LeaderEpoch: d.LeaderEpoch, Cursor: d.Cursor, Node: d.Node, Epoch: d.Epoch, Seq: d.Seq}
+		m.Drains[metadata.PartitionID{Stream: d.Stream, Partition: d.Partition}] = d.Drain
 	}
 	m.Losses = r.Losses
 	for _, c := range r.Clocks {

@@ -50,9 +50,9 @@ func TestImageEncoding(t *testing.T) {
 // Snapshots of all versions can be read.
 func TestImageVersions(t *testing.T) {
 	img := testImage()
-	img.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "a", Store: "1f", Records: 3}}
+	img.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "a", Store: "1f", Stream: "one", Records: 3}}
 	img.Clocks["boot"] = metadata.Clock{Node: 1, BootAt: 5, Index: 3}
-	img.Drains[metadata.PartitionID{Stream: "two"}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9}
+	img.Drains[metadata.PartitionID{Stream: "two"}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9, Backlog: 500}
 	img.Era, img.Salt = 1, 2
 	b, _ := encodeImage(img)
 	for b[0] = 1; b[0] <= imageVersion; b[0]++ {
@@ -60,9 +60,11 @@ func TestImageVersions(t *testing.T) {
 			t.Errorf("version %d: got %+v, %v, want %+v", b[0], got, err, img)
 		}
 	}
-	for i, all := 0, reflect.ValueOf(img).Elem(); i < all.NumField(); i++ {
-		if all.Field(i).IsZero() {
-			t.Errorf("%s is zero in this test: set it above", all.Type().Field(i).Name)
+	for _, all := range []reflect.Value{reflect.ValueOf(*img), reflect.ValueOf(img.Drains[metadata.PartitionID{Stream: "two"}]), reflect.ValueOf(img.Losses[0])} {
+		for i := range all.NumField() {
+			if all.Field(i).IsZero() {
+				t.Errorf("%s is zero in this test: set it above", all.Type().Field(i).Name)
+			}
 		}
 	}
 }

@@ -160,23 +160,51 @@ func (m *Manager) orphanDiverged(stream string) {
 		// Partitions usually diverge together. One orphaned stream for each would multiply the number of logs.
 		if l.id.Stream == stream && l.hasDivergedFor(divergedWait/2) {
 			partitions = append(partitions, l.id.Partition)
-			m.closeLocal(l)
 		}
 	}
-	if len(partitions) == 0 {
-		m.applying.Unlock()
-		return
-	}
-	slices.Sort(partitions)
-	if name, err := m.cfg.Store.OrphanPartitions(stream, partitions); err != nil {
-		m.log.Error("diverged replicas can't be orphaned, and stay out of sync; trying again", "stream", stream, "partitions", partitions, "error", err)
-	} else {
-		m.exposeOrphans(name)
-		m.log.Warn("the leaders lack records that may have been acknowledged: these logs are orphaned, and will be drained", "stream", stream, "partitions", partitions, "kept_as", name)
+	if err := m.orphan(stream, partitions); err != nil {
+		m.log.Error("diverged replicas can't be orphaned, and stay out of sync; trying again", "error", err)
 	}
 	m.applied = nil
 	m.applying.Unlock()
 	_ = m.Apply(m.Image()) // the caller's next Apply reports an error
+}
+
+// orphanFormerReplicas orphans the logs of a stream that predate an unclean election, and are no replicas any more: other gateways
+// took their place while this one was away. No leader will ever compare them with its own.
+func (m *Manager) orphanFormerReplicas(s *metadata.StreamState, self metadata.NodeID) error {
+	var partitions []int32
+	for n := range s.Partitions {
+		state := &s.Partitions[n]
+		if state.UncleanEpoch == 0 || state.IsReplica(self) {
+			continue
+		}
+		log := m.cfg.Store.Log(metadata.PartitionID{Stream: s.Config.Name, Partition: int32(n)})
+		if log != nil && PredatesUncleanElection(log, state) && log.Released() < log.EndOffset() {
+			partitions = append(partitions, int32(n))
+		}
+	}
+	return m.orphan(s.Config.Name, partitions)
+}
+
+// orphan closes the replicas of these partitions, and orphans their logs. m.applying is held.
+func (m *Manager) orphan(stream string, partitions []int32) error {
+	if len(partitions) == 0 {
+		return nil
+	}
+	slices.Sort(partitions)
+	for _, n := range partitions {
+		if l := m.local(metadata.PartitionID{Stream: stream, Partition: n}); l != nil {
+			m.closeLocal(l)
+		}
+	}
+	name, err := m.cfg.Store.OrphanPartitions(stream, partitions)
+	if err != nil {
+		return err
+	}
+	m.exposeOrphans(name)
+	m.log.Warn("the site may lack acknowledged records that are here: these logs are orphaned, and will be drained", "stream", stream, "partitions", partitions, "kept_as", name)
+	return nil
 }
 
 // hasDivergedFor reports whether the leader has lacked records of this log for d.
@@ -211,6 +239,9 @@ func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 		if _, err := m.cfg.Store.Commit(restarts...); err != nil {
 			return true, fmt.Errorf("empty stream %q: %w", stream, err)
 		}
+	}
+	if m.cfg.Store.HasNewLosses(stream) { // its empty logs keep the counts until they are dismissed
+		return true, nil
 	}
 	return true, m.cfg.Store.Remove(stream)
 }

@@ -278,6 +278,28 @@ func TestAcknowledgedTailSurvivesUncleanElection(t *testing.T) {
 	})
 }
 
+// The same, but another gateway has taken the place of the replica by the time it returns.
+func TestTailOfFormerReplicaSurvivesUncleanElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 2, 1, 1)
+		d := &fakeProducer{id: 5}
+		site.fill(d, 3)
+		site.awaitEqualLogs(testPartition, 30)
+		last, first := site.leader(testPartition), site.follower()
+		first.fail()
+		site.fill(d, 2)
+		want := last.readAll()
+		last.fail()
+		first.start()
+		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: first.node, PartitionEpoch: -1, Unclean: true}})
+		site.change(metadata.Change{Reassign: &metadata.Reassign{Partition: testPartition, PartitionEpoch: -1, Replicas: []metadata.NodeID{first.node}}})
+		last.start()
+		if kept := last.readOrphan(testPartition); !bytes.Equal(kept, want) {
+			t.Errorf("the orphaned log has %d bytes, want %d", len(kept), len(want))
+		}
+	})
+}
+
 // forgetCheckpoint makes the stored high watermark of a stopped gateway as old as it can be after a crash.
 func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
 	store, err := segstore.Open(g.storeConfig())

@@ -171,17 +171,22 @@ var ErrDiverged = errors.New("this replica has records that its leader lacks")
 // lazily. That is harmless as long as every leader has all acknowledged records, which an unclean election ends. So a log from
 // before such an election is never cut, not even at a log start beyond its end: the leader may have freed other records there.
 func (p *Partition) checkCut(to int64) error {
-	lastEpoch := p.log.LastEpoch()
 	switch {
 	case p.without(WithoutAssertions):
 		p.hw = min(p.hw, max(to, p.log.StartOffset()))
 	case p.log.StartOffset() == p.log.PlacedOffset(): // it has no records
 	case to < p.hw:
 		return fmt.Errorf("%w: all below %d was acknowledged, and the leader of epoch %d agrees up to %d only", ErrDiverged, p.hw, p.epoch, to)
-	case lastEpoch < p.state.UncleanEpoch:
-		return fmt.Errorf("%w: its log ends in epoch %d, before the unclean election of epoch %d", ErrDiverged, lastEpoch, p.state.UncleanEpoch)
+	case PredatesUncleanElection(p.log, &p.state):
+		return fmt.Errorf("%w: its log ends in epoch %d, before the unclean election of epoch %d", ErrDiverged, p.log.LastEpoch(), p.state.UncleanEpoch)
 	}
 	return nil
+}
+
+// PredatesUncleanElection reports whether a log has records, and none from the partition's last unclean election on. It may
+// then have acknowledged records that the site has continued without.
+func PredatesUncleanElection(log Log, state *metadata.PartitionState) bool {
+	return log.StartOffset() < log.PlacedOffset() && log.LastEpoch() < state.UncleanEpoch
 }
 
 // AdmitFetched is called by the journal right before it places a follower's batch at base. It returns

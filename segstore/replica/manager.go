@@ -253,6 +253,7 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 			failure = cmp.Or(failure, err)
 			continue
 		}
+		failure = cmp.Or(failure, m.orphanFormerReplicas(s, self))
 		failure = cmp.Or(failure, m.updateStream(s)) // after an error, roles still change
 		for n := range s.Partitions {
 			id := metadata.PartitionID{Stream: name, Partition: int32(n)}
