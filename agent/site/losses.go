@@ -45,8 +45,31 @@ func (s *Site) ownLosses() (all []metadata.Loss) {
 	return all
 }
 
-// reportLosses copies this gateway's losses, and the number of records that only it has, to the site's metadata. The usual response to a damaged disk is to replace it, and the
-// warning has to survive that.
+// rollbackKey has a value from when this gateway finds that its site was rolled back, until the site's metadata say so.
+const rollbackKey = "site/rolled-back"
+
+// noteRollback is called when the site has lost changes that this gateway has applied. So other gateways were restored from older
+// images, and have lost any records that only they had.
+func (s *Site) noteRollback() error { return s.store.State().PutSync(rollbackKey, []byte{1}) }
+
+// pendingRollback returns the loss of noteRollback. ok is false if there is none to report.
+func (s *Site) pendingRollback() (l metadata.Loss, ok bool) {
+	return metadata.Loss{Cause: metadata.LossRolledBack, Gateway: s.name, Store: diskID(s.store)}, len(s.store.State().Get(rollbackKey)) > 0
+}
+
+// reportRollback hands the loss of noteRollback over to the site. After an error the next call tries again.
+func (s *Site) reportRollback(ctx context.Context) {
+	l, ok := s.pendingRollback()
+	if !ok {
+		return
+	}
+	if _, err := s.Propose(ctx, metadata.Change{PutLoss: &l}); err == nil && slices.Contains(s.Image().Losses, l) {
+		s.store.State().Put(rollbackKey, nil)
+	}
+}
+
+// reportLosses copies this gateway's losses, and the number of records that only it has, to the site's metadata. The usual response to
+// a damaged disk is to replace it, and the warning has to survive that.
 func (s *Site) reportLosses(ctx context.Context) error {
 	reportedAt := map[metadata.LossCause]time.Time{}
 	var countedAt time.Time
@@ -57,6 +80,7 @@ func (s *Site) reportLosses(ctx context.Context) error {
 		if s.reportUnreplicated(ctx, time.Since(countedAt) < lossUpdateInterval) {
 			countedAt = time.Now()
 		}
+		s.reportRollback(ctx)
 		known := s.Quorum.Image().Losses
 		for _, own := range s.ownLosses() {
 			i := slices.IndexFunc(known, func(l metadata.Loss) bool { return l.Cause == own.Cause && l.Store == own.Store })
@@ -106,6 +130,7 @@ func (s *Site) reportUnreplicated(ctx context.Context, isRecent bool) bool {
 
 // DismissLosses removes all losses from the site's metadata. It fails without a majority, unless there are none.
 func (s *Site) DismissLosses(ctx context.Context) error {
+	s.reportRollback(ctx) // or it would come back
 	losses := s.Image().Losses
 	if len(losses) == 0 {
 		return nil

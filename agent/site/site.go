@@ -291,7 +291,7 @@ func (s *Site) runQuorum(ctx context.Context) error {
 	err := s.raft.Run(ctx)
 	switch {
 	case errors.Is(err, quorum.ErrDiverged):
-		return errors.Join(err, s.restartWithoutLogs())
+		return errors.Join(err, s.noteRollback(), s.restartWithoutLogs())
 	case errors.Is(err, quorum.ErrNotEnded):
 		return nil
 	}

@@ -36,6 +36,9 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 	}
 	partitions := Partitions{Gateway: s.name, Store: s.store, Replicas: s.Replicas, Expect: s.expect(), HasUplink: s.config.Uplink.Centre() != config.CentreNone}
 	partitions.Describe(d, image, f.Partitions)
+	if l, ok := s.pendingRollback(); ok && !slices.Contains(d.Site.Losses, l) {
+		d.Site.Losses = append(d.Site.Losses, l)
+	}
 }
 
 // status returns the site's members, and the state of the quorum.

@@ -102,6 +102,8 @@ func warnOfLost(h *Health, d *Document) {
 			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", atMost, l.Stream, l.Gateway))
 		case metadata.LossRecovered:
 			givenUp = append(givenUp, atMost+" that only the missing gateways had when the site was recovered at "+l.Gateway)
+		case metadata.LossRolledBack:
+			givenUp = append(givenUp, "any records that the site acknowledged without "+l.Gateway+" before it was restored from older images")
 		default:
 			givenUp = append(givenUp, atMost+" that only the previous disk of "+l.Gateway+" had")
 		}

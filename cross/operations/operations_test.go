@@ -83,7 +83,7 @@ func TestRandomOperations(t *testing.T) {
 
 // rareSteps are sequences that the fixed seeds don't have: a site of one is restored from before its second gateway joined.
 const rareSteps = "join-site a x; records 1; save-image a; copy-card a b; uplink-down; records 60; restore-image a 1; records 60" +
-	"| join-site a x; records 1; save-image a; copy-card a b; records 60; power-off b; restore-image a 1; records 300"
+	"| join-site a x; records 1; save-image a; copy-card a b; records 60; uplink-down; power-off b; new-address a; restore-image a 1; records 300"
 
 // TestSteps performs the steps in CISTERN_OPERATIONS_STEPS, like "copy-card a b; records 20", or else rareSteps. A |
 // separates sequences that run in parallel.

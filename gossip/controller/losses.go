@@ -93,13 +93,14 @@ func (d *draft) addLoss(l metadata.Loss) {
 	d.img.Losses = all[max(0, len(all)-metadata.MaxLosses):]
 }
 
-// putLoss stores a loss that a gateway has found on its disk.
+// putLoss stores a loss that a gateway has found on its disk, or by comparing its raft log.
 func (d *draft) putLoss(l *metadata.Loss) metadata.Result {
 	if err := cmp.Or(checkText("gateway", l.Gateway, NameMax, true), checkText("store ID", l.Store, NameMax, true)); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
 	isOfDisk := l.Cause == metadata.LossDamaged || l.Cause == metadata.LossDropped
-	if !isOfDisk || l.Stream != "" || l.Records < 0 {
+	isReportable := isOfDisk || l.Cause == metadata.LossRolledBack
+	if !isReportable || l.Stream != "" || l.Records < 0 {
 		return refuse(metadata.ErrInvalid, "a gateway can't report this loss")
 	}
 	d.addLoss(*l)

@@ -183,6 +183,7 @@ const (
 	LossUncleanElection LossCause = "unclean_election" // a replica that may lack records was elected
 	LossReplaced        LossCause = "replaced"         // a gateway that may have had parked or unreplicated records was removed, or has another disk
 	LossRecovered       LossCause = "recovered"        // the site was recovered at the named gateway, without its majority
+	LossRolledBack      LossCause = "rolled_back"      // the named gateway has found that the others were restored from older images
 )
 
 // Loss notes that acknowledged records were lost, or may have been. The site keeps it until an operator dismisses it, so it
