@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"testing"
 	"time"
 
 	"cistern/agent/status"
@@ -14,13 +15,13 @@ const minRedundant = 3
 
 // checkLiveness shuts each site of three or more down cleanly, and starts it without one gateway. The others have to acknowledge
 // and drain records with no help from an operator. n chooses the gateway that stays dead, and whether it is the first or last to stop.
-func (w *walk) checkLiveness(ctx context.Context, n int) error {
+func (w *walk) checkLiveness(t *testing.T, n int) error {
 	for _, site := range sites(w) {
 		members := w.members(site[0])
 		if len(members) < minRedundant {
 			continue
 		}
-		if err := w.awaitRedundancy(ctx, members); err != nil {
+		if err := withTimeout(t, func(ctx context.Context) error { return w.awaitRedundancy(ctx, members) }); err != nil {
 			return err
 		}
 		dead := members[n%len(members)]
@@ -35,7 +36,7 @@ func (w *walk) checkLiveness(ctx context.Context, n int) error {
 			}
 		}
 		w.note("site %s is shut down, and restarted without %s", site[0], dead.Name)
-		if err := w.awaitService(ctx, rest); err != nil {
+		if err := withTimeout(t, func(ctx context.Context) error { return w.awaitService(ctx, rest) }); err != nil {
 			return fmt.Errorf("without %s: %w\n%s", dead.Name, err, w.allStatus())
 		}
 	}
@@ -95,7 +96,7 @@ func (w *walk) awaitService(ctx context.Context, gateways []*gateway) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("no new records are acknowledged and drained for the topics %v: %w", first, context.Cause(ctx))
-		case <-time.After(checkInterval):
+		case <-time.After(5 * checkInterval): // each check reads the whole topic
 		}
 		arrived, err := w.atCentre(ctx)
 		if err != nil && ctx.Err() == nil {

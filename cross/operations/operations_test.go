@@ -183,7 +183,7 @@ func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
 	}
 	if err == nil {
 		o.kinds = []string{notLive}
-		err = withTimeout(t, func(ctx context.Context) error { return w.checkLiveness(ctx, len(o.steps)) })
+		err = w.checkLiveness(t, len(o.steps))
 	}
 	if err == nil {
 		o.kinds = []string{finishFailed}
