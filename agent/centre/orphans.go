@@ -41,7 +41,7 @@ type Orphans struct {
 	mu         sync.Mutex
 	offering   string                             // the stream that offer is handing over, and that therefore has no drain
 	image      *metadata.Image                    // from which pending was computed
-	pending    []metadata.PartitionID             // adopted partitions with a backlog that is not paused
+	pending    []metadata.PartitionID             // adopted partitions with a backlog
 	stuckSince map[metadata.PartitionID]time.Time // see orphanPatience
 }
 
@@ -312,11 +312,11 @@ func (o *Orphans) isGone(s *metadata.StreamState, now time.Time) bool {
 }
 
 // orphanPatience is how long newer records wait for older ones that can't be drained, although this gateway's uplink works. That is
-// enough for an election, or to give their drain to a gateway with an uplink.
+// enough for an election, for a command to resume both, or to give their drain to a gateway with an uplink.
 const orphanPatience = time.Minute
 
 // AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted streams with the same
-// origin, since the number of partitions may differ. It does not wait for one that is paused, or stuck for long.
+// origin, since the number of partitions may differ. It does not wait long for one that is paused or stuck.
 func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
 	offering, image, pending := o.older()
 	return drain.IsOlderStream(offering, p.Stream) || slices.ContainsFunc(pending, func(older metadata.PartitionID) bool {
@@ -331,7 +331,7 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 	if image := o.cfg.Quorum.Image(); image != o.image {
 		o.image, o.pending = image, nil
 		for id, x := range image.Drains {
-			if x.Backlog > 0 && !drain.IsPaused(x.Cursor) {
+			if x.Backlog > 0 {
 				o.pending = append(o.pending, id)
 			}
 		}
@@ -345,7 +345,7 @@ func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	drainer, _, _ := image.Drainer(p)
 	ownUplink, _ := o.cfg.DrainOf(self)
 	uplink, isStopped := o.cfg.DrainOf(drainer)
-	isWorking := uplink == drain.UplinkUp && !isStopped
+	isWorking := uplink == drain.UplinkUp && !isStopped && !drain.IsPaused(image.Drains[p].Cursor)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if isWorking || ownUplink != drain.UplinkUp { // without an uplink, waiting costs nothing

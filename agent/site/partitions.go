@@ -178,7 +178,7 @@ func (s *Partitions) describeView(r *status.Replication, v *replica.View, image 
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
 	}
-	r.Diverged = v.Diverged
+	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
 	r.Truncated, r.FetchError, r.Starved, r.Stopped = v.Truncated, v.FetchError, v.Starved, v.Broken
 	for _, f := range v.Followers {
 		one := status.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}

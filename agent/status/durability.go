@@ -133,11 +133,6 @@ func (d *Document) countCopies(x *Durability, s *Stream, p *Partition) {
 	case len(inTouch) >= p.WantedCopies:
 	case d.answersFor(p, false):
 		few, one := d.lackingCopies(p, inTouch)
-		// After a crash, acknowledged records are above the high watermark until the replicas have reported. If all gateways are
-		// back by then, no warning keeps the summary from calling them safe.
-		if few == 0 && len(d.Site.Dead()) == 0 {
-			few = max(0, p.EndOffset-p.HighWatermark)
-		}
 		x.FewCopies, x.OneCopy = x.FewCopies+few, x.OneCopy+one
 	default:
 		x.IsPartial = true
@@ -147,15 +142,16 @@ func (d *Document) countCopies(x *Durability, s *Stream, p *Partition) {
 // lackingCopies returns how many records of a partition's backlog have fewer copies than wanted, and how many have only one. complete
 // are the gateways in touch that have all of them.
 func (d *Document) lackingCopies(p *Partition, complete []string) (few, one int64) {
+	backlog := p.Backlog.Records + p.MaybeAcked
 	lacking := make([]int64, len(complete)) // for each copy, the number of records that it lacks
 	for _, f := range p.Followers {
 		if d.Site.isInTouch(f.Name) && !slices.Contains(complete, f.Name) {
-			unacknowledged := p.EndOffset - p.HighWatermark
-			lacking = append(lacking, min(max(0, f.Lag-unacknowledged), p.Backlog.Records))
+			unacknowledged := p.EndOffset - p.HighWatermark - p.MaybeAcked
+			lacking = append(lacking, min(max(0, f.Lag-unacknowledged), backlog))
 		}
 	}
 	for len(lacking) < p.WantedCopies {
-		lacking = append(lacking, p.Backlog.Records)
+		lacking = append(lacking, backlog)
 	}
 	slices.Sort(lacking)
 	if p.WantedCopies < 2 {

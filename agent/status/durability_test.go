@@ -31,6 +31,10 @@ func TestDurability(t *testing.T) {
 		"followers catch up": {func(_ *Document, p *Partition) {
 			p.ISR, p.Followers = []string{"a"}, []Follower{{Name: "b", Lag: 35}, {Name: "c", Lag: 900}} // 5 records are not acknowledged
 		}, Durability{FewCopies: 100, OneCopy: 30}},
+		"a new leader's high watermark is old": {func(d *Document, p *Partition) {
+			kill(d, "b", "c")
+			p.MaybeAcked = 5
+		}, Durability{FewCopies: 105, OneCopy: 105}},
 		"one copy is configured": {func(_ *Document, p *Partition) { p.ISR, p.WantedCopies = []string{"a"}, 1 }, Durability{}},
 		"another leader counts":  {func(_ *Document, p *Partition) { p.Leader, p.ISR = "b", []string{"b"} }, Durability{IsPartial: true}},
 		"parked":                 {func(d *Document, _ *Partition) { d.Streams[0].Parked = &Parked{Records: 7} }, Durability{FewCopies: 7, OneCopy: 7}},

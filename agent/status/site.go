@@ -160,10 +160,11 @@ type Replication struct {
 	Followers       []Follower       `json:"followers,omitempty"`        // nil unless Role is leader
 	Starved         *replica.Starved `json:"starved,omitempty"`          // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64            `json:"records_truncated,omitempty"`
-	FetchError      string           `json:"unfed,omitempty"`             // why the follower here gets no records from its leader
-	Diverged        int64            `json:"records_diverged,omitempty"`  // undrained records of the replica here, if its leader lacks some of them
-	Stopped         string           `json:"stopped,omitempty"`           // why the replica here has stopped until a restart
-	Unclean         int32            `json:"elections_unclean,omitempty"` // number in all time; each may have lost records
+	FetchError      string           `json:"unfed,omitempty"`               // why the follower here gets no records from its leader
+	MaybeAcked      int64            `json:"records_maybe_acked,omitempty"` // above the high watermark here, but perhaps below that of an earlier or other leader
+	Diverged        int64            `json:"records_diverged,omitempty"`    // undrained records of the replica here, if its leader lacks some of them
+	Stopped         string           `json:"stopped,omitempty"`             // why the replica here has stopped until a restart
+	Unclean         int32            `json:"elections_unclean,omitempty"`   // number in all time; each may have lost records
 }
 
 // Values of Replication.Role.

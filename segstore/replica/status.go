@@ -32,7 +32,10 @@ type Status struct {
 	Role      Role
 	Leader    metadata.NodeID
 	Followers []FollowerStatus // only set by the leader
-	Broken    string           // why the partition has stopped, or ""
+	// MaybeAcked is the number of records above the high watermark that may have been acknowledged: a follower learns it late, and
+	// so does a new leader.
+	MaybeAcked int64
+	Broken     string // why the partition has stopped, or ""
 }
 
 // FollowerStatus is a follower's progress, as its leader knows it.
@@ -45,6 +48,10 @@ type FollowerStatus struct {
 // Status returns the present status.
 func (p *Partition) Status() Status {
 	s := Status{Role: p.role, Leader: p.Leader(), Broken: p.broken}
+	s.MaybeAcked = p.log.EndOffset() - p.hw
+	if p.role == RoleLeader {
+		s.MaybeAcked = max(0, p.epochStart-p.hw)
+	}
 	end := p.log.PlacedOffset()
 	for n, f := range p.followers {
 		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.caughtUp})
