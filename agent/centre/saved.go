@@ -43,7 +43,7 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 		}
 		if !bytes.Equal(state.Get(key), cursor) {
 			state.Put(key, cursor)
-			hasNewSeed = hasNewSeed || lacksSeed
+			hasNewSeed = hasNewSeed || lacksSeed || !isSaved
 		}
 	}
 	if !hasNewSeed {

@@ -68,8 +68,15 @@ func (s *Site) apply(before, image *metadata.Image) {
 		s.cfg.OnEvacuated()
 	}
 	if image != before {
-		s.cfg.saveCursors(before, image)
+		s.saveCursors(before)
 	}
+}
+
+// saveCursors saves the drain cursors that have changed since before. They are taken from the metadata that the replicas have applied.
+func (s *Site) saveCursors(before *metadata.Image) {
+	s.savingCursors.Lock()
+	defer s.savingCursors.Unlock()
+	s.cfg.saveCursors(before, s.Replicas.Image())
 }
 
 // applyToReplicas applies the metadata to the replicas. It notes the error for one that can't be stored here, and logs it once.
@@ -253,7 +260,9 @@ func (s *Site) register(ctx context.Context) error {
 	s.registered = want
 	s.mu.Unlock()
 	s.log.Info("registered with the site", "incarnation", want.incarnation)
-	return s.Replicas.Registered(want.node, want.incarnation)
+	err = s.Replicas.Registered(want.node, want.incarnation)
+	s.saveCursors(metadata.NewImage()) // new logs are being filled now; without a cursor their records would get other producer ids
+	return err
 }
 
 // isUnclean returns metadata.Register.Unclean.

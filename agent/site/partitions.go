@@ -35,7 +35,8 @@ func (s *Partitions) Describe(d *status.Document, image *metadata.Image, parked 
 		d.Site.Members[i].Unreplicated = image.Members[d.Site.Members[i].ID].Unreplicated
 	}
 	d.Site.Parked, d.Site.MayPark = d.ParkedTotal(), controller.MayPark(image)
-	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), func(l metadata.Loss) bool { return l.Store == diskID(s.Store) && l.Cause != metadata.LossRolledBack })
+	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(s.Store) && l.Cause != metadata.LossRolledBack }
+	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), isInStorage)
 }
 
 // describeParked adds the records that are parked here.

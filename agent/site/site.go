@@ -99,6 +99,8 @@ type Site struct {
 	probing    map[metadata.NodeID]struct{} // gateways that are being probed
 	ended      map[metadata.NodeID]uint64   // incarnations whose end was logged
 
+	savingCursors sync.Mutex // keeps an older cursor from overwriting a newer one
+
 	replicaError atomic.Value // string: why a replica can't be stored here; "" if all are
 }
 
