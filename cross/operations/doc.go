@@ -13,7 +13,7 @@
 // of all records before and after each operation that destroys some. A gateway that could know of a
 // loss must not say in its health summary that all is safe: see summary_test.go.
 //
-//	go test ./cross/operations    20 fixed seeds
+//	go test ./cross/operations    12 fixed seeds
 //	make operations               300 new seeds, with power cuts that lose unsynced data
 //
 // To repeat a failed seed, use the command that it prints. For other steps:

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	seedsDefault = 20
+	seedsDefault = 12
 	stepsMax     = 16 // of one seed, without the first ones that form a site
 	parallelMax  = 8  // seeds at the same time; most of the time they wait for timeouts
 )

@@ -53,7 +53,8 @@ func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefi
 
 // IsOfGateway reports whether a stream belongs to one gateway, and not to its site.
 func IsOfGateway(name string) bool {
-	return IsForeign(name) && !IsAdopted(name) || name == RefusedStream || name == StatusStream
+	isOwnOrphan := IsForeign(name) && !IsAdopted(name)
+	return isOwnOrphan || name == RefusedStream || name == StatusStream
 }
 
 // IsForeign reports whether name is that of a stream that was set aside.

@@ -77,7 +77,8 @@ func (f *Forwarder) mustYield(isInherited bool) bool {
 	records, hasOlder := int64(0), false
 	for _, other := range f.cfg.InheritedElsewhere() {
 		records += other.Records
-		hasOlder = hasOlder || other.Records > 0 && (!isInherited || other.LastAt < own.LastAt)
+		isOlder := !isInherited || other.LastAt < own.LastAt
+		hasOlder = hasOlder || other.Records > 0 && isOlder
 	}
 	return f.others.isMoving(records) && hasOlder
 }

@@ -149,7 +149,10 @@ func (s *site) replaceCard(g *gateway) func() {
 	isAway := func(g *gateway) bool {
 		m, _ := s.image().Member(g.name)
 		p := g.running()
-		return p == nil || s.hasUnknownOrphan(g) || !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
+		if p == nil || s.hasUnknownOrphan(g) {
+			return true
+		}
+		return !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
 	}
 	if lies || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newCard) || !s.isInSync() || slices.ContainsFunc(s.gateways, isAway) {
 		return nil

@@ -50,8 +50,9 @@ func (s *site) checkSummary() {
 	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, "Nothing is lost.")
 	admitsWorse := strings.Contains(summary, "out of reach") || strings.Contains(summary, "be lost")
 	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
+	claimsAll := saysAllThere || seesAll && !admitsWorse
 	switch {
-	case saysSafe && fewest < s.stream.Replicas, (saysAllThere || seesAll && !admitsWorse) && fewest == 0:
+	case saysSafe && fewest < s.stream.Replicas, claimsAll && fewest == 0:
 		s.t.Errorf("gateway %s says %q, but the records %v have %d copies", observer.g.name, summary, byCopies[fewest], fewest)
 	case seesAll && hidesOneCopy && !admitsWorse:
 		s.t.Errorf("gateway %s says %q, but the records %v have only one copy", observer.g.name, summary, byCopies[1])
