@@ -53,7 +53,7 @@ CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
 RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 
 # Tests that repeat one step until a limit is reached. They are slow with the race detector: race-all has them.
-REPETITIVE = TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel|TestLostRegions|TestDamagedFiles|TestFreedRoomIsUsed
+REPETITIVE = TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel|TestLostRegions|TestDamagedFiles|TestFreedRoomIsUsed|TestRandomChanges|TestDrainersRandomly|TestApplyDoesNotDependOnELR|TestPartitionsAtAfterElections
 
 race: ## the core under the race detector (needs a C compiler)
 	$(RACE) -skip '^($(REPETITIVE))$$' $(CORE)
