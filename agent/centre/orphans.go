@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -139,7 +140,7 @@ func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error 
 	return nil
 }
 
-// tenure returns the drain's tenure of an orphaned log.
+// tenure returns the drain.Tenure of an orphaned log, which no leader epoch follows.
 func (o *Orphans) tenure(log *segstore.Log) drain.Tenure {
 	store := o.cfg.Store
 	return drain.Tenure{Epoch: drain.EpochForeign, Folder: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
@@ -255,6 +256,7 @@ func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
 // deleteFinished deletes the adopted streams that are of no use any more.
 func (o *Orphans) deleteFinished(ctx context.Context) error {
 	image := o.cfg.Replicas.Image()
+	maps.DeleteFunc(o.leaderlessSince, func(name string, _ time.Time) bool { return image.Streams[name] == nil })
 	for name, s := range image.Streams {
 		if !metadata.IsAdopted(name) || !o.isFinished(image, s) {
 			continue
@@ -330,6 +332,7 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 	defer o.mu.Unlock()
 	if image := o.cfg.Quorum.Image(); image != o.image {
 		o.image, o.pending = image, nil
+		maps.DeleteFunc(o.stuckSince, func(id metadata.PartitionID, _ time.Time) bool { return image.Drains[id].Backlog == 0 })
 		for id, x := range image.Drains {
 			if x.Backlog > 0 {
 				o.pending = append(o.pending, id)

@@ -32,7 +32,7 @@ type Tenure struct {
 	Seed int64
 	// Folder is the ID of the data folder, used if Seed is 0. Copies of a card have the same ID.
 	Folder string
-	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by its former site.
+	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by its previous site.
 	Acked int64
 }
 

@@ -16,10 +16,10 @@ type Doubt string
 
 // Values of Doubt. They are stored, and part of the status.
 const (
-	// DoubtOrphaned: the records are at the end of an orphaned replica. Its former site may have stored them again at
+	// DoubtOrphaned: the records are at the end of an orphaned replica. Its previous site may have stored them again at
 	// other offsets, or may drain them with another producer id.
 	DoubtOrphaned Doubt = "orphaned"
-	// DoubtParked: the records were parked when the gateway changed its site or name. A leader of the former site may
+	// DoubtParked: the records were parked when the gateway changed its site or name. A leader of the previous site may
 	// already have them, from this disk or from a copy of it.
 	DoubtParked Doubt = "parked"
 	// DoubtResent: upstream had lost the records, and already had newer ones when they were sent again.
@@ -122,7 +122,7 @@ type doubted struct {
 
 // doubtsOf returns the doubted part of a log that has just been orphaned, or nil if it has none. acked is Tenure.Acked.
 //
-// The former site has the acknowledged records at the same offsets. It sends them with the same producer ids if its cursor
+// The previous site has the acknowledged records at the same offsets. It sends them with the same producer ids if its cursor
 // already had their tenure; the ids of later tenures are derived on both sides, from seeds that may differ.
 func (r *record) doubtsOf(log Log, acked int64) *doubted {
 	d := &doubted{To: log.EndOffset()}

@@ -151,5 +151,6 @@ func (d *decider) isGone(n metadata.NodeID) bool { return d.isDeadFor(n, d.polic
 func (d *decider) isDeadFor(n metadata.NodeID, least time.Duration) bool {
 	m := d.img.Members[n]
 	l, known := d.live[m.Name]
-	return m.Fenced && known && !l.Alive && l.For >= least
+	isDead := known && !l.Alive
+	return m.Fenced && isDead && l.For >= least
 }

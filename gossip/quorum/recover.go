@@ -166,6 +166,7 @@ func (r *recovering) Snapshot() (raft.FSMSnapshot, error) {
 	img.Site = r.site
 	if len(img.Members) > 2 { // the others were a majority, and may have acknowledged records that these metadata know nothing of
 		img.Losses = append(slices.Clip(img.Losses), metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name})
+		img.Losses = img.Losses[max(0, len(img.Losses)-metadata.MaxLosses):]
 	}
 	for name, st := range img.Streams {
 		st = st.Clone()
