@@ -135,6 +135,9 @@ func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 	if a.Term < q.raft.CurrentTerm() {
 		return q.compareFormer(a.Term, a.LeaderCommitIndex)
 	}
+	if leader := string(a.ID); q.hasBegunOtherSite(leader) {
+		return fmt.Errorf("%w: this gateway began to form a site without %s, the leader", ErrDiverged, leader)
+	}
 	if a.PrevLogEntry == 0 {
 		return nil // a heartbeat, or the very first entry
 	}
@@ -149,6 +152,15 @@ func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 		q.restored.firstTerm.Store(0)
 	}
 	return err
+}
+
+// hasBegunOtherSite reports whether the log that this gateway started with is of a site that was never formed, and that the leader
+// was no part of. The first entry of every site has term 1, so raft would keep it, and with it the wrong voters.
+func (q *Quorum) hasBegunOtherSite(leader string) bool {
+	if q.restored.firstTerm.Load() == 0 || q.Site() != "" {
+		return false
+	}
+	return !slices.ContainsFunc(q.Servers(), func(s Server) bool { return s.Name == leader })
 }
 
 // compareFormer checks a raft leader of an earlier term, which raft refuses. Entries of later terms always follow the ones that

@@ -3,9 +3,11 @@ package quorum
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -154,6 +156,33 @@ func TestOneRestoredFromBackup(t *testing.T) {
 		s.await("the missing streams at b", func() bool { return s.hasStream("b", "s9") })
 		s.propose("b", putStream("after"))
 		s.awaitEqualImages()
+	})
+}
+
+// A member returns with the first entry of a site that was never formed. It must not keep the voters of that one.
+func TestFirstEntryOfAnotherSite(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, dir := newFormedSite(t, "a", "b", "c"), t.TempDir()
+		s.nodes["c"].crash()
+		store, err := openStore(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		others := configurationOf([]Server{{"c", "c:9000", true}, {"z", "z:9000", true}})
+		config := raftConfig(&Config{Name: "c", Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
+		if err := errors.Join(raft.BootstrapCluster(config, store, store, snapshots{store}, nil, others), store.close()); err != nil {
+			t.Fatal(err)
+		}
+		n := s.boot("c", "c:9000", dir)
+		s.await("c to follow, or to end", func() bool { return n.ended() || n.q.Site() != "" })
+		if n.ended() {
+			n.crash()
+			n = s.boot("c", "c:9000", dir)
+		}
+		s.await("c to follow", func() bool { return n.q.Site() != "" })
+		if got := votersOf(n.q.Servers()); !slices.Equal(got, []string{"a", "b", "c"}) {
+			t.Errorf("c knows the voters %v", got)
+		}
 	})
 }
 

@@ -196,7 +196,7 @@ func (v *view) voterChanges() (list []step) {
 	for _, s := range v.servers {
 		m, ok := v.member(s.Name)
 		switch {
-		case s.Voter && v.deadFor(s.Name) > v.replaceAfter && s.Name != v.self:
+		case s.Voter && v.isGone(s.Name):
 			voters, dead = append(voters, s), append(dead, s)
 		case s.Voter:
 			voters = append(voters, s)
@@ -218,6 +218,14 @@ func (v *view) voterChanges() (list []step) {
 		return []step{{demote, dead[0]}}
 	}
 	return list
+}
+
+// isGone reports whether a server is dead and not expected back soon. One that is no member may have been removed, although gossip
+// never showed its registration.
+func (v *view) isGone(name string) bool {
+	_, isMember := v.img.Member(name)
+	dead := v.deadFor(name)
+	return name != v.self && (dead > v.replaceAfter || dead > 0 && !isMember)
 }
 
 // leastWanted returns the voter to demote: a dead one, or the last one that is not this gateway.

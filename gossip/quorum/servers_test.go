@@ -12,7 +12,7 @@ import (
 )
 
 // parseView reads a view: gateways separated by spaces. A name has one letter. The marks behind it mean: v voter, - dead for
-// an hour, ~ suspected, ? unknown to gossip, ! not in the image, + no raft server, 0 without a site, @ at another
+// an hour, x dead for a second, ~ suspected, ? unknown to gossip, ! not in the image, + no raft server, 0 without a site, @ at another
 // address, 1 not registered.
 func parseView(text string) *view {
 	v := &view{img: metadata.NewImage(), now: time.Now(), leading: time.Hour, replaceAfter: 15 * time.Minute}
@@ -26,6 +26,9 @@ func parseView(text string) *view {
 		m := gossip.Member{Name: name, Since: v.now.Add(-time.Hour), Meta: gossip.Meta{Address: name, Formed: "site", Incarnation: 1}}
 		if has("-") {
 			m.State = gossip.Dead
+		}
+		if has("x") {
+			m.State, m.Since = gossip.Dead, v.now.Add(-time.Second)
 		}
 		if has("~") {
 			m.State = gossip.Suspect
@@ -86,6 +89,9 @@ func TestServerSteps(t *testing.T) {
 		{"removed, and has forgotten the site", "av bv c!+0", "add c"},
 		{"in the image, but no server", "av bv c+", "add c"},
 		{"not registered yet", "av bv cv!1", ""},
+		{"one of four has just died", "av bv cv dvx e", "promote e"},
+		{"removed before gossip showed its registration", "av bv cv dv!1x e!1x", "demote d"},
+		{"one of three dies before it registers", "av bv cv!1x", ""},
 		{"dead before it registered", "av bv c!0-", "remove c"},
 	} {
 		var got []string
