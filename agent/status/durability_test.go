@@ -37,7 +37,15 @@ func TestDurability(t *testing.T) {
 		}, Durability{FewCopies: 105, OneCopy: 105}},
 		"one copy is configured": {func(_ *Document, p *Partition) { p.ISR, p.WantedCopies = []string{"a"}, 1 }, Durability{}},
 		"another leader counts":  {func(_ *Document, p *Partition) { p.Leader, p.ISR = "b", []string{"b"} }, Durability{IsPartial: true}},
-		"parked":                 {func(d *Document, _ *Partition) { d.Streams[0].Parked = &Parked{Records: 7} }, Durability{FewCopies: 7, OneCopy: 7}},
+		"the leader is dead, and this replica lags behind": {func(d *Document, p *Partition) {
+			kill(d, "b")
+			p.Leader, p.ISR = "b", []string{"b", "c"}
+		}, Durability{IsPartial: true}},
+		"the leader is dead, and the first replica lags behind": {func(d *Document, p *Partition) {
+			kill(d, "b")
+			p.Leader, p.Replicas, p.ISR, p.Followers = "b", []string{"b", "c", "a"}, []string{"b", "a"}, nil
+		}, Durability{FewCopies: 100, OneCopy: 100}},
+		"parked": {func(d *Document, _ *Partition) { d.Streams[0].Parked = &Parked{Records: 7} }, Durability{FewCopies: 7, OneCopy: 7}},
 		"a dead gateway may have parked records": {func(d *Document, _ *Partition) {
 			kill(d, "c")
 			d.Site.MayPark = true

@@ -217,11 +217,12 @@ func (d *Document) answersFor(p *Partition, stops bool) bool {
 	if inTouch(p.Leader) {
 		return false
 	}
-	first := slices.IndexFunc(p.Replicas, inTouch)
+	candidates := slices.Concat(p.ISR, p.ELR, p.Replicas) // one that lags behind knows only a part of the backlog
+	first := slices.IndexFunc(candidates, inTouch)
 	if first < 0 {
 		return p.Leader == d.Gateway.Name
 	}
-	return p.Replicas[first] == d.Gateway.Name
+	return candidates[first] == d.Gateway.Name
 }
 
 // addBoard adds the wear of the journal's card, and the highest temperature.
