@@ -22,6 +22,7 @@ import (
 // fakeLog is a Log in memory. Most of its batches have ten records.
 type fakeLog struct {
 	codec   metadata.Codec
+	stream  string // "" for that of testPartition
 	mu      sync.Mutex
 	watch   []chan struct{}
 	batches [][]byte
@@ -97,9 +98,12 @@ func (l *fakeLog) notify() {
 
 func (l *fakeLog) setHighWatermark(hw int64) { l.mu.Lock(); defer l.mu.Unlock(); l.hw = hw; l.notify() }
 
-func (l *fakeLog) Partition() metadata.PartitionID { return testPartition }
-func (l *fakeLog) StartOffset() int64              { l.mu.Lock(); defer l.mu.Unlock(); return l.start }
-func (l *fakeLog) HighWatermark() int64            { l.mu.Lock(); defer l.mu.Unlock(); return l.hw }
+func (l *fakeLog) Partition() metadata.PartitionID {
+	return metadata.PartitionID{Stream: cmp.Or(l.stream, testPartition.Stream), Partition: testPartition.Partition}
+}
+
+func (l *fakeLog) StartOffset() int64   { l.mu.Lock(); defer l.mu.Unlock(); return l.start }
+func (l *fakeLog) HighWatermark() int64 { l.mu.Lock(); defer l.mu.Unlock(); return l.hw }
 func (l *fakeLog) EndOffset() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -50,9 +50,8 @@ func (f *flow) resend(before Cursor, first int64) error {
 
 func (p *partition) reportLost(first, next int64) {
 	p.d.requestCheck()
-	// The site has most records of an orphaned replica too. Each log sends them again from its own start, with its own producer id.
-	if from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); p.isOrphanedReplica() && from < end {
-		p.reportUnproven(from, end, DoubtOrphaned)
+	if from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); metadata.IsForeign(p.id.Stream) && from < end {
+		p.reportUnproven(from, end, p.doubtOfResentOrphan())
 	}
 	p.logger.Error("the centre lost records that it had acknowledged; sending those again that are still on flash", "first", first, "next", next)
 }
@@ -229,9 +228,12 @@ func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 	})
 }
 
-// isOrphanedReplica reports whether the log is orphaned, and a site has drained it before.
-func (p *partition) isOrphanedReplica() bool {
+// doubtOfResentOrphan returns what may happen to the records of an orphaned log that are sent again.
+func (p *partition) doubtOfResentOrphan() Doubt {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return metadata.IsForeign(p.id.Stream) && p.seeds.Seed != 0
+	if p.seeds.Seed != 0 { // a site has most of them too, and each log sends them again from its own start, with its own producer id
+		return DoubtOrphaned
+	}
+	return DoubtResent // other logs have the newer records, and did not wait for these
 }

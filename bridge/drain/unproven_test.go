@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -50,6 +51,25 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Other logs do not wait for an orphaned log that was drained. If upstream loses its records, they may arrive after newer ones.
+func TestResentOrphanIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, reports := newFakeLog(t, 0, 3), make(chan Unproven, 10)
+		log.stream = metadata.OrphanName(1, "s")
+		b := startDrainWith(t, log, nil, Tenure{Epoch: EpochForeign}, Config{OnUnproven: func(u Unproven) { reports <- u }})
+		b.answerAll()
+		b.sink.loseAll()
+		b.sink.reconnect()
+		time.Sleep(2 * uplinkInterval)
+		if len(reports) == 0 {
+			t.Fatal("nothing is reported")
+		}
+		if got, want := <-reports, (Unproven{Stream: log.stream, Last: 29, Doubt: DoubtResent}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	})
 }
 
 // The list counts each record once, fits into the state with the longest names, and forgets no count.
