@@ -1,6 +1,7 @@
 package centre
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,9 +36,8 @@ type OrphansConfig struct {
 // site, but ahead of the newer records of its original stream. Until then, and on a standalone gateway, this gateway drains it alone.
 type Orphans struct {
 	cfg      OrphansConfig
-	rejected map[string]bool // orphaned streams that the site would not adopt; only Update uses it
-	// leaderlessSince has the adopted streams of which a partition has no leader; only Update uses it.
-	leaderlessSince map[string]time.Time
+	rejected map[string]bool           // orphaned streams that the site would not adopt; only Update uses it
+	drained  map[string]*drainedStream // adopted streams without a backlog; only Update uses it
 
 	mu         sync.Mutex
 	offering   string                             // the stream that offer is handing over, and that therefore has no drain
@@ -48,7 +48,7 @@ type Orphans struct {
 
 // NewOrphans returns the orphans of a gateway.
 func NewOrphans(cfg OrphansConfig) *Orphans {
-	return &Orphans{cfg: cfg, rejected: map[string]bool{}, leaderlessSince: map[string]time.Time{}, stuckSince: map[metadata.PartitionID]time.Time{}}
+	return &Orphans{cfg: cfg, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, stuckSince: map[metadata.PartitionID]time.Time{}}
 }
 
 // Run calls Update until ctx ends.
@@ -256,7 +256,7 @@ func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
 // deleteFinished deletes the adopted streams that are of no use any more.
 func (o *Orphans) deleteFinished(ctx context.Context) error {
 	image := o.cfg.Replicas.Image()
-	maps.DeleteFunc(o.leaderlessSince, func(name string, _ time.Time) bool { return image.Streams[name] == nil })
+	maps.DeleteFunc(o.drained, func(name string, _ *drainedStream) bool { return image.Streams[name] == nil })
 	for name, s := range image.Streams {
 		if !metadata.IsAdopted(name) || !o.isFinished(image, s) {
 			continue
@@ -279,38 +279,59 @@ func isDrained(x metadata.Drain, log *segstore.Log) bool {
 	return err == nil && backlog == 0
 }
 
-// isFinished reports whether an adopted stream is drained, and its records have expired here or are gone. Until then they can be sent
+// isFinished reports whether an adopted stream is drained, and its records have expired or are gone. Until then they can be sent
 // again if upstream loses them.
 func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) bool {
-	isLeader, isKept := false, false
+	name := s.Config.Name
+	var local localCopies
 	for n := range s.Partitions {
-		id := metadata.PartitionID{Stream: s.Config.Name, Partition: int32(n)}
+		id := metadata.PartitionID{Stream: name, Partition: int32(n)}
 		log := o.cfg.Store.Log(id)
 		if !isDrained(image.Drains[id], log) || s.Partitions[n].Unclean > 0 { // a disk with more records would remove them if it returned
+			delete(o.drained, name)
 			return false
 		}
 		_, role := o.cfg.Replicas.RoleOf(id)
-		isLeader = isLeader || role == replica.RoleLeader
-		isKept = isKept || log != nil && hasRecords(log)
+		_, inSync := o.cfg.Replicas.Readable(id)
+		local.isLeader = local.isLeader || role == replica.RoleLeader
+		local.hasRecords = local.hasRecords || log != nil && hasRecords(log)
+		local.isPartial = local.isPartial || !inSync
 	}
-	return o.isGone(s, time.Now()) || isLeader && !isKept
+	if o.drained[name] == nil {
+		o.drained[name] = &drainedStream{since: time.Now()}
+	}
+	return o.drained[name].isOver(s, local, time.Now())
+}
+
+// localCopies sums up this gateway's replicas of a stream.
+type localCopies struct {
+	isLeader   bool // of any partition
+	hasRecords bool
+	isPartial  bool // some partition has no in-sync replica here
+}
+
+// drainedStream has the timers of an adopted stream without a backlog.
+type drainedStream struct {
+	since           time.Time
+	leaderlessSince time.Time // zero while all partitions have a leader
 }
 
 // goneAfter is how long an adopted stream has to be without a leader until its records count as gone. An election among eligible
 // leader replicas also leaves it without one for a moment.
 const goneAfter = 10 * time.Second
 
-func (o *Orphans) isGone(s *metadata.StreamState, now time.Time) bool {
-	name := s.Config.Name
-	if !slices.ContainsFunc(s.Partitions, func(p metadata.PartitionState) bool { return p.Leader == metadata.NoNode }) {
-		delete(o.leaderlessSince, name)
+// isOver reports whether the stream's records have expired or are gone.
+func (d *drainedStream) isOver(s *metadata.StreamState, local localCopies, now time.Time) bool {
+	if slices.ContainsFunc(s.Partitions, func(p metadata.PartitionState) bool { return p.Leader == metadata.NoNode }) {
+		d.leaderlessSince = cmp.Or(d.leaderlessSince, now)
+		return now.Sub(d.leaderlessSince) >= goneAfter
+	}
+	d.leaderlessSince = time.Time{}
+	if !local.isLeader || local.hasRecords {
 		return false
 	}
-	since, ok := o.leaderlessSince[name]
-	if !ok {
-		o.leaderlessSince[name] = now
-	}
-	return ok && now.Sub(since) >= goneAfter
+	retention := s.Config.RetentionTime
+	return !local.isPartial || retention > 0 && now.Sub(d.since) >= retention // other gateways may still have records
 }
 
 // orphanPatience is how long newer records wait for older ones that can't be drained, although this gateway's uplink works. That is
