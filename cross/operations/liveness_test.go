@@ -2,12 +2,13 @@ package operations
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	"cistern/gossip/await"
 )
 
 // minRedundant is the smallest site that has to survive the loss of any one gateway.
@@ -47,14 +48,18 @@ func (w *walk) checkLiveness(t *testing.T, n int) error {
 func (w *walk) awaitRedundancy(ctx context.Context, members []*gateway) error {
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
-	isRecovering := func(g *gateway) bool {
-		d, err := g.Status(ctx)
-		return err != nil || !g.isRedundant(d)
-	}
-	for slices.ContainsFunc(members, isRecovering) {
+	for {
+		var errs []error
+		for _, g := range members {
+			errs = append(errs, g.checkRedundancy(ctx))
+		}
+		err := errors.Join(errs...)
+		if err == nil {
+			return nil
+		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the site does not get three voters and in-sync replicas: %w\n%s", context.Cause(ctx), w.allStatus())
+			return fmt.Errorf("the site does not recover: %w\n%w\n%s", context.Cause(ctx), err, w.allStatus())
 		case <-warnings.C:
 			for _, g := range members {
 				if err := g.followWarnings(ctx); err != nil {
@@ -64,23 +69,34 @@ func (w *walk) awaitRedundancy(ctx context.Context, members []*gateway) error {
 		case <-time.After(checkInterval):
 		}
 	}
-	return nil
 }
 
-// isRedundant reports whether the gateway sees a site of its present members, with enough voters and in-sync replicas.
-func (g *gateway) isRedundant(d *status.Document) bool {
+// checkRedundancy returns an error unless the gateway sees a site of its present members, with enough voters and in-sync replicas.
+func (g *gateway) checkRedundancy(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // the last error is the one to report
+	defer cancel()
+	d, err := g.Status(ctx)
+	if err != nil {
+		return err
+	}
 	if d.Site == nil || !d.Site.Quorum.HasQuorum || !g.seesAll(d.Site) {
-		return false
+		return fmt.Errorf("%s has no majority, or does not see all gateways", g.Name)
 	}
 	areEnough := func(names []string) bool { return len(names) >= minRedundant && !slices.ContainsFunc(names, g.hasLeft) }
+	if voters := d.Site.Quorum.Voters; !areEnough(voters) {
+		return fmt.Errorf("%s knows the voters %v", g.Name, voters)
+	}
 	hasStream := false
 	for s, p := range d.Partitions() {
 		hasStream = hasStream || s.Name == stream
 		if s.Origin == "" && !areEnough(p.ISR) {
-			return false
+			return fmt.Errorf("at %s, %s has the in-sync replicas %v", g.Name, s.ID(p), p.ISR)
 		}
 	}
-	return hasStream && areEnough(d.Site.Quorum.Voters)
+	if !hasStream {
+		return fmt.Errorf("%s does not know the stream %s", g.Name, stream)
+	}
+	return nil
 }
 
 // awaitService starts gateways, and waits until a new record of each one is acknowledged and upstream.

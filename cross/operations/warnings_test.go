@@ -47,8 +47,9 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 				g.w.note("%s waits for the site of a gateway that has left: restart", g.Name)
 				return g.restart(ctx)
 			}
-			if strings.Contains(d.Site.WaitsFor, "`cistern site remove` without a name") && slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) {
-				g.w.note("%s began to form a site with a gateway that has left: cistern site remove", g.Name)
+			isInVain := slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) || g.seesAll(d.Site) // there is no gateway left to start
+			if strings.Contains(d.Site.WaitsFor, "`cistern site remove` without a name") && isInVain {
+				g.w.note("%s began to form a site with a gateway that has left or forgotten it: cistern site remove", g.Name)
 				return forget(ctx, g)
 			}
 		}
