@@ -84,7 +84,7 @@ func (s *site) whyBusy() error {
 			}
 		}
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, s.whyOrphansStay())...)
 }
 
 func indexOf(value []byte) int {

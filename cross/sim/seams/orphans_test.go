@@ -2,6 +2,7 @@ package seams
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -51,7 +52,7 @@ func (g *gateway) bringBacklog() {
 func (s *site) joinWithBacklog() (next func()) {
 	g := s.gateways[len(s.gateways)-1]
 	g.bringBacklog()
-	endOutage := s.cutUplinks(s.gateways...)
+	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
 	return func() {
 		if s.pick(2) == 0 {
 			time.Sleep(s.upTo(time.Second))
@@ -63,7 +64,9 @@ func (s *site) joinWithBacklog() (next func()) {
 			}
 			s.count(backlogReplicated)
 		}
-		time.AfterFunc(s.upTo(s.faultTime/2), endOutage)
+		outage := s.upTo(s.faultTime / 2)
+		time.AfterFunc(outage, endOutage)
+		time.AfterFunc(outage+3*time.Second, endOwnOutage) // the others could drain newer records first
 	}
 }
 
@@ -101,4 +104,19 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 			return
 		}
 	}
+}
+
+// whyOrphansStay returns an error while a gateway has an adopted stream whose records should have expired.
+func (s *site) whyOrphansStay() error {
+	if s.stream.RetentionTime > time.Minute {
+		return nil
+	}
+	for _, g := range s.gateways {
+		for _, c := range g.running().store.Streams() {
+			if metadata.IsAdopted(c.Name) {
+				return fmt.Errorf("gateway %s still has %s: %+v", g.name, c.Name, s.image().Streams[c.Name])
+			}
+		}
+	}
+	return nil
 }

@@ -57,6 +57,11 @@ func (s *site) checkSummary() {
 	case seesAll && hidesOneCopy && !admitsWorse:
 		s.t.Errorf("gateway %s says %q, but the records %v have only one copy", observer.g.name, summary, byCopies[1])
 	}
+	if s.t.Failed() {
+		for _, d := range append(others, own) {
+			s.log.Info("status after a failed check", "gateway", d.Gateway.Name, "streams", fmt.Sprintf("%+v", d.Streams))
+		}
+	}
 	s.count(fmt.Sprint("summaries checked, fewest copies of a record: ", fewest))
 	if saysSafe {
 		s.count("summaries that say safe")
