@@ -115,6 +115,19 @@ func TestMend(t *testing.T) {
 	}
 }
 
+// An orphaned log has replicas from its adoption on. Its drain must not give up records that these can restore.
+func TestRepairOfOrphanedLogs(t *testing.T) {
+	for stream, want := range map[string][]int64{metadata.OrphanName(1, "s"): {0, 20, 30}, metadata.AdoptedName(1, 2, "s"): {0}} {
+		runInBubble(t, stream, func(t *testing.T) {
+			log := newFakeLog(t, 0, 4)
+			log.stream = stream
+			r := newDamagedLog(log, repair.Underway, 10)
+			b := startDrainOf(t, r, newFakeState(nil), Tenure{Epoch: EpochForeign}, Config{Repairer: r})
+			wantBases(t, "while the repair is under way", b.answerAll(), want...)
+		})
+	}
+}
+
 // TestMendNowhere: lost records that no replica has are a gap. So are all lost records without a Repairer.
 func TestMendNowhere(t *testing.T) {
 	for name, hasRepairer := range map[string]bool{"no replica has them": true, "no Repairer": false} {
