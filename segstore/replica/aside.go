@@ -28,26 +28,31 @@ const (
 
 var errNoRoomForOrphans = errors.New("the disk has no room for a copy of these orphaned records: restore the uplink, or raise max_bytes in [storage]")
 
-// roomCheck caches the result of hasRoomFor.
-type roomCheck struct {
+// orphanRoom tracks how much more of adopted streams a follower may store.
+type orphanRoom struct {
 	mu         sync.Mutex
 	validUntil time.Duration
-	hasRoom    bool
+	bytes      int64 // what was left at the last call of usage, less what was taken since
 }
 
-// hasRoomFor reports whether this follower may store more records of a partition.
-func (m *Manager) hasRoomFor(id metadata.PartitionID) bool {
-	if !metadata.IsAdopted(id.Stream) {
-		return true
-	}
-	r := &m.room
+// take reports whether there is room for size more bytes, and counts them. A copy can fill a small disk faster than usage gets old.
+func (r *orphanRoom) take(size int64, now time.Duration, usage func() segstore.Usage) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if m.now() >= r.validUntil {
-		u := m.cfg.Store.Usage()
-		r.hasRoom, r.validUntil = float64(u.BacklogBytes) < maxAdoptedFill*float64(u.CapacityBytes), m.now()+roomCheckAge
+	if now >= r.validUntil || size > r.bytes { // records usually take less space than their size
+		u := usage()
+		r.bytes, r.validUntil = int64(maxAdoptedFill*float64(u.CapacityBytes))-u.BacklogBytes, now+roomCheckAge
 	}
-	return r.hasRoom
+	if r.bytes <= 0 {
+		return false
+	}
+	r.bytes -= size
+	return true
+}
+
+// takeRoom reports whether this follower may store these records of a partition.
+func (m *Manager) takeRoom(id metadata.PartitionID, records []byte) bool {
+	return !metadata.IsAdopted(id.Stream) || m.room.take(int64(len(records)), m.now(), m.cfg.Store.Usage)
 }
 
 // streamKey is the key under which the store keeps the site's id of a log's stream.

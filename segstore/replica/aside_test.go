@@ -311,3 +311,22 @@ func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
 		g.site.t.Fatal(err)
 	}
 }
+
+// A follower copies an adopted stream up to three quarters of its capacity, however fast the records come and however well they compress.
+func TestRoomForOrphans(t *testing.T) {
+	const capacity, fetch = 64 << 20, 1 << 20
+	for _, compression := range []int64{1, 10} {
+		var room orphanRoom
+		u := segstore.Usage{CapacityBytes: capacity}
+		for u.BacklogBytes < capacity && room.take(fetch, 0, func() segstore.Usage { return u }) {
+			u.BacklogBytes += fetch / compression
+		}
+		if want := int64(capacity * 3 / 4); u.BacklogBytes < want || u.BacklogBytes > want+fetch {
+			t.Errorf("compression %d: the copy stops at %d bytes, want %d", compression, u.BacklogBytes, want)
+		}
+		u.BacklogBytes = 0
+		if !room.take(fetch, 0, func() segstore.Usage { return u }) {
+			t.Errorf("compression %d: the copy does not continue after the backlog is drained", compression)
+		}
+	}
+}

@@ -319,7 +319,7 @@ func (l *local) fetched(requested FetchPartition, answer *FetchedPartition) (pen
 	switch {
 	case step.Err != nil:
 		return c, nil, fmt.Errorf("%s: %w", l.id, step.Err)
-	case len(step.Records) > 0 && !l.m.hasRoomFor(l.id):
+	case len(step.Records) > 0 && !l.m.takeRoom(l.id, step.Records):
 		l.fetchWritten(c, nil) // the released offset may make room
 		return c, nil, fmt.Errorf("%s: %w", l.id, errNoRoomForOrphans)
 	case step.Truncate:

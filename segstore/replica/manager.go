@@ -86,7 +86,7 @@ type Manager struct {
 	watchers    retry.Watchers
 	wg          sync.WaitGroup
 
-	room     roomCheck
+	room     orphanRoom
 	gaveUpAt atomic.Int64 // time of the last request for another leader, as a time.Duration
 
 	repairer *repair.Repairer
