@@ -23,6 +23,9 @@ func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.P
 	if len(logs) == 0 && q.Stream != "" {
 		return fmt.Errorf("there is no stream %q", q.Stream)
 	}
+	if q.Move && slices.ContainsFunc(logs, o.canMove) { // the others have to be exported where they are drained
+		logs = slices.DeleteFunc(logs, func(log *segstore.Log) bool { return !o.canMove(log) })
+	}
 	ranges := make([][]drain.Range, len(logs)) // all of them before the first record is read
 	for i, log := range logs {
 		var err error
@@ -96,13 +99,18 @@ func (o *Outbox) Move(ctx context.Context, order export.MoveOrder) (m export.Mov
 	return m, err
 }
 
+// canMove reports whether this gateway may change the cursor of a log.
+func (o *Outbox) canMove(log *segstore.Log) bool {
+	return o.drainsHere(log.Partition()) || o.Cursors.isOwn(log.Partition())
+}
+
 // drainerFor returns a drainer with the cursor of a partition: this gateway's, or one for the stored cursor. If move is
 // set, it returns an error for a cursor that belongs to the site.
 func (o *Outbox) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, error) {
 	switch p := log.Partition(); {
 	case o.drainsHere(p):
 		return o.Drain, nil
-	case move && !o.Cursors.isOwn(p):
+	case move && !o.canMove(log):
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
 	return storedDrainer(log, o.Cursors, drain.Tenure{Epoch: drain.EpochStored})

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -33,7 +34,8 @@ them:
     $ kafka-dump-log.sh --print-data-log --files plant-7/mqtt-0/*.log
 
 With --move the gateway will not drain the exported records. Without --move it
-still drains them when it can.
+still drains them when it can. In a site, --move exports only the partitions
+that this gateway drains, and lists the gateways that have the others.
 
 If a move was interrupted, run the same command again. If an export without
 --move was interrupted, delete its folder.
@@ -62,7 +64,10 @@ func newExport() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return errors.Join(f.run(c, source), done())
+			if err = f.run(c, source); err == nil && f.query.Move {
+				err = f.listOtherDrainers(c, source)
+			}
+			return errors.Join(err, done())
 		},
 	}
 	f.gateway.addClientFlags(c)
@@ -158,4 +163,25 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source) error {
 		return writeLine(out, "This gateway will not drain them: import them elsewhere.")
 	}
 	return writeLine(out, "This gateway drains them as well. If another gateway imports them, they reach the centre twice; --move prevents that.")
+}
+
+// listOtherDrainers names the backlogs that a move has left out, because other gateways drain them.
+func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) error {
+	running, ok := from.(*status.Client)
+	if !ok {
+		return nil
+	}
+	d, err := running.Status(c.Context())
+	if err != nil {
+		return err
+	}
+	for s, p := range d.Partitions() {
+		isSelected := slices.Contains([]string{"", s.Name, s.Origin}, f.query.Stream)
+		isElsewhere := p.Drainer != "" && p.Drainer != d.Gateway.Name
+		mayHaveBacklog := p.Backlog.Records > 0 || !slices.Contains(p.ISR, d.Gateway.Name)
+		if isSelected && isElsewhere && mayHaveBacklog {
+			writeLine(c.OutOrStdout(), "not exported: %s is drained by %s; run this command there too, with another folder", partitionTitle(s.ID(p).String()), p.Drainer)
+		}
+	}
+	return nil
 }
