@@ -2,6 +2,7 @@ package seams
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -106,17 +107,24 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	}
 }
 
-// whyOrphansStay returns an error while a gateway has an adopted stream whose records should have expired.
+// whyOrphansStay returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
+// on all gateways. An idle gateway keeps expired records until their segment is sealed.
 func (s *site) whyOrphansStay() error {
-	if s.stream.RetentionTime > time.Minute {
-		return nil
-	}
+	var errs []error
+	isKept := false
 	for _, g := range s.gateways {
-		for _, c := range g.running().store.Streams() {
-			if metadata.IsAdopted(c.Name) {
-				return fmt.Errorf("gateway %s still has %s: %+v", g.name, c.Name, s.image().Streams[c.Name])
+		for _, log := range g.running().store.Logs() {
+			id := log.Partition()
+			if !metadata.IsAdopted(id.Stream) {
+				continue
 			}
+			state := s.image().Partition(id)
+			isKept = isKept || state != nil && log.StartOffset() < log.EndOffset()
+			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
 		}
 	}
-	return nil
+	if isKept {
+		return nil
+	}
+	return errors.Join(errs...)
 }
