@@ -37,7 +37,7 @@ const (
 	repackPause    = 20 * time.Millisecond // after each block: the background repacks at most about 12,000 readings a second
 	repackDelay    = 10 * time.Minute      // a segment waits this long for others, so that a short outage writes nothing twice
 	replanDelay    = time.Hour             // before a segment is looked at again that was dense
-	repackRetry    = time.Minute           // after a failed write
+	repackRetry    = time.Minute           // after a failed write, unless the disk is full
 
 	// settleTime is how long the old copies of repacked records are kept while there is room. A disk that lies about
 	// flushes loses its last seconds in a power cut, and a new pack may hold hours of records.
@@ -60,8 +60,9 @@ type repacker struct {
 	failure  atomic.Pointer[string]
 
 	// The lock guards these.
-	nextNumber uint32
-	retryAt    time.Duration // Clock.Mono
+	nextNumber    uint32
+	retryAt       time.Duration // Clock.Mono
+	urgentRetryAt time.Duration // the same for a full disk, which rejects records until then
 	// deletedInVain means that the file system was still full after a slot was deleted: root has filled it beyond what
 	// this user can get back. More attempts would only shrink the journal.
 	deletedInVain bool
@@ -75,6 +76,10 @@ func (r *repacker) acquire() {
 }
 
 func (r *repacker) release() { <-r.lock }
+
+func (r *repacker) postpone(now, delay time.Duration) {
+	r.retryAt, r.urgentRetryAt = now+delay, now+retentionInterval
+}
 
 // repackState is what the repacker knows about a sealed segment. Its lock guards it.
 type repackState struct {
@@ -151,7 +156,11 @@ func (s *Store) repackForRoom() bool {
 
 // repackOnce does the first pass that is due, and reports whether it made progress. The repacker's lock is held.
 func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
-	if s.cfg.Clock.Mono() < s.repacker.retryAt {
+	retryAt := s.repacker.retryAt
+	if isUrgent {
+		retryAt = s.repacker.urgentRetryAt
+	}
+	if s.cfg.Clock.Mono() < retryAt {
 		return false
 	}
 	for _, l := range s.lanes {
@@ -179,10 +188,10 @@ func (s *Store) noteRepackResult(ctx context.Context, err error) {
 		s.repacker.failure.Store(nil)
 	case ctx.Err() != nil, errors.Is(err, ErrClosed):
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the room; a full store reports itself
-		s.repacker.retryAt = s.cfg.Clock.Mono() + retentionInterval
+		s.repacker.postpone(s.cfg.Clock.Mono(), retentionInterval)
 	default:
 		if _, isOfOneSegment := errors.AsType[*sourceError](err); !isOfOneSegment {
-			s.repacker.retryAt = s.cfg.Clock.Mono() + repackRetry
+			s.repacker.postpone(s.cfg.Clock.Mono(), repackRetry)
 		}
 		text := err.Error()
 		if s.repacker.failure.Swap(&text) == nil {

@@ -456,6 +456,19 @@ func TestFailedRepacking(t *testing.T) {
 	}
 }
 
+// A disk that has filled up while repacking failed takes records again within seconds after it has recovered.
+func TestFullDiskRetriesRepackingSoon(t *testing.T) {
+	runLong(t)
+	b := newBacklog(t, 32, nil)
+	b.faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Path: "*.pack.tmp"})
+	for b.add() == nil {
+	}
+	b.faults.Clear()
+	b.clock.advance(retentionInterval)
+	b.maintain()
+	await.NoError(t, b.add())
+}
+
 // flippingDisk stores a wrong bit in the first block of each packed file, and reports success.
 type flippingDisk struct{ vfs.FS }
 
