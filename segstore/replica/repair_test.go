@@ -238,10 +238,7 @@ func TestRepairWithFullFlash(t *testing.T) {
 		}
 		g.wantRepaired(0)
 		g.flash.isFull.Store(false)
-		await.True(t, func() bool {
-			g.m.repairer.Repair(testPartition, 90, 99)
-			return len(g.m.repairer.Pending()) == 0
-		}, "the records to be stored")
+		await.True(t, func() bool { return len(g.m.repairer.Pending()) == 0 }, "the records to be stored, although no reader asks for them")
 		if st := g.store.Stats(); st.PatchedRecords != 10 || g.m.Stats().Mended != 10 {
 			t.Errorf("%d patched and %d repaired records, want 10 of each", st.PatchedRecords, g.m.Stats().Mended)
 		}

@@ -29,6 +29,7 @@ const (
 	lossesMax  = 1024             // lost ranges in memory; others are added when readers retry
 	pieceBytes = 256 << 10        // of records in one request
 	resultKept = time.Minute      // how long a result counts
+	storeRetry = 20 * time.Second // between attempts to store records that are read from memory
 	silence    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
 )
 
@@ -67,6 +68,15 @@ type loss struct {
 
 // isConfirmedSince reports whether records that no other replica had were confirmed later. Then others may have them now.
 func (l *loss) isConfirmedSince(hw int64) bool { return l.nowhere > max(l.first, l.hw) && hw > l.hw }
+
+// nextFetch returns when the range is fetched next. One that is only in memory is tried again although no reader waits for it:
+// the disk may have recovered, and until then the range is reported.
+func (l *loss) nextFetch() time.Duration {
+	if l.due == never && l.err != nil {
+		return l.ended + storeRetry
+	}
+	return l.due
+}
 
 const never time.Duration = math.MaxInt64
 
@@ -252,14 +262,14 @@ func (r *Repairer) next() (first *loss, wait time.Duration) {
 	now := r.cfg.Now()
 	maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return r.isOver(e, now) })
 	for _, e := range r.losses {
-		if e.due != never && (first == nil || e.due < first.due) {
+		if e.nextFetch() != never && (first == nil || e.nextFetch() < first.nextFetch()) {
 			first = e
 		}
 	}
 	if first == nil {
 		return nil, 0
 	}
-	return first, first.due - now
+	return first, first.nextFetch() - now
 }
 
 // isOver reports whether a range need not be fetched any more. Records that are not released are fetched until the
@@ -267,7 +277,7 @@ func (r *Repairer) next() (first *loss, wait time.Duration) {
 func (r *Repairer) isOver(e *loss, now time.Duration) bool {
 	log := r.cfg.Store.Log(e.id)
 	return log == nil || e.last < log.StartOffset() || e.first >= log.EndOffset() ||
-		now-e.needed > resultKept && (e.due == never || e.last < log.Released())
+		now-e.needed > resultKept && (e.nextFetch() == never || e.last < log.Released())
 }
 
 // fetch tries once to fetch a range, piece by piece. It continues behind records that no other
