@@ -28,7 +28,8 @@ type Meta struct {
 	SegmentBytes  int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.ClientBatchBytesMax
 	FlashLatched  bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its flash has failed, so it confirms no records
 	FlushSeconds  int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
-	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`                             // the card stalls during flushes or fails, or did so in the last minutes
+	RaftFails     bool   `msgpack:"rf,omitempty" json:"-"`                             // its last write of the site's metadata has failed
+	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`                             // the card is full, or has stalled or failed in the last minutes
 	DrainStopped  bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // records that it drains do not reach the centre
 	HasQuarantine bool   `msgpack:"sa,omitempty" json:"set_aside"`                     // its quarantine has records that the centre refused
 	Keys          string `msgpack:"k,omitempty" json:"keys"`                           // the site keys that it accepts, as the beginnings of their fingerprints

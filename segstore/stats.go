@@ -56,7 +56,12 @@ type Stats struct {
 	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
 }
 
-// FlushStalls reports whether the card stalls during a flush, or did so in the last two minutes. See
+// IsFull reports whether a lane has no space for records. Unlike Stats, it never waits.
+func (s *Store) IsFull() bool {
+	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.full.Load() })
+}
+
+// FlushStalls reports whether the card stalls or fails during a flush, or did so in the last two minutes. See
 // flushtime.Meter.Stalls.
 func (s *Store) FlushStalls() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushes.Stalls() })
@@ -74,7 +79,7 @@ func (s *Store) Stats() Stats {
 	st := Stats{
 		Commits: s.stats.commits.Load(), BytesWritten: s.stats.bytesWritten.Load(), Batches: s.stats.batches.Load(),
 		Latches: s.stats.latched.Load(), Damaged: s.stats.damaged.Load(),
-		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: segments,
+		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: segments, Full: s.IsFull(),
 	}
 	st.PackedFiles, st.PackedBytes = s.pool.packUsage()
 	st.RepackWritten, st.RepackedSegments = s.stats.repackWritten.Load(), s.stats.repacked.Load()
@@ -88,7 +93,6 @@ func (s *Store) Stats() Stats {
 	}
 	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patchUsage()
 	for _, l := range s.lanes {
-		st.Full = st.Full || l.full.Load()
 		if l.isLatched.Load() {
 			st.Latched, st.LatchCause = true, *l.cause.Load()
 		}

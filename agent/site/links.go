@@ -123,12 +123,12 @@ func (s *Site) isSlow(n metadata.NodeID) bool {
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == name && m.Meta.FlushSeconds > 0 })
 }
 
-// reportStalls reports by gossip whether this gateway's card stalls or fails, so that other gateways lead in its place. It
+// reportStalls reports by gossip whether this gateway's card stalls, fails or is full, so that other gateways lead in its place. It
 // has its own goroutine, since run may wait for the card.
 func (s *Site) reportStalls(ctx context.Context) error {
 	for {
-		stalls := s.store.FlushStalls() || s.raft.FlushStalls() || s.Replicas.GaveUpLead(s.config.Internal.RebalanceAfter)
-		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls = stalls }) // run logs an error
+		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
+		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls, m.RaftFails = stalls, s.raft.WritesFail() }) // run logs an error
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
 			return nil
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -78,6 +79,42 @@ func TestFullFileSystemLosesNothing(t *testing.T) {
 	s.Uplink.Restore(s.Centre.Address())
 	awaitConfirmed(t, s, 1000)
 	checkCentre(t, s, f)
+}
+
+// The disk of one gateway of three fails or fills up, and its process lives on. The others take over its partitions, although it
+// can't write its own resignation.
+func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
+	for name, fail := range map[string]func(*testing.T, *rig.Disk){
+		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
+		"full file system": func(t *testing.T, d *rig.Disk) { fillFileSystem(t, filepath.Join(d.Dir, "foreign")) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, err := rig.NewDisk(96 << 20)
+			if err != nil {
+				t.Skip("no loop-mounted disk here: ", err)
+			}
+			t.Cleanup(d.Close)
+			s := startSiteWith(t, 3, &Site{toml: Stream(0, 0), sendsNoise: true, data: filepath.Join(d.Dir, "data"), rebalanceAfter: "10m",
+				internalTOML: "segment_bytes = '2MiB'"})
+			bad, others := s.Gateways[0], s.Gateways[1:]
+			must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+				return slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return p.Leader == bad.Gateway.Name })
+			}))
+			s.Uplink.Cut()
+			f := s.StartFleet(t.Context(), 256, 0, devicesStay, others...)
+			awaitConfirmed(t, s, 1000)
+			fail(t, d)
+			began := time.Now()
+			must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+				return !slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return slices.Contains(p.ISR, bad.Gateway.Name) })
+			}))
+			awaitConfirmed(t, s, 1000)
+			figure(t, "until all partitions are writable", time.Since(began), availableWithin)
+			s.Uplink.Restore(s.Centre.Address())
+			bad.Kill()
+			awaitAvailable(t, s, f, others)
+		})
+	}
 }
 
 // fillFileSystem writes a file until the file system is full.

@@ -53,7 +53,7 @@ type Site struct {
 	isFormer       bool   // the program is a release that may not know [internal]
 	uplinkTOML     string // for the uplink
 	alone          bool   // the gateway has no section [site]
-	data           string // the data folder of a gateway that is alone; if "", a temporary one
+	data           string // the data folder of the first gateway; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
 	joinEarlier    bool   // site.join has only gateways with a lower number
@@ -180,7 +180,11 @@ replace_after = "1m"
 	if s.listensOnAll {
 		listener = ":" + mqttPort
 	}
-	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, listener, g.dir, cmp.Or(s.data, filepath.Join(g.dir, "data")), uplink, toml)
+	data := filepath.Join(g.dir, "data")
+	if len(s.Gateways) == 0 {
+		data = cmp.Or(s.data, data)
+	}
+	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, listener, g.dir, data, uplink, toml)
 	if err != nil {
 		return nil, err
 	}

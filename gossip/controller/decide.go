@@ -18,15 +18,22 @@ type Liveness struct {
 	// gateway with a new card can register only after its old incarnation is fenced.
 	Unregistered time.Duration
 
-	// Stalls means that flushes of its card take seconds, so that others wait for them, or fail. Such a gateway leads only
-	// partitions that no other gateway can lead.
-	Stalls bool
+	Disk Disk
 	// Unreached has the names of members to whose site port this one can't connect, although they are alive.
 	Unreached []string
 
 	Uplink    Uplink        // as announced by the member
 	UplinkFor time.Duration // how long Uplink has had this value
 }
+
+// Disk is the state of a gateway's disk, the best first. A gateway leads only partitions that none with a better disk can lead.
+type Disk uint8
+
+const (
+	DiskWorks  Disk = iota
+	DiskStalls      // it is full, or a flush has taken seconds or failed in the last minutes
+	DiskFails       // its flushes take seconds or fail now
+)
 
 // Policy has the delays and limits of decisions.
 type Policy struct {

@@ -222,6 +222,21 @@ func TestDecideMovesLeadersFromSlowCard(t *testing.T) {
 	}
 }
 
+// A disk that fails now is worse than those that have stalled a minute ago.
+func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
+	s := newSite(t, "a", "b", "c")
+	s.stream("s", 1, 3, 2)
+	s.slow = []metadata.NodeID{1, 2, 3}
+	leader, live := s.img.Partition(s0).Leader, s.alive(time.Hour)
+	live[leader-1].Disk = DiskFails
+	for _, c := range Decide(time.UnixMilli(0), s.img, live, DefaultPolicy()) {
+		s.do(c)
+	}
+	if s.img.Partition(s0).Leader == leader {
+		t.Errorf("gateway %d still leads", leader)
+	}
+}
+
 func TestDecideSources(t *testing.T) {
 	s := newSite(t, "a")
 	reader := func(name string) {

@@ -28,13 +28,10 @@ func (d *decider) isCutOff(id metadata.PartitionID, p *metadata.PartitionState, 
 // handicap ranks a gateway as the leader of a partition; 0 is best. A card that stalls delays records, a gateway that is cut off
 // confirms none. Leaders only move to a lower handicap, so they don't move in circles.
 func (d *decider) handicap(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) int {
-	switch {
-	case d.isCutOff(id, p, n):
-		return 2
-	case d.live[d.img.Members[n].Name].Stalls:
-		return 1
+	if d.isCutOff(id, p, n) {
+		return int(DiskFails) + 1
 	}
-	return 0
+	return int(d.live[d.img.Members[n].Name].Disk)
 }
 
 // betterLeader returns the in-sync replica with the lowest handicap, or NoNode if none is better than the leader.

@@ -160,7 +160,11 @@ func members(img *metadata.Image) []metadata.NodeID { return slices.Sorted(maps.
 func (s *site) alive(since time.Duration, dead ...metadata.NodeID) []Liveness {
 	var out []Liveness
 	for _, n := range members(s.img) {
-		out = append(out, Liveness{Name: s.img.Members[n].Name, Alive: !slices.Contains(dead, n), For: since, Stalls: slices.Contains(s.slow, n)})
+		l := Liveness{Name: s.img.Members[n].Name, Alive: !slices.Contains(dead, n), For: since}
+		if slices.Contains(s.slow, n) {
+			l.Disk = DiskStalls
+		}
+		out = append(out, l)
 	}
 	return out
 }

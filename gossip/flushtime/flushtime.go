@@ -29,7 +29,7 @@ type Meter struct {
 	stalled time.Time              // last stall
 }
 
-// Measure runs flush and returns its error.
+// Measure runs flush and returns its error. An error counts as a stall.
 func (m *Meter) Measure(flush func() error) error {
 	began := time.Now()
 	m.mu.Lock()
@@ -45,10 +45,13 @@ func (m *Meter) Measure(flush func() error) error {
 	m.last = time.Now()
 	copy(m.took[1:], m.took[:])
 	m.took[0] = m.last.Sub(began)
+	if err != nil {
+		m.stalled = m.last
+	}
 	return err
 }
 
-// Stalls reports whether the card stalls, or has stalled in the last two minutes. Call it several times a
+// Stalls reports whether the card stalls, or has stalled or failed in the last two minutes. Call it several times a
 // second. A stall counts after two consecutive calls: after one, the whole process may have been suspended.
 func (m *Meter) Stalls() bool {
 	m.mu.Lock()

@@ -75,5 +75,7 @@ func TestStalls(t *testing.T) {
 		want("soon after", true)
 		time.Sleep(time.Nanosecond)
 		want("long after", false)
+		m.Measure(func() error { return errors.New("I/O error") })
+		want("after a failed flush", true)
 	})
 }

@@ -205,7 +205,7 @@ func (k *Keeper) liveness(img *metadata.Image, members []gossip.Member) []contro
 			continue
 		}
 		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreached: g.Meta.Unreached.List()}
-		l.Stalls = stalls(g) || g.Meta.FlashLatched         // a latched leader resigns, and would be elected again at once
+		l.Disk = diskOf(g)
 		if last, ok := k.unreached[m.Name]; ok && l.Alive { // a link that comes and goes must not take leaders with it
 			l.For = min(l.For, now.Sub(last))
 		}

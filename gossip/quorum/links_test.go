@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/gossip"
+	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
@@ -68,11 +69,11 @@ func TestReportedGatewayIsNotSteady(t *testing.T) {
 }
 
 // A gateway whose journal has stopped gets no leaderships back.
-func TestLatchedGatewayCountsAsStalling(t *testing.T) {
+func TestLatchedGatewayHasFailingDisk(t *testing.T) {
 	img := metadata.NewImage()
 	img.Members[1] = metadata.Member{ID: 1, Name: "a"}
 	live := new(Keeper).liveness(img, []gossip.Member{{Name: "a", Meta: gossip.Meta{FlashLatched: true}}})
-	if !live[0].Stalls {
-		t.Errorf("got %+v, want Stalls", live[0])
+	if live[0].Disk != controller.DiskFails {
+		t.Errorf("got %+v, want DiskFails", live[0])
 	}
 }

@@ -282,6 +282,9 @@ func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Typical() }
 // flushtime.Meter.Stalls.
 func (q *Quorum) FlushStalls() bool { return q.store.flushes.Stalls() }
 
+// WritesFail reports whether the last write to raft.db has failed. Until one succeeds, Image falls behind.
+func (q *Quorum) WritesFail() bool { return q.store.failure.Load() != nil }
+
 // Watch returns a channel that gets a value after each new image or raft
 // leader, and a function that ends the watch.
 func (q *Quorum) Watch() (<-chan struct{}, func()) { return q.watch.Watch() }

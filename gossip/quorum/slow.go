@@ -5,11 +5,19 @@ import (
 	"time"
 
 	"cistern/gossip"
+	"cistern/gossip/controller"
 )
 
-// stalls reports whether flushes of a gateway's card take seconds, so that others wait for them. FlushSeconds
-// rises later than FlushStalls.
-func stalls(m gossip.Member) bool { return m.Meta.FlushStalls || m.Meta.FlushSeconds > 0 }
+// diskOf returns the state of a gateway's disk. If a disk hangs, FlushSeconds rises later than FlushStalls.
+func diskOf(m gossip.Member) controller.Disk {
+	switch {
+	case m.Meta.FlushSeconds > 0, m.Meta.FlashLatched, m.Meta.RaftFails:
+		return controller.DiskFails
+	case m.Meta.FlushStalls:
+		return controller.DiskStalls
+	}
+	return controller.DiskWorks
+}
 
 // adaptTimeouts gives an election the time for a connection and a vote, if most voters are distant. Small
 // round trips change nothing.
@@ -52,7 +60,7 @@ func failingAt(name string, members []gossip.Member) (names []string) {
 // firewall that only stops the connections over which others propose changes.
 //
 // A majority of the voters must be alive, this gateway among them. If the leader is alive, a majority must also
-// be free of its fault. Otherwise no leader would do better, and leadership would pass from one to the next.
+// be free of its fault, or have a lesser one. Otherwise no leader would do better, and leadership would pass from one to the next.
 func (k *Keeper) replaceLeader(members []gossip.Member) {
 	leader, self := k.Quorum.Leader()
 	at := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Name == leader })
@@ -71,12 +79,10 @@ func shouldReplace(self string, leader gossip.Member, members []gossip.Member, v
 	}
 	isCutOff := func(m gossip.Member) bool { return isMajority(failingAt(m.Name, members)) }
 	isSlow := leader.State != gossip.Dead && !isCutOff(leader)
-	if isSlow && !stalls(leader) {
-		return false
-	}
 	var able []string
 	for _, m := range members {
-		if present(m) && !isCutOff(m) && !(isSlow && stalls(m)) {
+		isBetter := !isSlow || diskOf(m) < diskOf(leader)
+		if present(m) && !isCutOff(m) && isBetter {
 			able = append(able, m.Name)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"testing"
 	"time"
+
+	"cistern/gossip"
 )
 
 // The card of the raft leader suddenly needs seconds for a flush. Another gateway leads within 2 s, if the others are a
@@ -39,4 +41,25 @@ func TestLeaderWithSlowCardIsReplaced(t *testing.T) {
 			t.Errorf("%s leads in term %d, want %s in %d, since no majority has good cards", got, s.term(), second, term)
 		}
 	})
+}
+
+// A raft leader is replaced if a majority has better disks, even if these are not perfect.
+func TestLeaderIsReplacedByBetterDisks(t *testing.T) {
+	good, stalled, hangs := gossip.Meta{}, gossip.Meta{FlushStalls: true}, gossip.Meta{FlushStalls: true, FlushSeconds: 20}
+	for _, c := range []struct {
+		leader, self, third gossip.Meta
+		want                bool
+	}{
+		{good, good, good, false},
+		{stalled, good, good, true},
+		{stalled, good, stalled, false},
+		{hangs, stalled, stalled, true},
+		{gossip.Meta{RaftFails: true}, stalled, stalled, true},
+		{hangs, good, hangs, false},
+	} {
+		members := []gossip.Member{{Name: "a", Meta: c.leader}, {Name: "b", Meta: c.self}, {Name: "c", Meta: c.third}}
+		if got := shouldReplace("b", members[0], members, []string{"a", "b", "c"}); got != c.want {
+			t.Errorf("disks %d, %d and %d: got %t, want %t", diskOf(members[0]), diskOf(members[1]), diskOf(members[2]), got, c.want)
+		}
+	}
 }

@@ -426,6 +426,12 @@ func (m *Manager) handOver(e *metadata.Elect) {
 	})
 }
 
+// IsUnfitToLead reports whether other gateways should lead in this one's place: its disk stalls, fails or is full, or it
+// GaveUpLead. The controller has to act on that, since a gateway with a failed disk may be unable to resign.
+func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
+	return m.cfg.Store.FlushStalls() || m.cfg.Store.IsFull() || m.GaveUpLead(rebalanceAfter)
+}
+
 // GaveUpLead reports whether this gateway was unable to lead a partition during the last rebalanceAfter. The controller
 // has to know it, or it would elect a preferred leader again at once. Requests soon after the start don't count: they are
 // normal after a power cut, and the controller waits then anyway.

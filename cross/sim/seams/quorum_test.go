@@ -80,7 +80,12 @@ func (s *site) control(ctx context.Context) {
 func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
-	now.Stalls = now.Alive && (p.store.Stats().Latched || p.replicas.GaveUpLead(stallsFor))
+	switch {
+	case now.Alive && p.store.Stats().Latched:
+		now.Disk = controller.DiskFails
+	case now.Alive && p.replicas.IsUnfitToLead(stallsFor):
+		now.Disk = controller.DiskStalls
+	}
 	if now.Alive && p.drain.Status().Uplink.State == drain.UplinkUp {
 		now.Uplink = controller.UplinkUp
 	}
