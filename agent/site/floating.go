@@ -61,14 +61,11 @@ func (s *Site) CheckServing() error {
 		return errors.New("this gateway is evacuated")
 	case slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == s.name && m.Meta.FlashLatched }):
 		return errors.New("this gateway's card has failed")
-	case s.raft.WritesFail() && slices.ContainsFunc(s.presentMembers(), s.canWriteMetadata): // it may send records to a former leader
+	case s.isLeftBehind():
 		return errors.New("this gateway can't write the site's metadata")
 	}
 	return nil
 }
-
-// canWriteMetadata reports whether m is another gateway whose raft.db works.
-func (s *Site) canWriteMetadata(m gossip.Member) bool { return m.Name != s.name && !m.Meta.RaftFails }
 
 // floatingStatus returns the state of the floating address, or nil if this gateway knows of none.
 func (s *Site) floatingStatus() *floating.Status {

@@ -128,9 +128,17 @@ func (s *Site) isSlow(n metadata.NodeID) bool {
 func (s *Site) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
-		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls, m.RaftFails = stalls, s.raft.WritesFail() }) // run logs an error
+		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls, m.RaftFails = stalls, s.raft.IsStuck() }) // run logs an error
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
 			return nil
 		}
 	}
+}
+
+// isLeftBehind reports whether this gateway can't store the site's metadata, although another one can. It won't hear of new leaders
+// or assignments then, so it must give up its duties by itself.
+func (s *Site) isLeftBehind() bool {
+	present := s.presentMembers()
+	isStuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFails })
+	return isStuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFails })
 }

@@ -10,6 +10,11 @@ import (
 func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Context) error) error {
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
+	var gossiped <-chan struct{} // see isLeftBehind
+	if !s.IsAlone() {
+		gossiped, cancel = s.Gossip.Watch()
+		defer cancel()
+	}
 	for ctx.Err() == nil {
 		isAssigned := s.isAssignedReader(url)
 		unchanged, stop := context.WithCancel(ctx)
@@ -21,6 +26,7 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 				case <-unchanged.Done():
 					return
 				case <-changed:
+				case <-gossiped:
 				}
 			}
 		})
@@ -42,9 +48,12 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 
 // isAssignedReader reports whether the site assigns an external broker to this gateway.
 func (s *Site) isAssignedReader(url string) bool {
+	if s.IsAlone() {
+		return true
+	}
 	node, ok := s.Quorum.Image().Sources[url]
 	self, _ := s.Replicas.Self()
-	return ok && node == self || s.IsAlone()
+	return ok && node == self && !s.isLeftBehind()
 }
 
 // Reader returns the name of the gateway that reads an external broker, or "" if none does.

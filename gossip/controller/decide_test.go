@@ -237,6 +237,30 @@ func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
 	}
 }
 
+// A reader whose disk fails gives way, unless the disks of all others fail too.
+func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
+	s := newSite(t)
+	for _, name := range []string{"a", "b"} {
+		r := s.registration(name)
+		r.Sources = []string{"mosquitto"}
+		s.do(metadata.Change{Register: r})
+		s.decide(0)
+	}
+	for _, step := range []struct {
+		a, b Disk
+		want metadata.NodeID
+	}{{DiskStalls, DiskWorks, 1}, {DiskFails, DiskFails, 1}, {DiskFails, DiskStalls, 2}, {DiskWorks, DiskStalls, 2}} {
+		live := s.alive(0)
+		live[0].Disk, live[1].Disk = step.a, step.b
+		for _, c := range Decide(time.UnixMilli(0), s.img, live, DefaultPolicy()) {
+			s.do(c)
+		}
+		if got := s.img.Sources["mosquitto"]; got != step.want {
+			t.Fatalf("%+v: gateway %d reads the source", step, got)
+		}
+	}
+}
+
 func TestDecideSources(t *testing.T) {
 	s := newSite(t, "a")
 	reader := func(name string) {

@@ -8,7 +8,7 @@ import (
 )
 
 // sources assigns each external broker to one gateway. As long as that gateway is
-// available, the assignment stays: a change would only interrupt reading.
+// available and its disk works, the assignment stays: a change would only interrupt reading.
 func (d *decider) sources() {
 	named := map[string]bool{}
 	for s := range d.img.Sources {
@@ -28,10 +28,15 @@ func (d *decider) source(name string) {
 	now, assigned := d.img.Sources[name]
 	reader, known := d.img.Members[now]
 	reads := known && slices.Contains(reader.Sources, name)
-	if assigned && reads && !reader.Fenced && !reader.Evacuated {
+	isAvailable := reads && !reader.Fenced && !reader.Evacuated
+	fails := func(m metadata.Member) bool { return d.live[m.Name].Disk == DiskFails }
+	if isAvailable && !fails(reader) {
 		return
 	}
 	candidates := byID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
+	if working := slices.DeleteFunc(slices.Clone(candidates), fails); len(working) > 0 || isAvailable {
+		candidates = working // a failing disk is better than no reader, but not than another failing one
+	}
 	switch next := Place(candidates, metadata.PartitionID{Stream: name}, 1); {
 	case len(next) > 0 && (assigned || len(d.img.Sources) < SourcesMax):
 		d.propose(metadata.Change{AssignSource: &metadata.AssignSource{Source: name, Node: next[0]}})

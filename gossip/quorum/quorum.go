@@ -282,8 +282,11 @@ func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Typical() }
 // flushtime.Meter.Stalls.
 func (q *Quorum) FlushStalls() bool { return q.store.flushes.Stalls() }
 
-// WritesFail reports whether the last write to raft.db has failed. Until one succeeds, Image falls behind.
-func (q *Quorum) WritesFail() bool { return q.store.failure.Load() != nil }
+// stuckFlush is the FlushTime from which a disk counts as hanging.
+const stuckFlush = 20 * time.Second
+
+// IsStuck reports whether the last write to raft.db has failed, or writes hang. Until one succeeds, Image falls behind.
+func (q *Quorum) IsStuck() bool { return q.store.failure.Load() != nil || q.FlushTime() >= stuckFlush }
 
 // Watch returns a channel that gets a value after each new image or raft
 // leader, and a function that ends the watch.
