@@ -208,6 +208,9 @@ func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
 		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
 	}
 	t.add("waiting", drainBacklogLine(d))
+	if others := d.BacklogTotal().Records - localBacklog(d).Records; others > 0 {
+		t.add("others", human.Plural(others, "record")+" in partitions that this gateway does not drain")
+	}
 	if d.Quarantine != nil && d.Quarantine.Records > 0 {
 		t.add("refused", quarantineLine(d.Quarantine))
 	}
