@@ -147,9 +147,14 @@ func (d *decider) usable(m *metadata.Member) bool { return !m.Evacuated && d.isU
 
 func (d *decider) isUp(m *metadata.Member) bool { return !m.Fenced && d.live[m.Name].Alive }
 
+func (d *decider) hasFailingDisk(m metadata.Member) bool {
+	l := d.live[m.Name]
+	return l.Alive && l.Disk == DiskFails
+}
+
 // steady reports whether a gateway has been alive long enough to get leaderships and replicas back.
 func (d *decider) steady(m *metadata.Member) bool {
-	return d.usable(m) && d.live[m.Name].For >= d.policy.RebalanceAfter
+	return d.usable(m) && !d.hasFailingDisk(*m) && d.live[m.Name].For >= d.policy.RebalanceAfter
 }
 
 // isGone reports whether a gateway has been dead for ReplaceAfter, so that others get its replicas.

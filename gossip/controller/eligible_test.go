@@ -177,6 +177,20 @@ func TestRescue(t *testing.T) {
 	s.wantAvailable("after two failures")
 }
 
+// A follower stays alive, but its disk fails. A partition that can't reach min_insync without it gets another replica.
+func TestRescueFromFailingDisk(t *testing.T) {
+	s := newSite(t, "a", "b", "c")
+	s.stream("s", 1, 2, 2)
+	p := &s.img.Streams["s"].Partitions[0]
+	p.Replicas, p.ISR, p.Leader = []metadata.NodeID{1, 2}, []metadata.NodeID{1}, 1
+	live := s.alive(time.Second)
+	live[1].Disk = DiskFails
+	due := Decide(time.UnixMilli(0), s.img, live, DefaultPolicy())
+	if len(due) != 1 || due[0].Reassign == nil || !slices.Equal(due[0].Reassign.Replicas, []metadata.NodeID{1, 3}) {
+		t.Errorf("got %+v, want one reassignment to gateways 1 and 3", due)
+	}
+}
+
 // A stream is created during a shutdown, when only the last gateway is still registered. That one stays off.
 func TestStreamCreatedWhileGatewaysAreDown(t *testing.T) {
 	s := newSite(t, "a", "b", "c")

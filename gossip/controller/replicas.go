@@ -37,8 +37,8 @@ func (d *decider) replicas() {
 	}
 }
 
-// rescue replaces dead replicas of partitions that have too few others to reach min_insync. These acknowledge nothing, so they
-// wait neither for ReplaceAfter nor for the moves of other partitions. It reports whether it has proposed a change.
+// rescue replaces replicas that are dead or on a failing disk, in partitions that have too few others to reach min_insync. These
+// acknowledge nothing, so they wait neither for ReplaceAfter nor for the moves of other partitions. It reports whether it has proposed a change.
 func (d *decider) rescue() (proposed bool) {
 	var short []metadata.PartitionID
 	budget := d.policy.MovesMax
@@ -50,10 +50,15 @@ func (d *decider) rescue() (proposed bool) {
 	if len(short) == 0 {
 		return false
 	}
-	usable, up := newPlacement(d.img, byID(d.img, d.usable), 0), newPlacement(d.img, byID(d.img, d.isUp), 0)
-	isDead := func(n metadata.NodeID) bool { return d.isDeadFor(n, d.policy.RescueAfter) }
+	among := func(is func(*metadata.Member) bool) *placement {
+		return newPlacement(d.img, slices.DeleteFunc(byID(d.img, is), d.hasFailingDisk), 0)
+	}
+	usable, up := among(d.usable), among(d.isUp)
 	for _, id := range short {
 		p := d.img.Partition(id)
+		isDead := func(n metadata.NodeID) bool {
+			return d.isDeadFor(n, d.policy.RescueAfter) || d.hasFailingDisk(d.img.Members[n]) && !p.InISR(n)
+		}
 		alive := slices.DeleteFunc(slices.Clone(p.Replicas), isDead)
 		dead := slices.DeleteFunc(finalReplicas(p), func(n metadata.NodeID) bool { return !isDead(n) })
 		needed := min(MinInsync(d.img.Streams[id.Stream].Config, p.Settled())-len(alive), len(dead))

@@ -29,12 +29,11 @@ func (d *decider) source(name string) {
 	reader, known := d.img.Members[now]
 	reads := known && slices.Contains(reader.Sources, name)
 	isAvailable := reads && !reader.Fenced && !reader.Evacuated
-	fails := func(m metadata.Member) bool { return d.live[m.Name].Disk == DiskFails }
-	if isAvailable && !fails(reader) {
+	if isAvailable && !d.hasFailingDisk(reader) {
 		return
 	}
 	candidates := byID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
-	if working := slices.DeleteFunc(slices.Clone(candidates), fails); len(working) > 0 || isAvailable {
+	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasFailingDisk); len(working) > 0 || isAvailable {
 		candidates = working // a failing disk is better than no reader, but not than another failing one
 	}
 	switch next := Place(candidates, metadata.PartitionID{Stream: name}, 1); {

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
+	"cistern/segstore/vfs/vfstest"
 )
 
 // Bounds of a site that has lost a minority of its gateways for good.
@@ -30,8 +31,8 @@ func (s *site) strictConfig() metadata.StreamConfig {
 	return c
 }
 
-// checkLiveness lets as many gateways die as the site should survive, in whatever state the faults have left it. The others have
-// to acknowledge and drain without them.
+// checkLiveness lets as many gateways die as the site should survive, in whatever state the faults have left it. Some only lose
+// their disk, and keep running. The others have to acknowledge and drain without them.
 func (s *site) checkLiveness(ctx context.Context) {
 	dead := s.shuffled()[:(len(s.gateways)-1)/2]
 	if len(s.gateways) == 2 { // the other one has no majority, but parks
@@ -41,7 +42,12 @@ func (s *site) checkLiveness(ctx context.Context) {
 		s.shutDownAll()
 	}
 	for _, g := range dead {
-		g.crash(true)
+		if g.running() == nil || s.pick(2) == 0 {
+			g.crash(true)
+			continue
+		}
+		s.count("gateways that stay up with a failed disk")
+		defer g.breakFlash(vfstest.Rule{Op: vfstest.OpWrite})()
 	}
 	live := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return slices.Contains(dead, g) })
 	for _, g := range live {
