@@ -56,6 +56,11 @@ type Stats struct {
 	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
 }
 
+// WritesFail reports whether a lane is latched, or its last commit has failed. A disk that can still be read is latched only for a moment.
+func (s *Store) WritesFail() bool {
+	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isLatched.Load() || l.flushes.Fails() })
+}
+
 // IsFull reports whether a lane has no space for records. Unlike Stats, it never waits.
 func (s *Store) IsFull() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.full.Load() })

@@ -339,14 +339,14 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	drain := s.cfg.Drain()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if it is not known
 	free = free >> flashFreeShift << flashFreeShift
-	stats := s.store.Stats()
+	stats, fails := s.store.Stats(), s.store.WritesFail()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed, noMajority := s.ID(), s.CheckMajority() != nil
 	inherited := s.Forward.Inherited()
 	return func(m *gossip.Meta) {
 		m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt
 		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.Quarantined > 0
-		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, drain.Uplink, free, stats.Latched, flush
+		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, drain.Uplink, free, fails, flush
 	}
 }
 

@@ -27,6 +27,7 @@ type Meter struct {
 	took    [samples]time.Duration // the latest first
 	overdue int                    // consecutive calls of Stalls during one stall
 	stalled time.Time              // last stall
+	failed  bool                   // the last flush
 }
 
 // Measure runs flush and returns its error. An error counts as a stall.
@@ -45,7 +46,7 @@ func (m *Meter) Measure(flush func() error) error {
 	m.last = time.Now()
 	copy(m.took[1:], m.took[:])
 	m.took[0] = m.last.Sub(began)
-	if err != nil {
+	if m.failed = err != nil; m.failed {
 		m.stalled = m.last
 	}
 	return err
@@ -65,6 +66,13 @@ func (m *Meter) Stalls() bool {
 		m.stalled = time.Now()
 	}
 	return !m.stalled.IsZero() && time.Since(m.stalled) < stallMemory
+}
+
+// Fails reports whether the last flush has failed, within the last two minutes.
+func (m *Meter) Fails() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.failed && time.Since(m.stalled) < stallMemory
 }
 
 // Typical returns the duration of a flush in the last minutes, or 0 if there was none.

@@ -112,9 +112,13 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) b
 	return f.end >= from && now-f.lastFetch <= p.opt.ReplicaLagMax && f.incarnation == p.incarnations[n] && !p.staysOut(n)
 }
 
-// staysOut reports whether a follower is better left out of sync: its card is slow, and there are
-// enough others. On a quiet partition it would catch up after each record, join, and delay the next one.
+// staysOut reports whether a follower is better left out of sync. A fenced one may still fetch, but the controller would reject
+// the whole request, and so the other followers too. One with a slow card stays out if there are enough others: on a quiet
+// partition it would catch up after each record, join, and delay the next one.
 func (p *Partition) staysOut(n metadata.NodeID) bool {
+	if p.opt.IsFenced != nil && p.opt.IsFenced(n) {
+		return true
+	}
 	return len(p.state.ISR) >= max(p.minInsync, 2) && p.opt.Slow != nil && p.opt.Slow(n)
 }
 

@@ -29,12 +29,13 @@ type local struct {
 
 	mu                 sync.Mutex
 	p                  *Partition
-	waiting            []waiting                 // appends, ordered by end
-	polls              map[*poll]struct{}        // of the sessions that include this partition
-	releasedSent       map[metadata.NodeID]int64 // the released offset that each follower was sent last
-	drainer            metadata.NodeID           // from the site's metadata: see releasedSource
-	saved              time.Duration             // when the checkpoint was last stored
-	savedHW            int64                     // high watermark of the last checkpoint that this process stored
+	members            map[metadata.NodeID]metadata.Member // of the last image that was applied
+	waiting            []waiting                           // appends, ordered by end
+	polls              map[*poll]struct{}                  // of the sessions that include this partition
+	releasedSent       map[metadata.NodeID]int64           // the released offset that each follower was sent last
+	drainer            metadata.NodeID                     // from the site's metadata: see releasedSource
+	saved              time.Duration                       // when the checkpoint was last stored
+	savedHW            int64                               // high watermark of the last checkpoint that this process stored
 	unsaved            bool
 	broken             bool          // the partition has stopped, and an error was logged
 	closed             bool          // the log was set aside: its checkpoint is not stored any more
@@ -74,7 +75,7 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	}
 	self, incarnation := m.Self()
 	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached,
-		IsAlone: m.cfg.IsAlone})
+		IsFenced: l.isFenced, IsAlone: m.cfg.IsAlone})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
@@ -98,6 +99,7 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	l.mu.Lock()
 	l.endQuiet()
 	role, leader, epoch := l.p.Role(), l.p.Leader(), l.p.LeaderEpoch()
+	l.members = image.Members
 	l.left = state == nil && (l.left || l.p.HasReplica())
 	e := l.p.ApplyImage(l.m.now(), state, image.Incarnation, minInsync)
 	drainer, _, _ := image.Drainer(l.id)
@@ -117,6 +119,9 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	l.finish(e)
 	return changed
 }
+
+// isFenced implements Options.IsFenced. l.mu is held.
+func (l *local) isFenced(n metadata.NodeID) bool { return l.members[n].Fenced }
 
 func (l *local) setFetchError(reason string) {
 	l.mu.Lock()

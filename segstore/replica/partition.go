@@ -26,6 +26,8 @@ type Options struct {
 	ReplicaLagMax time.Duration // how long a follower may be behind; 0: ReplicaLagMaxDefault
 	// Slow reports whether a gateway's card takes seconds for each flush; nil: none does.
 	Slow func(metadata.NodeID) bool
+	// IsFenced reports whether the site has fenced a gateway; nil: none is.
+	IsFenced func(metadata.NodeID) bool
 	// Unreached reports whether this gateway can't connect to another one that is alive; nil: it can.
 	Unreached func(metadata.NodeID) bool
 	// IsAlone: see Config.

@@ -110,6 +110,18 @@ func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 	}
 }
 
+// Follower C is fenced, but still fetches. That must not keep B out of the ISR.
+func TestFencedFollowerKeepsNoOtherOut(t *testing.T) {
+	site := newManualSite(t, 0)
+	site.gateways[A].opt.IsFenced = func(n metadata.NodeID) bool { return n == C }
+	site.elect(A, []metadata.NodeID{A}, allGateways...)
+	site.follow(A, C)
+	site.follow(A, B)
+	if a := site.gateways[A].requestedISR; a == nil || !slices.Equal(a.ISR, []metadata.NodeID{A, B}) {
+		t.Errorf("A requests %+v, want the ISR A and B", a)
+	}
+}
+
 // KIP-903: follower B catches up, and restarts with an empty card. Leader A must not request it in the ISR for the
 // records of its earlier incarnation.
 func TestEmptyCardMustCatchUpAgain(t *testing.T) {

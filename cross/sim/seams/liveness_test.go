@@ -69,6 +69,11 @@ func (s *site) checkLiveness(ctx context.Context) {
 	}
 	if err != nil {
 		s.t.Errorf("%v are dead: %v; %+v", dead, err, s.image().Streams[s.stream.Name].Partitions)
+		for _, g := range live {
+			for _, v := range g.running().replicas.Views() {
+				s.log.Info("replica after a failed check", "gateway", g.name, "view", fmt.Sprintf("%+v", v))
+			}
+		}
 	}
 }
 

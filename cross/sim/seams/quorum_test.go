@@ -81,7 +81,7 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
 	switch {
-	case now.Alive && p.store.Stats().Latched:
+	case now.Alive && p.store.WritesFail():
 		now.Disk = controller.DiskFails
 	case now.Alive && p.replicas.IsUnfitToLead(stallsFor):
 		now.Disk = controller.DiskStalls
