@@ -342,9 +342,13 @@ const orphanPatience = time.Minute
 // origin, since the number of partitions may differ. It does not wait long for one that is paused or stuck.
 func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
 	offering, image, pending := o.older()
-	return drain.IsOlderStream(offering, p.Stream) || slices.ContainsFunc(pending, func(older metadata.PartitionID) bool {
-		return drain.IsOlderStream(older.Stream, p.Stream) && o.canDrain(image, older)
-	})
+	waits := drain.IsOlderStream(offering, p.Stream)
+	for _, older := range pending { // all of them, so that the patience with each one runs out at the same time
+		if drain.IsOlderStream(older.Stream, p.Stream) && o.canDrain(image, older) {
+			waits = true
+		}
+	}
+	return waits
 }
 
 // older returns the orphans that newer records may have to wait for.
