@@ -204,6 +204,9 @@ func (f *flow) attempt(ctx context.Context) error {
 	if before.IsOpened() && f.cursor.Producer != before.Producer {
 		f.rememberSent(before)
 	}
+	if before.IsOpened() && before.Target.IsElsewhere(f.cursor.Target) {
+		f.reportMovedOrphan()
+	}
 	if err != nil {
 		return err
 	}

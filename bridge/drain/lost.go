@@ -50,8 +50,12 @@ func (f *flow) resend(before Cursor, first int64) error {
 
 func (p *partition) reportLost(first, next int64) {
 	p.d.requestCheck()
-	if from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); metadata.IsForeign(p.id.Stream) && from < end {
-		p.reportUnproven(from, end, p.doubtOfResentOrphan())
+	switch from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); {
+	case from >= end:
+	case p.isOrphanedReplica(): // the site has most of them too, and each log sends them again from its own start, with its own producer id
+		p.reportUnproven(from, end, DoubtOrphaned)
+	case metadata.IsForeign(p.id.Stream): // other logs have the newer records, and did not wait for these
+		p.reportUnproven(from, end, DoubtResent)
 	}
 	p.logger.Error("the centre lost records that it had acknowledged; sending those again that are still on flash", "first", first, "next", next)
 }
@@ -228,12 +232,17 @@ func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 	})
 }
 
-// doubtOfResentOrphan returns what may happen to the records of an orphaned log that are sent again.
-func (p *partition) doubtOfResentOrphan() Doubt {
+// isOrphanedReplica reports whether the log is orphaned, and a site has drained it before.
+func (p *partition) isOrphanedReplica() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.seeds.Seed != 0 { // a site has most of them too, and each log sends them again from its own start, with its own producer id
-		return DoubtOrphaned
+	return metadata.IsForeign(p.id.Stream) && p.seeds.Seed != 0
+}
+
+// reportMovedOrphan reports the rest of an orphaned replica when the flow continues at another cluster or topic. Other copies
+// continue from their own positions, and whichever finds the topic empty has to take a new producer id.
+func (f *flow) reportMovedOrphan() {
+	if end := f.log.EndOffset(); f.isOrphanedReplica() && f.cursor.Position < end {
+		f.reportUnproven(f.cursor.Position, end, DoubtOrphaned)
 	}
-	return DoubtResent // other logs have the newer records, and did not wait for these
 }

@@ -72,6 +72,28 @@ func TestResentOrphanIsReported(t *testing.T) {
 	})
 }
 
+// The copies of an orphaned replica may continue at another cluster with different producer ids.
+func TestOrphanAtAnotherClusterIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, reports := newFakeLog(t, 0, 3), make(chan Unproven, 10)
+		before := startDrainWith(t, log, nil, Tenure{Seed: 7}, Config{})
+		before.answer(before.sink.take()[:1])
+		before.sink.take()
+		before.stop()
+
+		log.stream, before.sink.cluster = metadata.OrphanName(1, "s"), "another"
+		before.state.Put(StateKey(log.Partition()), before.state.Get(StateKey(testPartition)))
+		config := Config{Sink: before.sink, OnUnproven: func(u Unproven) { reports <- u }}
+		startDrainWith(t, log, before.state, Tenure{Epoch: EpochForeign, Acked: 30}, config).answerAll()
+		if len(reports) == 0 {
+			t.Fatal("nothing is reported")
+		}
+		if got, want := <-reports, (Unproven{Stream: log.stream, First: 10, Last: 29, Doubt: DoubtOrphaned}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	})
+}
+
 // The list counts each record once, fits into the state with the longest names, and forgets no count.
 func TestUnprovenList(t *testing.T) {
 	state := newFakeState(nil)

@@ -86,6 +86,10 @@ func replaceCentre(ctx context.Context, w *walk, _ []string) error {
 	clear(w.seenAtCentre)
 	w.backup = ""
 	w.centres++
+	w.ledger.EachConfirmed(func(topic string, _ int64) { w.firstAtNewCentre[topic] = 0 })
+	for topic := range w.firstAtNewCentre {
+		w.firstAtNewCentre[topic] = w.ledger.Next(topic)
+	}
 	return w.whileCentreIsOff(func() error {
 		w.centre = w.newCentre()
 		return nil

@@ -22,15 +22,17 @@ type oracle struct {
 	reported  []drain.Unproven // by POSSIBLE_DUPLICATES
 	orphaned  []string         // the orphaned streams that gateways have named in their logs
 
-	gone         map[record]guarantees.Exception // records that an operation has destroyed or discarded
-	atOldCentres records                         // at an upstream cluster that was replaced
-	deleted      records                         // that were upstream when the topic was deleted
-	departures   map[string][]int64              // by topic: the next sequence number each time its gateway left the logs of a site
-	erasures     []erasure
+	gone             map[record]guarantees.Exception // records that an operation has destroyed or discarded
+	atOldCentres     records                         // at an upstream cluster that was replaced
+	firstAtNewCentre map[string]int64                // by topic: the next sequence number at the last replacement
+	deleted          records                         // that were upstream when the topic was deleted
+	departures       map[string][]int64              // by topic: the next sequence number each time its gateway left the logs of a site
+	erasures         []erasure
 }
 
 func newOracle() oracle {
-	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldCentres: records{}, deleted: records{}, departures: map[string][]int64{}}
+	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldCentres: records{}, deleted: records{},
+		firstAtNewCentre: map[string]int64{}, departures: map[string][]int64{}}
 }
 
 // judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the number of the others.
@@ -151,16 +153,19 @@ func (o *oracle) isDoubted(r record) bool {
 }
 
 // hasTwoIdentities reports whether there is a cause for sending r with two producer ids. Otherwise upstream has to recognize it,
-// whatever a gateway has warned of. The causes are that it was parked, that it was stored twice, and that its site has
-// restarted as a whole since, which may have lost the seed of its producer id.
+// whatever a gateway has warned of. The causes are that it was parked, that it was stored twice, that its site has
+// restarted as a whole since, which may have lost the seed of its producer id, and that upstream was replaced since.
 func (o *oracle) hasTwoIdentities(r record) bool {
 	first := o.inventory[r][0]
-	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
+	return o.predatesCentre(r) || slices.ContainsFunc(o.inventory[r], func(at location) bool {
 		isStoredAgain := at.epoch != first.epoch || at.offset != first.offset
 		isOfEarlierEra := era(at.epoch) < era(at.lastEpoch)
 		return isParked(at.log.Stream) || isStoredAgain || isOfEarlierEra
 	})
 }
+
+// predatesCentre reports whether r was published before the upstream cluster was replaced.
+func (o *oracle) predatesCentre(r record) bool { return r.Seq < o.firstAtNewCentre[r.Topic] }
 
 func era(epoch int32) int32 { return epoch / metadata.EpochGap }
 
