@@ -206,8 +206,18 @@ func (s *Store) checkPacks() error {
 	}
 	for _, g := range s.refs {
 		g.forgetCuts()
+		g.storeReplayedCuts()
 	}
 	return nil
+}
+
+// storeReplayedCuts updates the start fact if a crash has kept it from following a truncation. Later starts don't replay that
+// frame, and the packs would offer the truncated records again.
+func (l *Log) storeReplayedCuts() {
+	isNamed := l.store.logs[l.Partition()] == l
+	if isNamed && l.truncations > parseLogStart(l.store.state.Get(startKey(l.Partition()))).truncations {
+		l.storeStart()
+	}
 }
 
 // checkRecentPacks returns the damage in the packs that were written just before a crash, and in those that were cut short.

@@ -469,6 +469,28 @@ func TestFullDiskRetriesRepackingSoon(t *testing.T) {
 	await.NoError(t, b.add())
 }
 
+// The power fails right after a truncation of packed records, so only its frame knows of it. The truncated records must stay
+// hidden at later starts too, which don't replay that frame any more.
+func TestTruncationOfPackSurvivesTwoStarts(t *testing.T) {
+	runLong(t)
+	b := newBacklog(t, 64, nil)
+	b.trickle(200)
+	b.settle()
+	const end = 50
+	if !b.first().isPacked(offsets{0, end + 1}) {
+		t.Fatal("the records are not packed")
+	}
+	_, err := b.Commit(Entry{Log: b.first(), Truncate: true, Offset: end})
+	await.NoError(t, err)
+	b.batches = b.batches[:end]
+	b.cutPower(func() {})
+	for range 40 { // more than a segment
+		await.NoError(t, b.add())
+	}
+	b.restart(func() {})
+	b.wantIntact()
+}
+
 // flippingDisk stores a wrong bit in the first block of each packed file, and reports success.
 type flippingDisk struct{ vfs.FS }
 
