@@ -198,14 +198,14 @@ func (f *flow) attempt(ctx context.Context) error {
 	if isLost || f.cursor.Position < before.Position {
 		f.dropProof()
 	}
+	if before.IsOpened() && before.Target != f.cursor.Target {
+		f.reportMovedOrphan()
+	}
 	if isLost {
 		return f.resend(before, lost.First)
 	}
 	if before.IsOpened() && f.cursor.Producer != before.Producer {
 		f.rememberSent(before)
-	}
-	if before.IsOpened() && before.Target.IsElsewhere(f.cursor.Target) {
-		f.reportMovedOrphan()
 	}
 	if err != nil {
 		return err

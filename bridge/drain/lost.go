@@ -239,8 +239,8 @@ func (p *partition) isOrphanedReplica() bool {
 	return metadata.IsForeign(p.id.Stream) && p.seeds.Seed != 0
 }
 
-// reportMovedOrphan reports the rest of an orphaned replica when the flow continues at another cluster or topic. Other copies
-// continue from their own positions, and whichever finds the topic empty has to take a new producer id.
+// reportMovedOrphan reports the rest of an orphaned replica when the flow continues at another cluster or topic, or at a recreated
+// one. Other copies continue there from their own positions, and may have to take other producer ids.
 func (f *flow) reportMovedOrphan() {
 	if end := f.log.EndOffset(); f.isOrphanedReplica() && f.cursor.Position < end {
 		f.reportUnproven(f.cursor.Position, end, DoubtOrphaned)
