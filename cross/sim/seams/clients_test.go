@@ -25,9 +25,10 @@ type record struct {
 	isConfirmed bool // with acks=all
 
 	// Causes of exceptions.
-	lostUpstream bool          // it was in the topic when that was deleted
-	isOrphaned   bool          // it was in an orphaned log
-	doubts       []drain.Doubt // with which gateways have reported it as a possible duplicate
+	lostUpstream   bool          // it was in the topic when that was deleted
+	isOrphaned     bool          // it was in an orphaned log
+	wasParkedAtLie bool          // it was parked when its disk stopped flushing, so the disk may lose the note of its handover
+	doubts         []drain.Doubt // with which gateways have reported it as a possible duplicate
 }
 
 // source has the records that stay in order.

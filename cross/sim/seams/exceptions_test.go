@@ -42,6 +42,8 @@ func (s *site) whyTwice(n int) guarantees.Exception {
 		return guarantees.UpstreamForgotProducer
 	case s.onlyDiskLied(r.partition, r.span): // it was drained, and the leader has lost it together with its sequence number
 		return guarantees.LeaderForgotProducer
+	case r.wasParkedAtLie:
+		return guarantees.DiskRolledBack
 	}
 	return ""
 }
@@ -139,6 +141,16 @@ func (p *process) noteUnproven(u drain.Unproven) {
 			time.Sleep(faultStep)
 		}
 	})
+}
+
+// markParked marks the records that this gateway has parked, and not handed over yet.
+func (p *process) markParked() {
+	for _, id := range p.s.partitions() {
+		id.Stream = metadata.ParkedPrefix + id.Stream
+		if log := p.store.Log(id); log != nil {
+			p.markRecords(id, log.Released(), log.EndOffset(), func(r *record) { r.wasParkedAtLie = true })
+		}
+	}
 }
 
 // markOrphans marks the records of this gateway's orphaned logs.

@@ -134,6 +134,7 @@ func (s *site) lie(*gateway) func() {
 	flushed := g.card.Crash(0, vfstest.Tear{})
 	s.mu.Unlock()
 	cut := s.beginLie()
+	p.markParked()
 	time.Sleep(s.upTo(time.Second))
 	end := s.blackout()
 	cut()
