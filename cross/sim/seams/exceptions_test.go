@@ -59,6 +59,17 @@ func (s *site) whyLate(n int) guarantees.Exception {
 	return ""
 }
 
+// isTornRoll reports whether a loss names no record, and may stand for a new segment whose headers a power cut has torn. A
+// standalone gateway can't tell that from a segment that its disk has lost: see "The health summary" in docs/guarantees.md.
+func (s *site) isTornRoll(l segstore.Loss) bool {
+	isOneSegment := l.Records == 0 && l.Unknown == segstore.SegmentBytesMin
+	if !s.isStandalone || !isOneSegment || !s.hasCounted(tornFlush) {
+		return false
+	}
+	s.count("false alarms for a torn segment")
+	return true
+}
+
 // span is the time in which a record was under way. to is zero if it was not acknowledged.
 type span struct{ from, to time.Time }
 

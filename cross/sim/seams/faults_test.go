@@ -13,6 +13,7 @@ import (
 // Faults that the checks need to know.
 const (
 	lyingCard  = "blackout with a lying card"
+	tornFlush  = "power cut during a flush"
 	newCard    = "new card"
 	bitRot     = "bit rot in a packed file"
 	centreLost = "topic created again"
@@ -28,7 +29,7 @@ type fault struct {
 var faults = []fault{
 	{"kill", 5 * time.Second, func(_ *site, g *gateway) func() { g.crash(false); return g.boot }},
 	{"power cut", 12 * time.Second, func(_ *site, g *gateway) func() { g.crash(true); return g.boot }},
-	{"power cut during a flush", 2 * time.Second, (*site).cutPowerDuringFlush},
+	{tornFlush, 2 * time.Second, (*site).cutPowerDuringFlush},
 	{"blackout", 3 * time.Second, func(s *site, _ *gateway) func() { return s.blackout() }},
 	{lyingCard, 3 * time.Second, (*site).lie},
 	{newCard, 3 * time.Second, (*site).replaceCard},

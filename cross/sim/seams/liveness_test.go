@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"cistern/cross/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -154,6 +155,9 @@ func (c completion) Complete(_ uint64, _ int64, err error) bool {
 func (s *site) awaitUpstream(probes []int) error {
 	for limit := time.Now().Add(s.settleWithin); len(probes) > 0; time.Sleep(2 * time.Second) {
 		if time.Now().After(limit) {
+			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(guarantees.WeakAcks) {
+				return nil // a change of leader has truncated them
+			}
 			return fmt.Errorf("the records %v are not drained within %s", probes, s.settleWithin)
 		}
 		for _, r := range s.centre.read(s.stream.Name) {
@@ -161,6 +165,18 @@ func (s *site) awaitUpstream(probes []int) error {
 		}
 	}
 	return nil
+}
+
+// isAnyStored reports whether a running gateway has one of these records, or can't read its disk.
+func (s *site) isAnyStored(records []int) bool {
+	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
+		p := g.running()
+		if p == nil {
+			return false
+		}
+		stored, ok := p.storedRecords()
+		return !ok || slices.ContainsFunc(records, func(n int) bool { return stored[n] })
+	})
 }
 
 // publishStrict publishes to all partitions of the strict stream, until ctx ends.
