@@ -175,13 +175,21 @@ func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) er
 	if err != nil {
 		return err
 	}
+	for _, line := range otherDrainers(d, f.query.Stream) {
+		writeLine(c.OutOrStdout(), "not exported: %s; run this command there too, with another folder", line)
+	}
+	return nil
+}
+
+// otherDrainers describes the partitions that other gateways drain, and that may have a backlog. stream is "" for all streams.
+func otherDrainers(d *status.Document, stream string) (lines []string) {
 	for s, p := range d.Partitions() {
-		isSelected := slices.Contains([]string{"", s.Name, s.Origin}, f.query.Stream)
+		isSelected := slices.Contains([]string{"", s.Name, s.Origin}, stream)
 		isElsewhere := p.Drainer != "" && p.Drainer != d.Gateway.Name
 		mayHaveBacklog := p.Backlog.Records > 0 || !slices.Contains(p.ISR, d.Gateway.Name)
 		if isSelected && isElsewhere && mayHaveBacklog {
-			writeLine(c.OutOrStdout(), "not exported: %s is drained by %s; run this command there too, with another folder", partitionTitle(s.ID(p).String()), p.Drainer)
+			lines = append(lines, partitionTitle(s.ID(p).String())+" is drained by "+p.Drainer)
 		}
 	}
-	return nil
+	return lines
 }

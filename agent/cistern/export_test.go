@@ -15,7 +15,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/status"
 	"cistern/gossip/await"
+	"cistern/gossip/metadata"
 )
 
 // startCentre starts a Kafka cluster in this process. It has the Kafka topic mqtt.
@@ -186,5 +188,21 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 			b.run("b", fmt.Sprintf("start --config up.toml\ncistern import %s/carried\nstdout '^imported 0 records'\ncistern drain --until-empty\n", a.dir))
 			checkCentre(t, address, n, n, topics)
 		})
+	}
+}
+
+// A move names each partition that it has left out, unless this gateway knows that it has no backlog.
+func TestOtherDrainers(t *testing.T) {
+	partition := func(n int32, drainer string, backlog int64, isr ...string) status.Partition {
+		return status.Partition{Partition: n, Backlog: status.Backlog{Records: backlog}, Replication: status.Replication{Drainer: drainer, ISR: isr}}
+	}
+	d := &status.Document{Gateway: status.Gateway{Name: "a"}, Streams: []status.Stream{
+		{Name: "mqtt", Partitions: []status.Partition{partition(0, "a", 5, "a"), partition(1, "b", 0, "a", "b"), partition(2, "c", 0, "c")}},
+		{Name: metadata.AdoptedName(0, 1, "mqtt"), Origin: "mqtt", Partitions: []status.Partition{partition(0, "b", 5, "a", "b")}},
+		{Name: "alarms", Partitions: []status.Partition{partition(0, "b", 5, "a", "b")}},
+	}}
+	want := []string{"mqtt/2 is drained by c", "mqtt/0 (orphaned) is drained by b"}
+	if got := otherDrainers(d, "mqtt"); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
