@@ -31,7 +31,7 @@ type Disk uint8
 
 const (
 	DiskWorks  Disk = iota
-	DiskStalls      // it is full, or a flush has taken seconds or failed in the last minutes
+	DiskStalls      // in the last minutes it was full, or a flush took seconds or failed
 	DiskFails       // its flushes take seconds or fail now
 )
 

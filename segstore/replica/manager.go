@@ -86,8 +86,9 @@ type Manager struct {
 	watchers    retry.Watchers
 	wg          sync.WaitGroup
 
-	room     orphanRoom
-	gaveUpAt atomic.Int64 // time of the last request for another leader, as a time.Duration
+	room      orphanRoom
+	fullUntil atomic.Int64 // a time.Duration: see IsUnfitToLead
+	gaveUpAt  atomic.Int64 // time of the last request for another leader, as a time.Duration
 
 	repairer *repair.Repairer
 	readers  atomic.Pointer[Readers]
@@ -427,9 +428,16 @@ func (m *Manager) handOver(e *metadata.Elect) {
 }
 
 // IsUnfitToLead reports whether other gateways should lead in this one's place: its disk stalls, fails or is full, or it
-// GaveUpLead. The controller has to act on that, since a gateway with a failed disk may be unable to resign.
+// GaveUpLead. The controller has to act on that, since a gateway with a failed disk may be unable to resign. Call it several
+// times a second.
+//
+// A disk counts as full for rebalanceAfter. Otherwise leaders would chase the last free segment when all disks are nearly full.
 func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
-	return m.cfg.Store.FlushStalls() || m.cfg.Store.IsFull() || m.GaveUpLead(rebalanceAfter)
+	if m.cfg.Store.IsFull() {
+		m.fullUntil.Store(int64(m.now() + rebalanceAfter))
+	}
+	wasFull := m.now() < time.Duration(m.fullUntil.Load())
+	return m.cfg.Store.FlushStalls() || wasFull || m.GaveUpLead(rebalanceAfter)
 }
 
 // GaveUpLead reports whether this gateway was unable to lead a partition during the last rebalanceAfter. The controller
