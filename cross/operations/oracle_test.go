@@ -154,18 +154,30 @@ func (o *oracle) isDoubted(r record) bool {
 
 // hasTwoIdentities reports whether there is a cause for sending r with two producer ids. Otherwise upstream has to recognize it,
 // whatever a gateway has warned of. The causes are that it was parked, that it was stored twice, that its site has
-// restarted as a whole since, which may have lost the seed of its producer id, and that upstream was replaced since.
+// restarted as a whole since, which may have lost the seed of its producer id, and that upstream was replaced since its log began.
 func (o *oracle) hasTwoIdentities(r record) bool {
 	first := o.inventory[r][0]
-	return o.predatesCentre(r) || slices.ContainsFunc(o.inventory[r], func(at location) bool {
+	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
 		isStoredAgain := at.epoch != first.epoch || at.offset != first.offset
 		isOfEarlierEra := era(at.epoch) < era(at.lastEpoch)
-		return isParked(at.log.Stream) || isStoredAgain || isOfEarlierEra
+		mayDiffer := isStoredAgain || isOfEarlierEra || o.predatesCentre(at)
+		return isParked(at.log.Stream) || mayDiffer
 	})
 }
 
-// predatesCentre reports whether r was published before the upstream cluster was replaced.
-func (o *oracle) predatesCentre(r record) bool { return r.Seq < o.firstAtNewCentre[r.Topic] }
+// predatesCentre reports whether a location is in an orphaned log that began before the upstream cluster was replaced. Its cursor
+// may then be of the previous cluster.
+func (o *oracle) predatesCentre(at location) bool {
+	if !metadata.IsForeign(at.log.Stream) {
+		return false
+	}
+	for r, locations := range o.inventory {
+		if r.Seq < o.firstAtNewCentre[r.Topic] && slices.ContainsFunc(locations, at.isInLogOf) {
+			return true
+		}
+	}
+	return false
+}
 
 func era(epoch int32) int32 { return epoch / metadata.EpochGap }
 
