@@ -56,7 +56,8 @@ type Stats struct {
 	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
 }
 
-// WritesFail reports whether a lane is latched, or its last commit has failed. A disk that can still be read is latched only for a moment.
+// WritesFail reports whether a lane has stopped after a write error, or its last commit has failed. If the disk can still be read,
+// the lane stops only for a moment.
 func (s *Store) WritesFail() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isLatched.Load() || l.flushes.Fails() })
 }

@@ -140,7 +140,7 @@ func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error 
 	return nil
 }
 
-// tenure returns the drain.Tenure of an orphaned log, which no leader epoch follows.
+// tenure describes an orphaned log to the drain. No leader epoch follows its last one.
 func (o *Orphans) tenure(log *segstore.Log) drain.Tenure {
 	store := o.cfg.Store
 	return drain.Tenure{Epoch: drain.EpochForeign, Folder: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}

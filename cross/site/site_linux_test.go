@@ -53,7 +53,7 @@ type Site struct {
 	isFormer       bool   // the program is a release that may not know [internal]
 	uplinkTOML     string // for the uplink
 	alone          bool   // the gateway has no section [site]
-	data           string // the data folder of the first gateway; if "", a temporary one
+	data           string // the data directory of the first gateway; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
 	joinEarlier    bool   // site.join has only gateways with a lower number

@@ -237,7 +237,7 @@ func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
 	}
 }
 
-// A reader whose disk fails gives way, unless the disks of all others fail too.
+// A reader whose disk fails is replaced, unless the disks of all others fail too.
 func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
 	s := newSite(t)
 	for _, name := range []string{"a", "b"} {

@@ -225,7 +225,8 @@ func (v *view) voterChanges() (list []step) {
 func (v *view) isGone(name string) bool {
 	_, isMember := v.img.Member(name)
 	dead := v.deadFor(name)
-	return name != v.self && (dead > v.replaceAfter || dead > 0 && !isMember)
+	isOverdue, mayBeRemoved := dead > v.replaceAfter, dead > 0 && !isMember
+	return name != v.self && (isOverdue || mayBeRemoved)
 }
 
 // leastWanted returns the voter to demote: a dead one, or the last one that is not this gateway.
