@@ -48,7 +48,7 @@ test: ## all tests that need nothing but Go
 # The packages that a record passes between its device and the way up.
 CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
 
-# These tests allocate much and keep little. Fewer collections save them a quarter of their time.
+# These tests allocate much and keep little. Fewer collections save them up to a quarter of their time, depending on the machine.
 FEWER_COLLECTIONS = GOGC=800 GOMEMLIMIT=1GiB
 
 # One processor: Go 1.26's race detector crashes when two threads run timers of a synctest bubble
