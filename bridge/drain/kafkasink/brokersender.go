@@ -148,7 +148,7 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	room, starved := s.window.room()
-	limit := min(room, s.sink.cfg.RequestBytes)
+	limit := min(room, s.window.requestBytes(), s.sink.cfg.RequestBytes)
 	type topicPartition struct {
 		topic     string
 		partition int32

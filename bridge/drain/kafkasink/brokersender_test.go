@@ -45,6 +45,21 @@ func TestTakeBatchesForRequest(t *testing.T) {
 	}
 }
 
+// The batches of many partitions fill a window with two requests of the same size, not with a large and a small one.
+func TestRequestLeavesHalfOfWindow(t *testing.T) {
+	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 1000}}}
+	for partition := range int32(24) {
+		s.queue = append(s.queue, &producerBatch{sender: &sender{}, batch: kafka.Batch{Partition: partition, Bytes: make([]byte, 100)}})
+	}
+	for i, want := range []int{500, 500, 0} {
+		_, size := s.take()
+		if size != want {
+			t.Fatalf("request %d: got %d bytes, want %d", i, size, want)
+		}
+		s.window.sent(size)
+	}
+}
+
 func TestWithdrawBatchesOfSender(t *testing.T) {
 	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 100}}}
 	closed, other := &sender{}, &sender{}

@@ -73,6 +73,14 @@ func (w *window) room() (bytes int, starved bool) {
 	return room, w.requests < 2 && room > 0
 }
 
+// requestBytes returns the size up to which batches share a request: half of the window. A larger request would leave
+// room only for one that is too small to keep the uplink busy for a round trip, and the two sizes would then alternate.
+func (w *window) requestBytes() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.usable() / 2
+}
+
 // preferredBytes returns drain.Traits.PreferredBytes.
 func (w *window) preferredBytes() int {
 	w.mu.Lock()
