@@ -91,9 +91,13 @@ func memory(ctx context.Context, p *plan) error {
 // drainMemory measures the speed and the resident memory of a gateway that drains a large backlog.
 func drainMemory(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "A long backlog", "A gateway drains batches of 256 KiB to a stub of a broker.", "backlog MiB", "MB/s", "MB of memory more than at rest")
-	rss, got, err := measureBacklog(ctx, p, either[int64](p, 4<<30, 64<<20))
+	backlog := either[int64](p, 4<<30, 64<<20)
+	rss, got, err := measureBacklog(ctx, p, backlog)
 	if err != nil {
 		return err
+	}
+	if got.Stored > backlog+backlog/10 { // the tenth is for batch headers and status reports
+		return fmt.Errorf("%d MiB have arrived for a backlog of %d MiB: records were sent again", got.Stored>>20, backlog>>20)
 	}
 	p.figure(fmt.Sprintf("memory to drain %d MiB, MB more than idle", got.Stored>>20), rss[1]-rss[0], atMost(16))
 	t.row(got.Stored>>20, count(got.bytesPerSecond()/1e6), rss[1]-rss[0])

@@ -15,7 +15,7 @@ import (
 )
 
 // stubBroker is a Kafka broker that acknowledges all batches and discards them. Every topic exists and
-// has one partition.
+// has one partition, which starts at its end offset, as if retention had deleted the records.
 type stubBroker struct {
 	listener net.Listener
 	host     string // of the advertised address
@@ -23,6 +23,7 @@ type stubBroker struct {
 
 	mu       sync.Mutex
 	received received
+	ends     map[string]int64 // end offsets by topic
 }
 
 // received counts the data that have arrived.
@@ -42,7 +43,7 @@ func newStubBroker() (*stubBroker, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &stubBroker{listener: l}
+	s := &stubBroker{listener: l, ends: map[string]int64{}}
 	s.advertise(l.Addr().String())
 	go func() {
 		for {
@@ -79,13 +80,12 @@ func (s *stubBroker) take() received {
 func (s *stubBroker) serve(nc net.Conn) {
 	defer nc.Close()
 	var buf []byte
-	offsets := int64(0)
 	for {
 		var err error
 		if buf, err = readFrame(nc, buf); err != nil {
 			return
 		}
-		out := s.reply(buf, &offsets)
+		out := s.reply(buf)
 		if _, err := nc.Write(out); err != nil || out == nil {
 			return
 		}
@@ -105,7 +105,7 @@ func readFrame(r io.Reader, buf []byte) ([]byte, error) {
 }
 
 // reply decodes a request and returns the encoded answer, or nil if the request is invalid.
-func (s *stubBroker) reply(request []byte, offsets *int64) []byte {
+func (s *stubBroker) reply(request []byte) []byte {
 	key, version := int16(binary.BigEndian.Uint16(request)), int16(binary.BigEndian.Uint16(request[2:]))
 	req := kmsg.RequestForKey(key)
 	if req == nil {
@@ -119,7 +119,7 @@ func (s *stubBroker) reply(request []byte, offsets *int64) []byte {
 	if err := req.ReadFrom(body); err != nil {
 		return nil
 	}
-	resp := s.answer(req, offsets)
+	resp := s.answer(req)
 	out := append(make([]byte, 4, 256), request[4:8]...)
 	if resp.IsFlexible() && key != int16(kmsg.ApiVersions) {
 		out = append(out, 0)
@@ -129,7 +129,7 @@ func (s *stubBroker) reply(request []byte, offsets *int64) []byte {
 	return out
 }
 
-func (s *stubBroker) answer(req kmsg.Request, offsets *int64) kmsg.Response {
+func (s *stubBroker) answer(req kmsg.Request) kmsg.Response {
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
 	case *kmsg.ApiVersionsResponse:
@@ -147,19 +147,26 @@ func (s *stubBroker) answer(req kmsg.Request, offsets *int64) kmsg.Response {
 		resp.ProducerID = 1
 	case *kmsg.ListOffsetsResponse:
 		for _, t := range req.(*kmsg.ListOffsetsRequest).Topics {
-			resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: []kmsg.ListOffsetsResponseTopicPartition{{}}})
+			resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic,
+				Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: s.endOffset(t.Topic)}}})
 		}
 	case *kmsg.DescribeConfigsResponse:
 		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
 			resp.Resources = append(resp.Resources, kmsg.DescribeConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName})
 		}
 	case *kmsg.ProduceResponse:
-		s.produced(req.(*kmsg.ProduceRequest), resp, offsets)
+		s.produced(req.(*kmsg.ProduceRequest), resp)
 	}
 	return resp
 }
 
-func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, offsets *int64) {
+func (s *stubBroker) endOffset(topic string) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ends[topic]
+}
+
+func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -167,8 +174,8 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 		out := kmsg.ProduceResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
 			h, _ := batch.ParseHeader(p.Records)
-			out.Partitions = append(out.Partitions, kmsg.ProduceResponseTopicPartition{Partition: p.Partition, BaseOffset: *offsets})
-			*offsets += int64(h.Count)
+			out.Partitions = append(out.Partitions, kmsg.ProduceResponseTopicPartition{Partition: p.Partition, BaseOffset: s.ends[t.Topic]})
+			s.ends[t.Topic] += int64(h.Count)
 			if s.received.Batches == 0 {
 				s.received.First, s.received.FirstLen = now, int64(len(p.Records))
 			}
