@@ -20,7 +20,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c := mqtt.Config{
 		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
-		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision,
+		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.hasPeers() {

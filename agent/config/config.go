@@ -64,6 +64,7 @@ type MQTT struct {
 	PasswordFile   string          `toml:"password_file"` // users of all listeners, also that of [kafka]; "" for none
 	ACLFile        string          `toml:"acl_file"`      // "" if every client may use every topic
 	UserAsClientID bool            `toml:"user_as_client_id"`
+	QueueQoS0      bool            `toml:"queue_qos0"`
 	TopicHeader    bool            `toml:"topic_header"` // false: see mqtt.Route.OmitsTopic
 	Listeners      []mqtt.Listener `toml:"listener"`
 	Routes         []mqtt.Route    `toml:"route"`

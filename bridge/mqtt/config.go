@@ -119,6 +119,8 @@ type Config struct {
 	// UserAsClientID replaces the client id of each client by its user name. Then a user has one connection.
 	UserAsClientID bool
 
+	QueueQoS0 bool // see fanout.Config.QueueQoS0
+
 	Limits Limits
 
 	Metrics *metrics.Set // nil for a new set

@@ -25,6 +25,8 @@ type absentPartition struct {
 	// begins earlier. An offset is also earlier than any time, since only sessions that were away have
 	// offsets here.
 	from int64
+	// backAt becomes partitionReader.backAt. It is 0, or a time in the form of from.
+	backAt int64
 }
 
 // sinceNow returns absentPartition.from for the records that are published from now on.
@@ -212,11 +214,11 @@ func (f *Fanout) stopSeeking(sub *subscription) {
 // findAbsent adds the absent partitions that can be read now to their subscriptions.
 func (f *Fanout) findAbsent() {
 	logs := map[metadata.PartitionID]Log{}
-	starts := map[absentPartition]int64{} // first offsets in the partitions that can be read now
+	starts := map[absentPartition]absentPartition{} // with offsets instead of times, for the partitions that can be read now
 	f.mu.RLock()
 	for sub := range f.seeker.subscriptions {
 		for _, a := range sub.absent {
-			starts[a] = 0
+			starts[a] = a
 		}
 	}
 	f.mu.RUnlock()
@@ -230,20 +232,23 @@ func (f *Fanout) findAbsent() {
 			}
 			logs[a.id] = log
 		}
-		from, err := firstOffset(log, a.from)
-		if err != nil {
+		from, fromErr := firstOffset(log, a.from)
+		backAt, backErr := firstOffset(log, a.backAt)
+		if fromErr != nil || backErr != nil {
 			delete(starts, a)
 			continue
 		}
-		starts[a] = from
+		starts[a] = absentPartition{a.id, from, backAt}
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for sub := range f.seeker.subscriptions {
 		sub.absent = slices.DeleteFunc(sub.absent, func(a absentPartition) bool {
-			from, isFound := starts[a]
+			start, isFound := starts[a]
 			if isFound {
-				sub.reader.begin(sub.join(a.id, logs[a.id], from), nil, false)
+				s := sub.join(a.id, logs[a.id], start.from)
+				s.backAt = max(s.backAt, start.backAt)
+				sub.reader.begin(s, nil, false)
 			}
 			return isFound
 		})

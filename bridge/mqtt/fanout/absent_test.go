@@ -298,3 +298,63 @@ func TestAbsentPartitionIsLoggedEachMinute(t *testing.T) {
 		f.Wait()
 	})
 }
+
+// missQoS0And1 commits a message at each QoS to partition 0.
+func (site *fakeSite) missQoS0And1(payload string) {
+	for _, qos := range []string{"0", "1"} {
+		site.logs[0].commit(&batch.Record{Key: []byte("a/b"), Value: []byte(payload + qos), Timestamp: time.Now().UnixMilli(),
+			Headers: []batch.RecordHeader{{Key: message.HeaderQoS, Value: []byte(qos)}}})
+	}
+}
+
+// A delivery has the lower QoS of message and subscription. At QoS 0 it is queued only with Config.QueueQoS0.
+func TestQoS0IsNotQueued(t *testing.T) {
+	for _, tc := range []struct {
+		qos   packet.Options
+		queue bool
+		want  []string
+	}{
+		{0, false, []string{"new0", "new1"}},
+		{1, false, []string{"missed1", "new0", "new1"}},
+		{2, false, []string{"missed1", "new0", "new1"}},
+		{0, true, []string{"missed0", "missed1", "new0", "new1"}},
+		{1, true, []string{"missed0", "missed1", "new0", "new1"}},
+	} {
+		for _, isAbsent := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				site, f := newFakeSite(1)
+				f.c.QueueQoS0 = tc.queue
+				site.missQoS0And1("missed")
+				time.Sleep(2 * time.Second)
+				site.setAbsent(0, isAbsent)
+				b := &inbox{}
+				r := restore(t, f, b, map[metadata.PartitionID]int64{{Stream: "s"}: 0}, site.partitions(), packet.Subscription{Filter: "#", Options: tc.qos})
+				site.missQoS0And1("new")
+				site.setAbsent(0, false)
+				b.wantPayloads(t, fmt.Sprintf("QoS %d, QueueQoS0 %v, partition unreadable at first %v", tc.qos, tc.queue, isAbsent), tc.want...)
+				r.Leave()
+				f.Wait()
+			})
+		}
+	}
+}
+
+// The same holds for a shared subscription whose members were all away.
+func TestQoS0IsNotQueuedForSharedSubscriptions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, f := newFakeSite(1)
+		b, shared := &inbox{}, packet.Subscription{Filter: "$share/g/#", Options: 1}
+		r := f.Join(b, "c", nil)
+		mustSubscribe(t, r, shared, site.partitions())
+		r.SetExpiry(3600)
+		synctest.Wait()
+		r.Leave()
+		synctest.Wait()
+		site.missQoS0And1("missed")
+		r = restore(t, f, b, map[metadata.PartitionID]int64{}, site.partitions(), shared)
+		site.missQoS0And1("new")
+		b.wantPayloads(t, "a member is back", "missed1", "new0", "new1")
+		r.Leave()
+		f.Wait()
+	})
+}

@@ -3,7 +3,7 @@
 // Each session has a [Reader], with a position in every partition that its subscriptions may match.
 // There is no queue that can overflow. A subscriber without room refuses a message, and gets it
 // later from the log. So a burst of messages never disconnects a subscriber, and a client that was
-// away gets all messages that retention has kept.
+// away gets all messages that retention has kept, except for those at QoS 0 ([Config.QueueQoS0]).
 //
 //	               ┌▶ live tail ────────▶ subscribers that keep up
 //	log of a       │

@@ -96,6 +96,10 @@ type Config struct {
 	Flash    *share.Flash         // counts the entries of Site; may be nil
 	Logger   *slog.Logger
 
+	// QueueQoS0 makes a session that was away get the QoS 0 deliveries that it has missed, which MQTT leaves
+	// optional (section 4.1). Without it, a device can't act on an outdated command that was sent at QoS 0.
+	QueueQoS0 bool
+
 	// Seconds is the clock of the site, which all gateways share. nil for the clock of the system.
 	Seconds func() int64
 }

@@ -263,7 +263,7 @@ func (s *modelSession) subscribe() {
 // when the client was away.
 func (s *modelSession) forgetMissed(f *modelFilter) {
 	for i, end := range s.back {
-		if f.options.QoS() == 0 {
+		if f.options.QoS() == 0 && !s.m.f.c.QueueQoS0 {
 			f.latest[i] = max(f.latest[i], end)
 		}
 	}
@@ -382,6 +382,9 @@ func (m *model) finish() {
 	synctest.Wait()
 	for i, s := range m.sessions {
 		for _, p := range m.all {
+			if p.qos == 0 && p.offset < s.back[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was away
+				continue
+			}
 			if !p.isGone && s.got[p.number] == 0 && s.isDue(p, func(f *modelFilter) int64 { return f.latest[p.partition] }) {
 				m.t.Errorf("client %d with the filters %v did not get %+v", i, slices.Collect(maps.Keys(s.wanted)), *p)
 			}
@@ -408,6 +411,7 @@ func runModel(t *testing.T, seed uint64) {
 		m.f = New(Config{
 			Logs:     func(p metadata.PartitionID) (Log, error) { return m.logs[p.Partition], nil },
 			Retained: newTestIndex(), Memory: m.memory, Missed: new(metrics.Counter), Logger: slog.New(slog.DiscardHandler),
+			QueueQoS0: seed%2 == 0,
 		})
 		m.f.limits = tailLimits{readBytes: 1 << m.rng.IntN(12), catchUps: 1 + m.rng.IntN(2), turnReads: 1 + m.rng.IntN(5), joinRecords: int64(m.rng.IntN(30))}
 		for range modelSubscribers {

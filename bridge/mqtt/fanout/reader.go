@@ -62,7 +62,7 @@ type partitionReader struct {
 
 	isWaiting   bool  // in partition.behind
 	isReturning bool  // the client was away, and has not caught up
-	backAt      int64 // the high watermark when the client was back; 0 if it was not away
+	backAt      int64 // QoS 0 deliveries begin at this offset, since the client was away before; otherwise 0
 	offer       int32 // index in tail.offers
 	earlyState
 }
@@ -106,8 +106,14 @@ func (r *Reader) Restore(s packet.Subscription, partitions []metadata.PartitionI
 	return nil
 }
 
-// Restored starts the deliveries to a session that was away, after all calls of Restore.
+// Restored starts the deliveries to a session that was away, after all calls of Restore. Of the
+// messages that it has missed, it gets those with a delivery QoS above 0: see Config.QueueQoS0.
 func (r *Reader) Restored() {
+	r.restoredAt(func(p *partition) int64 { return p.log.HighWatermark() })
+}
+
+// restoredAt is Restored. backAt returns the offset at which the session's absence ended.
+func (r *Reader) restoredAt(backAt func(*partition) int64) {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
 	if r.saved == nil {
@@ -116,21 +122,32 @@ func (r *Reader) Restored() {
 	r.saved = nil
 	for _, sub := range r.subscriptions {
 		for _, s := range sub.scopes {
-			s.isReturning = s.isReturning || sub.Options.QoS() > 0
+			s.isReturning = s.isReturning || sub.Options.QoS() > 0 || r.f.c.QueueQoS0
 		}
+	}
+	if !r.f.c.QueueQoS0 {
+		r.skipMissedQoS0(backAt)
+	}
+	r.release()
+}
+
+// skipMissedQoS0 excludes the QoS 0 deliveries from the time when the session was away. mu is held.
+func (r *Reader) skipMissedQoS0(backAt func(*partition) int64) {
+	for _, sub := range r.subscriptions {
 		for i := range sub.absent {
-			if sub.Options.QoS() == 0 { // no messages from the time when the client was away
-				sub.absent[i].from = sinceNow()
+			a := &sub.absent[i]
+			a.backAt = sinceNow()
+			if sub.Options.QoS() == 0 {
+				a.from = a.backAt
 			}
 		}
 	}
 	for _, pr := range r.partitions {
-		pr.backAt = pr.partition.log.HighWatermark()
+		pr.backAt = backAt(pr.partition)
 		if !pr.isReturning { // all subscriptions have QoS 0
 			pr.next = max(pr.next, pr.backAt)
 		}
 	}
-	r.release()
 }
 
 // Subscribe adds a subscription, or replaces the one with the same filter. Its records can only be
@@ -183,7 +200,7 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 		if logs[i] != nil {
 			sub.join(id, logs[i], from[i])
 		} else {
-			sub.absent = append(sub.absent, absentPartition{id, from[i]})
+			sub.absent = append(sub.absent, absentPartition{id: id, from: from[i]})
 		}
 	}
 	return sub, nil

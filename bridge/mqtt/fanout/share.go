@@ -45,6 +45,7 @@ type Share struct {
 type sharePosition struct {
 	reader    *Reader             // nil if this gateway does not serve the partition
 	next      int64               // offset of the next record to deliver, if reader is nil
+	backAt    int64               // like absentPartition.backAt: where the last time without any member ended
 	handovers uint64              // see partEntry
 	endedAt   time.Time           // when reading ended; zero after release
 	open      map[int64]openState // unacknowledged records, by offset
@@ -224,10 +225,14 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 		return packet.ErrNoMemory
 	}
 	s := r.f.shareOf(sub.Filter, by)
+	isFirst := s.isEmpty()
 	s.positionsMu.Lock()
 	for id, next := range ends {
 		if s.positions[id] == nil {
 			s.positions[id] = &sharePosition{next: next, open: map[int64]openState{}}
+		}
+		if isFirst {
+			s.positions[id].backAt = next
 		}
 	}
 	s.positionsMu.Unlock()

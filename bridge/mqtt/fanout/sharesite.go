@@ -221,6 +221,11 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 	positions := maps.Clone(s.positions)
 	s.positionsMu.Unlock()
 	for id, p := range positions {
+		if isServed(id, others) { // members were connected there, so this gateway's first one has ended no absence
+			s.positionsMu.Lock()
+			p.backAt = 0
+			s.positionsMu.Unlock()
+		}
 		mustServe := len(clients) > 0 && s.isAnnounced() && s.mustServe(id, others)
 		if p.reader != nil && !mustServe {
 			s.stop(id, p)
@@ -327,12 +332,20 @@ func (s *Share) mustServe(id metadata.PartitionID, others map[string]*shareEntry
 	return true
 }
 
-// serve starts to read a partition, unless another gateway still reads it.
-func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[string]*shareEntry) {
+// isServed reports whether one of the other gateways serves a partition.
+func isServed(id metadata.PartitionID, others map[string]*shareEntry) bool {
 	for _, e := range others {
 		if x := e.find(id); x != nil && x.Serves {
-			return
+			return true
 		}
+	}
+	return false
+}
+
+// serve starts to read a partition, unless another gateway still reads it.
+func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[string]*shareEntry) {
+	if isServed(id, others) {
+		return
 	}
 	log, err := s.f.c.Logs(id)
 	if err != nil { // the next update tries again
@@ -340,6 +353,12 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 	}
 	next, err := firstOffset(log, s.takeOver(id, p, others))
 	if err != nil {
+		return
+	}
+	s.positionsMu.Lock()
+	backAt := p.backAt
+	s.positionsMu.Unlock()
+	if backAt, err = firstOffset(log, backAt); err != nil {
 		return
 	}
 	r := s.f.Join(s, "", map[metadata.PartitionID]int64{id: next})
@@ -352,7 +371,7 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 	p.reader = r
 	p.handovers++ // only after success, since each handover is written to the table
 	s.positionsMu.Unlock()
-	r.Restored()
+	r.restoredAt(func(*partition) int64 { return backAt })
 }
 
 // stop ends the reading of a partition.

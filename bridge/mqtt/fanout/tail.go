@@ -198,7 +198,7 @@ func (t *tail) addMatch(sub *subscription, m *message.Message) {
 	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from) {
 		return
 	}
-	if sub.Options.QoS() == 0 && m.Offset < s.backAt { // otherwise a device would execute outdated commands
+	if m.Offset < s.backAt && min(m.QoS, sub.Options.QoS()) == 0 { // see Config.QueueQoS0
 		return
 	}
 	t.addOffer(s.partitionReader, sub, m)
