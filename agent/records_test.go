@@ -51,26 +51,6 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 	}
 }
 
-// A picture among the readings goes to the stream "mqtt". Subscribers to its topic get both.
-func TestPictureAmongReadings(t *testing.T) {
-	centre := newCentre(t, 1)
-	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'readings'\n[[mqtt.route]]\nfilter = '#'\npayload = 'json'\nstream = 'readings'\n"+
-		"[uplink.kafka]\nbrokers = ['%s']", centre.ListenAddrs()[0]))
-	run(t, a)
-	address := a.awaitMQTT(t)
-	subscriber := dialMQTT(address, "", "subscriber", true)
-	subscriber.subscribe("plant/a")
-	observe(t, address).publish(`{"c":1}`, "a\x00b")
-	subscriber.expect("plant/a")
-	subscriber.expect("plant/a")
-	if err := subscriber.leave(); err != nil {
-		t.Error(err)
-	}
-	if got := consume(t, centre.ListenAddrs()[0], 1)[0].Value; string(got) != "a\x00b" {
-		t.Errorf("the first record of the topic mqtt is %q, want the picture", got)
-	}
-}
-
 // With an envelope, a reader of MQTT 3.1.1 gets the time of a reading that has waited.
 func TestEnvelopeAtMQTTCentre(t *testing.T) {
 	address := mosquittotest.Start(t, "allow_anonymous true").Address

@@ -5,7 +5,6 @@ import (
 	"sync"
 
 	"cistern/agent/site"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
@@ -44,9 +43,7 @@ const retainedTable = "retained"
 func (a *Agent) openRetained() {
 	a.tables.lastValues = a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})
 	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.mqtt.reportShortage, Metrics: a.metrics, Logger: a.log, Table: a.tables.lastValues}
-	c.IsSplit = func(topic string) bool {
-		return mqtt.IsSplit(a.config.MQTT.Routes, topic) || a.config.Downlink.Allows(topic)
-	}
+	c.IsSplit = a.config.Downlink.Allows
 	c.Leads = func(p metadata.PartitionID) bool {
 		_, leads := a.site.Replicas.Leads(p)
 		return leads

@@ -12,14 +12,15 @@ var retired = []string{
 	"gateway.memory_limit", "site.rebalance_after", "site.park_after",
 	"site.timing.probe_interval", "site.timing.probe_timeout", "site.timing.suspicion_mult", "site.timing.suspicion_max_mult",
 	"site.timing.gossip_interval", "site.timing.raft_election", "site.timing.raft_lease", "site.timing.drain_back_after",
-	"storage.segment_bytes", "storage.scrub_every", "stream.commit_bytes", "mqtt.connect_timeout",
+	"storage.segment_bytes", "storage.scrub_every", "stream.commit_bytes", "mqtt.connect_timeout", "mqtt.route.payload",
 	"uplink.ramp_up", "uplink.rebatch", "uplink.kafka.request_bytes",
 	"board.look_every", "board.watchdog_timeout", "board.button.hold",
 }
 
 // retiredHints has the fix for the retired keys that have a successor.
 var retiredHints = map[string]string{
-	"uplink.rebatch": "remove it: waiting records are always merged. To make new records wait for more, set linger in [uplink]",
+	"uplink.rebatch":     "remove it: waiting records are always merged. To make new records wait for more, set linger in [uplink]",
+	"mqtt.route.payload": "remove it, and narrow the filter: the route now takes every payload, so that the messages of a topic stay in order",
 }
 
 // ErrRetired is the problem of a key that IsRetired.
@@ -42,7 +43,7 @@ func (d *document) findRetired(at map[string]position) (lines []string) {
 		if place.file == d.settings {
 			place = position{file: settingsName}
 		}
-		e := Error{place.file, place.line, place.column, path, ErrRetired.Error(), cmp.Or(retiredHints[path], "remove it")}
+		e := Error{place.file, place.line, place.column, path, ErrRetired.Error(), cmp.Or(retiredHints[entryNumber.ReplaceAllString(path, "")], "remove it")}
 		lines = append(lines, e.Error())
 	}
 	slices.Sort(lines)

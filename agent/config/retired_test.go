@@ -14,8 +14,9 @@ func TestRetiredKeysAreIgnored(t *testing.T) {
 	const usual = "site.key_file = 'k'\nboard.button.chip = 'c'\nboard.button.line = 1\n"
 	want, err := Parse("f", []byte(usual))
 	await.NoError(t, err)
+	entries := strings.NewReplacer("stream.", "[[stream]]\nname = 'mqtt'\n", "mqtt.route.", "[[mqtt.route]]\nfilter = '#'\n")
 	for _, key := range retired {
-		got, err := Parse("f", []byte(usual+strings.Replace(key, "stream.", "[[stream]]\nname = 'mqtt'\n", 1)+" = 7"))
+		got, err := Parse("f", []byte(usual+entries.Replace(key)+" = 7"))
 		await.NoError(t, err)
 		if _, name := split(key); len(got.Ignored()) != 1 || !strings.Contains(got.Ignored()[0], name+": has no effect") {
 			t.Errorf("%s: got %q, want one line about it", key, got.Ignored())
@@ -45,6 +46,15 @@ func TestRebatchNamesItsSuccessor(t *testing.T) {
 		if got := c.Ignored(); len(got) != 1 || !strings.Contains(got[0], "set linger in [uplink]") {
 			t.Errorf("%q: got %q, want one line that names linger", text, got)
 		}
+	}
+}
+
+// A stored site config may still route by payload. The gateway starts, and says how its routing has changed.
+func TestRouteByPayloadIsExplained(t *testing.T) {
+	c, err := Parse("f", []byte("[[mqtt.route]]\nfilter = '#'\npayload = 'json'"))
+	await.NoError(t, err)
+	if got := c.Ignored(); len(got) != 1 || !strings.Contains(got[0], "takes every payload") {
+		t.Errorf("got %q, want one line that says what the route takes now", got)
 	}
 }
 

@@ -224,7 +224,7 @@ func (d *document) validateRoutes(c *Config) {
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
 			"would delete nothing at the centre: partitioner = \"gateway\" puts the records of one key into several partitions")
-		takesAll = takesAll || r.Filter == "#" && r.TakesAnyPayload()
+		takesAll = takesAll || r.Filter == "#"
 		isUsed = isUsed || r.Stream == metadata.DefaultStream
 	}
 	if !takesAll {

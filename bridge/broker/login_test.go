@@ -246,13 +246,14 @@ func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
 	return slices.Contains(except, "secret/#")
 }
 
-// A route by payload leaves messages of its topics to later streams. A reader of those needs the right to these topics.
-func TestRightsBehindRouteByPayload(t *testing.T) {
-	for payload, want := range map[string]bool{"any": true, "json": false} {
-		routes := []mqtt.Route{{Filter: "secret/#", Payload: payload, Stream: "secret"}, {Filter: "#", Stream: "rest"}}
-		if got := mayReceiveRouted(allButSecret{}, routes, "rest"); got != want {
-			t.Errorf("payload %q: got %v, want %v", payload, got, want)
-		}
+// A reader of a stream needs no permission for the topics that an earlier route takes.
+func TestRightsBehindEarlierRoute(t *testing.T) {
+	secret, rest := mqtt.Route{Filter: "secret/#", Stream: "secret"}, mqtt.Route{Filter: "#", Stream: "rest"}
+	if !mayReceiveRouted(allButSecret{}, []mqtt.Route{secret, rest}, "rest") {
+		t.Error("the user may not read a stream without secret topics")
+	}
+	if mayReceiveRouted(allButSecret{}, []mqtt.Route{rest, secret}, "rest") {
+		t.Error("the user may read a stream with secret topics")
 	}
 }
 

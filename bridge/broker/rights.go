@@ -72,13 +72,11 @@ func mayReceiveRouted(rights mqtt.Rights, routes []mqtt.Route, stream string) bo
 	if metadata.IsOfDownlink(stream) { // their records may be about any topic
 		return rights.MayReceiveAll("#")
 	}
-	var earlier []string // filters of topics that go to other streams, with any payload
+	var earlier []string // filters of topics that go to other streams
 	isRouted := false
 	for _, r := range routes {
 		if r.Stream != stream {
-			if r.TakesAnyPayload() {
-				earlier = append(earlier, r.Filter)
-			}
+			earlier = append(earlier, r.Filter)
 			continue
 		}
 		isRouted = true

@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"context"
-	"time"
 	"unicode/utf8"
 
 	"cistern/bridge/mqtt/message"
@@ -59,27 +58,13 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		c.settle(p, seq, packet.Success)
 		return nil
 	}
-	first := c.routed.find(p.Topic, c.router, c.client)
-	d := first.forPayload(p.Payload)
-	if p.Retain && first.other != nil {
-		c.separateRetained(first, d.route)
-	}
+	d := c.routed.find(p.Topic, c.router, c.client)
 	if p.QoS == 0 {
 		c.appendUnconfirmed(d, p)
 		return nil
 	}
 	c.append(d, p, seq)
 	return nil
-}
-
-// separateRetained waits for the next millisecond if the topic of d had a retained message in this one, by another route.
-// Between two streams, only the time of the records decides which message is retained.
-func (c *conn) separateRetained(d *destination, to *route) {
-	if d.retainedBy != to && d.retainedAt == c.clock.lastRead.UnixMilli() {
-		time.Sleep(time.Until(c.clock.lastRead.Add(time.Millisecond)))
-		c.clock.lastRead = time.Now()
-	}
-	d.retainedBy, d.retainedAt = to, c.clock.lastRead.UnixMilli()
 }
 
 // decode decodes a PUBLISH, and returns an error if it violates the standard.

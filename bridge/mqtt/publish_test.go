@@ -298,23 +298,3 @@ func TestPublishAllocatesNothing(t *testing.T) {
 		t.Errorf("%v allocations per PUBLISH, want 0", allocs)
 	}
 }
-
-// Between two streams the time decides which message of a topic is retained, so it differs even within one read.
-func TestRetainedMessagesInTwoStreamsHaveTwoTimes(t *testing.T) {
-	g := start(t, func(c *setup) {
-		c.Routes = []Route{{Filter: "#", Stream: "readings", Payload: "json"}, {Filter: "#", Stream: "mqtt"}}
-	})
-	g.store.auto.Store(true)
-	c := g.connect(packet.V5, "dev")
-	var packets []byte
-	for _, payload := range []string{"1", "offline", ""} {
-		packets = (&packet.Publish{Topic: []byte("t"), Retain: true, Payload: []byte(payload)}).AppendTo(packets, c.v)
-	}
-	c.write(packets)
-	c.ping()
-	g.store.commit(-1)
-	readings, others := g.store.records("readings"), g.store.records("mqtt")
-	if a, b, c := readings[0].Timestamp, others[0].Timestamp, readings[1].Timestamp; a >= b || b >= c {
-		t.Errorf("got the times %d, %d and %d, want ascending ones", a, b, c)
-	}
-}

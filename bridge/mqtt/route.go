@@ -2,24 +2,17 @@ package mqtt
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 )
 
-// Route sets the stream for messages with matching topics and payloads. For each message, the first matching route is used.
+// Route sets the stream for messages with matching topics. For each message, the first matching route is used.
 // Topics that start with $ have no route.
 type Route struct {
 	Filter string `toml:"filter"` // MQTT topic filter
 	Stream string `toml:"stream"`
-
-	// Payload is "json" or "text" for a route that matches only such payloads, or "any". Each route matches an empty payload,
-	// which deletes the values before it.
-	Payload string `toml:"payload"`
 
 	// Key is the template for the key of the record. It may contain {topic}, {clientid}, {sparkplug} for the edge node of
 	// a Sparkplug topic, and {1}, {2}, ... for a level of the topic, which is empty if the topic has fewer levels. ""
@@ -34,17 +27,6 @@ type Route struct {
 
 	// Partitions are the partitions of the stream that are used. If it is nil, all are.
 	Partitions []int32
-}
-
-// payloadChecks has the values of Route.Payload that exclude payloads.
-var payloadChecks = map[string]func([]byte) bool{"json": message.IsJSON, "text": message.IsPlainText}
-
-// TakesAnyPayload reports whether r matches each message with a matching topic.
-func (r Route) TakesAnyPayload() bool { return payloadChecks[r.Payload] == nil }
-
-// IsSplit reports whether the payload of a message to topic may decide its route.
-func IsSplit(routes []Route, topic string) bool {
-	return slices.ContainsFunc(routes, func(r Route) bool { return !r.TakesAnyPayload() && packet.Match(r.Filter, topic) })
 }
 
 // DefaultRoutes returns a route for all topics to the default stream.

@@ -60,25 +60,6 @@ func TestRoutes(t *testing.T) {
 	}
 }
 
-func TestRoutesByPayload(t *testing.T) {
-	router := newTestRouter(t, []Route{
-		{Filter: "plant/#", Stream: "json", Payload: "json"},
-		{Filter: "plant/#", Stream: "text", Payload: "text"},
-		{Filter: "plant/camera", Stream: "rest"},
-	})
-	for payload, want := range map[string]string{
-		`{"c":71.3}`: "json", " 71.3\n": "json", "": "json", "ON": "text", "{\"c\":\r\n": "text", "71 °C": "text",
-		"a\x00b": "rest", "\x08\x01": "rest", "\"\xff\"": "rest",
-	} {
-		if p, err := router.Map("plant/camera", []byte(payload), 1, false, false, new(batch.Record)); err != nil || p.Stream != want {
-			t.Errorf("%q: got stream %q, %v, want %q", payload, p.Stream, err, want)
-		}
-	}
-	if p, err := router.Map("plant/other", []byte{0}, 1, false, false, new(batch.Record)); err == nil {
-		t.Errorf("a payload without a route went to %v", p)
-	}
-}
-
 func TestDefaultRoute(t *testing.T) {
 	router := newTestRouter(t, nil)
 	if d := router.resolve("a/b", "c"); d.partition.Stream != "mqtt" || string(d.key) != "a/b" {

@@ -39,8 +39,7 @@ func (r *Router) Map(topic string, payload []byte, qos byte, retain, dup bool, r
 	if topic == "" {
 		return metadata.PartitionID{}, errUnrouted
 	}
-	first := r.resolve(topic, "")
-	d := first.forPayload(payload)
+	d := new(r.resolve(topic, ""))
 	if d.route == nil {
 		return metadata.PartitionID{}, d.refusal()
 	}
@@ -68,36 +67,18 @@ type destination struct {
 	route     *route // nil if the topic has no route
 	partition metadata.PartitionID
 	key       []byte
-	other     *destination // for payloads that route does not take; nil if it takes any
-
-	// The route of the connection's last retained message, and its time in ms since 1970. Only set if other is.
-	retainedBy *route
-	retainedAt int64
-}
-
-// forPayload returns the destination of a message to d's topic.
-func (d *destination) forPayload(payload []byte) *destination {
-	for d.other != nil && len(payload) > 0 && !payloadChecks[d.route.Payload](payload) {
-		d = d.other
-	}
-	return d
 }
 
 // resolve returns the destination for a topic, which must not be empty.
-func (r *Router) resolve(topic, client string) destination { return resolve(r.routes, topic, client) }
-
-func resolve(routes []*route, topic, client string) destination {
+func (r *Router) resolve(topic, client string) destination {
 	d := destination{topic: topic}
-	i := slices.IndexFunc(routes, func(r *route) bool { return packet.Match(r.Filter, topic) })
+	i := slices.IndexFunc(r.routes, func(r *route) bool { return packet.Match(r.Filter, topic) })
 	if i < 0 || topic[0] == '$' {
 		return d
 	}
-	d.route = routes[i]
+	d.route = r.routes[i]
 	d.key = d.route.appendKey(nil, topic, client)
 	d.partition = d.route.partition(d.key)
-	if !d.route.TakesAnyPayload() {
-		d.other = new(resolve(routes[i+1:], topic, client))
-	}
 	return d
 }
 
@@ -107,7 +88,7 @@ func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
 		return nil
 	}
 	if packet.ValidTopic(filter) { // the filter is a topic
-		if d := r.resolve(filter, ""); d.route != nil && d.other == nil && d.route.keyIsTopic && len(d.route.Partitions) == 0 {
+		if d := r.resolve(filter, ""); d.route != nil && d.route.keyIsTopic && len(d.route.Partitions) == 0 {
 			return r.withOrders(d.partition)
 		}
 	}

@@ -290,8 +290,7 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 // PublishWill implements session.Publish.
 func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
 	router, user := s.config.Router(), o.User
-	first := router.resolve(string(w.Message.Topic), client)
-	d := first.forPayload(w.Message.Payload)
+	d := new(router.resolve(string(w.Message.Topic), client))
 	err := d.refusal()
 	if s.isRemoved(o) {
 		s.refuseWill(client, o, w, errRemoved)

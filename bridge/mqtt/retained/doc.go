@@ -22,8 +22,8 @@
 // # Order
 //
 // Of two messages of one topic in one partition, the one with the higher offset is newer. Streams
-// with partitioner = "gateway", and routes by payload, may have them in two partitions. Then the one
-// with the later time is newer.
+// with partitioner = "gateway" may have them in two partitions, and so may a topic that also gets
+// commands from upstream. Then the one with the later time is newer.
 //
 // A leader may lose its connection to the site while it updates the table, and another gateway
 // leads. If the old updates arrive late, they replace newer messages. But each update begins with
