@@ -65,10 +65,10 @@ type Agent struct {
 	refused     *refusedLog
 	tables      tables
 	retained    *retained.Index
-	settings    *trial.Settings // nil without settingsFolder
-	updates     *trial.Updates  // nil if the gateway does not run from the Debian package
-	users       *users.Verifier // of MQTT and Kafka clients; nil without a password file and a site
-	access      *access.File    // nil if every client may use every topic
+	settings    *trial.Settings         // nil without settingsFolder
+	updates     *trial.Updates          // nil if the gateway does not run from the Debian package
+	users       *users.Verifier         // of MQTT and Kafka clients; nil without a password file and a site
+	acls        map[string]*access.File // by path, see config.MQTT.ACLFiles
 	kafka       kafkaServer
 	outbox      *centre.Outbox
 	downlink    *downlink.Downlink

@@ -22,7 +22,6 @@ import (
 	"cistern/agent/users"
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/preflight"
-	"cistern/bridge/mqtt/access"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/sitekey"
@@ -52,10 +51,8 @@ func Check(c config.Config) (warnings []string, err error) {
 		warnings = append(warnings, warning)
 	}
 	warnings = slices.Concat(warnings, site.FloatingWarnings(&c), exposedFiles(&c), c.Ignored())
-	if c.MQTT.ACLFile != "" {
-		if problem := access.Open(c.MQTT.ACLFile).Problem(); problem != nil {
-			warnings = append(warnings, problem.Error())
-		}
+	if _, err := openACLs(&c.MQTT); err != nil {
+		return nil, err
 	}
 	listeners := map[string]*certs.Server{c.Kafka.Address: &c.Kafka.Server}
 	for i := range c.MQTT.Listeners {

@@ -50,8 +50,8 @@ func (a *Agent) openKafka() error {
 	if a.users != nil {
 		c.Accounts = a.users.Account
 	}
-	if a.access != nil {
-		c.Access = a.access
+	if path := a.config.MQTT.ACLFile; path != "" {
+		c.Access = a.acls[path]
 	}
 	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, &a.mqtt, a.metrics, a.flashShares
 	a.kafka.Server = broker.New(c)

@@ -8,14 +8,15 @@ import (
 	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/access"
 )
 
 // openUsers reads the users and access rules of MQTT and Kafka clients.
 func (a *Agent) openUsers() (err error) {
 	m := &a.config.MQTT
-	if m.ACLFile != "" {
-		a.access = access.Open(m.ACLFile)
+	if a.acls, err = openACLs(m); err != nil {
+		return err
 	}
 	if m.PasswordFile == "" && !a.hasPeers() {
 		return nil
@@ -30,6 +31,19 @@ func (a *Agent) openUsers() (err error) {
 	return nil
 }
 
+// openACLs reads the ACL files, and returns them by their paths. A gateway does not start with an invalid one: it has no
+// earlier rules to fall back to, and without any it would acknowledge and reject every message.
+func openACLs(m *config.MQTT) (map[string]*access.File, error) {
+	acls := map[string]*access.File{}
+	for _, path := range m.ACLFiles() {
+		acls[path] = access.Open(path)
+		if err := acls[path].Problem(); err != nil {
+			return nil, err
+		}
+	}
+	return acls, nil
+}
+
 // accessRevision implements mqtt.Config.Revision.
 func (a *Agent) accessRevision() (sum uint64) {
 	if a.users != nil {
@@ -38,8 +52,8 @@ func (a *Agent) accessRevision() (sum uint64) {
 	if a.hasPeers() {
 		sum += a.site.Users.Revision()
 	}
-	if a.access != nil {
-		sum += a.access.Revision()
+	for _, acl := range a.acls {
+		sum += acl.Revision()
 	}
 	return sum
 }
@@ -75,8 +89,11 @@ func ReadLogins(c *config.Config, user string) *status.Logins {
 	}
 	hasUsers := m.PasswordFile != "" || c.NeedsSiteUsers()
 	for _, x := range m.Listeners {
-		add(x.Address, x.Anonymous || x.Loopback() && !hasUsers, &x.Server)
-		l.OnNetwork = l.OnNetwork || !x.Loopback() && !x.NeedsCertificate()
+		isLocalWithoutUsers := x.Loopback() && !hasUsers && x.Passwords != mqtt.RejectPasswords
+		add(x.Address, x.Anonymous || isLocalWithoutUsers, &x.Server)
+		if x.Passwords != mqtt.RejectPasswords && !x.Loopback() && !x.NeedsCertificate() {
+			l.OnNetwork = true
+		}
 	}
 	if k := &c.Kafka; k.Address != "" {
 		add(k.Address+" (Kafka)", k.Anonymous || k.Loopback() && !c.KafkaHasUsers(), &k.Server)

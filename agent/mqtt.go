@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -18,7 +19,7 @@ import (
 func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
-		Listeners: m.Listeners, UserAsClientID: m.UserAsClientID, Router: a.router, Limits: m.Limits,
+		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]mqtt.Access{}, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
@@ -32,8 +33,14 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	if a.users != nil {
 		c.Accounts = a.users.Account
 	}
-	if a.access != nil {
-		c.Access = a.access
+	if m.ACLFile != "" {
+		c.Access = a.acls[m.ACLFile]
+	}
+	for i, l := range m.Listeners {
+		c.Listeners[i].UserAsClientID = l.UserAsClientID || m.UserAsClientID
+		if l.ACLFile != "" {
+			c.ListenerAccess[l.ACLFile] = a.acls[l.ACLFile]
+		}
 	}
 	var open []string
 	for _, l := range m.Listeners {

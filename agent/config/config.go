@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"cistern/agent/login"
@@ -77,6 +78,16 @@ func (m *MQTT) Addresses() (all []string) {
 		all = append(all, l.Address)
 	}
 	return all
+}
+
+// ACLFiles returns the ACL files of [mqtt] and of the listeners, each once.
+func (m *MQTT) ACLFiles() []string {
+	all := []string{m.ACLFile}
+	for _, l := range m.Listeners {
+		all = append(all, l.ACLFile)
+	}
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(path string) bool { return path == "" })
 }
 
 // Status has the addresses of the status server, and the interval of reports to the centre.

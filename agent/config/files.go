@@ -32,8 +32,8 @@ func (c *Config) files() (all []namedFile) {
 // isSecret reports whether only the gateway's user may be able to read the file. Certificates and
 // access rules are not secret.
 func (f *namedFile) isSecret() bool {
-	return !strings.HasSuffix(f.key, ".ca_file") && !strings.HasSuffix(f.key, ".cert_file") && !strings.HasSuffix(f.key, ".crl_file") &&
-		f.key != "mqtt.acl_file"
+	public := []string{".ca_file", ".cert_file", ".chain_file", ".crl_file", ".acl_file"}
+	return !slices.ContainsFunc(public, func(option string) bool { return strings.HasSuffix(f.key, option) })
 }
 
 // mayComeFromMosquitto reports whether the file may be one of Mosquitto's. All users of the machine can

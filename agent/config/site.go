@@ -112,7 +112,7 @@ func (d *document) validateFloating(c *Config) {
 // is no password file.
 func (c *Config) NeedsSiteUsers() bool {
 	return c.IsSite() && c.MQTT.PasswordFile == "" && slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool {
-		return needsUser(l.Anonymous, l.Loopback(), &l.Server)
+		return l.Passwords != mqtt.RejectPasswords && needsUser(l.Anonymous, l.Loopback(), &l.Server)
 	})
 }
 

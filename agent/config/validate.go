@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
 	"cistern/gossip/human"
@@ -173,7 +174,10 @@ func (d *document) validateStreams(streams []metadata.StreamConfig) {
 func (d *document) validateListeners(c *Config) {
 	for i, l := range c.MQTT.Listeners {
 		path := fmt.Sprintf("mqtt.listener[%d]", i)
-		d.validateListener(c, path, path+".address", l.Address, "0.0.0.0:1883", l.Anonymous, &l.Server)
+		d.validateListener(c, path, path+".address", l.Address, "0.0.0.0:1883", l.Anonymous || l.Passwords == mqtt.RejectPasswords, &l.Server)
+		d.require(l.Passwords != mqtt.IgnorePasswords || l.Anonymous, path+".passwords", "add anonymous = true, or remove this line",
+			"is %q, which lets in clients without a valid password", l.Passwords)
+		d.require(l.ACLFile == "" || !l.SkipACL, path+".skip_acl", "remove one of them", "contradicts acl_file of this listener")
 		d.require(l.WebSocket || len(l.Origins) == 0, path+".origins", "", "needs websocket = true")
 	}
 	k := &c.Kafka
@@ -191,13 +195,21 @@ func (d *document) validateListeners(c *Config) {
 
 // validateListener checks the users and the certificates of a listener. path and addressPath are the keys of its table and of
 // its address.
-func (d *document) validateListener(c *Config, path, addressPath, address, example string, anonymous bool, s *certs.Server) {
+func (d *document) validateListener(c *Config, path, addressPath, address, example string, needsNoUsers bool, s *certs.Server) {
 	if d.validateAddress(addressPath, address, example) {
 		hasUsers := c.MQTT.PasswordFile != "" || c.IsSite() || s.NeedsCertificate()
-		d.require(anonymous || hasUsers || admission.IsLoopback(address), path, "add a user with `cistern user add NAME --file users`",
+		d.require(needsNoUsers || hasUsers || admission.IsLoopback(address), path, "add a user with `cistern user add NAME --file users`",
 			"%s can be reached by others: it needs users (password_file in [mqtt]), or anonymous = true to let everybody in", address)
 	}
 	d.require((s.CertFile == "") == (s.KeyFile == ""), path, "", "cert_file and key_file go together")
+	hasTLSOptions := s.ChainFile != "" || len(s.Versions) > 0 || len(s.CipherSuites) > 0
+	d.require(!hasTLSOptions || s.CertFile != "", path, "add cert_file and key_file", "chain_file, tls_versions and cipher_suites have no effect without TLS")
+	if _, _, err := certs.VersionRange(s.Versions); err != nil {
+		d.fail(path+".tls_versions", "", "%s", err)
+	}
+	if _, err := certs.Suites(s.CipherSuites); err != nil {
+		d.fail(path+".cipher_suites", "docs/secure.md lists the cipher suites", "%s", err)
+	}
 	d.require(s.CAFile == "" || s.CertFile != "", path+".ca_file", "", "is for client certificates, which need cert_file and key_file as well")
 	d.require(s.CRLFile == "" || s.CAFile != "", path+".crl_file", "add ca_file, the authorities that sign client certificates", "has no effect without ca_file")
 	d.require(s.CAFile != "" || s.ClientCertificate == certs.Required && s.CertificateUser == certs.CommonName, path,

@@ -65,7 +65,7 @@ func CheckMosquitto(root string, c *config.Config) error {
 	}
 	theirs := mosquitto.Addresses(filepath.Join(root, mosquitto.ConfigFile))
 	for _, a := range Addresses(c) {
-		if a.Network == "tcp" && mosquitto.Overlaps(theirs, a.HostPort) {
+		if a.Network != "udp" && mosquitto.Overlaps(theirs, a.HostPort) {
 			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
 			return &config.StartError{Key: a.Key, Err: &takenError{err, a.HostPort, true}, Cure: MosquittoCure}
 		}

@@ -19,7 +19,7 @@ import (
 // Address is an address that the gateway listens on.
 type Address struct {
 	Key      string // of the setting
-	Network  string // "tcp" or "udp"
+	Network  string // "tcp", "tcp4", "tcp6" or "udp"
 	HostPort string
 }
 
@@ -44,7 +44,7 @@ var addressCures = map[string]string{
 // Addresses returns the addresses that a gateway listens on.
 func Addresses(c *config.Config) (all []Address) {
 	for _, l := range c.MQTT.Listeners {
-		all = append(all, Address{KeyMQTT, "tcp", l.Address})
+		all = append(all, Address{KeyMQTT, l.Network(), l.Address})
 	}
 	if c.Status.HTTP != "" {
 		all = append(all, Address{KeyHTTP, "tcp", c.Status.HTTP})

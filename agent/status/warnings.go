@@ -206,7 +206,7 @@ var (
 	KafkaRequestRefused = define(mqtt.KafkaRequestRefused, Warn, "a Kafka client sends an unsupported request",
 		"Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". If the request is not supported in any version, switch off the feature that sends it.")
 	FileWrong = define(mqtt.FileWrong, Warn, "a file of rules, certificates or passwords has errors",
-		"Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use.")
+		"Correct the file, which is read again within seconds. Until then the last valid ACL, certificate or password stays in use.")
 	CertificateExpires = define(mqtt.CertificateExpires, Warn, "a listener's certificate expires soon",
 		"Replace the files by the new certificate and its key. New connections use it at once, and open ones stay.")
 	OrdersNotRead = define("ORDERS_NOT_READ", Warn, "orders from the centre are not read",

@@ -1,9 +1,11 @@
 package certs
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"slices"
 	"time"
 
 	"cistern/gossip/textfile"
@@ -16,6 +18,12 @@ type Server struct {
 	KeyFile  string `toml:"key_file"`  // PEM
 	CAFile   string `toml:"ca_file"`   // PEM, the authorities of client certificates; "" if clients need none
 	CRLFile  string `toml:"crl_file"`  // PEM, their lists of revoked certificates; "" for none
+
+	// ChainFile has CA certificates in PEM. If CertFile has only one certificate, those that have issued it are sent with it.
+	ChainFile string `toml:"chain_file"`
+
+	Versions     []string `toml:"tls_versions"`  // "1.2" and "1.3"; empty for both
+	CipherSuites []string `toml:"cipher_suites"` // of TLS 1.2, see Suites; empty for DefaultSuites
 
 	ClientCertificate string `toml:"client_certificate"` // Required or Optional, if there is a CAFile
 	CertificateUser   string `toml:"certificate_user"`   // the certificate field with the user name, such as CommonName
@@ -33,7 +41,8 @@ const (
 	DNSName    = "dns"
 	Email      = "email"
 	URI        = "uri"
-	NoUser     = "none" // the client logs in with a password, too
+	Subject    = "subject" // the whole distinguished name, see subjectName
+	NoUser     = "none"    // the client logs in with a password, too
 )
 
 const fileBytesMax = 1 << 20
@@ -52,6 +61,8 @@ func (s *Server) User(c *tls.ConnectionState) (string, error) {
 	cert := c.PeerCertificates[0]
 	names := []string{cert.Subject.CommonName}
 	switch s.CertificateUser {
+	case Subject:
+		names = []string{subjectName(cert)}
 	case DNSName:
 		names = cert.DNSNames
 	case Email:
@@ -85,7 +96,7 @@ type loaded struct {
 
 // Open reads the files and returns a Keeper for them.
 func (s Server) Open() *Keeper {
-	k := &Keeper{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile)}
+	k := &Keeper{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile)}
 	_, _ = k.value.Get() // Certificate returns the error
 	return k
 }
@@ -131,7 +142,13 @@ func (s Server) load(former loaded) (loaded, error) {
 	if err != nil {
 		return loaded{}, err
 	}
-	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
+	if err := s.addChain(&pair); err != nil {
+		return loaded{}, err
+	}
+	c := &tls.Config{Certificates: []tls.Certificate{pair}}
+	if err := s.setProtocol(c); err != nil {
+		return loaded{}, err
+	}
 	l := loaded{config: c, leaf: pair.Leaf, loads: former.loads + 1}
 	if s.CAFile == "" {
 		return l, nil
@@ -151,18 +168,76 @@ func (s Server) load(former loaded) (loaded, error) {
 	return l, nil
 }
 
-func readCAs(file string) (all []*x509.Certificate, err error) {
-	text, err := textfile.Read(file, fileBytesMax)
-	if err != nil {
-		return nil, fmt.Errorf("ca_file: %w", err)
+// addChain adds the issuers in ChainFile to a certificate that came without them.
+func (s *Server) addChain(pair *tls.Certificate) error {
+	if s.ChainFile == "" {
+		return nil
 	}
+	candidates, err := readCertificates("chain_file", s.ChainFile)
+	if err != nil || len(pair.Certificate) > 1 {
+		return err
+	}
+	for _, c := range Intermediates(pair.Leaf, candidates) {
+		pair.Certificate = append(pair.Certificate, c.Raw)
+	}
+	return nil
+}
+
+// Intermediates returns the certificates among candidates that lead from leaf towards a root, in the order of a TLS handshake.
+// It leaves out a self-signed root, which a client has to know anyway.
+func Intermediates(leaf *x509.Certificate, candidates []*x509.Certificate) (chain []*x509.Certificate) {
+	for issuer := Issuer(leaf, candidates); issuer != nil && !IsRoot(issuer); issuer = Issuer(issuer, candidates) {
+		if slices.Contains(chain, issuer) { // two CAs have signed each other
+			break
+		}
+		chain = append(chain, issuer)
+	}
+	return chain
+}
+
+// Issuer returns the certificate among candidates that has issued c, or nil. Of several, it returns the one that expires last.
+// Like OpenSSL, it compares names and key ids, and leaves signatures to whoever verifies the chain.
+func Issuer(c *x509.Certificate, candidates []*x509.Certificate) (found *x509.Certificate) {
+	for _, candidate := range candidates {
+		if hasIssued(candidate, c) && (found == nil || candidate.NotAfter.After(found.NotAfter)) {
+			found = candidate
+		}
+	}
+	return found
+}
+
+// IsRoot reports whether a certificate is its own issuer.
+func IsRoot(c *x509.Certificate) bool { return hasIssued(c, c) }
+
+func hasIssued(issuer, c *x509.Certificate) bool {
+	if issuer.Subject.String() != c.Issuer.String() {
+		return false
+	}
+	hasKeyIDs := len(issuer.SubjectKeyId) > 0 && len(c.AuthorityKeyId) > 0
+	return !hasKeyIDs || bytes.Equal(issuer.SubjectKeyId, c.AuthorityKeyId)
+}
+
+// ParseCertificates returns the certificates in a PEM text. It skips those that it can't parse.
+func ParseCertificates(text []byte) (all []*x509.Certificate) {
 	for _, der := range pemBlocks(text, "CERTIFICATE") {
 		if c, err := x509.ParseCertificate(der); err == nil {
 			all = append(all, c)
 		}
 	}
+	return all
+}
+
+func readCAs(file string) ([]*x509.Certificate, error) { return readCertificates("ca_file", file) }
+
+// readCertificates reads the file that an option names.
+func readCertificates(option, file string) ([]*x509.Certificate, error) {
+	text, err := textfile.Read(file, fileBytesMax)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", option, err)
+	}
+	all := ParseCertificates(text)
 	if len(all) == 0 {
-		return nil, fmt.Errorf("ca_file: %s has no PEM certificate", file)
+		return nil, fmt.Errorf("%s: %s has no PEM certificate", option, file)
 	}
 	return all, nil
 }

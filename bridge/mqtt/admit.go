@@ -1,12 +1,14 @@
 package mqtt
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"net"
 	"slices"
 	"time"
 
+	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/share"
 )
@@ -22,13 +24,13 @@ func (c *conn) Holder() share.Holder {
 }
 
 // admit starts to serve a new connection, and returns false if the server stops.
-func (s *Server) admit(nc net.Conn, anonymous bool) bool {
+func (s *Server) admit(nc net.Conn, l *listener) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping.Load() {
 		return false
 	}
-	c := newConn(s, nc, anonymous)
+	c := newConn(s, nc, l)
 	s.conns[c] = struct{}{}
 	s.connected.Add(1)
 	if !s.idle.add(c, c.clock.handshakeEnd) {
@@ -44,7 +46,7 @@ func (s *Server) admitClient(c *conn) error {
 	s.mu.Unlock()
 	user := ""
 	if c.certified || s.config.Auth != nil { // without users, a client may send any name
-		user = c.user
+		user = c.verifiedUser()
 	}
 	c.holder = share.HolderOf(user, addressOf(c.net.RemoteAddr()))
 	c.isClient.Store(true)
@@ -55,7 +57,7 @@ func (s *Server) admitClient(c *conn) error {
 		return errEnded
 	}
 	s.count.connectsRefused(refusedLimit).Inc()
-	return &packet.Error{Reason: packet.QuotaExceeded, Detail: s.connectionsReached()}
+	return &packet.Error{Reason: packet.QuotaExceeded, Detail: c.connectionsReached()}
 }
 
 // endSurplus ends a connection whose holder has the most of them. Any goroutine may call it.
@@ -64,15 +66,28 @@ func (c *conn) endSurplus() {
 	defer c.mu.Unlock()
 	if c.isClient.Load() {
 		c.s.count.connectsRefused(refusedLimit).Inc()
-		c.endLocked(packet.QuotaExceeded, c.s.connectionsReached())
+		c.endLocked(packet.QuotaExceeded, c.connectionsReached())
 		return
 	}
 	c.s.count.connectsRefused(refusedPending).Inc()
 	c.killLocked(packet.QuotaExceeded, "its address has the most connections that have not logged in")
 }
 
-func (s *Server) connectionsReached() string {
-	return fmt.Sprintf("connections_max = %d in [mqtt] is reached, and this user or address has the most", s.limits.Connections)
+func (c *conn) connectionsReached() string {
+	return c.s.connectionLimit(&c.listener.config) + " is reached, and this user or address has the most"
+}
+
+// connectionLimit returns the option that limits the connections of a listener, with its value.
+func (s *Server) connectionLimit(l *Listener) string {
+	if l.MaxConnections > 0 {
+		return fmt.Sprintf("max_connections = %d of the listener %s", l.MaxConnections, l.Address)
+	}
+	return fmt.Sprintf("connections_max = %d in [mqtt]", s.limits.Connections)
+}
+
+// connectionsOf returns the table that counts the connections of a listener.
+func (s *Server) connectionsOf(l *listener) *admission.Table {
+	return cmp.Or(l.connections, s.connections)
 }
 
 // Memory

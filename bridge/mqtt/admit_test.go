@@ -24,7 +24,7 @@ func (f fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP
 func (g *gateway) dialFrom(address string) *client {
 	clientEnd, serverEnd := net.Pipe()
 	g.t.Cleanup(func() { clientEnd.Close() })
-	g.handleConn(fromAddress{serverEnd, address}, true)
+	g.handleConn(fromAddress{serverEnd, address}, anonymousListener)
 	return &client{t: g.t, nc: clientEnd, in: packet.NewReader(clientEnd, packet.RemainingLengthMax, nil), v: packet.V5}
 }
 
@@ -151,11 +151,11 @@ func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 
 // The server may end a connection while its client logs in. The race detector checks the locks.
 func TestEndDuringLogin(t *testing.T) {
-	s := New(Config{Auth: anyUser{}, UserAsClientID: true})
+	s := New(Config{Auth: anyUser{}})
 	clientEnd, serverEnd := net.Pipe()
 	defer clientEnd.Close()
 	defer serverEnd.Close()
-	c := newConn(s, serverEnd, true)
+	c := newConn(s, serverEnd, &listener{config: Listener{UserAsClientID: true}})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -173,7 +173,7 @@ func TestManyClientsWithoutMemory(t *testing.T) {
 	g := start(t, inMemory)
 	clientEnd, serverEnd := net.Pipe()
 	defer clientEnd.Close()
-	c := newConn(g.Server, serverEnd, true)
+	c := newConn(g.Server, serverEnd, anonymousListener)
 	g.makeRoom(c, 1)
 	if g.nextSearch.IsZero() {
 		t.Error("no pause after a search, want one")

@@ -121,7 +121,7 @@ func (g *gateway) open() net.Conn {
 	g.t.Helper()
 	if g.addr == "" {
 		clientEnd, serverEnd := net.Pipe()
-		g.handleConn(serverEnd, true)
+		g.handleConn(serverEnd, anonymousListener)
 		return clientEnd
 	}
 	nc, err := net.Dial("tcp", g.addr)
@@ -405,3 +405,6 @@ func (g *gateway) expectRecords(n int) []batch.Record {
 	}
 	return all
 }
+
+// anonymousListener is the listener of connections that a test makes without one.
+var anonymousListener = &listener{anonymous: true}

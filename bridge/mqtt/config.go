@@ -71,14 +71,36 @@ var ErrBadCredentials = errors.New("unknown user or wrong password")
 type Listener struct {
 	Address string `toml:"address"` // host:port
 
-	// Anonymous allows clients without a user name. They are also allowed on a loopback address if Config.Auth is nil.
+	// Anonymous allows clients without a user name. They are also allowed on a loopback address if Config.Auth is nil, unless
+	// Passwords is RejectPasswords.
 	Anonymous bool `toml:"anonymous"`
+	// Passwords says what the listener does with a client that sends a user name. "" is VerifyPasswords.
+	Passwords string `toml:"passwords"`
+
+	ACLFile string `toml:"acl_file"` // key of Config.ListenerAccess, which then replaces Config.Access; "" for none
+	SkipACL bool   `toml:"skip_acl"` // clients may use every topic
+
+	// UserAsClientID replaces the client id of each client by its user name, so that a user has one connection. Clients without a
+	// user name are rejected.
+	UserAsClientID  bool   `toml:"user_as_client_id"`
+	RequireClientID bool   `toml:"require_client_id"` // clients with an empty client id are rejected
+	ClientIDPrefix  string `toml:"client_id_prefix"`  // clients whose id does not begin with it are rejected
+
+	// MaxConnections gives the listener a limit of its own, instead of a share of Limits.Connections. 0 for none.
+	MaxConnections int `toml:"max_connections"`
 
 	certs.Server // encryption
 
 	WebSocket bool     `toml:"websocket"` // MQTT in WebSocket messages
 	Origins   []string `toml:"origins"`   // of web pages that may connect, besides those of the gateway's own host; "*" for all
 }
+
+// Values of Listener.Passwords. None of them affects a client whose certificate names its user.
+const (
+	VerifyPasswords = "verify" // Config.Auth checks the password; without Auth every name is accepted
+	IgnorePasswords = "ignore" // every name is accepted, but does not make the client that user
+	RejectPasswords = "reject" // nobody can log in with a name and a password
+)
 
 // Config is the configuration of a Server.
 type Config struct {
@@ -100,6 +122,8 @@ type Config struct {
 	Shares   fanout.Site                                    // nil if only clients of this gateway share subscriptions
 	Sessions session.Store                                  // nil if sessions end with this process
 	Access   Access                                         // nil if every client may use every topic
+	// ListenerAccess has the ACL of each Listener.ACLFile.
+	ListenerAccess map[string]Access
 
 	Orders Orders // nil if records of metadata.OrdersStream are like all others
 
@@ -115,9 +139,6 @@ type Config struct {
 	// partition has the leader and the replicas to confirm records. Both are nil on a site of one.
 	WasAway     func(since time.Time) bool
 	IsAvailable func(metadata.PartitionID) bool
-
-	// UserAsClientID replaces the client id of each client by its user name. Then a user has one connection.
-	UserAsClientID bool
 
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 
@@ -146,7 +167,8 @@ type Limits struct {
 	ConnectTime  time.Duration // from accept to the end of the CONNECT
 	KeepAlive    time.Duration `toml:"keep_alive_max"` // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
 	PacketTime   time.Duration // an incomplete packet has to grow by progress.BytesMin within this time
-	PacketBytes  int           `toml:"packet_bytes_max"` // size of any packet but CONNECT
+	PacketBytes  int           `toml:"packet_bytes_max"`  // size of any packet but CONNECT
+	PayloadBytes int           `toml:"max_payload_bytes"` // size of the payload of a PUBLISH or a will; 0 if only PacketBytes limits it
 	WriteTime    time.Duration // a client that receives no byte of its output for so long counts as gone
 	LingerTime   time.Duration // before a connection is closed, its input is read until the client is silent for so long
 
@@ -185,6 +207,7 @@ func (l Limits) withDefaults() Limits {
 		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
 		PacketBytes:    cmp.Or(l.PacketBytes, PacketBytesMax),
+		PayloadBytes:   l.PayloadBytes,
 		WriteTime:      cmp.Or(l.WriteTime, 30*time.Second),
 		LingerTime:     cmp.Or(l.LingerTime, time.Second),
 		ReceiveMaximum: cmp.Or(l.ReceiveMaximum, 256),

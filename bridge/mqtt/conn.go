@@ -31,18 +31,19 @@ import (
 // for flash while it holds mu, since Complete must not block.
 type conn struct {
 	// Constant from newConn on.
-	s         *Server
-	net       net.Conn
-	socket    syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
-	slot      *admission.Conn // its place among the connections, see admit.go
-	copies    int             // of the output while it is written, see copiesOf
-	isPlain   bool            // net is the TCP connection itself, without TLS or WebSocket
-	anonymous bool            // the listener needs no user name
+	s        *Server
+	net      net.Conn
+	socket   syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
+	listener *listener
+	slot     *admission.Conn // its place among the connections, see admit.go
+	copies   int             // of the output while it is written, see copiesOf
+	isPlain  bool            // net is the TCP connection itself, without TLS or WebSocket
 
 	// Set by the serving goroutine during the login, and constant after it.
 	version      packet.Version
 	isBridge     bool            // a Mosquitto bridge with MQTT 3.1 or 3.1.1
 	certified    bool            // user is from the certificate
+	unverified   bool            // user is only what the client claims, see listener.ignoresPasswords
 	isNew        bool            // the client asked for a new session
 	notice       string          // the topic on which a Mosquitto bridge reports its state, else ""
 	client       string          // set with mu held, since endLocked logs it
@@ -120,8 +121,8 @@ type scratch struct {
 	sender  ingest.Sender
 }
 
-func newConn(s *Server, nc net.Conn, anonymous bool) *conn {
-	c := &conn{s: s, net: nc, anonymous: anonymous, silent: true}
+func newConn(s *Server, nc net.Conn, l *listener) *conn {
+	c := &conn{s: s, net: nc, listener: l, silent: true}
 	c.socket, c.isPlain = progress.Socket(nc)
 	c.copies = copiesOf(nc)
 	c.clock.handshakeEnd = time.Now().Add(s.limits.ConnectTime)
@@ -131,7 +132,7 @@ func newConn(s *Server, nc net.Conn, anonymous bool) *conn {
 	c.in = packet.NewReader((*source)(c), connectBytesMax, (*budget)(c))
 	c.activity.begin(time.Since(s.began))
 	c.clientLimits.set(&packet.Properties{})
-	c.slot = s.connections.Add(addressOf(nc.RemoteAddr()), c.endSurplus)
+	c.slot = s.connectionsOf(l).Add(addressOf(nc.RemoteAddr()), c.endSurplus)
 	return c
 }
 

@@ -1,9 +1,11 @@
 package mqtt
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"math"
 	"strings"
 	"time"
@@ -107,24 +109,45 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) (assigned bool, 
 		return false, &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "an empty client id needs a clean session"}
 	}
 	c.setNames(string(p.ClientID), string(p.UserName))
+	if err := c.listener.config.checkClientID(c.client); err != nil {
+		return false, err
+	}
+	if limit := c.s.limits.PayloadBytes; limit > 0 && len(p.Will.Payload) > limit {
+		return false, &packet.Error{Reason: packet.QuotaExceeded, Detail: fmt.Sprintf("its will is larger than max_payload_bytes = %d", limit)}
+	}
 	if err := c.authenticate(ctx, p); err != nil {
 		return false, err
 	}
 	if err := c.login.Check(c.s.config.Accounts); err != nil {
 		return false, &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
-	if c.s.config.UserAsClientID && c.user != "" {
+	if c.listener.config.UserAsClientID {
+		if c.user == "" {
+			return false, &packet.Error{Reason: packet.NotAuthorized, Detail: "no user name, and this listener needs one as client id (user_as_client_id)"}
+		}
 		c.setNames(c.user, c.user)
 	}
 	if c.client == "" {
-		c.setNames("auto-"+strings.ToLower(rand.Text()), c.user)
+		c.setNames(AssignedIDPrefix+strings.ToLower(rand.Text()), c.user)
 		assigned = true
 		c.nextPublisherNote = math.MaxInt64 // the id is used only once
 	}
-	if a := c.s.config.Access; a != nil {
-		c.rights = a.Rights(c.user, c.client)
-	}
+	c.rights = c.s.rightsOf(c.owner(), c.client)
 	return assigned, nil
+}
+
+// AssignedIDPrefix begins the client ids that the server assigns to clients that send an empty one.
+const AssignedIDPrefix = "auto-"
+
+// checkClientID returns an error if the listener does not allow the client id of a CONNECT.
+func (l *Listener) checkClientID(id string) error {
+	if id == "" && l.RequireClientID {
+		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "no client id, and this listener needs one (require_client_id)"}
+	}
+	if !strings.HasPrefix(cmp.Or(id, AssignedIDPrefix), l.ClientIDPrefix) {
+		return &packet.Error{Reason: packet.NotAuthorized, Detail: "its client id does not begin with client_id_prefix of this listener"}
+	}
+	return nil
 }
 
 // setNames sets the client id and the user name during the login. It locks the connection, since another goroutine may end it
@@ -147,13 +170,17 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		return nil
 	}
 	auth := c.s.config.Auth
-	if !p.HasUserName {
-		if c.anonymous {
-			return nil
-		}
+	switch l := c.listener; {
+	case !p.HasUserName && l.anonymous:
+		return nil
+	case l.config.Passwords == RejectPasswords:
+		return &packet.Error{Reason: packet.NotAuthorized, Detail: `this listener has passwords = "reject"`}
+	case !p.HasUserName:
 		return &packet.Error{Reason: packet.NotAuthorized, Detail: "no user name, and this listener needs one"}
-	}
-	if auth == nil {
+	case l.ignoresPasswords:
+		c.unverified = true
+		return nil
+	case auth == nil:
 		return nil // without users every name is accepted
 	}
 	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))

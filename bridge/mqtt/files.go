@@ -2,6 +2,8 @@ package mqtt
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"cistern/bridge/certs"
@@ -13,7 +15,16 @@ const expiryWarning = 30 * 24 * time.Hour
 
 // fileProblems returns the problems of the access rules and of the listeners' certificates.
 func (s *Server) fileProblems(now time.Time) (list []Problem) {
-	if a := s.config.Access; a != nil {
+	acls := []Access{s.config.Access}
+	for _, path := range slices.Sorted(maps.Keys(s.config.ListenerAccess)) {
+		if a := s.config.ListenerAccess[path]; a != s.config.Access {
+			acls = append(acls, a)
+		}
+	}
+	for _, a := range acls {
+		if a == nil {
+			continue
+		}
 		if err := a.Problem(); err != nil {
 			list = append(list, Problem{Kind: FileWrong, Reason: err.Error()})
 		}

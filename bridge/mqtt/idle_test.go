@@ -84,7 +84,7 @@ func tcpPair(t *testing.T) (clientEnd, serverEnd net.Conn) {
 func TestBytesReadLate(t *testing.T) {
 	g := start(t)
 	clientEnd, serverEnd := tcpPair(t)
-	c := newConn(g.Server, serverEnd, true)
+	c := newConn(g.Server, serverEnd, anonymousListener)
 	now := time.Now().Add(2 * g.limits.ConnectTime)
 	if err := c.checkDeadline(now); err == nil {
 		t.Error("no error for a silent client after its deadline")
@@ -106,7 +106,7 @@ func TestLateHandshake(t *testing.T) {
 	g.dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool}).sendConnect("first") // so the server runs
 	dialTLS := func() (*client, *conn) {
 		clientEnd, serverEnd := tcpPair(t)
-		c := newConn(g.Server, g.listeners[0].open(serverEnd), true)
+		c := newConn(g.Server, g.listeners[0].open(serverEnd), anonymousListener)
 		c.clock.handshakeEnd = time.Now()
 		dev := (&client{t: t, nc: clientEnd, v: packet.V5}).secure(&tls.Config{RootCAs: a.Pool})
 		go dev.nc.(*tls.Conn).Handshake()

@@ -2,12 +2,15 @@ package mqtt
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"cistern/bridge/admission"
+	"cistern/bridge/certs"
 	"cistern/gossip/retry"
 )
 
@@ -18,6 +21,18 @@ const tcpKeepAlive = 2 * time.Minute
 // Loopback reports whether only this machine can reach the listener.
 func (l Listener) Loopback() bool { return admission.IsLoopback(l.Address) }
 
+// Network returns the network of the listener for net.Listen. With "tcp", 0.0.0.0 would also accept IPv6 clients, which a firewall
+// for IPv4 does not stop, and [::] would also accept IPv4 clients. Only an address without a host stands for both.
+func (l Listener) Network() string {
+	switch host, _, _ := net.SplitHostPort(l.Address); host {
+	case "0.0.0.0":
+		return "tcp4"
+	case "::":
+		return "tcp6"
+	}
+	return "tcp"
+}
+
 // Listen opens all listeners. If one fails, it closes the others and returns the error.
 func (s *Server) Listen() error {
 	s.mu.Lock()
@@ -25,9 +40,8 @@ func (s *Server) Listen() error {
 	if len(s.listeners) > 0 {
 		return nil
 	}
-	config := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: tcpKeepAlive, Interval: 30 * time.Second, Count: 4}}
 	for _, l := range s.config.Listeners {
-		ln, err := config.Listen(context.Background(), "tcp", l.Address)
+		bound, err := s.listen(l)
 		if err != nil {
 			for _, open := range s.listeners {
 				open.Close()
@@ -35,19 +49,65 @@ func (s *Server) Listen() error {
 			s.listeners = nil
 			return fmt.Errorf("mqtt: listener %q: %w", l.Address, err)
 		}
-		bound := &listener{Listener: ln, config: l, anonymous: s.allowsAnonymous(l, ln.Addr())}
-		if l.CertFile != "" {
-			bound.certs = l.Server.Open()
-			bound.tls = bound.certs.Config()
-		}
 		s.listeners = append(s.listeners, bound)
 	}
 	return nil
 }
 
+// listener is an open listener.
+type listener struct {
+	net.Listener
+	second      net.Listener // on ::1 if the host is localhost; otherwise nil
+	config      Listener
+	anonymous   bool             // clients need no user name
+	connections *admission.Table // nil without MaxConnections
+	certs       *certs.Keeper    // nil without encryption
+	tls         *tls.Config
+
+	// ignoresPasswords is true if the listener accepts every user name, although such a name may be that of a real user.
+	ignoresPasswords bool
+}
+
+func (s *Server) listen(l Listener) (*listener, error) {
+	config := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: tcpKeepAlive, Interval: 30 * time.Second, Count: 4}}
+	ln, err := config.Listen(context.Background(), l.Network(), l.Address)
+	if err != nil {
+		return nil, err
+	}
+	bound := &listener{Listener: ln, config: l, anonymous: s.allowsAnonymous(l, ln.Addr()), ignoresPasswords: s.ignoresPasswords(l)}
+	if host, _, _ := net.SplitHostPort(l.Address); host == "localhost" {
+		// Go listens on 127.0.0.1 only, but some clients try nothing but ::1. An error means that there is no IPv6.
+		_, port, _ := net.SplitHostPort(ln.Addr().String())
+		bound.second, _ = config.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
+	}
+	if l.MaxConnections > 0 {
+		bound.connections = admission.NewTable(s.limits.Connections, l.MaxConnections, "connections", s.connectionLimit(&l), s.reportShortage)
+	}
+	if l.CertFile != "" {
+		bound.certs = l.Server.Open()
+		bound.tls = bound.certs.Config()
+	}
+	return bound, nil
+}
+
+// Close closes the sockets of the listener.
+func (l *listener) Close() error {
+	if l.second != nil {
+		l.second.Close()
+	}
+	return l.Listener.Close()
+}
+
 // allowsAnonymous reports whether clients need no user name. bound is the address of the open listener.
 func (s *Server) allowsAnonymous(l Listener, bound net.Addr) bool {
-	return l.Anonymous || s.config.Auth == nil && addressOf(bound).IsLoopback()
+	isLocalWithoutUsers := s.config.Auth == nil && addressOf(bound).IsLoopback()
+	return l.Anonymous || isLocalWithoutUsers && l.Passwords != RejectPasswords
+}
+
+// ignoresPasswords returns listener.ignoresPasswords. Without Auth, the only real users are those that certificates name.
+func (s *Server) ignoresPasswords(l Listener) bool {
+	hasCertificateUsers := slices.ContainsFunc(s.config.Listeners, func(l Listener) bool { return l.CAFile != "" && l.CertificateUser != certs.NoUser })
+	return l.Passwords == IgnorePasswords || s.config.Auth == nil && hasCertificateUsers
 }
 
 // Addrs returns the addresses of the open listeners, in the order of the configuration.
@@ -63,29 +123,29 @@ func (s *Server) Addrs() []net.Addr {
 
 // accept accepts connections until the listener is closed. It continues after all errors: if there are no descriptors left,
 // there will be some when clients disconnect.
-func (s *Server) accept(ctx context.Context, l *listener) {
+func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	for {
-		nc, err := retry.Accept(ctx, l.Accept, func(err error) {
+		nc, err := retry.Accept(ctx, socket.Accept, func(err error) {
 			s.count.acceptErrors.Inc()
-			s.connections.EndPending()
+			s.connectionsOf(l).EndPending()
 			s.problems.add(Problem{Kind: DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
 		})
 		if err != nil {
 			return
 		}
-		s.handleConn(l.open(nc), l.anonymous)
+		s.handleConn(l.open(nc), l)
 	}
 }
 
 // handleConn starts to serve a new connection, or closes it if a limit is reached.
-func (s *Server) handleConn(nc net.Conn, anonymous bool) {
+func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {
 		s.count.connectsRefused(refusedFailures).Inc()
 		s.problems.add(Problem{Kind: DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d connections a second fail", s.limits.FailureRate)})
 		nc.Close()
 		return
 	}
-	if !s.admit(nc, anonymous) {
+	if !s.admit(nc, l) {
 		nc.Close()
 	}
 }

@@ -33,7 +33,7 @@ func TestOverdueMessages(t *testing.T) {
 			clientEnd, serverEnd := net.Pipe()
 			defer clientEnd.Close()
 			defer serverEnd.Close()
-			c := newConn(g.Server, serverEnd, true)
+			c := newConn(g.Server, serverEnd, anonymousListener)
 			c.client, c.expiry, c.keepAlive, c.clock.lastRead = "valve", tc.expiry, time.Minute, now
 			c.noteOverdue(now.Add(tc.late))
 			if err := c.checkNotMoved(); (err == nil) != tc.isAccepted {

@@ -1,9 +1,11 @@
 package mqtt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -16,8 +18,68 @@ var errDenied = errors.New("the access rules do not allow it to publish to this 
 
 // owner returns the user and address of the client. Any goroutine may call it after the login.
 func (c *conn) owner() session.Owner {
-	return session.Owner{User: c.user, Certified: c.certified, Address: c.holder.Address}
+	o := session.Owner{User: c.verifiedUser(), Certified: c.certified, Address: c.holder.Address, ACL: c.listener.config.ACLFile}
+	if c.unverified {
+		o.Claimed = c.user
+	}
+	if c.listener.config.SkipACL {
+		o.ACL = session.NoACL
+	}
+	return o
 }
+
+// verifiedUser returns the user name, or "" if the client only claims it. Sessions, client ids and quotas belong to this name.
+func (c *conn) verifiedUser() string {
+	if c.unverified {
+		return ""
+	}
+	return c.user
+}
+
+// rightsOf returns the permissions of a client, or nil if it may use every topic.
+//
+// A name that the client only claims counts in the listener's own ACL, whose author knows that the listener checks no passwords.
+// It never counts in the server's ACL, which has the permissions of the real users.
+func (s *Server) rightsOf(o session.Owner, client string) Rights {
+	switch {
+	case o.ACL == session.NoACL, o.ACL == "" && s.config.Access == nil:
+		return nil
+	case o.ACL == "":
+		return s.config.Access.Rights(o.User, client)
+	}
+	if a := s.listenerAccess(o.ACL); a != nil {
+		return a.Rights(cmp.Or(o.User, o.Claimed), client)
+	}
+	return noRights{}
+}
+
+// listenerAccess returns the ACL in a file, or nil if no listener has it. The path may come from a session of another gateway,
+// which has the same file in another directory.
+func (s *Server) listenerAccess(path string) (found Access) {
+	if a, ok := s.config.ListenerAccess[path]; ok {
+		return a
+	}
+	for other, a := range s.config.ListenerAccess {
+		if filepath.Base(other) != filepath.Base(path) {
+			continue
+		}
+		if found != nil {
+			return nil
+		}
+		found = a
+	}
+	return found
+}
+
+// noRights allows no topic.
+type noRights struct{}
+
+func (noRights) MayPublish(string) bool               { return false }
+func (noRights) MaySubscribe(string) bool             { return false }
+func (noRights) MayReceive(string) bool               { return false }
+func (noRights) MayReceiveAll(string, ...string) bool { return false }
+func (noRights) MayPublishAll(string) bool            { return false }
+func (noRights) IsEmpty() bool                        { return true }
 
 // hasNoRights reports whether the client may use no topic at all.
 func (c *conn) hasNoRights() bool { return c.rights != nil && c.rights.IsEmpty() }
@@ -28,7 +90,7 @@ func (c *conn) hasNoRights() bool { return c.rights != nil && c.rights.IsEmpty()
 // operator can give a device another user.
 func (c *conn) mayUseSession(o session.Owner) bool {
 	auth := c.s.config.Auth
-	if o.User == c.user || c.client == c.user {
+	if user := c.verifiedUser(); o.User == user || c.client == user {
 		return !o.Certified || c.certified || auth != nil // without auth, clients without a certificate may send any user name
 	}
 	if c.hasNoRights() {
@@ -58,7 +120,9 @@ func (c *conn) mayEndSession(o session.Owner) bool {
 
 // hasNoRights reports whether a user may use no topic at all with a client id.
 func (s *Server) hasNoRights(o session.Owner, client string) bool {
-	return s.config.Access != nil && s.config.Access.Rights(o.User, client).IsEmpty()
+	r := s.rightsOf(o, client)
+	_, isUnknown := r.(noRights) // the ACL of another gateway's listener: its client keeps its session
+	return r != nil && !isUnknown && r.IsEmpty()
 }
 
 // reportTakenBack reports that the client has taken its id from another user. All ids of that user are one problem.

@@ -53,6 +53,10 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		c.refuseMessage(p, wrong, len(p.Payload)+h.Length-len(body), seq)
 		return nil
 	}
+	if limit := c.s.limits.PayloadBytes; limit > 0 && len(p.Payload) > limit {
+		c.refuseMessage(p, errPayloadTooLarge, len(p.Payload), seq)
+		return nil
+	}
 	if c.s.config.Origin.IsOwn(p) {
 		c.s.count.returned.Inc()
 		c.settle(p, seq, packet.Success)

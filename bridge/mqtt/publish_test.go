@@ -280,7 +280,7 @@ func TestHeaders(t *testing.T) {
 // The way of a PUBLISH from the network to the Appender needs no allocation.
 func TestPublishAllocatesNothing(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = &intervalAppender{}; c.Site = "north" })
-	c := newConn(g.Server, g.dial(packet.V5).nc, true)
+	c := newConn(g.Server, g.dial(packet.V5).nc, anonymousListener)
 	c.version, c.client, c.router = packet.V5, "dev", g.config.Router()
 	p := packet.Publish{Topic: []byte("plant/line3/temp"), QoS: 1, PacketID: 1, Payload: make([]byte, 256)}
 	p.Properties.SetField(packet.ContentType, []byte("application/json"))

@@ -30,6 +30,8 @@ var (
 	// errNotice is for notices of a Mosquitto bridge about itself. They are confirmed, and not stored.
 	errNotice     = errors.New("a notice of a bridge")
 	errFlashShare = fmt.Errorf("%w for this client: it has taken more than is left for all others", ingest.ErrFull)
+	// errPayloadTooLarge is for a payload above Limits.PayloadBytes.
+	errPayloadTooLarge = &packet.Error{Reason: packet.PacketTooLarge, Detail: "its payload is larger than max_payload_bytes in [mqtt]"}
 	// errBehind is for messages behind a postponed one for the same partition.
 	errBehind = errors.New("an earlier message waits")
 )

@@ -3,16 +3,13 @@ package mqtt
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"log/slog"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"cistern/bridge/admission"
-	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -76,8 +73,7 @@ func New(config Config) *Server {
 		clients:   map[string]*conn{},
 		unsettled: map[string][]*unsettledConn{},
 	}
-	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections",
-		fmt.Sprintf("connections_max = %d in [mqtt]", limits.Connections), s.reportShortage)
+	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections", s.connectionLimit(&Listener{}), s.reportShortage)
 	s.packets = share.Limit{Thing: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
 	lasting := &s.memory.lasting
 	lasting.held, lasting.limit = map[*conn]int64{}, share.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
@@ -120,7 +116,10 @@ func (s *Server) Run(ctx context.Context) error {
 		go s.idle.run()
 	}
 	for _, l := range s.listeners {
-		accepting.Go(func() { s.accept(ctx, l) })
+		accepting.Go(func() { s.accept(ctx, l, l.Listener) })
+		if l.second != nil {
+			accepting.Go(func() { s.accept(ctx, l, l.second) })
+		}
 		s.log.Info("mqtt: listening", "address", l.Addr().String(), "anonymous", l.anonymous)
 	}
 	accepting.Go(func() { s.sysTopics.run(ctx) })
@@ -176,13 +175,4 @@ func (s *Server) endAll() {
 	for c := range s.conns {
 		c.end(packet.ServerShuttingDown, "the gateway stops")
 	}
-}
-
-// listener is an open listener.
-type listener struct {
-	net.Listener
-	config    Listener
-	anonymous bool          // clients need no user name
-	certs     *certs.Keeper // nil without encryption
-	tls       *tls.Config
 }

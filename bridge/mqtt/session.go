@@ -289,7 +289,7 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 
 // PublishWill implements session.Publish.
 func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
-	router, user := s.config.Router(), o.User
+	router := s.config.Router()
 	d := new(router.resolve(string(w.Message.Topic), client))
 	err := d.refusal()
 	if s.isRemoved(o) {
@@ -297,7 +297,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		done(nil)
 		return
 	}
-	if a := s.config.Access; a != nil && !a.Rights(user, client).MayPublish(d.topic) {
+	if r := s.rightsOf(o, client); r != nil && !r.MayPublish(d.topic) {
 		err = errDenied
 	} else if d.route != nil {
 		var m message.Mapper

@@ -42,7 +42,7 @@ func (g *gateway) dialOver(l *listener, rate int) *client {
 	g.t.Helper()
 	nc, serverEnd := net.Pipe()
 	g.t.Cleanup(func() { serverEnd.Close() })
-	g.handleConn(l.open(serverEnd), true)
+	g.handleConn(l.open(serverEnd), anonymousListener)
 	if rate > 0 {
 		nc = slowlink.Conn{Conn: nc, BytesPerSecond: rate}
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,7 +21,9 @@ func (l *listener) open(nc net.Conn) net.Conn {
 	nc = newTCPConn(nc)
 	limitUnsent(nc)
 	if l.certs != nil {
-		nc = &encrypted{Conn: tls.Server(nc, l.tls), certs: l.certs, peer: l.certs.NewPeer()}
+		e := &encrypted{below: helloReader{Conn: nc}, certs: l.certs, peer: l.certs.NewPeer()}
+		e.Conn = tls.Server(&e.below, l.tls)
+		nc = e
 	}
 	if l.config.WebSocket {
 		nc = &webSocket{Conn: nc, listener: &l.config}
@@ -39,6 +42,7 @@ func copiesOf(nc net.Conn) int {
 // encrypted is a connection with TLS. The first Read makes the handshake, with the deadline of the CONNECT.
 type encrypted struct {
 	*tls.Conn
+	below  helloReader
 	certs  *certs.Keeper
 	peer   certs.Peer
 	ready  bool // the handshake is done
@@ -57,6 +61,24 @@ func (e *encrypted) Read(p []byte) (int, error) {
 	}
 	return e.Conn.Read(p)
 }
+
+// Write writes p in records that fit the client's buffer.
+func (e *encrypted) Write(p []byte) (n int, err error) {
+	limit := int(e.below.recordLimit.Load())
+	if limit == 0 {
+		return e.Conn.Write(p)
+	}
+	for record := range slices.Chunk(p, limit) {
+		written, err := e.Conn.Write(record)
+		if n += written; err != nil {
+			return n, err
+		}
+	}
+	return n, nil
+}
+
+// NetConn returns the TCP connection.
+func (e *encrypted) NetConn() net.Conn { return e.below.Conn }
 
 // Close closes the TCP connection, and never waits for the client. CloseWrite has already sent the TLS alert.
 func (e *encrypted) Close() error { return e.NetConn().Close() }
@@ -107,9 +129,9 @@ func handshakeError(err error, keeper *certs.Keeper) error {
 	case errors.As(err, &network) && network.Op != "local error", errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return err
 	case strings.Contains(err.Error(), "unsupported versions"):
-		reason = "it speaks an old and insecure version of TLS: 1.2 is needed"
+		reason = "it does not support TLS " + strings.Join(keeper.Versions(), " or ") + ", which this listener needs (tls_versions; versions before 1.2 are never allowed)"
 	case strings.Contains(err.Error(), "no cipher suite"):
-		reason = fmt.Sprintf("it has no secure cipher suite for this listener's %s certificate: ECDHE with AES-GCM or ChaCha20 is needed", cert.PublicKeyAlgorithm)
+		reason = keeper.CipherProblem(cert)
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		reason = "it has no client certificate, but this listener needs one (client_certificate)"
 	default:

@@ -169,7 +169,7 @@ func TestCertificateUser(t *testing.T) {
 			l := &c.Listeners[0]
 			l.CAFile, l.ClientCertificate, l.CertificateUser = a.File, certs.Optional, tc.field
 			c.Auth = &userList{}
-			c.UserAsClientID = true
+			l.UserAsClientID = true
 		})
 		c := g.dial(packet.V5).secure(tc.config.Clone())
 		c.expectConnack(tc.want, "anything")

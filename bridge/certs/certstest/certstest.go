@@ -36,12 +36,21 @@ func New(t testing.TB, name string) *Authority {
 	t.Helper()
 	a := &Authority{Dir: t.TempDir(), Pool: x509.NewCertPool(), t: t}
 	var key string
-	a.File, key = a.Issue(name, func(c *x509.Certificate) {
-		c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
-	})
+	a.File, key = a.Issue(name, makeCA)
 	a.pair = Load(t, a.File, key)
 	a.Pool.AddCert(a.pair.Leaf)
 	return a
+}
+
+// Intermediate returns a new authority that a has signed. It has the Pool of a.
+func (a *Authority) Intermediate(name string) *Authority {
+	a.t.Helper()
+	file, key := a.Issue(name, makeCA)
+	return &Authority{Dir: a.t.TempDir(), File: file, Pool: a.Pool, t: a.t, pair: Load(a.t, file, key)}
+}
+
+func makeCA(c *x509.Certificate) {
+	c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
 }
 
 // Issue writes a certificate for localhost and its key. Existing files of that name are replaced.
@@ -77,10 +86,16 @@ func (a *Authority) Issue(name string, change ...func(*x509.Certificate)) (certF
 	return certFile, keyFile
 }
 
-// Revoke writes the authority's revocation list with these certificates, and returns its file.
+// Revoke writes the authority's revocation list with these certificates, and returns its file. The list is out of date.
 func (a *Authority) Revoke(all ...tls.Certificate) (crlFile string) {
 	a.t.Helper()
-	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: time.Unix(1, 0)} // it is out of date
+	return a.RevokeUntil(time.Unix(1, 0), all...)
+}
+
+// RevokeUntil is Revoke with the time of the list's next update.
+func (a *Authority) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
+	a.t.Helper()
+	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: nextUpdate}
 	for _, c := range all {
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: c.Leaf.SerialNumber, RevocationTime: time.Now()})
 	}

@@ -14,11 +14,13 @@
 // is refused.
 //
 // The file is read again when it has changed, and the new rules apply at once to all connections.
-// Invalid lines are skipped, and reported by Problem.
+//
+// A file with an invalid line grants nothing, since one such line can change the meaning of all others: below a misspelled
+// "User admin", the admin's rules would go to the user above. The last valid rules stay in effect, further restricted by the deny
+// rules of the invalid file, and Problem reports the line.
 package access
 
 import (
-	"errors"
 	"fmt"
 	"hash/maphash"
 	"slices"
@@ -38,17 +40,24 @@ type File struct {
 	mu      sync.Mutex
 	watch   *textfile.Watch
 	loads   uint64 // successful readings of the file
-	readErr error  // nil if the file could be read; otherwise its last content applies
+	valid   *rules // the last content without errors, or nil
+	readErr error  // nil if the file could be read and is valid
 }
 
 var _ mqtt.Access = (*File)(nil)
 
-// Open reads a file of rules. While it can't be read, clients may use no topic.
+// Open reads a file of rules. Until it can be read and is valid, clients may use no topic.
 func Open(path string) *File {
 	f := &File{path: path, watch: textfile.NewWatch(path)}
 	f.rules.Store(&rules{})
 	f.refresh()
 	return f
+}
+
+// Check returns an error that names the first invalid line in the text of a file, or nil.
+func Check(path string, text []byte) error {
+	_, err := parse(path, text)
+	return err
 }
 
 // refresh reads the file again if it has changed.
@@ -59,9 +68,7 @@ func (f *File) refresh() error {
 	if changed {
 		var text []byte
 		if text, err = textfile.Read(f.path, fileBytesMax); err == nil {
-			f.rules.Store(parse(f.path, text))
-			f.readErr = nil
-			f.loads++
+			f.readErr = f.load(text)
 		}
 	}
 	if err != nil {
@@ -70,11 +77,25 @@ func (f *File) refresh() error {
 	return f.readErr
 }
 
-// Problem implements mqtt.Access.
-func (f *File) Problem() error {
-	readErr := f.refresh()
-	return errors.Join(readErr, f.rules.Load().problem())
+// load puts the content of the file into effect, as far as it is valid. mu is held.
+func (f *File) load(text []byte) error {
+	r, err := parse(f.path, text)
+	switch {
+	case err == nil:
+		f.valid = r
+	case f.valid == nil:
+		return fmt.Errorf("acl_file: %w", err)
+	default:
+		r = f.valid.withDenies(r)
+		err = fmt.Errorf("acl_file: %w; until the file is corrected, its last valid rules apply, and the gateway can't be restarted", err)
+	}
+	f.rules.Store(r)
+	f.loads++
+	return err
 }
+
+// Problem implements mqtt.Access.
+func (f *File) Problem() error { return f.refresh() }
 
 // Revision returns a number that increases when the rules may have changed.
 func (f *File) Revision() uint64 {

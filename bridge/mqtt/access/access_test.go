@@ -31,7 +31,6 @@ user adam
 topic readwrite own/#
 topic write only/write
 topic read only/read
-topic with spaces/no
 topic readwrite with spaces/yes
 topic deny own/except
 topic two/patterns
@@ -51,7 +50,7 @@ pattern deny two/patterns
 pattern write for/all
 `
 	f := open(t, file)
-	if err := f.Problem(); err == nil || !strings.Contains(err.Error(), "acl:9: \"with\"") {
+	if err := f.Problem(); err != nil {
 		t.Errorf("problem: %v", err)
 	}
 	for _, tc := range []struct{ user, client, topic, want string }{
@@ -125,31 +124,90 @@ pattern read p/%u/#
 	}
 }
 
-// An invalid line is reported and skipped. It never gives a client more rights than the operator
-// meant.
-func TestInvalidLines(t *testing.T) {
-	const good = "user adam\ntopic readwrite a/#\n"
-	for text, want := range map[string]string{
-		good: "",
-		"\ufeff" + strings.ReplaceAll(good, "\n", " \r\n\r\n"):     "",
-		"user\tadam\ntopic \t readwrite\ta/# \n# note\n  # note\n": "",
-		good + "topic":                    "acl:3: the topic is missing",
-		good + "topic raed b":             `acl:3: "raed": allowed are read, write, readwrite and deny`,
-		good + "topic read b/#/c":         `acl:3: "b/#/c" is no topic filter`,
-		good + "tpic read b":              `acl:3: "tpic": a line begins with`,
-		good + "user\ntopic b":            "acl:3: the user name is missing",
-		good + "topic deny a/no # secret": "the line denies a/#",
-		good + "topic deny b/c#":          "the line denies b/#",
-		good + "x\ny\nz":                  "acl:3: \"x\": a line begins with user, topic or pattern; 3 lines are wrong",
-	} {
+// invalidLines has texts that follow a valid section of the user adam, and their errors.
+var invalidLines = map[string]string{
+	"topic":                          "acl:3: the topic is missing",
+	"pattern":                        "acl:3: the topic is missing",
+	"topic raed b":                   `acl:3: "raed": allowed are read, write, readwrite and deny`,
+	"topic with spaces":              `acl:3: "with": allowed are`,
+	"topic Deny a/no":                `acl:3: "Deny": allowed are`,
+	"pattern rw b":                   `acl:3: "rw": allowed are`,
+	"topic read b/#/c":               `acl:3: "b/#/c" is no topic filter`,
+	"topic read b # comment":         `acl:3: "b # comment" is no topic filter`,
+	"pattern read b+":                `acl:3: "b+" is no topic filter`,
+	"tpic read b":                    `acl:3: "tpic": a line begins with`,
+	"Topic deny a/no":                `acl:3: "Topic": a line begins with`,
+	"user\ntopic #":                  "acl:3: the user name is missing",
+	"User admin\ntopic #":            `acl:3: "User": a line begins with`,
+	"usr admin\ntopic deny a/#":      `acl:3: "usr": a line begins with`,
+	"user:admin\ntopic #":            `acl:3: "user:admin": a line begins with`,
+	"user\u00a0admin\ntopic #":       "acl:3: ",
+	"\ufeffuser admin\ntopic #":      "acl:3: ",
+	"topic b\npattern #\nx\ny\nuser": "acl:5: \"x\": a line begins with user, topic or pattern, in lower case; 3 lines are invalid",
+}
+
+const adamsSection = "user adam\ntopic readwrite a/#\n"
+
+func TestValidSpellings(t *testing.T) {
+	for _, text := range []string{"\ufeff" + strings.ReplaceAll(adamsSection, "\n", " \r\n\r\n"), "user\tadam\ntopic \t readwrite\ta/# \n# note\n  # note\n"} {
 		f := open(t, text)
-		err := f.Problem()
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: got %v, want %s", text, err, want)
+		if err := f.Problem(); err != nil || !f.Rights("adam", "c").MayPublish("a/b") {
+			t.Errorf("%q: got the problem %v, or no access to a/b", text, err)
 		}
+	}
+}
+
+func TestInvalidFileGrantsNothing(t *testing.T) {
+	for lines, want := range invalidLines {
+		f := open(t, adamsSection+lines)
+		if err := f.Problem(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %s", lines, err, want)
+		}
+		if !f.Rights("adam", "c").IsEmpty() {
+			t.Errorf("%q: adam has permissions", lines)
+		}
+	}
+}
+
+// replace replaces the text of a file, and returns its problem.
+func replace(t *testing.T, f *File, text string) error {
+	t.Helper()
+	if err := os.WriteFile(f.path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f.watch = textfile.NewWatch(f.path)
+	return f.Problem()
+}
+
+func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
+	for lines, want := range invalidLines {
+		f := open(t, adamsSection)
 		r := f.Rights("adam", "c")
-		if denied := strings.Contains(want, "denies a/#"); r.MayPublish("a/b") == denied || r.MayPublish("b") || r.MayReceive("b/c") {
-			t.Errorf("%q: access to a/b: %v, want %v; to b: %v, b/c: %v, want none", text, r.MayPublish("a/b"), !denied, r.MayPublish("b"), r.MayReceive("b/c"))
+		if err := replace(t, f, adamsSection+lines); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %s", lines, err, want)
+		}
+		if !r.MayPublish("a/b") {
+			t.Errorf("%q: adam has lost a/b", lines)
+		}
+		if r.MayPublish("b") || r.MayReceive("b") {
+			t.Errorf("%q: adam has gained b", lines)
+		}
+		if err := replace(t, f, adamsSection+"topic b"); err != nil || !r.MayPublish("b") {
+			t.Errorf("%q: after the correction: got the problem %v, or no access to b", lines, err)
+		}
+	}
+}
+
+// Whoever adds a deny rule wants it at once, even if it or another line has a mistake.
+func TestDenyRulesOfAnInvalidChangeApply(t *testing.T) {
+	for _, lines := range []string{"topic deny a/no # secret", "topic deny a/no#", "topic deny a/no\nUser admin\ntopic #"} {
+		f := open(t, adamsSection)
+		r := f.Rights("adam", "c")
+		if err := replace(t, f, adamsSection+lines); err == nil || r.MayPublish("a/no") {
+			t.Errorf("%q: got no problem (%v), or access to a/no", lines, err)
+		}
+		if err := replace(t, f, adamsSection+"x"); err == nil || !r.MayPublish("a/no") {
+			t.Errorf("%q: after its removal: got no problem (%v), or no access to a/no", lines, err)
 		}
 	}
 }
@@ -231,8 +289,7 @@ func FuzzParse(f *testing.F) {
 		if name == "" {
 			t.Skip("each client has an id")
 		}
-		rules := parse("f", []byte(text))
-		_ = rules.problem()
+		rules, _ := parse("f", []byte(text))
 		c := rules.forClient(name, name)
 		c.find("a/b")
 		c.maySubscribe("#")

@@ -1,8 +1,11 @@
 package access
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -32,42 +35,50 @@ type rule struct {
 type rules struct {
 	users    map[string][]rule // "": clients without a user name
 	patterns []rule
-	wrong    []error // of the invalid lines
 }
 
-// problem returns the error of the first invalid line, or nil if all lines are valid.
-func (r *rules) problem() error {
-	switch n := len(r.wrong); n {
-	case 0:
-		return nil
-	case 1:
-		return r.wrong[0]
-	default:
-		return fmt.Errorf("%w; %d lines are wrong", r.wrong[0], n)
+// withDenies returns r with the deny rules of other added.
+func (r *rules) withDenies(other *rules) *rules {
+	denies := func(all []rule) []rule {
+		return slices.DeleteFunc(slices.Clone(all), func(r rule) bool { return r.access != deny })
 	}
+	sum := &rules{users: maps.Clone(r.users), patterns: slices.Concat(r.patterns, denies(other.patterns))}
+	for user, own := range other.users {
+		sum.users[user] = slices.Concat(r.users[user], denies(own))
+	}
+	return sum
 }
+
+// blanks separate words. Other white space of Unicode is part of a name or a topic, as in Mosquitto.
+const blanks = " \t\r\n\v\f"
 
 // parser reads a file line by line.
 type parser struct {
 	rules
 	user    string
-	skipped bool // the last user line is wrong, so the rules below it belong to no user
+	skipped bool // a line that may be a user line is invalid, so the rules below it belong to no user
 }
 
-func parse(path string, text []byte) *rules {
+// parse returns the rules of a file. The error names the first invalid line; then only the deny rules may be used.
+func parse(path string, text []byte) (*rules, error) {
 	p := parser{rules: rules{users: map[string][]rule{}}}
-	n := 0
+	var first error
+	n, invalid := 0, 0
 	for line := range strings.Lines(string(text)) {
 		n++
-		line = strings.TrimSpace(line)
+		line = strings.Trim(line, blanks)
 		if line == "" || line[0] == '#' {
 			continue
 		}
 		if err := p.add(line); err != nil {
-			p.wrong = append(p.wrong, fmt.Errorf("%s:%d: %w", path, n, err))
+			first = cmp.Or(first, fmt.Errorf("%s:%d: %w", path, n, err))
+			invalid++
 		}
 	}
-	return &p.rules
+	if invalid > 1 {
+		first = fmt.Errorf("%w; %d lines are invalid", first, invalid)
+	}
+	return &p.rules, first
 }
 
 func (p *parser) add(line string) error {
@@ -76,7 +87,7 @@ func (p *parser) add(line string) error {
 	case "user":
 		p.user, p.skipped = rest, rest == ""
 		if p.skipped {
-			return errors.New("the user name is missing; the rules below it don't count")
+			return errors.New("the user name is missing")
 		}
 		return nil
 	case "topic", "pattern":
@@ -90,7 +101,8 @@ func (p *parser) add(line string) error {
 		}
 		return err
 	}
-	return fmt.Errorf("%.40q: a line begins with user, topic or pattern", word)
+	p.skipped = true
+	return fmt.Errorf("%.40q: a line begins with user, topic or pattern, in lower case", word)
 }
 
 // parseRule reads a line without its first word, topic or pattern. An invalid line gives an error
@@ -116,7 +128,7 @@ func parseRule(text string) (r rule, err error) {
 		return rule{}, err
 	}
 	r.filter = validPart(r.filter)
-	return r, fmt.Errorf("%w; until this is corrected, the line denies %s", err, r.filter)
+	return r, err
 }
 
 // validPart returns a filter for all topics that begin with the valid levels of an invalid one.
@@ -137,7 +149,7 @@ func cutWord(line string) (word, rest string) {
 	if i < 0 {
 		return line, ""
 	}
-	return line[:i], strings.TrimSpace(line[i:])
+	return line[:i], strings.Trim(line[i:], blanks)
 }
 
 // forClient returns the rules that apply to a client.

@@ -28,6 +28,22 @@ type Broker struct {
 // mosquitto.conf. Without password_file, clients need no user.
 func Start(t testing.TB, config string) *Broker {
 	t.Helper()
+	b := configure(t, config)
+	b.Restart()
+	t.Cleanup(func() { b.Stop(syscall.SIGKILL) })
+	return b
+}
+
+// Try returns an error with the broker's log if it does not start with config, which is as for Start.
+func Try(t testing.TB, config string) error {
+	t.Helper()
+	b := configure(t, config)
+	defer b.Stop(syscall.SIGKILL)
+	return b.run()
+}
+
+func configure(t testing.TB, config string) *Broker {
+	t.Helper()
 	path, err := exec.LookPath("mosquitto")
 	if err != nil {
 		path = "/usr/sbin/mosquitto" // not in the PATH of ordinary users
@@ -47,14 +63,18 @@ func Start(t testing.TB, config string) *Broker {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b := &Broker{Address: fmt.Sprintf("127.0.0.1:%d", port), t: t, command: []string{path, "-c", file}}
-	b.Restart()
-	t.Cleanup(func() { b.Stop(syscall.SIGKILL) })
-	return b
+	return &Broker{Address: fmt.Sprintf("127.0.0.1:%d", port), t: t, command: []string{path, "-c", file}}
 }
 
 // Restart runs the broker again after Stop. It returns when the broker accepts connections.
 func (b *Broker) Restart() {
+	b.t.Helper()
+	if err := b.run(); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+func (b *Broker) run() error {
 	b.t.Helper()
 	b.process = exec.Command(b.command[0], b.command[1:]...)
 	stderr, err := b.process.StderrPipe()
@@ -76,8 +96,9 @@ func (b *Broker) Restart() {
 		started <- log.String()
 	}()
 	if log := await.Value(b.t, started, "the start of mosquitto"); log != "" {
-		b.t.Fatalf("mosquitto did not start:\n%s", log)
+		return fmt.Errorf("mosquitto did not start:\n%s", log)
 	}
+	return nil
 }
 
 // Stop sends a signal and returns when the broker has ended.

@@ -90,7 +90,14 @@ type Owner struct {
 	User      string `msgpack:"u,omitempty"`
 	Certified bool   `msgpack:"k,omitempty"` // the user has logged in with a certificate, and need not be in the list of users
 	Address   string `msgpack:"h,omitempty"` // of a client whose user name proves nothing, as in share.Holder
+
+	// The remaining fields say which permissions apply to the will. They don't affect who may use the session.
+	Claimed string `msgpack:"claimed,omitempty"` // a user name that the listener has not verified; User is "" then
+	ACL     string `msgpack:"acl,omitempty"`     // the listener's own ACL file, or NoACL; "" for the server's ACL
 }
+
+// NoACL is Owner.ACL for a client of a listener without an ACL.
+const NoACL = "-"
 
 // Holder returns the holder for which the owner's sessions are counted.
 func (o Owner) Holder() share.Holder {
