@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -14,7 +15,6 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
 	"cistern/agent/service"
-	"cistern/gossip/human"
 	"cistern/gossip/sys"
 )
 
@@ -33,11 +33,17 @@ again. To bring it back later:
     $ sudo cistern import-mosquitto --undo
 
 Without these flags the command changes nothing, and prints a configuration that
-uses Mosquitto's files where they are. The steps that are left to you are at its
-top. Stop Mosquitto before you start a gateway with it.
+uses Mosquitto's files where they are. Stop Mosquitto before you start a gateway
+with it.
 
     $ cistern import-mosquitto /etc/mosquitto/mosquitto.conf > cistern.toml
     $ cistern check cistern.toml
+
+A line for which the gateway would behave differently is an error. Fix it in
+Mosquitto's configuration, or accept the difference with --accept FILE:LINE.
+Until then --install changes nothing. Accepting never lets more clients in: a
+listener whose protection can't be converted rejects all clients. See
+docs/mosquitto.md.
 `
 
 func newImportMosquitto() *cobra.Command {
@@ -52,10 +58,10 @@ func newImportMosquitto() *cobra.Command {
 			o.File = append(args, mosquitto.ConfigFile)[0]
 			o.Progress = func(text string) { _ = writeLine(c.ErrOrStderr(), "%s", text) }
 			switch {
-			case install && undo, o.LoseRetained && !install:
+			case install && undo, o.LoseRetained && !install, undo && len(o.Accept) > 0:
 				return usageError("see `cistern import-mosquitto --help`", "these flags don't go together")
 			case !install && !undo:
-				return printImport(c, o.File)
+				return printImport(c, o.File, o.Accept)
 			}
 			return withService(func(s *service.Service) error {
 				var r *service.Report
@@ -73,14 +79,15 @@ func newImportMosquitto() *cobra.Command {
 		},
 	}
 	c.Flags().BoolVar(&install, "install", false, "replace the Mosquitto by the package's service")
+	c.Flags().StringSliceVar(&o.Accept, "accept", nil, "accept the difference at `FILE:LINE`; can be repeated")
 	c.Flags().BoolVar(&undo, "undo", false, "bring the Mosquitto back")
 	c.Flags().BoolVar(&o.LoseRetained, "force", false, "go on if retained messages can't come along")
 	return c
 }
 
-// printImport prints the configuration that replaces a mosquitto.conf.
-func printImport(c *cobra.Command, file string) error {
-	var o mosquitto.Options
+// printImport prints the configuration that replaces a mosquitto.conf, even if it returns an error for its differences.
+func printImport(c *cobra.Command, file string, accept []string) error {
+	o := mosquitto.Options{Accept: accept}
 	if _, err := service.Find(); err == nil {
 		o.Data = config.PackageData
 	}
@@ -88,13 +95,33 @@ func printImport(c *cobra.Command, file string) error {
 	if err != nil {
 		return err
 	}
-	if len(r.Notes) > 0 {
-		fmt.Fprintf(c.ErrOrStderr(), "%s of mosquitto.conf without an exact counterpart: see the top of the configuration\n", human.Plural(len(r.Notes), "line"))
-	}
 	if o.Data != "" {
 		_ = writeLine(c.ErrOrStderr(), "The service may not be able to read Mosquitto's files. `sudo cistern import-mosquitto --install` copies them, and the retained messages.")
 	}
-	return printf(c, "%s", r.Text)
+	if err := printf(c, "%s", r.Text); err != nil {
+		return err
+	}
+	if differences, ok := errors.AsType[*mosquitto.DifferencesError](r.Err()); ok {
+		return explainDifferences(differences)
+	}
+	return nil
+}
+
+// explainDifferences formats the differences for a terminal, and says how to accept them.
+func explainDifferences(e *mosquitto.DifferencesError) error {
+	text, hint := e.Summary()+":", "fix these lines, or accept each difference that you can live with:"
+	var ids []string
+	for _, n := range e.Notes {
+		text += fmt.Sprintf("\n  %s: %s\n    %s", n.Position(), n.Directive, strings.Join(wrap(n.Explanation(), screenWidth-4), "\n    "))
+		if !slices.Contains(ids, n.ID()) {
+			ids = append(ids, n.ID())
+			hint += "\n  --accept " + n.ID()
+		}
+	}
+	if e.Notes[0].Kind == mosquitto.Invalid {
+		hint = "correct the lines that Mosquitto rejects, and run this command again"
+	}
+	return withHint(errors.New(text), hint)
 }
 
 // withService calls change with the package's service, as root and one command at a time. A terminal that is closed does not
@@ -121,12 +148,13 @@ func withService(change func(*service.Service) error) error {
 
 // explainTakeover adds the next step to an error of --install or --undo.
 func explainTakeover(err error) error {
+	if differences, ok := errors.AsType[*mosquitto.DifferencesError](err); ok {
+		return explainDifferences(differences)
+	}
 	hint := ""
 	switch {
 	case errors.Is(err, service.ErrRetained):
 		hint = "correct that; or add --force to go on without them"
-	case errors.Is(err, service.ErrNotConverted):
-		hint = "change that in Mosquitto's configuration; or leave --install out, and complete the printed configuration by hand"
 	case errors.Is(err, service.ErrWaiting):
 		hint = "devices can't connect before the site has formed: start its other gateways, and run this command again"
 	}
@@ -137,10 +165,10 @@ func explainTakeover(err error) error {
 func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
 	steps, unneeded := r.Steps, []string{}
 	for _, n := range r.Notes {
-		if n.IsStep() {
-			steps = append(steps, fmt.Sprintf("%s (%s:%d): %s.", n.Option, n.File, n.Line, n.Reason))
+		if n.Kind == mosquitto.Accepted {
+			steps = append(steps, fmt.Sprintf("%s (%s): %s.", n.Directive, n.Position(), n.Reason))
 		} else {
-			unneeded = append(unneeded, n.Option+": "+n.Reason)
+			unneeded = append(unneeded, n.Directive+": "+n.Reason)
 		}
 	}
 	done := r.Done
@@ -166,7 +194,7 @@ func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
 	}
 	add("Left for you to do or to check:", steps, true)
 	add("Done:", done, false)
-	add("Lines of mosquitto.conf without a counterpart:", unneeded, false)
+	add("Lines of mosquitto.conf that are not needed:", unneeded, false)
 	_, err := io.WriteString(w, strings.Join(sections, "\n"))
 	return err
 }

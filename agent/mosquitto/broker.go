@@ -90,15 +90,15 @@ func (b *Broker) Save(ctx context.Context) (*Database, error) {
 	if err := b.removeLines(); err != nil { // of a command that was killed
 		return nil, err
 	}
-	var c conf
-	if err := c.read(b.File, false); err != nil {
+	c, err := readConf(b.File)
+	if err != nil {
 		return nil, err
 	}
-	if b.PID != 0 && !c.general.isTrue("persistence") {
+	if b.PID != 0 && !c.general.find("persistence").isTrue() {
 		if err := b.addPersistence(c.general); err != nil {
 			return nil, err
 		}
-	} else if !c.general.isTrue("persistence") {
+	} else if !c.general.find("persistence").isTrue() {
 		return nil, nil
 	}
 	b.database = filepath.Join(cmp.Or(b.folder, c.general.value("persistence_location")), cmp.Or(c.general.value("persistence_file"), "mosquitto.db"))
@@ -149,9 +149,9 @@ func (b *Broker) awaitSaved(ctx context.Context) error {
 }
 
 // addPersistence turns persistence on in the running Mosquitto.
-func (b *Broker) addPersistence(general options) (err error) {
+func (b *Broker) addPersistence(general section) (err error) {
 	lines := addedLines + "persistence true\n"
-	if _, ok := general.find("persistence_location"); !ok { // Mosquitto refuses a second one
+	if general.find("persistence_location") == nil { // Mosquitto refuses a second one
 		parent := map[bool]string{true: "/run"}[os.Geteuid() == 0] // a unit may have a /tmp of its own
 		if b.folder, err = os.MkdirTemp(parent, "mosquitto-"); err != nil {
 			return err

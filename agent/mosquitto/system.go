@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -27,28 +26,21 @@ func IsEnabled(root string) bool {
 
 // Addresses returns the HOST:PORT of each listener of a mosquitto.conf. If a file can't be read, the usual port is among them.
 func Addresses(path string) (all []string) {
-	w := &writer{used: map[option]bool{}}
-	if err := w.read(path, false); err != nil {
+	c, err := readConf(path)
+	if err != nil || len(c.invalid) > 0 {
 		all = []string{":1883"}
 	}
-	for _, l := range w.allListeners() {
-		if host, port := listenerAddress(l); port != "" {
-			all = append(all, net.JoinHostPort(host, port))
+	for _, l := range c.allListeners() {
+		if l.port != "0" {
+			all = append(all, l.address())
 		}
 	}
 	return all
 }
 
-// listenerAddress returns the address of a listener. Both results are "" for a unix socket.
-func listenerAddress(l options) (host, port string) {
-	words := append(strings.Fields(l[0].value), "", "")
-	if n, err := strconv.ParseUint(words[0], 10, 16); err != nil || n == 0 {
-		return "", ""
-	}
-	if strings.HasPrefix(words[1], "#") {
-		return "", words[0]
-	}
-	return words[1], words[0]
+func isFile(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
 }
 
 // Overlaps reports whether a program can't listen on hostPort while another one listens on addresses. A host name counts as all

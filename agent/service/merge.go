@@ -37,22 +37,22 @@ type merger struct {
 	steps []string // for a person, besides the notes
 }
 
-// merge returns the merger with all files, or the first error.
-func (s *Service) merge(file string) (*merger, error) {
+// merge returns the merger with all files, or the first error. That is a *mosquitto.DifferencesError unless accept names
+// all differences.
+func (s *Service) merge(file string, accept ...string) (*merger, error) {
 	old, err := s.Load()
 	if old.Gateway.Data == "" { // other errors may be in keys that are replaced
 		return nil, err
 	}
 	m := &merger{s: s, old: old, files: map[string][]byte{}}
-	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Centre() != config.CentreNone, Copy: m.addFile})
+	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Centre() != config.CentreNone, Copy: m.addFile, Accept: accept})
 	if err != nil {
 		return nil, err
 	}
-	m.notes = r.Notes
-	if i := slices.IndexFunc(r.Notes, func(n mosquitto.Note) bool { return n.Blocks }); i >= 0 {
-		n := r.Notes[i]
-		return nil, fmt.Errorf("%w: %s:%d: %s: %s", ErrNotConverted, n.File, n.Line, n.Option, n.Reason)
+	if err := r.Err(); err != nil {
+		return nil, err
 	}
+	m.notes = r.Notes
 	text, err := ReadFile(s.Folder, config.MainFile)
 	if err != nil {
 		return nil, err
@@ -60,9 +60,6 @@ func (s *Service) merge(file string) (*merger, error) {
 	m.files[config.MainFile], err = m.mergeText(text, r)
 	return m, err
 }
-
-// ErrNotConverted is the error for a Mosquitto that a gateway can only replace after a person has decided something.
-var ErrNotConverted = errors.New("devices could not go on as before")
 
 // addFile implements mosquitto.Options.Copy. It never replaces a file with another content.
 func (m *merger) addFile(name string, content []byte) string {

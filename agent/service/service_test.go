@@ -160,13 +160,13 @@ brokers = ["k:9092"]
 `, 0o644)
 	c.put("m/passwd", "both:mosquitto", 0o600)
 	c.put("m/m.conf", "listener 1883\npassword_file passwd\nconnection up\naddress h\ntopic # out\nconnection in\naddress h\nclientid in\ntopic a in\nusername u\npassword p\n", 0o600)
-	m, err := c.merge(c.Path("m/m.conf"))
+	m, err := c.merge(c.Path("m/m.conf"), "m.conf:5")
 	c.must(err)
 	text := m.files[config.MainFile]
 	got, err := config.Parse("merged", text)
 	c.must(err)
 	if s := got.MQTT.Sources; len(s) != 2 || s[0].ClientID != "far" || string(m.files[s[1].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
-		!strings.Contains(string(text), "# The centre.\n[uplink.kafka]") || len(m.notes) != 1 || !m.notes[0].IsStep() {
+		!strings.Contains(string(text), "# The centre.\n[uplink.kafka]") || len(m.notes) != 1 || m.notes[0].Kind != mosquitto.Accepted {
 		t.Errorf("got the notes %v, and\n%s", m.notes, text)
 	}
 	if name := got.MQTT.PasswordFile; name == "users" || string(m.files[name]) != "both:mosquitto\nown:gateway\n" {
@@ -174,7 +174,7 @@ brokers = ["k:9092"]
 	}
 	for _, lines := range []string{"listener 1883", "plugin dynsec.so", "acl_file nowhere"} {
 		c.put("m/m.conf", lines, 0o600)
-		if _, err := c.merge(c.Path("m/m.conf")); !errors.Is(err, ErrNotConverted) {
+		if _, err := c.merge(c.Path("m/m.conf")); !errors.As(err, new(*mosquitto.DifferencesError)) {
 			t.Errorf("%s: got %v", lines, err)
 		}
 	}
@@ -210,7 +210,7 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
 	c := newComputer(t)
 	c.put("m/mosquitto.db", "damaged", 0o600)
-	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\npersistence true\npersistence_location ROOT/m\n", porttest.Number(t)), 0o600)
+	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\nallow_anonymous true\npersistence true\npersistence_location ROOT/m\n", porttest.Number(t)), 0o600)
 	o, before := Takeover{File: c.Path("m.conf")}, c.files()
 	if _, err := c.ReplaceMosquitto(t.Context(), o); !errors.Is(err, ErrRetained) || !maps.Equal(c.files(), before) {
 		t.Errorf("got %v, and the files %q", err, c.files())
@@ -226,7 +226,7 @@ func TestTakeoverWithIdleSystemctl(t *testing.T) {
 	c := newComputer(t)
 	c.put("run/systemd/system/x", "", 0o644)
 	c.put("lib/systemd/system/"+mosquitto.Unit, "[Service]\nType=notify\n", 0o644)
-	c.put(mosquitto.ConfigFile, fmt.Sprintf("listener %d 127.0.0.1\n", porttest.Number(t)), 0o644)
+	c.put(mosquitto.ConfigFile, fmt.Sprintf("listener %d 127.0.0.1\nallow_anonymous true\n", porttest.Number(t)), 0o644)
 	c.must(c.setEnabled(mosquitto.Unit, true))
 	_, err := c.ReplaceMosquitto(t.Context(), Takeover{File: c.Path(mosquitto.ConfigFile)})
 	if c.must(err, c.FindObstacle()); mosquitto.IsEnabled(c.root) {

@@ -66,6 +66,7 @@ var ErrRetained = errors.New("retained messages can't come along")
 // Takeover has the options of ReplaceMosquitto.
 type Takeover struct {
 	File         string       // the mosquitto.conf
+	Accept       []string     // see mosquitto.Options
 	LoseRetained bool         // go on after ErrRetained
 	Progress     func(string) // gets a sentence before a step that may take long
 }
@@ -169,7 +170,7 @@ func (t *takeover) plan() error {
 	}
 	change := Change{Name: takeoverFiles, Ignores: t.isMosquittos}
 	if err != nil || t.record.IsUndone {
-		m, err := t.s.merge(t.File)
+		m, err := t.s.merge(t.File, t.Accept...)
 		if err != nil {
 			return err
 		}

@@ -1,0 +1,85 @@
+package mosquitto
+
+import (
+	"fmt"
+	"slices"
+
+	"cistern/bridge/mqtt"
+)
+
+// convertGeneral converts the directives that apply to the whole broker.
+func (c *converter) convertGeneral() {
+	c.use(c.general, "per_listener_settings")
+	c.convertSessionExpiry()
+	c.convertSizeLimits()
+	if c.use(c.general, "queue_qos0_messages").isTrue() {
+		c.setMQTT("queue_qos0", true)
+	}
+	const maxKeepAlive = 18 * 3600 // the longest keep_alive_max; longer ones are about the longest that a client can ask for
+	if seconds := c.use(c.general, "max_keepalive").number(); seconds > 0 && seconds <= maxKeepAlive {
+		c.setMQTT("keep_alive_max", quote(fmt.Sprint(seconds, "s")))
+	}
+	if d := c.use(c.general, "global_max_connections"); d.number() > 0 {
+		c.setMQTT("connections_max", min(d.number(), maxConnections))
+	} else if d.text() == "0" {
+		c.differ(d, "the gateway can't be limited to no connection at all: remove the listeners instead")
+	}
+	if slices.Concat(c.sections()...).find("acl_file") == nil {
+		c.ignoreAll(c.general, "there is no ACL", "check_retain_source")
+	}
+	if d := c.general.find("sys_interval"); d.text() == "0" {
+		c.differ(d, "the gateway always publishes its statistics below $SYS: an ACL without a rule for $SYS hides them")
+	}
+}
+
+// maxConnections is the largest limit on connections that a gateway can have.
+const maxConnections = 100_000
+
+func (c *converter) convertSessionExpiry() {
+	const hour, day = 3600, 86400
+	switch seconds := c.use(c.general, "persistent_client_expiration").number(); {
+	case seconds == 0:
+	case seconds > 9999*day: // the longest session_expiry
+		c.setMQTT("session_expiry", quote("0s"))
+	case seconds%day == 0:
+		c.setMQTT("session_expiry", quote(fmt.Sprint(seconds/day, "d")))
+	case seconds%hour == 0:
+		c.setMQTT("session_expiry", quote(fmt.Sprint(seconds/hour, "h")))
+	default:
+		c.setMQTT("session_expiry", quote(fmt.Sprint(seconds, "s")))
+	}
+}
+
+func (c *converter) convertSizeLimits() {
+	const minPacketSize = 128 // the smallest packet_bytes_max
+	if d := c.sizeLimit("max_packet_size"); d != nil {
+		if d.number() < minPacketSize {
+			c.differ(d, "the gateway accepts packets of up to %d bytes in any case", minPacketSize)
+		}
+		c.setMQTT("packet_bytes_max", max(d.number(), minPacketSize))
+	}
+	if d := c.sizeLimit("message_size_limit"); d != nil {
+		c.setMQTT("max_payload_bytes", d.number())
+	}
+}
+
+// sizeLimit returns a directive that limits a size, or nil if the gateway's own limit is the lower one.
+func (c *converter) sizeLimit(name string) *directive {
+	switch d := c.use(c.general, name); {
+	case d.number() == 0 || d.number() >= mqttMaxSize: // the ways to write "no limit"
+	case d.number() > mqtt.PacketBytesMax:
+		c.differ(d, "the gateway accepts packets of up to %d bytes: check that no client sends larger ones", mqtt.PacketBytesMax)
+	default:
+		return d
+	}
+	return nil
+}
+
+// convertLog returns the table [log], or "" if the default will do.
+func (c *converter) convertLog() string {
+	c.use(c.general, "log_type")
+	if slices.ContainsFunc(c.general.all("log_type"), func(d *directive) bool { return d.value == "debug" || d.value == "all" }) {
+		return "\n[log]\nlevel = \"debug\"\n"
+	}
+	return ""
+}

@@ -1,0 +1,451 @@
+package mosquitto
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"cistern/bridge/mqtt"
+)
+
+// listener is a listener of a Mosquitto, and what it becomes.
+type listener struct {
+	section
+	first      *directive // to which a note about the whole listener belongs; nil if the file has no line about it
+	host, port string     // the port is "0" for a Unix socket, whose path is the host
+	isDefault  bool       // it has no listener line
+	isLocal    bool       // the file has neither listener, port nor bind_address, so Mosquitto serves only its own machine
+
+	options  []string // lines of its table, without the address
+	closedBy []string // positions of the lines because of which nobody may connect
+}
+
+// set adds an option to the listener's table. value is TOML.
+func (l *listener) set(option string, value any) {
+	l.options = append(l.options, fmt.Sprintf("%s = %v\n", option, value))
+}
+
+// explain adds a comment to the listener's table.
+func (l *listener) explain(format string, args ...any) {
+	l.options = slices.AppendSeq(l.options, strings.Lines(comment("##", fmt.Sprintf(format, args...))))
+}
+
+// allListeners returns the listeners that Mosquitto opens.
+func (c *conf) allListeners() (all []*listener) {
+	port, host := c.defaults.find("port"), c.defaults.find("bind_address")
+	l := &listener{section: c.defaults, first: cmp.Or(port, host, c.opensDefaultListener()), isDefault: true,
+		host: host.text(), port: cmp.Or(port.text(), "1883")}
+	if port == nil && host == nil && len(c.listeners) == 0 {
+		l.host, l.isLocal = "localhost", true
+	}
+	if l.first != nil || l.isLocal {
+		all = append(all, l)
+	}
+	for _, s := range c.listeners {
+		port, host, _ := strings.Cut(s[0].value, " ")
+		all = append(all, &listener{section: s, first: s[0], host: host, port: port})
+	}
+	return all
+}
+
+// opensDefaultListener returns the first directive, apart from port and bind_address, with which Mosquitto 2.0 opens the default
+// listener beside the others, or nil. See config__parse_args in src/conf.c.
+func (c *conf) opensDefaultListener() *directive {
+	for _, d := range c.defaults {
+		opens := false
+		switch d.name {
+		case "bind_interface", "cafile", "capath", "certfile", "ciphers", "ciphers_tls1.3", "crlfile", "dhparamfile", "keyfile", "mount_point",
+			"password_file", "plugin", "psk_file", "psk_hint", "socket_domain", "tls_engine", "tls_engine_kpass_sha1":
+			opens = true
+		case "require_certificate", "use_identity_as_username", "use_subject_as_username", "use_username_as_clientid":
+			opens = d.isTrue()
+		case "allow_zero_length_clientid":
+			opens = d.isFalse()
+		case "max_connections":
+			opens = d.value != "" && d.number() >= 0
+		case "max_qos":
+			opens = d.value != "2"
+		case "protocol":
+			opens = d.value != "" && d.value != "mqtt"
+		case "tls_keyform":
+			opens = d.value == "engine"
+		}
+		isOverridden := d != c.defaults.find(d.name)
+		if opens && !isOverridden {
+			return d
+		}
+	}
+	return nil
+}
+
+// security returns the section with the security directives of a listener.
+func (c *conf) security(l *listener) section {
+	if c.perListener() {
+		return l.section
+	}
+	return c.general
+}
+
+// close records a difference because of which the listener lets nobody in: the gateway could not keep out all whom Mosquitto does.
+func (c *converter) close(l *listener, d *directive, reason string, args ...any) {
+	c.differ(d, "%s. Until then, listeners that depend on this line reject all clients", fmt.Sprintf(reason, args...))
+	l.closedBy = append(l.closedBy, d.position())
+}
+
+// closeForFile closes a listener because a file can't be read. Mosquitto would not start without the file.
+func (c *converter) closeForFile(l *listener, d *directive, err error) {
+	c.close(l, d, "%s: correct the path, or run the import on the broker's machine as a user who can read the file", err)
+}
+
+// convertListeners writes the listeners, with the users and the ACL that they share.
+func (c *converter) convertListeners() {
+	all := c.allListeners()
+	c.ignoreUnusedSettings(all)
+	var served []*listener
+	for _, l := range all {
+		if !c.convertAddress(l) {
+			for _, d := range l.section {
+				d.handled = true
+			}
+			continue
+		}
+		if slices.ContainsFunc(served, l.overlaps) {
+			c.rejectOverlap(l)
+			continue
+		}
+		served = append(served, l)
+		c.convertAuthentication(l, c.convertTLS(l))
+		c.convertClientIDs(l)
+		c.convertProtocol(l)
+	}
+	if len(served) == 0 {
+		c.setMQTT("listener", "[]") // otherwise the gateway would open its default listener
+		for _, d := range c.general {
+			if specs[d.name].scope == scopeSecurity || d.name == "clientid_prefixes" {
+				c.ignore(d, "the gateway has no listener to which it applies")
+			}
+		}
+	}
+	isInvalid := slices.ContainsFunc(c.notes, func(n Note) bool { return n.Kind == Invalid })
+	for _, l := range served {
+		if isInvalid { // a misspelled line may have been meant to keep clients out
+			l.closedBy = append(l.closedBy, "the lines that Mosquitto rejects")
+		}
+		c.writeListener(l)
+	}
+}
+
+// ignoreUnusedSettings handles the directives that belong to no listener.
+func (c *converter) ignoreUnusedSettings(all []*listener) {
+	if !all[0].isDefault {
+		for _, d := range c.defaults {
+			c.ignore(d, "Mosquitto ignores it too, because no listener line is above it in the same file")
+		}
+	} else if d := cmp.Or(all[0].first, c.defaults.find("acl_file")); all[0].isLocal && d != nil {
+		c.differ(d, "without a listener line, Mosquitto 2.0 serves only its own machine and ignores the settings of listeners. "+
+			"The gateway applies them on localhost: add a listener line above this one to say where they belong")
+	}
+	if c.perListener() {
+		return
+	}
+	for _, d := range slices.Concat(append(slices.Clone(c.listeners), c.defaults)...) {
+		if specs[d.name].scope == scopeSecurity {
+			c.ignore(d, "Mosquitto ignores it too, because a later line turns per_listener_settings off")
+		}
+	}
+}
+
+// convertAddress narrows the host of a listener by socket_domain and bind_interface. It returns false if the gateway has no
+// such listener.
+func (c *converter) convertAddress(l *listener) bool {
+	c.use(l.section, "listener")
+	c.use(l.section, "port")
+	c.use(l.section, "bind_address")
+	if l.port == "0" {
+		c.differ(l.first, "the gateway has no Unix sockets for MQTT, so this listener is left out: move its clients to a listener on 127.0.0.1")
+		return false
+	}
+	if d := l.find("protocol"); d.text() == "http_api" {
+		c.differ(d, "the gateway does not have Mosquitto's HTTP API, so this listener is left out: see http in [status]")
+		return false
+	}
+	_, notIP := netip.ParseAddr(l.host)
+	if notIP != nil && strings.ContainsAny(l.host, " \t:#/\"'[]*") {
+		c.reject(cmp.Or(l.find("bind_address"), l.first), "%q is not a host name or an IP address", l.host)
+		return false
+	}
+	if d := c.use(l.section, "bind_interface"); d != nil {
+		c.convertInterface(l, d)
+	}
+	if d := c.use(l.section, "socket_domain"); d != nil {
+		c.convertDomain(l, d)
+	}
+	return true
+}
+
+func (c *converter) convertInterface(l *listener, d *directive) {
+	if l.host != "" {
+		if ip := net.ParseIP(l.host); !ip.IsUnspecified() { // Mosquitto requires that the interface has this address
+			return
+		}
+	}
+	if d.value == "lo" {
+		l.host = "localhost"
+		return
+	}
+	wantsIPv6 := l.value("socket_domain") == "ipv6" || l.host == "::"
+	if ip := interfaceAddress(d.value, wantsIPv6); ip != "" {
+		c.differ(d, "the gateway listens on an address, not on an interface. It gets the address that the interface has now: make sure that this stays the same")
+		l.host = ip
+		return
+	}
+	c.close(l, d, "this machine has no such interface with an address: write its address in the listener line instead")
+	l.host = "localhost"
+}
+
+// interfaceAddress returns the first address of a network interface that is not link-local, or "".
+func interfaceAddress(name string, ipv6 bool) string {
+	i, err := net.InterfaceByName(name)
+	if err != nil {
+		return ""
+	}
+	addresses, _ := i.Addrs()
+	for _, a := range addresses {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().Is6() == ipv6 && !p.Addr().IsLinkLocalUnicast() {
+			return p.Addr().String()
+		}
+	}
+	return ""
+}
+
+func (c *converter) convertDomain(l *listener, d *directive) {
+	hosts := map[string]string{"": "0.0.0.0", "localhost": "127.0.0.1"}
+	if d.value == "ipv6" {
+		hosts = map[string]string{"": "::", "localhost": "::1"}
+	}
+	l.host = cmp.Or(hosts[l.host], l.host)
+	if ip, err := netip.ParseAddr(l.host); err != nil {
+		c.close(l, d, "the gateway can't restrict a host name to one version of IP: write the IP address in the listener line")
+	} else if ip.Is6() != (d.value == "ipv6") {
+		c.reject(d, "it contradicts the address %s", l.host)
+	}
+}
+
+// overlaps reports whether two listeners need the same socket.
+func (l *listener) overlaps(other *listener) bool {
+	a, errA := netip.ParseAddr(l.host)
+	b, errB := netip.ParseAddr(other.host)
+	if errA == nil && errB == nil && a.Is4() != b.Is4() {
+		return false
+	}
+	return Overlaps([]string{l.address()}, other.address())
+}
+
+func (l *listener) address() string { return net.JoinHostPort(l.host, l.port) }
+
+func (c *converter) rejectOverlap(l *listener) {
+	reason := "another listener has this address"
+	if d := c.opensDefaultListener(); d != nil && l.port == "1883" {
+		reason += fmt.Sprintf("; %s opens one on port 1883, because no listener line is above it in its file", d.position())
+	}
+	for _, d := range l.section {
+		d.handled = true
+	}
+	c.reject(l.first, "%s", reason)
+}
+
+// convertAuthentication converts who may connect to a listener, and which topics they may use. certificatesNameUsers says that
+// every client is the user in its certificate, and then Mosquitto looks at neither names nor passwords.
+func (c *converter) convertAuthentication(l *listener, certificatesNameUsers bool) {
+	security := c.security(l)
+	anonymous := c.allowsAnonymous(l, certificatesNameUsers)
+	passwordFile := c.use(security, "password_file")
+	ignoresPasswords := false
+	switch {
+	case certificatesNameUsers:
+	case passwordFile != nil:
+		c.convertPasswordFile(l, passwordFile)
+		if anonymous {
+			l.set("anonymous", true)
+		}
+	case anonymous:
+		ignoresPasswords = true
+		l.set("anonymous", true)
+		l.set("passwords", quote(mqtt.IgnorePasswords))
+	case len(c.plugins(l)) > 0, l.find("psk_hint") != nil: // they close the listener
+	case security.find("allow_anonymous") == nil && l.find("listener_allow_anonymous") == nil:
+		c.close(l, l.first, "nobody can log in here: unlike version 1, Mosquitto 2 needs password_file or allow_anonymous true. Add one of them")
+	default:
+		l.explain("As in Mosquitto, nobody can log in here: the listener has neither users nor anonymous clients.")
+		l.set("passwords", quote(mqtt.RejectPasswords))
+	}
+	c.convertACL(l, ignoresPasswords)
+	for _, d := range c.plugins(l) {
+		c.close(l, d, "the gateway has no plugins, and can't tell whom this one lets in: move its users to a password_file and its permissions to an acl_file, and remove this line")
+	}
+	if d := l.find("mount_point"); d != nil {
+		c.close(l, d, "the gateway can't confine clients by adding a prefix to their topics: let them use the full topics, confine them with an acl_file, and remove this line")
+	}
+}
+
+// plugins returns the directives with the plugins of a listener.
+func (c *conf) plugins(l *listener) section {
+	return slices.Concat(c.security(l).all("plugin"), c.general.all("global_plugin"), l.all("plugin_use"))
+}
+
+// allowsAnonymous reports whether clients of a listener need no user name.
+func (c *converter) allowsAnonymous(l *listener, certificatesNameUsers bool) bool {
+	d := c.use(c.security(l), "allow_anonymous")
+	if d = cmp.Or(c.use(l.section, "listener_allow_anonymous"), d); d != nil {
+		return d.isTrue()
+	}
+	hasPasswords := c.security(l).find("password_file") != nil
+	switch {
+	case l.isLocal:
+		return true
+	case l.isDefault && c.perListener() && hasPasswords && !certificatesNameUsers:
+		c.differ(l.first, "with per_listener_settings, Mosquitto 2.0 lets anonymous clients into the default listener by mistake, and the gateway does not: add allow_anonymous to say what you want")
+	}
+	return false
+}
+
+// sharedFile is a file that [mqtt] names for all listeners.
+type sharedFile struct {
+	namedFile
+	from *directive // nil if there is none yet
+}
+
+// isSame reports whether the gateway can use s in the place of f. A file with the same content will do if the gateway gets
+// copies. Otherwise, later changes of f would have no effect.
+func (c *converter) isSame(s sharedFile, f namedFile) bool {
+	return s.path == f.path || c.Copy != nil && bytes.Equal(s.content, f.content)
+}
+
+func (c *converter) convertPasswordFile(l *listener, d *directive) {
+	f, err := c.readFile(d)
+	switch {
+	case err != nil:
+		c.closeForFile(l, d, err)
+	case c.users.from == nil:
+		c.users = sharedFile{f, d}
+		c.setMQTT("password_file", c.refer(f, "users"))
+	case !c.isSame(c.users, f):
+		c.close(l, d, "all listeners of a gateway have the same users, here those of %s: merge the files, name the result in both lines, and give each listener an acl_file for its own users", c.users.from.position())
+	}
+}
+
+// convertACL converts the ACL of a listener. The first ACL becomes that of [mqtt], so that it also protects the listeners that
+// the user adds later. The other listeners say what they have instead.
+func (c *converter) convertACL(l *listener, ignoresPasswords bool) {
+	d := c.use(c.security(l), "acl_file")
+	if d == nil {
+		if slices.ContainsFunc(c.allListeners(), func(other *listener) bool { return c.security(other).find("acl_file") != nil }) {
+			l.set("skip_acl", true)
+		}
+		return
+	}
+	f, err := c.readFile(d)
+	if err != nil {
+		c.closeForFile(l, d, err)
+		return
+	}
+	if err := checkACL(f); err != nil {
+		c.close(l, d, "%s: correct that line", err)
+		return
+	}
+	if c.acl.from == nil {
+		c.acl = sharedFile{f, d}
+		c.setMQTT("acl_file", c.refer(f, "acl"))
+	}
+	if ignoresPasswords {
+		l.explain("As in Mosquitto, a client gets the rules of the user name that it sends, without a password.")
+	}
+	if ignoresPasswords || !c.isSame(c.acl, f) {
+		l.set("acl_file", c.refer(f, "acl"))
+	}
+}
+
+func (c *converter) convertClientIDs(l *listener) {
+	security := c.security(l)
+	if c.use(l.section, "use_username_as_clientid").isTrue() {
+		l.set("user_as_client_id", true)
+	}
+	requiresID := c.use(security, "allow_zero_length_clientid").isFalse()
+	if prefix := c.use(c.general, "clientid_prefixes").text(); prefix != "" {
+		l.set("client_id_prefix", quote(prefix))
+		// The prefix also applies to the ids that the broker assigns.
+		if d := cmp.Or(l.find("listener_auto_id_prefix"), security.find("auto_id_prefix")); d != nil {
+			allowsAssigned := strings.HasPrefix(d.value, prefix)
+			requiresID = requiresID || !allowsAssigned
+			if !requiresID && !strings.HasPrefix(mqtt.AssignedIDPrefix, prefix) {
+				c.differ(d, "the ids that the gateway assigns begin with %s, so clientid_prefixes keeps out clients without an id: give them one", mqtt.AssignedIDPrefix)
+			}
+		}
+	}
+	if requiresID {
+		l.set("require_client_id", true)
+	}
+}
+
+func (c *converter) convertProtocol(l *listener) {
+	if c.use(l.section, "protocol").text() == "websockets" {
+		origins := []string{"*"}
+		if all := l.all("websockets_origin"); len(all) > 0 {
+			origins = nil
+			for _, d := range all {
+				origins = append(origins, d.value)
+			}
+			c.use(l.section, "websockets_origin")
+			c.differ(all[0], "the gateway also accepts web pages from its own host, and clients that send no Origin header: rely on passwords to keep them out")
+		}
+		l.set("websocket", true)
+		l.set("origins", quoteAll(origins))
+	} else {
+		c.ignoreAll(l.section, "it only applies to a listener with protocol websockets", "websockets_origin", "http_dir")
+	}
+	switch d := c.use(l.section, "max_connections"); {
+	case d.number() > 0 && c.general.find("global_max_connections").number() > 0:
+		c.differ(d, "a listener with a limit of its own would not count toward global_max_connections, so only that limit applies: remove one of the lines")
+	case d.number() > 0:
+		l.set("max_connections", min(d.number(), maxConnections))
+	}
+	if d := c.use(l.section, "accept_protocol_versions"); d != nil {
+		versions := strings.FieldsFunc(d.value, func(r rune) bool { return strings.ContainsRune(", \t", r) })
+		if slices.ContainsFunc([]string{"3", "4", "5"}, func(v string) bool { return !slices.Contains(versions, v) }) {
+			c.close(l, d, "the gateway can't turn off versions of MQTT: remove this line if all versions may connect")
+		}
+	}
+	if d := l.find("enable_proxy_protocol"); d != nil {
+		c.close(l, d, "%s, and remove this line", noProxy)
+	}
+}
+
+// ignoreAll records that the directives with these names are irrelevant.
+func (c *converter) ignoreAll(s section, reason string, names ...string) {
+	for _, d := range s {
+		if slices.Contains(names, d.name) {
+			c.ignore(d, "%s", reason)
+		}
+	}
+}
+
+// writeListener writes the table of a listener. A closed one keeps its port and tells clients that they are not authorized, so
+// that `cistern status` shows who is waiting for it.
+func (c *converter) writeListener(l *listener) {
+	c.printf("\n[[mqtt.listener]]\naddress = %s\n", quote(l.address()))
+	if len(l.closedBy) == 0 {
+		c.printf("%s", strings.Join(l.options, ""))
+		return
+	}
+	c.printf("%s", comment("##", "CLOSED: this listener rejects all clients, because of "+strings.Join(slices.Compact(l.closedBy), " and ")+". See the top of this file."))
+	c.printf("passwords = %s\n", quote(mqtt.RejectPasswords))
+	for _, line := range l.options {
+		if !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "passwords") {
+			c.printf("# %s", line)
+		}
+	}
+}
