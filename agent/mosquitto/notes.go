@@ -103,8 +103,8 @@ func (r *Result) Err() error {
 }
 
 var headings = map[Kind]string{
-	Invalid:    "ERROR: Mosquitto rejects these lines. All listeners are closed until they are corrected:",
-	Difference: "ERROR: The gateway behaves differently here. Fix each line, or add --accept FILE:LINE:",
+	Invalid:    "ERROR: Mosquitto rejects these lines, so all listeners are closed:",
+	Difference: "ERROR: The gateway differs here. Fix each line, or add --accept FILE:LINE:",
 	Accepted:   "Differences that were accepted:",
 	Irrelevant: "Lines that are not needed:",
 }
@@ -121,12 +121,12 @@ func notesAsComments(notes []Note) string {
 	return b.String()
 }
 
-// comment returns a text as lines of about 90 characters that begin with prefix.
+// comment returns a text as lines of up to 80 characters that begin with prefix.
 func comment(prefix, text string) string {
 	var lines string
 	line := prefix
 	for word := range strings.FieldsSeq(printable(text)) {
-		if line != prefix && len(line)+1+len(word) > 90 {
+		if line != prefix && len(line)+1+len(word) > 80 {
 			lines, line = lines+line+"\n", prefix
 		}
 		line += " " + word

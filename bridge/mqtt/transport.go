@@ -129,7 +129,7 @@ func handshakeError(err error, keeper *certs.Keeper) error {
 	case errors.As(err, &network) && network.Op != "local error", errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return err
 	case strings.Contains(err.Error(), "unsupported versions"):
-		reason = "it does not support TLS " + strings.Join(keeper.Versions(), " or ") + ", which this listener needs (tls_versions; versions before 1.2 are never allowed)"
+		reason = "it does not support TLS " + strings.Join(keeper.Versions(), " or ") + ", which this listener needs"
 	case strings.Contains(err.Error(), "no cipher suite"):
 		reason = keeper.CipherProblem(cert)
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
