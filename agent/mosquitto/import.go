@@ -15,6 +15,7 @@ import (
 type Options struct {
 	Data      string // the data directory; "" for the default
 	HasUplink bool   // the gateway has one already, so no bridge can become it
+	HasACL    bool   // the gateway has acl_file in [mqtt], which stays; so each listener says which ACL it has instead
 	// Copy returns the name under which the gateway finds a file with this content. name is a suggestion. If Copy is nil, the
 	// configuration names Mosquitto's files, and passwords of bridges are left out.
 	Copy func(name string, content []byte) string
@@ -27,6 +28,8 @@ type Result struct {
 	Text   string // TOML, with the notes as comments at its top
 	Tables string // the part of Text with all tables but [gateway], [mqtt] and [log]
 	Notes  []Note // sorted by their kind, file and line
+	// Certificates maps the name of each copy of a certificate, key or revocation list to the original, which may be renewed.
+	Certificates map[string]string
 }
 
 // Import converts the mosquitto.conf at path. Differences are not errors here: see Result.Err. Import returns an error if the
@@ -36,7 +39,7 @@ func Import(path string, o Options) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &converter{conf: parsed, Options: o, hasUplink: o.HasUplink}
+	c := &converter{conf: parsed, Options: o, hasUplink: o.HasUplink, certificates: map[string]string{}}
 	for _, line := range parsed.invalid {
 		c.reject(line.directive, "%s", line.err)
 	}
@@ -58,7 +61,7 @@ func Import(path string, o Options) (*Result, error) {
 		text += fmt.Sprintf("\n[gateway]\ndata = %s\n", quote(o.Data))
 	}
 	text += "\n[mqtt]\n" + c.mqtt.String() + c.tables.String() + log
-	return &Result{Text: text, Tables: c.tables.String(), Notes: c.notes}, nil
+	return &Result{Text: text, Tables: c.tables.String(), Notes: c.notes, Certificates: c.certificates}, nil
 }
 
 // converter writes the configuration of a gateway. Its convert methods classify the directives that they know with use, ignore,
@@ -66,11 +69,12 @@ func Import(path string, o Options) (*Result, error) {
 type converter struct {
 	*conf
 	Options
-	mqtt       strings.Builder // the options of [mqtt]
-	tables     strings.Builder // see Result.Tables
-	notes      []Note
-	users, acl sharedFile
-	hasUplink  bool // there is an [uplink.mqtt]
+	mqtt         strings.Builder // the options of [mqtt]
+	tables       strings.Builder // see Result.Tables
+	notes        []Note
+	certificates map[string]string // see Result.Certificates
+	users, acl   sharedFile
+	hasUplink    bool // there is an [uplink.mqtt]
 }
 
 // setMQTT writes an option of [mqtt]. value is TOML.
@@ -175,12 +179,17 @@ func readNamedFile(path string) (namedFile, error) {
 }
 
 // refer returns the TOML string by which the gateway finds a file: its path, or the name of a copy. name is a suggestion for
-// the copy; "" keeps the file's own.
+// the copy. It is "" for a certificate, a key or a revocation list, which keeps its own name.
 func (c *converter) refer(f namedFile, name string) string {
 	if c.Copy == nil {
 		return quote(f.path)
 	}
-	return quote(c.Copy(cmp.Or(name, filepath.Base(f.path)), f.content))
+	if name != "" {
+		return quote(c.Copy(name, f.content))
+	}
+	name = c.Copy(filepath.Base(f.path), f.content)
+	c.certificates[name] = f.path
+	return quote(name)
 }
 
 // printable replaces control characters and invalid UTF-8 by question marks.

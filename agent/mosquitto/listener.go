@@ -118,6 +118,9 @@ func (c *converter) convertListeners() {
 			continue
 		}
 		served = append(served, l)
+		if l.isLocal {
+			l.explain(`Without a listener line, Mosquitto 2 serves only its own machine. Mosquitto 1 also served the network, which is ":1883" here.`)
+		}
 		c.convertAuthentication(l, c.convertTLS(l))
 		c.convertClientIDs(l)
 		c.convertProtocol(l)
@@ -322,6 +325,9 @@ type sharedFile struct {
 // isSame reports whether the gateway can use s in the place of f. A file with the same content will do if the gateway gets
 // copies. Otherwise, later changes of f would have no effect.
 func (c *converter) isSame(s sharedFile, f namedFile) bool {
+	if s.from == nil {
+		return false
+	}
 	return s.path == f.path || c.Copy != nil && bytes.Equal(s.content, f.content)
 }
 
@@ -343,7 +349,8 @@ func (c *converter) convertPasswordFile(l *listener, d *directive) {
 func (c *converter) convertACL(l *listener, ignoresPasswords bool) {
 	d := c.use(c.security(l), "acl_file")
 	if d == nil {
-		if slices.ContainsFunc(c.allListeners(), func(other *listener) bool { return c.security(other).find("acl_file") != nil }) {
+		hasACL := func(other *listener) bool { return c.security(other).find("acl_file") != nil }
+		if c.HasACL || slices.ContainsFunc(c.allListeners(), hasACL) {
 			l.set("skip_acl", true)
 		}
 		return
@@ -357,7 +364,7 @@ func (c *converter) convertACL(l *listener, ignoresPasswords bool) {
 		c.close(l, d, "%s: correct that line", err)
 		return
 	}
-	if c.acl.from == nil {
+	if c.acl.from == nil && !c.HasACL {
 		c.acl = sharedFile{f, d}
 		c.setMQTT("acl_file", c.refer(f, "acl"))
 	}

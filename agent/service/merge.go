@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -18,6 +19,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
+	"cistern/agent/owner"
 )
 
 // imported names the parts of a configuration that come from a Mosquitto.
@@ -25,7 +27,11 @@ type imported struct {
 	Listeners []string // addresses
 	Sources   []string // client ids of bridges
 	HasUplink bool     // a bridge is [uplink.mqtt]
+	Routes    []route  // for the topics of bridges
 }
+
+// route identifies an [[mqtt.route]].
+type route struct{ Filter, Stream string }
 
 // merger makes the files of the service's folder from its configuration and a mosquitto.conf.
 type merger struct {
@@ -45,7 +51,8 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 		return nil, err
 	}
 	m := &merger{s: s, old: old, files: map[string][]byte{}}
-	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Centre() != config.CentreNone, Copy: m.addFile, Accept: accept})
+	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Centre() != config.CentreNone, HasACL: old.MQTT.ACLFile != "",
+		Copy: m.addFile, Accept: accept})
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +65,20 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 		return nil, err
 	}
 	m.files[config.MainFile], err = m.mergeText(text, r)
+	m.addRenewalStep(r.Certificates)
 	return m, err
+}
+
+// addRenewalStep says how renewed certificates reach the service, which can rarely read the originals.
+func (m *merger) addRenewalStep(originals map[string]string) {
+	var commands []string
+	for _, name := range slices.Sorted(maps.Keys(originals)) {
+		commands = append(commands, fmt.Sprintf("`install -o %s -m 600 %s %s`", owner.Name(m.s.uid), originals[name], filepath.Join(m.s.Folder, name)))
+	}
+	if len(commands) > 0 {
+		m.steps = append(m.steps, "The gateway has copies of the certificates. Whatever renews them, such as a deploy hook of certbot, "+
+			"must no longer restart Mosquitto, and must run as root: "+strings.Join(commands, ", ")+". The gateway needs no restart.")
+	}
 }
 
 // addFile implements mosquitto.Options.Copy. It never replaces a file with another content.
@@ -92,11 +112,16 @@ func (m *merger) addOwnUsers(users []byte) []byte {
 		m.steps = append(m.steps, fmt.Sprintf("The gateway does not read %s any more: add its users again with `sudo cistern user add NAME`.", path))
 	}
 	users = plain(users)
+	var added []string
 	for line := range bytes.Lines(plain(own)) {
 		user, _, isUser := bytes.Cut(line, []byte(":"))
 		if isUser && !bytes.Contains(slices.Concat([]byte("\n"), users), slices.Concat([]byte("\n"), user, []byte(":"))) {
-			users = append(users, line...)
+			users, added = append(users, line...), append(added, string(user))
 		}
+	}
+	if len(added) > 0 {
+		m.steps = append(m.steps, fmt.Sprintf("The gateway's own users can also log in on Mosquitto's ports: %.200s. `sudo cistern user remove NAME` removes one.",
+			strings.Join(added, ", ")))
 	}
 	return users
 }
@@ -112,7 +137,17 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 		m.Sources = append(m.Sources, source.ClientID)
 	}
 	m.HasUplink = c.Uplink.Centre() != config.CentreNone
+	added, err := readEntries([]byte(r.Text))
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range added["mqtt.route"] {
+		m.Routes = append(m.Routes, e.route())
+	}
 	if text, err = m.removeFrom(text); err != nil {
+		return nil, err
+	}
+	if text, err = m.makeRoom(text, added); err != nil {
 		return nil, err
 	}
 	var values struct{ MQTT, Log map[string]any }
@@ -130,6 +165,9 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 			}
 		}
 	}
+	if kept, _ := readEntries(text); len(kept["mqtt.listener"])+len(m.Listeners) == 0 {
+		keys["mqtt.listener"] = []string{} // otherwise the gateway opens its default listener
+	}
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		if text, err = Set(text, key, keys[key]); err != nil {
 			return nil, err
@@ -138,14 +176,49 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	return append(text, r.Tables...), nil
 }
 
-// removeFrom removes the parts from a configuration's text that can't run beside the Mosquitto, or beside the imported ones: listeners
-// with its ports, its bridges, and sources that read it.
-func (i *imported) removeFrom(text []byte) ([]byte, error) {
-	text, err := removeEntries(text, "listener", func(e entry) bool { return mosquitto.Overlaps(i.Listeners, e.Address) })
+// makeRoom prepares the rest of the gateway's configuration for the added tables. It returns an error if the gateway's own routes
+// or streams would change their meaning.
+func (m *merger) makeRoom(text []byte, added map[string][]entry) ([]byte, error) {
+	own, err := readEntries(text)
 	if err != nil {
 		return nil, err
 	}
-	text, err = removeEntries(text, "source", func(e entry) bool { return slices.Contains(i.Sources, e.ClientID) || i.isLocal(e.URL) })
+	const byHand = "remove it, or leave --install out and merge the printed configuration by hand"
+	if routes := own["mqtt.route"]; len(routes) > 0 && len(m.Routes) > 0 { // the first route that matches wins
+		return nil, fmt.Errorf("the imported bridges need routes, but %s has a route of its own (%s): %s", m.s.ConfigFile(), routes[0].text("filter"), byHand)
+	}
+	isAdded := func(stream entry) bool { // by an earlier import
+		return slices.ContainsFunc(added["stream"], func(e entry) bool { return reflect.DeepEqual(e, stream) })
+	}
+	for _, stream := range own["stream"] {
+		name := stream.text("name")
+		if !isAdded(stream) && slices.ContainsFunc(added["stream"], func(e entry) bool { return e.text("name") == name }) {
+			return nil, fmt.Errorf("the imported bridges need the stream %q, but %s has it with other settings: %s", name, m.s.ConfigFile(), byHand)
+		}
+	}
+	for _, l := range own["mqtt.listener"] {
+		m.steps = append(m.steps, fmt.Sprintf("The gateway keeps its own listener %s, whose clients now reach the devices of Mosquitto: check who may connect to it.",
+			cmp.Or(l.text("address"), config.Default().MQTT.Listeners[0].Address)))
+	}
+	return removeEntries(text, "stream", isAdded)
+}
+
+// removeFrom removes the parts from a configuration's text that can't run beside the Mosquitto, or beside the imported ones: listeners
+// with its ports, its bridges with their routes, and sources that read it. Streams stay, since they may have records.
+func (i *imported) removeFrom(text []byte) ([]byte, error) {
+	text, err := removeEntries(text, "mqtt.listener", func(e entry) bool {
+		return mosquitto.Overlaps(i.Listeners, cmp.Or(e.text("address"), config.Default().MQTT.Listeners[0].Address))
+	})
+	if err != nil {
+		return nil, err
+	}
+	text, err = removeEntries(text, "mqtt.route", func(e entry) bool { return slices.Contains(i.Routes, e.route()) })
+	if err != nil {
+		return nil, err
+	}
+	text, err = removeEntries(text, "mqtt.source", func(e entry) bool {
+		return slices.Contains(i.Sources, e.text("client_id")) || i.isLocal(e.text("url"))
+	})
 	if err != nil || !i.HasUplink {
 		return text, err
 	}
@@ -166,24 +239,46 @@ func (i *imported) isLocal(broker string) bool {
 	return isOwn && mosquitto.Overlaps(i.Listeners, net.JoinHostPort(host, port))
 }
 
-// entry is an [[mqtt.listener]] or an [[mqtt.source]].
-type entry struct {
-	Address, URL string
-	ClientID     string `toml:"client_id"`
+// entry is a table in a list, such as an [[mqtt.listener]].
+type entry map[string]any
+
+// text returns the value of an option that is a string, or "".
+func (e entry) text(option string) string {
+	s, _ := e[option].(string)
+	return s
 }
 
-// removeEntries removes those entries of [[mqtt.NAME]] for which isRemoved is true. A list in one line, such as listener = [],
-// is removed whole, since no entry can be added to it.
-func removeEntries(text []byte, name string, isRemoved func(entry) bool) ([]byte, error) {
+func (e entry) route() route { return route{e.text("filter"), e.text("stream")} }
+
+// readEntries returns the lists of tables in the text of a configuration, by keys such as mqtt.listener.
+func readEntries(text []byte) (map[string][]entry, error) {
 	var values struct {
-		MQTT struct{ Listener, Source []entry }
+		Stream []entry
+		MQTT   struct{ Listener, Source, Route []entry }
 	}
+	err := toml.Unmarshal(text, &values)
+	return map[string][]entry{
+		"stream": values.Stream, "mqtt.listener": values.MQTT.Listener, "mqtt.source": values.MQTT.Source, "mqtt.route": values.MQTT.Route,
+	}, err
+}
+
+// removeEntries removes those entries of the list with a key for which isRemoved is true. No entry can be added to a list in one
+// line, such as listener = [], so that is removed whole. It is an error if such a list has entries that are to stay.
+func removeEntries(text []byte, key string, isRemoved func(entry) bool) ([]byte, error) {
 	text = plain(text)
-	if err := toml.Unmarshal(text, &values); err != nil {
+	lists, err := readEntries(text)
+	if err != nil {
 		return nil, err
 	}
-	entries := map[string][]entry{"listener": values.MQTT.Listener, "source": values.MQTT.Source}[name]
-	key, n := "mqtt."+name, -1
+	all, err := statements(text)
+	if err != nil {
+		return nil, err
+	}
+	entries, n := lists[key], -1
+	isInline := slices.ContainsFunc(all, func(s statement) bool { return s.path == key && s.table != key })
+	if isInline && slices.ContainsFunc(entries, func(e entry) bool { return !isRemoved(e) }) {
+		return nil, fmt.Errorf("can't change %s: write each of its entries as a table with the header [[%s]]", key, key)
+	}
 	return removeIf(text, func(s statement) bool {
 		if s.path == key && s.table == key {
 			n++

@@ -18,6 +18,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
 	"cistern/agent/update"
+	"cistern/bridge/certs/certstest"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/porttest"
 )
@@ -177,6 +178,107 @@ brokers = ["k:9092"]
 		if _, err := c.merge(c.Path("m/m.conf")); !errors.As(err, new(*mosquitto.DifferencesError)) {
 			t.Errorf("%s: got %v", lines, err)
 		}
+	}
+}
+
+const bridgeTables = `
+[[stream]]
+name = "local"
+drain = false
+
+[[mqtt.route]]
+filter = "up/#"
+stream = "mqtt"
+
+[[mqtt.route]]
+filter = "#"
+stream = "local"
+`
+
+// Whatever the printed configuration has, the installed one has too, also when it is installed again after --undo.
+func TestMergeCarriesAllTables(t *testing.T) {
+	c := newComputer(t)
+	tables := "\n[[mqtt.listener]]\naddress = 'localhost:1'\n" + bridgeTables
+	r := &mosquitto.Result{Text: "[mqtt]\nqueue_qos0 = true\nmax_payload_bytes = 9\n" + tables + "[log]\nlevel = 'debug'\n", Tables: tables}
+	want, err := config.Parse("printed", []byte(r.Text))
+	c.must(err)
+	text := []byte(noListener)
+	for _, round := range []string{"first", "after an undo"} {
+		m := &merger{s: c.Service, old: want}
+		text, err = m.mergeText(text, r)
+		c.must(err)
+		got, err := config.Parse("merged", text)
+		c.must(err)
+		got.Gateway.Data = want.Gateway.Data
+		if changes := want.Changes(&got); len(changes) > 0 {
+			t.Errorf("%s: %q differ from the printed configuration:\n%s", round, changes, text)
+		}
+		text, err = m.without(text)
+		if c.must(err); strings.Contains(string(text), "route") || !strings.Contains(string(text), "[[stream]]") {
+			t.Errorf("%s: undoing must remove the routes and keep the stream, got\n%s", round, text)
+		}
+	}
+	for own, want := range map[string]string{
+		"[[mqtt.route]]\nfilter = 'own/#'\n": "a route of its own (own/#)",
+		"[[stream]]\nname = 'local'\n":       "with other settings",
+		"stream = [{name = 'own'}]\n":        "with the header [[stream]]",
+	} {
+		if _, err := (&merger{s: c.Service}).mergeText([]byte(own), r); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%sgot %v, want %s", own, err, want)
+		}
+	}
+}
+
+// The gateway's ACL goes on protecting its own listener, and each imported listener has what it had in Mosquitto.
+func TestMergeKeepsBothACLs(t *testing.T) {
+	c := newComputer(t)
+	c.put("etc/cistern/acl", "topic own", 0o600)
+	c.put("etc/cistern/cistern.toml", "[mqtt]\nacl_file = 'acl'\n[[mqtt.listener]]\naddress = '127.0.0.1:3'\n", 0o644)
+	c.put("m/acl", "topic theirs", 0o600)
+	c.put("m/passwd", "", 0o600)
+	c.put("m/m.conf", "per_listener_settings true\nlistener 1\npassword_file passwd\nacl_file acl\nlistener 2\npassword_file passwd\n", 0o600)
+	m, err := c.merge(c.Path("m/m.conf"))
+	c.must(err)
+	got, err := config.Parse("merged", m.files[config.MainFile])
+	c.must(err)
+	l := got.MQTT.Listeners
+	if got.MQTT.ACLFile != "acl" || m.files["acl"] != nil {
+		t.Errorf("the gateway's ACL was replaced:\n%s", m.files[config.MainFile])
+	}
+	if string(m.files[l[1].ACLFile]) != "topic theirs" || !l[2].SkipACL {
+		t.Errorf("the imported listeners have other ACLs than before:\n%s", m.files[config.MainFile])
+	}
+	if steps := strings.Join(m.steps, "\n"); !strings.Contains(steps, "its own listener 127.0.0.1:3") {
+		t.Errorf("the steps don't name the gateway's own listener: %s", steps)
+	}
+}
+
+func TestTakeoverChangesNothingUntilAllDifferencesAreAccepted(t *testing.T) {
+	c := newComputer(t)
+	cert, key := certstest.New(t, "authority").Issue("gateway")
+	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\nmax_qos 1\nretain_available false\nallow_anonymous true\ncertfile %s\nkeyfile %s\n", porttest.Number(t), cert, key), 0o600)
+	o, before := Takeover{File: c.Path("m.conf")}, c.files()
+	for _, id := range []string{"m.conf:2", "m.conf:3"} {
+		if _, err := c.ReplaceMosquitto(t.Context(), o); !errors.As(err, new(*mosquitto.DifferencesError)) || !maps.Equal(c.files(), before) {
+			t.Errorf("with %q accepted: got %v, and the files %q", o.Accept, err, c.files())
+		}
+		o.Accept = append(o.Accept, id)
+	}
+	r, err := c.ReplaceMosquitto(t.Context(), o)
+	c.must(err)
+	if steps, want := strings.Join(r.Steps, "\n"), "-m 600 "+key+" "+filepath.Join(c.Folder, "gateway.key"); !strings.Contains(steps, want) {
+		t.Errorf("the steps lack %q:\n%s", want, steps)
+	}
+}
+
+func TestTakeoverOpensNoListenerThatMosquittoLacks(t *testing.T) {
+	c := newComputer(t)
+	c.put("m.conf", "listener 0 /run/m.sock\n", 0o600)
+	m, err := c.merge(c.Path("m.conf"), "m.conf:1")
+	c.must(err)
+	got, err := config.Parse("merged", m.files[config.MainFile])
+	if c.must(err); len(got.MQTT.Listeners) > 0 {
+		t.Errorf("got the listeners %+v, want none", got.MQTT.Listeners)
 	}
 }
 

@@ -87,3 +87,33 @@ func TestRevocationFiles(t *testing.T) {
 		}
 	}
 }
+
+// If one of several lists is damaged or missing, the certificates that it has revoked must not become valid.
+func TestIncompleteRevocations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b, dir := certstest.New(t, "a"), certstest.New(t, "b"), t.TempDir()
+		files := certs.Server{CAFile: dir + "/ca.pem", CRLFile: dir + "/crl.pem"}
+		files.CertFile, files.KeyFile = a.Issue("gateway")
+		cert, key := b.Issue("stolen")
+		thief := &tls.Config{RootCAs: a.Pool, ServerName: "localhost", Certificates: []tls.Certificate{certstest.Load(t, cert, key)}}
+		join(t, files.CAFile, a.File, b.File)
+		whole := string(join(t, files.CRLFile, a.Revoke(), b.Revoke(thief.Certificates[0])))
+		second := strings.LastIndex(whole, "-----BEGIN")
+		for text, want := range map[string]string{
+			whole:                 certs.ErrRevoked.Error(),
+			whole[:second]:        certs.ErrNoRevocationList.Error(),
+			whole[:second+5]:      certs.ErrNoRevocationList.Error(),
+			whole[:len(whole)-40]: "only 1 of its 2",
+			whole[:second+30] + "!" + whole[second+30:]: "only 1 of its 2",
+			whole[:second] + whole[second+10:]:          "only 1 of its 2",
+		} {
+			if err := os.WriteFile(files.CRLFile, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			k := files.Open()
+			if _, _, err := handshake(k, k.Config(), thief); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q, with the lists\n%s", err, want, text)
+			}
+		}
+	})
+}

@@ -82,7 +82,7 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cer
 chown root:mosquitto passwd certs/gw.key; chmod 640 passwd certs/gw.key
 systemctl reset-failed; systemctl restart mosquitto
 for n in $(seq 1100); do ` + pressPublishes + `-t plant/$n -m old; done`)
-	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, undoTakeover, leavePortAtBoot, refusePlantedLink, failSiteInit} {
+	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, removeAfterTakeover, undoTakeover, leavePortAtBoot, refusePlantedLink, failSiteInit} {
 		if step(p); t.Failed() {
 			t.Fatal(p.run("journalctl -n 40 -u cistern -u mosquitto"))
 		}
@@ -147,6 +147,15 @@ cd /; systemctl restart cistern; cistern check | grep -c 'read it' || true; chmo
 	p.checkOutput("systemctl show -p ActiveState cistern", "activating") // it keeps trying
 	p.checkFailure("cistern status", "cistern.toml:")
 	p.run("cp -p /root/cistern.toml /etc/cistern/; systemctl restart cistern")
+}
+
+// removeAfterTakeover removes the package. The command that it prints must bring the Mosquitto back without the binary.
+func removeAfterTakeover(p plant) {
+	out := p.checkOutput("dpkg -r cistern 2>&1", "to get Mosquitto back: ")
+	_, command, _ := strings.Cut(out, "to get Mosquitto back: ")
+	command, _, _ = strings.Cut(command, "\n")
+	p.checkOutput(command+";"+panelReads+"-t plant/last -C 1; systemctl is-enabled mosquitto", "plant/last old", "enabled")
+	p.run("systemctl disable --now mosquitto;" + dpkgInstall + "cistern.deb; systemctl restart cistern")
 }
 
 // undoTakeover brings the Mosquitto back. Its messages are the newer ones at the next takeover.
