@@ -59,7 +59,7 @@ func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
 		toml, header = toml+header, ""
 		key, file := m[1], filepath.Join(s.dir, table+"."+m[1])
 		switch {
-		case key == "ca_file":
+		case key == "ca_file", key == "chain_file":
 			file = authority.File
 		case key == "crl_file":
 			file = authority.Revoke()
@@ -80,7 +80,7 @@ func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
 			await.NoError(s, os.WriteFile(file, []byte(rand.Text()), 0o600))
 		}
 		toml += fmt.Sprintf("%s = %q\n", key, file)
-		if key == "ca_file" || key == "crl_file" {
+		if key == "ca_file" || key == "chain_file" || key == "crl_file" {
 			continue
 		}
 		text, err := os.ReadFile(file)

@@ -44,7 +44,7 @@ func Import(path string, o Options) (*Result, error) {
 		c.reject(line.directive, "%s", line.err)
 	}
 	c.convertGeneral()
-	c.convertListeners()
+	listeners := c.convertListeners()
 	for _, b := range c.bridges {
 		c.convertBridge(b)
 	}
@@ -60,8 +60,9 @@ func Import(path string, o Options) (*Result, error) {
 	if o.Data != "" {
 		text += fmt.Sprintf("\n[gateway]\ndata = %s\n", quote(o.Data))
 	}
-	text += "\n[mqtt]\n" + c.mqtt.String() + c.tables.String() + log
-	return &Result{Text: text, Tables: c.tables.String(), Notes: c.notes, Certificates: c.certificates}, nil
+	tables := c.listenerTables(listeners) + c.tables.String()
+	text += "\n[mqtt]\n" + c.mqtt.String() + tables + log
+	return &Result{Text: text, Tables: tables, Notes: c.notes, Certificates: c.certificates}, nil
 }
 
 // converter writes the configuration of a gateway. Its convert methods classify the directives that they know with use, ignore,
@@ -70,7 +71,7 @@ type converter struct {
 	*conf
 	Options
 	mqtt         strings.Builder // the options of [mqtt]
-	tables       strings.Builder // see Result.Tables
+	tables       strings.Builder // Result.Tables, without the listeners
 	notes        []Note
 	certificates map[string]string // see Result.Certificates
 	users, acl   sharedFile
@@ -82,7 +83,7 @@ func (c *converter) setMQTT(option string, value any) {
 	fmt.Fprintf(&c.mqtt, "%s = %v\n", option, value)
 }
 
-// printf writes a part of a table, such as [[mqtt.listener]], [[stream]] or [[mqtt.route]].
+// printf writes a part of a table, such as [[mqtt.source]], [[stream]] or [[mqtt.route]].
 func (c *converter) printf(format string, args ...any) { fmt.Fprintf(&c.tables, format, args...) }
 
 // use marks the directives with a name as converted. It returns the last one, which is the one that counts, or nil.

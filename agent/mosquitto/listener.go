@@ -101,11 +101,10 @@ func (c *converter) closeForFile(l *listener, d *directive, err error) {
 	c.close(l, d, "%s: correct the path, or run the import on the broker's machine as a user who can read the file", err)
 }
 
-// convertListeners writes the listeners, with the users and the ACL that they share.
-func (c *converter) convertListeners() {
+// convertListeners converts the listeners, and writes the users and the ACL that they share. It returns those that the gateway has.
+func (c *converter) convertListeners() (served []*listener) {
 	all := c.allListeners()
 	c.ignoreUnusedSettings(all)
-	var served []*listener
 	for _, l := range all {
 		if !c.convertAddress(l) {
 			for _, d := range l.section {
@@ -133,13 +132,7 @@ func (c *converter) convertListeners() {
 			}
 		}
 	}
-	isInvalid := slices.ContainsFunc(c.notes, func(n Note) bool { return n.Kind == Invalid })
-	for _, l := range served {
-		if isInvalid { // a misspelled line may have been meant to keep clients out
-			l.closedBy = append(l.closedBy, "the lines that Mosquitto rejects")
-		}
-		c.writeListener(l)
-	}
+	return served
 }
 
 // ignoreUnusedSettings handles the directives that belong to no listener.
@@ -440,19 +433,32 @@ func (c *converter) ignoreAll(s section, reason string, names ...string) {
 	}
 }
 
-// writeListener writes the table of a listener. A closed one keeps its port and tells clients that they are not authorized, so
-// that `cistern status` shows who is waiting for it.
-func (c *converter) writeListener(l *listener) {
-	c.printf("\n[[mqtt.listener]]\naddress = %s\n", quote(l.address()))
-	if len(l.closedBy) == 0 {
-		c.printf("%s", strings.Join(l.options, ""))
-		return
+// listenerTables returns the tables of the listeners. Call it when all notes are known.
+func (c *converter) listenerTables(all []*listener) (text string) {
+	isInvalid := slices.ContainsFunc(c.notes, func(n Note) bool { return n.Kind == Invalid })
+	for _, l := range all {
+		if isInvalid { // a misspelled line may have been meant to keep clients out
+			l.closedBy = append(l.closedBy, "the lines that Mosquitto rejects")
+		}
+		text += l.table()
 	}
-	c.printf("%s", comment("##", "CLOSED: this listener rejects all clients, because of "+strings.Join(slices.Compact(l.closedBy), " and ")+". See the top of this file."))
-	c.printf("passwords = %s\n", quote(mqtt.RejectPasswords))
+	return text
+}
+
+// table returns the TOML of a listener. A closed one keeps its port and tells clients that they are not authorized, so that
+// `cistern status` shows who is waiting for it.
+func (l *listener) table() string {
+	text := fmt.Sprintf("\n[[mqtt.listener]]\naddress = %s\n", quote(l.address()))
+	if len(l.closedBy) == 0 {
+		return text + strings.Join(l.options, "")
+	}
+	causes := strings.Join(slices.Compact(l.closedBy), " and ")
+	text += comment("##", "CLOSED: this listener rejects all clients, because of "+causes+". See the top of this file.")
+	text += "passwords = " + quote(mqtt.RejectPasswords) + "\n"
 	for _, line := range l.options {
 		if !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "passwords") {
-			c.printf("# %s", line)
+			text += "# " + line
 		}
 	}
+	return text
 }
