@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -27,6 +28,7 @@ import (
 	"cistern/bridge/mqtt/access"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
 	"cistern/gossip/incident"
 	"cistern/gossip/share"
@@ -78,7 +80,8 @@ type Agent struct {
 	// serve makes these, mqtt last. Other goroutines read them only when mqtt has a server.
 	routing  routing
 	sessions *session.Durable
-	readers  []*reader // of external brokers
+	readers  []*reader                     // of external brokers
+	bridge   atomic.Pointer[source.Source] // reads the inbound topics of a bridge; nil without them
 	mqtt     mqttServer
 }
 

@@ -107,7 +107,7 @@ func (a *Agent) openTrials() error {
 // newOutbox returns the outbox of this gateway. It opens nothing yet.
 func (a *Agent) newOutbox() *centre.Outbox {
 	c := centre.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
-		Origin: a.origin, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, IsAlone: !a.hasPeers(), Logger: a.log}
+		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, IsAlone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
 	}

@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
 	"cistern/agent/config"
 	"cistern/agent/status"
+	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
 )
 
@@ -29,8 +31,8 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 		}
 		r := &reader{config: s, make: func() (*source.Source, error) {
 			src, err := source.New(s, login, a.router(), to, a.log)
-			if m := &a.config.Uplink.MQTT; err == nil && a.config.Uplink.Centre() == config.CentreMQTT {
-				src.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Origin: a.origin, IsV311: a.outbox.IsV311})
+			if err == nil {
+				a.wireSource(src)
 			}
 			return src, err
 		}}
@@ -40,6 +42,40 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 		all = append(all, r)
 	}
 	return all, nil
+}
+
+// wireSource tells a source about the site's retained messages and its uplink.
+func (a *Agent) wireSource(s *source.Source) {
+	s.SetRetained(a.retainedOnSite)
+	if m := &a.config.Uplink.MQTT; a.config.Uplink.Centre() == config.CentreMQTT {
+		s.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Topics: m.Rules(), Origin: a.origin, IsV311: a.outbox.IsV311})
+	}
+}
+
+// bridgeWindow is the number of inbound messages of a bridge that may wait for a commit: the default of a source.
+const bridgeWindow = 1000
+
+// runBridge lets the uplink connect if it is a bridge, and stores its inbound messages until ctx ends.
+func (a *Agent) runBridge(ctx context.Context) {
+	m := &a.config.Uplink.MQTT
+	var state sync.WaitGroup
+	defer state.Wait()
+	state.Go(func() {
+		a.publishState(ctx, stateTopic{topic: m.LocalStateTopic, from: m.URL, state: func() (isUp, isOurs bool) {
+			return a.outbox.UplinkState() == drain.UplinkUp, a.outbox.HasBridgeID()
+		}})
+	})
+	if len(m.Topics.Inbound()) == 0 {
+		a.outbox.StartBridge(nil)
+		return
+	}
+	c := source.Config{URL: m.URL, ClientID: m.ClientID, Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
+	s := source.NewShared(ctx, c, a.router(), a.ingest, a.log)
+	a.wireSource(s)
+	a.bridge.Store(s)
+	a.outbox.StartBridge(s)
+	<-ctx.Done()
+	s.Wait()
 }
 
 // loopOf implements mqtt.Config.LoopOf. It does not matter which gateway of the site reads the source.
@@ -62,7 +98,14 @@ func (a *Agent) readBrokers(ctx context.Context) error {
 	group, reading := errgroup.WithContext(ctx)
 	for _, r := range a.readers {
 		group.Go(func() error { return a.site.WhileReader(reading, r.config.URL, r.read) })
+		group.Go(func() error {
+			a.publishState(reading, stateTopic{topic: r.config.LocalStateTopic, state: func() (isUp, isOurs bool) {
+				return r.status().Connected, r.source.Load() != nil
+			}})
+			return nil
+		})
 	}
+	group.Go(func() error { a.runBridge(reading); return nil })
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}
@@ -94,6 +137,9 @@ func (a *Agent) sourceStatus() []status.Source {
 	out := []status.Source{}
 	for _, r := range a.readers {
 		out = append(out, status.Source{Status: r.status(), Reader: a.site.Reader(r.config.URL)})
+	}
+	if s := a.bridge.Load(); s != nil && a.outbox.HasBridgeID() {
+		out = append(out, status.Source{Status: s.Status()})
 	}
 	return out
 }

@@ -19,7 +19,6 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
-	"cistern/segstore/batch"
 	"cistern/segstore/table"
 )
 
@@ -125,7 +124,7 @@ func (a *Agent) storeSeed(ctx context.Context, seed *Seed, path string) error {
 	}
 	messages, router := seed.messages(), a.router()
 	for _, m := range messages {
-		m.Partition, _ = router.Map(m.Topic, m.Payload, m.QoS, true, false, new(batch.Record)) // without a route it has none
+		m.Partition = router.PartitionOf(m.Topic) // without a route it has none
 	}
 	// On a site, other gateways have served devices all the time.
 	if err := a.retained.Seed(ctx, messages, seed.Replaces && !a.hasPeers()); err != nil {

@@ -49,7 +49,7 @@ func MQTTClient(u *config.Uplink) (*mqttsink.Sink, error) {
 		return nil, err
 	}
 	return mqttsink.New(mqttsink.Config{URL: u.MQTT.URL, User: u.MQTT.User, Password: login.Password, TLS: login.TLS, ALPN: u.MQTT.ALPN,
-		Dial: (&dialer.Dialer{Proxy: proxy}).Dial})
+		FallbackURLs: u.MQTT.FallbackURLs, Dial: (&dialer.Dialer{Proxy: proxy}).Dial})
 }
 
 // openKafka returns the settings of the connections to a central Kafka cluster. name is that of the gateway.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/agent/config"
@@ -15,6 +16,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/shape"
+	"cistern/bridge/mqtt/client"
 	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -30,6 +32,7 @@ type Config struct {
 	BootAt     func(boot string) (int64, bool)         // see shape.Config
 	Origin     func() string                           // see message.Origin
 	InstanceID string                                  // of this data folder on this computer
+	Retained   Retained                                // not used before Start
 	Logins     *certs.Logins
 	Now        func() time.Time // for the uplink's hours and daily bytes; nil: time.Now
 	Logger     *slog.Logger
@@ -71,9 +74,10 @@ type Outbox struct {
 	network    dialer.Dialer // opens all connections of the uplink
 	testDial   dialFunc      // replaces network.Dial; nil outside tests
 	load       linkLoad
-	quarantine *quarantine   // nil before Open
-	ages       sync.Map      // metadata.PartitionID → age of its backlog
-	replaying  chan struct{} // holds a value while a replay runs here
+	quarantine *quarantine                       // nil before Open
+	ages       sync.Map                          // metadata.PartitionID → age of its backlog
+	subscriber atomic.Pointer[client.Subscriber] // see StartBridge; nil before it
+	replaying  chan struct{}                     // holds a value while a replay runs here
 }
 
 // New returns an Outbox. Before Open it can only export records, and check the uplink's configuration.

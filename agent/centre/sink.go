@@ -97,7 +97,12 @@ func (o *Outbox) newMQTTSink() (drain.Sink, error) {
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: o.ClientID(), User: m.User,
 		Site: o.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
-		Origin: o.cfg.Origin, ALPN: m.ALPN,
+		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, Topics: m.Rules(), IsCurrent: o.isCurrent,
+		KeepAlive: m.KeepAlive, FallbackURLs: m.FallbackURLs, StateTopic: m.RemoteStateTopic,
+		Retain: m.Retain && !o.config.Uplink.Envelope, // an envelope is never empty, so it could not delete a retained message
+	}
+	if m.IsBridge() {
+		c.Role, c.Restorable = o.bridgeRole, o.restorable
 	}
 	login, err := o.cfg.Logins.Open(m.TLS, m.PasswordFile)
 	if err != nil {
@@ -119,8 +124,11 @@ func (o *Outbox) IsV311() bool {
 	return ok && sink.IsV311()
 }
 
-// Poster returns the way to the centre for reports, or nil without an uplink.
+// Poster returns the way to the centre for reports, or nil if none are sent.
 func (o *Outbox) Poster() drain.Poster {
+	if o.config.Uplink.OmitsReports {
+		return nil
+	}
 	poster, _ := o.sink.(drain.Poster)
 	return poster
 }

@@ -12,15 +12,16 @@ var retired = []string{
 	"gateway.memory_limit", "site.rebalance_after", "site.park_after",
 	"site.timing.probe_interval", "site.timing.probe_timeout", "site.timing.suspicion_mult", "site.timing.suspicion_max_mult",
 	"site.timing.gossip_interval", "site.timing.raft_election", "site.timing.raft_lease", "site.timing.drain_back_after",
-	"storage.segment_bytes", "storage.scrub_every", "stream.commit_bytes", "mqtt.connect_timeout", "mqtt.route.payload",
+	"storage.segment_bytes", "storage.scrub_every", "stream.commit_bytes", "mqtt.connect_timeout", "mqtt.route.payload", "mqtt.source.retained",
 	"uplink.ramp_up", "uplink.rebatch", "uplink.kafka.request_bytes",
 	"board.look_every", "board.watchdog_timeout", "board.button.hold",
 }
 
 // retiredHints has the fix for the retired keys that have a successor.
 var retiredHints = map[string]string{
-	"uplink.rebatch":     "remove it: waiting records are always merged. To make new records wait for more, set linger in [uplink]",
-	"mqtt.route.payload": "remove it, and narrow the filter: the route now takes every payload, so that the messages of a topic stay in order",
+	"uplink.rebatch":       "remove it: waiting records are always merged. To make new records wait for more, set linger in [uplink]",
+	"mqtt.source.retained": "remove it: a source now stores each retained message of its broker that differs from the one on site",
+	"mqtt.route.payload":   "remove it, and narrow the filter: the route now takes every payload, so that the messages of a topic stay in order",
 }
 
 // ErrRetired is the problem of a key that IsRetired.

@@ -12,11 +12,16 @@ import (
 // Each retired key is named, and changes nothing.
 func TestRetiredKeysAreIgnored(t *testing.T) {
 	const usual = "site.key_file = 'k'\nboard.button.chip = 'c'\nboard.button.line = 1\n"
-	want, err := Parse("f", []byte(usual))
+	const source = "\n[[mqtt.source]]\nurl = 'mqtt://h'\ntopics = ['#']\n"
+	want, err := Parse("f", []byte(usual+source))
 	await.NoError(t, err)
 	entries := strings.NewReplacer("stream.", "[[stream]]\nname = 'mqtt'\n", "mqtt.route.", "[[mqtt.route]]\nfilter = '#'\n")
 	for _, key := range retired {
-		got, err := Parse("f", []byte(usual+entries.Replace(key)+" = 7"))
+		text := usual + entries.Replace(key) + " = 7" + source
+		if name, isOfSource := strings.CutPrefix(key, "mqtt.source."); isOfSource {
+			text = usual + source + name + " = 7"
+		}
+		got, err := Parse("f", []byte(text))
 		await.NoError(t, err)
 		if _, name := split(key); len(got.Ignored()) != 1 || !strings.Contains(got.Ignored()[0], name+": has no effect") {
 			t.Errorf("%s: got %q, want one line about it", key, got.Ignored())

@@ -64,6 +64,9 @@ var entryNumber = regexp.MustCompile(`\[\d+\]`)
 // keysOf returns the keys that a table can have.
 func keysOf(table string) (keys []declaration) {
 	table = entryNumber.ReplaceAllString(table, "[0]")
+	if table == "mqtt.source[0].topics[0]" { // the sample declares the keys of a rule once
+		table = "uplink.mqtt.topics[0]"
+	}
 	all, _ := readSample()
 	for _, d := range all {
 		if d.table == table && !strings.HasSuffix(d.key, "]") {

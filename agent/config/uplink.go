@@ -7,7 +7,9 @@ import (
 
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/metadata"
 )
 
@@ -22,6 +24,7 @@ type Uplink struct {
 	Schedule       []pace.Window  // parsed from Hours
 	Weights        map[string]int `toml:"weights"` // of the lanes, by name
 	Linger         time.Duration  `toml:"linger"`  // see drain.Config
+	OmitsReports   bool           // a bridge sends no reports, unless status.report is set
 	Proxy          Proxy          `toml:"proxy"`
 	Kafka          Kafka          `toml:"kafka"`
 	MQTT           CentralMQTT    `toml:"mqtt"`
@@ -113,16 +116,24 @@ type SASL struct {
 
 // CentralMQTT is a central MQTT broker.
 type CentralMQTT struct {
-	URL          string       `toml:"url"`
-	ClientID     string       `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
-	User         string       `toml:"user"`
-	PasswordFile string       `toml:"password_file"`
-	Prefix       string       `toml:"prefix"` // of the MQTT topics
-	Space        string       `toml:"space"`  // replaces spaces in them
-	QoS          byte         `toml:"qos"`
-	Window       int          `toml:"window"` // largest number of unconfirmed messages
-	ALPN         string       `toml:"alpn"`   // see pahoconn.Config
-	TLS          certs.Client `toml:"tls"`    // Enabled is set from the URL
+	URL              string          `toml:"url"`
+	ClientID         string          `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
+	User             string          `toml:"user"`
+	PasswordFile     string          `toml:"password_file"`
+	Prefix           string          `toml:"prefix"`        // of the MQTT topics
+	Topics           topicmap.Rules  `toml:"topics"`        // makes the uplink a bridge; see Rules
+	Retain           bool            `toml:"retain"`        // messages keep their retain flag
+	CleanSession     bool            `toml:"clean_session"` // see source.Config
+	Protocol         client.Protocol `toml:"protocol"`
+	KeepAlive        time.Duration   `toml:"keep_alive"`
+	FallbackURLs     []string        `toml:"fallback_urls"`      // see source.Config
+	RemoteStateTopic string          `toml:"remote_state_topic"` // see source.Config
+	LocalStateTopic  string          `toml:"local_state_topic"`  // see source.Config
+	Space            string          `toml:"space"`              // replaces spaces in them
+	QoS              byte            `toml:"qos"`
+	Window           int             `toml:"window"` // largest number of unconfirmed messages
+	ALPN             string          `toml:"alpn"`   // see client.Config
+	TLS              certs.Client    `toml:"tls"`    // Enabled is set from the URL
 }
 
 // Downlink configures the orders that the site reads at the centre of its Uplink.

@@ -20,7 +20,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/mqtt/source"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/sitekey"
@@ -33,6 +33,7 @@ func (d *document) validate(c *Config) {
 	d.validateFloating(c)
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
+	d.validateBridge(c)
 	d.validateRoutes(c)
 	d.validateDownlink(c)
 	d.validateStorage(c)
@@ -259,13 +260,12 @@ func (d *document) validateSources(c *Config) {
 		session := [2]string{s.URL, s.ClientID}
 		d.require(s.ClientID == "" || !seen[session], path+".client_id", "", "is %q, which another source uses at %s; a broker allows only one connection with the same client_id", s.ClientID, s.URL)
 		seen[session] = true
-		d.require(len(s.Topics) <= source.TopicsMax, path+".topics", "", "has %d entries; at most %d are allowed", len(s.Topics), source.TopicsMax)
 		d.validateBroker(path, s.URL, s.ClientID, s.User, s.PasswordFile, &s.TLS)
-		for _, f := range s.Topics {
-			d.validateFilter(path+".topics", f)
-			d.require(!strings.HasPrefix(f, packet.SharedPrefix), path+".topics", "let one gateway read the broker",
-				"%q is a shared subscription, with which messages stay at the broker in the session of a stopped gateway", f)
-		}
+		d.validateALPN(path, s.ALPN, s.TLS)
+		d.validateFallbacks(path, s.FallbackURLs, s.TLS)
+		d.validateStateTopics(path, s.LocalStateTopic, s.RemoteStateTopic)
+		d.validateTopics(path, s.Topics, topicmap.In, s.QoS)
+		d.require(len(s.Topics.Outbound()) == 0, path+".topics", "move it to topics in [uplink.mqtt]", `has a rule whose direction is not "in", but a source only reads`)
 	}
 }
 
@@ -293,11 +293,17 @@ func (d *document) validateUplink(u *Uplink) {
 	d.require(!strings.ContainsAny(literal, "{}"), "uplink.kafka.topic", "allowed are {site} and {stream}", "is %q, which has an unknown placeholder", u.Kafka.Topic)
 	d.validateTLS("uplink.kafka.tls", &u.Kafka.TLS)
 	d.validateBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
-	d.require(u.MQTT.ALPN == "" || u.MQTT.TLS.Enabled, "uplink.mqtt.alpn", "let url begin with mqtts://", "needs TLS")
-	d.require(len(u.MQTT.ALPN) <= alpnMax, "uplink.mqtt.alpn", "", "has %d bytes; at most %d are allowed", len(u.MQTT.ALPN), alpnMax)
+	d.validateALPN("uplink.mqtt", u.MQTT.ALPN, u.MQTT.TLS)
+	d.validateFallbacks("uplink.mqtt", u.MQTT.FallbackURLs, u.MQTT.TLS)
+	d.validateStateTopics("uplink.mqtt", u.MQTT.LocalStateTopic, u.MQTT.RemoteStateTopic)
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
 		"is %q; a topic must not contain + or #, and not begin with $", u.MQTT.Prefix)
 	d.require(!strings.ContainsAny(u.MQTT.Space, "+#\x00"), "uplink.mqtt.space", "", "is %q; a topic must not contain + or #", u.MQTT.Space)
+}
+
+func (d *document) validateALPN(table, alpn string, t certs.Client) {
+	d.require(alpn == "" || t.Enabled, table+".alpn", "let url begin with mqtts://", "needs TLS")
+	d.require(len(alpn) <= alpnMax, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), alpnMax)
 }
 
 // validateFixedTopic checks that a Kafka topic without {stream} gets the records of one stream, and nothing else. Consumers

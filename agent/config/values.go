@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/metadata"
 )
 
@@ -88,7 +89,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 	case len(text) > textMax:
 		d.fail(path, "", "is %d bytes long; at most %d are allowed", len(text), textMax)
 	default:
-		into.Set(reflect.ValueOf(v))
+		into.Set(reflect.ValueOf(v).Convert(into.Type()))
 	}
 }
 
@@ -112,9 +113,9 @@ func (d *document) readNumber(path string, v any, into reflect.Value, k declarat
 	into.Set(reflect.ValueOf(n).Convert(into.Type()))
 }
 
-// isList reports whether v is a list of tables.
+// isList reports whether v is a list of tables. The rules in topics count as an array, since each may be just a string.
 func isList(v reflect.Value) bool {
-	return v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct
+	return v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct && v.Type() != reflect.TypeFor[topicmap.Rules]()
 }
 
 // readList sets into to the values of an array. Entries that are tables begin with their defaults.
@@ -126,7 +127,12 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 	into.SetZero()
 	for i, v := range values {
 		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
-		if isList(into) {
+		if rule, isRule := entry.Addr().Interface().(*topicmap.Rule); isRule {
+			rule.QoS = qosOfTable
+			if filter, isShort := v.(string); isShort {
+				v = map[string]any{"filter": filter}
+			}
+		} else if isList(into) {
 			d.readTable(p, entryDefaults(p), entry)
 		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream {

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain/mqttsink"
+	mqttclient "cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
@@ -33,7 +34,7 @@ type mqttCentre struct {
 	orders   string // the topic above those of the orders
 	prefix   string // of the filter for receipts
 
-	link  *mqttsink.Link     // nil while it is not connected
+	link  *mqttclient.Link   // nil while it is not connected
 	id    string             // of the watched order
 	found []downlink.Receipt // not returned yet
 }

@@ -106,6 +106,7 @@ func (e *exposition) uplink(u *drain.Uplink) {
 	e.Add("cistern_drained_bytes_total", "Stored bytes the centre has acknowledged.", u.Bytes)
 	e.Add("cistern_uplink_repeated_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Repeated)
 	e.Add("cistern_uplink_reordered_records_total", "Records that the upstream MQTT broker accepted ahead of an earlier one of their topic.", u.Reordered)
+	e.Add("cistern_uplink_expired_records_total", "Records that a bridge has not sent, since their message expiry interval was over.", u.Expired)
 	if u.Kind != "" {
 		e.Add("cistern_uplink_mode", "Always 1; the labels have the kind of centre and the method against duplicate records.", 1, "kind", u.Kind, "mode", u.Mode)
 	}

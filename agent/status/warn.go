@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"cistern/agent/settings"
 	"cistern/agent/update"
@@ -26,6 +27,8 @@ type Warner struct {
 	mu     sync.Mutex
 	stalls map[string]stall               // drain flows without progress, by partition and position
 	stuck  map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
+
+	unbridgedSince time.Time // since when this gateway is on standby, and no other one is connected
 }
 
 // Warn sets and clears the warnings for d.

@@ -42,6 +42,12 @@ func (w *Warner) warnOfDrain(h *Health, d *Document) {
 	u := &d.Uplink
 	siteHasUplink := d.Site != nil && d.Site.HasUplink()
 	isDown := u.State == drain.UplinkDown || u.State == drain.UplinkConnecting && now.Sub(u.Since) >= outageMin
+	if u.State != drain.UplinkStandby || siteHasUplink {
+		w.unbridgedSince = time.Time{}
+	} else { // no gateway has the bridge's connection
+		w.unbridgedSince = cmp.Or(w.unbridgedSince, now)
+		isDown = now.Sub(w.unbridgedSince) >= outageMin
+	}
 	h.Update(UplinkDown, w.hasOutage(d, isDown, siteHasUplink), "%s", uplinkError(u))
 	h.Update(NoUplinkConfigured, u.State == drain.UplinkNone && !siteHasUplink, "")
 	h.Update(TopicsCreated, len(u.Created) > 0, "%s did not exist", joinNames(u.Created))
@@ -87,6 +93,9 @@ func (w *Warner) Stopped() bool { return w.drainStopped.Load() }
 // configuration that has its address.
 func uplinkError(u *drain.Uplink) string {
 	why := cmp.Or(u.LastError, "no answer yet from "+joinNames(u.Brokers))
+	if u.State == drain.UplinkStandby {
+		why = "no gateway of the site is connected to " + joinNames(u.Brokers)
+	}
 	if u.Kind == "" {
 		return why
 	}

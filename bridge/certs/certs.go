@@ -5,6 +5,7 @@ package certs
 import (
 	"cmp"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
@@ -23,6 +24,10 @@ type Client struct {
 	CertFile   string `toml:"cert_file"`   // PEM, client certificate; "" for none
 	KeyFile    string `toml:"key_file"`    // PEM, key of CertFile
 	ServerName string `toml:"server_name"` // expected in the server's certificate; "" for the host name of the address
+
+	MinVersion string `toml:"min_version"` // "1.3", or else TLS 1.2
+	// SkipHostnameCheck accepts a certificate for any name, if a trusted CA has signed it.
+	SkipHostnameCheck bool `toml:"skip_hostname_check"`
 }
 
 // Login has the present TLS configuration and password for connections to one server. It reads their files again when
@@ -111,6 +116,12 @@ func (c Client) Load() (*tls.Config, error) {
 		}
 		config.RootCAs = poolOf(authorities)
 	}
+	if c.MinVersion == "1.3" {
+		config.MinVersion = tls.VersionTLS13
+	}
+	if c.SkipHostnameCheck {
+		CheckNameWith(config, func(*x509.Certificate) bool { return true })
+	}
 	if c.CertFile == "" {
 		return config, nil
 	}
@@ -122,6 +133,27 @@ func (c Client) Load() (*tls.Config, error) {
 	// Without this function, Go sends no certificate to a server that names other authorities.
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return config, nil
+}
+
+// CheckNameWith replaces the check of the server's name in config by isExpected. The chain of its certificate is verified as before,
+// and a failure is a *tls.CertificateVerificationError.
+func CheckNameWith(config *tls.Config, isExpected func(leaf *x509.Certificate) bool) {
+	roots, next := config.RootCAs, config.VerifyConnection
+	config.InsecureSkipVerify = true // package tls can't skip the name alone
+	config.VerifyConnection = func(s tls.ConnectionState) error {
+		leaf := s.PeerCertificates[0] // never empty on a client
+		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(s.PeerCertificates[1:])})
+		if err == nil && !isExpected(leaf) {
+			err = x509.HostnameError{Certificate: leaf, Host: config.ServerName}
+		}
+		if err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
+		}
+		if next != nil {
+			return next(s)
+		}
+		return nil
+	}
 }
 
 // readPair reads a certificate and its key.

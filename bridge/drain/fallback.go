@@ -23,6 +23,7 @@ const (
 	NoTopicIDs      = "no-topic-ids"      // the brokers don't report topic ids
 	NoClusterID     = "no-cluster-id"     // the brokers don't report a cluster id
 	TopicSettings   = "topic-settings"    // a topic was created without some of its settings
+	NoRetain        = "no-retain"         // an MQTT broker rejects retained messages
 	OneConnection   = "one-connection"    // an MQTT broker allows no second connection for reports
 )
 

@@ -13,6 +13,7 @@ import (
 const (
 	UplinkNone       = "none"       // not configured
 	UplinkOff        = "off"        // not running
+	UplinkStandby    = "standby"    // not connected, since another gateway of the site has the one client id of a bridge
 	UplinkConnecting = "connecting" // the first attempt, or a check after a failure
 	UplinkUp         = "up"         // a request was answered recently
 	UplinkDown       = "down"       // the last attempt failed, or the upstream is silent
@@ -41,6 +42,8 @@ type Uplink struct {
 	// those that it accepted ahead of an earlier record of the same topic. Both count from the start of the sink.
 	Repeated  int64 `json:"records_repeated,omitempty"`
 	Reordered int64 `json:"records_reordered,omitempty"`
+	// Expired counts the records that a bridge has not sent, since their message expiry interval was over.
+	Expired int64 `json:"records_expired,omitempty"`
 	// ClockAheadSeconds is the gateway's time minus the centre's; 0: not known.
 	ClockAheadSeconds int64 `json:"clock_ahead_seconds,omitempty"`
 	// Fallbacks are in use because the upstream lacks features.

@@ -182,7 +182,7 @@ func TestMap(t *testing.T) {
 		{"cmd/valve", "", 0, false, false, `valve null [mqtt.qos=0 mqtt.topic=cmd/valve cistern.site=north cistern.clock=unset b007 12345]`},
 	} {
 		var r batch.Record
-		p, err := router.Map(tc.topic, []byte(tc.payload), tc.qos, tc.retain, tc.dup, &r)
+		p, err := router.Map(&packet.Publish{Topic: []byte(tc.topic), Payload: []byte(tc.payload), QoS: tc.qos, Retain: tc.retain, Dup: tc.dup}, &r)
 		if err != nil || p.Partition != metadata.PartitionFor(r.Key, 4) {
 			t.Fatalf("%s: %v, %v", tc.topic, p, err)
 		}
@@ -191,11 +191,11 @@ func TestMap(t *testing.T) {
 		}
 	}
 	var r batch.Record
-	if _, err := router.Map("t", nil, 1, false, false, &r); err != nil || r.Value == nil {
+	if _, err := router.Map(&packet.Publish{Topic: []byte("t"), QoS: 1}, &r); err != nil || r.Value == nil {
 		t.Errorf("an empty payload: got %v, %v, want an empty value", r.Value, err)
 	}
 	for _, topic := range []string{"", "$SYS/x"} {
-		if _, err := router.Map(topic, nil, 1, false, false, &r); err == nil {
+		if _, err := router.Map(&packet.Publish{Topic: []byte(topic), QoS: 1}, &r); err == nil {
 			t.Errorf("%q: no error", topic)
 		}
 	}
@@ -218,11 +218,11 @@ func describe(r *batch.Record) string {
 func TestSubscriptionReadsFewPartitions(t *testing.T) {
 	for key, want := range map[string]int{"": 1, "{topic}": 1, "{1}": 4} {
 		r := newTestRouter(t, []Route{{Filter: "#", Stream: "s", Key: key}})
-		got := r.partitions("a/b")
+		got := r.Partitions("a/b")
 		if len(got) != want || want == 1 && got[0] != r.resolve("a/b", "").partition {
 			t.Errorf("key %q: got %v, want %d partitions", key, got, want)
 		}
-		if all := r.partitions("a/+"); len(all) != 4 {
+		if all := r.Partitions("a/+"); len(all) != 4 {
 			t.Errorf("key %q: got %v for a/+, want 4 partitions", key, all)
 		}
 	}

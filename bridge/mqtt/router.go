@@ -33,22 +33,29 @@ func NewRouter(routes []Route, partitions func(stream string) int32, site string
 	return &Router{routes: compiled, site: []byte(site), clockMark: clockMark}, nil
 }
 
-// Map fills record with a message from an external broker, and returns its partition. record refers to payload. The
+// Map fills record with a message from an external broker, and returns its partition. record refers to p. The
 // publisher is unknown, so {clientid} in a key is empty.
-func (r *Router) Map(topic string, payload []byte, qos byte, retain, dup bool, record *batch.Record) (metadata.PartitionID, error) {
-	if topic == "" {
+func (r *Router) Map(p *packet.Publish, record *batch.Record) (metadata.PartitionID, error) {
+	if len(p.Topic) == 0 {
 		return metadata.PartitionID{}, errUnrouted
 	}
-	d := new(r.resolve(topic, ""))
+	d := new(r.resolve(message.UnsafeString(p.Topic), ""))
 	if d.route == nil {
 		return metadata.PartitionID{}, d.refusal()
 	}
 	var m message.Mapper
 	m.Reuse(record)
-	p := packet.Publish{QoS: qos, Retain: retain, Dup: dup, Payload: payload}
 	form := r.form(d, "")
-	*record = *m.Make(&p, &form, time.Now())
+	*record = *m.Make(p, &form, time.Now())
 	return d.partition, nil
+}
+
+// PartitionOf returns the partition for messages to a topic whose publisher is unknown, or the zero value if it has no route.
+func (r *Router) PartitionOf(topic string) metadata.PartitionID {
+	if topic == "" {
+		return metadata.PartitionID{}
+	}
+	return r.resolve(topic, "").partition
 }
 
 // form returns the key and the headers for records with a destination. If client is not "", there is a header with the
@@ -82,8 +89,8 @@ func (r *Router) resolve(topic, client string) destination {
 	return d
 }
 
-// partitions returns the partitions that may contain messages for a subscription.
-func (r *Router) partitions(filter string) (ids []metadata.PartitionID) {
+// Partitions returns the partitions that may contain messages for a subscription.
+func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 	if filter[0] == '$' {
 		return nil
 	}

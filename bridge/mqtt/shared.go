@@ -82,5 +82,5 @@ func topicFilter(filter string) string { return cmp.Or(fanout.FilterOfShared(fil
 
 // partitions returns the partitions that a subscription reads.
 func (c *conn) partitions(filter string) []metadata.PartitionID {
-	return c.router.partitions(topicFilter(filter))
+	return c.router.Partitions(topicFilter(filter))
 }

@@ -13,6 +13,7 @@ const (
 	UplinkUnknown Uplink = iota // not announced; no decision depends on it
 	UplinkUp                    // the centre has recently answered a request
 	UplinkDown                  // no uplink is configured, or it does not work, or was not tried yet
+	UplinkStandby               // a bridge that connects only when this gateway becomes a drainer
 )
 
 // drainers assigns a drainer with a working uplink to each partition.
@@ -61,6 +62,23 @@ func (d *decider) drainer(p *metadata.PartitionState, now metadata.NodeID, load 
 	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
 		if n != now && mayLead(d.img, p, n) && d.connected(n) && (best == now || load[n] < load[best]) {
 			best = n
+		}
+	}
+	if best == now {
+		return d.standby(p, now)
+	}
+	return best
+}
+
+// standby returns the gateway that has waited longest to try its uplink, or now. Nothing is known about that uplink, and the upstream itself
+// may be down. So each gateway gets at most one turn in DrainBackAfter.
+func (d *decider) standby(p *metadata.PartitionState, now metadata.NodeID) metadata.NodeID {
+	best, longest := now, d.policy.DrainBackAfter
+	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
+		l := d.liveOf(n)
+		isEligible := l.Alive && mayLead(d.img, p, n) && !d.img.Members[n].Evacuated
+		if isEligible && l.Uplink == UplinkStandby && l.UplinkFor > longest {
+			best, longest = n, l.UplinkFor
 		}
 	}
 	return best

@@ -19,9 +19,12 @@ type uplink struct {
 }
 
 // uplinkUp in gossip.Meta.Uplink means that the centre has recently answered. ""
-// means that the gateway has not tried yet, and every other value that its uplink
-// does not work.
-const uplinkUp = "up"
+// means that the gateway has not tried yet, and every other value but uplinkStandby
+// that its uplink does not work.
+const (
+	uplinkUp      = "up"
+	uplinkStandby = "standby"
+)
 
 // update updates the states from gossip. Gateways that are absent are deleted: their
 // last state is outdated when they come back.
@@ -33,8 +36,11 @@ func (u uplinks) update(now time.Time, members []gossip.Member) {
 		}
 		here[m.Name] = true
 		state := controller.UplinkDown
-		if m.Meta.Uplink == uplinkUp {
+		switch m.Meta.Uplink {
+		case uplinkUp:
 			state = controller.UplinkUp
+		case uplinkStandby:
+			state = controller.UplinkStandby
 		}
 		if u[m.Name].state != state {
 			u[m.Name] = uplink{state, now}

@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain/mqttsink"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 )
@@ -42,7 +43,7 @@ var errStale = errors.New("orders have waited for the site: connecting again, to
 // session is one call of Read.
 type session struct {
 	*Source
-	link    *mqttsink.Link
+	link    *client.Link
 	in      *downlink.Inbox
 	history history
 	count   int64  // of the messages that the site has stored: Origin.Next
@@ -100,10 +101,6 @@ func (s *session) step(ctx context.Context) error {
 		h, body, err := s.link.Next()
 		if received.IsZero() {
 			received = time.Now()
-		}
-		if e, ok := errors.AsType[*packet.Error](err); ok && e.Reason == packet.PacketTooLarge && h.Type == packet.TypePublish {
-			s.link.Cut()
-			continue
 		}
 		if err == nil {
 			err = s.handle(ctx, h, body, received)

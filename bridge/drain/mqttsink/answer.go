@@ -2,65 +2,60 @@ package mqttsink
 
 import (
 	"cmp"
-	"fmt"
+	"errors"
 	"strings"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 )
 
-// refusal is a packet of the broker with a reason code that means failure, or a DISCONNECT.
+// refusal is a client.Rejection with its meaning for the uplink.
 type refusal struct {
-	packet packet.Type
-	reason packet.Reason
-	text   string // ReasonString and ServerReference of the broker
+	client.Rejection
+	local string // replaces the text, if it is the sink that rejects a record
 }
 
 func newRefusal(t packet.Type, r packet.Reason, p *packet.Properties) *refusal {
-	e := &refusal{packet: t, reason: r, text: string(p.Field(packet.ReasonString))}
-	if server := p.Field(packet.ServerReference); len(server) > 0 {
-		e.text = strings.TrimSpace(e.text + " other server: " + string(server))
+	return &refusal{Rejection: *client.NewRejection(t, r, p)}
+}
+
+// withHint returns a *refusal if err is a *client.Rejection, and otherwise err.
+func withHint(err error) error {
+	if r, ok := errors.AsType[*client.Rejection](err); ok {
+		return &refusal{Rejection: *r}
 	}
-	return e
+	return err
 }
 
 // Error returns the name of the reason code in the MQTT standard, and the cure.
 func (r *refusal) Error() string {
-	text := r.reason.String()
-	if r.reason == packet.Success {
-		text = "without a reason"
+	if r.local != "" {
+		return r.local
 	}
-	if r.text != "" {
-		text += fmt.Sprintf(" (%q)", r.text)
-	}
-	a := answers[r.reason]
+	a := answers[r.Reason]
 	cure := a.cure
-	switch r.packet {
-	case packet.TypeConnack:
-		text, cure = "the broker refuses the connection: "+text, cmp.Or(a.connectCure, cure)
-	case packet.TypeDisconnect:
-		text = "the broker ended the connection: " + text
-	default:
-		text = "the broker refuses it: " + text
+	if r.Packet == packet.TypeConnack {
+		cure = cmp.Or(a.connectCure, cure)
 	}
-	if cure != "" {
-		text += ": " + cure
+	if cure == "" {
+		return r.Rejection.Error()
 	}
-	return text
+	return r.Rejection.Error() + ": " + cure
 }
 
 // name returns the reason as it is shown in the quarantine, such as NOT_AUTHORIZED.
 func (r *refusal) name() string {
-	return strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(r.reason.String()))
+	return strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(r.Reason.String()))
 }
 
 // isPermanent reports whether the broker will never take the refused record.
 func (r *refusal) isPermanent() bool {
-	return r.packet != packet.TypeDisconnect && answers[r.reason].meaning == permanent
+	return r.Packet != packet.TypeDisconnect && answers[r.Reason].meaning == permanent
 }
 
 // isThrottling reports whether the broker asks for fewer messages per second.
 func (r *refusal) isThrottling() bool {
-	return r.reason == packet.MessageRateTooHigh || r.reason == packet.QuotaExceeded
+	return r.Reason == packet.MessageRateTooHigh || r.Reason == packet.QuotaExceeded
 }
 
 // meaning is the meaning of a reason code for the message that the broker has refused.
@@ -105,6 +100,7 @@ var answers = map[packet.Reason]answer{
 		"raise the broker's quota of sessions for this user: records, reports and commands take one each"},
 	packet.AdministrativeAction:   {temporary, "an operator of the broker has ended it", ""},
 	packet.PayloadFormatInvalid:   {permanent, "the device has marked the payload as text, but it is not valid UTF-8", ""},
+	packet.RetainNotSupported:     {cure: "set retain = false in [uplink.mqtt]"},
 	packet.QoSNotSupported:        {temporary, "set qos = 1 in [uplink.mqtt]", ""},
 	packet.UseAnotherServer:       {temporary, "set url in [uplink.mqtt] to the other server", ""},
 	packet.ServerMoved:            {temporary, "set url in [uplink.mqtt] to the other server", ""},

@@ -97,7 +97,7 @@ func TestReasonCodes(t *testing.T) {
 		} {
 			t.Run(fmt.Sprintf("%s 0x%X %s", name, byte(code), code), func(t *testing.T) {
 				t.Parallel()
-				name := (&refusal{reason: code}).name()
+				name := (newRefusal(packet.TypePuback, code, new(packet.Properties))).name()
 				always := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return answer(p) })
 				if codes[code] != temporary {
 					if o := drainTenRecords(t, always); !slices.Equal(o.quarantined, []string{"s/0@5-5 " + name}) {

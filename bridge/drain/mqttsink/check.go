@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"cistern/bridge/drain/preflight"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
@@ -34,7 +36,7 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	trace := &preflight.Trace{Section: "uplink.mqtt", ViaProxy: needs.ViaProxy}
 	own := s.withClientID(s.cfg.ClientID + checkClient)
 	own.cfg.Dial, own.cfg.TLS = trace.Dial(s.cfg.Dial), trace.TLS(s.cfg.TLS)
-	c, err := own.dial(ctx)
+	c, err := own.dial(ctx, Role{})
 	var roundTrip time.Duration
 	if err == nil {
 		defer c.net.Close()
@@ -55,13 +57,20 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	r := preflight.Report{Guarantee: "at-least-once, if the broker allows the topics. Records that arrive twice have the same cistern.id."}
 	r.Findings = append(trace.Passed(nil), preflight.Finding{Subject: preflight.Authentication, Text: "accepts " + user}, preflight.RoundTrip(roundTrip))
 	r.Findings = append(r.Findings, c.checkLimits(roundTrip)...)
+	topics := strconv.Quote(s.cfg.Prefix + "#")
+	if s.cfg.isBridge() {
+		topics = "the bridged topics"
+	}
 	r.Findings = append(r.Findings, preflight.Finding{Result: preflight.Unknown, Subject: "permissions",
-		Text: fmt.Sprintf("whether the broker allows publishing to %q: MQTT shows that only for a message, and the check sends none", s.cfg.Prefix+"#")})
+		Text: fmt.Sprintf("whether the broker allows publishing to %s: MQTT shows that only for a message, and the check sends none", topics)})
 	if needs.CommandFilter != "" {
 		r.Findings = append(r.Findings, c.checkSubscription(needs.CommandFilter))
 	}
 	if c.version == packet.V311 {
 		r.Guarantee = "at-least-once, but only if the broker allows the topics: with MQTT 3.1.1, records that it denies are lost without notice. Duplicates are not marked."
+	}
+	if s.cfg.isBridge() && c.version == packet.V5 {
+		r.Guarantee = "at-least-once, if the broker allows the topics. A bridge does not mark duplicates."
 	}
 	if needs.LiveFirst {
 		r.Guarantee += " " + preflight.LiveFirst
@@ -79,9 +88,9 @@ func (s *Sink) explainConnect(err error, needs Needs, hasTLS bool) (step, fix st
 	}
 	refused, ok := errors.AsType[*refusal](err)
 	switch {
-	case ok && refused.reason == packet.BadUserNameOrPassword:
-		return preflight.Authentication, answers[refused.reason].connectCure
-	case ok && answers[refused.reason].meaning != temporary:
+	case ok && refused.Reason == packet.BadUserNameOrPassword:
+		return preflight.Authentication, answers[refused.Reason].connectCure
+	case ok && answers[refused.Reason].meaning != temporary:
 		return preflight.Authentication, "check the credentials in [uplink.mqtt]. " + ids
 	case retry.HungUp(err) && hasTLS: // as AWS IoT does if its policy denies the connection
 		return preflight.Authentication, "check the client certificate, the credentials in [uplink.mqtt], and that the broker's policy allows them to connect. " + ids
@@ -103,11 +112,7 @@ func (c *conn) exchange(request []byte, want packet.Type) ([]byte, error) {
 			return body, err
 		}
 		if h.Type == packet.TypeDisconnect {
-			var d packet.Disconnect
-			if err := d.Decode(c.version, body); err != nil {
-				return nil, fmt.Errorf("%w: %w", errProtocol, err)
-			}
-			return nil, newRefusal(h.Type, d.Reason, &d.Properties)
+			return nil, withHint(client.DisconnectError(c.version, body))
 		}
 	}
 }
@@ -146,7 +151,7 @@ func (c *conn) checkSubscription(filter string) preflight.Finding {
 	var ack packet.Suback
 	body, err := c.exchange(subscribe.AppendTo(nil, c.version), packet.TypeSuback)
 	if err == nil && (ack.Decode(c.version, body) != nil || len(ack.Reasons) != 1) {
-		err = fmt.Errorf("%w: its SUBACK is %.20x", errProtocol, body)
+		err = fmt.Errorf("%w: its SUBACK is %.20x", client.ErrProtocol, body)
 	}
 	f := preflight.Finding{Result: preflight.Failed, Subject: "commands", Fix: fmt.Sprintf("allow this gateway to subscribe to %q with QoS 1 in the broker's ACL", filter)}
 	switch {

@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/certs/certstest"
 	"cistern/bridge/drain/preflight"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
 )
@@ -80,7 +81,7 @@ func TestCheck(t *testing.T) {
 func distantBroker(suback packet.Reason) Config {
 	serve := func(nc net.Conn) {
 		defer nc.Close()
-		for in := packet.NewReader(nc, inBytesMax, nil); ; {
+		for in := packet.NewReader(nc, client.MaxResponseSize, nil); ; {
 			h, _, err := in.Next()
 			if err != nil || h.Type == packet.TypeDisconnect {
 				return
@@ -125,7 +126,7 @@ func TestCheckOfHangupAfterTLS(t *testing.T) {
 	defer l.Close()
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-			packet.NewReader(c, inBytesMax, nil).Next()
+			packet.NewReader(c, client.MaxResponseSize, nil).Next()
 			c.Close()
 		}
 	}()

@@ -10,13 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/retry"
 )
 
 const (
-	// inBytesMax bounds the packets of the broker. It sends only answers.
-	inBytesMax = 64 << 10
 	// outBytes is the size of the write buffer.
 	outBytes = 16 << 10
 	// checkInterval is the interval between calls of checkSilence, and busyCheckInterval that while messages are in flight.
@@ -31,8 +30,6 @@ const (
 var (
 	errUnanswered = errors.New("the broker did not acknowledge a message in time: its log may have the reason, such as a full disk or queue")
 	errDropped    = fmt.Errorf("%w, or a rate limit", errUnanswered)
-	errSilent     = errors.New("the broker did not answer PINGREQ in time")
-	errProtocol   = errors.New("the broker violated the MQTT protocol")
 )
 
 // conn is one connection to the broker. All flows share it.
@@ -41,9 +38,13 @@ var (
 // or of Post, publish and await. Methods take their own locks, except write. The order is writing, then mu.
 type conn struct {
 	// Constant once the goroutines start.
-	sink *Sink
-	ctx  context.Context // until the connection ends
-	net  net.Conn
+	sink     *Sink
+	ctx      context.Context // until the connection ends
+	net      net.Conn
+	mqtt     *client.Conn
+	role     Role
+	clientID string
+	receiver client.Receiver // of role.Subscriber; nil without one
 	negotiated
 	window  *window
 	opened  time.Time
@@ -69,6 +70,7 @@ type conn struct {
 	progress       time.Time          // when the last answer arrived, or the first unanswered message was sent
 	received       time.Time          // when the last packet of the broker arrived
 	pinged         bool               // PINGREQ was sent since then
+	receivedBytes  int64              // mqtt.BytesReceived after the last packet, or at the last check
 	refused        bool               // the last answer was a refusal: some brokers close the connection after it
 	acked          int64              // number of messages that the broker has accepted
 	pings          pings
@@ -85,13 +87,15 @@ type pings struct {
 
 // flight is a record that was sent, or will be sent next.
 type flight struct {
-	offset int64
-	topic  string
-	mode   sendMode
-	credit credit
-	number int64      // position of the message on its connection, from 1
-	at     time.Time  // when it was sent
-	answer chan error // gets nil when the broker has taken the record
+	offset                         int64
+	topic                          string
+	mode                           sendMode
+	credit                         credit
+	qos                            byte
+	isRetained, triesWithoutRetain bool       // see retainSupport
+	number                         int64      // position of the message on its connection, from 1
+	at                             time.Time  // when it was sent
+	answer                         chan error // gets nil when the broker has taken the record
 
 	// conn.mu guards these.
 	defines  *alias // nil: the message defines no topic alias
@@ -103,24 +107,27 @@ func (f *flight) describe(err error) error {
 	return fmt.Errorf("the record at offset %d for topic %.200q: %w", f.offset, f.topic, err)
 }
 
-func newConn(s *Sink, nc net.Conn) *conn {
-	return &conn{sink: s, net: nc, in: packet.NewReader(nc, inBytesMax, nil), out: bufio.NewWriterSize(nc, outBytes),
+func newConn(s *Sink, c *client.Conn) *conn {
+	return &conn{sink: s, mqtt: c, net: c.Net, in: c.In, out: bufio.NewWriterSize(c.Net, outBytes), negotiated: negotiated{version: c.Protocol.Version()},
 		flights: map[uint16]*flight{}, received: time.Now(), opened: time.Now(), sending: make(chan struct{}, 1)}
 }
 
 // publish sends a message, and may replace its topic by an alias. The message may stay in the buffer until flush.
 func (c *conn) publish(p *packet.Publish, f *flight) {
+	if c.receiver != nil {
+		c.receiver.Publishing(p)
+	}
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	c.mu.Lock()
-	for c.lastID++; c.lastID == 0 || c.flights[c.lastID] != nil; c.lastID++ { // the window is smaller than the number of identifiers
+	for c.lastID = c.lastID%client.MaxPublishID + 1; c.flights[c.lastID] != nil; c.lastID = c.lastID%client.MaxPublishID + 1 { // the window is smaller than the number of identifiers
 	}
 	if len(c.flights) == 0 {
 		c.progress = time.Now()
 		retry.Wake(c.sending)
 	}
 	c.sent++
-	f.number, f.at = c.sent, time.Now()
+	f.number, f.at, f.qos, f.isRetained = c.sent, time.Now(), p.QoS, p.Retain
 	c.flights[c.lastID] = f
 	c.bytes += f.credit.bytes
 	p.PacketID = c.lastID
@@ -141,6 +148,15 @@ func (c *conn) flush() {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	c.write(nil)
+}
+
+// send implements client.Shared.Send.
+func (c *conn) send(packets []byte) error {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	c.write(packets)
+	c.write(nil)
+	return c.writeErr
 }
 
 // write writes a packet to the buffer. If packet is nil, it flushes the buffer. After a failure the reader has
@@ -164,7 +180,7 @@ func (c *conn) write(packet []byte) {
 // read handles the packets of the broker until the connection ends. It returns the reason.
 func (c *conn) read() error {
 	for {
-		h, body, err := c.in.Next()
+		h, body, err := client.ReadPacket(c.in)
 		if err == nil {
 			c.sink.uplink.Answered()
 			err = c.handle(h, body)
@@ -182,38 +198,39 @@ func (c *conn) read() error {
 		c.writing.Lock()
 		err = cmp.Or(c.writeErr, err)
 		c.writing.Unlock()
-		if retry.HungUp(err) {
-			return fmt.Errorf("the broker ended the connection; if this repeats, read its log for the reason, such as another client with the id %q, a rate limit, a forbidden topic, or a message that is too large (%w)", c.sink.cfg.ClientID, err)
-		}
-		return err
+		return client.ExplainHangUp(err, c.clientID)
 	}
 }
 
 // handle handles a packet of the broker.
 func (c *conn) handle(h packet.Header, body []byte) error {
 	c.mu.Lock()
-	c.received, c.pinged = time.Now(), false
+	if h.Type != packet.TypePublish { // with QoS 0 it gets no response, and the broker expects a packet within the keep alive
+		c.received, c.pinged = time.Now(), false
+	}
+	c.receivedBytes = c.mqtt.BytesReceived()
 	c.mu.Unlock()
 	switch h.Type {
+	case packet.TypePublish, packet.TypePubrel, packet.TypeSuback:
+		if c.receiver != nil {
+			return c.receiver.Receive(h, body)
+		}
+		if h.Type == packet.TypePublish { // some brokers subscribe their clients to topics
+			return nil
+		}
 	case packet.TypePuback, packet.TypePubrec, packet.TypePubcomp:
 		var a packet.Ack
 		if err := a.Decode(c.version, body); err != nil {
-			return fmt.Errorf("%w: %w", errProtocol, err)
+			return fmt.Errorf("%w: %w", client.ErrProtocol, err)
 		}
 		return c.handleAnswer(h.Type, &a)
 	case packet.TypePingresp:
 		c.handlePingresp()
 		return nil
-	case packet.TypePublish: // some brokers subscribe their clients to topics
-		return nil
 	case packet.TypeDisconnect:
-		var d packet.Disconnect
-		if err := d.Decode(c.version, body); err != nil {
-			return fmt.Errorf("%w: %w", errProtocol, err)
-		}
-		return newRefusal(h.Type, d.Reason, &d.Properties)
+		return withHint(client.DisconnectError(c.version, body))
 	}
-	return fmt.Errorf("%w: unexpected %s", errProtocol, h.Type)
+	return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, h.Type)
 }
 
 func (c *conn) handlePingresp() {
@@ -230,11 +247,11 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	now := time.Now()
 	c.mu.Lock()
 	f := c.flights[a.PacketID]
-	if f == nil || (t == packet.TypePuback) != (c.qos == 1) {
+	if f == nil || (t == packet.TypePuback) != (f.qos == 1) {
 		c.mu.Unlock()
-		return fmt.Errorf("%w: unexpected %s", errProtocol, t)
+		return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, t)
 	}
-	if a.Reason == packet.NoMatchingSubscribers {
+	if a.Reason == packet.NoMatchingSubscribers && !f.isRetained {
 		c.sink.unsubscribed.add(f.topic)
 	}
 	c.latestAnswered, c.progress = max(c.latestAnswered, f.number), now
@@ -257,6 +274,9 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	c.mu.Unlock()
 
 	if accepted {
+		if f.isRetained || f.triesWithoutRetain {
+			c.sink.noteRetain(f.isRetained)
+		}
 		c.window.acknowledge(f.credit, now.Sub(f.at), now)
 		c.sink.throttle.acknowledge(now)
 		f.answer <- nil
@@ -265,6 +285,9 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	refused := newRefusal(t, a.Reason, &a.Properties)
 	if refused.isThrottling() {
 		c.sink.throttle.rejected(now)
+	}
+	if a.Reason == packet.RetainNotSupported && f.isRetained {
+		c.sink.noteRetain(false)
 	}
 	f.answer <- refused
 	return nil
@@ -294,6 +317,7 @@ func (c *conn) watch() error {
 			continue
 		case <-time.After(retry.UntilNext(min(interval, c.sink.timing.answer/2))):
 		}
+		c.noteIncomplete()
 		ping, err := c.checkSilence(time.Now(), c.window.slowestRTT())
 		if err != nil {
 			return err
@@ -304,6 +328,16 @@ func (c *conn) watch() error {
 			c.write(nil)
 			c.writing.Unlock()
 		}
+	}
+}
+
+// noteIncomplete counts it as progress while a message for the receiver is still arriving. On a slow link, responses may wait behind a
+// large one for minutes.
+func (c *conn) noteIncomplete() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n := c.mqtt.BytesReceived(); c.receiver != nil && n > c.receivedBytes {
+		c.receivedBytes, c.received, c.progress = n, time.Now(), time.Now()
 	}
 }
 
@@ -330,7 +364,7 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 		return false, errUnanswered
 	}
 	if silence >= c.ping+timeout {
-		return false, errSilent
+		return false, client.ErrSilent
 	}
 
 	keepAliveDue := silence >= c.ping && !c.pinged
@@ -368,17 +402,20 @@ func (c *conn) explainEnd(err error) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	suspected := false
+	suspected, anyRetained := false, false
 	for _, f := range c.flights {
 		suspected = suspected || f.mode == delayed
+		anyRetained = anyRetained || f.isRetained
 	}
 	refused, hasReason := errors.AsType[*refusal](err)
 	closedWithoutReason := retry.HungUp(err) && !c.refused
-	reasonIsUnclear := hasReason && answers[refused.reason].meaning == unclear
+	reasonIsUnclear := hasReason && answers[refused.Reason].meaning == unclear
 	unexplained := closedWithoutReason || reasonIsUnclear
 	switch t, now := &c.sink.throttle, time.Now(); {
 	case hasReason && refused.isThrottling():
 		t.rejected(now)
+	case hasReason && refused.Reason == packet.RetainNotSupported && anyRetained:
+		c.sink.noteRetain(false)
 	case suspected:
 		t.blameRecord()
 	case errors.Is(err, errDropped):
@@ -425,16 +462,31 @@ func (c *conn) hasRefused() bool {
 	return c.refused
 }
 
-// close ends the connection. If clean is set, the broker gets DISCONNECT, and time to read the messages before it.
+// close ends the connection for a reason. If that is context.Canceled, the broker gets DISCONNECT, and time to read the messages before it.
 // Otherwise a new connection with the same client id could make it drop these messages.
-func (c *conn) close(clean bool) {
-	if !clean {
+func (c *conn) close(reason error) {
+	isClean := errors.Is(reason, context.Canceled)
+	if !isClean {
 		c.net.Close()
+	}
+	if c.receiver != nil {
+		stuck := time.AfterFunc(2*closeTimeout, func() { c.net.Close() })
+		c.receiver.Detach(reason)
+		stuck.Stop()
+	}
+	if !isClean {
 		return
 	}
 	time.AfterFunc(closeTimeout, func() { c.net.Close() })
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	c.write((&packet.Disconnect{}).AppendTo(nil, c.version))
+	c.write(c.mqtt.AppendDisconnect(nil))
 	c.write(nil)
 }
+
+// slowBytes is the bandwidth, in bytes per second, below which a connection may time out while the broker still reads.
+const slowBytes = 2 << 10
+
+// sendTime returns the time that unanswered bytes add to the timeout of an answer. A write returns when the kernel has its
+// bytes, which is long before they arrive on a slow uplink.
+func sendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }

@@ -11,6 +11,7 @@ import (
 	"cistern/bridge/certs/certstest"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 )
@@ -140,7 +141,7 @@ func TestSilence(t *testing.T) {
 		"just answered":                      {&conn{received: now}, false, nil},
 		"idle":                               {&conn{received: ago(PingInterval)}, true, nil},
 		"PINGREQ in flight":                  {&conn{received: ago(PingInterval + time.Second), pinged: true}, false, nil},
-		"no answer to PINGREQ":               {&conn{received: ago(PingInterval + AnswerTimeout), pinged: true}, false, errSilent},
+		"no answer to PINGREQ":               {&conn{received: ago(PingInterval + AnswerTimeout), pinged: true}, false, client.ErrSilent},
 		"message in flight":                  {&conn{received: now, progress: ago(AnswerTimeout - 1), flights: message(1, AnswerTimeout-1)}, false, nil},
 		"no answer to any message":           {&conn{received: now, progress: ago(AnswerTimeout), flights: message(1, AnswerTimeout)}, false, errUnanswered},
 		"only a later message answered":      {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout)}, false, errDropped},

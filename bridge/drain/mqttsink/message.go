@@ -17,8 +17,22 @@ import (
 // suffixBase64 ends the name of a user property whose value is in base64, since it is not a valid MQTT string.
 const suffixBase64 = "-base64"
 
-// message returns the PUBLISH packet of a record. It shares the memory of the record.
-func (p *publisher) message(r *record, topic string, now time.Time) *packet.Publish {
+// message returns the PUBLISH packet of a record, without the retain flag, and sets f.topic. It returns nil for a record that is not
+// to be sent, with a *refusal if that is a fault.
+func (p *publisher) message(r *record, f *flight, now time.Time) (*packet.Publish, error) {
+	s := p.conn.sink
+	switch {
+	case mqttmessage.IsFrom(&r.Record, s.cfg.URL):
+		return nil, nil
+	case s.cfg.isBridge():
+		return p.bridged(r, f, now)
+	}
+	f.topic = s.topicOf(p.partition, r.Key)
+	return p.drained(r, f.topic, now), nil
+}
+
+// drained returns the PUBLISH packet with all parts of a record. It shares the memory of the record.
+func (p *publisher) drained(r *record, topic string, now time.Time) *packet.Publish {
 	publish := &packet.Publish{QoS: p.conn.qos, Topic: []byte(topic), Payload: r.Value}
 	if p.conn.version != packet.V5 {
 		return publish

@@ -15,6 +15,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/await"
 	"cistern/gossip/retry"
@@ -66,7 +67,7 @@ func drainQuickly(g *sinktest.Gateway, logs ...*sinktest.Log) drain.Status {
 }
 
 // dialThrough returns a Dialer whose connections are wrapped.
-func dialThrough(wrap func(net.Conn) net.Conn) Dialer {
+func dialThrough(wrap func(net.Conn) net.Conn) client.Dialer {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		nc, err := new(net.Dialer).DialContext(ctx, network, address)
 		if err != nil {

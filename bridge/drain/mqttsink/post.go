@@ -60,7 +60,7 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 	if err != nil {
 		return err
 	}
-	report := &packet.Publish{QoS: c.qos, Retain: c.retains, Topic: []byte(topic), Payload: value}
+	report := &packet.Publish{QoS: min(c.qos, s.cfg.QoS), Retain: c.retains, Topic: []byte(topic), Payload: value}
 	s.cfg.Origin.Mark(report) // MQTT 3.1.1 leaves it out
 	if c == p.shared {
 		err = p.publishAmongRecords(ctx, c, report)
@@ -72,7 +72,7 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 		return cmp.Or(ctx.Err(), err)
 	}
 	refused, isRefusal := errors.AsType[*refusal](err)
-	isTemporary := isRefusal && answers[refused.reason].meaning == temporary
+	isTemporary := isRefusal && answers[refused.Reason].meaning == temporary
 	if isTemporary || c == p.shared && !isRefusal { // the records may be why their connection has ended
 		return err
 	}
@@ -129,7 +129,7 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 		p.shared = records
 		s.fallbacks.Set(drain.OneConnection, "", "the broker rejects a second connection, so reports use the one for records; commands need one of their own")
 		return records, nil
-	case isRefusal && answers[refused.reason].meaning != temporary, retry.HungUp(err):
+	case isRefusal && answers[refused.Reason].meaning != temporary, retry.HungUp(err):
 		err = &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("allow a second connection, with the client id %q: %w", p.sink.cfg.ClientID, err)}
 	}
 	return c, err
@@ -138,7 +138,7 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 // exceedsSessions reports whether err may mean that the broker allows this user no further session, as in Azure Event Grid.
 func exceedsSessions(err error) bool {
 	refused, ok := errors.AsType[*refusal](err)
-	return ok && refused.packet == packet.TypeConnack && refused.reason == packet.QuotaExceeded
+	return ok && refused.Packet == packet.TypeConnack && refused.Reason == packet.QuotaExceeded
 }
 
 // yield closes the connection for posts unless it is in use, so that the records can have the broker's only session.
@@ -161,7 +161,7 @@ func (p *posts) connect(ctx context.Context) (*conn, error) {
 	defer cancel()
 	defer context.AfterFunc(p.running, cancel)()
 	p.sink.broker.Timeout = p.sink.timing.connect
-	c, err := p.sink.dial(ctx)
+	c, err := p.sink.dial(ctx, Role{})
 	if err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	mqttmessage "cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
@@ -22,6 +22,9 @@ type publisher struct {
 	partition metadata.PartitionID
 	name      string // first part of the ids of its records
 	held      int64  // offset of the first record that was held since Publish was called; -1: none
+
+	// mayBeOvertaken is set if another flow may have sent newer records with the same topics.
+	mayBeOvertaken bool
 
 	// log identifies the flow's offsets in suspects and places. It is the partition, except for a replay: each numbers its
 	// records from 0.
@@ -65,14 +68,15 @@ func (p *publisher) Publish(q *queue) error {
 	return cmp.Or(failed, context.Cause(p.conn.ctx))
 }
 
-// send publishes a record, unless it came from the broker, is too large for it, or is held until a later one was sent. It
+// send publishes a record, unless it is omitted, is too large for it, or is held until a later one was sent. It
 // returns an error only when ctx ends.
 func (p *publisher) send(ctx context.Context, r *record) (f *flight, err error) {
 	c, s := p.conn, p.conn.sink
-	f = &flight{offset: r.Offset, topic: s.topicOf(p.partition, r.Key), answer: make(chan error, 1)}
-	if mqttmessage.IsFrom(&r.Record, s.cfg.URL) {
+	f = &flight{offset: r.Offset, answer: make(chan error, 1)}
+	publish, unsendable := p.message(r, f, time.Now())
+	if publish == nil {
 		f.mode = omitted
-		f.answer <- nil
+		f.answer <- unsendable
 		return f, nil
 	}
 	var cause error
@@ -94,10 +98,10 @@ func (p *publisher) send(ctx context.Context, r *record) (f *flight, err error) 
 			return nil, err
 		}
 	}
-	publish := p.message(r, f.topic, time.Now())
 	size := publish.Size(c.version)
 	if int64(size) > c.sizeMax {
-		f.answer <- &refusal{packet: packet.TypePuback, reason: packet.PacketTooLarge, text: fmt.Sprintf("%d bytes, its limit is %d", size, c.sizeMax)}
+		f.answer <- &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.PacketTooLarge,
+			Text: fmt.Sprintf("%d bytes, its limit is %d", size, c.sizeMax)}}
 		return f, nil
 	}
 	if f.credit, err = c.window.acquire(ctx, size, r.Alone || f.mode != together); err != nil {
@@ -109,6 +113,7 @@ func (p *publisher) send(ctx context.Context, r *record) (f *flight, err error) 
 			return nil, err
 		}
 	}
+	publish.Retain = p.shouldRetain(r, f)
 	c.publish(publish, f)
 	return f, nil
 }
@@ -160,7 +165,7 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 // its own result. failedTopics collects the topics of the records that have failed.
 func (p *publisher) countResend(f *flight, result error, failedTopics map[string]bool) {
 	refused, _ := result.(*refusal)
-	published, rejected := f.number > 0, refused != nil && refused.packet != packet.TypeDisconnect
+	published, rejected := f.number > 0, refused != nil && refused.Packet != packet.TypeDisconnect
 	if published && !rejected {
 		p.conn.sink.repeated.Add(1)
 	}
@@ -200,9 +205,9 @@ func (p *publisher) classify(f *flight, last int64, failure error) error {
 func (p *publisher) interpret(f *flight, failure error) (reason string, kind meaning, exact bool) {
 	c := p.conn
 	if e, ok := errors.AsType[*refusal](failure); ok {
-		return e.name(), answers[e.reason].meaning, e.packet != packet.TypeDisconnect || c.isAlone()
+		return e.name(), answers[e.Reason].meaning, e.Packet != packet.TypeDisconnect || c.isAlone()
 	}
-	if (retry.HungUp(failure) || errors.Is(failure, errProtocol)) && !c.hasRefused() {
+	if (retry.HungUp(failure) || errors.Is(failure, client.ErrProtocol)) && !c.hasRefused() {
 		return "CONNECTION_CLOSED", unclear, c.isAlone()
 	}
 	if errors.Is(failure, errUnanswered) {

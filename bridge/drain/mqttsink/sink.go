@@ -1,19 +1,21 @@
 package mqttsink
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/mqtt/client"
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/mqtt/pahoconn"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
@@ -25,7 +27,7 @@ const (
 	WindowBytesMax = 4 << 20
 	// ConnectTimeout bounds dialing with TLS, and the wait for CONNACK.
 	ConnectTimeout = 15 * time.Second
-	// KeepAlive is the MQTT keep alive. A broker disconnects a client that sends no complete packet for
+	// KeepAlive is the default MQTT keep alive. A broker disconnects a client that sends no complete packet for
 	// one and a half times that. On a slow uplink a large record takes minutes.
 	KeepAlive = 10 * time.Minute
 	// PingInterval is the time without a packet from the broker after which the sink sends PINGREQ.
@@ -47,16 +49,33 @@ type Config struct {
 	User     string
 	Password func() string      // called for each connection; nil: none
 	TLS      func() *tls.Config // called for each connection; no TLS if it is nil or returns nil
-	ALPN     string             // see pahoconn.Config
+	ALPN     string             // see client.Config
 	Site     string             // part of the ids of records
 	Prefix   string             // of all topics
 	Space    string             // replaces each space in the topic of a record; empty: spaces stay
 	QoS      byte               // 1 or 2
 	Window   int                // messages that may be unacknowledged, up to 65535
 
+	FallbackURLs []string        // see client.Config
+	StateTopic   string          // see client.Session
+	KeepAlive    time.Duration   // 0 for the constant KeepAlive
+	Protocol     client.Protocol // "" for client.Auto
+
+	// Retain sets the retain flag of messages that were published with it. IsCurrent must then be set. It reports whether a payload is
+	// the retained message of a topic on site now; an empty one stands for none. Records that are out of order keep the flag only then.
+	Retain    bool
+	IsCurrent func(topic string, payload []byte) bool
+
+	// Topics makes the sink a bridge: see "Bridges" in the package's documentation. The remote prefixes include Prefix.
+	Topics topicmap.Rules
+	Role   func() Role // of a bridge; nil: the zero Role. It must not block
+	// Restorable yields the retained messages on site that a bridge publishes on each new connection: those whose records are drained.
+	// It may be nil.
+	Restorable iter.Seq[*mqttmessage.Message]
+
 	Origin mqttmessage.Origin // marks the messages; nil: they have no mark
 
-	Dial   Dialer
+	Dial   client.Dialer
 	Logger *slog.Logger
 }
 
@@ -64,27 +83,32 @@ type Config struct {
 type Sink struct {
 	Backoff retry.Backoff // between connections
 
-	cfg            Config
-	broker         pahoconn.Config // the settings at the start
-	sessionSeconds uint32          // of a Link: the session expiry interval; 0: a clean session
-	uplink         drain.UplinkState[*conn]
-	suspects       suspects
-	throttle       throttle
-	latest         atomic.Pointer[conn] // nil while there is no connection
-	repeated       atomic.Int64         // see drain.Uplink
-	reordered      atomic.Int64
-	unsubscribed   unsubscribed
-	posts          *posts
-	fallbacks      drain.Fallbacks
-	places         places
-	queues         sync.WaitGroup                                               // their goroutines
-	timing         struct{ connect, answer, drop, ping, suspect time.Duration } // tests set other values
+	cfg          Config
+	broker       client.Config // the settings at the start
+	toRemote     topicmap.Mapper
+	retain       retainSupport
+	isRestoring  bool // a connection has ended during restoreRetained; only Run uses it
+	uplink       drain.UplinkState[*conn]
+	suspects     suspects
+	throttle     throttle
+	latest       atomic.Pointer[conn] // nil while there is no connection
+	repeated     atomic.Int64         // see drain.Uplink
+	reordered    atomic.Int64
+	expired      atomic.Int64
+	unsubscribed unsubscribed
+	posts        *posts
+	fallbacks    drain.Fallbacks
+	places       places
+	queues       sync.WaitGroup                                               // their goroutines
+	timing       struct{ connect, answer, drop, ping, suspect time.Duration } // tests set other values
 }
 
 // New returns a sink. It connects when Run is called.
 func New(cfg Config) (*Sink, error) {
-	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
+	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, toRemote: cfg.Topics.ToRemote(), suspects: suspects{minTime: PoisonTime}}
 	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, AnswerTimeout, PingInterval, suspectPause
+	s.cfg.KeepAlive = cmp.Or(cfg.KeepAlive, KeepAlive)
+	s.timing.ping = min(s.timing.ping, s.cfg.KeepAlive)
 	s.timing.drop, s.throttle.pause, s.throttle.minLimit = DropTimeout, throttlePause, minLimit
 	var err error
 	if s.broker, err = s.settings(); err != nil {
@@ -96,8 +120,8 @@ func New(cfg Config) (*Sink, error) {
 }
 
 // settings returns the settings of a new connection, with the present password and certificates.
-func (s *Sink) settings() (pahoconn.Config, error) {
-	c := pahoconn.Config{Dial: s.cfg.Dial.Dial, Timeout: s.timing.connect, ALPN: s.cfg.ALPN}
+func (s *Sink) settings() (client.Config, error) {
+	c := client.Config{ClientID: s.cfg.ClientID, User: s.cfg.User, Dial: s.cfg.Dial, Timeout: s.timing.connect, ALPN: s.cfg.ALPN, Fallbacks: s.cfg.FallbackURLs}
 	if s.cfg.Password != nil {
 		c.Password = s.cfg.Password()
 	}
@@ -110,8 +134,9 @@ func (s *Sink) settings() (pahoconn.Config, error) {
 
 // Explanations of the mode at_least_once in the status, by MQTT version.
 const (
-	whyV5   = "MQTT allows repeated messages; they have the same cistern.id"
-	whyV311 = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
+	whyV5     = "MQTT allows repeated messages; they have the same cistern.id"
+	whyBridge = "MQTT allows repeated messages, and a bridge does not mark them"
+	whyV311   = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
 )
 
 // Run keeps a connection until ctx ends. A connection that lasted longer than the longest back-off
@@ -119,10 +144,29 @@ const (
 func (s *Sink) Run(ctx context.Context) error {
 	s.posts.start(ctx)
 	defer s.posts.stop()
+	for ctx.Err() == nil {
+		role := s.role()
+		inRole, end := s.whileRole(ctx, role)
+		if role.Standby {
+			s.uplink.Become(drain.UplinkStandby, nil)
+			<-inRole.Done()
+		} else {
+			s.stayConnected(inRole, role)
+		}
+		end(nil)
+	}
+	s.queues.Wait()
+	s.uplink.Become(drain.UplinkOff, nil)
+	return nil
+}
+
+// stayConnected connects in a role, and again after each failure, until ctx ends.
+func (s *Sink) stayConnected(ctx context.Context, role Role) {
 	s.uplink.Become(drain.UplinkConnecting, nil)
+	s.Backoff.Reset()
 	for ctx.Err() == nil {
 		began := time.Now()
-		err := s.connect(ctx)
+		err := s.connect(ctx, role)
 		if ctx.Err() != nil {
 			break
 		}
@@ -139,42 +183,53 @@ func (s *Sink) Run(ctx context.Context) error {
 		case <-s.uplink.Wake():
 		}
 	}
-	s.queues.Wait()
-	s.uplink.Become(drain.UplinkOff, nil)
-	return nil
 }
 
 // RetryNow ends a back-off.
 func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 
 // connect connects and waits until the connection ends. It returns the reason.
-func (s *Sink) connect(ctx context.Context) error {
+func (s *Sink) connect(ctx context.Context, role Role) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	c, err := s.dial(ctx)
+	c, err := s.dial(ctx, role)
 	if err != nil {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)
 	}
 	c.ctx = ctx
+	if role.Subscriber != nil {
+		c.receiver = role.Subscriber.Attach(client.Shared{Conn: c.mqtt, Send: c.send, Fail: end})
+	}
 	s.latest.Store(c)
 	defer s.latest.Store(nil)
-	s.uplink.Up(c, func(u *drain.Uplink) {
-		u.ClusterID, u.ModeWhy = s.broker.Address, whyV5
-		if c.version == packet.V311 {
-			u.ModeWhy = whyV311
+	var running sync.WaitGroup
+	running.Go(func() { end(c.explainEnd(c.read())) })
+	running.Go(func() {
+		if c.restoreRetained(); ctx.Err() == nil {
+			s.setUp(c)
 		}
-	}, "broker", s.broker.Address, "client_id", s.cfg.ClientID, "mqtt", c.version)
-	var reader sync.WaitGroup
-	reader.Go(func() { end(c.explainEnd(c.read())) })
+	})
 	end(c.explainEnd(c.watch()))
 	err = context.Cause(ctx)
-	c.close(errors.Is(err, context.Canceled))
-	reader.Wait()
+	c.close(err)
+	running.Wait()
 	c.net.Close()
 	if c.hasRefused() {
 		s.uplink.RetryNow() // connect without a back-off: the broker works
 	}
 	return err
+}
+
+// setUp gives a connection to the flows.
+func (s *Sink) setUp(c *conn) {
+	s.uplink.Up(c, func(u *drain.Uplink) {
+		u.ClusterID, u.ModeWhy = s.broker.Address, whyV5
+		if c.version == packet.V311 {
+			u.ModeWhy = whyV311
+		} else if s.cfg.isBridge() {
+			u.ModeWhy = whyBridge
+		}
+	}, "broker", s.broker.Address, "client_id", c.clientID, "mqtt", c.version)
 }
 
 // Open waits for a connection, and returns the sender of a flow. The flow continues at its cursor, since an MQTT
@@ -189,6 +244,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 		return nil, err
 	}
 	l := &publisher{conn: conn, partition: p, log: p, name: c.FlowName(s.cfg.Site, p)}
+	l.mayBeOvertaken = opening.Flow != drain.Live || metadata.Origin(p.Stream) != p.Stream // a backlog, an orphaned log, or a retry
 	if opening.Flow == drain.Replay {
 		l.log.Stream = l.name
 	}
@@ -207,6 +263,7 @@ func (s *Sink) Uplink() drain.Uplink {
 	} else {
 		u.Drops = s.unsubscribed.String()
 	}
+	u.Expired = s.expired.Load()
 	u.Bottleneck, u.Repeated, u.Reordered = s.bottleneck(time.Now()), s.repeated.Load(), s.reordered.Load()
 	return u
 }

@@ -62,7 +62,7 @@ const (
 	delayed                  // alone, after suspectPause
 	held                     // not sent now, but after a probe
 	probe                    // alone, before the held record: shows whether the broker takes any record
-	omitted                  // not sent: it was read from this broker
+	omitted                  // not sent: see publisher.message
 )
 
 // find returns the suspect that has a record, or nil. The caller holds s.mu.

@@ -14,10 +14,7 @@ const topicLevelsMax = 200 // with more levels Mosquitto closes the connection
 // topicOf returns the topic that a record is published to.
 func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
 	if len(key) > 0 && !strings.HasPrefix(string(key), metadata.StatusStream+"/") { // these topics are for Post
-		topic := s.cfg.Prefix + string(key)
-		if s.cfg.Space != "" {
-			topic = strings.ReplaceAll(topic, " ", s.cfg.Space)
-		}
+		topic := s.replaceSpaces(s.cfg.Prefix + string(key))
 		// The sender of an order trusts these topics. The key may also contain the prefix of another site.
 		isForged := strings.Contains(topic, metadata.ReceiptsStream+"/") && metadata.Origin(p.Stream) != metadata.ReceiptsStream
 		if isTopic(topic) && !isForged {
@@ -27,10 +24,20 @@ func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
 	return fmt.Sprintf("%s%s/%d", s.cfg.Prefix, metadata.Origin(p.Stream), p.Partition)
 }
 
+func (s *Sink) replaceSpaces(topic string) string {
+	if s.cfg.Space == "" {
+		return topic
+	}
+	return strings.ReplaceAll(topic, " ", s.cfg.Space)
+}
+
 // isTopic reports whether brokers accept s as the name of a topic. Topics that begin with $ are reserved for the
 // broker (MQTT-4.7.2-1).
-func isTopic(s string) bool {
-	return packet.ValidTopic(s) && s[0] != '$' && strings.Count(s, "/") < topicLevelsMax && isText(s)
+func isTopic(s string) bool { return isTopicName(s) && s[0] != '$' }
+
+// isTopicName is isTopic, but allows topics that begin with $.
+func isTopicName(s string) bool {
+	return packet.ValidTopic(s) && strings.Count(s, "/") < topicLevelsMax && isText(s)
 }
 
 // isText reports whether brokers accept s as a string. They may close the connection because of control

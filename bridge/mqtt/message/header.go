@@ -37,6 +37,7 @@ const (
 // Headers that other packages add.
 const (
 	HeaderSource   = "cistern.source"   // URL of the centre's broker, if the record was read from it and is not to go back
+	HeaderSnapshot = "cistern.snapshot" // "1": an external broker had retained the message before the gateway subscribed, so its age is unknown
 	HeaderImported = "cistern.imported" // origin of an imported record: site/stream/partition/offset/exporting gateway
 	HeaderReplayed = "cistern.replayed" // id of the replay that sent the record upstream again
 	HeaderID       = "cistern.id"       // site/stream/partition/flow/leader epoch/offset; the same if the drain repeats the record
@@ -95,16 +96,6 @@ func IsCopy(r *batch.Record) bool {
 }
 
 func isCopyMark(name string) bool { return name == HeaderImported || name == HeaderReplayed }
-
-// CopyMarks returns the user properties of p that make its record a copy, as headers that share its memory: see IsCopy.
-func CopyMarks(p *packet.Publish) (marks []batch.RecordHeader) {
-	for name, value := range p.Properties.Users() {
-		if key := UnsafeString(name); isCopyMark(key) {
-			marks = append(marks, batch.RecordHeader{Key: key, Value: value})
-		}
-	}
-	return marks
-}
 
 // IsUnconfirmed reports whether a record was published at QoS 0.
 func IsUnconfirmed(r *batch.Record) bool { return string(header(r, HeaderQoS)) == "0" }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 )
@@ -23,15 +24,6 @@ const (
 
 	guardBufferBytes = 16 << 10 // size of the read buffer, for many small packets
 	guardKeepBytes   = 64 << 10 // a larger packet buffer is not reused
-	writeTimeout     = 30 * time.Second
-)
-
-var (
-	// ErrProtocol is the error for an invalid or unexpected packet.
-	ErrProtocol = errors.New("the broker violated the MQTT protocol")
-	// ErrSilent is the error if paho closes a connection that
-	// has not failed: it does so if PINGRESP is missing.
-	ErrSilent = errors.New("the broker did not answer PINGREQ in time")
 )
 
 // guard is the connection that paho reads and writes. It
@@ -40,9 +32,6 @@ type guard struct {
 	net.Conn
 	client *Client
 	in     *bufio.Reader
-
-	v5        *V5           // nil: the broker gets MQTT 3.1.1
-	keepAlive time.Duration // of the CONNECT
 
 	hasConnack bool   // paho has got CONNACK
 	packet     []byte // the last packet from the broker
@@ -57,7 +46,7 @@ type guard struct {
 }
 
 func newGuard(nc net.Conn, c *Client) *guard {
-	g := &guard{Conn: nc, client: c, v5: c.config.V5, in: bufio.NewReaderSize(nc, guardBufferBytes)}
+	g := &guard{Conn: nc, client: c, in: bufio.NewReaderSize(nc, guardBufferBytes)}
 	g.readable, g.ended = context.WithCancel(context.Background())
 	return g
 }
@@ -67,13 +56,7 @@ func (g *guard) Write(p []byte) (int, error) {
 	if len(p) > 0 && p[0] == packets.Pingreq<<4 {
 		g.hasPinged.Store(true)
 	}
-	out, err := p, g.SetWriteDeadline(time.Now().Add(writeTimeout))
-	if err == nil && g.v5 != nil {
-		out, err = g.toV5(p)
-	}
-	if err == nil {
-		_, err = g.Conn.Write(out)
-	}
+	_, err := g.Conn.Write(p) // see client.Dialer for the timeout
 	if err != nil {
 		g.client.lost(fmt.Errorf("write: %w", err))
 		return 0, err
@@ -83,7 +66,7 @@ func (g *guard) Write(p []byte) (int, error) {
 
 // Close closes the connection. Paho calls it after an error, after DISCONNECT, or if PINGRESP is missing.
 func (g *guard) Close() error {
-	g.client.lost(ErrSilent)
+	g.client.lost(client.ErrSilent)
 	if g.client.clean.Load() {
 		select {
 		case <-g.readable.Done(): // the broker has closed the connection
@@ -149,12 +132,12 @@ func (g *guard) readHeader() error {
 	if err != nil {
 		return err
 	}
-	if !g.hasConnack && (first != packets.Connack<<4 || length != 2 && g.v5 == nil) {
-		return fmt.Errorf("%w: the first packet is no CONNACK of MQTT 3.1.1", ErrProtocol)
+	if !g.hasConnack && (first != packets.Connack<<4 || length != 2) {
+		return fmt.Errorf("%w: the first packet is no CONNACK of MQTT 3.1.1", client.ErrProtocol)
 	}
 	size := min(length, PacketBytesMax)
 	if length > packet.RemainingLengthMax || size < length && first>>4 != packets.Publish {
-		return fmt.Errorf("%w: packet type %d of %d bytes", ErrProtocol, first>>4, length)
+		return fmt.Errorf("%w: packet type %d of %d bytes", client.ErrProtocol, first>>4, length)
 	}
 	if cap(g.packet) > guardKeepBytes {
 		g.packet = nil
@@ -166,16 +149,18 @@ func (g *guard) readHeader() error {
 }
 
 // accept checks a complete packet, and passes it to paho.
-func (g *guard) accept(first byte, body []byte) (err error) {
-	if g.v5 != nil {
-		if g.packet, err = g.fromV5(first, body, len(body) < g.length); err != nil {
+func (g *guard) accept(first byte, body []byte) error {
+	if !g.isValid(first, body) {
+		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", client.ErrProtocol, first>>4, first&0x0f, g.length)
+	}
+	if first == packets.Connack<<4 {
+		if err := client.ConnackError(body[1]); err != nil {
 			return err
 		}
-		_, n := binary.Uvarint(g.packet[1:])
-		body = g.packet[1+n:]
+		g.client.isAccepted.Store(true)
 	}
-	if !g.isValid(first, body) {
-		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", ErrProtocol, first>>4, first&0x0f, g.length)
+	if notify := g.client.config.Subscribed; notify != nil && first == packets.Suback<<4 {
+		notify(time.Now())
 	}
 	g.unread = g.packet
 	return nil

@@ -6,135 +6,35 @@
 //   - Paho keeps a copy of every message. Here it does not.
 //   - Paho trusts the broker: a packet can make it allocate 256 MiB, or panic (paho.mqtt.golang #758, open in v1.5.1).
 //     Here a guard checks all packets first.
-//   - Paho knows only MQTT 3.1.1. Here the guard can translate it to MQTT 5.
+//
+// Paho knows only MQTT 3.1.1. Package client speaks MQTT 5.
 package pahoconn
 
 import (
-	"cmp"
 	"context"
-	"crypto/tls"
-	"errors"
 	"fmt"
 	"net"
 	"net/url"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
-	"cistern/gossip/retry"
+	"cistern/bridge/mqtt/client"
 )
 
 // Config has the settings of a connection to a broker.
 type Config struct {
-	Address  string // host:port
-	ClientID string
-	User     string // empty for none
-	Password string
-	TLS      *tls.Config // nil for plain TCP
-	// ALPN is the protocol name in the TLS handshake (RFC 7301). If it is empty, only port 443 gets one: see protocols.
-	ALPN string
-
-	V5 *V5 // nil: MQTT 3.1.1. It is also used if the broker does not support MQTT 5
-
-	Timeout      time.Duration // for TCP and TLS together, and again for CONNACK
+	client.Config
+	Bridge       bool          // use client.V311Bridge
 	CloseTimeout time.Duration // for the broker to close the connection after DISCONNECT
 
-	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Lost is called with the reason when the connection has ended.
+	// Subscribed is called when a SUBACK arrives, before paho gets the messages behind it. It may be nil.
+	Subscribed func(now time.Time)
+	// Lost is called with the reason when a connection that the broker had accepted has ended.
 	// It may be called again; only the first reason is correct.
 	Lost func(error)
-}
-
-// SetURL sets Address from a URL: mqtt://host[:1883], or with TLS mqtts://host[:8883]. If TLS has no
-// ServerName, the broker's certificate must be for this host.
-func (c *Config) SetURL(text string) error {
-	u, err := url.Parse(text)
-	if err != nil {
-		return err
-	}
-	port := "1883"
-	if c.TLS != nil {
-		port = "8883"
-		c.TLS = c.TLS.Clone()
-		c.TLS.ServerName = cmp.Or(c.TLS.ServerName, u.Hostname())
-	}
-	c.Address = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port))
-	return nil
-}
-
-// Open opens the TCP connection, and the TLS connection if TLS is set.
-func (c *Config) Open(ctx context.Context) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
-	defer cancel()
-	if c.TLS == nil {
-		return c.Dial(ctx, "tcp", c.Address)
-	}
-	protocols := c.protocols()
-	nc, err := c.openTLS(ctx, protocols)
-	if isGuess := c.ALPN == "" && len(protocols) > 0; isGuess && rejectsALPN(err) { // a proxy for HTTPS may know only its own protocols
-		return c.openTLS(ctx, nil)
-	}
-	return nc, err
-}
-
-// ALPN protocol names.
-const (
-	alpnMQTT = "mqtt"           // registered with IANA; AWS IoT Core takes it for custom authentication
-	alpnAWS  = "x-amzn-mqtt-ca" // AWS IoT Core with a client certificate
-)
-
-// protocols returns the ALPN names to offer. A server on port 443 needs one to tell MQTT from HTTPS.
-func (c *Config) protocols() []string {
-	isAWS := strings.HasSuffix(c.TLS.ServerName, ".amazonaws.com") || strings.HasSuffix(c.TLS.ServerName, ".amazonaws.com.cn")
-	switch {
-	case c.ALPN != "":
-		return []string{c.ALPN}
-	case !strings.HasSuffix(c.Address, ":443"):
-		return nil
-	case len(c.TLS.Certificates) == 0:
-		return []string{alpnMQTT}
-	case isAWS:
-		return []string{alpnAWS}
-	}
-	return []string{alpnAWS, alpnMQTT} // AWS IoT Core may have a custom domain
-}
-
-// rejectsALPN reports whether err is a server's alert no_application_protocol. Package tls exports no type for received alerts.
-func rejectsALPN(err error) bool {
-	const noApplicationProtocol = tls.AlertError(120)
-	op, ok := errors.AsType[*net.OpError](err)
-	return ok && op.Err.Error() == noApplicationProtocol.Error()
-}
-
-// openTLS opens a TLS connection that offers these ALPN names.
-func (c *Config) openTLS(ctx context.Context, protocols []string) (net.Conn, error) {
-	nc, err := c.Dial(ctx, "tcp", c.Address)
-	if err != nil {
-		return nil, err
-	}
-	config := c.TLS.Clone()
-	config.NextProtos = protocols
-	t := tls.Client(nc, config)
-	if err := t.HandshakeContext(ctx); err != nil {
-		nc.Close()
-		return nil, err
-	}
-	return t, nil
-}
-
-// PortHint returns advice if the broker has closed a connection from Open with err, instead of responding to CONNECT. Otherwise
-// it returns "".
-func (c *Config) PortHint(err error) string {
-	switch {
-	case !retry.HungUp(err):
-		return ""
-	case c.TLS == nil:
-		return ": if this port requires TLS, url has to begin with mqtts://"
-	}
-	return ": TLS works, but then the broker closes the connection: check the client certificate, the client id and the broker's policy"
 }
 
 // Client is a paho client with one connection.
@@ -146,35 +46,23 @@ type Client struct {
 	guard  atomic.Pointer[guard] // nil before the dial
 	clean  atomic.Bool           // guard.Close waits until the broker closes the connection
 
-	isAccepted atomic.Bool  // the broker has accepted MQTT 5
-	subscribed atomic.Int32 // number of return codes in the next SUBACK, 0 if none is expected
+	connectErr atomic.Pointer[error] // the first failure before isAccepted; paho reports it less exactly
+	isAccepted atomic.Bool           // the broker has accepted the connection
+	subscribed atomic.Int32          // number of return codes in the next SUBACK, 0 if none is expected
 }
 
-// Dial connects to the broker. setOptions sets paho's other options. ctx may end after Dial has returned.
+// Dial connects to the broker. setOptions sets paho's other options. ctx may end after Dial has returned. The errors are those of
+// client.Config.Connect.
 func Dial(ctx context.Context, config Config, setOptions func(*mqtt.ClientOptions)) (*Client, error) {
-	if config.V5 == nil {
-		return connect(ctx, config, setOptions)
+	level := uint(4)
+	if config.Bridge {
+		level |= 0x80
 	}
-	c, err := connect(ctx, config, setOptions)
-	if retry.HungUp(err) { // some old brokers close the connection without an answer, but so does one that starts
-		c, err = connect(ctx, config, setOptions)
-	}
-	if errors.Is(err, errNoV5) || retry.HungUp(err) {
-		config.V5 = nil
-		return connect(ctx, config, setOptions)
-	}
-	return c, err
-}
-
-// IsV5 reports whether the connection uses MQTT 5.
-func (c *Client) IsV5() bool { return c.config.V5 != nil }
-
-func connect(ctx context.Context, config Config, setOptions func(*mqtt.ClientOptions)) (*Client, error) {
 	c := &Client{config: config}
 	options := mqtt.NewClientOptions().
 		AddBroker("tcp://" + config.Address).
 		SetCustomOpenConnectionFn(func(*url.URL, mqtt.ClientOptions) (net.Conn, error) { return c.dial(ctx) }).
-		SetProtocolVersion(4). // without it, paho tries MQTT 3.1 after a refusal
+		SetProtocolVersion(level). // without it, paho tries MQTT 3.1 after a refusal
 		SetClientID(config.ClientID).
 		SetUsername(config.User).
 		SetPassword(config.Password).
@@ -189,7 +77,10 @@ func connect(ctx context.Context, config Config, setOptions func(*mqtt.ClientOpt
 	token := c.Connect().(*mqtt.ConnectToken)
 	<-token.Done()
 	if err := token.Error(); err != nil { // paho has closed the connection
-		return nil, fmt.Errorf("%w%s", err, c.advice(err))
+		if cause := c.connectErr.Load(); cause != nil {
+			err = *cause
+		}
+		return nil, fmt.Errorf("%w%s", err, config.PortHint(err))
 	}
 	c.SessionPresent = token.SessionPresent()
 	return c, nil
@@ -208,27 +99,13 @@ func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 	return g, nil
 }
 
-// advice returns the settings to check if the broker has refused a connection with err, or "".
-func (c *Client) advice(err error) string {
-	switch {
-	case errors.Is(err, packets.ErrorRefusedBadUsernameOrPassword), errors.Is(err, packets.ErrorRefusedNotAuthorised):
-		return ": check user, password_file and the broker's access list"
-	case errors.Is(err, packets.ErrorRefusedIDRejected):
-		return ": check client_id"
-	}
-	return c.config.PortHint(err)
-}
-
-// lost reports the reason for the end of the connection. In MQTT 3.1.1 a broker can't send its reason, so
-// lost adds the likely ones.
+// lost reports the reason for the end of the connection.
 func (c *Client) lost(err error) {
-	if c.IsV5() && !c.isAccepted.Load() {
-		return // Dial tries again, or returns the error
+	if !c.isAccepted.Load() {
+		c.connectErr.CompareAndSwap(nil, &err)
+		return
 	}
-	if retry.HungUp(err) {
-		err = fmt.Errorf("the broker ended the connection; if this repeats, read its log for the reason, such as another client with the id %q, a forbidden topic, or a message that is too large (%w)", c.config.ClientID, err)
-	}
-	c.config.Lost(err)
+	c.config.Lost(client.ExplainHangUp(err, c.config.ClientID))
 }
 
 // SubscribeMultiple sends SUBSCRIBE. It must not be called again before SUBACK.

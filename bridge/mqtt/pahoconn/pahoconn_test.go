@@ -10,7 +10,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
-	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/client"
 )
 
 func TestDialEndsWithItsContext(t *testing.T) {
@@ -48,7 +48,7 @@ func TestDialEndsWithItsContext(t *testing.T) {
 // mustFail checks that Dial returns an error. The timeout is too long to be the reason.
 func mustFail(t *testing.T, ctx context.Context, dial func(context.Context, string, string) (net.Conn, error)) {
 	t.Helper()
-	config := Config{Address: "broker:1883", ClientID: "test", Dial: dial, Timeout: time.Hour, Lost: func(error) {}}
+	config := Config{Config: client.Config{Address: "broker:1883", ClientID: "test", Dial: dial, Timeout: time.Hour}, Lost: func(error) {}}
 	if _, err := Dial(ctx, config, func(*mqtt.ClientOptions) {}); err == nil {
 		t.Error("Dial: got no error")
 	}
@@ -69,19 +69,15 @@ func FuzzGuard(f *testing.F) {
 	f.Add([]byte(connack+"\x32\x06\x00\x01a\x00\x01x\xd0\x00"), 0)
 	f.Add([]byte(connack+"\x62\x02\x00\x01\x30\x03\x00\x01a"), 0)
 	f.Add([]byte(connack+"\x30\x80\x80\x80\x01\x00\x01a"), 0)
-	f.Add([]byte("\x20\x03\x00\x00\x00\x90\x04\x00\x01\x00\x87\x32\x07\x00\x01a\x00\x01\x00x\x62\x03\x00\x01\x92\xe0\x00"), 0x101)
 	f.Fuzz(func(t *testing.T, b []byte, codes int) {
 		var lost error
 		c := &Client{config: Config{Lost: func(err error) { lost = err }}}
-		if codes&0x100 != 0 {
-			c.config.V5 = &V5{IsOwn: func(p *packet.Publish) bool { return p.Retain }}
-		}
 		c.subscribed.Store(int32(codes & 0xff))
 		g := newGuard(bytesConn{Reader: bytes.NewReader(b)}, c)
 		for {
 			p, err := packets.ReadPacket(g)
 			if err != nil {
-				if lost == nil && (!c.IsV5() || c.isAccepted.Load()) {
+				if lost == nil && c.connectErr.Load() == nil {
 					t.Fatalf("the guard accepted %x, but paho can't decode it: %v", g.packet, err)
 				}
 				return

@@ -80,6 +80,9 @@ type Index struct {
 	problem   string // the last message without room
 	problemAt time.Time
 
+	catchUpMu sync.Mutex
+	caughtUp  map[metadata.PartitionID]int64 // the next offsets that CatchUp has to read
+
 	// Only Run uses these.
 	led  map[metadata.PartitionID]*progress // of the partitions that this gateway leads
 	ends map[expiring]time.Time             // when these messages expire
@@ -89,7 +92,7 @@ type Index struct {
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	return &Index{c: c, recent: map[string]value{}, led: map[metadata.PartitionID]*progress{},
+	return &Index{c: c, recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"time"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
@@ -142,7 +143,7 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 		}
 	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
-		found, next, err := i.collect(log, g.next)
+		found, next, err := i.collect(log.Partition(), log, g.next)
 		if err != nil {
 			return err
 		}
@@ -162,14 +163,14 @@ type collector struct {
 
 // collect returns the last retained messages of a part of the log. next is the offset after this
 // part.
-func (i *Index) collect(log *segstore.Log, from int64) (found map[string]value, next int64, err error) {
+func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from int64) (found map[string]value, next int64, err error) {
 	c := collector{last: map[string]value{}}
 	var buf []byte
 	var records batch.RawReader
 	defer records.Forget(0)
 	for next = from; next < log.HighWatermark() && c.bytes < collectBytes; {
 		if buf, err = log.Read(next, buf[:0], readBytes); err != nil {
-			if next, err = i.skip(log, next, err); err != nil {
+			if next, err = i.skip(p, log, next, err); err != nil {
 				return nil, 0, err
 			}
 			continue
@@ -183,8 +184,8 @@ func (i *Index) collect(log *segstore.Log, from int64) (found map[string]value, 
 			if err != nil {
 				return nil, 0, err
 			}
-			if err := c.read(log.Partition(), &records, one, next); err != nil {
-				i.warnLost(log, next, header.NextOffset(), err)
+			if err := c.read(p, &records, one, next); err != nil {
+				i.warnLost(p, next, header.NextOffset(), err)
 			}
 			next = header.NextOffset()
 		}
@@ -193,7 +194,7 @@ func (i *Index) collect(log *segstore.Log, from int64) (found map[string]value, 
 }
 
 // skip returns the offset after records that are lost or deleted. Other errors are returned.
-func (i *Index) skip(log *segstore.Log, at int64, err error) (next int64, _ error) {
+func (i *Index) skip(p metadata.PartitionID, log fanout.Log, at int64, err error) (next int64, _ error) {
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
 		next = lost.LastOffset + 1
 	} else {
@@ -202,13 +203,13 @@ func (i *Index) skip(log *segstore.Log, at int64, err error) (next int64, _ erro
 			return 0, err
 		}
 	}
-	i.warnLost(log, at, next, err)
+	i.warnLost(p, at, next, err)
 	return next, nil
 }
 
-func (i *Index) warnLost(log *segstore.Log, from, next int64, err error) {
+func (i *Index) warnLost(p metadata.PartitionID, from, next int64, err error) {
 	i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read", incident.StateLost.Attr(),
-		"partition", log.Partition().String(), "first", from, "last", next-1, "error", err)
+		"partition", p.String(), "first", from, "last", next-1, "error", err)
 }
 
 // read adds the retained messages of one batch, from an offset on.

@@ -12,6 +12,8 @@ import (
 
 	"cistern/bridge/certs"
 	"cistern/bridge/certs/certstest"
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/message"
 	"cistern/gossip/await"
 	"cistern/segstore/ingest"
 )
@@ -22,6 +24,7 @@ func TestMosquittoMessagesAreStoredInOrder(t *testing.T) {
 	publish(t, p, "plant/state", 9001, 9003, true) // the broker retains 9003
 	a := &fakeAppender{}
 	s := newTestSource(t, m.config(), a)
+	s.SetRetained(func(string) (*message.Message, bool) { return &message.Message{Payload: []byte("9003")}, false })
 	run(t, s)
 	await.True(t, isConnected(s), "connection")
 	await.True(t, func() bool { return s.Status().SkippedRetained == 1 }, "the retained message")
@@ -94,7 +97,7 @@ func TestMosquittoKeepsMessagesWhileGatewayIsFull(t *testing.T) {
 	config.Window = 50
 	s := newTestSource(t, config, a)
 	s.timing.windowFull = 100 * time.Millisecond
-	s.triesV5 = false // with MQTT 5 the broker would respect the window
+	s.config.Protocol = client.V311 // with MQTT 5 the broker would respect the window
 	run(t, s)
 	await.True(t, isConnected(s), "connection")
 	p := m.publisher()
@@ -178,16 +181,16 @@ func TestMosquittoWithMQTT5(t *testing.T) {
 	m := startMosquitto(t, "")
 	p, a := m.publisher(), &fakeAppender{}
 	config := m.config()
-	config.QoS = 2
-	for round, isV5 := range []bool{false, true, true} {
+	config.Topics = rules(2, "plant/#")
+	for round, protocol := range []client.Protocol{client.V311, client.V5, client.V5} {
 		s := newTestSource(t, config, a)
-		s.triesV5 = isV5
+		s.config.Protocol = protocol
 		stop := run(t, s)
 		await.True(t, isConnected(s), "connection")
 		waitForToken(t, p.Publish("plant/large", 2, false, make([]byte, 2<<20)))
 		await.True(t, func() bool { st := s.Status(); return st.Rejected == 1 && st.InWindow == 0 }, "the large message")
 		stop()
-		if st := s.Status(); st.isV311 == isV5 || st.Committed != int64(min(round, 1)*10) {
+		if st := s.Status(); st.Protocol != protocol || st.Committed != int64(min(round, 1)*10) {
 			t.Errorf("round %d: got %+v, want the 10 messages that have waited", round, st)
 		}
 		publish(t, p, "plant/temp", 1, 10, false)

@@ -2,40 +2,49 @@ package source
 
 import (
 	"cistern/bridge/certs"
-	"cistern/bridge/mqtt/pahoconn"
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/topicmap"
 )
 
 // Limits of a source.
 const (
 	WindowMax      = 65535   // messages in the window: the number of packet ids in MQTT
-	WindowBytesMax = 4 << 20 // topics and payloads in the window
-	TopicsMax      = 256     // topic filters, all in one SUBSCRIBE
-)
-
-// Values of Config.Retained, for retained messages that the broker sends after SUBSCRIBE.
-const (
-	RetainedSkip   = "skip"   // acknowledge, don't store
-	RetainedIngest = "ingest" // store after every connect
+	WindowBytesMax = 4 << 20 // topics, properties and payloads in the window
+	TopicsMax      = 256     // rules in Config.Topics
 )
 
 // Config has the broker of a source and the settings for it. agent/config checks the values.
 type Config struct {
-	URL          string       `toml:"url"`       // mqtt://host[:1883] or mqtts://host[:8883]
-	ClientID     string       `toml:"client_id"` // identifies the session at the broker: must not change, and only this gateway may use it
-	User         string       `toml:"user"`
-	PasswordFile string       `toml:"password_file"`
-	Topics       []string     `toml:"topics"` // topic filters, all subscribed with QoS
-	QoS          byte         `toml:"qos"`
-	Retained     string       `toml:"retained"` // RetainedSkip or RetainedIngest
-	Window       int          `toml:"window"`   // unacknowledged messages
-	TLS          certs.Client `toml:"tls"`
+	URL              string          `toml:"url"`       // mqtt://host[:1883] or mqtts://host[:8883]
+	ClientID         string          `toml:"client_id"` // identifies the session at the broker: must not change, and only this gateway may use it
+	User             string          `toml:"user"`
+	PasswordFile     string          `toml:"password_file"`
+	Topics           topicmap.Rules  `toml:"topics"` // the source subscribes to the inbound ones
+	QoS              byte            `toml:"qos"`    // agent/config copies it to the rules that have none
+	Window           int             `toml:"window"` // unacknowledged messages
+	Protocol         client.Protocol `toml:"protocol"`
+	CleanSession     bool            `toml:"clean_session"`      // the broker keeps no messages while the source is disconnected
+	ALPN             string          `toml:"alpn"`               // see client.Config
+	FallbackURLs     []string        `toml:"fallback_urls"`      // see client.Config
+	RemoteStateTopic string          `toml:"remote_state_topic"` // see client.Session
+	LocalStateTopic  string          `toml:"local_state_topic"`  // the same on site; package agent publishes it
+	TLS              certs.Client    `toml:"tls"`
 }
 
 // settings returns the settings of a new connection, with the present password and certificates.
-func (s *Source) settings() (pahoconn.Config, error) {
+func (s *Source) settings() (client.Config, error) {
 	c := &s.config
-	p := pahoconn.Config{ClientID: c.ClientID, User: c.User, Password: s.login.Password(), TLS: s.login.TLS(), Dial: s.dialNet,
-		Timeout: s.timing.connect, CloseTimeout: s.timing.disconnect}
+	p := client.Config{ClientID: c.ClientID, User: c.User, Password: s.login.Password(), TLS: s.login.TLS(), ALPN: c.ALPN, Dial: s.dialNet,
+		Timeout: s.timing.connect, Fallbacks: c.FallbackURLs}
 	err := p.SetURL(c.URL)
 	return p, err
+}
+
+// Session returns the fields of the source's CONNECT. It implements client.Subscriber.
+func (s *Source) Session() client.Session {
+	session := client.Session{Expiry: client.NeverExpires, KeepAlive: s.timing.keepAlive, ReceiveMaximum: s.config.Window, StateTopic: s.config.RemoteStateTopic}
+	if s.config.CleanSession {
+		session.Expiry = 0
+	}
+	return session
 }

@@ -2,29 +2,52 @@ package source
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
-	mqtt "github.com/eclipse/paho.mqtt.golang"
-
-	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/mqtt/pahoconn"
 	"cistern/gossip/incident"
 )
 
-// connection is one connection to the broker, with its own
-// paho client, window and two goroutines (see feed.go).
-//
-// Paho's own reconnect is not used: the next connection may use the packet ids again for other messages, so
-// nothing of the old connection may send acknowledgements on it.
+// transport is the sending side of a connection: see native.go and paho.go. The receiving side calls connection.handle.
+type transport interface {
+	// subscribe sends a SUBSCRIBE for each request, all at once. The channel gets the reason codes of the last one.
+	subscribe(requests ...request) (<-chan []byte, error)
+	// ack acknowledges messages. It has no effect if the connection has ended.
+	ack(messages []*inbound)
+	// close ends the connection. If clean is set, the broker first gets DISCONNECT, and time to read the acknowledgments.
+	close(clean bool)
+}
+
+// inbound is a message from the broker. It owns its memory.
+type inbound struct {
+	packet.Publish
+	size int    // in bytes
+	ack  func() // only with paho
+
+	// mayBeSnapshot: the broker may have sent it only because of a SUBSCRIBE. See snapshots.
+	mayBeSnapshot bool
+}
+
+// connection is the source's state for one connection to the broker. The next connection may use the packet ids again for other
+// messages, so nothing of an old connection may send acknowledgments on it.
 type connection struct {
 	*Source
-	window *window
-	client *pahoconn.Client
+	window    *window
+	snapshots snapshots
 
-	isFromCentre bool // the broker is the centre
+	// Constant once ready is closed.
+	transport
+	protocol client.Protocol
+	hasIDs   bool // the broker supports subscription identifiers
+	maxQoS   byte
+	ready    chan struct{}
+
+	isShared     bool // the uplink publishes on this connection
+	isFromCentre bool // the broker is the upstream
 
 	// ctx ends with the connection; its cause is the reason. No
 	// message is put into the window or appended after that.
@@ -33,85 +56,108 @@ type connection struct {
 }
 
 func newConnection(ctx context.Context, s *Source) *connection {
-	c := &connection{Source: s, window: newWindow(s.config.Window), isFromCentre: s.isCentre(ctx)}
+	c := &connection{Source: s, window: newWindow(s.config.Window), maxQoS: 2, ready: make(chan struct{})}
 	c.ctx, c.fail = context.WithCancelCause(ctx)
 	c.window.onStored = func() { s.state.committed.Add(1) }
-	c.window.onLostQoS0 = func(error) { s.state.dropped.Add(1) }
+	c.window.onLostQoS0 = c.dropQoS0
 	c.window.onFailed = func(err error) { c.fail(fmt.Errorf("commit: %w", err)) }
 	s.state.setWindow(c.window)
 	return c
 }
 
-// run connects, subscribes, and reads messages until the connection or ctx ends. It returns the reason for
-// the end of the connection.
-func (c *connection) run(ctx context.Context) error {
-	var feeding, acking sync.WaitGroup
-	ackCtx, stopAcks := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopAcks()
-	feeding.Go(c.feed)
-	acking.Go(func() { c.acknowledge(ackCtx) })
-
-	err := c.open()
-	if err == nil {
-		err = c.subscribeAll()
-	}
-	c.fail(err)
-	feeding.Wait()
-	if ctx.Err() != nil { // the source stops: wait for running commits, and acknowledge them
-		time.AfterFunc(c.timing.lastAcks, stopAcks)
-	} else { // the connection is lost
-		stopAcks()
-	}
-	c.window.finish()
-	acking.Wait()
-	if c.client != nil {
-		c.client.Close(ctx.Err() != nil)
-	}
-	return err
+// opened is a connection that the broker has accepted, and that nobody reads yet.
+type opened struct {
+	start      func() // makes it the transport of the connection
+	disconnect func()
 }
 
+// open connects with the best protocol that the broker accepts.
 func (c *connection) open() error {
 	settings, err := c.settings()
 	if err != nil {
 		return err
 	}
-	settings.Lost = c.fail
-	var origin message.Origin
-	if c.uplink != nil {
-		origin = c.uplink.Origin
-	}
-	if c.triesV5 {
-		isCopy := func(p *packet.Publish) bool { return message.CopyMarks(p) != nil }
-		settings.V5 = &pahoconn.V5{ReceiveMaximum: c.config.Window, IsOwn: origin.IsOwn, NeedsProperties: isCopy}
-	}
-	c.client, err = pahoconn.Dial(c.ctx, settings, func(o *mqtt.ClientOptions) {
-		o.SetCleanSession(false).SetAutoAckDisabled(true).SetOrderMatters(true)
-		o.SetDefaultPublishHandler(c.handle) // set before the connect, since a resumed session sends messages at once
-		o.SetKeepAlive(c.timing.keepAlive)
-		o.SetPingTimeout(2 * c.timing.windowFull) // while the window is full, paho can't read PINGRESP
-		o.SetWriteTimeout(c.timing.subscribe)
-	})
+	var sessions []bool // "session present" of each accepted attempt. A probe leaves a session behind, so only the first one counts
+	o, err := client.Negotiate(c.config.Protocol.Candidates(true), func(p client.Protocol) (o opened, err error) {
+		var isPresent bool
+		if p == client.V5 {
+			o, isPresent, err = c.dialNative(&settings)
+		} else {
+			o, isPresent, err = c.dialPaho(&settings, p)
+		}
+		if err == nil {
+			sessions = append(sessions, isPresent)
+		}
+		return o, err
+	}, func(o opened) { o.disconnect() })
 	if err != nil {
-		return fmt.Errorf("connect: %w", err)
+		return fmt.Errorf("connect: %w%s", err, advice(err))
 	}
-	c.setConnected(c.client.SessionPresent)
+	o.start()
+	c.setConnected(sessions[0])
 	return nil
 }
 
-// setConnected updates the status and the log. present is
-// the flag of CONNACK: the broker has kept the session.
+// advice returns the options to check if the broker has rejected a connection with err, or "".
+func advice(err error) string {
+	r, ok := errors.AsType[*client.Rejection](err)
+	if !ok {
+		return ""
+	}
+	switch r.Reason {
+	case packet.BadUserNameOrPassword, packet.NotAuthorized:
+		return ": check user, password_file and the broker's access list"
+	case packet.ClientIdentifierNotValid:
+		return ": check client_id"
+	}
+	return ""
+}
+
+// run subscribes, and stores messages until the connection ends. It returns the reason.
+func (c *connection) run() error {
+	var feeding, acking sync.WaitGroup
+	ackCtx, stopAcks := context.WithCancel(context.Background())
+	defer stopAcks()
+	feeding.Go(c.feed)
+	acking.Go(func() { c.acknowledge(ackCtx) })
+
+	c.fail(c.subscribeAll())
+	feeding.Wait()
+	err := context.Cause(c.ctx)
+	isClean := c.isStopped(err)
+	if isClean { // wait for running commits, and acknowledge them
+		defer time.AfterFunc(c.timing.lastAcks, stopAcks).Stop()
+	} else {
+		stopAcks()
+		c.close(false) // an acknowledgment may be stuck in a write
+	}
+	c.window.finish()
+	acking.Wait()
+	if isClean {
+		c.close(true)
+	}
+	return err
+}
+
+// isStopped reports whether a connection that has ended with err was stopped by the gateway, and did not fail.
+func (c *connection) isStopped(err error) bool {
+	return c.running.Err() != nil || errors.Is(err, context.Canceled)
+}
+
+// setConnected updates the status and the log, and lets messages in. present is the flag of CONNACK: the broker has kept the session.
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
-	c.hadSession = true
+	c.hadSession = !c.config.CleanSession
 	c.state.set(func(s *Status) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
-		s.isV311, s.isFromCentre = !c.client.IsV5(), c.isFromCentre
+		s.Protocol, s.isFromCentre = c.protocol, c.isFromCentre
 		if lost {
 			s.SessionsLost++
 		}
 	})
-	c.log.Info("connected to external broker", "client_id", c.config.ClientID, "session_present", present)
+	c.log.Info("connected to external broker", "client_id", c.config.ClientID, "protocol", c.protocol, "session_present", present)
 	if lost {
 		c.log.Warn("the broker has lost the session of this gateway, with all queued messages: check its persistence, autosave_interval and session expiry", incident.MessagesMissed.Attr())
 	}
+	close(c.ready)
 }

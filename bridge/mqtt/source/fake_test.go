@@ -17,6 +17,9 @@ import (
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -256,25 +259,34 @@ func expectError(t *testing.T, s *Source, text string) {
 // fakeRouter routes all messages to one partition, except those with a topic below bad/.
 type fakeRouter struct{}
 
-func (fakeRouter) Map(topic string, payload []byte, _ byte, _, _ bool, r *batch.Record) (metadata.PartitionID, error) {
-	if strings.HasPrefix(topic, "bad/") {
+func (fakeRouter) Map(p *packet.Publish, r *batch.Record) (metadata.PartitionID, error) {
+	if strings.HasPrefix(string(p.Topic), "bad/") {
 		return metadata.PartitionID{}, errors.New("no route")
 	}
-	r.Key, r.Value, r.Timestamp = []byte(topic), payload, time.Now().UnixMilli()
+	r.Key, r.Value, r.Timestamp = p.Topic, p.Payload, time.Now().UnixMilli()
 	return metadata.PartitionID{Stream: metadata.DefaultStream}, nil
 }
 
-var testConfig = Config{URL: "mqtt://broker", ClientID: "gateway-1", Topics: []string{"plant/#"}, QoS: 1, Window: 10}
+var testConfig = Config{URL: "mqtt://broker", ClientID: "gateway-1", Topics: rules(1, "plant/#"), Window: 10}
+
+// rules returns a rule without prefixes for each filter.
+func rules(qos int, filters ...string) (all topicmap.Rules) {
+	for _, f := range filters {
+		all = append(all, topicmap.Rule{Filter: f, Direction: topicmap.In, QoS: qos})
+	}
+	return all
+}
 
 // start runs a source with a fakeBroker until the end of the test, or until the returned function is called.
 func start(t *testing.T, config Config, a Appender) (*Source, *fakeBroker, func()) {
 	t.Helper()
+	config.Protocol = client.V311
 	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	b := newFakeBroker(t)
-	s.dialNet, s.triesV5 = b.dial, false
+	s.dialNet = b.dial
 	return s, b, run(t, s)
 }
 

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
-	mqtt "github.com/eclipse/paho.mqtt.golang"
-
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/gossip/incident"
@@ -17,35 +17,57 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// messageBytesMax limits the size of topic and payload. pahoconn may have cut off the end of a larger
-// message, and no batch is that large.
-const messageBytesMax = pahoconn.PacketBytesMax - 5
+const (
+	// maxPacketSize limits the packets that are read whole, in bytes. No batch is larger.
+	maxPacketSize = pahoconn.PacketBytesMax
+	// messageBytesMax limits the size of topic and payload. pahoconn may have cut off the end of a larger message.
+	messageBytesMax = maxPacketSize - 5
+)
 
 var errTooLarge = fmt.Errorf("larger than %d bytes", messageBytesMax)
 
-// errDropped is the result of append for a refused QoS 0 message, which append has counted.
-var errDropped = errors.New("dropped")
+// errSkipped is the result for a message that is not stored, and has been counted.
+var errSkipped = errors.New("skipped")
 
-// handle puts a message into the window. Paho calls it for one message after the other.
-func (c *connection) handle(_ mqtt.Client, m mqtt.Message) {
+// handle puts a message into the window. It is called for one message after the other. invalid is the reason why the message can't
+// become a record, or nil.
+func (c *connection) handle(m *inbound, invalid error) {
+	if c.ctx.Err() != nil {
+		return // the broker sends it again on the next connection
+	}
 	c.state.received.Add(1)
-	m = pahoconn.Unwrap(m)
 	canAck := true // without storing the message
 	switch {
-	case m.Topic() == pahoconn.OwnTopic:
+	case invalid != nil:
+		c.reject(m, invalid)
+	case c.isOwn(m):
 		c.state.returned.Add(1)
-	case len(m.Topic())+len(m.Payload()) > messageBytesMax:
-		c.reject(m, errTooLarge)
-	case m.Retained() && c.config.Retained != RetainedIngest:
-		c.state.skipped.Add(1)
+	case c.isExtraCopy(&m.Publish):
 	default:
 		canAck = false
+		c.snapshots.classify(m, c.hasIDs)
 	}
-	if err := c.window.put(c.ctx, m, canAck, c.timing.windowFull); err != nil {
-		// The broker sends this message again on the next
-		// connection. Later ones must not be stored before it.
-		c.fail(err)
+	// While the disk is full, only the uplink frees it. So a QoS 0 message must not keep the uplink's acknowledgments from being read.
+	timeout := c.timing.windowFull
+	mayDrop := c.isShared && m.QoS == 0 && c.state.isWaiting()
+	if mayDrop {
+		timeout = 0
 	}
+	switch err := c.window.put(c.ctx, m, canAck, timeout); {
+	case err == errWindowFull && mayDrop:
+		c.dropQoS0(err)
+	case err != nil:
+		c.fail(err) // the broker sends this message again on the next connection. Later ones must not be stored before it
+	}
+}
+
+// isOwn reports whether m is a record that the site has sent upstream.
+func (c *connection) isOwn(m *inbound) bool {
+	mayBeEcho := c.isShared && c.protocol == client.V311 && !m.Retain
+	if mayBeEcho {
+		return c.echoes.take(&m.Publish, time.Now())
+	}
+	return c.uplink != nil && c.uplink.Origin.IsOwn(&m.Publish)
 }
 
 // feed appends the messages of the window in order, one at a time.
@@ -57,25 +79,49 @@ func (c *connection) feed() {
 			return
 		}
 		record = batch.Record{Headers: record.Headers[:0]}
-		partition, err := c.router.Map(m.Topic(), m.Payload(), m.Qos(), m.Retained(), m.Duplicate(), &record)
-		if err == nil {
-			if w, ok := m.(*pahoconn.Wrapped); ok {
-				record.Headers = slices.Insert(record.Headers, 0, message.CopyMarks(&w.Publish)...)
-			}
-			c.markSource(m.Topic(), &record)
-			err = c.append(partition, &record, m.Qos(), seq)
-		}
-		switch {
+		switch err := c.store(m, &record, seq); {
 		case err == nil:
 			continue // Complete allows the acknowledgement
 		case c.ctx.Err() != nil:
 			return
-		case err != errDropped:
+		case err != errSkipped:
 			c.reject(m, err)
 		}
 		c.window.allowAck(seq)
 		c.window.Flush()
 	}
+}
+
+// store gives a message its topic on site, and appends it. A message that matches no rule keeps its topic, as in Mosquitto.
+func (c *connection) store(m *inbound, record *batch.Record, seq uint64) error {
+	remote := m.Topic
+	local, _ := c.toLocal.Map(message.UnsafeString(remote))
+	m.Topic = message.UnsafeBytes(local)
+	partition, err := c.router.Map(&m.Publish, record)
+	if err != nil {
+		return err
+	}
+	if m.mayBeSnapshot {
+		if c.isObsolete(m, remote) {
+			c.state.skipped.Add(1)
+			return errSkipped
+		}
+		record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSnapshot, Value: []byte("1")})
+	}
+	if c.wouldReturn(local, message.UnsafeString(remote)) {
+		record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSource, Value: []byte(c.uplink.URL)})
+	}
+	err = c.append(partition, record, m.QoS, seq)
+	if err == nil && m.Retain {
+		track(&c.snapshots.stored, hashOf(m.Topic), hashOf(m.Payload))
+	}
+	return err
+}
+
+// dropQoS0 counts a QoS 0 message that the gateway could not store.
+func (c *connection) dropQoS0(err error) {
+	c.state.dropped.Add(1)
+	c.state.setError(fmt.Errorf("mqtt source %s: a QoS 0 message was dropped: %w", c.config.URL, err))
 }
 
 // append appends a record, and retries if the gateway refuses it. It returns an error if the record can't be
@@ -93,9 +139,8 @@ func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, s
 		case errors.Is(err, ingest.ErrTooLarge) || c.ctx.Err() != nil:
 			return err
 		case qos == 0:
-			c.state.dropped.Add(1)
-			c.state.setError(fmt.Errorf("mqtt source %s: a QoS 0 message was dropped: %w", c.config.URL, err))
-			return errDropped
+			c.dropQoS0(err)
+			return errSkipped
 		}
 		if !isRetry {
 			c.log.Warn("the gateway can't store messages now; the broker keeps them", "partition", p, "error", err)
@@ -109,24 +154,22 @@ func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, s
 
 // acknowledge sends acknowledgements in order of arrival, until ctx ends or the window is finished.
 func (c *connection) acknowledge(ctx context.Context) {
-	var messages []mqtt.Message
+	var messages []*inbound
 	for {
 		var err error
 		if messages, err = c.window.ready(ctx, messages); err != nil || len(messages) == 0 {
 			return
 		}
-		for _, m := range messages {
-			m.Ack() // without effect if the connection has ended
-		}
+		c.ack(messages)
 		c.window.release(len(messages))
 		clear(messages) // frees the payloads
 	}
 }
 
 // reject counts a message that can never be stored.
-func (c *connection) reject(m mqtt.Message, err error) {
+func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
-	text := fmt.Sprintf("message of %d bytes on topic %.100q: %v", len(m.Payload()), m.Topic(), err)
+	text := fmt.Sprintf("message of %d bytes on topic %.100q: %v", len(m.Payload), m.Topic, err)
 	c.state.set(func(s *Status) { s.LastRejected = text })
 	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "message", text)
 }

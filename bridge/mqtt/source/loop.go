@@ -15,27 +15,45 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/retry"
-	"cistern/segstore/batch"
 )
 
 // Uplink is the MQTT broker to which the site drains its records. They may come back through a source.
 type Uplink struct {
 	URL    string
-	Prefix string // of all topics there
+	Prefix string         // of all topics there
+	Topics topicmap.Rules // of a bridge, with Prefix applied; nil if the uplink sends all records
 	Origin message.Origin
 	IsV311 func() bool // reports whether the uplink's broker supports only MQTT 3.1.1
 }
 
 // SetUplink makes the source recognise the site's own records. It is called before Run.
-func (s *Source) SetUplink(u Uplink) { s.uplink = &u }
+func (s *Source) SetUplink(u Uplink) {
+	s.uplink = &u
+	if u.Topics != nil {
+		s.toRemote = u.Topics.ToRemote()
+	}
+}
+
+// filters returns the topic filters that the uplink publishes to.
+func (u *Uplink) filters() (all []string) {
+	if u.Topics == nil {
+		return []string{u.Prefix[:strings.LastIndex(u.Prefix, "/")+1] + "#"}
+	}
+	for _, r := range u.Topics.Outbound() {
+		all = append(all, r.RemoteFilter())
+	}
+	return all
+}
 
 // overlaps reports whether the source subscribes to a topic that filter matches.
 func (s *Source) overlaps(filter string) bool {
-	return slices.ContainsFunc(s.config.Topics, func(f string) bool { return packet.Overlap(f, filter) })
+	return slices.ContainsFunc(s.subscriptions, func(sub *subscription) bool { return packet.Overlap(sub.filter, filter) })
 }
 
 // isCentre reports whether the source's broker is the centre: host and port are the same, or have the same
@@ -79,18 +97,30 @@ func resolve(ctx context.Context, host string) []netip.Addr {
 	return all
 }
 
-// markSource keeps a record from being drained to the broker that it came from, if its topic is among those of the uplink
-// there. The centre has it already. Sites that read each other's topics would also pass it back and forth.
-func (c *connection) markSource(topic string, r *batch.Record) {
-	if c.isFromCentre && strings.HasPrefix(topic, c.uplink.Prefix) {
-		r.Headers = slices.Insert(r.Headers, 0, batch.RecordHeader{Key: message.HeaderSource, Value: []byte(c.uplink.URL)})
+// wouldReturn reports whether a message must be kept from the uplink, since it came from the upstream. local and remote are its topics.
+func (c *connection) wouldReturn(local, remote string) bool {
+	switch {
+	case !c.isFromCentre:
+		return false
+	case c.isShared: // like Mosquitto, a bridge sends nothing back
+		return true
+	case c.uplink.Topics == nil: // the upstream has it already. Sites that read each other's topics would also pass it back and forth
+		return strings.HasPrefix(remote, c.uplink.Prefix)
 	}
+	// A second bridge to the same broker may copy messages to other topics there, unless this source would read them again.
+	back, rule := c.toRemote.Map(local)
+	return rule != nil && c.overlaps(back)
 }
 
-// loopWarning returns a text if the site's own records may come back without being recognised, else "". isV311 and
+// loopWarning returns a text if the site's own records may come back without being recognised, else "". protocol and
 // isFromCentre are of the source's connection.
-func (s *Source) loopWarning(isV311, isFromCentre bool) string {
-	if !isV311 || s.uplink == nil || !s.overlaps(s.uplink.Prefix[:strings.LastIndex(s.uplink.Prefix, "/")+1]+"#") {
+func (s *Source) loopWarning(protocol client.Protocol, isFromCentre bool) string {
+	isShared := s.login == nil // No Local or echoes take care of it
+	hasMarks := protocol == "" || protocol == client.V5
+	if isShared || hasMarks || s.uplink == nil {
+		return ""
+	}
+	if !slices.ContainsFunc(s.uplink.filters(), s.overlaps) {
 		return ""
 	}
 	switch {
@@ -137,8 +167,8 @@ func (s *Source) hasNotice(ctx context.Context, topic string) (has, isKnown bool
 	defer cancel()
 	var hasNotice, hasVersion atomic.Bool
 	settings.ClientID += "-" + rand.Text()[:6]
-	settings.Lost = func(error) { cancel() }
-	client, err := pahoconn.Dial(ctx, settings, func(o *mqtt.ClientOptions) {
+	config := pahoconn.Config{Config: settings, CloseTimeout: s.timing.disconnect, Lost: func(error) { cancel() }}
+	conn, err := pahoconn.Dial(ctx, config, func(o *mqtt.ClientOptions) {
 		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) {
 			hasNotice.CompareAndSwap(false, m.Topic() == topic)
 			hasVersion.CompareAndSwap(false, m.Topic() == versionTopic)
@@ -148,9 +178,9 @@ func (s *Source) hasNotice(ctx context.Context, topic string) (has, isKnown bool
 	if err != nil {
 		return false, false
 	}
-	defer client.Close(true)
-	if retry.Await(ctx, client.SubscribeMultiple(map[string]byte{topic: 0}, nil).Done()) == nil {
-		client.SubscribeMultiple(map[string]byte{versionTopic: 0}, nil) // its message arrives after the notice
+	defer conn.Close(true)
+	if retry.Await(ctx, conn.SubscribeMultiple(map[string]byte{topic: 0}, nil).Done()) == nil {
+		conn.SubscribeMultiple(map[string]byte{versionTopic: 0}, nil) // its message arrives after the notice
 	}
 	<-ctx.Done()
 	return hasNotice.Load(), hasNotice.Load() || hasVersion.Load()

@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/eclipse/paho.mqtt.golang/packets"
+	"cistern/bridge/mqtt/client"
 
-	"cistern/bridge/mqtt/pahoconn"
+	"github.com/eclipse/paho.mqtt.golang/packets"
 )
 
 // The broker sends these bytes instead of SUBACK. The source
@@ -64,7 +64,7 @@ func TestMalformedPacketEndsConnection(t *testing.T) {
 				}
 				synctest.Wait()
 				st := s.Status()
-				if !st.ConnectedSince.IsZero() || !strings.Contains(st.LastError, pahoconn.ErrProtocol.Error()) && !strings.Contains(st.LastError, "EOF") {
+				if !st.ConnectedSince.IsZero() || !strings.Contains(st.LastError, client.ErrProtocol.Error()) && !strings.Contains(st.LastError, "EOF") {
 					t.Errorf("status: got %+v, want no connection and an error", st)
 				}
 				p = b.serve(true)
@@ -93,7 +93,7 @@ func TestFirstPacketMustBeConnack(t *testing.T) {
 				p.write(first...)
 				p.awaitClose()
 				synctest.Wait()
-				if st := s.Status(); !strings.Contains(st.LastError, "connect: ") || strings.Contains(st.LastError, pahoconn.ErrSilent.Error()) || !st.ConnectedSince.IsZero() {
+				if st := s.Status(); !strings.Contains(st.LastError, "connect: ") || strings.Contains(st.LastError, client.ErrSilent.Error()) || !st.ConnectedSince.IsZero() {
 					t.Errorf("status: got %+v, want no connection and a connect error", st)
 				}
 				b.serve(true)

@@ -72,14 +72,14 @@ func TestCleanStop(t *testing.T) {
 // Refused filters are shown in the status, and subscribed again later.
 func TestRefusedSubscriptions(t *testing.T) {
 	config := testConfig
-	config.Topics = []string{"a/#", "b/#", "c/#"}
+	config.Topics = rules(1, "a/#", "b/#", "c/#")
 	synctest.Test(t, func(t *testing.T) {
 		s, b, _ := start(t, config, &fakeAppender{})
 		p := b.accept(false)
 		subscribe := expect[*packets.SubscribePacket](p)
 		codes := make([]byte, 3)
 		for i, topic := range subscribe.Topics {
-			codes[i] = map[string]byte{"a/#": 1, "b/#": subackFailure, "c/#": 0}[topic]
+			codes[i] = map[string]byte{"a/#": 1, "b/#": 0x80, "c/#": 0}[topic]
 		}
 		p.suback(subscribe.MessageID, codes...)
 		synctest.Wait()

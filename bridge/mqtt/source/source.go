@@ -5,10 +5,14 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 	"time"
 
 	"cistern/bridge/admission"
 	"cistern/bridge/certs"
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore/batch"
@@ -22,11 +26,11 @@ type Appender interface {
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
-// Router turns a message into a record: it fills rec, and returns the partition. rec may refer to payload and
+// Router turns a message into a record, as mqtt.Router does: it fills rec, and returns the partition. rec may refer to p and
 // to memory of the Router, since the source does not use it after the next call. A source does not call Map
 // concurrently. An error means that the message can never become a record.
 type Router interface {
-	Map(topic string, payload []byte, qos byte, retain, dup bool, rec *batch.Record) (metadata.PartitionID, error)
+	Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID, error)
 }
 
 // Source reads the messages of one external broker.
@@ -38,64 +42,88 @@ type Source struct {
 	log      *slog.Logger
 	timing   timing
 	dialNet  func(ctx context.Context, network, address string) (net.Conn, error)
-	triesV5  bool // only tests clear it
 	state    state
 	uplink   *Uplink // nil: the site does not drain to an MQTT broker
 
-	hadSession bool                  // whether the source was connected before; used only by Run's goroutine
+	retained Retained
+
+	toLocal, toRemote topicmap.Mapper
+	subscriptions     []*subscription
+
+	running context.Context // ends when the source stops
+
+	// Only a source from NewShared uses these.
+	echoes   echoes
+	attached sync.Mutex // held while a connection runs
+
+	hadSession bool                  // whether the source was connected before; used by one connection at a time
 	rejected   *admission.LogLimiter // for messages that can't be stored
 }
 
 // timing has the timeouts and intervals of a source. Tests change them.
 type timing struct {
-	connect     time.Duration // timeout from the dial to CONNACK
-	subscribe   time.Duration // timeout from SUBSCRIBE to SUBACK
-	resubscribe time.Duration // interval between attempts to subscribe to refused filters
-	keepAlive   time.Duration // keep alive interval of MQTT
-	windowFull  time.Duration // timeout of the handler for space in the window
-	lastAcks    time.Duration // timeout for running commits when the source stops
-	disconnect  time.Duration // timeout after DISCONNECT
-	probe       time.Duration // timeout of hasNotice
-	retryMin    time.Duration // shortest pause before a refused append is retried
-	retryMax    time.Duration
-	backoffMin  time.Duration // shortest pause between connections
-	backoffMax  time.Duration // a connection that lasted this long resets the back-off
+	connect         time.Duration // timeout from the dial to CONNACK
+	subscribe       time.Duration // timeout from SUBSCRIBE to SUBACK
+	sharedSubscribe time.Duration // the same on a connection of the uplink, where SUBSCRIBE may wait behind records
+	resubscribe     time.Duration // interval between attempts to subscribe to refused filters
+	keepAlive       time.Duration // keep alive interval of MQTT
+	windowFull      time.Duration // timeout of the handler for space in the window
+	lastAcks        time.Duration // timeout for running commits when the source stops
+	disconnect      time.Duration // timeout after DISCONNECT
+	probe           time.Duration // timeout of hasNotice
+	retryMin        time.Duration // shortest pause before a refused append is retried
+	retryMax        time.Duration
+	backoffMin      time.Duration // shortest pause between connections
+	backoffMax      time.Duration // a connection that lasted this long resets the back-off
 }
 
+// pingTimeout is the timeout for PINGRESP, which can't be read while the window is full.
+func (t *timing) pingTimeout() time.Duration { return 2 * t.windowFull }
+
 var defaultTiming = timing{
-	connect:     15 * time.Second,
-	subscribe:   10 * time.Second,
-	resubscribe: time.Minute,
-	keepAlive:   30 * time.Second,
-	windowFull:  10 * time.Second,
-	lastAcks:    time.Second,
-	disconnect:  time.Second,
-	probe:       5 * time.Second,
-	retryMin:    50 * time.Millisecond,
-	retryMax:    2 * time.Second,
-	backoffMin:  500 * time.Millisecond,
-	backoffMax:  time.Minute,
+	connect:         15 * time.Second,
+	subscribe:       10 * time.Second,
+	sharedSubscribe: 5 * time.Minute,
+	resubscribe:     time.Minute,
+	keepAlive:       30 * time.Second,
+	windowFull:      10 * time.Second,
+	lastAcks:        time.Second,
+	disconnect:      time.Second,
+	probe:           5 * time.Second,
+	retryMin:        50 * time.Millisecond,
+	retryMax:        2 * time.Second,
+	backoffMin:      500 * time.Millisecond,
+	backoffMax:      time.Minute,
 }
 
 // New returns a source, to be started with Run. login has the files that config names.
 func New(config Config, login *certs.Login, router Router, appender Appender, log *slog.Logger) (*Source, error) {
-	s := &Source{
-		config: config, login: login, router: router, appender: appender,
-		log:     log.With("source", config.URL),
-		timing:  defaultTiming,
-		dialNet: new(net.Dialer).DialContext, triesV5: true,
-	}
+	s := newSource(config, router, appender, log)
+	s.login = login
 	if _, err := s.settings(); err != nil {
 		return nil, fmt.Errorf("mqtt source %s: %w", config.URL, err)
 	}
+	return s, nil
+}
+
+func newSource(config Config, router Router, appender Appender, log *slog.Logger) *Source {
+	s := &Source{
+		config: config, router: router, appender: appender,
+		log:      log.With("source", config.URL),
+		timing:   defaultTiming,
+		dialNet:  new(net.Dialer).DialContext,
+		retained: func(string) (*message.Message, bool) { return nil, false },
+		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsOf(config.Topics),
+	}
 	s.rejected = admission.NewLogLimiter(s.log)
 	s.state.status = Status{URL: config.URL}
-	return s, nil
+	return s
 }
 
 // Run reads messages until ctx ends, and then returns nil. After an error of the connection it connects
 // again. Status has the error.
 func (s *Source) Run(ctx context.Context) error {
+	s.running = ctx
 	pause := retry.Backoff{Min: s.timing.backoffMin, Max: s.timing.backoffMax}
 	for {
 		began := time.Now()
@@ -118,8 +146,12 @@ func (s *Source) Run(ctx context.Context) error {
 // runConnection connects to the broker, and returns when the connection has ended.
 func (s *Source) runConnection(ctx context.Context) error {
 	defer s.state.setDisconnected()
-	if err := newConnection(ctx, s).run(ctx); err != nil {
-		return fmt.Errorf("mqtt source %s: %w", s.config.URL, err)
+	c := newConnection(ctx, s)
+	defer c.fail(nil)
+	c.isFromCentre = s.isCentre(ctx)
+	err := c.open()
+	if err == nil {
+		err = c.run()
 	}
-	return nil
+	return fmt.Errorf("mqtt source %s: %w", s.config.URL, err)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/bridge/progress/slowlink"
@@ -135,7 +136,7 @@ func TestMissingPingrespEndsConnection(t *testing.T) {
 				if took := time.Since(began); took < defaultTiming.keepAlive || took > 2*defaultTiming.keepAlive {
 					t.Errorf("the connection ended after %s, want one to two keep alive intervals", took)
 				}
-				expectError(t, s, pahoconn.ErrSilent.Error())
+				expectError(t, s, client.ErrSilent.Error())
 			})
 		})
 	}
@@ -226,35 +227,6 @@ func TestFailedCommitEndsConnection(t *testing.T) {
 	})
 }
 
-func TestRetainedMessages(t *testing.T) {
-	for _, c := range []struct {
-		name   string
-		policy string
-		stored []string
-	}{
-		{"skipped and acknowledged by default", "", []string{"1", "4"}},
-		{"stored with RetainedIngest", RetainedIngest, []string{"1", "2", "3", "4"}},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				a := &fakeAppender{}
-				config := testConfig
-				config.Retained = c.policy
-				s, b, _ := start(t, config, a)
-				p := b.serve(true)
-				p.publish(1, 1)
-				p.publish(2, 3, retained)
-				p.publish(4, 4)
-				p.expectAcks(ids(1, 4)...)
-				a.expectStored(t, c.stored)
-				if got := s.Status().SkippedRetained; got != int64(4-len(c.stored)) {
-					t.Errorf("got %d skipped messages, want %d", got, 4-len(c.stored))
-				}
-			})
-		})
-	}
-}
-
 func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{}
@@ -295,7 +267,7 @@ func TestPubrecAfterCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{manual: true}
 		config := testConfig
-		config.QoS = 2
+		config.Topics = rules(2, "plant/#")
 		_, b, _ := start(t, config, a)
 		p := b.serve(true)
 		p.publish(7, 7, qos(2))

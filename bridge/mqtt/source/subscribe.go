@@ -1,95 +1,186 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"time"
 
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/retry"
-
-	mqtt "github.com/eclipse/paho.mqtt.golang"
 )
 
-// subackFailure is the return code for a refused filter.
-const subackFailure = 0x80
+const (
+	// maxFiltersPerPacket is the limit of AWS IoT Core, which closes the connection after a larger SUBSCRIBE.
+	maxFiltersPerPacket = 8
+	// sendNoRetained is the subscription option Retain Handling = 2 (MQTT 5, section 3.8.3.1).
+	sendNoRetained packet.Options = 2 << 4
+)
 
-// subscribeAll subscribes to all topics, and returns when the connection ends. It retries refused filters,
+// Subscription identifiers (MQTT 5, section 3.8.2.1.2) tell why the broker has sent a message.
+const (
+	// idSnapshot is set in an identifier until the broker has queued its retained messages: see snapshots.
+	idSnapshot = 1
+	// idPlain is the identifier of all subscriptions that have no subscription.overlapID.
+	idPlain = 2
+)
+
+// subscription is a topic filter at the broker.
+type subscription struct {
+	filter string
+	qos    byte
+
+	// overlaps has the earlier filters that match some of the same topics. An MQTT 5 broker may send such a message once for each
+	// subscription. The copies for this one then have overlapID, which it gets only if the broker has granted the earlier ones.
+	overlaps  []string
+	overlapID uint32
+}
+
+// request is a SUBSCRIBE.
+type request struct {
+	subscriptions []*subscription
+	options       packet.Options // beside the QoS
+	id            uint32         // 0 for none
+}
+
+// subscriptionsOf returns the subscriptions for the inbound rules. The highest QoS is first, since the broker may drop the copy for a lower one.
+func subscriptionsOf(rules topicmap.Rules) (all []*subscription) {
+	rules = rules.Inbound()
+	slices.SortStableFunc(rules, func(a, b topicmap.Rule) int { return cmp.Compare(b.QoS, a.QoS) })
+	// The session may have messages for subscriptions of an earlier config. With the checksum, their identifiers are not mistaken for these.
+	sum := crc32.ChecksumIEEE(fmt.Append(nil, rules))
+	for _, r := range rules {
+		s := &subscription{filter: r.RemoteFilter(), qos: byte(r.QoS), overlapID: 1<<27 | sum>>14<<9 | uint32(len(all))<<1}
+		for _, earlier := range all {
+			if packet.Overlap(earlier.filter, s.filter) {
+				s.overlaps = append(s.overlaps, earlier.filter)
+			}
+		}
+		if !slices.Contains(s.overlaps, s.filter) {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// isExtraCopy reports whether the broker has sent p only for subscriptions that overlap an earlier one, for which it also sends p.
+func (s *Source) isExtraCopy(p *packet.Publish) bool {
+	ids := p.Properties.Subscriptions()
+	for _, id := range ids {
+		i := slices.IndexFunc(s.subscriptions, func(sub *subscription) bool { return sub.overlapID == id&^idSnapshot })
+		if i < 0 || !slices.ContainsFunc(s.subscriptions[i].overlaps, func(filter string) bool { return packet.Match(filter, p.Topic) }) {
+			return false
+		}
+	}
+	return len(ids) > 0
+}
+
+// subscribeAll subscribes to all topics, and returns when the connection ends. It retries rejected filters,
 // since an operator may change the broker's access list.
 func (c *connection) subscribeAll() error {
-	filters := c.config.Topics
-	for {
-		granted, err := c.subscribe(filters)
-		if err != nil {
-			return err
+	results := map[string]Subscription{}
+	for todo := c.subscriptions; len(todo) > 0; {
+		for rest := todo; len(rest) > 0; {
+			n := c.batchSize(rest)
+			if err := c.subscribeBatch(rest[:n], results); err != nil {
+				return err
+			}
+			rest = rest[n:]
 		}
-		filters = c.setSubscriptions(filters, granted)
-		if len(filters) == 0 {
-			<-c.ctx.Done()
-			return context.Cause(c.ctx)
-		}
-		if retry.Sleep(c.ctx, c.timing.resubscribe) != nil {
-			return context.Cause(c.ctx)
+		c.setSubscriptions(results)
+		todo = slices.DeleteFunc(slices.Clone(todo), func(s *subscription) bool { return results[s.filter].Granted })
+		if len(todo) > 0 && retry.Sleep(c.ctx, c.timing.resubscribe) != nil {
+			break
 		}
 	}
+	<-c.ctx.Done()
+	return context.Cause(c.ctx)
 }
 
-// subscribe sends SUBSCRIBE, and returns the return code for each filter.
-func (c *connection) subscribe(filters []string) (map[string]byte, error) {
-	request := make(map[string]byte, len(filters))
-	for _, f := range filters {
-		request[f] = c.config.QoS
+// batchSize returns how many of the subscriptions go into the next SUBSCRIBE, which has one identifier for all.
+func (c *connection) batchSize(next []*subscription) int {
+	next = next[:min(len(next), maxFiltersPerPacket)]
+	if i := slices.IndexFunc(next, func(s *subscription) bool { return len(s.overlaps) > 0 }); i >= 0 && c.hasIDs {
+		return max(i, 1)
 	}
-	// The default handler gets all messages. Paho would call a handler
-	// given here twice for a message that matches two filters.
-	token := c.client.SubscribeMultiple(request, nil).(*mqtt.SubscribeToken)
-	select {
-	case <-token.Done():
-	case <-c.ctx.Done():
-		return nil, context.Cause(c.ctx)
-	case <-time.After(c.timing.subscribe):
-		return nil, errors.New("subscribe: the broker did not answer")
+	return len(next)
+}
+
+// subscribeBatch subscribes, and adds the broker's responses to results.
+func (c *connection) subscribeBatch(batch []*subscription, results map[string]Subscription) error {
+	requests := []request{{subscriptions: batch}}
+	if c.protocol == client.V5 {
+		requests[0].options = packet.BridgeOptions
 	}
-	switch err := token.Error(); {
-	case c.ctx.Err() != nil:
-		return nil, context.Cause(c.ctx) // more specific than the token's error
-	case err != nil:
+	if c.hasIDs {
+		id, first := uint32(idPlain), batch[0]
+		isLimited := func(filter string) bool {
+			return results[filter].QoS < min(first.qos, c.maxQoS) || !results[filter].Granted
+		}
+		if len(first.overlaps) > 0 && !slices.ContainsFunc(first.overlaps, isLimited) {
+			id = first.overlapID
+		}
+		requests = []request{{batch, packet.BridgeOptions, id | idSnapshot}, {batch, packet.BridgeOptions | sendNoRetained, id}}
+	}
+	codes, err := c.awaitSuback(requests)
+	if err != nil {
+		return err
+	}
+	if len(codes) != len(batch) {
+		return fmt.Errorf("%w: SUBACK has %d reason codes for %d filters", client.ErrProtocol, len(codes), len(batch))
+	}
+	for i, s := range batch {
+		result := Subscription{Filter: s.filter, Granted: true, QoS: codes[i]}
+		switch {
+		case codes[i] > 2:
+			result = Subscription{Filter: s.filter, Error: fmt.Sprintf("the broker refused the subscription (%s): check its access list", packet.Reason(codes[i]))}
+		case result.QoS == 0 && s.qos > 0:
+			result.Error = fmt.Sprintf("the broker granted QoS 0 instead of %d: it may lose messages", s.qos)
+		}
+		if result.Error != "" {
+			c.log.Error("subscription refused or limited", "filter", s.filter, "error", result.Error)
+			c.state.setError(fmt.Errorf("mqtt source %s: topic %q: %s", c.config.URL, s.filter, result.Error))
+		}
+		results[s.filter] = result
+	}
+	return nil
+}
+
+// awaitSuback sends the requests, and returns the reason codes of the last one.
+func (c *connection) awaitSuback(requests []request) ([]byte, error) {
+	result, err := c.subscribe(requests...)
+	if err != nil {
 		return nil, fmt.Errorf("subscribe: %w", err)
 	}
-	return token.Result(), nil
-}
-
-// setSubscriptions adds the return codes to the status, and returns the refused filters.
-func (c *connection) setSubscriptions(filters []string, granted map[string]byte) (refused []string) {
-	var subscriptions []Subscription
-	for _, f := range filters {
-		s := Subscription{Filter: f, Granted: true, QoS: granted[f]}
-		switch {
-		case s.QoS == subackFailure:
-			s = Subscription{Filter: f, Error: "the broker refused the subscription (return code 0x80): check its access list"}
-			refused = append(refused, f)
-		case s.QoS < c.config.QoS:
-			s.Error = fmt.Sprintf("the broker granted QoS %d instead of %d: it may lose messages", s.QoS, c.config.QoS)
-		}
-		if s.Error != "" {
-			c.log.Error("subscription refused or limited", "filter", f, "error", s.Error)
-			c.state.setError(fmt.Errorf("mqtt source %s: topic %q: %s", c.config.URL, f, s.Error))
-		}
-		subscriptions = append(subscriptions, s)
+	timeout := c.timing.subscribe
+	if c.isShared {
+		timeout = c.timing.sharedSubscribe
 	}
-	c.state.set(func(st *Status) { st.Subscriptions = merge(st.Subscriptions, subscriptions) })
-	return refused
-}
-
-// merge returns old with the subscriptions in latest, which replace those with the same filter.
-func merge(old, latest []Subscription) []Subscription {
-	for _, l := range latest {
-		if at := slices.IndexFunc(old, func(s Subscription) bool { return s.Filter == l.Filter }); at < 0 {
-			old = append(old, l)
-		} else {
-			old[at] = l
+	for {
+		received := c.state.received.Load()
+		select {
+		case codes := <-result:
+			return codes, nil
+		case <-c.ctx.Done():
+			return nil, context.Cause(c.ctx)
+		case <-time.After(timeout):
+		}
+		if c.state.received.Load() == received { // otherwise SUBACK may be behind the messages
+			return nil, errors.New("subscribe: the broker did not answer")
 		}
 	}
-	return old
+}
+
+// setSubscriptions puts the broker's responses into the status.
+func (c *connection) setSubscriptions(results map[string]Subscription) {
+	var all []Subscription
+	for _, s := range c.subscriptions {
+		all = append(all, results[s.filter])
+	}
+	c.state.set(func(st *Status) { st.Subscriptions = all })
 }

@@ -6,8 +6,6 @@ import (
 	"sync"
 	"time"
 
-	mqtt "github.com/eclipse/paho.mqtt.golang"
-
 	"cistern/gossip/retry"
 )
 
@@ -38,7 +36,7 @@ type window struct {
 }
 
 type entry struct {
-	message mqtt.Message
+	message *inbound
 	bytes   int64
 	canAck  bool // the message is stored, or is not to be stored
 }
@@ -59,8 +57,8 @@ func (w *window) at(seq uint64) *entry { return &w.entries[seq%uint64(len(w.entr
 
 // put appends a message. If the window is full, put waits for at most timeout. A message with canAck is only
 // acknowledged, not stored.
-func (w *window) put(ctx context.Context, m mqtt.Message, canAck bool, timeout time.Duration) error {
-	size := int64(len(m.Topic()) + len(m.Payload()))
+func (w *window) put(ctx context.Context, m *inbound, canAck bool, timeout time.Duration) error {
+	size := int64(m.size)
 	var expired <-chan time.Time
 	for {
 		if err := ctx.Err(); err != nil { // checked first: after a failed put, no later message may be stored
@@ -69,6 +67,9 @@ func (w *window) put(ctx context.Context, m mqtt.Message, canAck bool, timeout t
 		if w.tryPut(entry{message: m, bytes: size, canAck: canAck}) {
 			retry.Wake(w.arrived)
 			return nil
+		}
+		if timeout == 0 {
+			return errWindowFull
 		}
 		if expired == nil {
 			expired = time.After(timeout)
@@ -86,7 +87,7 @@ func (w *window) tryPut(e entry) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	used := w.received - w.acked
-	// An empty window takes a message of any size. pahoconn.PacketBytesMax limits it.
+	// An empty window takes a message of any size. maxPacketSize limits it.
 	if used == uint64(len(w.entries)) || used > 0 && w.bytes+e.bytes > WindowBytesMax {
 		return false
 	}
@@ -97,7 +98,7 @@ func (w *window) tryPut(e entry) bool {
 }
 
 // next waits for the next message to store, and returns it with its number.
-func (w *window) next(ctx context.Context) (uint64, mqtt.Message, error) {
+func (w *window) next(ctx context.Context) (uint64, *inbound, error) {
 	for {
 		if err := ctx.Err(); err != nil {
 			return 0, nil, err
@@ -109,7 +110,7 @@ func (w *window) next(ctx context.Context) (uint64, mqtt.Message, error) {
 	}
 }
 
-func (w *window) take() (uint64, mqtt.Message, bool) {
+func (w *window) take() (uint64, *inbound, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for w.taken < w.received {
@@ -141,7 +142,7 @@ func (w *window) Complete(seq uint64, _ int64, err error) (flush bool) {
 	switch {
 	case err == nil:
 		w.onStored()
-	case e.message.Qos() == 0:
+	case e.message.QoS == 0:
 		w.onLostQoS0(err)
 	default:
 		w.onFailed(err)
@@ -157,7 +158,7 @@ func (w *window) Flush() { retry.Wake(w.ackable) }
 // ready waits for messages that can be acknowledged, and returns them in
 // order of arrival. It reuses the memory of buf. Call release after their
 // acknowledgement. ready returns no messages when the window is finished.
-func (w *window) ready(ctx context.Context, buf []mqtt.Message) ([]mqtt.Message, error) {
+func (w *window) ready(ctx context.Context, buf []*inbound) ([]*inbound, error) {
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -170,7 +171,7 @@ func (w *window) ready(ctx context.Context, buf []mqtt.Message) ([]mqtt.Message,
 	}
 }
 
-func (w *window) collect(buf []mqtt.Message) (messages []mqtt.Message, done bool) {
+func (w *window) collect(buf []*inbound) (messages []*inbound, done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for seq := w.acked; seq < w.taken && w.at(seq).canAck; seq++ {

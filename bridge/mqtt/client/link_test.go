@@ -1,4 +1,4 @@
-package mqttsink
+package client
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 // A link sends one PINGREQ in each interval. A slow message is as good as PINGRESP. Silence ends the link.
 func TestLinkPings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const interval, timeout = time.Minute, 30 * time.Second
 		ours, theirs := net.Pipe()
 		pings := make(chan []byte)
 		go func() {
@@ -25,9 +26,9 @@ func TestLinkPings(t *testing.T) {
 			}
 		}()
 		began := time.Now()
-		b, err := io.ReadAll(&pingingReader{net: ours, interval: PingInterval, timeout: AnswerTimeout, due: began.Add(PingInterval)})
+		b, err := io.ReadAll(&pingingReader{net: ours, interval: interval, timeout: timeout, due: began.Add(interval)})
 		ours.Close()
-		if took, sent := time.Since(began), len(<-pings)/2; len(b) != 10 || !errors.Is(err, errSilent) || took != 4*PingInterval+AnswerTimeout || sent != 4 {
+		if took, sent := time.Since(began), len(<-pings)/2; len(b) != 10 || !errors.Is(err, ErrSilent) || took != 4*interval+timeout || sent != 4 {
 			t.Errorf("got %d bytes, and %v after %v and %d PINGREQs", len(b), err, took, sent)
 		}
 	})

@@ -1,4 +1,4 @@
-package pahoconn
+package client
 
 import (
 	"context"

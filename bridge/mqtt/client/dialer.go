@@ -1,4 +1,4 @@
-package mqttsink
+package client
 
 import (
 	"context"
@@ -12,16 +12,9 @@ import (
 const (
 	writeBytes   = 16 << 10         // of one piece
 	writeTimeout = 30 * time.Second // without progress
-
-	// slowBytes is the bandwidth, in bytes per second, below which a connection may time out while the centre still reads.
-	slowBytes = 2 << 10
 )
 
-// sendTime returns the time that unanswered bytes add to the timeout of an answer. A write returns when the kernel has its
-// bytes, which is long before they arrive on a slow uplink.
-func sendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }
-
-// Dialer dials the centre. If it is nil, a net.Dialer does.
+// Dialer dials a broker. If it is nil, a net.Dialer does.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
 // Dial connects. A write to the connection fails if it makes no progress for 30 s. Other write deadlines

@@ -1,0 +1,83 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/retry"
+	"cistern/segstore/batch"
+)
+
+// stateInterval is how often publishState looks at its connection.
+const stateInterval = 250 * time.Millisecond
+
+// stateTopic is a local_state_topic: a retained message on site that says whether a remote broker is connected.
+type stateTopic struct {
+	topic string
+	// state reports whether the broker is connected, and whether this gateway is the one of its site that connects.
+	state func() (isUp, isOurs bool)
+	// from is the URL of the uplink if the message must not be sent to it, or "".
+	from string
+}
+
+// publishState publishes each change of a state until ctx ends. It does nothing if there is no topic.
+func (a *Agent) publishState(ctx context.Context, s stateTopic) {
+	if s.topic == "" {
+		return
+	}
+	published := ""
+	for {
+		isUp, isOurs := s.state()
+		state := client.StateDown
+		if isUp && ctx.Err() == nil {
+			state = client.StateUp
+		}
+		if !isOurs {
+			published = "" // another gateway changes it now
+		} else if state != published && a.storeState(s, state) {
+			published = state
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		_ = retry.Sleep(ctx, retry.UntilNext(stateInterval))
+	}
+}
+
+// storeState reports whether it has committed a state within stateTimeout.
+func (a *Agent) storeState(s stateTopic, state string) bool {
+	const stateTimeout = time.Second
+	var r batch.Record
+	p, err := a.router().Map(&packet.Publish{Topic: []byte(s.topic), Payload: []byte(state), QoS: 1, Retain: true}, &r)
+	if err != nil {
+		return false
+	}
+	if s.from != "" {
+		r.Headers = append([]batch.RecordHeader{{Key: message.HeaderSource, Value: []byte(s.from)}}, r.Headers...)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), stateTimeout)
+	defer cancel()
+	done := make(commitResult, 1)
+	if a.ingest.Append(ctx, p, &r, done, 0) != nil {
+		return false
+	}
+	select {
+	case err := <-done:
+		return err == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// commitResult is an ingest.Completion for one record.
+type commitResult chan error
+
+func (c commitResult) Complete(_ uint64, _ int64, err error) (flush bool) {
+	c <- err
+	return false
+}
+
+func (commitResult) Flush() {}

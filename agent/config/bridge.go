@@ -1,0 +1,162 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"cistern/bridge/certs"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/source"
+	"cistern/bridge/mqtt/topicmap"
+	"cistern/gossip/metadata"
+)
+
+// LocalStream has the messages that a bridge does not send upstream. It is declared with drain = false if it is needed.
+const LocalStream = "local"
+
+// qosOfTable is the QoS of a rule that has none, until validateTopics has replaced it.
+const qosOfTable = -1
+
+// IsBridge reports whether the uplink sends only the topics that its rules name, as a Mosquitto bridge does.
+func (m *CentralMQTT) IsBridge() bool { return m.URL != "" && len(m.Topics) > 0 }
+
+// Rules returns the rules of a bridge, with Prefix in their remote prefixes, or nil if the uplink is no bridge.
+func (m *CentralMQTT) Rules() (all topicmap.Rules) {
+	for _, r := range m.Topics {
+		r.RemotePrefix = m.Prefix + r.RemotePrefix
+		all = append(all, r)
+	}
+	return all
+}
+
+// validateTopics checks the rules of a table, and gives them their default direction and QoS.
+func (d *document) validateTopics(table string, rules topicmap.Rules, direction string, qos byte) {
+	d.require(len(rules) <= source.TopicsMax, table+".topics", "", "has %d entries; at most %d are allowed", len(rules), source.TopicsMax)
+	for i := range rules {
+		r, path := &rules[i], table+".topics"
+		if r.Direction == "" {
+			r.Direction = direction
+		}
+		if r.QoS == qosOfTable {
+			r.QoS = int(qos)
+		}
+		if problem, hint := RuleProblem(*r); problem != "" {
+			d.fail(path, hint, "%s", problem)
+		}
+	}
+}
+
+// RuleProblem returns why the gateway can't use a rule, and a hint. problem is "" if it can.
+func RuleProblem(r topicmap.Rule) (problem, hint string) {
+	local, remote := r.LocalFilter(), r.RemoteFilter()
+	for _, prefix := range []string{r.LocalPrefix, r.RemotePrefix} {
+		if strings.ContainsAny(prefix, "+#\x00") {
+			return fmt.Sprintf("the prefix %q has a wildcard", prefix), "only filter may contain + or #"
+		}
+	}
+	if local == "" || remote == "" {
+		return "a rule has no filter", "add filter, or name one topic with both local_prefix and remote_prefix"
+	}
+	for _, filter := range []string{local, remote} {
+		if !packet.ValidFilter(filter) {
+			return fmt.Sprintf("%q is not a topic filter: + matches one level, # all remaining levels, and nothing else may be in that level", filter), ""
+		}
+	}
+	switch {
+	case strings.HasPrefix(remote, packet.SharedPrefix):
+		return fmt.Sprintf("%q is a shared subscription, with which messages stay at the broker in the session of a stopped gateway", remote), "let one gateway read the broker"
+	case strings.HasPrefix(local, "$"):
+		return fmt.Sprintf("%q begins with $ on site, and such topics are never stored", local), `give them another name on site, as in { filter = "#", local_prefix = "aws/", remote_prefix = "$aws/" }`
+	}
+	return "", ""
+}
+
+// validateFallbacks checks that no other address of a broker is less protected than its first.
+func (d *document) validateFallbacks(table string, urls []string, t certs.Client) {
+	for _, text := range urls {
+		isEncrypted := d.validateURL(table+".fallback_urls", text, "mqtt://host:1883", "mqtts://host:8883")
+		d.require(isEncrypted == t.Enabled, table+".fallback_urls", "", "has %q, whose scheme is not that of url", text)
+	}
+}
+
+func (d *document) validateStateTopics(table, local, remote string) {
+	d.require(remote == "" || packet.ValidTopic(remote), table+".remote_state_topic", "", "is %q; a topic must not contain + or #", remote)
+	d.require(local == "" || packet.ValidTopic(local) && local[0] != '$', table+".local_state_topic", "", "is %q; a topic must not contain + or #, and not begin with $", local)
+}
+
+// validateBridge checks the rules of [uplink.mqtt]. It runs before validateRoutes.
+func (d *document) validateBridge(c *Config) {
+	const table, path = "uplink.mqtt", "uplink.mqtt.topics"
+	m := &c.Uplink.MQTT
+	d.validateTopics(table, m.Topics, topicmap.Out, m.QoS)
+	d.require(!m.CleanSession || len(m.Topics.Inbound()) > 0, table+".clean_session", "remove it", `has no effect without a rule in topics whose direction is "in" or "both"`)
+	if len(m.Topics) == 0 {
+		d.require(m.LocalStateTopic+m.RemoteStateTopic == "", table, "add topics, or see `cistern fleet` for the state of gateways", "local_state_topic and remote_state_topic are only for a bridge")
+		return
+	}
+	d.require(m.URL != "", path, "set url", "has no effect without a broker")
+	d.require(m.ClientID != "", path, "set client_id in [uplink.mqtt], to the same value on all gateways of a site", "needs a client id")
+	d.require(len(m.Topics.Outbound()) > 0, path, "read the broker with [[mqtt.source]]", `has no rule whose direction is "out" or "both"`)
+	d.require(c.Downlink.Topic == "", "downlink.topic", `add a rule with direction = "in" to topics in [uplink.mqtt] instead`, "can't be used with a bridge")
+	for _, r := range m.Rules() {
+		d.require(m.Prefix == "" || packet.ValidFilter(r.RemoteFilter()), table+".prefix", "end it with /", "is %q, which gives the invalid filter %q", m.Prefix, r.RemoteFilter())
+	}
+	for i, s := range c.MQTT.Sources {
+		d.require(s.URL != m.URL || s.ClientID != m.ClientID, fmt.Sprintf("mqtt.source[%d].client_id", i), `move its topics to topics in [uplink.mqtt], with direction = "in"`,
+			"is %q, which the uplink uses at %s; a broker allows only one connection with the same client_id", s.ClientID, s.URL)
+	}
+	c.Uplink.OmitsReports = !d.isSet("status.report")
+	d.addBridgeRoutes(c)
+}
+
+// addBridgeRoutes keeps the topics that a bridge does not send out of the drained streams. Behind the configured routes it adds one to the
+// default stream for each outbound rule, and one to LocalStream for all other topics.
+func (d *document) addBridgeRoutes(c *Config) {
+	outbound := c.Uplink.MQTT.Topics.Outbound()
+	isBridged := func(filter string) bool {
+		return slices.ContainsFunc(outbound, func(r topicmap.Rule) bool { return topicmap.Covers(r.LocalFilter(), filter) })
+	}
+	drains := func(stream string) bool {
+		s, isDeclared := c.Stream(stream)
+		return !isDeclared || s.Drains()
+	}
+	if !d.isSet("mqtt.route") {
+		c.MQTT.Routes = nil
+	}
+	for i, r := range c.MQTT.Routes {
+		d.require(!drains(r.Stream) || isBridged(r.Filter), fmt.Sprintf("mqtt.route[%d].filter", i),
+			"add a rule for it to topics in [uplink.mqtt], or use a stream with drain = false",
+			"is %q, which leads to the drained stream %q, but the bridge does not send all these topics", r.Filter, r.Stream)
+	}
+	add := func(filter, stream string) {
+		if !slices.ContainsFunc(c.MQTT.Routes, func(r mqtt.Route) bool { return topicmap.Covers(r.Filter, filter) }) {
+			c.MQTT.Routes = append(c.MQTT.Routes, mqtt.Route{Filter: filter, Stream: stream})
+		}
+	}
+	for _, r := range outbound {
+		if problem, _ := RuleProblem(r); problem == "" {
+			add(r.LocalFilter(), metadata.DefaultStream)
+		}
+	}
+	bridged := len(c.MQTT.Routes)
+	add("#", LocalStream)
+	needsLocal := len(c.MQTT.Routes) > bridged
+
+	declare := func(name string, isDrained bool, role string) {
+		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
+		if i < 0 {
+			s := d.defaults.Streams[0]
+			s.Name, s.SiteOnly = name, metadata.Inverted(!isDrained)
+			c.Streams = append(slices.Clone(c.Streams), s)
+			return
+		}
+		d.require(c.Streams[i].Drains() == isDrained, fmt.Sprintf("stream[%d].drain", i), fmt.Sprintf("set drain = %t, or rename this stream", isDrained),
+			"is %t, but with topics in [uplink.mqtt], the stream %q has the messages that %s", !isDrained, name, role)
+	}
+	declare(metadata.DefaultStream, true, "the bridge sends")
+	if needsLocal {
+		declare(LocalStream, false, "stay on site")
+	}
+}

@@ -1,0 +1,46 @@
+package agent
+
+import (
+	"errors"
+	"slices"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/metadata"
+)
+
+// committedRetained implements centre.Retained. Unlike a.retained alone, it is up to date while the gateway has no subscribers.
+type committedRetained struct{ *Agent }
+
+var errNoRoutes = errors.New("the site does not have the streams of the routes yet")
+
+// Get implements centre.Retained.
+func (r committedRetained) Get(topic string) (*message.Message, error) {
+	router := r.router()
+	if router == nil {
+		return nil, errNoRoutes
+	}
+	for _, p := range router.Partitions(topic) {
+		if err := r.retained.CatchUp(p); err != nil {
+			return nil, err
+		}
+	}
+	return r.retained.Get(topic), nil
+}
+
+// Topics implements centre.Retained.
+func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
+	router := r.router()
+	if router == nil {
+		return nil, errNoRoutes
+	}
+	if err := r.retained.CatchUp(p); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(r.retained.Match("#"), func(topic string) bool { return router.PartitionOf(topic) != p }), nil
+}
+
+// retainedOnSite implements source.Retained.
+func (a *Agent) retainedOnSite(topic string) (m *message.Message, isInBacklog bool) {
+	m, _ = committedRetained{a}.Get(topic) // in doubt, the source stores the broker's value
+	return m, m != nil && a.outbox.IsInBacklog(m)
+}

@@ -1,0 +1,153 @@
+package mqttsink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"cistern/bridge/mqtt/client"
+	mqttmessage "cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
+)
+
+// Role is a gateway's part in a bridge. A bridge has one client id, so only one gateway of a site may use that at a time.
+// The zero value connects with Config.ClientID, and only publishes.
+type Role struct {
+	Standby    bool              // don't connect
+	ClientID   string            // replaces Config.ClientID, unless it is empty
+	Subscriber client.Subscriber // reads on the same connection; nil: none. It must be comparable
+	Marks      bool              // messages get the mark of Config.Origin, since another connection may read them back
+}
+
+// roleInterval is the interval between calls of Config.Role.
+const roleInterval = 250 * time.Millisecond
+
+// errRoleChanged ends a connection cleanly.
+var errRoleChanged = fmt.Errorf("this gateway has another role in the bridge now: %w", context.Canceled)
+
+func (c *Config) isBridge() bool { return c.Topics != nil }
+
+func (s *Sink) role() Role {
+	if s.cfg.Role == nil {
+		return Role{}
+	}
+	return s.cfg.Role()
+}
+
+// whileRole returns a context that ends with errRoleChanged when the gateway no longer has a role.
+func (s *Sink) whileRole(ctx context.Context, role Role) (context.Context, context.CancelCauseFunc) {
+	ctx, end := context.WithCancelCause(ctx)
+	if s.cfg.Role != nil {
+		go func() {
+			for s.role() == role && retry.Sleep(ctx, retry.UntilNext(roleInterval)) == nil {
+			}
+			end(errRoleChanged)
+		}()
+	}
+	return ctx, end
+}
+
+// errNotBridged is the failure of a record that has no topic at the broker. The drain moves it to the dead-letter queue.
+var errNotBridged = &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
+	local: "no outbound rule of topics in [uplink.mqtt] gives it a valid topic at the broker, so it was not sent"}
+
+// remoteTopic returns the topic at the broker for a topic on site, and the highest QoS. ok is false if the topic is not bridged.
+func (s *Sink) remoteTopic(local string) (topic string, qos byte, ok bool) {
+	topic, rule := s.toRemote.Map(local)
+	if rule == nil {
+		return topic, 0, false
+	}
+	topic = s.replaceSpaces(topic)
+	// A rule may name a $ topic, such as $aws/things/, but a device may not choose one, or pose as a gateway.
+	isReserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(rule.RemoteFilter(), "$")
+	isReport := strings.HasPrefix(topic, s.cfg.Prefix+metadata.StatusStream+"/")
+	isValid := mqttmessage.IsTopic(local) && isTopicName(topic)
+	return topic, byte(rule.QoS), isValid && !isReserved && !isReport
+}
+
+// bridgedMessage returns a message as a bridge publishes it: with the properties that the device gave it, and none of Cistern's. The QoS
+// is at least 1, since a record counts as drained only when the broker has acknowledged it.
+func (c *conn) bridgedMessage(m *mqttmessage.Message, topic string, qos byte, now time.Time) *packet.Publish {
+	p := m.Publish(now)
+	p.Topic, p.QoS = []byte(topic), max(1, min(qos, m.QoS, c.qos))
+	if c.role.Marks {
+		c.sink.cfg.Origin.Mark(&p)
+	}
+	return &p
+}
+
+// bridged returns the PUBLISH packet of a record in a bridge, and sets f.topic. It returns nil and no error if the message has expired.
+func (p *publisher) bridged(r *record, f *flight, now time.Time) (*packet.Publish, error) {
+	local := mqttmessage.TopicOf(&r.Record)
+	topic, qos, ok := p.conn.sink.remoteTopic(local)
+	if f.topic = topic; !ok {
+		return nil, errNotBridged
+	}
+	m := mqttmessage.FromRecord(p.partition, &r.Record, local)
+	if m.Expired(now) && !mqttmessage.IsCopy(&r.Record) {
+		p.conn.sink.expired.Add(1)
+		return nil, nil
+	}
+	if m.Expired(now) { // an operator has asked for it
+		m.Expires = time.Time{}
+		m.Properties.Remove(packet.MessageExpiryInterval)
+	}
+	for _, h := range r.Headers {
+		if h.Key == mqttmessage.HeaderReplayed || h.Key == mqttmessage.HeaderImported { // or a gateway there would execute old commands
+			m.Properties.AddUser(h.Key, string(h.Value))
+		}
+	}
+	return p.conn.bridgedMessage(m, topic, qos, now), nil
+}
+
+// restoreRetained publishes Config.Restorable on a new connection, before any record. Like Mosquitto, a bridge so restores the
+// retained messages of a broker that has lost them. It returns when all are answered, or the connection has ended.
+func (c *conn) restoreRetained() {
+	s := c.sink
+	if s.cfg.Restorable == nil || !c.mayRetain(time.Now()) {
+		return
+	}
+	// One of these messages may be why the last connection has ended. It must not keep the records from being sent.
+	if s.isRestoring = !s.isRestoring; !s.isRestoring {
+		return
+	}
+	flights := make(chan *flight, c.messages)
+	var rejected error
+	var answers sync.WaitGroup
+	answers.Go(func() {
+		for f := range flights {
+			if refused, ok := errors.AsType[*refusal](c.await(f)); ok {
+				rejected = fmt.Errorf("topic %.200q: %w", f.topic, refused)
+			}
+			c.window.release(f.credit)
+		}
+	})
+	for m := range s.cfg.Restorable {
+		topic, qos, ok := s.remoteTopic(m.Topic)
+		p := c.bridgedMessage(m, topic, qos, time.Now())
+		p.Retain = true
+		size := p.Size(c.version)
+		if !ok || int64(size) > c.sizeMax {
+			continue // its record has gone to the dead-letter queue
+		}
+		taken, err := c.window.acquire(c.ctx, size, false)
+		if err != nil {
+			break
+		}
+		f := &flight{topic: topic, credit: taken, answer: make(chan error, 1)}
+		c.publish(p, f)
+		flights <- f
+	}
+	c.flush()
+	close(flights)
+	answers.Wait()
+	s.isRestoring = c.ctx.Err() != nil
+	if rejected != nil {
+		s.cfg.Logger.Warn("the broker has rejected retained messages that the bridge sent again after connecting", "last", rejected)
+	}
+}

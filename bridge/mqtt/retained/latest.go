@@ -1,0 +1,40 @@
+package retained
+
+import (
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/metadata"
+)
+
+// CatchUp reads the retained messages that were committed to a partition since its last call. Without it, Get and Match are only up to
+// date while the gateway has subscribers. It returns an error if the log can't be read now.
+func (i *Index) CatchUp(p metadata.PartitionID) error {
+	log, err := i.c.Logs(p)
+	if err != nil {
+		return err
+	}
+	i.catchUpMu.Lock()
+	defer i.catchUpMu.Unlock()
+	end, next := log.HighWatermark(), i.caughtUp[p]
+	if next > end { // the log has been reset
+		next = 0
+	}
+	for next = max(next, i.From(p), log.StartOffset()); next < end; {
+		var found map[string]value
+		if found, next, err = i.collect(p, log, next); err != nil {
+			return err
+		}
+		for topic, v := range found {
+			m := v.message(topic)
+			if m == nil { // a deletion
+				h, _ := v.header()
+				_, holder, _ := v.sender()
+				m = &message.Message{Topic: topic, Holder: holder, Retain: true, Partition: p, Offset: h.offset, Time: time.UnixMilli(h.time)}
+			}
+			i.Observe(m)
+		}
+		i.caughtUp[p] = next
+	}
+	return nil
+}

@@ -1,0 +1,114 @@
+package source
+
+import (
+	"bytes"
+	"hash/maphash"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/bridge/mqtt/message"
+)
+
+// Retained returns the site's retained message of a topic, or nil if there is none or it can't be read. isInBacklog
+// reports whether the uplink has yet to send that message.
+type Retained func(topic string) (m *message.Message, isInBacklog bool)
+
+// SetRetained lets the source skip the retained messages that the site has already. It is called before Run.
+func (s *Source) SetRetained(r Retained) { s.retained = r }
+
+const (
+	// snapshotGap is the time after SUBACK, or after the previous message of a snapshot, within which the next one is expected.
+	snapshotGap = 2 * time.Second
+	// maxTrackedTopics bounds each set of topics in snapshots. Beyond it, a snapshot may be stored although the site has its value.
+	maxTrackedTopics = 1 << 16
+)
+
+// snapshots tracks the retained messages of one connection. After each SUBSCRIBE, a broker sends the retained message of every matching
+// topic: its snapshot. Such a message is old, and is stored only if it changes the site's retained value. But a live message has the
+// retain flag too, and must always be stored.
+//
+// With subscription identifiers the two are told apart exactly. The source subscribes with an identifier that has idSnapshot, and in the
+// same write replaces the subscription by one without it, which asks for no retained messages. Otherwise only the time tells: see
+// snapshotGap. In both cases only the first message of a topic can be its snapshot, since the broker sends that before later ones.
+//
+// Topics and payloads are kept as 64-bit hashes.
+type snapshots struct {
+	mu        sync.Mutex
+	until     time.Time           // without identifiers, the end of the snapshot
+	seen      map[uint64]struct{} // topics whose snapshot has arrived
+	published map[uint64]struct{} // remote topics on which the uplink has published a retained message
+
+	stored map[uint64]uint64 // by local topic, the last retained payload that was appended, and may not be committed yet. Only feed uses it
+}
+
+var hashSeed = maphash.MakeSeed()
+
+func hashOf(b []byte) uint64 { return maphash.Bytes(hashSeed, b) }
+
+// track sets a key of a map, unless it is new and the map has maxTrackedTopics.
+func track[V any](m *map[uint64]V, key uint64, value V) {
+	if *m == nil {
+		*m = map[uint64]V{}
+	}
+	if _, isKnown := (*m)[key]; isKnown || len(*m) < maxTrackedTopics {
+		(*m)[key] = value
+	}
+}
+
+// expect notes that a snapshot is about to arrive.
+func (s *snapshots) expect(now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.until = now.Add(snapshotGap)
+}
+
+// classify sets m.mayBeSnapshot. It is called in order of arrival.
+func (s *snapshots) classify(m *inbound, hasIDs bool) {
+	if !m.Retain || len(m.Payload) == 0 { // a deletion is always live
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now, topic := time.Now(), hashOf(m.Topic)
+	isExpected := now.Before(s.until) && len(s.seen) < maxTrackedTopics
+	if hasIDs {
+		isExpected = slices.ContainsFunc(m.Properties.Subscriptions(), func(id uint32) bool { return id&idSnapshot != 0 })
+	}
+	if _, isSeen := s.seen[topic]; isExpected && !isSeen {
+		track(&s.seen, topic, struct{}{})
+		m.mayBeSnapshot, s.until = true, now.Add(snapshotGap)
+	}
+}
+
+func (s *snapshots) notePublished(remote []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	track(&s.published, hashOf(remote), struct{}{})
+}
+
+func (s *snapshots) isPublished(remote []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, ok := s.published[hashOf(remote)]
+	return ok
+}
+
+// isObsolete reports whether the site has the value of a snapshot message, or a newer one that the uplink sends to the same topic. remote
+// is the topic at the broker, and m.Topic the one on site.
+func (c *connection) isObsolete(m *inbound, remote []byte) bool {
+	if last, ok := c.snapshots.stored[hashOf(m.Topic)]; ok {
+		return last == hashOf(m.Payload)
+	}
+	current, isInBacklog := c.retained(string(m.Topic))
+	if current != nil && bytes.Equal(current.Payload, m.Payload) {
+		return true
+	}
+	if !c.isShared {
+		return false
+	}
+	back, rule := c.toRemote.Map(string(m.Topic))
+	isTwoWay := rule != nil && back == string(remote)
+	// In this order: a message that leaves the backlog in between has been published.
+	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote)
+}

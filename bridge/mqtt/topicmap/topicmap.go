@@ -1,0 +1,103 @@
+// Package topicmap selects and renames the topics that cross between the gateway and a remote MQTT broker. A [Rule] is the
+// equivalent of a topic line of a Mosquitto bridge (mosquitto.conf(5), "Configuring Bridges"):
+//
+//	topic FILTER DIRECTION QOS LOCAL_PREFIX REMOTE_PREFIX
+package topicmap
+
+import (
+	"slices"
+	"strings"
+
+	"cistern/bridge/mqtt/packet"
+)
+
+// Values of Rule.Direction.
+const (
+	In   = "in"   // from the remote broker to the site
+	Out  = "out"  // from the site to the remote broker
+	Both = "both" // in both directions, but no message returns to where it came from
+)
+
+// Rule bridges the topics that match LocalPrefix+Filter on site, and RemotePrefix+Filter at the remote broker. A topic that crosses
+// has one prefix replaced by the other. If Filter is empty, the rule maps the one topic LocalPrefix to RemotePrefix.
+type Rule struct {
+	Filter       string `toml:"filter"`
+	Direction    string `toml:"direction"`
+	QoS          int    `toml:"qos"` // 0 to 2: the highest QoS with which messages cross
+	LocalPrefix  string `toml:"local_prefix"`
+	RemotePrefix string `toml:"remote_prefix"`
+}
+
+// LocalFilter returns the topic filter on site.
+func (r Rule) LocalFilter() string { return r.LocalPrefix + r.Filter }
+
+// RemoteFilter returns the topic filter at the remote broker.
+func (r Rule) RemoteFilter() string { return r.RemotePrefix + r.Filter }
+
+// Rules is a list of rules with valid filters. For each message, the first matching rule of its direction applies.
+type Rules []Rule
+
+// Inbound returns the rules with the direction In or Both.
+func (rs Rules) Inbound() Rules { return rs.without(Out) }
+
+// Outbound returns the rules with the direction Out or Both.
+func (rs Rules) Outbound() Rules { return rs.without(In) }
+
+func (rs Rules) without(direction string) Rules {
+	return slices.DeleteFunc(slices.Clone(rs), func(r Rule) bool { return r.Direction == direction })
+}
+
+// Mapper renames the topics of one direction. It is safe for concurrent use. The zero value matches no topic.
+type Mapper struct{ entries []entry }
+
+type entry struct {
+	rule             Rule
+	filter, from, to string
+}
+
+// ToLocal returns the Mapper for messages from the remote broker.
+func (rs Rules) ToLocal() (m Mapper) {
+	for _, r := range rs.Inbound() {
+		m.entries = append(m.entries, entry{r, r.RemoteFilter(), r.RemotePrefix, r.LocalPrefix})
+	}
+	return m
+}
+
+// ToRemote returns the Mapper for messages to the remote broker.
+func (rs Rules) ToRemote() (m Mapper) {
+	for _, r := range rs.Outbound() {
+		m.entries = append(m.entries, entry{r, r.LocalFilter(), r.LocalPrefix, r.RemotePrefix})
+	}
+	return m
+}
+
+// Map returns the name of a topic on the other side, and the rule that gave it. If no rule matches, it returns topic and nil.
+// The result is empty if the topic consists of a prefix that is replaced by nothing.
+func (m Mapper) Map(topic string) (string, *Rule) {
+	for i := range m.entries {
+		if e := &m.entries[i]; packet.Match(e.filter, topic) {
+			// The filter "a/#" also matches the topic "a", which lacks the prefix "a/". Mosquitto then only adds the other one.
+			return e.to + strings.TrimPrefix(topic, e.from), &e.rule
+		}
+	}
+	return topic, nil
+}
+
+// Covers reports whether the filter wide matches every topic that the filter narrow matches. Both must be valid.
+func Covers(wide, narrow string) bool {
+	if strings.HasPrefix(narrow, "$") && !strings.HasPrefix(wide, "$") {
+		return false
+	}
+	levels := strings.Split(narrow, "/")
+	for i, level := range strings.Split(wide, "/") {
+		switch {
+		case level == "#":
+			return true
+		case i == len(levels) || levels[i] == "#":
+			return false
+		case level != "+" && level != levels[i]:
+			return false
+		}
+	}
+	return strings.Count(wide, "/") == len(levels)-1
+}
