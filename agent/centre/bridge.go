@@ -104,7 +104,11 @@ func (o *Outbox) restorable(yield func(*message.Message) bool) {
 			if _, rule := outbound.Map(topic); rule == nil || isInbound(topic) {
 				continue
 			}
-			if m, _ := o.cfg.Retained.Get(topic); m != nil && !o.IsInBacklog(m) && !yield(m) {
+			m, _ := o.cfg.Retained.Get(topic)
+			if topic == o.config.Uplink.MQTT.LocalStateTopic { // it still has the state from before this connection
+				m = &message.Message{Topic: topic, Payload: []byte(client.StateUp), QoS: 1}
+			}
+			if m != nil && !o.IsInBacklog(m) && !yield(m) {
 				return
 			}
 		}

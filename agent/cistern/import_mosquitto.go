@@ -32,9 +32,10 @@ again. To bring it back later:
 
     $ sudo cistern import-mosquitto --undo
 
-Without these flags the command changes nothing, and prints a configuration that
-uses Mosquitto's files where they are. Stop Mosquitto before you start a gateway
-with it.
+Without these flags the command prints a configuration that uses Mosquitto's
+files where they are. It only writes files that a bridge needs, such as one with
+its password, into the current directory. Stop Mosquitto before you start a
+gateway with it.
 
     $ cistern import-mosquitto /etc/mosquitto/mosquitto.conf > cistern.toml
     $ cistern check cistern.toml
@@ -87,7 +88,9 @@ func newImportMosquitto() *cobra.Command {
 
 // printImport prints the configuration that replaces a mosquitto.conf, even if it returns an error for its differences.
 func printImport(c *cobra.Command, file string, accept []string) error {
-	o := mosquitto.Options{Accept: accept}
+	o := mosquitto.Options{Accept: accept, Save: mosquitto.SaveIn(".", func(path string) {
+		_ = writeLine(c.ErrOrStderr(), "Wrote %s, which the configuration names.", path)
+	})}
 	if _, err := service.Find(); err == nil {
 		o.Data = config.PackageData
 	}

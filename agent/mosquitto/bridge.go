@@ -2,184 +2,272 @@ package mosquitto
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"net"
 	"net/url"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
+	"cistern/agent/config"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/source"
+	"cistern/bridge/mqtt/topicmap"
 )
 
-// topic is a parsed topic line of a bridge.
-type topic struct {
-	*directive
-	pattern, direction, qos, local, remote string
+// bridge is a connection block that is being converted.
+type bridge struct {
+	section
+	urls     []string
+	clientID string
+	rules    topicmap.Rules
+	options  strings.Builder // of its table
 }
 
-func parseTopic(o *directive) topic {
-	f := append(words(o.value), "", "", "", "", "")
-	for i, word := range f {
-		if i > 0 && strings.HasPrefix(word, "#") { // a comment
-			clear(f[i:])
+// set writes an option of the bridge's table. value is TOML.
+func (b *bridge) set(option string, value any) { fmt.Fprintf(&b.options, "%s = %v\n", option, value) }
+
+// convertBridge writes a connection block. The first one that sends messages becomes [uplink.mqtt], with both its directions on one
+// connection. Each other one becomes an [[mqtt.source]]. A bridge that would be less protected than in Mosquitto is left out.
+func (c *converter) convertBridge(s section) {
+	b := &bridge{section: s}
+	s[0].handled = true
+	c.convertTopics(b)
+	isProtected := c.convertBridgeTLS(b)
+	c.convertAddresses(b)
+	machine, _ := os.Hostname()
+	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), machine+"."+s[0].value) // Mosquitto's default, with which the broker continues the session
+	if !isProtected || len(b.urls) == 0 || len(b.rules) == 0 || !c.claimSession(b) {
+		for _, d := range s {
+			d.handled = true // a note has the reason why the bridge is left out
+		}
+		return
+	}
+	isUplink := len(b.rules.Outbound()) > 0
+	c.convertCredentials(b)
+	c.convertVersion(b)
+	c.convertNotifications(b)
+	if c.use(s, "cleansession").isTrue() && len(b.rules.Inbound()) > 0 {
+		b.set("clean_session", true)
+	}
+	table := "[[mqtt.source]]"
+	if isUplink {
+		table, c.hasUplink = "[uplink.mqtt]", true
+		c.convertSending(b)
+	}
+	c.printf("\n## The bridge %s (%s).\n%s\nurl = %s\n", quote(s[0].value), s[0].position(), table, quote(b.urls[0]))
+	if len(b.urls) > 1 {
+		c.printf("fallback_urls = %s\n", quoteAll(b.urls[1:]))
+	}
+	c.printf("client_id = %s\n%stopics = [\n", quote(b.clientID), b.options.String())
+	for _, r := range b.rules {
+		c.printf("  %s,\n", formatRule(r))
+	}
+	c.printf("]\n")
+}
+
+// claimSession reports whether no earlier bridge has the same client id at the same broker.
+func (c *converter) claimSession(b *bridge) bool {
+	session := [2]string{b.urls[0], b.clientID}
+	if slices.Contains(c.bridgeSessions, session) {
+		c.differ(b.section[0], "this bridge is left out, because another one has the same client id at its broker, and they would disconnect each other: change remote_clientid")
+		return false
+	}
+	c.bridgeSessions = append(c.bridgeSessions, session)
+	return true
+}
+
+// formatRule returns a rule as an inline table.
+func formatRule(r topicmap.Rule) string {
+	text := fmt.Sprintf("{ filter = %s, direction = %q, qos = %d", quote(r.Filter), r.Direction, r.QoS)
+	if r.LocalPrefix != "" {
+		text += ", local_prefix = " + quote(r.LocalPrefix)
+	}
+	if r.RemotePrefix != "" {
+		text += ", remote_prefix = " + quote(r.RemotePrefix)
+	}
+	return text + " }"
+}
+
+// convertTopics sets b.rules.
+func (c *converter) convertTopics(b *bridge) {
+	if b.find("topic") == nil {
+		c.reject(b.section[0], "the bridge has no topic")
+	}
+	for _, d := range b.all("topic") {
+		d.handled = true
+		r, err := parseTopic(d.value)
+		if err != nil {
+			c.reject(d, "%s", err)
+			continue
+		}
+		if problem, _ := config.RuleProblem(r); problem != "" {
+			c.differ(d, "this line is left out, because %s: %s", problem, topicHint(r))
+			continue
+		}
+		if c.hasUplink && r.Direction != topicmap.In {
+			c.differ(d, "these topics are not sent, because a gateway has only one upstream, and this is a second one: let that broker bridge them "+
+				"from the gateway or from the first upstream, or move this bridge to the top to make it the upstream")
+			if r.Direction == topicmap.Out {
+				continue
+			}
+			r.Direction = topicmap.In
+		}
+		if len(b.rules) == source.TopicsMax {
+			c.differ(d, "this line is left out, because a bridge has at most %d: use wildcards", source.TopicsMax)
+			continue
+		}
+		b.rules = append(b.rules, r)
+	}
+	// Mosquitto renames a topic by the first matching line that has a prefix, and the gateway by the first matching rule.
+	isPlain := func(r topicmap.Rule) int { return 1 - min(1, len(r.LocalPrefix+r.RemotePrefix)) }
+	slices.SortStableFunc(b.rules, func(a, b topicmap.Rule) int { return isPlain(a) - isPlain(b) })
+}
+
+func topicHint(r topicmap.Rule) string {
+	switch {
+	case strings.HasPrefix(r.RemoteFilter(), packet.SharedPrefix):
+		return "subscribe without $share"
+	case r.Direction == topicmap.Out && strings.HasPrefix(r.LocalFilter(), "$SYS"):
+		return "monitor the gateway by its metrics instead"
+	}
+	return "add a local prefix without $, and let the devices use that"
+}
+
+// parseTopic parses the value of a topic line: PATTERN [[[DIRECTION] QOS] LOCAL_PREFIX REMOTE_PREFIX]. The error is why Mosquitto rejects it.
+func parseTopic(value string) (r topicmap.Rule, err error) {
+	w := words(value)
+	if i := slices.IndexFunc(w[min(2, len(w)):], func(word string) bool { return word[0] == '#' }); i >= 0 { // a comment, from the QoS on
+		w = w[:2+i]
+	}
+	w = append(w, "", "", "", "", "")
+	for _, i := range []int{0, 3, 4} {
+		if w[i] == `""` {
+			w[i] = ""
+		}
+	}
+	r = topicmap.Rule{Filter: w[0], Direction: cmp.Or(strings.ToLower(w[1]), topicmap.Out), QoS: int(uint8(atoi(w[2]))), LocalPrefix: w[3], RemotePrefix: w[4]}
+	switch {
+	case !slices.Contains([]string{topicmap.In, topicmap.Out, topicmap.Both}, r.Direction):
+		return r, fmt.Errorf("the direction is %.40q, and not in, out or both", w[1])
+	case r.QoS > 2:
+		return r, fmt.Errorf("the QoS is %.40q, and not 0, 1 or 2", w[2])
+	case strings.ContainsAny(r.LocalPrefix+r.RemotePrefix, "+#"):
+		return r, errors.New("a prefix must not contain + or #")
+	case r.LocalFilter() == "" || r.RemoteFilter() == "":
+		return r, errors.New("an empty pattern needs both prefixes")
+	case !packet.ValidFilter(r.LocalFilter()) || !packet.ValidFilter(r.RemoteFilter()):
+		return r, errors.New("the pattern with its prefixes is not a topic filter: + and # must be whole levels, and # the last one")
+	}
+	return r, nil
+}
+
+// convertAddresses sets b.urls.
+func (c *converter) convertAddresses(b *bridge) {
+	d := c.use(b.section, "address")
+	scheme := "mqtt://"
+	if b.usesTLS() {
+		scheme = "mqtts://"
+	}
+	for _, address := range words(d.text()) {
+		if address[0] == '#' {
 			break
 		}
-	}
-	prefix := func(s string) string { return strings.Trim(s, `"`) }
-	t := topic{o, f[0], cmp.Or(strings.ToLower(f[1]), "out"), f[2], prefix(f[3]), prefix(f[4])}
-	if t.qos != "1" && t.qos != "2" {
-		t.qos = "0"
-	}
-	return t
-}
-
-// convertBridge writes a bridge as an [[mqtt.source]] if it has topics with the direction in or both.
-// Otherwise it writes the bridge as [uplink.mqtt].
-func (c *converter) convertBridge(b section) {
-	b[0].handled = true
-	var in, out []topic
-	for _, o := range b {
-		if o.name != "topic" {
+		host, port := address, int64(1883)
+		if i := strings.LastIndexByte(address, ':'); i >= 0 { // Mosquitto needs a port behind an IPv6 address
+			host, port = address[:i], atoi(address[i+1:])
+		}
+		if port < 1 || port > 65535 {
+			c.reject(d, "%s has no port from 1 to 65535", quote(address))
+			b.urls = nil
+			return
+		}
+		host = strings.Trim(host, "[]")
+		text := scheme + net.JoinHostPort(strings.Replace(host, "%", "%25", 1), strconv.FormatInt(port, 10))
+		if u, err := url.Parse(text); err != nil || host == "" || u.Hostname() != host {
+			c.differ(d, "%s is left out, because it is not a host name with a port: correct it", quote(address))
 			continue
 		}
-		o.handled = true
-		t := parseTopic(o)
-		if t.direction != "out" {
-			in = append(in, t)
-		}
-		if t.direction != "in" {
-			out = append(out, t)
-		}
+		b.urls = append(b.urls, text)
 	}
-	broker := c.broker(b)
-	if len(in) > 0 && broker != "" {
-		c.writeSource(b, in, broker)
+	if len(words(d.text())) == 0 || d.value[0] == '#' {
+		c.reject(b.section[0], "the bridge has no address")
 	}
-	written := len(in) > 0 && broker != ""
-	for _, t := range out {
-		switch {
-		case broker == "":
-		case len(in) > 0:
-			c.differ(t.directive, "not converted, because [uplink.mqtt] would send the messages of this broker back to it: configure another broker there, or let this broker read from the gateway")
-		case c.hasUplink:
-			c.differ(t.directive, "not converted, because a gateway has only one uplink, which sends all records")
-		case t.pattern != "#" || t.local != "":
-			c.differ(t.directive, "not converted, because [uplink.mqtt] sends all records: add this section, and route all other topics to a stream with drain = false (see [[mqtt.route]])")
-		default:
-			c.hasUplink, written = true, true
-			c.printf("\n[uplink.mqtt]\n")
-			c.writeBroker(b, broker)
-			if t.remote != "" {
-				c.printf("prefix = %s\n", quote(t.remote))
-			}
-		}
-	}
-	if !written {
-		for _, o := range b {
-			o.handled = true // its topics have notes already
-		}
+	if roundRobin := b.find("round_robin"); len(b.urls) > 1 && !roundRobin.isTrue() {
+		c.differ(d, "the gateway tries these addresses in order, but returns to the first one only when a connection ends: add round_robin true if all are equally good")
 	}
 }
 
-// writeSource writes an [[mqtt.source]] with the topics in.
-func (c *converter) writeSource(b section, in []topic, broker string) {
-	var topics []string
-	qos := "0"
-	for _, t := range in {
-		filter := t.remote + strings.Trim(t.pattern, `"`)
-		if !packet.ValidFilter(filter) || strings.HasPrefix(filter, packet.SharedPrefix) {
-			c.differ(t.directive, "%s is not a topic filter that the gateway can subscribe to", quote(filter))
-			continue
-		}
-		if t.local != t.remote {
-			c.differ(t.directive, "the gateway does not rename topics: they arrive as %s, not as %s", quote(filter), quote(t.local+t.pattern))
-		}
-		topics = append(topics, quote(filter))
-		qos = max(qos, t.qos)
+// convertCredentials converts the user and the password.
+func (c *converter) convertCredentials(b *bridge) {
+	user, password := c.use(b.section, "remote_username"), c.use(b.section, "remote_password")
+	if user != nil {
+		b.set("user", quote(user.value))
 	}
-	if len(topics) == 0 {
+	if password == nil {
 		return
 	}
-	c.printf("\n[[mqtt.source]]\n")
-	c.printf("topics = [%s]\n", strings.Join(slices.Compact(topics), ", "))
-	c.printf("qos = %s\n", qos)
-	c.writeBroker(b, broker)
-}
-
-// broker returns the URL of a bridge's broker, or "" if the bridge has none.
-func (c *converter) broker(b section) string {
-	address := c.use(b, "address")
-	all := words(address.text())
-	if len(all) == 0 {
-		c.differ(b[0], "the address is missing")
-		return ""
-	}
-	host, port := all[0], "1883"
-	if i := strings.LastIndexByte(host, ':'); i >= 0 {
-		host, port = host[:i], host[i+1:]
-	}
-	scheme := "mqtt://"
-	for _, o := range b {
-		if slices.Contains([]string{"bridge_cafile", "bridge_capath", "bridge_certfile", "bridge_tls_use_os_certs", "bridge_tls_version"}, o.name) {
-			scheme = "mqtts://"
-		}
-	}
-	broker := scheme + net.JoinHostPort(strings.Trim(host, "[]"), port)
-	if u, err := url.Parse(broker); err != nil || u.Hostname() == "" || strings.Trim(u.Path, "/")+u.RawQuery != "" || u.User != nil {
-		c.differ(address, "%s is not an address", quote(all[0]))
-		return ""
-	}
-	if len(all) > 1 {
-		c.differ(address, "the gateway uses only the first address")
-	}
-	return broker
-}
-
-// writeBroker writes the URL of a broker, and the gateway's client id and user there.
-func (c *converter) writeBroker(b section, broker string) {
-	c.printf("url = %s\n", quote(broker))
-	machine, _ := os.Hostname()
-	id := cmp.Or(c.use(b, "remote_clientid").text(), machine+"."+b[0].value) // Mosquitto's default, with which the broker continues the session
-	c.printf("client_id = %s\n", quote(id))
-	if user := c.use(b, "remote_username"); user != nil {
-		c.printf("user = %s\n", quote(user.value))
-	}
-	if password := c.use(b, "remote_password"); password != nil && c.Copy != nil {
-		c.printf("password_file = %s\n", quote(c.Copy("bridge-password", []byte(password.value+"\n"))))
-	} else if password != nil {
-		c.differ(password, "passwords are not allowed in the configuration: write it into a file with mode 0600, and name that file with password_file, below client_id = %s", quote(id))
-		c.printf("# password_file = \"broker-password\"\n")
-	}
-	if strings.HasPrefix(broker, "mqtts:") {
-		c.writeBrokerTLS(b)
-	}
-}
-
-// writeBrokerTLS writes the TLS keys of a broker. They begin with "tls.", since a table [tls] would
-// include the keys that folloc.
-func (c *converter) writeBrokerTLS(b section) {
-	c.use(b, "bridge_tls_use_os_certs")
-	c.writeFile(b, "bridge_cafile", "tls.ca_file")
-	if o := c.use(b, "bridge_capath"); o != nil {
-		c.differ(o, "write the authorities into one file (cat %s/*.pem), and name it with tls.ca_file; without it the system's authorities are trusted", o.value)
-	}
-	if b.find("bridge_certfile") != nil {
-		c.writeFile(b, "bridge_certfile", "tls.cert_file")
-		c.writeFile(b, "bridge_keyfile", "tls.key_file")
-	}
-}
-
-// writeFile writes an option with the file that a directive names. A file that can't be read is a difference.
-func (c *converter) writeFile(s section, name, option string) {
-	d := c.use(s, name)
-	if d == nil {
+	if user == nil {
+		c.ignore(password, "Mosquitto sends no password without remote_username")
 		return
 	}
-	f, err := c.readFile(d)
+	name, err := c.save("bridge-password", []byte(password.value+"\n"))
 	if err != nil {
-		c.differ(d, "%s: run the import where the file can be read", err)
-		c.printf("%s = %s\n", option, quote(d.value))
+		c.differ(password, "the gateway reads passwords from files, and %s: write it into a file with mode 0600, and name that with password_file", err)
 		return
 	}
-	c.printf("%s = %s\n", option, c.refer(f, ""))
+	b.set("password_file", quote(name))
+}
+
+// convertVersion converts bridge_protocol_version and try_private. Mosquitto's default is MQTT 3.1.1 with the bridge flag. Unless the
+// user has chosen that, or has said that the broker is no Mosquitto, the gateway first tries MQTT 5, with which it notices what the broker denies.
+func (c *converter) convertVersion(b *bridge) {
+	version, private := c.use(b.section, "bridge_protocol_version"), c.use(b.section, "try_private")
+	if version.text() == "mqttv31" {
+		c.ignore(version, "the gateway uses MQTT 3.1.1, which every maintained broker supports")
+	}
+	switch {
+	case version.text() == "mqttv50":
+	case private != nil && !private.isTrue():
+		b.set("protocol", quote(string(client.V311)))
+	case version != nil:
+		b.set("protocol", quote(string(client.V311Bridge)))
+	}
+}
+
+// convertNotifications converts the messages about the state of the connection.
+func (c *converter) convertNotifications(b *bridge) {
+	enabled, localOnly, topic := c.use(b.section, "notifications"), c.use(b.section, "notifications_local_only"), c.use(b.section, "notification_topic")
+	if enabled != nil && !enabled.isTrue() {
+		return
+	}
+	name := cmp.Or(topic.text(), "$SYS/broker/connection/"+b.clientID+"/state")
+	if !packet.ValidTopic(name) {
+		c.differ(cmp.Or(topic, b.section[0]), "the gateway publishes no state, because %s is not a topic: set notification_topic to one without + and #", quote(name))
+		return
+	}
+	if !localOnly.isTrue() {
+		b.set("remote_state_topic", quote(name))
+	}
+	switch {
+	case name[0] != '$':
+		b.set("local_state_topic", quote(name))
+	case topic != nil || localOnly.isTrue():
+		c.differ(cmp.Or(topic, localOnly), "clients on site don't get the state of the bridge on a topic that begins with $: set notification_topic to another one")
+	}
+}
+
+// minKeepAlive is the lowest value of keep_alive in [uplink.mqtt], and maxKeepAlive the highest, in seconds.
+const minKeepAlive, maxKeepAlive = 30, 18 * 3600
+
+// convertSending converts the directives that only matter to [uplink.mqtt].
+func (c *converter) convertSending(b *bridge) {
+	if d := c.use(b.section, "bridge_outgoing_retain"); d != nil && !d.isTrue() {
+		b.set("retain", false)
+	}
+	seconds := atoi(cmp.Or(c.use(b.section, "keepalive_interval").text(), "60"))
+	b.set("keep_alive", quote(fmt.Sprint(min(max(seconds, minKeepAlive), maxKeepAlive), "s")))
 }

@@ -1,13 +1,17 @@
 package mosquitto
 
 import (
+	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"cistern/gossip/sys"
 	"cistern/gossip/textfile"
 )
 
@@ -17,8 +21,11 @@ type Options struct {
 	HasUplink bool   // the gateway has one already, so no bridge can become it
 	HasACL    bool   // the gateway has acl_file in [mqtt], which stays; so each listener says which ACL it has instead
 	// Copy returns the name under which the gateway finds a file with this content. name is a suggestion. If Copy is nil, the
-	// configuration names Mosquitto's files, and passwords of bridges are left out.
+	// configuration names Mosquitto's files.
 	Copy func(name string, content []byte) string
+	// Save writes a file that a bridge needs and Mosquitto does not have, such as one with its password, and returns its path. Only its
+	// owner may be able to read it. name is a suggestion. Save is only used if Copy is nil. If it is nil too, such a file is a difference.
+	Save func(name string, content []byte) (string, error)
 	// Accept has the IDs of the differences that the user has accepted: see Note.ID. It does not change the configuration.
 	Accept []string
 }
@@ -76,6 +83,8 @@ type converter struct {
 	certificates map[string]string // see Result.Certificates
 	users, acl   sharedFile
 	hasUplink    bool // there is an [uplink.mqtt]
+
+	bridgeSessions [][2]string // URL and client id of each converted bridge
 }
 
 // setMQTT writes an option of [mqtt]. value is TOML.
@@ -191,6 +200,43 @@ func (c *converter) refer(f namedFile, name string) string {
 	name = c.Copy(filepath.Base(f.path), f.content)
 	c.certificates[name] = f.path
 	return quote(name)
+}
+
+// save returns the name under which the gateway finds a new file: see Options.Save.
+func (c *converter) save(name string, content []byte) (string, error) {
+	switch {
+	case c.Copy != nil:
+		return c.Copy(name, content), nil
+	case c.Save == nil:
+		return "", errors.New("this import writes no files")
+	}
+	return c.Save(name, content)
+}
+
+// SaveIn returns an Options.Save that writes to a directory. It never replaces a file, and reuses one that has the same content and is
+// private. saved is called with the absolute path of each file that it has written.
+func SaveIn(dir string, saved func(path string)) func(name string, content []byte) (string, error) {
+	return func(name string, content []byte) (string, error) {
+		base, err := filepath.Abs(filepath.Join(dir, name))
+		if err != nil {
+			return "", err
+		}
+		for n, path := 2, base; ; n, path = n+1, fmt.Sprint(base, ".", n) {
+			f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+			if err == nil {
+				_, err = f.Write(content)
+				saved(path)
+				return path, errors.Join(err, f.Close())
+			}
+			if !errors.Is(err, fs.ErrExist) {
+				return "", err
+			}
+			info, err := os.Lstat(path)
+			if has, _ := readNamedFile(path); err == nil && !sys.IsExposed(info) && bytes.Equal(has.content, content) {
+				return path, nil
+			}
+		}
+	}
 }
 
 // printable replaces control characters and invalid UTF-8 by question marks.
