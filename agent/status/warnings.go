@@ -220,7 +220,7 @@ var (
 	ReceiptsDropped = define("RECEIPTS_DROPPED", Warn, "receipts for orders were dropped",
 		"The site took no records for too long, so senders may get no receipt for orders that devices have taken. The warning ends with a restart.")
 	SourceDown = define("SOURCE_DOWN", Warn, "nothing is read from an external MQTT broker",
-		"Check [[mqtt.source]] and the broker. It keeps messages for this gateway up to its own limits.")
+		"Check [[mqtt.source]] or the bridge, and the broker. It keeps messages for this gateway up to its own limits.")
 	SourceLoop = define("SOURCE_LOOP", Warn, "records may come back from an external MQTT broker",
 		"Set prefix in [uplink.mqtt] to topics that no [[mqtt.source]] reads, or name only the topics of commands in topics.")
 	BridgeLoop = define(mqtt.BridgeLoop, Warn, "a bridge is refused: its messages would circle",

@@ -37,6 +37,7 @@ var (
 var (
 	DeviceResends          = define("device-resends")
 	QoS2Failover           = define("qos2-failover")
+	SourceRepeatSkipped    = define("source-repeat-skipped")
 	SourceResends          = define("source-resends")
 	LeaderForgotProducer   = define("leader-forgot-producer")
 	OrphanedDuplicates     = define("orphaned-duplicates")

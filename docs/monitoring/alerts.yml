@@ -637,7 +637,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: nothing is read from an external MQTT broker"
-          description: "Check [[mqtt.source]] and the broker. It keeps messages for this gateway up to its own limits. `cistern status` has the details."
+          description: "Check [[mqtt.source]] or the bridge, and the broker. It keeps messages for this gateway up to its own limits. `cistern status` has the details."
       - alert: CisternSourceLoop
         expr: cistern_warning{code="SOURCE_LOOP"} == 1
         for: 15m

@@ -8,7 +8,7 @@
 // if the key is missing or empty, contains +, # or a control character, is too long, has too many levels, or
 // begins with $ without a prefix. Keys that begin with cistern.status/ don't become topics, either: these have
 // the reports of gateways, see [Sink.Post]. Only receipts of orders get topics that contain cistern-receipts/. The
-// payload is the value. No message is retained.
+// payload is the value. It has the retain flag if the device set it: see [publisher.shouldRetain].
 //
 // In MQTT 5 the user properties have the rest of the record: its headers, cistern.time (ms since 1970),
 // cistern.id (see [message.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
@@ -23,6 +23,12 @@
 // The message expiry interval is reduced by the age of the record. An expired record is sent without one, or
 // the broker would delete it. Readers can detect expired records by mqtt.expiry (seconds) and cistern.time.
 //
+// # Bridges
+//
+// With [Config.Topics] the sink is a bridge (docs/bridges.md). The rules give each record its topic and QoS, from its MQTT topic and not its
+// key. A record that no rule matches is quarantined. Messages have only the device's properties, and expired ones are not sent. A source may read on the
+// same connection, and on a site the gateways take turns: see [Role].
+//
 // # At least once
 //
 // A record counts as drained when the broker has acknowledged it. After a lost connection the unacknowledged
@@ -36,7 +42,7 @@
 // So the last value of a topic arrives last. This needs one publishing goroutine for each flow, and a broker that keeps
 // the order of messages (MQTT-4.6.0-6).
 //
-// Each connection starts a clean session, since the log has the unacknowledged messages. QoS 2 does not
+// Unless a source shares it, each connection starts a clean session, since the log has the unacknowledged messages. QoS 2 does not
 // prevent repeated records after a lost connection. It exists for subscribers that ask for QoS 2.
 //
 // # Refused records
@@ -66,5 +72,5 @@
 // All flows share one connection ([conn]). Each flow has a [queue] and a [publisher], which publishes its records in order
 // and waits for the answers. At most Window messages and [WindowBytesMax] bytes are unacknowledged.
 //
-// Reports have a second connection, if the broker allows one. Orders from the centre have a third one: see [Link].
+// Reports have a second connection, if the broker allows one. Orders from the centre have a third one: see [Sink.Resume].
 package mqttsink

@@ -10,10 +10,13 @@
 //
 // # Path of a message
 //
-//	broker ─▶ paho ─▶ window ─▶ feed ─▶ Router, Appender
-//	broker ◀─ paho ◀─ window ◀─ acknowledge ◀─ ingest.Completion
+//	broker ─▶ transport ─▶ window ─▶ feed ─▶ Router, Appender
+//	broker ◀─ transport ◀─ window ◀─ acknowledge ◀─ ingest.Completion
 //
-// Paho calls a handler for each message, in order of arrival, which puts the message into the window. feed
+// The transport is a connection of package client, or paho if the broker lacks MQTT 5. For a bridge it is the connection of
+// the uplink: see [NewShared].
+//
+// The transport calls a handler for each message, in order of arrival, which puts the message into the window. feed
 // appends one message after the other. If the gateway refuses one (ingest.ErrFull), feed retries it, and
 // later messages wait in the broker's queue. acknowledge sends the acknowledgements in order of arrival. Each
 // connection has its own window, since the next one may use the packet ids again.
@@ -21,8 +24,8 @@
 // # A full window
 //
 // Config.Window limits the messages in the window, and WindowBytesMax their bytes. If the
-// window is full, the handler waits, and paho stops reading from the connection. Then paho
-// can't read PINGRESP either, so the handler waits for at most 10 s. After that the
+// window is full, the handler waits, and the connection is not read. Then PINGRESP
+// can't be read either, so the handler waits for at most 10 s. After that the
 // connection ends without acknowledgements, and the source connects again. With QoS 1 and
 // 2 this happens only if the broker sends more unacknowledged messages than Config.Window.
 //
@@ -31,16 +34,11 @@
 //   - QoS 0 messages that the gateway refuses. The broker does not send them again.
 //   - Messages that can't become a record: the topic begins with $, or the message is larger than a batch. They are
 //     acknowledged, so that the next ones can follow.
-//   - Retained messages that the broker sends after SUBSCRIBE, unless Config.Retained is RetainedIngest. A new message
+//   - Retained messages that the broker sends after SUBSCRIBE, if the site has their value: see [snapshots]. A live message
 //     with the retain flag is stored.
 //   - The site's own records, which it has drained to this broker or to one that passes them on.
 //
-// [Status] counts all four.
-//
-// # MQTT 5
-//
-// The source uses MQTT 5 if its broker supports that. Of a message's properties it stores only the marks of a replay or an
-// import (message.IsCopy): without them, an old command would reach the devices on site.
+// [Status] counts all four. Further copies of a message for overlapping subscriptions are not stored either: see [subscription].
 //
 // # Loops
 //
@@ -48,6 +46,8 @@
 // (message.Origin), which all gateways of the site recognise, whatever name the broker has. MQTT 3.1.1 has no place for a
 // mark, and equal payloads prove nothing, since devices repeat them. So a second rule needs no mark: a message of the
 // uplink's broker is not drained back to it. Then an own record is stored twice, but it does not circle.
+//
+// On the connection of the uplink, No Local keeps them away, or else [echoes] recognizes them.
 //
 // A bridge of the source's broker also brings records back, without a mark. The gateway refuses it: see [Source.Loops].
 //
