@@ -57,7 +57,10 @@ func (a *Agent) dataFolder() *site.Folder {
 
 func (a *Agent) openSite() (err error) {
 	a.site, err = site.Open(site.Config{Folder: *a.dataFolder(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
-		OnChange:    func(before, image *metadata.Image) { a.outbox.Cursors.UpdateReleased(before, image) },
+		OnChange: func(before, image *metadata.Image) {
+			a.outbox.Cursors.UpdateReleased(before, image)
+			a.noteKafkaListener(before, image)
+		},
 		OnEvacuated: a.disconnectDevices,
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}

@@ -45,7 +45,9 @@ func (a *Agent) router() *mqtt.Router {
 
 func (a *Agent) routes() []mqtt.Route {
 	var routes []mqtt.Route
+	hasKafka := a.config.Kafka.Address != "" || a.hasPeers() && hasKafkaListener(a.site.Image())
 	for _, r := range a.config.MQTT.Routes {
+		r.HasKafkaProducers = hasKafka
 		r.Acks, r.OmitsTopic = a.stream(r.Stream).Acks, !a.config.MQTT.TopicHeader
 		if a.hasPeers() {
 			r.Partitions = a.site.PartitionsHere(r.Stream)
@@ -67,4 +69,23 @@ func (a *Agent) routes() []mqtt.Route {
 		}
 	}
 	return routes
+}
+
+// hasKafkaListener reports whether any gateway of a site serves Kafka clients.
+func hasKafkaListener(image *metadata.Image) bool {
+	for _, m := range image.Members {
+		if m.Kafka != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// noteKafkaListener makes the devices reconnect when the site gets its first Kafka listener. Their subscriptions then read all
+// partitions: see mqtt.Route.HasKafkaProducers.
+func (a *Agent) noteKafkaListener(before, image *metadata.Image) {
+	isFirst := hasKafkaListener(image) && !hasKafkaListener(before)
+	if isFirst && a.config.Kafka.Address == "" {
+		a.disconnectDevices()
+	}
 }

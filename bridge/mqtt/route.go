@@ -25,6 +25,10 @@ type Route struct {
 	// OmitsTopic leaves the header mqtt.topic out if the key is the topic.
 	OmitsTopic bool
 
+	// HasKafkaProducers means that Kafka clients may write to the stream. They choose stream and partition by rules of their
+	// own (librdkafka hashes keys with CRC-32), so a record with any topic may be in any of its partitions.
+	HasKafkaProducers bool
+
 	// Partitions are the partitions of the stream that are used. If it is nil, all are.
 	Partitions []int32
 }
@@ -141,6 +145,11 @@ func (r *route) partition(key []byte) metadata.PartitionID {
 		p.Partition = metadata.PartitionFor(key, r.partitions)
 	}
 	return p
+}
+
+// topicDecidesPartition reports whether all records of a topic are in one partition, whoever has written them.
+func (r *route) topicDecidesPartition() bool {
+	return r.keyIsTopic && len(r.Partitions) == 0 && !r.HasKafkaProducers
 }
 
 // appendKey appends the key of a record to dst.

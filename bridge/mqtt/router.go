@@ -95,13 +95,14 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 		return nil
 	}
 	if packet.ValidTopic(filter) { // the filter is a topic
-		if d := r.resolve(filter, ""); d.route != nil && d.route.keyIsTopic && len(d.route.Partitions) == 0 {
+		if d := r.resolve(filter, ""); d.route != nil && d.route.topicDecidesPartition() {
 			return r.withOrders(d.partition)
 		}
 	}
 	seen := map[string]bool{}
 	for _, route := range r.routes {
-		if seen[route.Stream] || !packet.Overlap(route.Filter, filter) {
+		mayMatch := route.HasKafkaProducers || packet.Overlap(route.Filter, filter)
+		if seen[route.Stream] || !mayMatch {
 			continue
 		}
 		seen[route.Stream] = true

@@ -156,7 +156,7 @@ func (s *Server) stop() {
 	timer.Stop()
 }
 
-// DisconnectClients disconnects all clients, since this gateway is about to be switched off. Each client gets the remaining acks
+// DisconnectClients disconnects all clients, for example since this gateway is about to be switched off. Each client gets the remaining acks
 // before its connection is closed, and its session is saved for other gateways. Clients may connect to this gateway again.
 func (s *Server) DisconnectClients() {
 	s.mu.Lock()

@@ -45,6 +45,9 @@ func (c *conn) subscribe(body []byte) error {
 		}
 		ack.Reasons = append(ack.Reasons, byte(reason))
 	}
+	if c.reader != nil {
+		c.reader.EndRequest()
+	}
 	why := ""
 	if len(changed) > 0 && c.saveSubscriptions() != nil {
 		why = "the subscription is valid for this connection, but can't be saved with the session now"

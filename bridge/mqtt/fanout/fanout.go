@@ -32,6 +32,13 @@ type Log interface {
 	Watch() (moved <-chan struct{}, cancel func())
 }
 
+// Refresher is a Log whose high watermark may lag behind that of its leader at another gateway.
+type Refresher interface {
+	// Refresh moves HighWatermark beyond the records that were acknowledged before the call. It does not block. It
+	// returns a channel that is closed when that is done or has failed, or nil if nothing has to be done.
+	Refresh() <-chan struct{}
+}
+
 // Retained is the index of retained messages: the last one of each topic.
 type Retained interface {
 	// From returns an offset. All retained messages of partition p below it are in the index. Those

@@ -21,6 +21,8 @@ type Reader struct {
 	holder share.Holder
 	shapes shapes
 
+	refreshed map[metadata.PartitionID]bool // for the current request: see refresh
+
 	isSearching atomic.Bool // see searches
 
 	// Guarded by Fanout.mu.
@@ -114,6 +116,7 @@ func (r *Reader) Restored() {
 
 // restoredAt is Restored. backAt returns the offset at which the session's absence ended.
 func (r *Reader) restoredAt(backAt func(*partition) int64) {
+	r.EndRequest()
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
 	if r.saved == nil {
@@ -152,7 +155,8 @@ func (r *Reader) skipMissedQoS0(backAt func(*partition) int64) {
 
 // Subscribe adds a subscription, or replaces the one with the same filter. Its records can only be
 // in the given partitions. The subscription gets the retained messages, unless its options exclude
-// them, and then the records that are committed from now on.
+// them, and then the records that are committed from now on. Call EndRequest after the last filter
+// of a SUBSCRIBE.
 func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.PartitionID) error {
 	if !r.shapes.hasRoom(s.Filter) {
 		return ErrShapes
@@ -186,6 +190,7 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 // run when prepare returns.
 func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionID) (*subscription, error) {
 	partitions, logs := r.f.findLogs(r.withSaved(partitions))
+	r.refresh(partitions, logs)
 	from := r.firstOffsets(s.Filter, partitions, logs)
 	if !r.memory.Reserve(bytesOf(s.Filter)) {
 		return nil, packet.ErrNoMemory
@@ -205,6 +210,32 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 	}
 	return sub, nil
 }
+
+// refresh waits until this gateway knows of all records that were acknowledged before the client's
+// request. Otherwise a new subscription could get an outdated retained message, followed by messages
+// from before it. That may take a round trip, so the filters of one request share it.
+func (r *Reader) refresh(ids []metadata.PartitionID, logs []Log) {
+	var pending []<-chan struct{}
+	for i, id := range ids {
+		log, mayLag := logs[i].(Refresher)
+		if !mayLag || r.refreshed[id] {
+			continue
+		}
+		if r.refreshed == nil {
+			r.refreshed = map[metadata.PartitionID]bool{}
+		}
+		r.refreshed[id] = true
+		if done := log.Refresh(); done != nil {
+			pending = append(pending, done)
+		}
+	}
+	for _, done := range pending {
+		<-done
+	}
+}
+
+// EndRequest ends the calls of Subscribe for one packet.
+func (r *Reader) EndRequest() { r.refreshed = nil }
 
 // partitionReader returns the reader's position in a partition. If it has none, it begins at next.
 // mu is held.

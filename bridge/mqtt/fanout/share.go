@@ -208,6 +208,7 @@ func FilterOfShared(name string) (filter string) {
 func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.PartitionID) error {
 	ends := make(map[metadata.PartitionID]int64, len(partitions))
 	partitions, logs := r.f.findLogs(partitions)
+	r.refresh(partitions, logs)
 	for i, id := range partitions {
 		ends[id] = sinceNow()
 		if logs[i] != nil {

@@ -35,6 +35,9 @@ type Log struct {
 	created       time.Time
 	used          time.Time                     // when it was last requested
 	avoided       map[metadata.NodeID]time.Time // gateways that did not answer, and until when they get no requests
+
+	isRefreshing bool          // runRefreshes runs
+	nextRefresh  chan struct{} // for the callers of Refresh whose request was not sent yet; nil if there are none
 }
 
 // Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.

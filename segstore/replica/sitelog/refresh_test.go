@@ -1,0 +1,58 @@
+package sitelog
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func refresh(log *Log) {
+	if done := log.Refresh(); done != nil {
+		<-done
+	}
+}
+
+// An acknowledged record can be read at once at the leader, at a follower, and at a gateway without a replica.
+func TestRefreshFindsAcknowledgedRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 2)
+		wasStale := false
+		for range 10 {
+			for _, n := range site.nodes() {
+				log := site.open(n, p)
+				site.produce(p, 1)
+				wasStale = wasStale || log.HighWatermark() < site.next
+				refresh(log)
+				if got := log.HighWatermark(); got != site.next {
+					t.Fatalf("gateway %d: high watermark %d, want %d", n, got, site.next)
+				}
+				if raw, err := log.Read(site.next-1, nil, 1); err != nil || len(raw) == 0 {
+					t.Fatalf("gateway %d: read %d bytes, %v; want the last record", n, len(raw), err)
+				}
+			}
+		}
+		if !wasStale {
+			t.Error("no high watermark ever lagged, so Refresh was not tested")
+		}
+	})
+}
+
+// Subscribers don't wait for a leader that can't be reached.
+func TestRefreshWithoutLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 3)
+		site.produce(p, 1)
+		site.setSilent(true, site.state(p).Leader)
+		began := time.Now()
+		for _, n := range site.nodes() {
+			log := site.open(n, p)
+			refresh(log)
+			if log.Refresh() != nil {
+				t.Errorf("gateway %d asks the silent leader again", n)
+			}
+		}
+		if waited := time.Since(began); waited > 2*refreshTimeout {
+			t.Errorf("waited %v, want at most %v", waited, 2*refreshTimeout)
+		}
+	})
+}
