@@ -169,7 +169,7 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 	}
 	// If there is no room a new segment begins now, with a snapshot of the old names.
 	l := s.lanes[r.old.lane()]
-	if err := l.reserve(s.state.renameSize(&r), true); err != nil {
+	if err := l.reserve(s.state.renameSize(&r), forFacts); err != nil {
 		return err
 	}
 	if to == "" {

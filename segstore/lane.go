@@ -70,7 +70,7 @@ type lane struct {
 	lostEnd bool // Open found that its last commits are lost; constant after that
 
 	// Any goroutine may read these without a lock.
-	full      atomic.Bool                   // flash was full when the lane last needed a segment
+	full      [forFacts]atomic.Bool         // by demand: see isFullFor
 	isLatched atomic.Bool                   // latched != nil
 	cause     atomic.Pointer[string]        // of the last latch
 	damaged   atomic.Bool                   // flash lost commits of this lane: see Store.Unclean
@@ -90,23 +90,23 @@ type lane struct {
 	// work guards the fields below, and Log.next with its neighbours. Its holder is the lane's only writer: the goroutine
 	// during a commit, Run while it repairs the lane or lists segments, rename, or SaveFacts. While work is free, placed,
 	// changes and shared are empty, and all before pos is synced.
-	work      sync.Mutex
-	enc       segment.Encoder
-	begun     bool // enc holds the beginning of the next commit
-	placed    []placed
-	changes   []*change // of facts, in the open commit
-	shared    []*Log    // replicated ones that have batches in the open commit
-	header    segment.Header
-	file      vfs.File // of the active segment; nil if the lane has none
-	slot      uint32   // number of that file
-	pos       int64    // where the next commit goes; 0: the header page goes first
-	seq       uint64   // of the next commit
-	batches   int      // in the active segment
-	latched   error    // not nil: nothing is written until repair has succeeded
-	snapMark  uint64   // of the pool, when the active segment's snapshot was taken
-	snapPart  part     // the keys in that snapshot
-	parts     []part   // of a complete snapshot, oldest first: Open needs them
-	factsOnly bool     // the active segment takes no records until there is room again
+	work     sync.Mutex
+	enc      segment.Encoder
+	begun    bool // enc holds the beginning of the next commit
+	placed   []placed
+	changes  []*change // of facts, in the open commit
+	shared   []*Log    // replicated ones that have batches in the open commit
+	header   segment.Header
+	file     vfs.File // of the active segment; nil if the lane has none
+	slot     uint32   // number of that file
+	pos      int64    // where the next commit goes; 0: the header page goes first
+	seq      uint64   // of the next commit
+	batches  int      // in the active segment
+	latched  error    // not nil: nothing is written until repair has succeeded
+	snapMark uint64   // of the pool, when the active segment's snapshot was taken
+	snapPart part     // the keys in that snapshot
+	parts    []part   // of a complete snapshot, oldest first: Open needs them
+	takes    demand   // the lowest one for which the active segment is known to be allowed
 
 	// A change of active or activeIndex needs both work and activeMu, a read either. The index has only synced batches.
 	activeMu    sync.RWMutex
@@ -255,18 +255,19 @@ func (l *lane) save(c *change) error {
 func (l *lane) commit(groups []*Group) {
 	l.work.Lock()
 	defer l.work.Unlock()
-	var refused error // ErrFull also refuses later entries, which keeps their order
+	var refused [forFacts]error // by demand: ErrFull also rejects later entries, which keeps the order of each log
 	for _, g := range groups {
 		if g.change != nil {
 			l.placeFacts(g.change)
 		}
 		for i := range g.Entries {
 			e := &g.Entries[i]
-			if e.Err = refused; refused == nil {
+			d := e.Log.demand()
+			if e.Err = refused[d]; e.Err == nil {
 				e.Err = l.placeOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
-				refused = e.Err
+				refused[d] = e.Err
 			}
 		}
 	}
@@ -289,7 +290,7 @@ func (l *lane) placeOrAwaitSlot(e *Entry) error {
 		l.store.listLiveInAnyLane()
 		l.work.Lock()
 		if pool.isWaiting() && pool.durableMark() == listed {
-			l.full.Store(true)
+			l.noteRoom(e.Log.demand(), ErrFull)
 			return ErrFull
 		}
 	}
@@ -383,7 +384,7 @@ func (l *lane) register() {
 // placeFacts puts a change of small facts into the open commit. They may use room that
 // records may not: drain positions must be saved before segments can be freed. l.work is held.
 func (l *lane) placeFacts(c *change) {
-	if c.err = l.reserve(c.size(), true); c.err == nil {
+	if c.err = l.reserve(c.size(), forFacts); c.err == nil {
 		c.appendTo(&l.enc)
 		l.changes = append(l.changes, c)
 	}

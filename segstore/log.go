@@ -56,6 +56,7 @@ type Log struct {
 
 	removed    atomic.Bool // its stream was removed; old segments may have batches of it
 	siteOnly   atomic.Bool // see Released
+	isLocal    atomic.Bool // its stream does not drain: see demand
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
 	onPlaced   atomic.Pointer[func()]
@@ -197,7 +198,7 @@ func (l *Log) Release(offset int64) {
 	}
 	l.released = max(l.released, min(offset, l.end))
 	l.mu.Unlock()
-	if moved && l.lane.full.Load() {
+	if moved && l.lane.isFullFor(forBacklog) {
 		l.store.wake()
 	}
 }
@@ -230,16 +231,16 @@ type Condition int
 
 const (
 	Ready   Condition = iota
-	Full              // flash is full
+	Full              // there is no room for its records
 	Latched           // after a failed write
 )
 
-// Condition returns the condition of the log's lane.
+// Condition returns the condition of the log and its lane.
 func (l *Log) Condition() Condition {
 	switch {
 	case l.lane.isLatched.Load():
 		return Latched
-	case l.lane.full.Load():
+	case l.lane.isFullFor(l.demand()):
 		return Full
 	}
 	return Ready

@@ -110,7 +110,7 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 			p.retryAt.Store(int64(s.cfg.Clock.Mono() + repackDelay))
 		}
 		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
-		if size > s.pool.packRoom() || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
+		if room, _ := s.pool.packRoom(); size > room || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
 			return ctx.Err() == nil
 		}
 		err := w.write(all, w.logSource(ranges))

@@ -36,7 +36,7 @@ func (l *lane) place(e *Entry) error {
 			return err
 		}
 	}
-	if err := l.reserve(need, false); err != nil {
+	if err := l.reserve(need, g.demand()); err != nil {
 		return err
 	}
 	epoch, err := l.admit(e, h)
@@ -113,7 +113,7 @@ func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 func (l *lane) placeCut(e *Entry) error {
 	g := e.Log
 	l.flushConflicting(e)
-	if err := l.reserve(segment.FrameHeaderLen+24, true); err != nil { // before the checks: it may free records above Offset
+	if err := l.reserve(segment.FrameHeaderLen+24, forFacts); err != nil { // before the checks: it may free records above Offset
 		return err
 	}
 	at, kind := e.Offset, segment.FrameTruncate
@@ -144,19 +144,17 @@ func (l *lane) placeCut(e *Entry) error {
 	return nil
 }
 
-// reserve makes room for need more bytes in the open commit. If flash is full, only facts and
-// truncations get room: without them no segment could be freed. l.work is held.
-func (l *lane) reserve(need int, facts bool) error {
+// reserve makes room for need more bytes in the open commit. l.work is held.
+func (l *lane) reserve(need int, d demand) error {
 	if l.latched != nil {
 		return l.latched
 	}
-	if l.factsOnly && !facts {
-		err := l.store.findRoom(l, l.store.reservedSlots())
-		l.full.Store(err != nil)
-		if err != nil {
+	if d < l.takes {
+		err := l.store.findRecordRoom(l, 0, d)
+		if l.noteRoom(d, err); err != nil {
 			return err
 		}
-		l.factsOnly = false
+		l.takes = d
 	}
 	if l.file != nil && l.fits(need) {
 		return nil
@@ -171,7 +169,7 @@ func (l *lane) reserve(need int, facts bool) error {
 		}
 	}
 	if fresh := l.file != nil && l.pos == 0; !fresh {
-		if err := l.roll(facts); err != nil {
+		if err := l.roll(d); err != nil {
 			return err
 		}
 	}

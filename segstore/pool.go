@@ -216,6 +216,33 @@ func (p *pool) room() int {
 	return n + more
 }
 
+// roomOnDisk is like room, but leaves out the slots for which the file system has no space.
+func (p *pool) roomOnDisk() int {
+	free, err := p.fs.Free(p.dir)
+	if err != nil {
+		return p.room()
+	}
+	p.mu.Lock()
+	slots := int64(len(p.spare)+len(p.pending)) + (free+p.freedBytes)/p.size
+	p.mu.Unlock()
+	return int(min(int64(p.room()), slots))
+}
+
+// usableSlots returns the size of the store in slots: maxBytes, or less if the file system is the limit.
+func (p *pool) usableSlots() int {
+	free, err := p.fs.Free(p.dir)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	bytes := p.maxBytes
+	switch {
+	case p.isTight:
+		bytes = min(bytes, p.total)
+	case err == nil && free < bytes:
+		bytes = min(bytes, p.total+free)
+	}
+	return int(bytes / p.size)
+}
+
 // slotsOfFreedPacks returns how many more slots can be made when the freed packs are removed. The mutex is held.
 func (p *pool) slotsOfFreedPacks() int {
 	free := max(0, p.maxBytes-p.total)
@@ -431,18 +458,18 @@ func (p *pool) restore(slot uint32) {
 // packLimit returns the most bytes that packs may take.
 func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p.size }
 
-// packRoom returns how many bytes new packs can get: see Store.allocate.
-func (p *pool) packRoom() int64 {
+// packRoom returns how many bytes new packs can get: see Store.allocate. beyondLimit ignores packLimit.
+func (p *pool) packRoom() (room, beyondLimit int64) {
 	p.mu.Lock()
 	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.isTight
-	free := p.maxBytes - p.total
-	room := min(p.packLimit()-p.packBytes+p.freedBytes, max(free+ofSlots, min(p.ceiling-p.total, 0)+p.size))
+	belowLimit := p.packLimit() - p.packBytes + p.freedBytes
+	beyondLimit = max(p.maxBytes-p.total+ofSlots, min(p.ceiling-p.total, 0)+p.size)
 	p.mu.Unlock()
 	if isTight {
 		free, _ := p.fs.Free(p.dir) // 0 after an error
-		room = min(room, free+ofSlots)
+		beyondLimit = min(beyondLimit, free+ofSlots)
 	}
-	return room
+	return min(belowLimit, beyondLimit), beyondLimit
 }
 
 // packUsage returns the number of packed files, and their bytes.

@@ -180,6 +180,7 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 	l.active, l.activeIndex = seg, last.index
 	_, l.batches = last.index.Counts()
 	l.pos, l.slot = last.end, seg.slot
+	l.takes = forLocal // the segment may be part of the local reserve
 	var err error
 	if l.file, err = l.store.fs.Open(l.store.pool.path(seg.slot)); err != nil {
 		return err

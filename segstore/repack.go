@@ -203,7 +203,8 @@ func (s *Store) noteRepackResult(ctx context.Context, err error) {
 // nextPass returns the oldest consecutive segments of a lane, from an ID on, that are due to be repacked.
 func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent bool) []segmentPlan {
 	var pass []segmentPlan
-	logs, bytes, room := map[*Log]bool{}, int64(0), s.pool.packRoom()
+	logs, bytes := map[*Log]bool{}, int64(0)
+	room, _ := s.pool.packRoom()
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
 	// isDue reports whether a pass that can't get more segments now should run.
 	isDue := func() bool {
@@ -409,7 +410,8 @@ func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bo
 func (s *Store) runPass(ctx context.Context, pass []segmentPlan, isUrgent bool) (err error) {
 	var logs []*Log
 	var unreadable error
-	ranges, sizes, room := map[*Log][]agedRange{}, map[*Log]int64{}, s.pool.packRoom()
+	ranges, sizes := map[*Log][]agedRange{}, map[*Log]int64{}
+	room, _ := s.pool.packRoom()
 	for _, plan := range pass {
 		room -= plan.bytes
 		for _, part := range plan.parts {

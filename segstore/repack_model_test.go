@@ -63,7 +63,7 @@ func (r *repackScript) open(fsys vfs.FS) (err error) {
 		return err
 	}
 	for p, l := range r.after {
-		r.store.Log(pid(p)).Release(l.released)
+		r.store.Log(pid(p)).Release(min(l.released, r.before[p].released)) // a crash may have prevented a restart of the log
 	}
 	return nil
 }

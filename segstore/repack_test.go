@@ -292,7 +292,7 @@ func TestFewRecordsDoNotPinSegments(t *testing.T) {
 			}
 		}
 		if st := b.Stats(); st.RepackWritten > st.BytesWritten/8 || camera.EndOffset()-camera.StartOffset() < 30 || b.first().StartOffset() != 0 {
-			t.Errorf("repacking wrote %d of %d bytes, and %d pictures are left; want only readings repacked, and the space used", st.RepackWritten, st.BytesWritten, camera.EndOffset()-camera.StartOffset())
+			t.Errorf("%+v: repacking wrote %d of %d bytes, and %d pictures are left; want only readings repacked, and the space used", test, st.RepackWritten, st.BytesWritten, camera.EndOffset()-camera.StartOffset())
 		}
 		b.cutPower(func() {})
 		b.wantIntact()
@@ -340,14 +340,18 @@ func (f smallDiskFile) WriteAt(b []byte, pos int64) (int, error) {
 
 // Whatever limits the store, it is full only when most of it is packed. It takes records again when they were drained.
 func TestRepackingOnFullDisk(t *testing.T) {
-	const slots = 12
 	for _, test := range []struct {
 		name                 string
+		slots                int64
 		hasRun, isFileSystem bool
-	}{{"max_bytes", true, false}, {"max_bytes without Run", false, false}, {"file system", true, true}} {
+	}{
+		{"max_bytes", 12, true, false}, {"max_bytes without Run", 12, false, false}, {"file system", 12, true, true},
+		{"with a local reserve, without Run", minSlotsForReserve, false, false},
+	} {
 		t.Run(test.name, func(t *testing.T) {
 			runLong(t)
-			b, limit := newBacklog(t, slots, nil), int64(slots*SegmentBytesMin)
+			slots := test.slots
+			b, limit := newBacklog(t, slots, nil), slots*SegmentBytesMin
 			if test.isFileSystem {
 				b.slots, b.wrap = 10*slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
 				b.restart(func() {})

@@ -25,9 +25,9 @@ var errSlotsPending = errors.New("the free slots wait for a list of the live seg
 
 // takeSlot returns a slot for a new segment of l. If there is none, it frees the oldest segments
 // that may be dropped, beginning with the lane of the lowest priority. It returns ErrFull or errSlotsPending if that does not
-// help. If facts is set, it may use the last slots, and make a new one beyond the limit.
-func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
-	if facts {
+// help. Facts may use the last slots, and make a new one beyond the limit.
+func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
+	if d == forFacts {
 		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) {
 		}
 		if err := l.listLive(); err != nil {
@@ -36,7 +36,7 @@ func (s *Store) takeSlot(l *lane, facts bool) (uint32, error) {
 		return s.pool.take(0)
 	}
 	for {
-		if err := s.findRoom(l, s.reservedSlots()+1); err != nil {
+		if err := s.findRecordRoom(l, 1, d); err != nil {
 			return 0, err
 		}
 		if err := l.listLive(); err != nil {
@@ -78,23 +78,21 @@ func (s *Store) usedLanes() (n int) {
 const reserveShare = 4
 
 // findRoom makes room until the given number of slots is free. It frees what is not needed, then repacks the backlog, and
-// only then drops undrained records of streams that allow it, in lanes without a higher priority than l.
-func (s *Store) findRoom(l *lane, slots int) error {
-	if s.pool.room() >= slots {
-		return nil
+// only then drops undrained records of streams that allow it. A backlog can't displace those of a lane with a higher priority.
+// Local records can, since their reserve may consist of them.
+func (s *Store) findRoom(l *lane, slots int, d demand) error {
+	lastLane := l.index
+	if d == forLocal && s.localSlots() > 0 {
+		lastLane = 0
 	}
-	now := s.cfg.Clock.Mono()
-	if l.full.Load() && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
-		return ErrFull
-	}
-	s.reclaimLast.Store(int64(now))
 	for s.pool.room() < slots {
 		switch {
 		case s.freeOldest(0, releasedBelow):
 		case s.freeReplacedPacks(math.MaxInt64):
+		case d == forLocal && s.repackReserve():
 		case s.repackForRoom():
 		case s.pool.room() >= slots: // another lane or Run has made room meanwhile
-		case s.closing.Load() || !s.freeOldest(l.index, mayDrop):
+		case s.closing.Load() || !s.freeOldest(lastLane, mayDrop):
 			return ErrFull
 		}
 	}
@@ -257,9 +255,11 @@ func (e *blockExpiry) expireUpTo(age int64) {
 // commit would search.
 func (s *Store) reopenLanes() {
 	for _, l := range s.lanes {
-		if l.full.Load() {
-			s.reclaimLast.Store(int64(s.cfg.Clock.Mono() - fullRetry))
-			l.full.Store(s.findRoom(l, s.reservedSlots()+1) != nil)
+		for _, d := range []demand{forLocal, forBacklog} {
+			if l.isFullFor(d) {
+				s.reclaimLast.Store(int64(s.cfg.Clock.Mono() - fullRetry))
+				l.noteRoom(d, s.findRecordRoom(l, 1, d))
+			}
 		}
 	}
 	s.listLiveInAnyLane()
@@ -268,7 +268,7 @@ func (s *Store) reopenLanes() {
 		l.work.Lock()
 		defer l.work.Unlock()
 		isFresh := l.file != nil && l.pos == 0
-		if l.latched == nil && (isFresh || l.roll(true) == nil) {
+		if l.latched == nil && (isFresh || l.roll(forFacts) == nil) {
 			_ = l.commitFacts(&change{}) // its error latches the lane
 		}
 	}

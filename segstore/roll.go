@@ -14,16 +14,17 @@ func (l *lane) name() string { return metadata.Lanes[l.index] }
 
 // roll seals the active segment and begins the next one. Its header page and snapshot are written
 // with the next commit, so roll needs no sync. The footer of the sealed segment is not synced. If a
-// power cut loses it, Open scans that segment. With forFacts it may use a reserved slot. l.work is held.
-func (l *lane) roll(forFacts bool) error {
-	slot, err := l.store.takeSlot(l, forFacts)
-	if !forFacts {
-		l.full.Store(errors.Is(err, ErrFull))
-	}
+// power cut loses it, Open scans that segment. l.work is held.
+func (l *lane) roll(d demand) error {
+	slot, err := l.store.takeSlot(l, d)
+	l.noteRoom(d, err)
 	if err != nil {
 		return err
 	}
-	l.factsOnly = l.store.pool.room() < l.store.reservedSlots()
+	l.takes = d
+	if l.store.pool.room() < l.store.reservedSlots() {
+		l.takes = forFacts
+	}
 	file, size, err := l.openSlot(slot)
 	if err != nil {
 		l.store.pool.put(slot)
@@ -146,7 +147,7 @@ func (l *lane) repair() {
 		return
 	}
 	l.begun = false
-	if err := l.roll(true); err != nil {
+	if err := l.roll(forFacts); err != nil {
 		l.latched = fmt.Errorf("%w: no new segment: %w", ErrLatched, err)
 		return
 	}

@@ -12,29 +12,35 @@ type need struct {
 	next int64
 }
 
-// Room returns about how many bytes the store can take before it refuses records: those of free slots, and of segments and
-// packs that may be dropped. It stops counting above atMost, or when ctx ends. The first call may read many footers.
+// Room returns about how many more bytes the backlog can take: those of free slots, and of segments and packs that may be
+// dropped, less the local reserve. It stops counting above atMost, or when ctx ends. The first call may read many footers.
 func (s *Store) Room(ctx context.Context, atMost int64) int64 {
-	room := int64(s.pool.room()-s.reservedSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
+	free := int64(s.pool.room()-s.reservedSlots()-s.localSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
+	return max(0, free+s.droppableBytes(ctx, atMost-free))
+}
+
+// droppableBytes returns the size of the sealed segments and packs that may be dropped. It stops counting above atMost, or when
+// ctx ends.
+func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
-			if room > atMost || s.needs(need{g, p.offsets.next}, mayDrop) {
+			if bytes > atMost || s.needs(need{g, p.offsets.next}, mayDrop) {
 				break
 			}
-			room += p.diskBytes()
+			bytes += p.diskBytes()
 		}
 	}
 	for lane := range uint8(len(s.lanes)) {
 		for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
-			if room > atMost || ctx.Err() != nil {
-				return room
+			if bytes > atMost || ctx.Err() != nil {
+				return bytes
 			}
 			if !s.isNeeded(seg) {
-				room += seg.size
+				bytes += seg.size
 			}
 		}
 	}
-	return max(0, room)
+	return bytes
 }
 
 // isNeeded reports whether a sealed segment has records that may not be dropped. It keeps the reason, so that it reads the

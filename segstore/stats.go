@@ -62,9 +62,9 @@ func (s *Store) WritesFail() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isLatched.Load() || l.flushes.Fails() })
 }
 
-// IsFull reports whether a lane has no space for records. Unlike Stats, it never waits.
+// IsFull reports whether a lane has no space for the backlog. Unlike Stats, it never waits.
 func (s *Store) IsFull() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.full.Load() })
+	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isFullFor(forBacklog) })
 }
 
 // FlushStalls reports whether the card stalls or fails during a flush, or did so in the last two minutes. See

@@ -131,6 +131,7 @@ func (s *Store) bindStream(rec *streamRecord) {
 		g := s.logOf(ref, rec.lane())
 		g.removed.Store(rec.Removed > 0)
 		g.siteOnly.Store(isSiteOnly(&rec.Config))
+		g.isLocal.Store(!rec.Config.Drains())
 		if id := (metadata.PartitionID{Stream: rec.Config.Name, Partition: int32(p)}); rec.Removed == 0 {
 			g.name.Store(&id)
 			s.logs[id] = g

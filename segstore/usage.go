@@ -5,8 +5,8 @@ import "cistern/gossip/metadata"
 // Usage is the disk space of the backlog once it has been repacked, in bytes. Packed records count with the size of their
 // files. Those in the journal count with the compression that was measured for the latest records of their log.
 type Usage struct {
-	// CapacityBytes is the most that a backlog can take: MaxBytes less the journal's share, or less than that if the file
-	// system has less room.
+	// CapacityBytes is the most that a backlog can take: MaxBytes less the journal's share and the local reserve, or less
+	// than that if the file system has less room.
 	CapacityBytes int64
 	BacklogBytes  int64 // of undrained records
 	// AddedBytes is the space that the records appended since Open need in a backlog, whether they were drained or not. It
@@ -65,7 +65,7 @@ func (s *Store) capacity() int64 {
 		total, _, _ := s.pool.usage()
 		limit = min(limit, total+free-journal)
 	}
-	return max(0, limit)
+	return max(0, limit-int64(s.localSlots())*s.cfg.SegmentBytes)
 }
 
 // backlogBytes returns about the size of the log's undrained records: on disk for those in packs, and uncompressed for the others.
