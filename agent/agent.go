@@ -26,6 +26,7 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt/access"
+	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/mqtt/source"
@@ -57,9 +58,10 @@ type Agent struct {
 	// The parts, in the order in which open makes them.
 	store       *segstore.Store
 	flashShares *share.Flash
-	instanceID  string     // see newInstanceID
-	dataDisk    board.Disk // at the start
-	site        *site.Site // a site of one without [site]
+	relay       *relay.Relay // nil on a standalone gateway
+	instanceID  string       // see newInstanceID
+	dataDisk    board.Disk   // at the start
+	site        *site.Site   // a site of one without [site]
 	bootTimes   *clock.BootTimes
 	budget      *ingest.Budget      // nil without a write budget
 	ingest      *ingest.Accumulator // for the streams of the site

@@ -10,9 +10,13 @@ import (
 	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
 	"cistern/gossip/share"
+	"cistern/segstore/ingest"
 )
 
 // newMQTT returns the MQTT server, and sets a.sessions.
@@ -23,9 +27,12 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
+	c.Retain = a.retained.Keep
+	c.IsFull = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.hasPeers() {
 		c.WasAway, c.IsAvailable = a.site.WasAway, a.site.IsAvailable
+		c.Relay = a.relay.Send
 	}
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
 		c.Auth = a.users
@@ -61,9 +68,23 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	return server
 }
 
+// startRelay passes messages between the subscribers of the site's gateways while the disk is full.
+func (a *Agent) startRelay(parts *supervisor) {
+	if !a.hasPeers() {
+		return
+	}
+	a.relay = relay.New(relay.Config{Peers: a.site.Peers, Dial: a.site.Port.Dial, Dropped: fanout.MissedCounter(a.metrics), Logger: a.log,
+		Deliver: func(u message.Unstored) {
+			if server := a.mqtt.Load(); server != nil {
+				server.DeliverUnstored(u)
+			}
+		}})
+	parts.start("relay", func(ctx context.Context) error { return a.relay.Run(ctx, a.site.Port.Listener(relay.Protocol)) })
+}
+
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
-	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Flash: a.flashShares, Report: a.mqtt.reportShortage, Logger: a.log,
+	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Report: a.mqtt.reportShortage, Logger: a.log,
 		Publishers: a.tables.publishers, Expiry: a.config.MQTT.SessionExpiry,
 		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
 			(*server).PublishWill(client, o, w, done)

@@ -1,15 +1,22 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/config"
+	"cistern/agent/status"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
+	"cistern/gossip/metadata"
 	"cistern/gossip/porttest"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 )
 
 // nextMessage returns the next PUBLISH. It does not acknowledge it.
@@ -83,4 +90,103 @@ func TestExactSubscriberGetsRecordsOfKafkaClients(t *testing.T) {
 		}
 		await.NoError(t, subscriber.leave())
 	}
+}
+
+// fillDisk adds pictures to the backlog at the first gateway, until all have a full disk.
+func fillDisk(t *testing.T, gateways ...*Agent) {
+	t.Helper()
+	p := metadata.PartitionID{Stream: metadata.DefaultStream}
+	await.True(t, func() bool {
+		done := make(appended, 1)
+		record := batch.Record{Key: []byte("camera"), Value: noise(100_000), Timestamp: time.Now().UnixMilli()}
+		err := gateways[0].ingest.Append(await.Context(t), p, &record, done, 0)
+		if err == nil {
+			select {
+			case err = <-done:
+			case <-time.After(100 * time.Millisecond): // a follower may be full
+			}
+		}
+		return errors.Is(err, ingest.ErrFull) && !slices.ContainsFunc(gateways, func(a *Agent) bool { return !a.store.IsFull() })
+	}, "the disk to be full")
+}
+
+type appended chan error
+
+func (a appended) Complete(_ uint64, _ int64, err error) bool {
+	a <- err
+	return false
+}
+
+func (appended) Flush() {}
+
+// smallDisk gives a gateway 16 small segments, and the stream "local" for the topics +/set.
+func smallDisk(c *config.Config) {
+	c.Internal.SegmentBytes, c.Storage.MaxBytes = 256<<10, 16*256<<10
+	c.Streams[0].Partitions = 1
+	local := c.Streams[0]
+	local.Name, local.SiteOnly = "local", true
+	route := c.MQTT.Routes[0]
+	route.Filter, route.Stream = "+/set", "local"
+	c.Streams, c.MQTT.Routes = append(c.Streams, local), append(c.MQTT.Routes[:0:0], route, c.MQTT.Routes[0])
+}
+
+// checkLocalControl checks that devices at one gateway reach those at another one, or at the same.
+func checkLocalControl(t *testing.T, from, to *Agent) {
+	t.Helper()
+	pump := dialMQTT(to.awaitMQTT(t), "", "pump", false) // its session is saved
+	pump.subscribe("pump/+")
+	await.NoError(t, pump.err)
+	sensor := dialMQTT(from.awaitMQTT(t), "", "sensor", true)
+	for n := range 50 { // more than the reserve takes
+		command := fmt.Sprintf("%d %x", n, noise(40_000))
+		sensor.publish("pump/set", []byte(command), false)
+		await.NoError(t, sensor.err)
+		p := pump.nextMessage(t)
+		pump.send(packet.AppendAck(nil, packet.V311, packet.TypePuback, p.PacketID, packet.Success))
+		if string(p.Payload) != command {
+			t.Fatalf("got %.10q, want command %d", p.Payload, n)
+		}
+	}
+	for n := range 100 {
+		sensor.send((&packet.Publish{Topic: []byte("pump/level"), Payload: fmt.Append(nil, n), Retain: true}).AppendTo(nil, packet.V311))
+	}
+	for n := range 100 {
+		pump.wantMessage(t, fmt.Sprint("pump/level=", n))
+	}
+	await.True(t, func() bool {
+		m := to.retained.Get("pump/level")
+		return m != nil && string(m.Payload) == "99"
+	}, "the last level to be retained")
+	await.NoError(t, errors.Join(sensor.leave(), pump.leave()))
+}
+
+// A long outage has filled the disk. Local control goes on, also after a restart.
+func TestLocalControlWithFullDisk(t *testing.T) {
+	a := newAgent(t, "")
+	smallDisk(&a.config)
+	end := run(t, a)
+	a.awaitMQTT(t)
+	fillDisk(t, a)
+	checkLocalControl(t, a, a)
+	await.True(t, func() bool { return a.hasWarning(status.DiskFullRefusing) }, "the warning")
+	end()
+
+	a = New(a.config, "test", testLog(t))
+	run(t, a)
+	panel := dialMQTT(a.awaitMQTT(t), "", "panel", true)
+	panel.subscribe("pump/level")
+	panel.wantMessage(t, "pump/level=99 retained")
+	panel.publish("pump/set", []byte("ON"), false)
+	await.NoError(t, panel.leave())
+}
+
+func TestLocalControlWithFullDisksOnSite(t *testing.T) {
+	gateways := runTwo(t, func(_ int, c *config.Config) {
+		smallDisk(c)
+		c.Site.ReplicaLagMax = time.Second // a full follower has to leave the ISR before the leader can fill up
+	})
+	gateways[0].awaitMQTT(t)
+	gateways[1].awaitMQTT(t)
+	fillDisk(t, gateways[:]...)
+	checkLocalControl(t, gateways[0], gateways[1])
 }

@@ -48,7 +48,8 @@ func (a *Agent) routes() []mqtt.Route {
 	hasKafka := a.config.Kafka.Address != "" || a.hasPeers() && hasKafkaListener(a.site.Image())
 	for _, r := range a.config.MQTT.Routes {
 		r.HasKafkaProducers = hasKafka
-		r.Acks, r.OmitsTopic = a.stream(r.Stream).Acks, !a.config.MQTT.TopicHeader
+		stream := a.stream(r.Stream)
+		r.Acks, r.IsLocal, r.OmitsTopic = stream.Acks, !stream.Drains(), !a.config.MQTT.TopicHeader
 		if a.hasPeers() {
 			r.Partitions = a.site.PartitionsHere(r.Stream)
 		}

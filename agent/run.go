@@ -124,6 +124,7 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start("tables", a.tables.run)
 	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.room) })
 	parts.start("retained messages", a.retained.Run)
+	a.startRelay(parts)
 	a.startGroups(parts)
 	parts.start("clock", a.bootTimes.Run)
 	a.outbox.Start(parts.start)

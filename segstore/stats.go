@@ -63,8 +63,16 @@ func (s *Store) WritesFail() bool {
 }
 
 // IsFull reports whether a lane has no space for the backlog. Unlike Stats, it never waits.
-func (s *Store) IsFull() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isFullFor(forBacklog) })
+func (s *Store) IsFull() bool { return s.FullLanes() != 0 }
+
+// FullLanes is like IsFull for each lane: bit i is set if the lane metadata.Lanes[i] is full.
+func (s *Store) FullLanes() (bits uint8) {
+	for _, l := range s.lanes {
+		if l.isFullFor(forBacklog) {
+			bits |= 1 << l.index
+		}
+	}
+	return bits
 }
 
 // FlushStalls reports whether the card stalls or fails during a flush, or did so in the last two minutes. See

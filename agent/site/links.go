@@ -128,7 +128,10 @@ func (s *Site) isSlow(n metadata.NodeID) bool {
 func (s *Site) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
-		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.FlushStalls, m.RaftFails = stalls, s.raft.IsStuck() }) // run logs an error
+		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // run logs an error
+			m.FlushStalls, m.RaftFails, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
+		})
+		s.noteFullDisks()
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
 			return nil
 		}

@@ -90,3 +90,14 @@ func (s *Site) peerClosed(name string) {
 		s.checkPeer(m, nil)
 	}
 }
+
+// Peers returns the other gateways that gossip calls alive.
+func (s *Site) Peers() (all []metadata.Member) {
+	image := s.Image()
+	for _, name := range s.Alive() {
+		if m, ok := image.Member(name); ok && name != s.name {
+			all = append(all, m)
+		}
+	}
+	return all
+}

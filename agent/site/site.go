@@ -102,6 +102,7 @@ type Site struct {
 	savingCursors sync.Mutex // keeps an older cursor from overwriting a newer one
 
 	replicaError atomic.Value // string: why a replica can't be stored here; "" if all are
+	fullDisks    atomic.Pointer[fullDisks]
 }
 
 // registration identifies the logs and the process of this gateway in its site; see metadata.Register.
@@ -165,7 +166,7 @@ func (s *Site) open() error {
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.openReplicas(
 		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, ReplicaLagMax: c.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},
-		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere})
+		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, IsFull: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	inherited := s.Forward.Inherited() // the others have to learn it together with this gateway's return
 	return s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt })

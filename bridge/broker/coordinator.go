@@ -66,11 +66,6 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 // serveGroup answers a request of a consumer group, or forwards it to the coordinator.
 func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, respond func(kmsg.Response)) {
 	if !c.isPeer {
-		key := kmsg.Key(req.Key())
-		if (key == kmsg.OffsetCommit || key == kmsg.SyncGroup) && !s.takeFlash(c, c.RequestBytes()) { // both are written to the table
-			respond(group.Refusal(req, kerr.CoordinatorNotAvailable.Code))
-			return
-		}
 		switch r := req.(type) {
 		case *kmsg.OffsetCommitRequest:
 			respond = s.filterCommit(c, r, respond)

@@ -61,7 +61,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 				err = check.validate(in.Topic, records)
 				slot.Release()
 			}
-			if err == nil && !s.takeFlash(c, len(records)) {
+			if err == nil && drains(image, in.Topic) && !s.takeFlash(c, len(records)) {
 				err = refuse(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")
 			}
 			if err != nil {
@@ -80,6 +80,9 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	p.answerAfter(time.Duration(req.TimeoutMillis) * time.Millisecond)
 	s.cfg.Leader.Deliver(batches)
 }
+
+// drains reports whether a stream's records add to the backlog. Those of other streams have reserved room.
+func drains(image *metadata.Image, stream string) bool { return image.Streams[stream].Config.Drains() }
 
 // takeFlash counts bytes for the client's share of flash, and returns false if they are refused.
 func (s *Server) takeFlash(c *client, bytes int) bool {

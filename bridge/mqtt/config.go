@@ -127,7 +127,12 @@ type Config struct {
 
 	Orders Orders // nil if records of metadata.OrdersStream are like all others
 
-	Flash *share.Flash // nil if each client may fill the flash
+	Flash *share.Flash // shares the room for the backlog; nil if each client may fill it
+
+	// These are for a full disk, see unstored.go. Each may be nil.
+	IsFull func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
+	Retain func(message.Unstored)          // keeps a rejected message that has the retain flag
+	Relay  func([]message.Unstored)        // passes rejected messages to Server.DeliverUnstored at the other gateways
 
 	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.
 	Origin message.Origin

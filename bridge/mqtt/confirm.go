@@ -1,11 +1,13 @@
 package mqtt
 
 import (
+	"errors"
 	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/segstore/ingest"
 )
 
 // enqueue adds a QoS 1 or 2 PUBLISH to the ack queue, and waits for room in the window before. isNew is false if the PUBLISH
@@ -54,6 +56,7 @@ func (c *conn) awaitWindow() error {
 // Complete implements ingest.Completion. The Appender calls it. It never blocks, since that would delay other clients' acks.
 func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	if err != nil {
+		c.s.noteError(err)
 		c.logUnstored("", err)
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -147,22 +150,65 @@ const sendAgain = "messages can't be stored now, and have to be sent again"
 // the client sends the message again. Until then, messages for other partitions are stored. Later messages for the same
 // partition are postponed, too, to keep their order.
 func (c *conn) postpone(d *destination, seq uint64, err error) {
-	if !c.mustWait(d.partition) {
-		c.postponed = append(c.postponed, d.partition)
+	isFirst := c.waitError(d.partition) == nil
+	if isFirst {
 		c.logUnstored(d.topic, err)
 	}
 	reason := postponeReason(err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if isFirst {
+		c.postponed = append(c.postponed, postponement{d.partition, err})
+	}
 	if c.resendTimer == nil {
-		c.resendTimer = time.AfterFunc(c.s.limits.ResendTime, func() { c.end(reason, sendAgain) })
+		c.resendTimer = time.AfterFunc(c.s.limits.ResendTime, func() { c.resendIfDue(reason) })
 	}
 	c.acks.Postpone(seq, reason, false)
 	c.queueAcks()
 }
 
-// mustWait reports whether an earlier message for the partition was postponed.
-func (c *conn) mustWait(p metadata.PartitionID) bool { return slices.Contains(c.postponed, p) }
+// postponement is a partition with postponed messages of a client, and the error of the first one.
+type postponement struct {
+	partition metadata.PartitionID
+	err       error
+}
+
+// waitError returns the error of an earlier message for the partition that was postponed, or nil.
+func (c *conn) waitError(p metadata.PartitionID) error {
+	for _, x := range c.postponed {
+		if x.partition == p {
+			return x.err
+		}
+	}
+	return nil
+}
+
+// resendIfDue ends a connection with postponed messages, so that its client sends them again. While the disk is full that is in
+// vain, and may be for weeks. So a client stays connected until there is room if the site depends on that: if it subscribes, has a
+// will, or publishes at QoS 0 or to a local stream. A timer calls it.
+func (c *conn) resendIfDue(reason packet.Reason) {
+	c.mu.Lock()
+	postponed := c.postponed
+	c.mu.Unlock()
+	if !c.isNeededOnSite.Load() || slices.ContainsFunc(postponed, c.mayRetry) {
+		c.end(reason, sendAgain)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.ended.Load() {
+		c.resendTimer.Reset(c.s.limits.ResendTime)
+	}
+}
+
+// mayRetry reports whether postponed messages might be stored now.
+func (c *conn) mayRetry(p postponement) bool {
+	if !errors.Is(p.err, ingest.ErrFull) {
+		return true
+	}
+	isFull := c.s.config.IsFull != nil && c.s.config.IsFull(p.partition)
+	return !isFull && !c.s.config.Flash.Rejects(c.holder, c.client)
+}
 
 // commitWait limits the time in which an ending connection or a SUBSCRIBE waits for the commit of the client's records.
 const commitWait = time.Second

@@ -17,7 +17,6 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/progress"
-	"cistern/gossip/metadata"
 	"cistern/gossip/share"
 	"cistern/segstore/ingest"
 )
@@ -62,18 +61,19 @@ type conn struct {
 	activity          activity
 	scratch           *scratch // nil while no packet is handled
 	routed            destinations
-	postponed         []metadata.PartitionID // see postpone
-	reader            *fanout.Reader         // nil without subscriptions
-	unsaved           map[string]bool        // filters of subscriptions that could not be saved with the session
-	found             *session.State         // the session from earlier connections while it is restored, or nil
-	takenFrom         *session.Owner         // of the connection from which c took its client id back, see mayEndSession
-	replacedAddress   string                 // of the connection from which c took over the client id
-	nextPublisherNote time.Duration          // since Server.began, see notePublisher
-	aliases           []string               // MQTT 5 topic aliases; index alias-1
-	aliasBytes        int                    // size of aliases, reserved from Server.memory
-	expiry            uint32                 // see session.Client; an MQTT 5 client may change it with its DISCONNECT
-	noLocal           bool                   // a subscription has No Local, so records need the client id
-	hasNoRoom         bool                   // the store had no room for the session that the client asked for
+	postponed         []postponement  // see postpone; changed with mu held, since resendTimer reads it
+	reader            *fanout.Reader  // nil without subscriptions
+	unsaved           map[string]bool // filters of subscriptions that could not be saved with the session
+	found             *session.State  // the session from earlier connections while it is restored, or nil
+	takenFrom         *session.Owner  // of the connection from which c took its client id back, see mayEndSession
+	replacedAddress   string          // of the connection from which c took over the client id
+	nextPublisherNote time.Duration   // since Server.began, see notePublisher
+	aliases           []string        // MQTT 5 topic aliases; index alias-1
+	aliasBytes        int             // size of aliases, reserved from Server.memory
+	expiry            uint32          // see session.Client; an MQTT 5 client may change it with its DISCONNECT
+	noLocal           bool            // a subscription has No Local, so records need the client id
+	hasNewWatched     bool            // see awaitWatched
+	hasNoRoom         bool            // the store had no room for the session that the client asked for
 
 	// mu guards the fields up to deliveries. Acks enter the output in the order of their PUBLISHes. At most one goroutine,
 	// the writer, writes the output, and output.writing is set until it is done.
@@ -90,7 +90,8 @@ type conn struct {
 	why          string // explains reason; both are constant once ended is set
 	acks         AckQueue
 	resendTimer  *time.Timer // ends the connection after a message was postponed; nil until then
-	retaining    int         // see expectRetained
+	retaining    int32       // see expectRetained
+	watching     int32       // records of appendWatched without a result
 	incoming     incoming    // QoS 2 messages from the client
 	output       output
 	deliveries   *deliveries // nil without subscriptions, and after closeSession
@@ -105,6 +106,7 @@ type conn struct {
 	isClient       atomic.Bool          // the client has logged in, so its names and holder are constant
 	ended          atomic.Bool          // set with mu held, see end.go
 	isClosing      atomic.Bool          // see Server.DisconnectClients
+	isNeededOnSite atomic.Bool          // see resendIfDue
 	isStalled      atomic.Bool          // see numbered.Withdraws
 	isRevoked      atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
 	successor      atomic.Pointer[conn] // the connection that took over the client id

@@ -29,6 +29,7 @@ type counters struct {
 	returned        *metrics.Counter
 	postponed       *metrics.Counter
 	dropped         *metrics.Counter
+	unstored        *metrics.Counter
 	duplicates      *metrics.Counter
 	reservedNames   *metrics.Counter
 	delivered       *metrics.Counter
@@ -56,7 +57,8 @@ func newCounters(set *metrics.Set) *counters {
 		refused:         count("refused_total", "Messages that can never be stored."),
 		returned:        count("returned_total", "The site's own records that a client brought back, and that were not stored again."),
 		postponed:       count("postponed_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
-		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and are lost."),
+		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and never reach the upstream."),
+		unstored:        count("unstored_total", "Messages that a full disk rejected, and that were offered to connected subscribers without being stored."),
 		duplicates:      count("duplicates_total", "Repeated PUBLISH packets that were not stored again."),
 		reservedNames:   count("reserved_properties_total", "User properties that were not stored, since their names begin with mqtt. or cistern."),
 		delivered:       count("delivered_total", "PUBLISH packets sent to subscribers."),

@@ -2,11 +2,13 @@ package mqtt
 
 import (
 	"context"
+	"errors"
 	"unicode/utf8"
 
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
@@ -129,9 +131,9 @@ func (c *conn) setAlias(alias int, topic []byte) error {
 // memory for records until their commit, and the next picture would be dropped.
 const awaitedBytes = 256 << 10
 
-// appendUnconfirmed appends a QoS 0 message. If it can't be stored now, it is dropped and counted.
+// appendUnconfirmed appends a QoS 0 message. If it can't be stored now, it never is, and that is counted.
 func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
-	var done ingest.Completion
+	done := ingest.Completion((*unconfirmed)(c.s))
 	if p.Retain {
 		done = c.expectRetained()
 	}
@@ -141,7 +143,7 @@ func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
 	}
 	err := c.appendTo(ctx, d, p, done, 0)
 	if err != nil && p.Retain {
-		done.Complete(0, 0, err)
+		done.Complete(0, 0, nil) // the error is counted below
 	}
 	switch {
 	case err == nil:
@@ -155,8 +157,8 @@ func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
 
 // append passes a QoS 1 or 2 message to the Appender. The result is the answer of the entry seq in the ack queue.
 func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
-	if c.mustWait(d.partition) {
-		c.postpone(d, seq, errBehind)
+	if err := c.waitError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise subscribers get it now
+		c.postpone(d, seq, err)
 		return
 	}
 	done := ingest.Completion(c)
@@ -205,9 +207,39 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	if p.QoS == 0 {
 		c.s.fanout.PublishEarly(d.partition, d.topic, r)
 	}
-	if !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
+	if (p.QoS == 0 || d.route.IsLocal) && !c.isNeededOnSite.Load() {
+		c.isNeededOnSite.Store(true)
+	}
+	err := c.store(ctx, d, p, r, done, seq)
+	if c.s.noteError(err) && p.QoS < 2 {
+		c.awaitWatched()
+		c.s.publishUnstored(c.liveCopyOf(d, p, r))
+	}
+	return err
+}
+
+// store passes the record of p to the Appender, unless an earlier message waits, or the client has used up its share of the disk.
+func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
+	if err := c.waitError(d.partition); err != nil && p.QoS > 0 {
+		return err
+	}
+	if !d.route.IsLocal && !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
 		return errFlashShare
 	}
 	c.scratch.sender = ingest.Sender{Context: ctx, Holder: c.holder, Client: c.client}
-	return c.s.config.Appender.Append(&c.scratch.sender, d.partition, r, done, seq)
+	var live *liveCopy
+	if p.QoS < 2 && !d.route.IsLocal && c.s.mayBeFull() {
+		live = c.liveCopyOf(d, p, r)
+	}
+	if live == nil {
+		return c.s.config.Appender.Append(&c.scratch.sender, d.partition, r, done, seq)
+	}
+	return c.appendWatched(live, r, done, seq)
+}
+
+func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *liveCopy {
+	if p.QoS == 0 {
+		return c.s.newLiveCopy(d, r, nil)
+	}
+	return c.s.newLiveCopy(d, r, &repeatable{c.client, p.PacketID})
 }

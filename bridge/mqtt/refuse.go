@@ -32,8 +32,6 @@ var (
 	errFlashShare = fmt.Errorf("%w for this client: it has taken more than is left for all others", ingest.ErrFull)
 	// errPayloadTooLarge is for a payload above Limits.PayloadBytes.
 	errPayloadTooLarge = &packet.Error{Reason: packet.PacketTooLarge, Detail: "its payload is larger than max_payload_bytes in [mqtt]"}
-	// errBehind is for messages behind a postponed one for the same partition.
-	errBehind = errors.New("an earlier message waits")
 )
 
 // refusal returns the reason why the topic has no route.
@@ -121,7 +119,7 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 	if len(p.Payload) > metadata.BatchBytesMax { // only the stored part counts for the holder
 		p.Payload = p.Payload[:packet.CutBytes]
 	}
-	if !c.s.mayKeepRefused(c.holder, c.client, p) {
+	if !c.s.mayKeepRefused(c.holder, p) {
 		c.settle(p, seq, reason)
 		return
 	}
@@ -170,14 +168,14 @@ type refusedBytes struct {
 }
 
 // mayKeepRefused counts a refused message, and reports whether it is to be stored.
-func (s *Server) mayKeepRefused(h share.Holder, client string, p *packet.Publish) bool {
+func (s *Server) mayKeepRefused(h share.Holder, p *packet.Publish) bool {
 	r, size := &s.refusedBytes, p.Size(packet.V5)+message.Overhead
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.since) >= refusedInterval {
 		r.since, r.byHolder = time.Now(), map[share.Holder]int{}
 	}
-	if r.byHolder[h] >= refusedBytesMax || !s.config.Flash.Take(h, client, size) {
+	if r.byHolder[h] >= refusedBytesMax {
 		return false
 	}
 	r.byHolder[h] += size
@@ -211,7 +209,7 @@ func (s *Server) refuseWill(client string, o session.Owner, w *session.Will, why
 	s.count.refused.Inc()
 	reason := "its will: " + reasonText(why)
 	s.problems.add(Problem{Kind: MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
-	if s.mayKeepRefused(o.Holder(), client, &w.Message) {
+	if s.mayKeepRefused(o.Holder(), &w.Message) {
 		s.storeRefused(noWait, s.config.Router(), &w.Message, &message.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}
 }

@@ -29,6 +29,7 @@ type Server struct {
 	failures     *admission.Failures
 	connections  *admission.Table
 	refusedBytes refusedBytes
+	unstored     unstored
 	broken       brokenPublishes
 	memory       *memory
 	large        largeCache
@@ -90,7 +91,7 @@ func New(config Config) *Server {
 	s.registry, _ = s.sessions.(session.Registry)
 	s.sysTopics = newSysTopics(s)
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
-		Report: s.reportShortage, Flash: config.Flash, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, Logger: log})
+		Report: s.reportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, Logger: log})
 	return s
 }
 

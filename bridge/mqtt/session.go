@@ -27,6 +27,10 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 		IsIdle:    c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
+	if p.HasWill && err == nil {
+		c.isNeededOnSite.Store(true)
+		c.s.forgetWill(c.client)
+	}
 	c.expiry = client.Expiry
 	c.hasNoRoom = c.expiry != expiryOf(p)
 	if client.TookOver {
@@ -303,8 +307,12 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		var m message.Mapper
 		form := router.form(d, client)
 		form.Holder, err = o.Holder(), errFlashShare
-		if s.config.Flash.Take(form.Holder, client, w.Message.Size(packet.V5)) {
-			err = s.config.Appender.Append(noWait, d.partition, m.Make(&w.Message, &form, time.Now()), willStored(done), 0)
+		r := m.Make(&w.Message, &form, time.Now())
+		if d.route.IsLocal || s.config.Flash.Take(form.Holder, client, w.Message.Size(packet.V5)) {
+			err = s.config.Appender.Append(noWait, d.partition, r, willStored(done), 0)
+		}
+		if s.noteError(err) {
+			s.publishUnstored(s.newLiveCopy(d, r, &repeatable{client: client}))
 		}
 	}
 	switch {

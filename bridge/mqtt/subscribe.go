@@ -72,7 +72,8 @@ func (c *conn) expectRetained() ingest.Completion {
 }
 
 // Complete implements ingest.Completion.
-func (r *retaining) Complete(uint64, int64, error) (flush bool) {
+func (r *retaining) Complete(seq uint64, offset int64, err error) (flush bool) {
+	(*unconfirmed)(r.s).Complete(seq, offset, err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.retaining--
@@ -90,7 +91,7 @@ func (r *retaining) Flush() {}
 func (c *conn) awaitPublished() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awaitAcksBriefly(func() bool { return c.acks.Len()+c.retaining > 0 && c.checkStop() == nil })
+	c.awaitAcksBriefly(func() bool { return c.acks.Len()+int(c.retaining) > 0 && c.checkStop() == nil })
 }
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
@@ -129,6 +130,7 @@ func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	if c.reader != nil {
 		return
 	}
+	c.isNeededOnSite.Store(true)
 	c.reader = c.s.fanout.Join(c, c.client, positions)
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/retry"
 )
 
-// Flash shares the room for records. A confirmed record can't give way, so Flash refuses before the limit is reached:
+// Flash shares the room for the backlog. A confirmed record can't give way, so Flash refuses before the limit is reached:
 //
 //   - When less than half of the room is free, it counts how much each holder and each client takes.
 //   - When less than an eighth is free, it refuses each client that has taken more than is free.
@@ -29,6 +29,7 @@ type Flash struct {
 
 	due        chan struct{} // has a value when Run has to measure
 	isCounting atomic.Bool
+	isLow      atomic.Bool
 	unmeasured atomic.Int64 // bytes that were taken since the last measurement began
 
 	mu         sync.Mutex
@@ -60,6 +61,7 @@ type account struct {
 
 const (
 	countedPart = 2
+	lowPart     = 4
 	clientPart  = 8
 	wordPart    = 11
 	holderPart  = 16
@@ -106,9 +108,7 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 		f.Measure()
 	}
 	keys := keysOf(h, client)
-	if k, isRefused := f.refuses(keys); isRefused {
-		f.refusedAt = time.Now()
-		f.report(Shortage{"records on flash, which is nearly full", h, k.name})
+	if f.reject(keys) {
 		return false
 	}
 	isBurst := false // the burst of one client stops that client, not all of its holder
@@ -125,6 +125,30 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 		}
 	}
 	return true
+}
+
+// IsLow reports whether less than a quarter of the room is free. It never waits.
+func (f *Flash) IsLow() bool { return f != nil && f.isLow.Load() }
+
+// Rejects reports whether Take would return false for a client. If so, it reports the shortage as Take does, since a client
+// that waits for room sends nothing.
+func (f *Flash) Rejects(h Holder, client string) bool {
+	if f == nil || !f.isCounting.Load() {
+		return false
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.reject(keysOf(h, client))
+}
+
+// reject reports whether one of a client's accounts is rejected, and reports the shortage if so. mu is held.
+func (f *Flash) reject(keys [3]accountKey) bool {
+	k, isRefused := f.refuses(keys)
+	if isRefused {
+		f.refusedAt = time.Now()
+		f.report(Shortage{"records on flash, which is nearly full", k.holder, k.name})
+	}
+	return isRefused
 }
 
 // refuses reports whether one of a client's accounts is refused, and returns the widest one. mu is held.
@@ -184,6 +208,7 @@ func (f *Flash) update(room int64) {
 		clear(f.accounts)
 	}
 	f.isCounting.Store(room < counted)
+	f.isLow.Store(room < f.max/lowPart)
 	pending := 1.0
 	for k, a := range f.accounts {
 		if k.part == holderPart {

@@ -45,6 +45,9 @@ type Config struct {
 	ParkAfter time.Duration
 	// InheritedElsewhere returns Forwarder.Inherited of the other gateways that are alive. It may be nil.
 	InheritedElsewhere func() []Inherited
+	// IsFull reports whether full disks keep a partition from taking records: that of its leader, or those of too many followers.
+	// Its records are then rejected at once, since they would wait in memory for as long as the outage lasts. It may be nil.
+	IsFull func(metadata.PartitionID) bool
 	// IsAlone is set on a site of one. Its leader is this process, so an answer is never lost, and no other leader follows.
 	// Batches then get no numbers and no queue, and are never parked. MinInsync is not used.
 	IsAlone bool
@@ -183,6 +186,9 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	}
 	if f.cfg.IsAlone {
 		return ingest.CheckLog(f.cfg.Store.Log(p))
+	}
+	if f.cfg.IsFull != nil && f.cfg.IsFull(p) {
+		return ingest.ErrFull
 	}
 	return f.route(p).checkWritable()
 }

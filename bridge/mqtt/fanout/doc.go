@@ -32,6 +32,12 @@
 // that falls behind has a list of the messages that it got early, and skips their records. After it
 // has caught up, it gets messages early again as soon as the live tail has read all older ones.
 //
+// # A full disk
+//
+// A message that could not be stored goes through the live tail too, at the offset that it would have
+// had: see [Fanout.PublishUnstored]. Only the members of that tail get it, so no subscriber sees it
+// ahead of an older record.
+//
 // # Shared subscriptions
 //
 // A [Share] is a subscriber with readers of its own, one for each partition that this gateway

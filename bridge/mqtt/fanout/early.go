@@ -28,7 +28,7 @@ const (
 // which they were appended.
 type earlyMessages struct {
 	memory packet.Budget
-	added  chan struct{} // gets a value when there are new messages
+	added  chan struct{} // gets a value when there are new messages, here or in unstoredQueue
 	isNew  atomic.Bool   // there are new messages
 
 	mu      sync.Mutex
@@ -93,8 +93,8 @@ var sumSeed = maphash.MakeSeed()
 
 // sumOf returns a checksum of a record, by which it is found again. Records with the same sum are
 // equal for subscribers.
-func sumOf(r *batch.Record, topic string) uint64 {
-	return maphash.Bytes(sumSeed, r.Value) + 3*maphash.String(sumSeed, topic) + 5*uint64(r.Timestamp)
+func sumOf(value []byte, topic string, timestamp int64) uint64 {
+	return maphash.Bytes(sumSeed, value) + 3*maphash.String(sumSeed, topic) + 5*uint64(timestamp)
 }
 
 // PublishEarly offers a QoS 0 message to the subscribers that keep up, before its record is
@@ -109,7 +109,7 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 	var room [8]*subscription
 	if len(f.tree.match(room[:0], topic)) > 0 && !message.IsCopy(r) {
 		// The message has no partition: positions do not depend on it.
-		p.early.add(message.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r, topic))
+		p.early.add(message.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp))
 	}
 }
 
@@ -208,6 +208,21 @@ func (e *earlyMessages) noteRecord(sum uint64) (wasOffered bool) {
 	e.free(&e.entries[i])
 	e.next = max(e.next, e.first+uint64(i)+1) // older messages would be out of order
 	e.inOrder = e.dropBefore(at) > i
+	return wasOffered
+}
+
+// noteUnstored is like noteRecord for a message that will have no record. It says nothing about older entries, since it may have
+// overtaken the records of other clients.
+func (e *earlyMessages) noteUnstored(sum uint64) (wasOffered bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	i := slices.IndexFunc(e.entries, func(x entry) bool { return x.message != nil && x.sum == sum })
+	if i < 0 {
+		return false
+	}
+	wasOffered = e.entries[i].kind == entryOffered
+	e.free(&e.entries[i])
+	e.dropBefore(time.Time{})
 	return wasOffered
 }
 
@@ -352,8 +367,7 @@ func (t *tail) offer(m *message.Message, n uint64, to func(*partitionReader) boo
 }
 
 // dropDelivered removes the offers of a QoS 0 record to readers that have got the message early.
-func (t *tail) dropDelivered(sum uint64) {
-	wasOffered := t == t.p.live && t.p.early.noteRecord(sum)
+func (t *tail) dropDelivered(sum uint64, wasOffered bool) {
 	for i := range t.offers {
 		if o := &t.offers[i]; wasOffered && o.isEarly || o.skips(sum) {
 			o.partitionReader = nil

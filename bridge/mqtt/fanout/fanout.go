@@ -100,7 +100,6 @@ type Config struct {
 	Lists    packet.Budget        // for the retained topics that subscribers still have to get; nil for Memory
 	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
 	Report   func(share.Shortage) // of the limit of shared subscriptions; may be nil
-	Flash    *share.Flash         // counts the entries of Site; may be nil
 	Logger   *slog.Logger
 
 	// QueueQoS0 makes a session that was away get the QoS 0 deliveries that it has missed, which MQTT leaves
@@ -113,7 +112,7 @@ type Config struct {
 
 // MissedCounter returns the counter for Config.Missed.
 func MissedCounter(set *metrics.Set) *metrics.Counter {
-	return metric.Counter(set, "cistern_mqtt_delivery_missed_total", "Records that were deleted or lost before a slow or absent subscriber got them.")
+	return metric.Counter(set, "cistern_mqtt_delivery_missed_total", "Messages that a slow or absent subscriber did not get: they were deleted or lost first, or the disk was full.")
 }
 
 // Fanout delivers the committed records of all partitions to subscribers.

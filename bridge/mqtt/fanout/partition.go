@@ -10,12 +10,13 @@ import (
 
 // partition is a partition that has readers. Its tails are the goroutines that read the log.
 type partition struct {
-	id      metadata.PartitionID
-	log     Log
-	readers int // number of readers
-	live    *tail
-	early   earlyMessages
-	done    chan struct{} // closed when the last reader has left
+	id       metadata.PartitionID
+	log      Log
+	readers  int // number of readers
+	live     *tail
+	early    earlyMessages
+	unstored unstoredQueue
+	done     chan struct{} // closed when the last reader has left
 
 	behind    []*partitionReader // readers that wait for a catch-up tail; the one that waits longest is the first
 	isQueued  bool               // in Fanout.queue

@@ -501,8 +501,7 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 			value = nil
 		}
 		if s.isDue(e, value) {
-			hasRoom := value == nil || s.f.c.Flash.Take(e.Creator.Holder, e.Creator.Client, len(s.name)+len(value))
-			if !hasRoom || !s.put(self, value) {
+			if !s.put(self, value) {
 				return false
 			}
 			if len(e.Clients) > 0 && (s.savedEntry == nil || len(s.savedEntry.Clients) == 0) {

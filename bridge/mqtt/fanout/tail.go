@@ -54,11 +54,14 @@ var buffers = sync.Pool{New: func() any { return new([]byte) }}
 func (t *tail) runLive() {
 	moved, unwatch := t.p.log.Watch()
 	defer unwatch()
+	defer t.dropUnstored()
 	pause := retry.Backoff{Min: pauseMin, Max: pauseMax}
 	for !t.p.isClosed() {
 		t.offerEarly()
+		unstoredDue := t.offerUnstored()
 		if t.next.Load() >= t.p.log.HighWatermark() {
 			select {
+			case <-unstoredDue:
 			case <-moved:
 			case <-t.p.early.added:
 			case <-t.p.done:
@@ -124,6 +127,9 @@ func (t *tail) read(buf *[]byte) (err error) {
 				t.skip(header.NextOffset(), err)
 				break
 			}
+			if t == t.p.live {
+				t.offerUnstored()
+			}
 			if r.Offset >= t.next.Load() {
 				t.offerRecord(&r)
 			}
@@ -181,7 +187,8 @@ func (t *tail) offerRecord(r *batch.Record) {
 	}
 	isUnconfirmed := message.IsUnconfirmed(r)
 	if isUnconfirmed {
-		t.dropDelivered(sumOf(r, topic))
+		sum := sumOf(r.Value, topic, r.Timestamp)
+		t.dropDelivered(sum, t == t.p.live && t.p.early.noteRecord(sum))
 	}
 	for i := range t.offers {
 		t.deliver(&t.offers[i], m)

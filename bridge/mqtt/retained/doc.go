@@ -19,6 +19,9 @@
 // only if it differs from the one in the table. So a topic costs at most one write in an interval,
 // and an unchanged topic costs none.
 //
+// While the disk is full, messages have no records. Their gateway writes them to the table itself: see
+// [Index.Keep].
+//
 // # Order
 //
 // Of two messages of one topic in one partition, the one with the higher offset is newer. Streams

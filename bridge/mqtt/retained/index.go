@@ -70,6 +70,8 @@ type Index struct {
 	refused *metrics.Counter // messages that are not retained, since the table is full
 	missed  *metrics.Counter // messages that a new subscriber did not get; fanout.Config.Missed is the same counter
 
+	kept chan struct{} // gets a value after Keep
+
 	mu     sync.Mutex
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
 	topics []string         // of recent, sorted
@@ -92,7 +94,7 @@ type Index struct {
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	return &Index{c: c, recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+	return &Index{c: c, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
@@ -143,19 +145,28 @@ func (i *Index) Observe(m *message.Message) {
 	v := encode(m, kind)
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	old, isKnown := i.recent[m.Topic]
+	old := i.recent[m.Topic]
 	if !v.isNewer(old) {
 		return
 	}
-	size := -len(old)
-	if !isKnown {
-		size = entryBytes + len(m.Topic)
-	}
-	if kind == whole && i.bytes+size+len(v) > recentBytesMax { // no room for the payload
+	if kind == whole && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no room for the payload
 		v = encode(m, inLog)
 	}
-	size += len(v)
-	if !isKnown {
+	i.putRecent(m, v)
+}
+
+// growth returns by how many bytes recent grows with a new value for a topic. The mutex is held.
+func (i *Index) growth(topic string, v value) int {
+	if old, isKnown := i.recent[topic]; isKnown {
+		return len(v) - len(old)
+	}
+	return entryBytes + len(topic) + len(v)
+}
+
+// putRecent stores the value of m in recent, unless its topic is new and there is no room. The mutex is held.
+func (i *Index) putRecent(m *message.Message, v value) {
+	size := i.growth(m.Topic, v)
+	if _, isKnown := i.recent[m.Topic]; !isKnown {
 		if i.bytes+size > recentBytesMax && !i.admitRecent(m, size) {
 			i.refuse(m.Topic, noRoom)
 			return
@@ -201,14 +212,18 @@ func (i *Index) Problem() string {
 
 // prune removes the messages from recent that the table has.
 func (i *Index) prune() {
+	i.removeRecentIf(func(_ string, v value) bool { return i.isCovered(v) })
+}
+
+func (i *Index) removeRecentIf(isObsolete func(topic string, v value) bool) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.topics = slices.DeleteFunc(i.topics, func(topic string) bool {
-		isCovered := i.isCovered(i.recent[topic])
-		if isCovered {
+		remove := isObsolete(topic, i.recent[topic])
+		if remove {
 			i.removeRecent(topic)
 		}
-		return isCovered
+		return remove
 	})
 }
 
@@ -220,7 +235,7 @@ func (i *Index) isCovered(v value) bool {
 	}
 	p, _ := v.header()
 	position, isKnown := i.position(p.partition)
-	return isKnown && p.offset < position
+	return isKnown && p.offset < position && !v.isUnstored()
 }
 
 // latest returns the newest value of a topic, or nil.

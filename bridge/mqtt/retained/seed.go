@@ -37,7 +37,7 @@ func (i *Index) Seed(ctx context.Context, messages []*message.Message, replaces 
 		}
 	}
 	for p := range found {
-		if err := i.putMessages(ctx, positions[p], found[p]); err != nil {
+		if err := i.putMessages(ctx, found[p], positions[p]); err != nil {
 			return err
 		}
 	}

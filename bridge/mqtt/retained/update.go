@@ -6,6 +6,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
+	"slices"
+	"sync"
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
@@ -58,6 +60,9 @@ type progress struct {
 // Run updates the table with the retained messages of the partitions that this gateway leads, until
 // ctx ends.
 func (i *Index) Run(ctx context.Context) error {
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	writer.Go(func() { i.writeUnstored(ctx) })
 	swept, pruned := time.Now(), time.Time{}
 	var positions []byte
 	for ctx.Err() == nil {
@@ -248,7 +253,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needs(topic, v) })
 	written, hasMessages := i.c.Store.Stats().BytesWritten, len(found) > 0
 	if hasMessages {
-		if err := i.putMessages(ctx, positionChange(p, g.next), found); err != nil {
+		if err := i.putMessages(ctx, found, positionChange(p, g.next)); err != nil {
 			return err
 		}
 	}
@@ -265,9 +270,9 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	return nil
 }
 
-// putMessages writes messages to the table, by topic. Each write begins with position, from which the messages were read. If
+// putMessages writes messages to the table, by topic. Each write begins with the position, if any, from which they were read. If
 // it arrives late, the position is set back with it, and the new leader reads all later records again: see Order in doc.go.
-func (i *Index) putMessages(ctx context.Context, position table.Change, found map[string]value) error {
+func (i *Index) putMessages(ctx context.Context, found map[string]value, position ...table.Change) error {
 	freeing, small := i.makeRoom(found), []table.Change{}
 	writes := [][]table.Change{freeing}
 	for topic, v := range found {
@@ -281,7 +286,7 @@ func (i *Index) putMessages(ctx context.Context, position table.Change, found ma
 		if len(changes) == 0 {
 			continue
 		}
-		if err := i.putAll(ctx, append([]table.Change{position}, changes...)); err != nil {
+		if err := i.putAll(ctx, slices.Concat(position, changes)); err != nil {
 			return err
 		}
 	}
@@ -310,24 +315,27 @@ func (i *Index) needs(topic string, v value) bool {
 	p, _ := v.header()
 	switch {
 	case !isStored:
-		return p.kind != deleted || i.isSpread(topic, p.partition.Stream)
+		return p.kind != deleted || i.isSpread(topic, p)
 	case !v.isNewer(old):
 		return false
 	}
-	return i.isSpread(topic, p.partition.Stream) || !v.repeats(old)
+	return i.isSpread(topic, p) || !v.repeats(old)
 }
 
 // isSpread reports whether messages of one topic may be in several partitions. Then the leaders of
 // these partitions compare their messages with the table. So it always has to have the newest one,
 // even if that is a deletion or a repetition.
-func (i *Index) isSpread(topic, stream string) bool {
-	c, _ := i.c.Store.Stream(stream)
+func (i *Index) isSpread(topic string, h valueHeader) bool {
+	if h.flags&unstored != 0 { // it has bypassed the log, whose leader may not have written the older messages yet
+		return true
+	}
+	c, _ := i.c.Store.Stream(h.partition.Stream)
 	return c.Partitioner == metadata.PartitionByGateway || i.c.IsSplit != nil && i.c.IsSplit(topic)
 }
 
 // changeOf returns the change of the table for v.
 func (i *Index) changeOf(topic string, v value) table.Change {
-	if p, _ := v.header(); p.kind == deleted && !i.isSpread(topic, p.partition.Stream) {
+	if p, _ := v.header(); p.kind == deleted && !i.isSpread(topic, p) {
 		v = nil
 	}
 	return table.Change{Key: topic, Value: v}
@@ -411,6 +419,8 @@ func (i *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 	}
 	now := time.Now()
 	switch {
+	case p.kind == deleted && v.isUnstored() && i.From(p.partition) <= p.offset:
+		return false // an older message may still be read from the log
 	case p.kind == deleted:
 		return now.Sub(time.UnixMilli(p.time)).Abs() > sweepInterval
 	case p.kind == inLog && p.offset < log.StartOffset():

@@ -28,6 +28,7 @@ const (
 	deleted = 3 // the topic has no retained message any more
 
 	kindMask   = 0x0f
+	unstored   = 0x20 // the message has no record, and comes right after the one at its offset: see Index.Keep
 	expires    = 0x40 // the message has an expiry interval
 	clockUnset = 0x80 // see message.Message
 )
@@ -136,10 +137,12 @@ func (v value) isNewer(old value) bool {
 	a, _ := v.header()
 	b, _ := old.header()
 	if a.partition == b.partition {
-		return a.offset > b.offset
+		return a.offset > b.offset || a.offset == b.offset && a.flags&unstored != 0
 	}
 	return a.time >= b.time
 }
+
+func (v value) isUnstored() bool { return len(v) > 0 && v[0]&unstored != 0 }
 
 // repeats reports whether v and old are equal for subscribers.
 func (v value) repeats(old value) bool {
@@ -163,6 +166,9 @@ func (v value) message(topic string) *message.Message {
 	m := &message.Message{Topic: topic, Client: client, Holder: holder, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
 		Time: time.UnixMilli(p.time), ClockUnset: p.flags&clockUnset != 0, Properties: publish.Properties,
 		Partition: p.partition, Offset: p.offset, Size: message.Overhead + len(topic) + len(v)}
+	if v.isUnstored() {
+		m.Partition, m.Offset = metadata.PartitionID{}, 0
+	}
 	m.SetExpires()
 	return m
 }

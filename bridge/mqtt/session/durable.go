@@ -21,7 +21,6 @@ type Config struct {
 	Gateway string                    // name of this gateway
 	IsAlive func(gateway string) bool // reports whether another gateway of the site is alive; nil for a gateway on its own
 	Publish Publish                   // publishes wills
-	Flash   *share.Flash              // counts the entries that are written; may be nil
 	Report  func(share.Shortage)      // may be nil
 	Logger  *slog.Logger
 

@@ -18,7 +18,6 @@ const (
 
 var (
 	errShare = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
-	errFlash = fmt.Errorf("%w for this client, which has taken more flash than is left", table.ErrFull)
 )
 
 // Classes of a holder's sessions. The higher class gives way first, and in a class the newest session.
@@ -35,9 +34,6 @@ func newLimit(thing string, bytesMax int, report func(share.Shortage)) share.Lim
 // admit returns an error if the entry of a client may not change from old to value. It may end other sessions for room.
 // used has the bytes of the table, with the changes that are about to be written. mu is held.
 func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
-	if !cl.entry.isEmpty() && !d.c.Flash.Take(cl.entry.Holder(), cl.id, table.SizeOf(cl.id, value)) {
-		return errFlash
-	}
 	growth, part := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newPart
 	if growth <= 0 {
 		return nil

@@ -1,0 +1,54 @@
+package site
+
+import (
+	"slices"
+
+	"cistern/gossip/metadata"
+)
+
+// fullDisks has, for each gateway whose disk has no room for more backlog, the lanes that are full: see segstore.Store.FullLanes.
+type fullDisks map[string]uint8
+
+// noteFullDisks takes the full disks from gossip, so that isFull needs no lock.
+func (s *Site) noteFullDisks() {
+	var all fullDisks
+	for _, m := range s.presentMembers() {
+		if m.Meta.FullLanes == 0 {
+			continue
+		}
+		if all == nil {
+			all = fullDisks{}
+		}
+		all[m.Name] = m.Meta.FullLanes
+	}
+	s.fullDisks.Store(&all)
+}
+
+// isFull implements forward.Config.IsFull.
+func (s *Site) isFull(id metadata.PartitionID) bool {
+	all := s.fullDisks.Load()
+	if all == nil || len(*all) == 0 {
+		return false
+	}
+	image := s.Image()
+	p := image.Partition(id)
+	if p == nil || !image.Streams[id.Stream].Config.Drains() {
+		return false
+	}
+	c := image.Streams[id.Stream].Config
+	lane := uint8(1) << max(0, slices.Index(metadata.Lanes, c.Lane))
+	isFull := func(n metadata.NodeID) bool { return (*all)[image.NameOf(n)]&lane != 0 }
+	if isFull(p.Leader) {
+		return true
+	}
+	full, usable := 0, 0
+	for _, n := range p.Replicas {
+		switch {
+		case isFull(n):
+			full++
+		case !image.Members[n].Fenced:
+			usable++
+		}
+	}
+	return c.Acks == metadata.AcksAll && full > 0 && usable < s.minInsync(id)
+}

@@ -1,0 +1,137 @@
+package fanout
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/retry"
+)
+
+const (
+	// maxUnstored and maxUnstoredBytes limit the unstored messages that wait for the live tail of one partition.
+	maxUnstored, maxUnstoredBytes = 8192, 4 << 20
+	// maxUnstoredWait is how long such a message waits for the records before it. They may never come, for example
+	// after an unclean election.
+	maxUnstoredWait = time.Second
+	// unstoredPerFlush keeps a burst from filling the queues of subscribers that are fast enough.
+	unstoredPerFlush = 32
+)
+
+// unstoredQueue has the unstored messages of a partition that the live tail has not offered yet.
+type unstoredQueue struct {
+	length atomic.Int32 // of entries; the live tail checks it for each record
+
+	mu      sync.Mutex
+	entries []unstoredEntry // oldest first
+	bytes   int
+}
+
+type unstoredEntry struct {
+	message.Unstored
+	due time.Time // the end of maxUnstoredWait
+}
+
+// PublishUnstored offers a message to the subscribers that keep up with its partition, after the records before it. It never
+// blocks. Subscribers that are behind or away miss it, and Config.Missed counts that for those that are connected.
+func (f *Fanout) PublishUnstored(u message.Unstored) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	var room [8]*subscription
+	p := f.partitions[u.Partition]
+	if p == nil || len(f.tree.match(room[:0], u.Message.Topic)) == 0 {
+		return
+	}
+	q := &p.unstored
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	isFull := len(q.entries) >= maxUnstored || q.bytes >= maxUnstoredBytes
+	if isFull || !f.c.Memory.Reserve(u.Message.Size) {
+		f.c.Missed.Inc()
+		return
+	}
+	q.entries, q.bytes = append(q.entries, unstoredEntry{u, time.Now().Add(maxUnstoredWait)}), q.bytes+u.Message.Size
+	q.length.Add(1)
+	retry.Wake(p.early.added)
+}
+
+// pop removes the oldest message if the live tail has reached its place, or if it has waited long enough. Otherwise it returns
+// nil, and how long that message may still wait, or 0 if there is none.
+func (q *unstoredQueue) pop(next int64) (m *message.Message, wait time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.entries) == 0 {
+		return nil, 0
+	}
+	first := q.entries[0]
+	if wait = time.Until(first.due); next < first.Before && wait > 0 {
+		return nil, wait
+	}
+	q.entries[0] = unstoredEntry{}
+	q.entries, q.bytes = q.entries[1:], q.bytes-first.Message.Size
+	q.length.Add(-1)
+	return first.Message, 0
+}
+
+// offerUnstored offers the unstored messages that are due. The channel gets a value when the next one is, and is nil if none waits.
+func (t *tail) offerUnstored() <-chan time.Time {
+	if t.p.unstored.length.Load() == 0 {
+		return nil
+	}
+	defer t.flush()
+	for n := 1; ; n++ {
+		m, wait := t.p.unstored.pop(t.next.Load())
+		switch {
+		case m == nil && wait > 0:
+			return time.After(wait)
+		case m == nil:
+			return nil
+		}
+		t.offerEarly() // so that the list of early messages knows who has this one already
+		t.offerOneUnstored(m)
+		t.f.c.Memory.Release(m.Size)
+		if n%unstoredPerFlush == 0 {
+			t.flush()
+		}
+	}
+}
+
+func (t *tail) offerOneUnstored(m *message.Message) {
+	t.f.mu.RLock()
+	defer t.f.mu.RUnlock()
+	sum := sumOf(m.Payload, m.Topic, m.Time.UnixMilli())
+	t.matched = t.f.tree.match(t.matched[:0], m.Topic)
+	isMissed := false
+	for _, sub := range t.matched {
+		switch s := sub.in(t.p); {
+		case s == nil:
+		case s.tail.Load() == t:
+			t.addOffer(s.partitionReader, sub, m)
+		default:
+			isMissed = true
+		}
+	}
+	t.dropDelivered(sum, t.p.early.noteUnstored(sum))
+	for _, o := range t.offers {
+		switch {
+		case o.partitionReader == nil:
+		case o.reader.s.Deliver(m, o.delivery):
+			t.noteFlush(o.reader.s)
+		default:
+			isMissed = true
+		}
+	}
+	t.clearOffers()
+	if isMissed {
+		t.f.c.Missed.Inc()
+	}
+}
+
+// dropUnstored frees the messages that wait when the live tail ends.
+func (t *tail) dropUnstored() {
+	for m, _ := t.p.unstored.pop(math.MaxInt64); m != nil; m, _ = t.p.unstored.pop(math.MaxInt64) {
+		t.f.c.Memory.Release(m.Size)
+	}
+}

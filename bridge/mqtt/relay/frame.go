@@ -1,0 +1,85 @@
+package relay
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
+)
+
+// A frame is its length in four bytes, big-endian, followed by a wireMessage in msgpack.
+type wireMessage struct {
+	Stream     string `msgpack:"s"`
+	Partition  int32  `msgpack:"p"`
+	Before     int64  `msgpack:"o"`
+	Client     string `msgpack:"c,omitempty"`
+	Time       int64  `msgpack:"t"` // in ms since 1970
+	ClockUnset bool   `msgpack:"u,omitempty"`
+	Publish    []byte `msgpack:"m"` // an MQTT 5 PUBLISH at QoS 0
+}
+
+// maxFrameBytes fits the largest message that a gateway accepts.
+const maxFrameBytes = metadata.LargeBatchBytesMax + 4<<10
+
+var errMalformed = errors.New("malformed frame")
+
+func encodeFrame(u message.Unstored) []byte {
+	m := u.Message
+	p := packet.Publish{Topic: []byte(m.Topic), Payload: m.Payload, Retain: m.Retain, Properties: m.Properties}
+	body, err := msgpack.Marshal(&wireMessage{Stream: u.Partition.Stream, Partition: u.Partition.Partition, Before: u.Before,
+		Client: m.Client, Time: m.Time.UnixMilli(), ClockUnset: m.ClockUnset, Publish: p.AppendTo(nil, packet.V5)})
+	if err != nil {
+		panic(err) // it has only strings and numbers
+	}
+	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(body)), uint32(len(body))), body...)
+}
+
+// readFrame returns the next message. The error is errMalformed, or that of in.
+func readFrame(in io.Reader) (message.Unstored, error) {
+	var length [4]byte
+	if _, err := io.ReadFull(in, length[:]); err != nil {
+		return message.Unstored{}, err
+	}
+	n := binary.BigEndian.Uint32(length[:])
+	if n > maxFrameBytes {
+		return message.Unstored{}, fmt.Errorf("%w: %d bytes, the limit is %d", errMalformed, n, maxFrameBytes)
+	}
+	body := make([]byte, n)
+	if _, err := io.ReadFull(in, body); err != nil {
+		return message.Unstored{}, err
+	}
+	u, err := decodeBody(body)
+	if err != nil {
+		return u, fmt.Errorf("%w: %w", errMalformed, err)
+	}
+	return u, nil
+}
+
+func decodeBody(body []byte) (u message.Unstored, err error) {
+	var w wireMessage
+	if err := msgpack.Unmarshal(body, &w); err != nil {
+		return u, err
+	}
+	h, n, err := packet.ParseHeader(w.Publish)
+	if err != nil {
+		return u, err
+	}
+	var p packet.Publish
+	if err := p.Decode(packet.V5, h.Flags, w.Publish[n:]); err != nil {
+		return u, err
+	}
+	m := &message.Message{Topic: string(p.Topic), Client: w.Client, Payload: p.Payload, Retain: p.Retain, Properties: p.Properties,
+		Time: time.UnixMilli(w.Time), ClockUnset: w.ClockUnset, Size: message.Overhead + len(w.Publish)}
+	if !message.IsTopic(m.Topic) {
+		return u, fmt.Errorf("%q is not a topic", m.Topic)
+	}
+	m.SetExpires()
+	return message.Unstored{Message: m, Partition: metadata.PartitionID{Stream: w.Stream, Partition: w.Partition}, Before: w.Before}, nil
+}

@@ -1,0 +1,75 @@
+package retained
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/retry"
+)
+
+// unstoredPause is the time between two writes of unstored messages. Devices that retain every reading then cost at most
+// five commits a second.
+const unstoredPause = 200 * time.Millisecond
+
+// Keep retains a message that has no record, since the disk is full. New subscribers at this gateway get it at once. Run writes
+// it to the table, which has reserved room, for the other gateways and for the next start.
+func (i *Index) Keep(u message.Unstored) {
+	v := encode(u.Message, kindOf(u.Message))
+	h, rest := v.header()
+	h.flags, h.partition, h.offset = h.flags|unstored, u.Partition, u.Before-1
+	v = append(h.append(nil), rest...)
+
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	old := i.recent[u.Message.Topic]
+	if !v.isNewer(old) {
+		return
+	}
+	if len(old) > 0 && i.bytes+len(v)-len(old) > recentBytesMax {
+		i.refuse(u.Message.Topic, noRoom)
+		return
+	}
+	i.putRecent(u.Message, v)
+	retry.Wake(i.kept)
+}
+
+// writeUnstored moves the messages of Keep from recent to the table, until ctx ends.
+func (i *Index) writeUnstored(ctx context.Context) {
+	pause := retry.Backoff{Min: time.Second, Max: pauseMin}
+	for retry.Await(ctx, i.kept) == nil {
+		wait := unstoredPause
+		if err := i.putUnstored(ctx); err == nil {
+			pause.Reset()
+		} else {
+			wait = pause.Next()
+			retry.Wake(i.kept)
+		}
+		_ = retry.Sleep(ctx, wait)
+	}
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	if err := i.putUnstored(last); err != nil {
+		i.c.Logger.Warn("mqtt: retained messages that were published while the disk was full are lost", "error", err)
+	}
+}
+
+func (i *Index) putUnstored(ctx context.Context) error {
+	i.mu.Lock()
+	all := maps.Clone(i.recent)
+	i.mu.Unlock()
+	maps.DeleteFunc(all, func(_ string, v value) bool { return !v.isUnstored() })
+	found := maps.Clone(all)
+	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needs(topic, v) })
+	if len(found) > 0 {
+		ctx, cancel := context.WithTimeout(ctx, putTimeout)
+		defer cancel()
+		if err := i.putMessages(ctx, found); err != nil {
+			return err
+		}
+	}
+	i.removeRecentIf(func(topic string, v value) bool { return bytes.Equal(v, all[topic]) })
+	return nil
+}

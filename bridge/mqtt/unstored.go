@@ -1,0 +1,254 @@
+package mqtt
+
+import (
+	"errors"
+	"hash/maphash"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+// Local publish/subscribe must not depend on the backlog. So when a full disk rejects a message, the connected subscribers of all
+// gateways still get it, at QoS 0, and it is still retained. Its publisher gets no ack. A QoS 0 message is lost to the upstream.
+// One at QoS 1 is stored when its publisher repeats it, and subscribers then get it a second time, which QoS 1 allows. A QoS 2
+// message must not be duplicated, so it has to wait.
+//
+//	conn ─▶ Appender ─ErrFull─▶ unstored.queue ─▶ fan-out here, Config.Retain, Config.Relay ─▶ fan-out at other gateways
+
+// unstored has the state of the server for messages that a full disk has rejected.
+type unstored struct {
+	lastFull atomic.Int64 // when the disk last rejected a record, since Server.began; 0 if it never has
+
+	mu        sync.Mutex
+	queue     []message.Unstored // their size is reserved from memory.queues
+	isRunning bool               // the goroutine runUnstored
+	shown     shownMessages
+}
+
+// watchAfterFull is how long after a rejection the server expects more: see Server.mayBeFull.
+const watchAfterFull = 10 * time.Minute
+
+// mayBeFull reports whether a leader may reject the next records. Only then is a copy of each one worth its cost: see watched.
+func (s *Server) mayBeFull() bool {
+	last := time.Duration(s.unstored.lastFull.Load())
+	return s.config.Flash.IsLow() || last != 0 && time.Since(s.began)-last < watchAfterFull
+}
+
+// noteError notes whether an error of the Appender means that a disk is full, and returns that.
+func (s *Server) noteError(err error) (isFull bool) {
+	if isFull = errors.Is(err, ingest.ErrFull); isFull {
+		s.unstored.lastFull.Store(int64(time.Since(s.began)) + 1)
+	}
+	return isFull
+}
+
+// liveCopy is a message that may have to be delivered without its record.
+type liveCopy struct {
+	message   *message.Message // its size is reserved from memory.queues
+	partition metadata.PartitionID
+	sent      *repeatable // nil if the message is never repeated
+}
+
+// newLiveCopy returns nil if subscribers must not get the record, or if there is no memory for it.
+func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) *liveCopy {
+	if message.IsCopy(r) {
+		return nil
+	}
+	m := message.FromRecord(metadata.PartitionID{}, r, d.topic)
+	if m.QoS = 0; !s.memory.queues.Reserve(m.Size) {
+		return nil
+	}
+	return &liveCopy{m, d.partition, sent}
+}
+
+// publishUnstored queues a message for the subscribers, unless they have it already. l may be nil. It never blocks.
+func (s *Server) publishUnstored(l *liveCopy) {
+	if l == nil {
+		return
+	}
+	u := &s.unstored
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if l.sent != nil && u.shown.add(*l.sent, l.message) {
+		s.memory.queues.Release(l.message.Size)
+		return
+	}
+	s.count.unstored.Inc()
+	u.queue = append(u.queue, message.Unstored{Message: l.message, Partition: l.partition})
+	if !u.isRunning {
+		u.isRunning = true
+		go s.runUnstored()
+	}
+}
+
+// runUnstored delivers the queue until it is empty. It has a goroutine of its own, since it may have to wait for other gateways.
+func (s *Server) runUnstored() {
+	for all := s.unstored.take(); len(all) > 0; all = s.unstored.take() {
+		ends := map[metadata.PartitionID]int64{}
+		for i := range all {
+			u := &all[i]
+			if _, ok := ends[u.Partition]; !ok {
+				ends[u.Partition] = s.endOf(u.Partition)
+			}
+			u.Before = ends[u.Partition]
+			if u.Message.Retain && s.config.Retain != nil {
+				s.config.Retain(*u)
+			}
+			s.memory.queues.Release(u.Message.Size)
+			s.fanout.PublishUnstored(*u)
+		}
+		if s.config.Relay != nil {
+			s.config.Relay(all)
+		}
+	}
+}
+
+func (u *unstored) take() (all []message.Unstored) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	all, u.queue = u.queue, nil
+	u.isRunning = len(all) > 0
+	return all
+}
+
+// endOf returns the offset after the acknowledged records of a partition, or 0 if that is not known.
+func (s *Server) endOf(p metadata.PartitionID) int64 {
+	if s.config.Logs == nil {
+		return 0
+	}
+	log, err := s.config.Logs(p)
+	if err != nil {
+		return 0
+	}
+	if r, ok := log.(fanout.Refresher); ok {
+		if done := r.Refresh(); done != nil {
+			<-done
+		}
+	}
+	return log.HighWatermark()
+}
+
+// DeliverUnstored offers a message that another gateway could not store to the subscribers here. It never blocks.
+func (s *Server) DeliverUnstored(u message.Unstored) { s.fanout.PublishUnstored(u) }
+
+// repeatable identifies a message that its sender repeats until it is stored. Wills have the packet id 0.
+type repeatable struct {
+	client   string
+	packetID uint16
+}
+
+// shownMessages remembers the unstored messages that subscribers have got, so that a device that repeats a command every few
+// seconds does not have it executed each time. It has two generations of hashes, and forgets the older one from time to time.
+type shownMessages struct {
+	current, previous map[uint64]uint64 // the content by repeatable
+	since             time.Time         // of current
+}
+
+const (
+	maxShown      = 1 << 15 // entries of a generation
+	shownLifetime = time.Hour
+)
+
+var shownSeed = maphash.MakeSeed()
+
+// add reports whether m repeats the last message with its packet id.
+func (s *shownMessages) add(sent repeatable, m *message.Message) (isRepeated bool) {
+	if len(s.current) >= maxShown || s.current == nil || time.Since(s.since) >= shownLifetime {
+		s.current, s.previous, s.since = map[uint64]uint64{}, s.current, time.Now()
+	}
+	key := maphash.Comparable(shownSeed, sent)
+	content := maphash.String(shownSeed, m.Topic) + 3*maphash.Bytes(shownSeed, m.Payload)
+	last, ok := s.current[key]
+	if !ok {
+		last, ok = s.previous[key]
+	}
+	s.current[key] = content
+	return ok && last == content
+}
+
+// forgetWill is called when a client connects with a will, which is a new message even if it equals the last one.
+func (s *Server) forgetWill(client string) {
+	u := &s.unstored
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	key := maphash.Comparable(shownSeed, repeatable{client: client})
+	delete(u.shown.current, key)
+	delete(u.shown.previous, key)
+}
+
+// watched is the Completion for a record that its leader may still reject. It wraps the usual one, which may be nil.
+type watched struct {
+	c    *conn
+	live *liveCopy
+	next ingest.Completion
+}
+
+// appendWatched appends a record, and delivers its live copy if its leader rejects it later.
+func (c *conn) appendWatched(l *liveCopy, r *batch.Record, next ingest.Completion, seq uint64) error {
+	w := &watched{c, l, next}
+	c.mu.Lock()
+	c.watching++
+	c.mu.Unlock()
+	if err := c.s.config.Appender.Append(&c.scratch.sender, l.partition, r, w, seq); err != nil {
+		c.s.memory.queues.Release(l.message.Size)
+		w.end()
+		return err
+	}
+	c.hasNewWatched = true
+	return nil
+}
+
+// Complete implements ingest.Completion.
+func (w *watched) Complete(seq uint64, offset int64, err error) (flush bool) {
+	if w.c.s.noteError(err) {
+		w.c.s.publishUnstored(w.live)
+	} else {
+		w.c.s.memory.queues.Release(w.live.message.Size)
+	}
+	w.end()
+	return w.next != nil && w.next.Complete(seq, offset, err)
+}
+
+// Flush implements ingest.Completion.
+func (w *watched) Flush() { w.next.Flush() }
+
+func (w *watched) end() {
+	w.c.mu.Lock()
+	defer w.c.mu.Unlock()
+	if w.c.watching--; w.c.watching == 0 {
+		w.c.changed.Broadcast()
+	}
+}
+
+// awaitWatched waits for the results of the client's earlier records, so that an unstored message does not overtake them. It
+// waits only once for the same records, since their followers may be full too.
+func (c *conn) awaitWatched() {
+	if !c.hasNewWatched {
+		return
+	}
+	c.hasNewWatched = false
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.awaitAcksBriefly(func() bool { return c.watching > 0 && c.checkStop() == nil })
+}
+
+// unconfirmed is the Completion for QoS 0 messages. It counts those that their leader rejects.
+type unconfirmed Server
+
+// Complete implements ingest.Completion.
+func (u *unconfirmed) Complete(_ uint64, _ int64, err error) (flush bool) {
+	if err != nil {
+		u.count.dropped.Inc()
+		(*Server)(u).noteError(err)
+	}
+	return false
+}
+
+// Flush implements ingest.Completion.
+func (u *unconfirmed) Flush() {}

@@ -1,0 +1,221 @@
+package mqtt
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+// fullGateway is a gateway whose stream "mqtt" can be made full. Topics below local/ have a stream that never is.
+type fullGateway struct {
+	*gateway
+	isFull atomic.Bool
+	panel  *client // subscribes to all topics
+}
+
+func startFull(t *testing.T, change ...func(*setup)) *fullGateway {
+	g := &fullGateway{}
+	isFull := func(p metadata.PartitionID) bool { return g.isFull.Load() && p.Stream == "mqtt" }
+	g.gateway = start(t, append([]func(*setup){inMemory, func(c *setup) {
+		c.Routes = []Route{{Filter: "local/#", Stream: "local", IsLocal: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
+		c.IsFull, c.Limits.ResendTime = isFull, 2*time.Second
+	}}, change...)...)
+	g.store.checkRecord = func(p metadata.PartitionID, _ *batch.Record) error {
+		if isFull(p) {
+			return ingest.ErrFull
+		}
+		return nil
+	}
+	g.panel = g.connect(packet.V311, "panel")
+	g.panel.subscribe("#", 1)
+	synctest.Wait()
+	return g
+}
+
+func payload(text string) func(*packet.Publish) {
+	return func(p *packet.Publish) { p.Payload = []byte(text) }
+}
+
+// wantOnly checks that the client gets these messages, as "payload QoS", and no other packet.
+func (c *client) wantOnly(want ...string) {
+	c.t.Helper()
+	var got []string
+	for range want {
+		p := c.expectPublish()
+		got = append(got, fmt.Sprint(string(p.Payload), " ", p.QoS))
+	}
+	if !slices.Equal(got, want) {
+		c.t.Fatalf("got %q, want %q", got, want)
+	}
+	synctest.Wait()
+	c.ping()
+}
+
+// Subscribers get each QoS 0 message once and in order while the disk fills and empties, however the rejection is reported.
+func TestQoS0WhileTheDiskFills(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startFull(t)
+		sensor := g.connect(packet.V311, "sensor")
+		send := func(text string) {
+			sensor.publish("level", 0, 0, payload(text))
+			synctest.Wait()
+		}
+		g.isFull.Store(true)
+		send("1") // the subscriber is new, and gets no messages early yet
+		g.panel.wantOnly("1 0")
+
+		g.isFull.Store(false)
+		send("2")
+		g.isFull.Store(true)
+		send("3") // must not overtake the uncommitted one
+		g.store.commit(-1)
+		g.panel.wantOnly("2 0", "3 0")
+
+		g.isFull.Store(false)
+		send("4")
+		g.store.commitError = ingest.ErrFull // the leader rejects it later
+		g.store.commit(-1)
+		g.panel.wantOnly("4 0")
+
+		g.store.commitError = nil
+		for _, text := range []string{"5", "6"} {
+			time.Sleep(time.Second)
+			send(text)
+			g.store.commit(-1)
+		}
+		g.isFull.Store(true)
+		send("7") // now the subscriber gets it early
+		g.panel.wantOnly("5 0", "6 0", "7 0")
+		if got := g.count.dropped.Get(); got != 4 {
+			t.Errorf("%d messages count as dropped, want 4", got)
+		}
+	})
+}
+
+// A QoS 1 message is delivered but not acknowledged. Repeating it does not deliver it again until it is stored.
+func TestQoS1WhileTheDiskIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startFull(t)
+		autoCommit(g.gateway)
+		g.isFull.Store(true)
+		sendAll := func() *client {
+			c := g.connect(packet.V311, "switch")
+			for i, text := range []string{"ON", "OFF", "ON"} {
+				c.publish("lamp", 1, uint16(1+i), payload(text))
+			}
+			return c
+		}
+		c := sendAll()
+		c.publish("lamp", 2, 4, payload("exactly once"))
+		g.panel.wantOnly("ON 0", "OFF 0", "ON 0")
+		c.expectEndAfter(packet.QuotaExceeded, 2*time.Second)
+		sendAll().expectEnd(packet.QuotaExceeded)
+		g.panel.wantOnly()
+
+		g.isFull.Store(false)
+		c = sendAll()
+		for id := range uint16(3) {
+			c.expectAckOf(packet.TypePuback, 1+id)
+		}
+		g.panel.wantOnly("ON 1", "OFF 1", "ON 1")
+	})
+}
+
+// A device that takes part in local control stays connected while its readings wait, and is made to repeat them when there is room.
+func TestControllerStaysConnectedWhileTheDiskIsFull(t *testing.T) {
+	for name, connect := range map[string]func(*fullGateway) *client{
+		"subscriber": func(g *fullGateway) *client {
+			c := g.connect(packet.V311, "c")
+			c.subscribe("other", 0)
+			return c
+		},
+		"will": func(g *fullGateway) *client {
+			return g.connect(packet.V311, "c", func(p *packet.Connect) { p.HasWill, p.Will.Topic = true, []byte("local/will") })
+		},
+		"publisher at QoS 0": func(g *fullGateway) *client {
+			c := g.connect(packet.V311, "c")
+			c.publish("level", 0, 0)
+			return c
+		},
+		"publisher to a local stream": func(g *fullGateway) *client {
+			c := g.connect(packet.V311, "c")
+			c.publishAcked("local/pump", 9)
+			return c
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := startFull(t)
+				g.panel.leave(packet.Disconnect{})
+				autoCommit(g.gateway)
+				g.isFull.Store(true)
+				c := connect(g)
+				c.publish("reading", 1, 1)
+				time.Sleep(time.Minute + time.Second)
+				c.publish("local/pump", 1, 2)
+				c.expectAckOf(packet.TypePuback, 2)
+				g.isFull.Store(false)
+				c.expectEndAfter(packet.QuotaExceeded, time.Second)
+			})
+		})
+	}
+}
+
+// Each loss of a connection is announced once, although its will is tried again and again.
+func TestWillWhileTheDiskIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startFull(t)
+		g.isFull.Store(true)
+		for range 2 {
+			c := g.connect(packet.V311, "c", func(p *packet.Connect) {
+				p.HasWill, p.Will.Topic, p.Will.Payload, p.Will.QoS = true, []byte("state"), []byte("offline"), 1
+			})
+			c.nc.Close()
+			g.panel.wantOnly("offline 0")
+			will := &session.Will{Message: packet.Publish{Topic: []byte("state"), Payload: []byte("offline"), QoS: 1}}
+			g.PublishWill("c", session.Owner{}, will, func(error) {})
+			g.panel.wantOnly()
+		}
+	})
+}
+
+// A relayed message waits for the records before it, but not for ever. The other gateways and the index get the same place.
+func TestUnstoredMessageKeepsItsPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var passed []int64
+		g := startFull(t, func(c *setup) {
+			c.Retain = func(u message.Unstored) { passed = append(passed, u.Before) }
+			c.Relay = func(all []message.Unstored) { passed = append(passed, all[0].Before) }
+		})
+		relay := func(text string, before int64) {
+			g.DeliverUnstored(message.Unstored{Message: &message.Message{Topic: "t", Payload: []byte(text)}, Partition: metadata.PartitionID{Stream: "mqtt"}, Before: before})
+		}
+		c := g.connect(packet.V311, "c")
+		c.publish("t", 1, 1, payload("stored 0"))
+		c.publish("t", 1, 2, payload("stored 1"))
+		relay("between", 1)
+		relay("never reached", 9)
+		g.panel.wantOnly()
+		g.store.commit(-1)
+		g.panel.wantOnly("stored 0 1", "between 0", "stored 1 1", "never reached 0")
+
+		g.isFull.Store(true)
+		c.expectAck(packet.TypePuback)
+		c.expectAck(packet.TypePuback)
+		c.publish("t", 0, 0, func(p *packet.Publish) { p.Retain = true })
+		g.panel.wantOnly("x 0")
+		if !slices.Equal(passed, []int64{2, 2}) {
+			t.Errorf("Retain and Relay got the offsets %v, want 2 and 2", passed)
+		}
+	})
+}
