@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -52,9 +53,6 @@ func (a *Agent) wireSource(s *source.Source) {
 	}
 }
 
-// bridgeWindow is the number of inbound messages of a bridge that may wait for a commit: the default of a source.
-const bridgeWindow = 1000
-
 // runBridge lets the uplink connect if it is a bridge, and stores its inbound messages until ctx ends.
 func (a *Agent) runBridge(ctx context.Context) {
 	m := &a.config.Uplink.MQTT
@@ -69,8 +67,7 @@ func (a *Agent) runBridge(ctx context.Context) {
 		a.outbox.StartBridge(nil)
 		return
 	}
-	c := source.Config{URL: m.URL, ClientID: m.ClientID, Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
-	s := source.NewShared(ctx, c, a.router(), a.ingest, a.log)
+	s := source.NewShared(ctx, m.Inbound(), a.router(), a.ingest, a.log)
 	a.wireSource(s)
 	a.bridge.Store(s)
 	a.outbox.StartBridge(s)
@@ -80,7 +77,11 @@ func (a *Agent) runBridge(ctx context.Context) {
 
 // loopOf implements mqtt.Config.LoopOf. It does not matter which gateway of the site reads the source.
 func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter string) string {
-	for _, c := range a.config.MQTT.Sources {
+	sources := a.config.MQTT.Sources
+	if m := &a.config.Uplink.MQTT; m.IsBridge() {
+		sources = append(slices.Clone(sources), m.Inbound())
+	}
+	for _, c := range sources {
 		login, err := c.TLS.Open(c.PasswordFile)
 		if err != nil {
 			continue

@@ -31,6 +31,15 @@ func (m *CentralMQTT) Rules() (all topicmap.Rules) {
 	return all
 }
 
+// bridgeWindow is the number of inbound messages of a bridge that may wait for a commit: the default of a source.
+const bridgeWindow = 1000
+
+// Inbound returns the side of a bridge that reads, as a source.
+func (m *CentralMQTT) Inbound() source.Config {
+	return source.Config{URL: m.URL, ClientID: m.ClientID, User: m.User, PasswordFile: m.PasswordFile, TLS: m.TLS, ALPN: m.ALPN,
+		Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
+}
+
 // validateTopics checks the rules of a table, and gives them their default direction and QoS.
 func (d *document) validateTopics(table string, rules topicmap.Rules, direction string, qos byte) {
 	d.require(len(rules) <= source.TopicsMax, table+".topics", "", "has %d entries; at most %d are allowed", len(rules), source.TopicsMax)

@@ -33,7 +33,7 @@ func (m *rateMeter) update(now time.Time, count int64) (perSecond float64) {
 	}
 	first := m.samples[0]
 	if took := now.Sub(first.at).Seconds(); took > 0 {
-		return float64(count-first.count) / took
+		return float64(max(0, count-first.count)) / took // the count falls when a source moves to another gateway
 	}
 	return 0
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/bridge/drain"
@@ -199,6 +200,24 @@ func TestUplinkDownDetail(t *testing.T) {
 			t.Errorf("got detail %q, advice %q; want detail %q", a.Detail, a.Advice, want)
 		}
 	}
+}
+
+// A gateway on standby warns only if no other one has had the bridge's connection for a while.
+func TestUplinkOnStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h Health
+		var w Warner
+		for i, step := range []struct {
+			other  string // its uplink
+			isDown bool
+		}{{"up", false}, {"up", false}, {"down", false}, {"standby", true}, {"up", false}} {
+			w.warnOfDrain(&h, &Document{Uplink: drain.Uplink{State: drain.UplinkStandby}, Site: &Site{Members: []Member{{State: MemberAlive, Meta: gossip.Meta{Uplink: step.other}}}}})
+			if got := slices.ContainsFunc(h.Active(), func(a ActiveWarning) bool { return a.Code == UplinkDown }); got != step.isDown {
+				t.Errorf("step %d: %s is active: %t", i, UplinkDown, got)
+			}
+			time.Sleep(10 * time.Minute)
+		}
+	})
 }
 
 // The warning names other gateways whose drain has stopped.

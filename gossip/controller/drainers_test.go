@@ -221,3 +221,28 @@ func checkSettled(t *testing.T, seed uint64, s *site, l uplinks) {
 		}
 	})
 }
+
+// If the uplink of a bridge fails, the gateways on standby try theirs in turn, each at most once in DrainBackAfter.
+func TestStandbyUplinksTakeTurns(t *testing.T) {
+	s := newSiteOfThree(t)
+	policy, l := DefaultPolicy(), uplinks{}
+	step := func(want metadata.NodeID) {
+		t.Helper()
+		settleDrains(t, s, l)
+		if got, _, _ := s.img.Drainer(s0); got != want {
+			t.Fatalf("with the uplinks %+v: gateway %d drains, want %d", l, got, want)
+		}
+	}
+	l.set(UplinkUp, time.Hour, 1)
+	l.set(UplinkStandby, time.Hour, 2, 3)
+	step(1)
+	for _, next := range []metadata.NodeID{2, 3} {
+		l.set(UplinkDown, policy.DrainAfter, next-1)
+		step(next)
+		l.set(UplinkStandby, time.Second, next-1)
+	}
+	l.set(UplinkDown, policy.DrainAfter, 3)
+	step(3)
+	l.set(UplinkStandby, 2*policy.DrainBackAfter, 1)
+	step(1)
+}

@@ -132,7 +132,11 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 			stop()
 		}
 		p.conn.window.release(f.credit) // after stop, or the next record could be sent
-		switch refused, _ := err.(*refusal); {
+		refused, _ := err.(*refusal)
+		if refused != nil && refused.isPermanent() && p.conn.sink.retain.mayBeReason(f) {
+			refused, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so it is temporary
+		}
+		switch {
 		case err == nil:
 			if f.mode != omitted {
 				suspects.arrived(p.log, f.offset, first == nil)

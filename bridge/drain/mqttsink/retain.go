@@ -11,6 +11,9 @@ import (
 // retainRetry is the time after which the retain flag is tried again at a broker that seemed to reject it.
 const retainRetry = time.Hour
 
+// maxDenied bounds retainSupport.denied, which starts over when it is full.
+const maxDenied = 1024
+
 // retainSupport learns whether a broker rejects retained messages without announcing that. It can't announce it with MQTT 3.1.1, or if
 // the reason is its policy, as at AWS IoT Core. So until the broker has accepted a retained message, a record that has failed is
 // sent without the flag. If the broker accepts it then, the flag stays off for retainRetry, and the status shows drain.NoRetain.
@@ -18,6 +21,9 @@ type retainSupport struct {
 	mu       sync.Mutex
 	isProven bool      // the broker has accepted a retained message
 	offUntil time.Time // zero while the flag is on
+
+	// denied has the topics on which the broker has denied a retained message for good. The value is true once the topic was tried without the flag.
+	denied map[string]bool
 }
 
 // mayRetain reports whether messages may have the retain flag now.
@@ -35,7 +41,7 @@ func (s *Sink) noteRetain(isAccepted bool) {
 	defer r.mu.Unlock()
 	switch {
 	case !isAccepted:
-		r.isProven, r.offUntil = false, time.Now().Add(retainRetry)
+		r.isProven, r.offUntil, r.denied = false, time.Now().Add(retainRetry), nil
 		s.fallbacks.Set(drain.NoRetain, "", "the broker rejects retained messages, so they are sent without the retain flag; allow them, or set retain = false in [uplink.mqtt]")
 	case !r.isProven:
 		r.isProven, r.offUntil = true, time.Time{}
@@ -43,10 +49,30 @@ func (s *Sink) noteRetain(isAccepted bool) {
 	}
 }
 
-func (r *retainSupport) proven() bool {
+// mayBeReason reports whether the retain flag may be why the broker has denied a message for good. The record then gets another try.
+func (r *retainSupport) mayBeReason(f *flight) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.isProven
+	if f.triesWithoutRetain && r.denied != nil {
+		r.denied[f.topic] = true
+	}
+	if !f.isRetained || r.isProven || r.denied[f.topic] {
+		return false
+	}
+	if r.denied == nil || len(r.denied) >= maxDenied {
+		r.denied = map[string]bool{}
+	}
+	r.denied[f.topic] = false
+	return true
+}
+
+// shouldTryWithout reports whether a retained record is to be sent without the flag, to find out whether that helps.
+func (r *retainSupport) shouldTryWithout(f *flight) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	wasTried, isDenied := r.denied[f.topic]
+	hasFailed := f.mode == delayed || isDenied && !wasTried
+	return hasFailed && !r.isProven
 }
 
 // shouldRetain reports whether the message of a record gets the retain flag, and sets f.triesWithoutRetain. It is called
@@ -63,7 +89,6 @@ func (p *publisher) shouldRetain(r *record, f *flight) bool {
 	if p.mayBeOvertaken && !s.cfg.IsCurrent(local, r.Value) {
 		return false
 	}
-	hasFailed := r.Alone || f.mode == delayed
-	f.triesWithoutRetain = hasFailed && !s.retain.proven()
+	f.triesWithoutRetain = s.retain.shouldTryWithout(f)
 	return !f.triesWithoutRetain
 }

@@ -278,7 +278,7 @@ func rules(qos int, filters ...string) (all topicmap.Rules) {
 }
 
 // start runs a source with a fakeBroker until the end of the test, or until the returned function is called.
-func start(t *testing.T, config Config, a Appender) (*Source, *fakeBroker, func()) {
+func start(t *testing.T, config Config, a Appender, prepare ...func(*Source)) (*Source, *fakeBroker, func()) {
 	t.Helper()
 	config.Protocol = client.V311
 	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
@@ -287,6 +287,9 @@ func start(t *testing.T, config Config, a Appender) (*Source, *fakeBroker, func(
 	}
 	b := newFakeBroker(t)
 	s.dialNet = b.dial
+	for _, f := range prepare {
+		f(s)
+	}
 	return s, b, run(t, s)
 }
 

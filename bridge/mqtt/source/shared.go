@@ -17,7 +17,7 @@ import (
 // The source is not run. It stores messages until ctx ends. After that it leaves them to the broker, and the uplink goes on.
 func NewShared(ctx context.Context, config Config, router Router, appender Appender, log *slog.Logger) *Source {
 	s := newSource(config, router, appender, log)
-	s.running = ctx
+	s.running, s.uplink = ctx, &Uplink{URL: config.URL, Topics: config.Topics}
 	return s
 }
 

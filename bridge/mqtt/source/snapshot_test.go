@@ -1,0 +1,66 @@
+package source
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/eclipse/paho.mqtt.golang/packets"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
+)
+
+// With MQTT 3.1.1, only the first retained message of a topic after SUBACK can be skipped, and only if the site has its value.
+func TestSnapshotWithoutIdentifiers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &fakeAppender{}
+		s, b, _ := start(t, testConfig, a, func(s *Source) {
+			s.SetRetained(func(string) (*message.Message, bool) { return &message.Message{Payload: []byte("same")}, false })
+		})
+		p, id := b.accept(true), 0
+		send := func(topic, value string) {
+			id++
+			p.publish(id, id, retained, on(topic), payload([]byte(value)))
+			synctest.Wait()
+		}
+		subscribe := expect[*packets.SubscribePacket](p)
+		send("plant/queued", "same") // from the session
+		send("plant/changed", "new")
+		p.suback(subscribe.MessageID, 1)
+		send("plant/queued", "same") // skipped
+		send("plant/changed", "new") // skipped, although the site's index has not seen it yet
+		send("plant/other", "other")
+		send("plant/queued", "same") // live
+		send("plant/deleted", "")
+		time.Sleep(snapshotGap)
+		send("plant/late", "same")
+		a.expectStored(t, []string{"same", "new", "other", "same", "", "same"})
+		p.expectAcks(ids(1, id)...)
+		if got := s.Status().SkippedRetained; got != 2 {
+			t.Errorf("got %d skipped messages, want 2", got)
+		}
+	})
+}
+
+func TestEchoes(t *testing.T) {
+	var e echoes
+	now := time.Now()
+	x, y := &packet.Publish{Topic: []byte("t"), Payload: []byte("x")}, &packet.Publish{Topic: []byte("t"), Payload: []byte("y")}
+	e.expect(x, now)
+	e.expect(y, now)
+	e.expect(x, now.Add(echoTimeout))
+	e.expect(x, now.Add(echoTimeout))
+	later := now.Add(echoTimeout + 1)
+	got := fmt.Sprint(e.take(x, now), e.take(y, later), e.take(x, later), e.take(x, later), e.take(x, later))
+	if want := "true false true true false"; got != want {
+		t.Errorf("recognized: got %s, want %s", got, want)
+	}
+	for i := range 2 * maxEchoes {
+		e.expect(&packet.Publish{Payload: fmt.Append(nil, i)}, later)
+	}
+	if n := max(len(e.queue), len(e.queued), len(e.pending)); n > maxEchoes+1 {
+		t.Errorf("got %d expected echoes, want at most %d", n, maxEchoes+1)
+	}
+}
