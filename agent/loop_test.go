@@ -206,7 +206,7 @@ func TestBridgeOfSource(t *testing.T) {
 	})
 }
 
-// With retained = "ingest" (docs/devices.md), the retained messages of a Mosquitto are retained at the gateway, also when
+// The retained messages of a source's broker are retained at the gateway, also when
 // the source is removed.
 func TestRetainedMessagesComeAlong(t *testing.T) {
 	t.Parallel()
@@ -215,7 +215,7 @@ func TestRetainedMessagesComeAlong(t *testing.T) {
 	old.wait(old.client.Publish("plant/discovery", 0, true, "config"))
 	old.wait(old.client.Publish("plant/door", 1, true, picture))
 	old.wait(old.client.Publish("plant/setpoint", 1, true, "21"))
-	a := newAgent(t, localStream+fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'cistern'\ntopics = ['#']\nretained = 'ingest'", broker))
+	a := newAgent(t, localStream+fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'cistern'\ntopics = ['#']", broker))
 	stop := run(t, a)
 	a.awaitMQTT(t)
 	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 3 })

@@ -41,10 +41,11 @@ type connection struct {
 
 	// Constant once ready is closed.
 	transport
-	protocol client.Protocol
-	hasIDs   bool // the broker supports subscription identifiers
-	maxQoS   byte
-	ready    chan struct{}
+	protocol  client.Protocol
+	hasIDs    bool // the broker supports subscription identifiers
+	isResumed bool // the broker had kept the session
+	maxQoS    byte
+	ready     chan struct{}
 
 	isShared     bool // the uplink publishes on this connection
 	isFromCentre bool // the broker is the upstream
@@ -147,7 +148,7 @@ func (c *connection) isStopped(err error) bool {
 // setConnected updates the status and the log, and lets messages in. present is the flag of CONNACK: the broker has kept the session.
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
-	c.hadSession = !c.config.CleanSession
+	c.hadSession, c.isResumed = !c.config.CleanSession, present
 	c.state.set(func(s *Status) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
 		s.Protocol, s.isFromCentre = c.protocol, c.isFromCentre

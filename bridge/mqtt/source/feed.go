@@ -102,11 +102,14 @@ func (c *connection) store(m *inbound, record *batch.Record, seq uint64) error {
 		return err
 	}
 	if m.mayBeSnapshot {
-		if c.isObsolete(m, remote) {
+		isObsolete, isFirst := c.compare(m, remote)
+		if isObsolete {
 			c.state.skipped.Add(1)
 			return errSkipped
 		}
-		record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSnapshot, Value: []byte("1")})
+		if isFirst || !c.mayBeQueued() { // a change of a known value is no older than the last connection
+			record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSnapshot, Value: []byte("1")})
+		}
 	}
 	if c.wouldReturn(local, message.UnsafeString(remote)) {
 		record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSource, Value: []byte(c.uplink.URL)})

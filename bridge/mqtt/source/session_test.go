@@ -153,3 +153,30 @@ func TestReconnectBackoff(t *testing.T) {
 		}
 	})
 }
+
+// With MQTT 3.1.1, a filter that another one covers would bring messages twice. It is used only if the broker rejects the wider one.
+func TestCoveredFilters(t *testing.T) {
+	config := testConfig
+	config.Topics = rules(1, "a/x", "a/+", "a/#", "b/x", "b/#")
+	synctest.Test(t, func(t *testing.T) {
+		s, b, _ := start(t, config, &fakeAppender{})
+		p := b.accept(false)
+		for _, want := range [][]string{{"a/#", "b/#"}, {"b/x"}} {
+			subscribe := expect[*packets.SubscribePacket](p)
+			if got := slices.Sorted(slices.Values(subscribe.Topics)); !slices.Equal(got, want) {
+				t.Fatalf("SUBSCRIBE: got %q, want %q", got, want)
+			}
+			var codes []byte
+			for _, topic := range subscribe.Topics {
+				codes = append(codes, map[string]byte{"a/#": 1, "b/#": 0x80, "b/x": 1}[topic])
+			}
+			p.suback(subscribe.MessageID, codes...)
+		}
+		synctest.Wait()
+		for _, sub := range s.Status().Subscriptions {
+			if sub.Granted != (sub.Filter != "b/#") {
+				t.Errorf("got %+v, want only b/# rejected", sub)
+			}
+		}
+	})
+}

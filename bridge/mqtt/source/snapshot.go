@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/message"
 )
 
@@ -94,21 +95,24 @@ func (s *snapshots) isPublished(remote []byte) bool {
 	return ok
 }
 
-// isObsolete reports whether the site has the value of a snapshot message, or a newer one that the uplink sends to the same topic. remote
-// is the topic at the broker, and m.Topic the one on site.
-func (c *connection) isObsolete(m *inbound, remote []byte) bool {
+// compare compares a message that may be a snapshot with the site's retained value. isObsolete: the site has the same value, or a newer one that
+// the uplink sends to the same topic. isFirst: it has none. remote is the topic at the broker, and m.Topic the one on site.
+func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst bool) {
 	if last, ok := c.snapshots.stored[hashOf(m.Topic)]; ok {
-		return last == hashOf(m.Payload)
+		return last == hashOf(m.Payload), false
 	}
 	current, isInBacklog := c.retained(string(m.Topic))
 	if current != nil && bytes.Equal(current.Payload, m.Payload) {
-		return true
+		return true, false
 	}
 	if !c.isShared {
-		return false
+		return false, current == nil
 	}
 	back, rule := c.toRemote.Map(string(m.Topic))
 	isTwoWay := rule != nil && back == string(remote)
 	// In this order: a message that leaves the backlog in between has been published.
-	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote)
+	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote), current == nil
 }
+
+// mayBeQueued reports whether a message that looks like a snapshot may as well be a live one from the session's queue.
+func (c *connection) mayBeQueued() bool { return c.isResumed && !c.hasIDs && c.protocol != client.V311 }

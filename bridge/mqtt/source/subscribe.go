@@ -39,6 +39,9 @@ type subscription struct {
 	// subscription. The copies for this one then have overlapID, which it gets only if the broker has granted the earlier ones.
 	overlaps  []string
 	overlapID uint32
+	// cover is a subscription that matches all topics of this one, with at least its QoS, or nil. Without identifiers, the source avoids
+	// copies by subscribing to this one only if the broker rejects the cover.
+	cover *subscription
 }
 
 // request is a SUBSCRIBE.
@@ -65,6 +68,14 @@ func subscriptionsOf(rules topicmap.Rules) (all []*subscription) {
 			all = append(all, s)
 		}
 	}
+	for _, s := range all {
+		for _, wide := range all {
+			isWider := wide != s && wide.qos >= s.qos && topicmap.Covers(wide.filter, s.filter)
+			if isWider && (s.cover == nil || topicmap.Covers(wide.filter, s.cover.filter)) {
+				s.cover = wide
+			}
+		}
+	}
 	return all
 }
 
@@ -84,22 +95,46 @@ func (s *Source) isExtraCopy(p *packet.Publish) bool {
 // since an operator may change the broker's access list.
 func (c *connection) subscribeAll() error {
 	results := map[string]Subscription{}
-	for todo := c.subscriptions; len(todo) > 0; {
-		for rest := todo; len(rest) > 0; {
-			n := c.batchSize(rest)
-			if err := c.subscribeBatch(rest[:n], results); err != nil {
-				return err
+	isGranted := func(s *subscription) bool { return results[s.filter].Granted }
+	for {
+		var covered []*subscription
+		todo := slices.DeleteFunc(slices.Clone(c.subscriptions), func(s *subscription) bool {
+			isCovered := s.cover != nil && !c.hasIDs
+			if isCovered && !isGranted(s) {
+				covered = append(covered, s)
 			}
-			rest = rest[n:]
+			return isCovered || isGranted(s)
+		})
+		if err := c.subscribeEach(todo, results); err != nil {
+			return err
+		}
+		for _, s := range covered {
+			if isGranted(s.cover) {
+				results[s.filter] = Subscription{Filter: s.filter, Granted: true, QoS: results[s.cover.filter].QoS}
+			}
+		}
+		if err := c.subscribeEach(slices.DeleteFunc(covered, isGranted), results); err != nil {
+			return err
 		}
 		c.setSubscriptions(results)
-		todo = slices.DeleteFunc(slices.Clone(todo), func(s *subscription) bool { return results[s.filter].Granted })
-		if len(todo) > 0 && retry.Sleep(c.ctx, c.timing.resubscribe) != nil {
-			break
+		isDone := !slices.ContainsFunc(c.subscriptions, func(s *subscription) bool { return !isGranted(s) })
+		if isDone || retry.Sleep(c.ctx, c.timing.resubscribe) != nil {
+			<-c.ctx.Done()
+			return context.Cause(c.ctx)
 		}
 	}
-	<-c.ctx.Done()
-	return context.Cause(c.ctx)
+}
+
+// subscribeEach subscribes in as few packets as possible, and adds the broker's responses to results.
+func (c *connection) subscribeEach(todo []*subscription, results map[string]Subscription) error {
+	for len(todo) > 0 {
+		n := c.batchSize(todo)
+		if err := c.subscribeBatch(todo[:n], results); err != nil {
+			return err
+		}
+		todo = todo[n:]
+	}
+	return nil
 }
 
 // batchSize returns how many of the subscriptions go into the next SUBSCRIBE, which has one identifier for all.
@@ -111,7 +146,7 @@ func (c *connection) batchSize(next []*subscription) int {
 	return len(next)
 }
 
-// subscribeBatch subscribes, and adds the broker's responses to results.
+// subscribeBatch is subscribeEach for one packet.
 func (c *connection) subscribeBatch(batch []*subscription, results map[string]Subscription) error {
 	requests := []request{{subscriptions: batch}}
 	if c.protocol == client.V5 {
