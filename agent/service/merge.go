@@ -11,7 +11,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -27,11 +26,7 @@ type imported struct {
 	Listeners []string // addresses
 	Sources   []string // client ids of bridges
 	HasUplink bool     // a bridge is [uplink.mqtt]
-	Routes    []route  // for the topics of bridges
 }
-
-// route identifies an [[mqtt.route]].
-type route struct{ Filter, Stream string }
 
 // merger makes the files of the service's folder from its configuration and a mosquitto.conf.
 type merger struct {
@@ -137,18 +132,15 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 		m.Sources = append(m.Sources, source.ClientID)
 	}
 	m.HasUplink = c.Uplink.Centre() != config.CentreNone
-	added, err := readEntries([]byte(r.Text))
-	if err != nil {
-		return nil, err
-	}
-	for _, e := range added["mqtt.route"] {
-		m.Routes = append(m.Routes, e.route())
-	}
 	if text, err = m.removeFrom(text); err != nil {
 		return nil, err
 	}
-	if text, err = m.makeRoom(text, added); err != nil {
+	kept, err := readEntries(text)
+	if err != nil {
 		return nil, err
+	}
+	for _, l := range kept["mqtt.listener"] {
+		m.steps = append(m.steps, fmt.Sprintf("The gateway keeps its own listener %s, whose clients now reach the devices of Mosquitto: check who may connect to it.", l.address()))
 	}
 	var values struct{ MQTT, Log map[string]any }
 	if err := toml.Unmarshal([]byte(r.Text), &values); err != nil {
@@ -165,7 +157,7 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 			}
 		}
 	}
-	if kept, _ := readEntries(text); len(kept["mqtt.listener"])+len(m.Listeners) == 0 {
+	if len(kept["mqtt.listener"])+len(m.Listeners) == 0 {
 		keys["mqtt.listener"] = []string{} // otherwise the gateway opens its default listener
 	}
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
@@ -176,49 +168,14 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	return append(text, r.Tables...), nil
 }
 
-// makeRoom prepares the rest of the gateway's configuration for the added tables. It returns an error if the gateway's own routes
-// or streams would change their meaning.
-func (m *merger) makeRoom(text []byte, added map[string][]entry) ([]byte, error) {
-	own, err := readEntries(text)
-	if err != nil {
-		return nil, err
-	}
-	const byHand = "remove it, or leave --install out and merge the printed configuration by hand"
-	if routes := own["mqtt.route"]; len(routes) > 0 && len(m.Routes) > 0 { // the first route that matches wins
-		return nil, fmt.Errorf("the imported bridges need routes, but %s has a route of its own (%s): %s", m.s.ConfigFile(), routes[0].text("filter"), byHand)
-	}
-	isAdded := func(stream entry) bool { // by an earlier import
-		return slices.ContainsFunc(added["stream"], func(e entry) bool { return reflect.DeepEqual(e, stream) })
-	}
-	for _, stream := range own["stream"] {
-		name := stream.text("name")
-		if !isAdded(stream) && slices.ContainsFunc(added["stream"], func(e entry) bool { return e.text("name") == name }) {
-			return nil, fmt.Errorf("the imported bridges need the stream %q, but %s has it with other settings: %s", name, m.s.ConfigFile(), byHand)
-		}
-	}
-	for _, l := range own["mqtt.listener"] {
-		m.steps = append(m.steps, fmt.Sprintf("The gateway keeps its own listener %s, whose clients now reach the devices of Mosquitto: check who may connect to it.",
-			cmp.Or(l.text("address"), config.Default().MQTT.Listeners[0].Address)))
-	}
-	return removeEntries(text, "stream", isAdded)
-}
-
 // removeFrom removes the parts from a configuration's text that can't run beside the Mosquitto, or beside the imported ones: listeners
-// with its ports, its bridges with their routes, and sources that read it. Streams stay, since they may have records.
+// with its ports, its bridges, and sources that read it.
 func (i *imported) removeFrom(text []byte) ([]byte, error) {
-	text, err := removeEntries(text, "mqtt.listener", func(e entry) bool {
-		return mosquitto.Overlaps(i.Listeners, cmp.Or(e.text("address"), config.Default().MQTT.Listeners[0].Address))
-	})
+	text, err := removeEntries(text, "mqtt.listener", func(e entry) bool { return mosquitto.Overlaps(i.Listeners, e.address()) })
 	if err != nil {
 		return nil, err
 	}
-	text, err = removeEntries(text, "mqtt.route", func(e entry) bool { return slices.Contains(i.Routes, e.route()) })
-	if err != nil {
-		return nil, err
-	}
-	text, err = removeEntries(text, "mqtt.source", func(e entry) bool {
-		return slices.Contains(i.Sources, e.text("client_id")) || i.isLocal(e.text("url"))
-	})
+	text, err = removeEntries(text, "mqtt.source", func(e entry) bool { return slices.Contains(i.Sources, e.ClientID) || i.isLocal(e.URL) })
 	if err != nil || !i.HasUplink {
 		return text, err
 	}
@@ -239,27 +196,22 @@ func (i *imported) isLocal(broker string) bool {
 	return isOwn && mosquitto.Overlaps(i.Listeners, net.JoinHostPort(host, port))
 }
 
-// entry is a table in a list, such as an [[mqtt.listener]].
-type entry map[string]any
-
-// text returns the value of an option that is a string, or "".
-func (e entry) text(option string) string {
-	s, _ := e[option].(string)
-	return s
+// entry is an [[mqtt.listener]] or an [[mqtt.source]].
+type entry struct {
+	Address, URL string
+	ClientID     string `toml:"client_id"`
 }
 
-func (e entry) route() route { return route{e.text("filter"), e.text("stream")} }
+// address returns the address of a listener, which has a default.
+func (e entry) address() string { return cmp.Or(e.Address, config.Default().MQTT.Listeners[0].Address) }
 
-// readEntries returns the lists of tables in the text of a configuration, by keys such as mqtt.listener.
+// readEntries returns the entries in the text of a configuration, by the keys mqtt.listener and mqtt.source.
 func readEntries(text []byte) (map[string][]entry, error) {
 	var values struct {
-		Stream []entry
-		MQTT   struct{ Listener, Source, Route []entry }
+		MQTT struct{ Listener, Source []entry }
 	}
 	err := toml.Unmarshal(text, &values)
-	return map[string][]entry{
-		"stream": values.Stream, "mqtt.listener": values.MQTT.Listener, "mqtt.source": values.MQTT.Source, "mqtt.route": values.MQTT.Route,
-	}, err
+	return map[string][]entry{"mqtt.listener": values.MQTT.Listener, "mqtt.source": values.MQTT.Source}, err
 }
 
 // removeEntries removes those entries of the list with a key for which isRemoved is true. No entry can be added to a list in one

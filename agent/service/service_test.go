@@ -181,25 +181,25 @@ brokers = ["k:9092"]
 	}
 }
 
-const bridgeTables = `
-[[stream]]
-name = "local"
-drain = false
-
-[[mqtt.route]]
-filter = "up/#"
-stream = "mqtt"
-
-[[mqtt.route]]
-filter = "#"
-stream = "local"
-`
-
 // Whatever the printed configuration has, the installed one has too, also when it is installed again after --undo.
-func TestMergeCarriesAllTables(t *testing.T) {
+func TestMergeCarriesEverything(t *testing.T) {
 	c := newComputer(t)
-	tables := "\n[[mqtt.listener]]\naddress = 'localhost:1'\n" + bridgeTables
-	r := &mosquitto.Result{Text: "[mqtt]\nqueue_qos0 = true\nmax_payload_bytes = 9\n" + tables + "[log]\nlevel = 'debug'\n", Tables: tables}
+	c.put("m.conf", `queue_qos0_messages true
+message_size_limit 9
+persistent_client_expiration 2d
+log_type debug
+allow_anonymous true
+listener 1 localhost
+protocol websockets
+connection up
+address up.example
+topic a/# both 1 "" site/
+connection other
+address other.example
+topic b/# in 1 other/ ""
+`, 0o600)
+	r, err := mosquitto.Import(c.Path("m.conf"), mosquitto.Options{})
+	c.must(err, r.Err())
 	want, err := config.Parse("printed", []byte(r.Text))
 	c.must(err)
 	text := []byte(noListener)
@@ -214,18 +214,13 @@ func TestMergeCarriesAllTables(t *testing.T) {
 			t.Errorf("%s: %q differ from the printed configuration:\n%s", round, changes, text)
 		}
 		text, err = m.without(text)
-		if c.must(err); strings.Contains(string(text), "route") || !strings.Contains(string(text), "[[stream]]") {
-			t.Errorf("%s: undoing must remove the routes and keep the stream, got\n%s", round, text)
+		if c.must(err); strings.Contains(string(text), ".example") {
+			t.Errorf("%s: a bridge is left after the undo:\n%s", round, text)
 		}
 	}
-	for own, want := range map[string]string{
-		"[[mqtt.route]]\nfilter = 'own/#'\n": "a route of its own (own/#)",
-		"[[stream]]\nname = 'local'\n":       "with other settings",
-		"stream = [{name = 'own'}]\n":        "with the header [[stream]]",
-	} {
-		if _, err := (&merger{s: c.Service}).mergeText([]byte(own), r); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%sgot %v, want %s", own, err, want)
-		}
+	const inline = "[mqtt]\nlistener = [{address = '127.0.0.1:2'}]\n"
+	if _, err := (&merger{s: c.Service}).mergeText([]byte(inline), r); !strings.Contains(fmt.Sprint(err), "with the header [[mqtt.listener]]") {
+		t.Errorf("a listener in an inline list: got %v, want an error instead of its removal", err)
 	}
 }
 
