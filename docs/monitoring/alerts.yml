@@ -588,7 +588,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a file of rules, certificates or passwords has errors"
-          description: "Correct the file, which is read again within seconds. Until then wrong lines are ignored, and the former certificate or password stays in use. `cistern status` has the details."
+          description: "Correct the file, which is read again within seconds. Until then the last valid ACL, certificate or password stays in use. `cistern status` has the details."
       - alert: CisternCertificateExpires
         expr: cistern_warning{code="CERTIFICATE_EXPIRES"} == 1
         for: 15m
