@@ -71,6 +71,7 @@ type conn struct {
 	aliases           []string        // MQTT 5 topic aliases; index alias-1
 	aliasBytes        int             // size of aliases, reserved from Server.memory
 	expiry            uint32          // see session.Client; an MQTT 5 client may change it with its DISCONNECT
+	reliableCount     uint32          // of its messages at QoS 1 and 2, which a later one at QoS 0 must not overtake
 	noLocal           bool            // a subscription has No Local, so records need the client id
 	hasNewWatched     bool            // see awaitWatched
 	hasNoRoom         bool            // the store had no room for the session that the client asked for

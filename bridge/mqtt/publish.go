@@ -205,7 +205,10 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 		c.s.count.reservedNames.Add(m.Dropped)
 	}
 	if p.QoS == 0 {
-		c.s.fanout.PublishEarly(d.partition, d.topic, r)
+		c.s.fanout.PublishEarly(d.partition, d.topic, r, d.reliableBefore != c.reliableCount)
+		d.reliableBefore = c.reliableCount
+	} else {
+		c.reliableCount++
 	}
 	if (p.QoS == 0 || d.route.IsLocal) && !c.isNeededOnSite.Load() {
 		c.isNeededOnSite.Store(true)

@@ -21,6 +21,8 @@ const (
 	probeInterval = 10 * time.Second
 	// settleTime is longer than the time between PublishEarly and the append of the record.
 	settleTime = 100 * time.Millisecond
+	// maxHold is how long a held message keeps later ones from being offered early. Its partition may have no leader.
+	maxHold = time.Second
 )
 
 // earlyMessages has the QoS 0 messages of one partition that were published at this gateway, and
@@ -53,6 +55,7 @@ type entry struct {
 	at      time.Time // when it was added
 	sum     uint64    // see sumOf
 	message *message.Message
+	isHeld  bool // see PublishEarly
 }
 
 type entryKind byte
@@ -99,7 +102,10 @@ func sumOf(value []byte, topic string, timestamp int64) uint64 {
 
 // PublishEarly offers a QoS 0 message to the subscribers that keep up, before its record is
 // appended to the partition. All others get it from the log.
-func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Record) {
+//
+// isHeld means that the message could overtake an earlier one of its publisher at QoS 1 or 2. Then all
+// subscribers get it from the log, and later messages wait for that.
+func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Record, isHeld bool) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	p := f.partitions[id]
@@ -109,11 +115,11 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 	var room [8]*subscription
 	if len(f.tree.match(room[:0], topic)) > 0 && !message.IsCopy(r) {
 		// The message has no partition: positions do not depend on it.
-		p.early.add(message.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp))
+		p.early.add(message.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp), isHeld)
 	}
 }
 
-func (e *earlyMessages) add(m *message.Message, sum uint64) {
+func (e *earlyMessages) add(m *message.Message, sum uint64, isHeld bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if len(e.entries) >= earlyMax || e.bytes >= earlyBytesMax || !e.memory.Reserve(m.Size) {
@@ -124,7 +130,7 @@ func (e *earlyMessages) add(m *message.Message, sum uint64) {
 		return
 	}
 	e.bytes += m.Size
-	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m})
+	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m, isHeld: isHeld})
 	if !e.isNew.Swap(true) {
 		retry.Wake(e.added)
 	}
@@ -172,6 +178,9 @@ func (e *earlyMessages) nextNew() (*message.Message, uint64) {
 	defer e.mu.Unlock()
 	for ; e.full == 0 && e.next < e.first+uint64(len(e.entries)); e.next++ {
 		if x := &e.entries[e.next-e.first]; x.kind == entryNew {
+			if x.isHeld && time.Since(x.at) < maxHold {
+				break
+			}
 			x.kind = entryOffered
 			e.next++
 			return x.message, e.next - 1

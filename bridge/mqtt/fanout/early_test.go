@@ -16,7 +16,7 @@ import (
 func TestEarlyIsBounded(t *testing.T) {
 	e := earlyMessages{memory: &budget{isFull: true}, added: make(chan struct{}, 1)}
 	for range 100 {
-		e.add(&message.Message{Size: 1}, 0)
+		e.add(&message.Message{Size: 1}, 0, false)
 		e.numberAfterAll()
 	}
 	if len(e.entries) > 2 || e.full != 1 {
@@ -35,7 +35,7 @@ func TestEarlyAfterOutage(t *testing.T) {
 		before := f.c.Memory.(*budget).used
 		publish := func(payload []byte) *batch.Record {
 			x := &batch.Record{Key: []byte("a/b"), Value: payload, Headers: []batch.RecordHeader{{Key: "mqtt.qos", Value: []byte("0")}}, Timestamp: time.Now().UnixMilli()}
-			f.PublishEarly(site.partitions()[0], "a/b", x)
+			f.PublishEarly(site.partitions()[0], "a/b", x, false)
 			return x
 		}
 		for _, size := range []int{10, 10_000} {
@@ -81,7 +81,7 @@ func TestEarlyInOrder(t *testing.T) {
 		}
 		publish := func(payload string) *batch.Record {
 			x := &batch.Record{Key: []byte("a/b"), Value: []byte(payload), Headers: []batch.RecordHeader{{Key: "mqtt.qos", Value: []byte("0")}}}
-			f.PublishEarly(site.partitions()[0], "a/b", x)
+			f.PublishEarly(site.partitions()[0], "a/b", x, false)
 			synctest.Wait()
 			return x
 		}

@@ -174,7 +174,7 @@ func (m *model) publish() {
 	}
 	if p.qos == 0 && !p.isForeign {
 		m.memory.setFull(m.rng.IntN(20) == 0)
-		m.f.PublishEarly(partitionOf(p.partition), p.topic, p.record())
+		m.f.PublishEarly(partitionOf(p.partition), p.topic, p.record(), p.number%7 == 0)
 		m.memory.setFull(false)
 	}
 	if p.isGone {
