@@ -73,7 +73,6 @@ type conn struct {
 	expiry            uint32          // see session.Client; an MQTT 5 client may change it with its DISCONNECT
 	reliableCount     uint32          // of its messages at QoS 1 and 2, which a later one at QoS 0 must not overtake
 	noLocal           bool            // a subscription has No Local, so records need the client id
-	hasNewWatched     bool            // see awaitWatched
 	hasNoRoom         bool            // the store had no room for the session that the client asked for
 
 	// mu guards the fields up to deliveries. Acks enter the output in the order of their PUBLISHes. At most one goroutine,
@@ -91,8 +90,8 @@ type conn struct {
 	why          string // explains reason; both are constant once ended is set
 	acks         AckQueue
 	resendTimer  *time.Timer // ends the connection after a message was postponed; nil until then
-	retaining    int32       // see expectRetained
-	watching     int32       // records of appendWatched without a result
+	retaining    int         // see expectRetained
+	watching     *watchList  // nil until the disk is nearly full; only the serving goroutine sets it
 	incoming     incoming    // QoS 2 messages from the client
 	output       output
 	deliveries   *deliveries // nil without subscriptions, and after closeSession

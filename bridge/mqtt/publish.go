@@ -215,7 +215,7 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	}
 	err := c.store(ctx, d, p, r, done, seq)
 	if c.s.noteError(err) && p.QoS < 2 {
-		c.awaitWatched()
+		c.awaitWatched(d.partition)
 		c.s.publishUnstored(c.liveCopyOf(d, p, r))
 	}
 	return err

@@ -91,7 +91,7 @@ func (r *retaining) Flush() {}
 func (c *conn) awaitPublished() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awaitAcksBriefly(func() bool { return c.acks.Len()+int(c.retaining) > 0 && c.checkStop() == nil })
+	c.awaitAcksBriefly(func() bool { return c.acks.Len()+c.retaining > 0 && c.checkStop() == nil })
 }
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {

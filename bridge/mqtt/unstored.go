@@ -3,6 +3,7 @@ package mqtt
 import (
 	"errors"
 	"hash/maphash"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,7 +35,7 @@ type unstored struct {
 // watchAfterFull is how long after a rejection the server expects more: see Server.mayBeFull.
 const watchAfterFull = 10 * time.Minute
 
-// mayBeFull reports whether a leader may reject the next records. Only then is a copy of each one worth its cost: see watched.
+// mayBeFull reports whether a leader may reject the next records. Only then is a copy of each one worth its cost: see watchList.
 func (s *Server) mayBeFull() bool {
 	last := time.Duration(s.unstored.lastFull.Load())
 	return s.config.Flash.IsLow() || last != 0 && time.Since(s.began)-last < watchAfterFull
@@ -50,9 +51,10 @@ func (s *Server) noteError(err error) (isFull bool) {
 
 // liveCopy is a message that may have to be delivered without its record.
 type liveCopy struct {
-	message   *message.Message // its size is reserved from memory.queues
-	partition metadata.PartitionID
-	sent      *repeatable // nil if the message is never repeated
+	message     *message.Message // its size is reserved from memory.queues
+	partition   metadata.PartitionID
+	sent        *repeatable // nil if the message is never repeated
+	wasAppended bool        // see message.Unstored.MayBeStored
 }
 
 // newLiveCopy returns nil if subscribers must not get the record, or if there is no memory for it.
@@ -64,7 +66,7 @@ func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) 
 	if m.QoS = 0; !s.memory.queues.Reserve(m.Size) {
 		return nil
 	}
-	return &liveCopy{m, d.partition, sent}
+	return &liveCopy{message: m, partition: d.partition, sent: sent}
 }
 
 // publishUnstored queues a message for the subscribers, unless they have it already. l may be nil. It never blocks.
@@ -80,7 +82,7 @@ func (s *Server) publishUnstored(l *liveCopy) {
 		return
 	}
 	s.count.unstored.Inc()
-	u.queue = append(u.queue, message.Unstored{Message: l.message, Partition: l.partition})
+	u.queue = append(u.queue, message.Unstored{Message: l.message, Partition: l.partition, MayBeStored: l.wasAppended})
 	if !u.isRunning {
 		u.isRunning = true
 		go s.runUnstored()
@@ -182,60 +184,111 @@ func (s *Server) forgetWill(client string) {
 	delete(u.shown.previous, key)
 }
 
-// watched is the Completion for a record that its leader may still reject. It wraps the usual one, which may be nil.
+// watchList has the records of a client that their leaders may still reject, or be unable to replicate. conn.mu guards it.
+type watchList struct {
+	records []*watched  // oldest first
+	timer   *time.Timer // calls checkWatched; nil unless it is set
+}
+
+// watched is the Completion for a record in a watchList. It wraps the usual one, which may be nil.
 type watched struct {
 	c    *conn
 	live *liveCopy
 	next ingest.Completion
 }
 
-// appendWatched appends a record, and delivers its live copy if its leader rejects it later.
+// appendWatched appends a record, and delivers its live copy if the disk turns out to be full.
 func (c *conn) appendWatched(l *liveCopy, r *batch.Record, next ingest.Completion, seq uint64) error {
+	l.wasAppended = true
 	w := &watched{c, l, next}
 	c.mu.Lock()
-	c.watching++
-	c.mu.Unlock()
-	if err := c.s.config.Appender.Append(&c.scratch.sender, l.partition, r, w, seq); err != nil {
-		c.s.memory.queues.Release(l.message.Size)
-		w.end()
-		return err
+	if c.watching == nil {
+		c.watching = &watchList{}
 	}
-	c.hasNewWatched = true
-	return nil
+	c.watching.records = append(c.watching.records, w)
+	if c.watching.timer == nil {
+		c.watching.timer = time.AfterFunc(commitWait, c.checkWatched)
+	}
+	c.mu.Unlock()
+	err := c.s.config.Appender.Append(&c.scratch.sender, l.partition, r, w, seq)
+	if err != nil {
+		w.end(false)
+	}
+	return err
 }
 
 // Complete implements ingest.Completion.
 func (w *watched) Complete(seq uint64, offset int64, err error) (flush bool) {
-	if w.c.s.noteError(err) {
-		w.c.s.publishUnstored(w.live)
-	} else {
-		w.c.s.memory.queues.Release(w.live.message.Size)
-	}
-	w.end()
+	w.end(w.c.s.noteError(err))
 	return w.next != nil && w.next.Complete(seq, offset, err)
 }
 
 // Flush implements ingest.Completion.
 func (w *watched) Flush() { w.next.Flush() }
 
-func (w *watched) end() {
-	w.c.mu.Lock()
-	defer w.c.mu.Unlock()
-	if w.c.watching--; w.c.watching == 0 {
-		w.c.changed.Broadcast()
+// end removes w from its list, unless that has happened already. If isFull, the subscribers get its live copy.
+func (w *watched) end(isFull bool) {
+	c := w.c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	list := c.watching
+	switch i := slices.Index(list.records, w); {
+	case i < 0:
+		return
+	case i == 0: // the usual case, which needs no copy
+		list.records[0], list.records = nil, list.records[1:]
+	default:
+		list.records = slices.Delete(list.records, i, i+1)
+	}
+	if isFull {
+		c.s.publishUnstored(w.live)
+	} else {
+		c.s.memory.queues.Release(w.live.message.Size)
+	}
+	if c.awaitsAcks {
+		c.changed.Broadcast()
 	}
 }
 
-// awaitWatched waits for the results of the client's earlier records, so that an unstored message does not overtake them. It
-// waits only once for the same records, since their followers may be full too.
-func (c *conn) awaitWatched() {
-	if !c.hasNewWatched {
-		return
-	}
-	c.hasNewWatched = false
+// checkWatched delivers the live copies of records that are stuck because followers are full. A timer calls it.
+func (c *conn) checkWatched() {
+	c.endWatched(func(p metadata.PartitionID) bool { return c.s.config.IsFull != nil && c.s.config.IsFull(p) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awaitAcksBriefly(func() bool { return c.watching > 0 && c.checkStop() == nil })
+	if len(c.watching.records) == 0 {
+		c.watching.timer = nil
+		return
+	}
+	c.watching.timer.Reset(commitWait)
+}
+
+// endWatched delivers the live copies of the records of some partitions. Any goroutine may call it.
+func (c *conn) endWatched(isFull func(metadata.PartitionID) bool) {
+	c.mu.Lock()
+	all := slices.Clone(c.watching.records)
+	c.mu.Unlock()
+	for _, w := range all {
+		if isFull(w.live.partition) {
+			w.end(true)
+		}
+	}
+}
+
+// awaitWatched is called before an unstored message, which must not overtake the client's earlier records of its partition. It waits
+// for their results. If these don't come, it delivers their live copies.
+func (c *conn) awaitWatched(p metadata.PartitionID) {
+	if c.watching == nil {
+		return
+	}
+	isPending := func() bool {
+		return slices.ContainsFunc(c.watching.records, func(w *watched) bool { return w.live.partition == p })
+	}
+	c.mu.Lock()
+	if isPending() {
+		c.awaitAcksBriefly(func() bool { return isPending() && c.checkStop() == nil })
+	}
+	c.mu.Unlock()
+	c.endWatched(func(other metadata.PartitionID) bool { return other == p })
 }
 
 // unconfirmed is the Completion for QoS 0 messages. It counts those that their leader rejects.

@@ -102,6 +102,29 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 	})
 }
 
+// A record can be stuck at its leader because the followers are full. Subscribers get it in time and in order, and not again when it
+// is committed.
+func TestQoS0StuckBehindFullFollowers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startFull(t)
+		sensor := g.connect(packet.V311, "sensor")
+		send := func(text string, isFull bool) {
+			g.isFull.Store(isFull)
+			sensor.publish("level", 0, 0, payload(text))
+			synctest.Wait()
+			g.isFull.Store(true)
+		}
+		send("1", true)
+		send("2", false)
+		send("3", true)
+		g.panel.wantOnly("1 0", "2 0", "3 0")
+		send("4", false) // nothing follows it
+		g.panel.wantOnly("4 0")
+		g.store.commit(-1)
+		g.panel.wantOnly()
+	})
+}
+
 // A QoS 1 message is delivered but not acknowledged. Repeating it does not deliver it again until it is stored.
 func TestQoS1WhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

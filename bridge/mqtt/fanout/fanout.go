@@ -117,10 +117,11 @@ func MissedCounter(set *metrics.Set) *metrics.Counter {
 
 // Fanout delivers the committed records of all partitions to subscribers.
 type Fanout struct {
-	c        Config
-	limits   tailLimits
-	searches searches
-	finds    chan struct{} // semaphore for Find
+	c          Config
+	limits     tailLimits
+	searches   searches
+	superseded supersededSet
+	finds      chan struct{} // semaphore for Find
 
 	mu         sync.RWMutex
 	tree       tree

@@ -189,6 +189,9 @@ func (t *tail) offerRecord(r *batch.Record) {
 	if isUnconfirmed {
 		sum := sumOf(r.Value, topic, r.Timestamp)
 		t.dropDelivered(sum, t == t.p.live && t.p.early.noteRecord(sum))
+		if t.f.superseded.has(sum) {
+			t.clearOffers()
+		}
 	}
 	for i := range t.offers {
 		t.deliver(&t.offers[i], m)

@@ -37,6 +37,9 @@ type unstoredEntry struct {
 // PublishUnstored offers a message to the subscribers that keep up with its partition, after the records before it. It never
 // blocks. Subscribers that are behind or away miss it, and Config.Missed counts that for those that are connected.
 func (f *Fanout) PublishUnstored(u message.Unstored) {
+	if m := u.Message; u.MayBeStored {
+		f.superseded.add(sumOf(m.Payload, m.Topic, m.Time.UnixMilli()))
+	}
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	var room [8]*subscription
@@ -134,4 +137,33 @@ func (t *tail) dropUnstored() {
 	for m, _ := t.p.unstored.pop(math.MaxInt64); m != nil; m, _ = t.p.unstored.pop(math.MaxInt64) {
 		t.f.c.Memory.Release(m.Size)
 	}
+}
+
+// supersededSet has the sums of QoS 0 messages that were offered as unstored, and whose records may still be committed. Subscribers
+// don't get these records, which would be duplicates, and outdated. Only the messages in flight when a disk fills up get here.
+type supersededSet struct {
+	isUsed atomic.Bool
+
+	mu   sync.Mutex
+	sums map[uint64]struct{}
+}
+
+func (s *supersededSet) add(sum uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.sums == nil || len(s.sums) >= maxUnstored {
+		s.sums = map[uint64]struct{}{}
+	}
+	s.sums[sum] = struct{}{}
+	s.isUsed.Store(true)
+}
+
+func (s *supersededSet) has(sum uint64) bool {
+	if !s.isUsed.Load() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, ok := s.sums[sum]
+	return ok
 }

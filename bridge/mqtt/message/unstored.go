@@ -9,4 +9,7 @@ type Unstored struct {
 	// Partition is where the record would have been, and Before is the offset that it would have had.
 	Partition metadata.PartitionID
 	Before    int64
+	// MayBeStored means that the record had already been sent to its leader. If it is stuck there behind full followers, it is
+	// committed when they have room again, perhaps days later.
+	MayBeStored bool
 }

@@ -16,13 +16,14 @@ import (
 
 // A frame is its length in four bytes, big-endian, followed by a wireMessage in msgpack.
 type wireMessage struct {
-	Stream     string `msgpack:"s"`
-	Partition  int32  `msgpack:"p"`
-	Before     int64  `msgpack:"o"`
-	Client     string `msgpack:"c,omitempty"`
-	Time       int64  `msgpack:"t"` // in ms since 1970
-	ClockUnset bool   `msgpack:"u,omitempty"`
-	Publish    []byte `msgpack:"m"` // an MQTT 5 PUBLISH at QoS 0
+	Stream      string `msgpack:"s"`
+	Partition   int32  `msgpack:"p"`
+	Before      int64  `msgpack:"o"`
+	MayBeStored bool   `msgpack:"d,omitempty"`
+	Client      string `msgpack:"c,omitempty"`
+	Time        int64  `msgpack:"t"` // in ms since 1970
+	ClockUnset  bool   `msgpack:"u,omitempty"`
+	Publish     []byte `msgpack:"m"` // an MQTT 5 PUBLISH at QoS 0
 }
 
 // maxFrameBytes fits the largest message that a gateway accepts.
@@ -34,7 +35,7 @@ func encodeFrame(u message.Unstored) []byte {
 	m := u.Message
 	p := packet.Publish{Topic: []byte(m.Topic), Payload: m.Payload, Retain: m.Retain, Properties: m.Properties}
 	body, err := msgpack.Marshal(&wireMessage{Stream: u.Partition.Stream, Partition: u.Partition.Partition, Before: u.Before,
-		Client: m.Client, Time: m.Time.UnixMilli(), ClockUnset: m.ClockUnset, Publish: p.AppendTo(nil, packet.V5)})
+		MayBeStored: u.MayBeStored, Client: m.Client, Time: m.Time.UnixMilli(), ClockUnset: m.ClockUnset, Publish: p.AppendTo(nil, packet.V5)})
 	if err != nil {
 		panic(err) // it has only strings and numbers
 	}
@@ -81,5 +82,6 @@ func decodeBody(body []byte) (u message.Unstored, err error) {
 		return u, fmt.Errorf("%q is not a topic", m.Topic)
 	}
 	m.SetExpires()
-	return message.Unstored{Message: m, Partition: metadata.PartitionID{Stream: w.Stream, Partition: w.Partition}, Before: w.Before}, nil
+	id := metadata.PartitionID{Stream: w.Stream, Partition: w.Partition}
+	return message.Unstored{Message: m, Partition: id, Before: w.Before, MayBeStored: w.MayBeStored}, nil
 }

@@ -88,7 +88,7 @@ func TestFrame(t *testing.T) {
 	m := &message.Message{Topic: "a/b", Client: "c", Payload: []byte("x"), Retain: true, Time: time.UnixMilli(1798459200123), ClockUnset: true}
 	m.Properties.AddUser("unit", "bar")
 	m.Properties.SetField(packet.ContentType, []byte("text/plain"))
-	want := message.Unstored{Message: m, Partition: metadata.PartitionID{Stream: "s", Partition: 3}, Before: 1 << 40}
+	want := message.Unstored{Message: m, Partition: metadata.PartitionID{Stream: "s", Partition: 3}, Before: 1 << 40, MayBeStored: true}
 	frame := encodeFrame(want)
 	got, err := readFrame(bytes.NewReader(frame))
 	await.NoError(t, err)
