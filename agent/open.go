@@ -61,7 +61,7 @@ func (a *Agent) openSite() (err error) {
 			a.outbox.Cursors.UpdateReleased(before, image)
 			a.noteKafkaListener(before, image)
 		},
-		OnEvacuated: a.disconnectDevices,
+		OnEvacuated: a.disconnectDevices, IsDiskLow: a.flashShares.IsLow,
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}
 		},

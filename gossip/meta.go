@@ -30,6 +30,7 @@ type Meta struct {
 	FlushSeconds  int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
 	RaftFails     bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata fail or hang
 	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`                             // the card was full, stalled or failed in the last minutes
+	DiskLow       bool   `msgpack:"lo,omitempty" json:"-"`                             // its backlog may soon have no room
 	FullLanes     uint8  `msgpack:"fu,omitempty" json:"-"`                             // bit i: its lane metadata.Lanes[i] has no room for more backlog
 	DrainStopped  bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // records that it drains do not reach the centre
 	HasQuarantine bool   `msgpack:"sa,omitempty" json:"set_aside"`                     // its quarantine has records that the centre refused

@@ -12,7 +12,9 @@ type fullDisks map[string]uint8
 // noteFullDisks takes the full disks from gossip, so that isFull needs no lock.
 func (s *Site) noteFullDisks() {
 	var all fullDisks
+	isLow := false
 	for _, m := range s.presentMembers() {
+		isLow = isLow || m.Meta.DiskLow
 		if m.Meta.FullLanes == 0 {
 			continue
 		}
@@ -22,7 +24,11 @@ func (s *Site) noteFullDisks() {
 		all[m.Name] = m.Meta.FullLanes
 	}
 	s.fullDisks.Store(&all)
+	s.isAnyDiskLow.Store(isLow)
 }
+
+// IsAnyDiskLow reports whether gossip knows of a gateway whose backlog may soon have no room.
+func (s *Site) IsAnyDiskLow() bool { return s.isAnyDiskLow.Load() }
 
 // isFull implements forward.Config.IsFull.
 func (s *Site) isFull(id metadata.PartitionID) bool {

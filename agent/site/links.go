@@ -130,6 +130,7 @@ func (s *Site) reportStalls(ctx context.Context) error {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
 		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // run logs an error
 			m.FlushStalls, m.RaftFails, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
+			m.DiskLow = s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow()
 		})
 		s.noteFullDisks()
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {

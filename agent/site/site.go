@@ -41,6 +41,7 @@ type Config struct {
 	OnEvacuated func()                              // an operator has evacuated this gateway
 	Drain       func() DrainState
 	Revision    func() int64 // of the site's settings in effect; 0 without any
+	IsDiskLow   func() bool  // the backlog may soon have no room here; may be nil
 	IsChanging  func() bool  // the settings of streams may differ from the site's for a while
 }
 
@@ -102,6 +103,7 @@ type Site struct {
 	savingCursors sync.Mutex // keeps an older cursor from overwriting a newer one
 
 	replicaError atomic.Value // string: why a replica can't be stored here; "" if all are
+	isAnyDiskLow atomic.Bool
 	fullDisks    atomic.Pointer[fullDisks]
 }
 

@@ -130,9 +130,10 @@ type Config struct {
 	Flash *share.Flash // shares the room for the backlog; nil if each client may fill it
 
 	// These are for a full disk, see unstored.go. Each may be nil.
-	IsFull func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
-	Retain func(message.Unstored)          // keeps a rejected message that has the retain flag
-	Relay  func([]message.Unstored)        // passes rejected messages to Server.DeliverUnstored at the other gateways
+	MayBeFull func() bool                     // reports whether a disk of the site is nearly full; it is called for each message
+	IsFull    func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
+	Retain    func(message.Unstored)          // keeps a rejected message that has the retain flag
+	Relay     func([]message.Unstored)        // passes rejected messages to Server.DeliverUnstored at the other gateways
 
 	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.
 	Origin message.Origin

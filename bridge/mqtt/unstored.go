@@ -37,8 +37,10 @@ const watchAfterFull = 10 * time.Minute
 
 // mayBeFull reports whether a leader may reject the next records. Only then is a copy of each one worth its cost: see watchList.
 func (s *Server) mayBeFull() bool {
-	last := time.Duration(s.unstored.lastFull.Load())
-	return s.config.Flash.IsLow() || last != 0 && time.Since(s.began)-last < watchAfterFull
+	if last := time.Duration(s.unstored.lastFull.Load()); last != 0 && time.Since(s.began)-last < watchAfterFull {
+		return true
+	}
+	return s.config.MayBeFull != nil && s.config.MayBeFull()
 }
 
 // noteError notes whether an error of the Appender means that a disk is full, and returns that.
