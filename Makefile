@@ -94,6 +94,9 @@ fuzz: ## every Fuzz function, for FUZZTIME=5s each
 conformance: ## public test suites for MQTT brokers (python3, make suites)
 	$(GO) test -tags verify -count=1 -timeout 30m -parallel 4 -v ./cross/conformance
 
+compat: ## generated configurations and clients, at Mosquitto and at its import: 150 new seeds standalone, and 150 on three nodes (mosquitto)
+	CISTERN_COMPAT_SEEDS=150 $(GO) test -tags e2e -count=1 -timeout 60m -parallel 4 -v ./cross/compat
+
 suites: ## build/suites: both of them, from GitHub
 	@test -d build/suites/paho.mqtt.testing || git clone -q --depth 1 https://github.com/eclipse/paho.mqtt.testing build/suites/paho.mqtt.testing
 	@test -d build/suites/mosquitto || git clone -q --depth 1 --branch v2.0.20 https://github.com/eclipse/mosquitto build/suites/mosquitto
@@ -168,7 +171,7 @@ test-container: ## the image for each platform: read-only, as an ordinary user, 
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
 
 e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
-	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools
+	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools ./cross/compat
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
 	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/site ./cross/bench

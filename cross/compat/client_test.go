@@ -14,6 +14,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
+	"cistern/gossip/retry"
 )
 
 // login is how a client connects.
@@ -68,6 +69,7 @@ type client struct {
 	version packet.Version
 	lastID  uint16
 	closed  chan struct{}
+	changed chan struct{} // gets a value after each packet
 
 	mu        sync.Mutex // also for writes
 	events    []event
@@ -121,7 +123,7 @@ func connect(l *listener, port int, f *files, in login) (*client, event) {
 		return nil, rejected
 	}
 	_ = conn.SetDeadline(time.Time{})
-	c := &client{conn: conn, version: in.version, closed: make(chan struct{}), syncs: map[string]bool{}}
+	c := &client{conn: conn, version: in.version, closed: make(chan struct{}), changed: make(chan struct{}, 1), syncs: map[string]bool{}}
 	go c.read(reader)
 	return c, event{kind: packet.TypeConnack, result: fmt.Sprint("accepted, session ", ack.SessionPresent)}
 }
@@ -151,7 +153,7 @@ func (c *client) read(in *packet.Reader) {
 			c.events = append(c.events, event{kind: packet.TypeDisconnect})
 		}
 		c.mu.Unlock()
-		if err != nil {
+		if retry.Wake(c.changed); err != nil {
 			return
 		}
 	}
@@ -232,7 +234,8 @@ var patience = await.Limit
 
 // await reports whether a condition, which is checked with mu held, comes true in time, or the connection ends.
 func (c *client) await(condition func() bool) bool {
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	timeout := time.After(patience)
+	for {
 		c.mu.Lock()
 		ok := condition()
 		c.mu.Unlock()
@@ -242,10 +245,11 @@ func (c *client) await(condition func() bool) bool {
 		select {
 		case <-c.closed:
 			return true
-		case <-time.After(200 * time.Microsecond):
+		case <-timeout:
+			return false
+		case <-c.changed:
 		}
 	}
-	return false
 }
 
 // ping returns when the broker has handled all earlier packets, and the client all that the broker had sent before.

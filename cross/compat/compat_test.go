@@ -56,7 +56,10 @@ func forSeeds(t *testing.T, gateways int, seeds ...uint64) {
 		seeds, patience = []uint64{seed}, 10*time.Second
 	}
 	for _, seed := range seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { compare(t, seed, gateways) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			compare(t, seed, gateways)
+		})
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"cistern/bridge/certs/certstest"
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
 )
 
@@ -286,26 +287,39 @@ func (s *scenario) security(listener int) []string {
 	return s.listeners[listener].security
 }
 
-// hasNoPermissions reports whether an ACL applies to a client, and has no rule that allows it anything.
+// hasNoPermissions reports whether an ACL applies to a client, and allows it no topic.
 func (s *scenario) hasNoPermissions(in login) bool {
 	for i, acl := range s.acls {
-		if !slices.Contains(s.security(in.listener), fmt.Sprint("acl_file DIR/acl", i)) {
-			continue
+		if slices.Contains(s.security(in.listener), fmt.Sprint("acl_file DIR/acl", i)) {
+			return !slices.ContainsFunc(append(slices.Clone(topics), in.user+"/out", "status/"+in.id), func(topic string) bool { return allows(acl, in, topic) })
 		}
-		section := ""
-		for line := range strings.Lines(acl) {
-			keyword, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
-			switch {
-			case keyword == "user":
-				section = rest
-			case strings.HasPrefix(rest, "deny"):
-			case keyword == "topic" && section == in.user:
-				return false
-			case keyword == "pattern" && (in.user != "" || !strings.Contains(rest, "%u")):
-				return false
-			}
-		}
-		return true
 	}
 	return false
+}
+
+// allows reports whether a generated ACL lets a client read or write a topic. A matching deny is taken to win over all rules.
+func allows(acl string, in login, topic string) (isAllowed bool) {
+	section, names := "", strings.NewReplacer("%u", in.user, "%c", in.id)
+	for line := range strings.Lines(acl) {
+		words := strings.Fields(line)
+		if len(words) == 0 {
+			continue
+		}
+		last := words[len(words)-1]
+		if words[0] == "user" {
+			section = last
+			continue
+		}
+		applies := section == in.user
+		if words[0] == "pattern" {
+			applies = in.user != "" || !strings.Contains(last, "%u")
+		}
+		if applies && packet.Match(names.Replace(last), topic) {
+			if words[1] == "deny" {
+				return false
+			}
+			isAllowed = true
+		}
+	}
+	return isAllowed
 }

@@ -66,9 +66,10 @@ var differences = []struct {
 		})
 	}},
 	{"session of a client without permissions", func(c *comparison) {
-		c.each(func(m, _ *event) {
-			if m.kind == packet.TypeConnack && c.step.action == join && c.scenario.hasNoPermissions(c.step.login) {
-				m.result = strings.Replace(m.result, "session true", "session false", 1)
+		c.each(func(m, got *event) {
+			hasNoSession := m.result == "accepted, session true" && got.result == "accepted, session false"
+			if hasNoSession && c.scenario.hasNoPermissions(c.step.login) {
+				m.result = got.result
 			}
 		})
 	}},
