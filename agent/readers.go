@@ -14,6 +14,8 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 // reader reads an external broker. On a site one gateway does that at a time. If it fails, the next one connects with
@@ -45,9 +47,14 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	return all, nil
 }
 
-// wireSource tells a source about the site's retained messages and its uplink.
+// wireSource tells a source about the site's retained messages, its subscribers and its uplink.
 func (a *Agent) wireSource(s *source.Source) {
 	s.SetRetained(a.retainedOnSite)
+	s.SetUnstored(func(p metadata.PartitionID, r *batch.Record) {
+		if server := a.mqtt.Load(); server != nil {
+			server.PublishUnstored(p, r)
+		}
+	})
 	if m := &a.config.Uplink.MQTT; a.config.Uplink.Centre() == config.CentreMQTT {
 		s.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Topics: m.Rules(), Origin: a.origin, IsV311: a.outbox.IsV311})
 	}

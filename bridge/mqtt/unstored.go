@@ -138,6 +138,12 @@ func (s *Server) endOf(p metadata.PartitionID) int64 {
 	return log.HighWatermark()
 }
 
+// PublishUnstored delivers a QoS 0 message from another broker, whose record a full disk has rejected, to the subscribers of the
+// site. It copies r, and never blocks.
+func (s *Server) PublishUnstored(p metadata.PartitionID, r *batch.Record) {
+	s.publishUnstored(s.newLiveCopy(&destination{topic: message.TopicOf(r), partition: p}, r, nil))
+}
+
 // DeliverUnstored offers a message that another gateway could not store to the subscribers here. It never blocks.
 func (s *Server) DeliverUnstored(u message.Unstored) { s.fanout.PublishUnstored(u) }
 

@@ -40,9 +40,10 @@ func TestMain(m *testing.M) {
 
 const scriptLength = 80
 
-func TestStandalone(t *testing.T) { forSeeds(t, 1, 1, 2, 3, 4) }
+// The fixed seeds have a reported difference, several listeners without a bridge (twice), and several with one.
+func TestStandalone(t *testing.T) { forSeeds(t, 1, 1, 3, 5, 4) }
 
-func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 5) }
+func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 12) }
 
 // forSeeds compares a site of some gateways with Mosquitto. CISTERN_SEED replaces the seeds by one, and CISTERN_COMPAT_SEEDS by
 // that many new ones.

@@ -31,7 +31,8 @@
 //
 // # Messages that are not stored
 //
-//   - QoS 0 messages that the gateway refuses. The broker does not send them again.
+//   - QoS 0 messages that the gateway refuses. The broker does not send them again. If the disk is full, subscribers
+//     on site still get them: see [Source.SetUnstored].
 //   - Messages that can't become a record: the topic begins with $, or the message is larger than a batch. They are
 //     acknowledged, so that the next ones can follow.
 //   - Retained messages that the broker sends after SUBSCRIBE, if the site has their value: see [snapshots]. A live message

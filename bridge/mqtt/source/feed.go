@@ -121,6 +121,10 @@ func (c *connection) store(m *inbound, record *batch.Record, seq uint64) error {
 	return err
 }
 
+// SetUnstored sets the function that gets the QoS 0 records which a full disk has rejected, for the subscribers on site. It must
+// not block, nor keep the record. SetUnstored is called before Run.
+func (s *Source) SetUnstored(f func(metadata.PartitionID, *batch.Record)) { s.unstored = f }
+
 // dropQoS0 counts a QoS 0 message that the gateway could not store.
 func (c *connection) dropQoS0(err error) {
 	c.state.dropped.Add(1)
@@ -142,6 +146,9 @@ func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, s
 		case errors.Is(err, ingest.ErrTooLarge) || c.ctx.Err() != nil:
 			return err
 		case qos == 0:
+			if errors.Is(err, ingest.ErrFull) && c.unstored != nil {
+				c.unstored(p, r)
+			}
 			c.dropQoS0(err)
 			return errSkipped
 		}

@@ -11,6 +11,8 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
@@ -176,6 +178,25 @@ func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 		}
 		if got, want := s.Status().DroppedQoS0, int64(2*testConfig.Window); got != want {
 			t.Errorf("got %d dropped messages, want %d", got, want)
+		}
+	})
+}
+
+func TestQoS0ReachesSubscribersWhileTheDiskIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewShared(t.Context(), testConfig, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		got := ""
+		s.SetUnstored(func(_ metadata.PartitionID, r *batch.Record) { got += string(r.Value) })
+		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
+		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(error) {}})
+		defer r.Detach(context.Canceled)
+		raw := (&packet.Publish{Topic: []byte("plant/a"), Payload: []byte("ON")}).AppendTo(nil, packet.V5)
+		h, n, _ := packet.ParseHeader(raw)
+		if err := r.Receive(h, raw[n:]); err != nil {
+			t.Fatal(err)
+		}
+		if synctest.Wait(); got != "ON" {
+			t.Errorf("subscribers got %q, want ON", got)
 		}
 	})
 }

@@ -46,6 +46,7 @@ type Source struct {
 	uplink   *Uplink // nil: the site does not drain to an MQTT broker
 
 	retained Retained
+	unstored func(metadata.PartitionID, *batch.Record) // may be nil
 
 	toLocal, toRemote topicmap.Mapper
 	subscriptions     []*subscription
