@@ -171,7 +171,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	}
 	auth := c.s.config.Auth
 	switch l := c.listener; {
-	case !p.HasUserName && l.anonymous:
+	case len(p.UserName) == 0 && l.anonymous: // many devices send an empty name when none is configured
 		return nil
 	case l.config.Passwords == RejectPasswords:
 		return &packet.Error{Reason: packet.NotAuthorized, Detail: `this listener has passwords = "reject"`}

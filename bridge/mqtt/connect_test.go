@@ -106,6 +106,8 @@ func TestUsers(t *testing.T) {
 		{"wrong password where anonymous is allowed", fakeUsers{}, true, withLogin("eve", "guess"), packet.BadUserNameOrPassword, 4},
 		{"no user on loopback with users", fakeUsers{}, false, withLogin("", ""), packet.NotAuthorized, 5},
 		{"no user where anonymous is allowed", fakeUsers{}, true, withLogin("", ""), 0, 0},
+		{"empty user name where anonymous is allowed", fakeUsers{}, true, asUser(""), 0, 0},
+		{"empty user name with users", fakeUsers{}, false, asUser(""), packet.BadUserNameOrPassword, 4},
 		{"any user without an Authenticator", nil, false, withLogin("any", "thing"), 0, 0},
 		{"busy Authenticator", fakeUsers{busy: true}, false, withLogin("eve", "secret"), packet.ServerBusy, 3},
 	} {
