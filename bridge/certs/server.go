@@ -59,7 +59,7 @@ func (s *Server) User(c *tls.ConnectionState) (string, error) {
 		return "", nil
 	}
 	cert := c.PeerCertificates[0]
-	names := []string{cert.Subject.CommonName}
+	names := commonNames(cert)
 	switch s.CertificateUser {
 	case Subject:
 		names = []string{subjectName(cert)}
@@ -273,6 +273,9 @@ func (t trust) verify(chain []*x509.Certificate) error {
 		o.Intermediates.AddCert(c)
 	}
 	if _, err := chain[0].Verify(o); err != nil {
+		return &ClientError{chain[0], err}
+	}
+	if err := checkFitness(chain[0]); err != nil {
 		return &ClientError{chain[0], err}
 	}
 	return t.checkRevoked(chain)
