@@ -39,6 +39,11 @@ type Result struct {
 	Certificates map[string]string
 }
 
+// noUpstream explains a result that has nowhere to send its backlog yet.
+const noUpstream = `There is no upstream yet. Until you add [uplink.kafka] or [uplink.mqtt], all messages are kept for it: they may ` +
+	`have at most 1 MB, and once they have filled the disk, they are no longer acknowledged. To use the gateway only as a broker, ` +
+	`add a [[stream]] with name = "mqtt" and drain = false.`
+
 // Import converts the mosquitto.conf at path. Differences are not errors here: see Result.Err. Import returns an error if the
 // file can't be read, or if Options.Accept names a line that has no difference.
 func Import(path string, o Options) (*Result, error) {
@@ -64,6 +69,9 @@ func Import(path string, o Options) (*Result, error) {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
 	})
 	text := fmt.Sprintf("## Made by `cistern import-mosquitto %s`.\n", printable(path)) + notesAsComments(c.notes)
+	if !c.hasUplink {
+		text += "##\n" + comment("##", noUpstream)
+	}
 	if o.Data != "" {
 		text += fmt.Sprintf("\n[gateway]\ndata = %s\n", quote(o.Data))
 	}

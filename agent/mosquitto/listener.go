@@ -283,6 +283,11 @@ func (c *converter) convertAuthentication(l *listener, certificatesNameUsers boo
 	for _, d := range c.plugins(l) {
 		c.close(l, d, "the gateway has no plugins, and can't tell whom this one lets in: move its users to a password_file and its permissions to an acl_file, and remove this line")
 	}
+	for _, d := range l.section {
+		if d.isStray {
+			c.close(l, d, "Mosquitto may ignore this line, since an include_dir above it has added listeners: move it above the include_dir")
+		}
+	}
 	if d := l.find("mount_point"); d != nil {
 		c.close(l, d, "the gateway can't confine clients by adding a prefix to their topics: let them use the full topics, confine them with an acl_file, and remove this line")
 	}

@@ -22,6 +22,9 @@ type directive struct {
 	name    string // the key in specs, which is the same for all aliases
 	value   string // what Mosquitto takes from the rest of the line; see the syntax functions
 	handled bool   // it was converted, or has a note
+	// isStray means that an include_dir has added listeners between this line and its own listener. Mosquitto 2.0 then may or may not
+	// apply it, since it has moved its list of listeners in memory.
+	isStray bool
 }
 
 // section has the directives of one listener, of one bridge, or of the whole broker, in the order in which Mosquitto reads them.
@@ -173,6 +176,7 @@ func (p *fileParser) parse(d *directive, rest string) error {
 	if first := s.find(d.name); first != nil && spec.repeat == once {
 		return fmt.Errorf("it is already set at %s", first.position())
 	}
+	d.isStray = p.listener >= 0 && p.listener < len(p.listeners)-1 && s == &p.listeners[p.listener]
 	*s = append(*s, d)
 	if d.name == "include_dir" && !p.isIncluded {
 		return p.include(d)

@@ -95,11 +95,11 @@ func TestInvalidLineClosesAllListeners(t *testing.T) {
 }
 
 func TestIncludedFiles(t *testing.T) {
-	c, r := importFiles(t, "m.conf", "allow_anonymous true\nlistener 1\ninclude_dir DIR/d\nmax_connections 11\n",
+	c, r := importFiles(t, "m.conf", "allow_anonymous true\nlistener 1\nmax_connections 11\ninclude_dir DIR/d\n",
 		"d/a.conf", "listener 2\r\n\r\ninclude_dir /nowhere\r\n", "d/B.conf", "listener 3", "d/b.conf", "listener 4", "d/_.conf", "listener 5",
 		"d/c.conf", "max_connections 12", "d/.conf", "x", "d/e.conf.bak", "x", "d/sub/f.conf", "x")
 	checkDifferences(t, r)
-	// Each file begins with the default listener, and the main file continues with its own.
+	// Each file begins with the default listener.
 	want := ":1883 max=12, :1 max=11, :2, :3, :4, :5"
 	if got := strings.ReplaceAll(strings.Join(describe(c), ", "), " anonymous any-name", ""); got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -128,4 +128,14 @@ func FuzzImport(f *testing.F) {
 		}
 		importFiles(t, "m.conf", text)
 	})
+}
+
+// Mosquitto 2.0.11 loses such a line, which would make the import more open than the original.
+func TestListenerDirectiveBehindIncludedListeners(t *testing.T) {
+	c, r := importFiles(t, "m.conf", "per_listener_settings true\nlistener 1883\ninclude_dir DIR/conf.d\nallow_anonymous true\n",
+		"conf.d/a.conf", "listener 1884\nallow_anonymous true\n")
+	checkDifferences(t, r, "allow_anonymous")
+	if l := c.MQTT.Listeners; !isClosed(l[0]) || isClosed(l[1]) {
+		t.Errorf("got %+v, want only the first listener closed", l)
+	}
 }
