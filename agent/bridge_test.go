@@ -252,6 +252,29 @@ func TestRetainedValuesAfterOutage(t *testing.T) {
 	connectPeer(t, address, "set", "link").expect("set=new retained", "link=1 retained")
 }
 
+// Old records don't replace values that the broker has got since. The sink can't tell this backlog from one that a crash repeats.
+func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "").Address
+	remote := connectPeer(t, broker, "#")
+	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = '#', direction = 'both' }]"))
+	_, stop := startBridge(t, a) // leaves a session
+	stop()
+
+	offline := a.config
+	offline.Uplink.MQTT.ClientID, offline.Uplink.MQTT.TLS.Enabled = "offline", true
+	offline.Uplink.MQTT.URL = "mqtts://" + broker // the handshake fails
+	b := New(offline, "test", testLog(t))
+	stop = run(t, b)
+	connectPeer(t, b.awaitMQTT(t)).publish("lamp=on retained", "gone=x retained", "door=open retained")
+	stop()
+	remote.publish("lamp=off retained", "gone= retained")
+
+	address, _ := startBridge(t, New(a.config, "test", testLog(t)))
+	remote.expect("lamp=on", "gone=x", "door=open retained")
+	connectPeer(t, address, "gone", "lamp", "door").expect("lamp=off retained", "door=open retained")
+}
+
 // A source's messages leave through the bridge to another broker.
 func TestSourceFeedsBridge(t *testing.T) {
 	t.Parallel()

@@ -2,6 +2,7 @@ package centre
 
 import (
 	"bytes"
+	"math"
 
 	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/mqtt/client"
@@ -68,6 +69,14 @@ func (o *Outbox) isCurrent(topic string, payload []byte) bool {
 		return err == nil && len(payload) == 0
 	}
 	return bytes.Equal(m.Payload, payload)
+}
+
+// logEnd implements mqttsink.Config.LogEnd.
+func (o *Outbox) logEnd(p metadata.PartitionID) int64 {
+	if log := o.store.Log(p); log != nil {
+		return log.EndOffset()
+	}
+	return math.MaxInt64
 }
 
 // IsInBacklog reports whether this gateway's drain has yet to send the record of a message.

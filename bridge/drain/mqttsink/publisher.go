@@ -25,6 +25,8 @@ type publisher struct {
 
 	// mayBeOvertaken is set if another flow may have sent newer records with the same topics.
 	mayBeOvertaken bool
+	// backlogEnd is the end of the log when the flow was opened. Records before it may have been sent on an earlier connection.
+	backlogEnd int64
 
 	// log identifies the flow's offsets in suspects and places. It is the partition, except for a replay: each numbers its
 	// records from 0.

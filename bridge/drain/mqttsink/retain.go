@@ -86,9 +86,21 @@ func (p *publisher) shouldRetain(r *record, f *flight) bool {
 	if !s.cfg.isBridge() && f.topic != s.replaceSpaces(s.cfg.Prefix+local) { // several topics may share a key
 		return false
 	}
-	if p.mayBeOvertaken && !s.cfg.IsCurrent(local, r.Value) {
+	mayBeOld := p.mayBeOvertaken || p.brokerMayBeNewer(r, local, f.topic)
+	if mayBeOld && !s.cfg.IsCurrent(local, r.Value) {
 		return false
 	}
 	f.triesWithoutRetain = s.retain.shouldTryWithout(f)
 	return !f.triesWithoutRetain
+}
+
+// brokerMayBeNewer reports whether a value from the broker may have replaced that of a record on site. Such a value is never sent
+// back, so no later record would repair the broker's retained message. local and remote are the record's topics.
+func (p *publisher) brokerMayBeNewer(r *record, local, remote string) bool {
+	if back, rule := p.conn.sink.toLocal.Map(remote); rule == nil || back != local {
+		return false
+	}
+	// The receiver only knows what has arrived on this connection.
+	receiver := p.conn.receiver
+	return receiver == nil || r.Offset < p.backlogEnd || receiver.HasReceivedRetained(remote)
 }

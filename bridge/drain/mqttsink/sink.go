@@ -73,6 +73,9 @@ type Config struct {
 	// It may be nil.
 	Restorable iter.Seq[*mqttmessage.Message]
 
+	// LogEnd returns the offset behind the last record of a partition. It must be set if a topic is bridged both ways.
+	LogEnd func(metadata.PartitionID) int64
+
 	Origin mqttmessage.Origin // marks the messages; nil: they have no mark
 
 	Dial   client.Dialer
@@ -86,6 +89,7 @@ type Sink struct {
 	cfg          Config
 	broker       client.Config // the settings at the start
 	toRemote     topicmap.Mapper
+	toLocal      topicmap.Mapper
 	retain       retainSupport
 	isRestoring  bool // a connection has ended during restoreRetained; only Run uses it
 	uplink       drain.UplinkState[*conn]
@@ -105,7 +109,8 @@ type Sink struct {
 
 // New returns a sink. It connects when Run is called.
 func New(cfg Config) (*Sink, error) {
-	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, toRemote: cfg.Topics.ToRemote(), suspects: suspects{minTime: PoisonTime}}
+	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
+	s.toRemote, s.toLocal = cfg.Topics.ToRemote(), cfg.Topics.ToLocal()
 	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, AnswerTimeout, PingInterval, suspectPause
 	s.cfg.KeepAlive = cmp.Or(cfg.KeepAlive, KeepAlive)
 	s.timing.ping = min(s.timing.ping, s.cfg.KeepAlive)
@@ -205,6 +210,9 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 	var running sync.WaitGroup
 	running.Go(func() { end(c.explainEnd(c.read())) })
 	running.Go(func() {
+		if c.receiver != nil {
+			c.receiver.CatchUp()
+		}
 		if c.restoreRetained(); ctx.Err() == nil {
 			s.setUp(c)
 		}
@@ -245,6 +253,9 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	}
 	l := &publisher{conn: conn, partition: p, log: p, name: c.FlowName(s.cfg.Site, p)}
 	l.mayBeOvertaken = opening.Flow != drain.Live || metadata.Origin(p.Stream) != p.Stream // a backlog, an orphaned log, or a retry
+	if s.cfg.LogEnd != nil {
+		l.backlogEnd = s.cfg.LogEnd(p)
+	}
 	if opening.Flow == drain.Replay {
 		l.log.Stream = l.name
 	}

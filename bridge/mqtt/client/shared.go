@@ -27,6 +27,11 @@ type Receiver interface {
 	Receive(h packet.Header, body []byte) error
 	// Publishing is called before the owner writes a message. It does not block.
 	Publishing(p *packet.Publish)
+	// CatchUp returns when the messages that the broker has queued are stored, as far as they may replace retained values that the
+	// owner is about to publish. It waits for a few seconds at most.
+	CatchUp()
+	// HasReceivedRetained reports whether a retained message may have arrived on a topic of the broker.
+	HasReceivedRetained(topic string) bool
 	// Detach is called once, when the connection ends for a reason. It returns when the Receiver's goroutines have. If the reason is
 	// context.Canceled, Send still works, and Detach sends the last acknowledgments.
 	Detach(reason error)

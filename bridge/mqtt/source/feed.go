@@ -114,6 +114,9 @@ func (c *connection) store(m *inbound, record *batch.Record, seq uint64) error {
 	if c.wouldReturn(local, message.UnsafeString(remote)) {
 		record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSource, Value: []byte(c.uplink.URL)})
 	}
+	if m.Retain && c.isShared {
+		c.snapshots.noteReceived(remote)
+	}
 	err = c.append(partition, record, m.QoS, seq)
 	if err == nil && m.Retain {
 		track(&c.snapshots.stored, hashOf(m.Topic), hashOf(m.Payload))

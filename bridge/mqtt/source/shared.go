@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/retry"
 )
 
 // NewShared returns a source that reads on the connections of the MQTT uplink, as its client.Subscriber. So a bridge needs one
@@ -75,6 +76,30 @@ func (a *attachment) Publishing(p *packet.Publish) {
 	if a.protocol == client.V311 {
 		a.echoes.expect(p, time.Now())
 	}
+}
+
+const (
+	// catchUpTimeout bounds CatchUp, since inbound messages may never pause, or wait for the uplink to free the disk.
+	catchUpTimeout = 5 * time.Second
+	// catchUpInterval is how often CatchUp looks at the window.
+	catchUpInterval = 10 * time.Millisecond
+)
+
+// CatchUp implements client.Receiver. A broker begins to send the session's queue before it responds to SUBSCRIBE.
+func (a *attachment) CatchUp() {
+	if !a.config.Topics.HasTwoWay() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(a.ctx, catchUpTimeout)
+	defer cancel()
+	isBehind := func() bool { st := a.Status(); return len(st.Subscriptions) == 0 || st.InWindow > 0 }
+	for isBehind() && retry.Sleep(ctx, catchUpInterval) == nil {
+	}
+}
+
+// HasReceivedRetained implements client.Receiver.
+func (a *attachment) HasReceivedRetained(topic string) bool {
+	return a.snapshots.isReceived([]byte(topic))
 }
 
 const (

@@ -39,6 +39,7 @@ type snapshots struct {
 	until     time.Time           // without identifiers, the end of the snapshot
 	seen      map[uint64]struct{} // topics whose snapshot has arrived
 	published map[uint64]struct{} // remote topics on which the uplink has published a retained message
+	received  map[uint64]struct{} // remote topics on which a retained message was appended; only if the uplink shares the connection
 
 	stored map[uint64]uint64 // by local topic, the last retained payload that was appended, and may not be committed yet. Only feed uses it
 }
@@ -93,6 +94,19 @@ func (s *snapshots) isPublished(remote []byte) bool {
 	defer s.mu.Unlock()
 	_, ok := s.published[hashOf(remote)]
 	return ok
+}
+
+func (s *snapshots) noteReceived(remote []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	track(&s.received, hashOf(remote), struct{}{})
+}
+
+func (s *snapshots) isReceived(remote []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, ok := s.received[hashOf(remote)]
+	return ok || len(s.received) == maxTrackedTopics
 }
 
 // compare compares a message that may be a snapshot with the site's retained value. isObsolete: the site has the same value, or a newer one that

@@ -43,6 +43,19 @@ func (rs Rules) Inbound() Rules { return rs.without(Out) }
 // Outbound returns the rules with the direction Out or Both.
 func (rs Rules) Outbound() Rules { return rs.without(In) }
 
+// HasTwoWay reports whether some topic of the broker is both sent and read.
+func (rs Rules) HasTwoWay() bool {
+	outbound := rs.Outbound()
+	for _, in := range rs.Inbound() {
+		for _, out := range outbound {
+			if packet.Overlap(in.RemoteFilter(), out.RemoteFilter()) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 func (rs Rules) without(direction string) Rules {
 	return slices.DeleteFunc(slices.Clone(rs), func(r Rule) bool { return r.Direction == direction })
 }
