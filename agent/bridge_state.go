@@ -2,8 +2,11 @@ package agent
 
 import (
 	"context"
+	"strings"
 	"time"
 
+	"cistern/bridge/drain"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
@@ -23,18 +26,49 @@ type stateTopic struct {
 	from string
 }
 
-// publishState publishes each change of a state until ctx ends. It does nothing if there is no topic.
+func isSysState(topic string) bool { return strings.HasPrefix(topic, mqtt.ConnectionPrefix) }
+
+// connectionStates implements mqtt.Config.Connections: the state topics under $SYS, which each gateway serves without storing them.
+func (a *Agent) connectionStates() map[string]func() string {
+	states := map[string]func() string{}
+	for i, s := range a.config.MQTT.Sources {
+		if isSysState(s.LocalStateTopic) {
+			states[s.LocalStateTopic] = func() string { return a.readers[i].state() }
+		}
+	}
+	if topic := a.config.Uplink.MQTT.LocalStateTopic; isSysState(topic) {
+		states[topic] = func() string {
+			return stateOf(a.outbox.UplinkState() == drain.UplinkUp || a.site.HasPeerWithUplink())
+		}
+	}
+	return states
+}
+
+// state returns the state of the connection, or "" while another gateway reads: gateways don't tell each other the state of a source.
+func (r *reader) state() string {
+	s := r.source.Load()
+	if s == nil {
+		return ""
+	}
+	return stateOf(s.Status().Connected)
+}
+
+func stateOf(isUp bool) string {
+	if isUp {
+		return client.StateUp
+	}
+	return client.StateDown
+}
+
+// publishState publishes each change of a state until ctx ends. It does nothing if there is no topic, or one of connectionStates.
 func (a *Agent) publishState(ctx context.Context, s stateTopic) {
-	if s.topic == "" {
+	if s.topic == "" || isSysState(s.topic) {
 		return
 	}
 	published := ""
 	for {
 		isUp, isOurs := s.state()
-		state := client.StateDown
-		if isUp && ctx.Err() == nil {
-			state = client.StateUp
-		}
+		state := stateOf(isUp && ctx.Err() == nil)
 		if !isOurs {
 			published = "" // another gateway changes it now
 		} else if state != published && a.storeState(s, state) {

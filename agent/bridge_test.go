@@ -292,9 +292,10 @@ func TestSourceFeedsBridge(t *testing.T) {
 // On a site, one gateway connects for both.
 func TestBridgeOnSite(t *testing.T) {
 	t.Parallel()
-	broker := mosquittotest.Start(t, "").Address
-	remote := connectPeer(t, broker, "#")
-	bridged := newAgent(t, bridgeConfig(broker, "topics = [{ filter = '#', direction = 'both' }]")).config
+	const state = "$SYS/broker/connection/bridge/state"
+	broker := mosquittotest.Start(t, "")
+	remote := connectPeer(t, broker.Address, "#")
+	bridged := newAgent(t, bridgeConfig(broker.Address, "local_state_topic = '"+state+"'\ntopics = [{ filter = '#', direction = 'both' }]")).config
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		c.Uplink, c.Streams[0].Partitions, c.Internal.RampUp = bridged.Uplink, 1, false
 		c.Internal.RebalanceAfter = await.Limit
@@ -310,4 +311,20 @@ func TestBridgeOnSite(t *testing.T) {
 		device.publish(fmt.Sprint("up=", i))
 	}
 	remote.expect("up=0", "up=1")
+
+	// Each gateway shows the state of the site's bridge.
+	var monitors []*peer
+	awaitState := func(monitor *peer, want string) {
+		t.Helper()
+		for await.Value(t, monitor.received, "the state %s", want) != state+"="+want+" retained" {
+		}
+	}
+	for i, a := range gateways {
+		monitors = append(monitors, connectPeer(t, a.awaitMQTT(t), "$SYS/broker/connection/#"))
+		awaitState(monitors[i], "1")
+	}
+	broker.Stop(syscall.SIGKILL)
+	for _, monitor := range monitors {
+		awaitState(monitor, "0")
+	}
 }

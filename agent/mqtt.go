@@ -28,6 +28,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Retain = a.retained.Keep
+	c.Connections = a.connectionStates()
 	c.MayBeFull = func() bool { return a.flashShares.IsLow() || a.site.IsAnyDiskLow() }
 	c.IsFull = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()

@@ -92,7 +92,14 @@ func (d *document) validateFallbacks(table string, urls []string, t certs.Client
 
 func (d *document) validateStateTopics(table, local, remote string) {
 	d.require(remote == "" || packet.ValidTopic(remote), table+".remote_state_topic", "", "is %q; a topic must not contain + or #", remote)
-	d.require(local == "" || packet.ValidTopic(local) && local[0] != '$', table+".local_state_topic", "", "is %q; a topic must not contain + or #, and not begin with $", local)
+	d.require(local == "" || IsLocalStateTopic(local), table+".local_state_topic", "",
+		"is %q; it must not contain + or #, and may begin with $ only as in %sNAME/state", local, mqtt.ConnectionPrefix)
+}
+
+// IsLocalStateTopic reports whether a topic is valid as local_state_topic.
+func IsLocalStateTopic(topic string) bool {
+	isReserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(topic, mqtt.ConnectionPrefix)
+	return packet.ValidTopic(topic) && !isReserved
 }
 
 // validateBridge checks the rules of [uplink.mqtt]. It runs before validateRoutes.

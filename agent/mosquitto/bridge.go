@@ -252,12 +252,11 @@ func (c *converter) convertNotifications(b *bridge) {
 	if !localOnly.isTrue() {
 		b.set("remote_state_topic", quote(name))
 	}
-	switch {
-	case name[0] != '$':
-		b.set("local_state_topic", quote(name))
-	case topic != nil || localOnly.isTrue():
-		c.differ(cmp.Or(topic, localOnly), "clients on site don't get the state of the bridge on a topic that begins with $: set notification_topic to another one")
+	if !config.IsLocalStateTopic(name) {
+		c.differ(topic, "clients on site don't get the state of the bridge on this topic: set notification_topic to one without $, or under $SYS/broker/connection/")
+		return
 	}
+	b.set("local_state_topic", quote(name))
 }
 
 // minKeepAlive is the lowest value of keep_alive in [uplink.mqtt], and maxKeepAlive the highest, in seconds.

@@ -145,6 +145,9 @@ mqtt://10.0.0.9:1883 HOST.first 3.1.1-bridge $SYS/broker/connection/HOST.first/s
 	if !slices.Equal(got, want) {
 		t.Errorf("the sources and the uplink:\n got %q\nwant %q", got, want)
 	}
+	if s := c.MQTT.Sources[0]; s.LocalStateTopic != s.RemoteStateTopic || u.LocalStateTopic != u.RemoteStateTopic {
+		t.Errorf("got the local state topics %q and %q, want the remote ones", s.LocalStateTopic, u.LocalStateTopic)
+	}
 }
 
 // A bridge that the gateway would protect less than Mosquitto does is left out.

@@ -146,3 +146,10 @@ func (s *Site) isLeftBehind() bool {
 	isStuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFails })
 	return isStuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFails })
 }
+
+// HasPeerWithUplink reports whether another gateway that is alive says that its uplink is up.
+func (s *Site) HasPeerWithUplink() bool {
+	return s.Gossip != nil && slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
+		return m.Name != s.name && m.State == gossip.Alive && m.Meta.Uplink == "up"
+	})
+}

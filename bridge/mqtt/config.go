@@ -152,6 +152,10 @@ type Config struct {
 
 	Metrics *metrics.Set // nil for a new set
 	Logger  *slog.Logger // nil for slog.Default()
+
+	// Connections has topics that begin with ConnectionPrefix, each with a function that returns its retained value: the state of a bridge, or ""
+	// if that is unknown. The functions must not block.
+	Connections map[string]func() string
 }
 
 // PacketBytesMax is the default of Limits.PacketBytes, and its largest value. The record of such a packet fits

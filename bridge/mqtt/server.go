@@ -124,6 +124,9 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Info("mqtt: listening", "address", l.Addr().String(), "anonymous", l.anonymous)
 	}
 	accepting.Go(func() { s.sysTopics.run(ctx) })
+	for topic, state := range s.config.Connections {
+		accepting.Go(func() { s.sysTopics.watchConnection(ctx, topic, state) })
+	}
 	accepting.Go(func() { s.watchLogins(ctx) })
 	<-ctx.Done()
 	s.stop()

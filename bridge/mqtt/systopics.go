@@ -23,6 +23,11 @@ import (
 const (
 	sysPrefix   = "$SYS/broker/"
 	sysInterval = 15 * time.Second // between messages
+
+	// ConnectionPrefix begins the topics of Config.Connections.
+	ConnectionPrefix = sysPrefix + "connection/"
+	// connectionInterval is how often their states are checked.
+	connectionInterval = 250 * time.Millisecond
 )
 
 // sysTopics publishes the topics under $SYS.
@@ -41,6 +46,9 @@ func newSysTopics(s *Server) *sysTopics {
 	y.topics["uptime"] = func() string { return fmt.Sprintf("%d seconds", time.Since(s.began)/time.Second) }
 	y.addCounts()
 	y.addLoads()
+	for topic, state := range s.config.Connections {
+		y.topics[strings.TrimPrefix(topic, sysPrefix)] = state
+	}
 	return y
 }
 
@@ -146,13 +154,24 @@ func (t *sysTopics) run(ctx context.Context) {
 		}
 		t.mu.Unlock()
 		for name, value := range t.topics {
-			if !t.s.fanout.Wants(sysPrefix + name) {
+			if topic := sysPrefix + name; strings.HasPrefix(topic, ConnectionPrefix) || !t.s.fanout.Wants(topic) {
 				continue
 			}
 			if v := value(); v != t.last[name] {
 				t.last[name] = v
 				t.s.fanout.Publish(sysMessage(sysPrefix+name, v))
 			}
+		}
+	}
+}
+
+// watchConnection publishes each change of a topic of Config.Connections until ctx ends. Monitors want that sooner than sysInterval.
+func (t *sysTopics) watchConnection(ctx context.Context, topic string, state func() string) {
+	last := ""
+	for retry.Sleep(ctx, retry.UntilNext(connectionInterval)) == nil {
+		if now := state(); now != last {
+			last = now
+			t.s.fanout.Publish(sysMessage(topic, now))
 		}
 	}
 }
@@ -180,7 +199,7 @@ func (r retainedAndSys) Match(filter string) (topics []string) {
 		return r.Retained.Match(filter)
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.sysTopics.topics)) {
-		if packet.Match(filter, sysPrefix+name) {
+		if packet.Match(filter, sysPrefix+name) && r.sysTopics.topics[name]() != "" {
 			topics = append(topics, sysPrefix+name)
 		}
 	}
