@@ -289,6 +289,9 @@ func sourceLine(s *status.Source, gateway string) string {
 			line += fmt.Sprintf(", %s %s", human.Count(n.count), n.text)
 		}
 	}
+	if s.LastRejected != "" {
+		line += "; last rejected: " + printable(s.LastRejected)
+	}
 	if s.Error != "" {
 		line += "; " + printable(s.Error)
 	}

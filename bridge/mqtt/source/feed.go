@@ -184,5 +184,5 @@ func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
 	text := fmt.Sprintf("message of %d bytes on topic %.100q: %v", len(m.Payload), m.Topic, err)
 	c.state.set(func(s *Status) { s.LastRejected = text })
-	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "message", text)
+	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }
