@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -273,6 +274,33 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	address, _ := startBridge(t, New(a.config, "test", testLog(t)))
 	remote.expect("lamp=on", "gone=x", "door=open retained")
 	connectPeer(t, address, "gone", "lamp", "door").expect("lamp=off retained", "door=open retained")
+}
+
+// A rule that changes from "both" to "out" no longer brings messages through the session, unless unsubscribe is false.
+func TestBridgeUnsubscribesFromOutboundTopics(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "").Address
+	remote := connectPeer(t, broker)
+	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = 'cmd/#', direction = 'both' }, { filter = 'in', direction = 'in' }]"))
+	_, stop := startBridge(t, a)
+	stop()
+	c := a.config
+	c.Uplink.MQTT.Topics[0].Direction = topicmap.Out
+	for _, step := range []struct {
+		unsubscribe bool
+		want        int64
+	}{{false, 2}, {true, 1}} {
+		c.Uplink.MQTT.Unsubscribe = step.unsubscribe
+		a = New(c, "test", testLog(t))
+		address, stop := startBridge(t, a)
+		device := connectPeer(t, address, "in")
+		remote.publish("cmd/open=1", "in=1")
+		device.expect("in=1")
+		if got := a.sourceStatus()[0].Received; got != step.want {
+			t.Errorf("unsubscribe = %t: got %d messages, want %d", step.unsubscribe, got, step.want)
+		}
+		stop()
+	}
 }
 
 // A source's messages leave through the bridge to another broker.

@@ -74,7 +74,7 @@ func (a *Agent) runBridge(ctx context.Context) {
 		a.outbox.StartBridge(nil)
 		return
 	}
-	s := source.NewShared(ctx, m.Inbound(), a.router(), a.ingest, a.log)
+	s := source.NewShared(ctx, m.Inbound(), m.StaleFilters(), a.router(), a.ingest, a.log)
 	a.wireSource(s)
 	a.bridge.Store(s)
 	a.outbox.StartBridge(s)

@@ -40,6 +40,22 @@ func (m *CentralMQTT) Inbound() source.Config {
 		Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
 }
 
+// StaleFilters returns the filters at the broker from which a bridge unsubscribes: those of rules that only send, but may once have been "both".
+func (m *CentralMQTT) StaleFilters() (filters []string) {
+	if !m.Unsubscribe {
+		return nil
+	}
+	rules := m.Rules()
+	inbound := rules.Inbound()
+	for _, out := range rules.Outbound() {
+		filter := out.RemoteFilter()
+		if !slices.ContainsFunc(inbound, func(in topicmap.Rule) bool { return in.RemoteFilter() == filter }) {
+			filters = append(filters, filter)
+		}
+	}
+	return filters
+}
+
 // validateTopics checks the rules of a table, and gives them their default direction and QoS.
 func (d *document) validateTopics(table string, rules topicmap.Rules, direction string, qos byte) {
 	d.require(len(rules) <= source.TopicsMax, table+".topics", "", "has %d entries; at most %d are allowed", len(rules), source.TopicsMax)

@@ -124,6 +124,7 @@ type CentralMQTT struct {
 	Topics           topicmap.Rules  `toml:"topics"`        // makes the uplink a bridge; see Rules
 	Retain           bool            `toml:"retain"`        // messages keep their retain flag
 	CleanSession     bool            `toml:"clean_session"` // see source.Config
+	Unsubscribe      bool            `toml:"unsubscribe"`   // see StaleFilters
 	Protocol         client.Protocol `toml:"protocol"`
 	KeepAlive        time.Duration   `toml:"keep_alive"`
 	FallbackURLs     []string        `toml:"fallback_urls"`      // see source.Config

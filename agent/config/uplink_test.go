@@ -43,7 +43,7 @@ tls.ca_file = "ca.pem"
 	want.Weights = map[string]int{"alarm": 10, "normal": 1, "bulk": 2}
 	want.Linger = 10 * time.Second
 	want.MQTT = CentralMQTT{URL: "mqtts://centre.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
-		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
+		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Unsubscribe: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
 		TLS: certs.Client{Enabled: true, MinVersion: "1.2", CAFile: "ca.pem"}}
 	if !reflect.DeepEqual(u, want) {
 		t.Errorf("\n got %+v\nwant %+v", u, want)

@@ -267,6 +267,9 @@ func (c *converter) convertSending(b *bridge) {
 	if d := c.use(b.section, "bridge_outgoing_retain"); d != nil && !d.isTrue() {
 		b.set("retain", false)
 	}
+	if d := c.use(b.section, "bridge_attempt_unsubscribe"); d != nil && !d.isTrue() {
+		b.set("unsubscribe", false)
+	}
 	seconds := atoi(cmp.Or(c.use(b.section, "keepalive_interval").text(), "60"))
 	b.set("keep_alive", quote(fmt.Sprint(min(max(seconds, minKeepAlive), maxKeepAlive), "s")))
 }

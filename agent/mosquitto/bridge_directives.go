@@ -17,7 +17,7 @@ var bridgeSpecs = map[string]spec{
 	"connection":                     {syntax: word},
 	"address":                        {syntax: wordList, repeat: once},
 	"bridge_alpn":                    {syntax: text, repeat: once},
-	"bridge_attempt_unsubscribe":     {syntax: boolean, irrelevant: "the gateway continues the session in which Mosquitto has done that"},
+	"bridge_attempt_unsubscribe":     {syntax: boolean, irrelevant: "this bridge sends nothing"},
 	"bridge_bind_address":            {syntax: text, repeat: once, difference: "the gateway uses the address that the system's routes select: add a route"},
 	"bridge_cafile":                  {syntax: text, repeat: once},
 	"bridge_capath":                  {syntax: text, repeat: once},

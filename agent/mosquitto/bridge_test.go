@@ -84,6 +84,7 @@ bridge_insecure true
 bridge_tls_version tlsv1.3
 bridge_protocol_version mqttv311
 bridge_outgoing_retain false
+bridge_attempt_unsubscribe false
 try_private false
 cleansession true
 keepalive_interval 90
@@ -101,6 +102,7 @@ topic shadow/# both 1 aws/ $aws/things/7/
 	want.URL, want.FallbackURLs, want.ALPN = "mqtts://a1.iot.example:443", []string{"mqtts://b1.iot.example:443"}, "x-amzn-mqtt-ca"
 	want.ClientID, want.User, want.PasswordFile = "thing-7", "me", got.PasswordFile
 	want.Protocol, want.Retain, want.CleanSession, want.KeepAlive, want.LocalStateTopic = client.V311, false, true, 90*time.Second, "health/bridge"
+	want.Unsubscribe = false
 	want.TLS = certs.Client{Enabled: true, CAFile: ca.File, CertFile: cert, KeyFile: got.TLS.KeyFile, MinVersion: "1.3", SkipHostnameCheck: true}
 	want.Topics = topicmap.Rules{rule("shadow/#", "both", 1, "aws/", "$aws/things/7/"), rule("#", "out", 0, "", "")} // prefixes win
 	if !reflect.DeepEqual(got, want) {

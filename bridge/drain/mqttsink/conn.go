@@ -211,7 +211,7 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 	c.receivedBytes = c.mqtt.BytesReceived()
 	c.mu.Unlock()
 	switch h.Type {
-	case packet.TypePublish, packet.TypePubrel, packet.TypeSuback:
+	case packet.TypePublish, packet.TypePubrel, packet.TypeSuback, packet.TypeUnsuback:
 		if c.receiver != nil {
 			return c.receiver.Receive(h, body)
 		}

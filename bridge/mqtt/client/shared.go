@@ -2,7 +2,7 @@ package client
 
 import "cistern/bridge/mqtt/packet"
 
-// MaxPublishID is the highest packet identifier that the owner of a shared connection may use. The two above it are for SUBSCRIBE.
+// MaxPublishID is the highest packet identifier that the owner of a shared connection may use. The two above it are for SUBSCRIBE and UNSUBSCRIBE.
 const MaxPublishID = packet.IDsMax - 2
 
 // Subscriber reads messages on connections that another part of the gateway owns, and publishes on.
@@ -22,7 +22,7 @@ type Shared struct {
 
 // Receiver is a Subscriber on one connection.
 type Receiver interface {
-	// Receive handles a PUBLISH, PUBREL or SUBACK, in order of arrival. It does not keep body, and may block for some seconds.
+	// Receive handles a PUBLISH, PUBREL, SUBACK or UNSUBACK, in order of arrival. It does not keep body, and may block for some seconds.
 	// An error ends the connection.
 	Receive(h packet.Header, body []byte) error
 	// Publishing is called before the owner writes a message. It does not block.

@@ -2,7 +2,9 @@ package source
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,10 +12,14 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/retry"
 )
 
 // lastSubscribeID is the packet id of the last SUBSCRIBE of a call of subscribe.
 const lastSubscribeID = packet.IDsMax
+
+// unsubscribeID is the packet id of each UNSUBSCRIBE. Only one is in flight, and no SUBSCRIBE beside it.
+const unsubscribeID = lastSubscribeID
 
 // native is the transport over a connection of package client: one of the source's own with MQTT 5, or that of the uplink.
 type native struct {
@@ -22,14 +28,15 @@ type native struct {
 	send    func(packets []byte) error
 	end     func(clean bool)
 
-	pending atomic.Int32 // SUBSCRIBEs without a SUBACK
-	codes   chan []byte
-	acks    []byte // buffer of ack
+	pending   atomic.Int32 // SUBSCRIBEs without a SUBACK
+	codes     chan []byte
+	unsubacks chan struct{}
+	acks      []byte // buffer of ack
 }
 
 // useNative makes a connection the transport of c.
 func (c *connection) useNative(conn *client.Conn, send func([]byte) error, end func(clean bool)) *native {
-	n := &native{connection: c, version: conn.Protocol.Version(), send: send, end: end, codes: make(chan []byte, 1)}
+	n := &native{connection: c, version: conn.Protocol.Version(), send: send, end: end, codes: make(chan []byte, 1), unsubacks: make(chan struct{}, 1)}
 	c.transport, c.protocol = n, conn.Protocol
 	c.hasIDs = conn.Protocol == client.V5 && conn.Properties.Number(packet.SubscriptionIDAvailable, 1) == 1
 	c.maxQoS = byte(conn.Properties.Number(packet.MaximumQoS, 2))
@@ -89,6 +96,9 @@ func (n *native) Receive(h packet.Header, body []byte) error {
 		return n.send(packet.AppendAck(nil, n.version, packet.TypePubcomp, a.PacketID, packet.Success))
 	case packet.TypeSuback:
 		return n.receiveSuback(body)
+	case packet.TypeUnsuback: // whatever its reason codes: mostly there was no such subscription
+		retry.Wake(n.unsubacks)
+		return nil
 	}
 	return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, h.Type)
 }
@@ -144,6 +154,27 @@ func (n *native) subscribe(requests ...request) (<-chan []byte, error) {
 	}
 	n.pending.Add(int32(len(requests)))
 	return n.codes, n.send(packets)
+}
+
+// unsubscribe removes filters from the session, and ends the connection if that fails.
+func (n *native) unsubscribe(filters []string) {
+	for some := range slices.Chunk(filters, maxFiltersPerPacket) {
+		p := packet.Unsubscribe{PacketID: unsubscribeID}
+		for _, filter := range some {
+			p.Add(filter)
+		}
+		if err := n.send(p.AppendTo(nil, n.version)); err != nil {
+			n.fail(fmt.Errorf("unsubscribe: %w", err))
+		}
+		select {
+		case <-n.unsubacks:
+		case <-n.ctx.Done():
+			return
+		case <-time.After(n.timing.sharedSubscribe):
+			n.fail(errors.New("the broker did not respond to UNSUBSCRIBE: set unsubscribe = false in [uplink.mqtt]"))
+			return
+		}
+	}
 }
 
 func (n *native) ack(messages []*inbound) {

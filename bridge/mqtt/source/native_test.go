@@ -160,7 +160,7 @@ func TestOverlappingSubscriptions(t *testing.T) {
 // While the disk is full, QoS 0 messages don't keep the uplink from reading its acknowledgments.
 func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShared(t.Context(), testConfig, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
 		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(err error) { t.Errorf("the connection has ended: %v", err) }})
 		defer r.Detach(context.Canceled)
@@ -184,7 +184,7 @@ func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 
 func TestQoS0ReachesSubscribersWhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShared(t.Context(), testConfig, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
 		got := ""
 		s.SetUnstored(func(_ metadata.PartitionID, r *batch.Record) { got += string(r.Value) })
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}

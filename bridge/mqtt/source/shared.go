@@ -15,10 +15,13 @@ import (
 // NewShared returns a source that reads on the connections of the MQTT uplink, as its client.Subscriber. So a bridge needs one
 // connection and one client id for both directions. Of config it uses URL, ClientID, Topics, Window and CleanSession.
 //
+// unsubscribe has topic filters that are removed from a session which the broker has kept.
+//
 // The source is not run. It stores messages until ctx ends. After that it leaves them to the broker, and the uplink goes on.
-func NewShared(ctx context.Context, config Config, router Router, appender Appender, log *slog.Logger) *Source {
+func NewShared(ctx context.Context, config Config, unsubscribe []string, router Router, appender Appender, log *slog.Logger) *Source {
 	s := newSource(config, router, appender, log)
 	s.running, s.uplink = ctx, &Uplink{URL: config.URL, Topics: config.Topics}
+	s.staleFilters = unsubscribe
 	return s
 }
 
@@ -46,6 +49,9 @@ func (s *Source) Attach(shared client.Shared) client.Receiver {
 		defer s.state.setDisconnected()
 		s.attached.Lock()
 		defer s.attached.Unlock()
+		if shared.SessionPresent {
+			a.unsubscribe(s.staleFilters)
+		}
 		if err := c.run(); !c.isStopped(err) {
 			s.state.setError(fmt.Errorf("mqtt source %s: %w", s.config.URL, err))
 		}

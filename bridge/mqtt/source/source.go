@@ -35,6 +35,8 @@ type Router interface {
 
 // Source reads the messages of one external broker.
 type Source struct {
+	staleFilters []string // see NewShared
+
 	config   Config
 	login    *certs.Login
 	router   Router
