@@ -259,7 +259,9 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	broker := mosquittotest.Start(t, "").Address
 	remote := connectPeer(t, broker, "#")
 	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = '#', direction = 'both' }]"))
+	remote.publish("old=1 retained")
 	_, stop := startBridge(t, a) // leaves a session
+	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 1 })
 	stop()
 
 	offline := a.config
@@ -267,13 +269,13 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	offline.Uplink.MQTT.URL = "mqtts://" + broker // the handshake fails
 	b := New(offline, "test", testLog(t))
 	stop = run(t, b)
-	connectPeer(t, b.awaitMQTT(t)).publish("lamp=on retained", "gone=x retained", "door=open retained")
+	connectPeer(t, b.awaitMQTT(t)).publish("lamp=on retained", "gone=x retained", "door=open retained", "old= retained")
 	stop()
 	remote.publish("lamp=off retained", "gone= retained")
 
 	address, _ := startBridge(t, New(a.config, "test", testLog(t)))
-	remote.expect("lamp=on", "gone=x", "door=open retained")
-	connectPeer(t, address, "gone", "lamp", "door").expect("lamp=off retained", "door=open retained")
+	remote.expect("lamp=on", "gone=x", "door=open retained", "old= retained") // a deletion wins over an unchanged value
+	connectPeer(t, address, "gone", "old", "lamp", "door").expect("lamp=off retained", "door=open retained")
 }
 
 // A rule that changes from "both" to "out" no longer brings messages through the session, unless unsubscribe is false.

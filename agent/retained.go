@@ -42,5 +42,9 @@ func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
 // retainedOnSite implements source.Retained.
 func (a *Agent) retainedOnSite(topic string) (m *message.Message, isInBacklog bool) {
 	m, _ = committedRetained{a}.Get(topic) // in doubt, the source stores the broker's value
-	return m, m != nil && a.outbox.IsInBacklog(m)
+	if m != nil {
+		return m, a.outbox.IsInBacklog(m)
+	}
+	router := a.router()
+	return nil, router != nil && a.outbox.HasBacklog(router.PartitionOf(topic))
 }

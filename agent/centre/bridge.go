@@ -88,6 +88,15 @@ func (o *Outbox) IsInBacklog(m *message.Message) bool {
 	return len(backlog) > 0 && backlog[len(backlog)-1].To > m.Offset
 }
 
+// HasBacklog reports whether this gateway's drain has yet to send any record of a partition.
+func (o *Outbox) HasBacklog(p metadata.PartitionID) bool {
+	if o.Drain == nil {
+		return false
+	}
+	backlog, _ := o.Drain.Undrained(p, o.logEnd(p))
+	return len(backlog) > 0
+}
+
 // restorable implements mqttsink.Config.Restorable. It leaves out topics that the bridge also reads, since the broker may have a newer value.
 func (o *Outbox) restorable(yield func(*message.Message) bool) {
 	rules := o.config.Uplink.MQTT.Topics

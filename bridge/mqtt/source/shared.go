@@ -99,7 +99,7 @@ func (a *attachment) CatchUp() {
 	ctx, cancel := context.WithTimeout(a.ctx, catchUpTimeout)
 	defer cancel()
 	isBehind := func() bool { st := a.Status(); return len(st.Subscriptions) == 0 || st.InWindow > 0 }
-	for isBehind() && retry.Sleep(ctx, catchUpInterval) == nil {
+	for isBehind() && !a.snapshots.isWaitingForUplink.Load() && retry.Sleep(ctx, catchUpInterval) == nil {
 	}
 }
 

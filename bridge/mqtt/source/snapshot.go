@@ -2,17 +2,21 @@ package source
 
 import (
 	"bytes"
+	"context"
 	"hash/maphash"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/message"
+	"cistern/gossip/retry"
 )
 
 // Retained returns the site's retained message of a topic, or nil if there is none or it can't be read. isInBacklog
-// reports whether the uplink has yet to send that message.
+// reports whether the uplink has yet to send that message. Without a message, it reports whether the uplink has a backlog, which
+// may have the deletion of the topic.
 type Retained func(topic string) (m *message.Message, isInBacklog bool)
 
 // SetRetained lets the source skip the retained messages that the site has already. It is called before Run.
@@ -42,6 +46,9 @@ type snapshots struct {
 	received  map[uint64]struct{} // remote topics on which a retained message was appended; only if the uplink shares the connection
 
 	stored map[uint64]uint64 // by local topic, the last retained payload that was appended, and may not be committed yet. Only feed uses it
+
+	waitUntil          time.Time   // the deadline of awaitDeletion. Only feed uses it
+	isWaitingForUplink atomic.Bool // awaitDeletion was called, so CatchUp must let the uplink begin
 }
 
 var hashSeed = maphash.MakeSeed()
@@ -124,8 +131,28 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst boo
 	}
 	back, rule := c.toRemote.Map(string(m.Topic))
 	isTwoWay := rule != nil && back == string(remote)
+	if isTwoWay && isInBacklog && current == nil {
+		c.awaitDeletion(string(m.Topic), remote)
+		isInBacklog = false
+	}
 	// In this order: a message that leaves the backlog in between has been published.
 	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote), current == nil
+}
+
+// awaitDeletion gives the uplink time to send a deletion of a topic from its backlog. The site does not remember deleted topics, so
+// the broker's old value would otherwise come back. All topics of a connection together wait for catchUpTimeout at most.
+func (c *connection) awaitDeletion(local string, remote []byte) {
+	if c.snapshots.waitUntil.IsZero() {
+		c.snapshots.waitUntil = time.Now().Add(catchUpTimeout)
+	}
+	c.snapshots.isWaitingForUplink.Store(true)
+	ctx, cancel := context.WithDeadline(c.ctx, c.snapshots.waitUntil)
+	defer cancel()
+	for !c.snapshots.isPublished(remote) && retry.Sleep(ctx, catchUpInterval) == nil {
+		if _, isInBacklog := c.retained(local); !isInBacklog {
+			return
+		}
+	}
 }
 
 // mayBeQueued reports whether a message that looks like a snapshot may as well be a live one from the session's queue.
