@@ -38,6 +38,9 @@ type sysTopics struct {
 
 	mu    sync.Mutex
 	loads []*load
+	// states has the published values of Config.Connections. A new subscriber gets these: it would never hear of the end of a state
+	// that came and went between two checks.
+	states map[string]string
 }
 
 func newSysTopics(s *Server) *sysTopics {
@@ -46,8 +49,13 @@ func newSysTopics(s *Server) *sysTopics {
 	y.topics["uptime"] = func() string { return fmt.Sprintf("%d seconds", time.Since(s.began)/time.Second) }
 	y.addCounts()
 	y.addLoads()
-	for topic, state := range s.config.Connections {
-		y.topics[strings.TrimPrefix(topic, sysPrefix)] = state
+	y.states = map[string]string{}
+	for topic := range s.config.Connections {
+		y.topics[strings.TrimPrefix(topic, sysPrefix)] = func() string {
+			y.mu.Lock()
+			defer y.mu.Unlock()
+			return y.states[topic]
+		}
 	}
 	return y
 }
@@ -167,10 +175,12 @@ func (t *sysTopics) run(ctx context.Context) {
 
 // watchConnection publishes each change of a topic of Config.Connections until ctx ends. Monitors want that sooner than sysInterval.
 func (t *sysTopics) watchConnection(ctx context.Context, topic string, state func() string) {
-	last := ""
-	for retry.Sleep(ctx, retry.UntilNext(connectionInterval)) == nil {
+	for last := ""; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(connectionInterval)) {
 		if now := state(); now != last {
 			last = now
+			t.mu.Lock()
+			t.states[topic] = now
+			t.mu.Unlock()
 			t.s.fanout.Publish(sysMessage(topic, now))
 		}
 	}
