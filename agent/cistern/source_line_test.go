@@ -9,7 +9,7 @@ import (
 )
 
 func TestSourceLineExplainsRejectedMessage(t *testing.T) {
-	const why = `message of 2000000 bytes on topic "a/big": too large`
+	const why = `message on topic "a/big": too large`
 	s := status.Source{Status: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
 	if line := sourceLine(&s, "g"); !strings.Contains(line, why) {
 		t.Errorf("got %q, want it to contain %q", line, why)

@@ -182,7 +182,7 @@ func (c *connection) acknowledge(ctx context.Context) {
 // reject counts a message that can never be stored.
 func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
-	text := fmt.Sprintf("message of %d bytes on topic %.100q: %v", len(m.Payload), m.Topic, err)
+	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // without its size, since a large payload was cut off
 	c.state.set(func(s *Status) { s.LastRejected = text })
 	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }
