@@ -56,7 +56,7 @@ FEWER_COLLECTIONS = GOGC=800 GOMEMLIMIT=1GiB
 RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 
 # Tests that repeat one step until a limit is reached. They are slow with the race detector: race-all has them.
-REPETITIVE = TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel|TestLostRegions|TestDamagedFiles|TestFreedRoomIsUsed|TestRandomChanges|TestDrainersRandomly|TestApplyDoesNotDependOnELR|TestPartitionsAtAfterElections|TestRefusedRecords|TestKeepingUpIsNoWarning|TestUpstreamRestoredAfterManyTenures
+REPETITIVE = TestNeverTwoHolders|TestTooManyLargeMessages|TestGreedyPublisher|TestManyFacts|TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel|TestLostRegions|TestDamagedFiles|TestFreedRoomIsUsed|TestRandomChanges|TestDrainersRandomly|TestApplyDoesNotDependOnELR|TestPartitionsAtAfterElections|TestRefusedRecords|TestKeepingUpIsNoWarning|TestUpstreamRestoredAfterManyTenures
 
 race: ## the core under the race detector (needs a C compiler)
 	$(FEWER_COLLECTIONS) $(RACE) -skip '^($(REPETITIVE))$$' $(CORE)
