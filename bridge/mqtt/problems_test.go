@@ -100,12 +100,12 @@ func TestBusyServerIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Auth = fakeUsers{busy: true} })
 		for range int(busyTime / (10 * time.Second)) {
-			g.dial(packet.V311).sendConnect("press-7", func(p *packet.Connect) { p.HasUserName = true })
+			g.dial(packet.V311).sendConnect("press-7", asUser("eve"))
 			synctest.Wait()
 			g.expectNoProblem()
 			time.Sleep(10 * time.Second)
 		}
-		g.dial(packet.V311).sendConnect("press-7", func(p *packet.Connect) { p.HasUserName = true })
+		g.dial(packet.V311).sendConnect("press-7", asUser("eve"))
 		synctest.Wait()
 		g.expectProblem(Problem{Kind: DevicesRefused, Client: "press-7", Reason: "too many logins"})
 		time.Sleep(uncertainExpiry + time.Second)

@@ -124,7 +124,9 @@ func (r *runner) run(s step, expected outcome) outcome {
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.clients)) {
 		c := r.clients[name]
-		r.must(c.ping() && c.ping() && c.ping(), "a PINGRESP") // a QoS 2 delivery takes two round trips
+		for range 3 { // a QoS 2 delivery takes two more round trips
+			r.must(c.ping(), "a PINGRESP")
+		}
 		if events := c.take(); len(events) > 0 {
 			got[name] = append(got[name], events...)
 		}

@@ -55,7 +55,7 @@ type Relay struct {
 	running sync.WaitGroup
 
 	mu     sync.Mutex
-	ctx    context.Context // of Run; nil before and after it
+	ctx    context.Context // of Run; nil before it
 	queues map[metadata.NodeID]*queue
 }
 
@@ -81,10 +81,15 @@ func New(cfg Config) *Relay {
 func (r *Relay) Run(ctx context.Context, ln net.Listener) error {
 	running, cancel := context.WithCancel(ctx)
 	context.AfterFunc(running, func() { ln.Close() })
-	r.setContext(running)
-	defer r.running.Wait()
-	defer r.setContext(nil)
-	defer cancel()
+	r.mu.Lock()
+	r.ctx = running
+	r.mu.Unlock()
+	defer func() {
+		r.mu.Lock()
+		cancel() // under the lock, so that Send starts no sender during the Wait
+		r.mu.Unlock()
+		r.running.Wait()
+	}()
 	for {
 		conn, err := ln.Accept()
 		if err != nil && ctx.Err() != nil {
@@ -95,12 +100,6 @@ func (r *Relay) Run(ctx context.Context, ln net.Listener) error {
 		}
 		r.running.Go(func() { r.receive(running, conn) })
 	}
-}
-
-func (r *Relay) setContext(ctx context.Context) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.ctx = ctx
 }
 
 func (r *Relay) receive(ctx context.Context, conn net.Conn) {
@@ -128,7 +127,7 @@ func (r *Relay) Send(all []message.Unstored) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.ctx == nil {
+	if r.ctx == nil || r.ctx.Err() != nil {
 		r.cfg.Dropped.Add(len(peers) * len(all))
 		return
 	}
