@@ -88,13 +88,16 @@ type Index struct {
 	// Only Run uses these.
 	led  map[metadata.PartitionID]*progress // of the partitions that this gateway leads
 	ends map[expiring]time.Time             // when these messages expire
+
+	isTight   bool  // see tightRoom
+	checkedAt int64 // bytes written to disk when isTight was set; -1 before that
 }
 
 // New returns an Index with the messages of the table.
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	return &Index{c: c, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+	return &Index{c: c, checkedAt: -1, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}

@@ -29,6 +29,11 @@ const (
 	updateInterval = 10 * time.Minute
 	checkInterval  = time.Second // between checks whether an update is due
 
+	// When the backlog leaves less than tightRoom, local streams recycle a few segments, and a burst can push a record out
+	// within a checkInterval. Then each commit causes a check, and the table is updated after tightUpdateBytes.
+	tightRoom        = 4 * updateBytes
+	tightUpdateBytes = 256 << 10
+
 	retentionShare = 4 // for streams with a short retention, the interval is at most this part of it
 
 	readBytes     = 256 << 10 // in one read of the log
@@ -66,9 +71,8 @@ func (i *Index) Run(ctx context.Context) error {
 	swept, pruned := time.Now(), time.Time{}
 	var positions []byte
 	for ctx.Err() == nil {
-		for _, log := range i.c.Store.Logs() {
-			i.updateIfDue(ctx, log)
-		}
+		i.checkRoom()
+		i.updateAll(ctx)
 		if now := i.positions(); !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval {
 			positions, pruned = now, time.Now()
 			i.prune()
@@ -77,9 +81,51 @@ func (i *Index) Run(ctx context.Context) error {
 			swept = time.Now()
 			i.sweep(ctx)
 		}
-		_ = retry.Sleep(ctx, retry.UntilNext(checkInterval))
+		i.awaitNextCheck(ctx)
 	}
 	return nil
+}
+
+// checkRoom sets isTight.
+func (i *Index) checkRoom() {
+	if written := i.c.Store.Stats().BytesWritten; written != i.checkedAt {
+		u := i.c.Store.Usage()
+		i.checkedAt, i.isTight = written, i.c.Store.IsFull() || u.CapacityBytes-u.BacklogBytes < tightRoom
+	}
+}
+
+// dueBytes returns how many bytes all logs together may write between two updates.
+func (i *Index) dueBytes() int64 {
+	if i.isTight {
+		return tightUpdateBytes
+	}
+	return updateBytes
+}
+
+// awaitNextCheck waits for the next checkInterval. While room is tight, it updates the table meanwhile.
+func (i *Index) awaitNextCheck(ctx context.Context) {
+	next, committed := time.After(retry.UntilNext(checkInterval)), make(chan struct{}, 1)
+	if i.isTight {
+		for _, log := range i.c.Store.Logs() {
+			defer log.Notify(committed)()
+		}
+	}
+	for {
+		select {
+		case <-committed:
+			i.updateAll(ctx)
+		case <-next:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (i *Index) updateAll(ctx context.Context) {
+	for _, log := range i.c.Store.Logs() {
+		i.updateIfDue(ctx, log)
+	}
 }
 
 // leads reports whether this gateway updates the table for a partition.
@@ -136,7 +182,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	if c, ok := i.c.Store.Stream(log.Partition().Stream); ok && c.RetentionTime > 0 {
 		interval = min(interval, c.RetentionTime/retentionShare)
 	}
-	return now.Sub(g.since) >= interval || written-g.written >= updateBytes
+	return now.Sub(g.since) >= interval || written-g.written >= i.dueBytes()
 }
 
 // update reads a partition's log up to the high watermark, and writes the last retained message of
@@ -246,7 +292,7 @@ func (c *collector) add(m *message.Message) {
 }
 
 // put writes messages to the table, and then the new position. To spare flash, a position without
-// messages is written only after updateBytes.
+// messages is written only after dueBytes.
 func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
@@ -257,7 +303,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 			return err
 		}
 	}
-	if hasMessages || written-g.savedAt >= updateBytes {
+	if hasMessages || written-g.savedAt >= i.dueBytes() {
 		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
