@@ -69,6 +69,7 @@ type Agent struct {
 	refused     *refusedLog
 	tables      tables
 	retained    *retained.Index
+	caughtUp    chan struct{}           // see runRetained
 	settings    *trial.Settings         // nil without settingsFolder
 	updates     *trial.Updates          // nil if the gateway does not run from the Debian package
 	users       *users.Verifier         // of MQTT and Kafka clients; nil without a password file and a site

@@ -24,7 +24,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
 		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]mqtt.Access{}, Router: a.router, Limits: m.Limits,
-		Appender: a.ingest, Refused: a.refused, Logs: a.findLog, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
+		Appender: a.ingest, Refused: a.refused, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Retain = a.retained.Keep

@@ -1,12 +1,42 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"slices"
+	"sync"
+	"time"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 )
+
+// catchUpTimeout is how long subscriptions wait for the site after the gateway's start. A gateway that is cut off then serves
+// the retained messages that it has.
+const catchUpTimeout = 5 * time.Second
+
+// runRetained runs the index of retained messages, and closes caughtUp when its table is up to date.
+func (a *Agent) runRetained(ctx context.Context) error {
+	var waiter sync.WaitGroup
+	defer waiter.Wait()
+	waiter.Go(func() {
+		defer close(a.caughtUp)
+		if a.hasPeers() {
+			ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+			defer cancel()
+			_ = a.tables.lastValues.AwaitCaughtUp(ctx)
+		}
+	})
+	return a.retained.Run(ctx)
+}
+
+// findLogWhenCaughtUp is findLog for MQTT subscriptions. Devices connect right after a start, and would get the retained messages
+// from before it.
+func (a *Agent) findLogWhenCaughtUp(p metadata.PartitionID) (fanout.Log, error) {
+	<-a.caughtUp
+	return a.findLog(p)
+}
 
 // committedRetained implements centre.Retained. Unlike a.retained alone, it is up to date while the gateway has no subscribers.
 type committedRetained struct{ *Agent }

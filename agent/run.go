@@ -123,7 +123,7 @@ func (a *Agent) start(parts *supervisor) {
 	a.site.Start(parts.start)
 	parts.start("tables", a.tables.run)
 	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.room) })
-	parts.start("retained messages", a.retained.Run)
+	parts.start("retained messages", a.runRetained)
 	a.startRelay(parts)
 	a.startGroups(parts)
 	parts.start("clock", a.bootTimes.Run)

@@ -48,7 +48,7 @@ func (a *Agent) openRetained() {
 		_, leads := a.site.Replicas.Leads(p)
 		return leads
 	}
-	a.retained = retained.New(c)
+	a.retained, a.caughtUp = retained.New(c), make(chan struct{})
 }
 
 // openTable opens a table of the site. c has only the settings of this table. The table's

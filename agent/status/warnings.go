@@ -118,7 +118,7 @@ var (
 	StateLost = define("STATE_LOST", Warn, "sessions, users, retained messages or offsets may be missing",
 		"Check what is named, and create or publish it again. If the disk has lost it, replace the disk; the warning ends after a day.")
 	MessagesMissed = define("MESSAGES_MISSED", Warn, "messages have not reached a subscriber or this gateway",
-		"Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one; the warning ends after a day.")
+		"Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one, or the disk more room; the warning ends after a day.")
 	TaskFailed = define("TASK_FAILED", Warn, "a background task has failed",
 		"Fix the error that is shown, and restart the gateway. Otherwise the warning ends a day after the last failure.")
 	PossibleDuplicates = define("POSSIBLE_DUPLICATES", Warn, "records may have arrived twice or out of order",

@@ -13,8 +13,8 @@ import (
 )
 
 // A new subscriber at any gateway gets the retained messages of the site: right after their
-// confirmation, after a crash of the gateway that received them, and after a crash of all
-// gateways. (20 s)
+// confirmation, after a crash of the gateway that received them, right after its restart, and after a
+// crash of all gateways. (20 s)
 func TestRetainedMessagesSurviveCrashes(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
@@ -33,7 +33,13 @@ func TestRetainedMessagesSurviveCrashes(t *testing.T) {
 	for _, g := range s.Others(first) {
 		s.expectRetained(t, g, "#", want)
 	}
-	for _, g := range s.Others(first) {
+	want["lamp/0"] = "changed while its gateway was down"
+	c := s.connect(t, s.Gateways[1], "lamp")
+	awaitToken(t, c.Publish("lamp/0", 1, true, want["lamp/0"]))
+	c.Disconnect(0)
+	must(t, first.Start(t.Context()))
+	s.expectRetained(t, first, "lamp/+", want)
+	for _, g := range s.Gateways {
 		g.Kill()
 	}
 	for _, g := range s.Gateways {

@@ -280,7 +280,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: messages have not reached a subscriber or this gateway"
-          description: "Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one; the warning ends after a day. `cistern status` has the details."
+          description: "Fix the reason that is shown. If retention deleted records before subscribers got them, give the stream a longer one, or the disk more room; the warning ends after a day. `cistern status` has the details."
       - alert: CisternTaskFailed
         expr: cistern_warning{code="TASK_FAILED"} == 1
         for: 15m

@@ -102,3 +102,30 @@ func (t *Table) AwaitInSync(ctx context.Context) {
 		}
 	}
 }
+
+// AwaitCaughtUp waits until a gateway that has just started has registered with its site, and Get has all values that were
+// acknowledged before. It returns the error of ctx if that ends first.
+func (t *Table) AwaitCaughtUp(ctx context.Context) error {
+	if t.c.Replicas == nil {
+		return nil
+	}
+	changed, unwatch := t.c.Replicas.Watch()
+	defer unwatch()
+	for {
+		if log, inSync := t.c.Replicas.Readable(t.id); inSync {
+			end := log.EndOffset()
+			return t.await(ctx, func(v *values) bool { return v.next >= end })
+		}
+		self, incarnation := t.c.Replicas.Self()
+		image := t.c.Replicas.Image()
+		isRegistered := incarnation > 0 && image.Incarnation(self) == incarnation
+		if isRegistered && image.Partition(t.id) == nil {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

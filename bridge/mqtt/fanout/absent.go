@@ -211,6 +211,14 @@ func (f *Fanout) stopSeeking(sub *subscription) {
 	}
 }
 
+// renewRetained delivers the retained messages of a partition that was absent. The subscription has got those that the index
+// had without its log, and they may be outdated. mu is held.
+func (s *subscription) renewRetained(p *partition) {
+	if s.wantsRetained {
+		s.reader.f.running.Go(func() { s.deliverLate(p) })
+	}
+}
+
 // findAbsent adds the absent partitions that can be read now to their subscriptions.
 func (f *Fanout) findAbsent() {
 	logs := map[metadata.PartitionID]Log{}
@@ -249,6 +257,7 @@ func (f *Fanout) findAbsent() {
 				s := sub.join(a.id, logs[a.id], start.from)
 				s.backAt = max(s.backAt, start.backAt)
 				sub.reader.begin(s, nil, false)
+				sub.renewRetained(s.partition)
 			}
 			return isFound
 		})

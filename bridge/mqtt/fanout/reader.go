@@ -43,6 +43,8 @@ type subscription struct {
 	scopes []scope
 	absent []absentPartition
 	share  *Share // nil if it is not shared; a shared one has no scopes
+
+	wantsRetained bool // it gets the retained messages of absent partitions again when these are found
 }
 
 // scope is a partition that a subscription reads. It matches only records from the offset from on.
@@ -179,6 +181,7 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 	sub.awaitIndex()
 	r.f.mu.Lock()
 	r.hold()
+	sub.wantsRetained = true
 	r.insert(sub)
 	c := sub.chooseRetained(nil)
 	r.f.mu.Unlock()

@@ -21,6 +21,7 @@ import (
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"
 	"cistern/segstore/table"
+	"cistern/segstore/vfs/vfstest"
 )
 
 // inSite runs a test with a site, in virtual time.
@@ -68,6 +69,58 @@ func TestFewWrites(t *testing.T) {
 			t.Errorf("%d writes while no messages came, want at most 3", writes-before)
 		}
 		g.expect(t, map[string]string{"changes": "1199", "stays": "on"})
+	})
+}
+
+// A subscription begins while its partition can't be read, so it gets the old value from the table. The new one follows.
+func TestOutdatedMessageIsCorrected(t *testing.T) {
+	inGateway(t, func(t *testing.T, s *site, g *gateway) {
+		s.publish(0, "valve", "open")
+		time.Sleep(2 * updateInterval)
+		s.publish(0, "valve", "closed")
+		time.Sleep(time.Minute)
+		s.isDown.Store(true)
+		c := &recorder{got: map[string]string{}}
+		r := g.fanout.Join(c, "", nil)
+		defer r.Leave()
+		if err := r.Subscribe(packet.Subscription{Filter: "#"}, []metadata.PartitionID{{Stream: "mqtt"}}); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []string{"open", "closed"} {
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			if got := c.got["valve"]; got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+			s.isDown.Store(false)
+		}
+	})
+}
+
+// With little room, a burst pushes the records out of the log in no time. The table has their retained messages before that.
+func TestBurstWithLittleRoom(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.close()
+		s.disk = vfstest.NewPowerCut()
+		s.open(6 << 20)
+		c, _ := s.store.Stream("mqtt")
+		c.WhenFull = metadata.DropOldest
+		if err := s.store.PutStream(c); err != nil {
+			t.Fatal(err)
+		}
+		g := s.start("a")
+		defer g.stop()
+		s.publish(1, "lamp", "on")
+		time.Sleep(2 * updateInterval)
+		s.publish(0, "valve", "closed")
+		s.publish(1, "lamp", "")
+		picture := make([]byte, 200_000)
+		for random, log := rand.NewChaCha8([32]byte{}), s.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.StartOffset() == 0; {
+			_, _ = random.Read(picture)
+			s.publish(2, "camera", string(picture), func(p *packet.Publish) { p.Retain = false })
+			synctest.Wait()
+		}
+		g.expect(t, map[string]string{"valve": "closed"})
 	})
 }
 

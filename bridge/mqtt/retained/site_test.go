@@ -2,6 +2,7 @@ package retained
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"log/slog"
 	"maps"
@@ -34,6 +35,7 @@ type site struct {
 	leader  atomic.Pointer[string] // of all partitions
 	holder  share.Holder           // of the next messages
 	isUnset bool                   // the clock is not set, and shows 1970
+	isDown  atomic.Bool            // no partition can be read
 
 	mu       sync.Mutex
 	values   map[string][]byte // the table
@@ -48,7 +50,7 @@ const partitions = 3
 func newSite(t *testing.T) *site {
 	s := &site{t: t, disk: vfstest.NewPowerCut(), values: map[string][]byte{}}
 	s.lead("a")
-	s.open()
+	s.open(100 << 20)
 	return s
 }
 
@@ -62,9 +64,9 @@ func (s *site) counts() (writes, messages, keys int) {
 
 func (s *site) lead(name string) { s.leader.Store(&name) }
 
-func (s *site) open() {
+func (s *site) open(maxBytes int64) {
 	var err error
-	if s.store, err = segstore.Open(segstore.Config{Dir: "store", FS: s.disk, SegmentBytes: 1 << 20, MaxBytes: 100 << 20}); err != nil {
+	if s.store, err = segstore.Open(segstore.Config{Dir: "store", FS: s.disk, SegmentBytes: 1 << 20, MaxBytes: maxBytes}); err != nil {
 		s.t.Fatal(err)
 	}
 	c := metadata.DefaultStreamConfig("mqtt")
@@ -82,7 +84,12 @@ func (s *site) close() {
 	}
 }
 
-func (s *site) log(p metadata.PartitionID) (fanout.Log, error) { return s.store.Log(p), nil }
+func (s *site) log(p metadata.PartitionID) (fanout.Log, error) {
+	if s.isDown.Load() {
+		return nil, errors.New("no gateway answers")
+	}
+	return s.store.Log(p), nil
+}
 
 // publish stores a message, and returns when it is confirmed.
 func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Publish)) {
