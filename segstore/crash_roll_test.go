@@ -36,7 +36,7 @@ func newTornRoll(t *testing.T) *tornRoll {
 
 func (r *tornRoll) open() {
 	r.s = openStore(r.t, Config{Dir: "store", FS: r.card, SegmentBytes: SegmentBytesMin, MaxBytes: 64 * SegmentBytesMin, Clock: Clock{Sleep: func(time.Duration) {}}})
-	r.s.pool.refill(r.t.Context())
+	r.s.pool.refill(r.t.Context(), r.s.spareSlots())
 }
 
 func (r *tornRoll) append(size int) {
@@ -166,7 +166,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 		r.cutPower()
 		return before
 	}
-	r.s.pool.refill(t.Context())
+	r.s.pool.refill(t.Context(), r.s.spareSlots())
 	r.restore(cutRollIntoFirst(), first, footerPos, SegmentBytesMin)
 	r.open()
 	r.restore(cutRollIntoFirst(), first, 0, footerPos)
@@ -186,7 +186,7 @@ func TestSegmentOutlivesTheNextOne(t *testing.T) {
 		t.Fatal("the second segment was not freed")
 	}
 	for begun := ""; begun != second; {
-		r.s.pool.refill(t.Context())
+		r.s.pool.refill(t.Context(), r.s.spareSlots())
 		_, begun = r.roll(largeValue)
 	}
 	r.card = r.card.Crash(0, vfstest.Tear{Unsynced: vfstest.Lost})

@@ -61,7 +61,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 		c.live = append(c.live, s.pool.path(s.segment(id).slot))
 	}
 	c.late = c.records - c.late
-	s.pool.refill(t.Context())
+	s.pool.refill(t.Context(), s.spareSlots())
 	if slot, ok := s.pool.pop(0); ok {
 		c.spare = s.pool.path(slot)
 		s.pool.put(slot)

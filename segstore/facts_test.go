@@ -162,12 +162,12 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 	if n := s.Stats().BytesWritten; n != vfs.PageSize {
 		t.Errorf("a start wrote %d bytes to the journal, want %d", n, vfs.PageSize)
 	}
-	s.pool.refill(t.Context())
+	s.pool.refill(t.Context(), s.spareSlots())
 	s.updateWitness()
 	before := p.Ops()
 	await.NoError(t, s.PutStream(testStream("a", 2)))
 	for range 3 { // as in Run
-		s.pool.refill(t.Context())
+		s.pool.refill(t.Context(), s.spareSlots())
 		await.NoError(t, s.findLosses())
 		s.retain()
 		s.reopenLanes()
@@ -264,7 +264,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 		mustAppend(t, g, "x")
 	}
 	s.pool.sleep = func(time.Duration) {}
-	s.pool.refill(t.Context()) // without a spare slot a commit gets more pages for facts
+	s.pool.refill(t.Context(), s.spareSlots()) // without a spare slot a commit gets more pages for facts
 	g.BeforeFree(func(int64) { s.State().Put(key, make([]byte, 2000)) })
 	g.Release(g.EndOffset())
 	s.retain()

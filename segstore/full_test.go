@@ -119,7 +119,7 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 	}
 	if f.pool.maxBytes > int64(f.slots)*SegmentBytesMin {
 		f.disk.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "0*.tmp", Err: syscall.ENOSPC})
-		f.pool.refill(f.t.Context()) // as Run does
+		f.pool.refill(f.t.Context(), f.spareSlots()) // as Run does
 	}
 	for round := range 3 {
 		if !drops {

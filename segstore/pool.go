@@ -50,6 +50,7 @@ type pool struct {
 	durable    uint64 // the highest mark of makeSpare
 	total      int64  // bytes of all files
 	ceiling    int64  // maxBytes, or the lowest total since Open if that is more: the limit was lowered
+	extraBytes int64  // by which the files may exceed maxBytes: see Store.extendLimit
 	slots      int    // segment files
 	packs      int    // packed files
 	packBytes  int64  // a part of total
@@ -111,6 +112,25 @@ func parseName(name, suffix string) (uint32, bool) {
 
 func (p *pool) path(slot uint32) string     { return p.pathOf(slotFile(slot)) }
 func (p *pool) pathOf(name fileName) string { return filepath.Join(p.dir, name.String()) }
+
+// limit returns the most bytes that the files may take. The mutex is held.
+func (p *pool) limit() int64 { return p.maxBytes + p.extraBytes }
+
+// setLimit sets the limit, but not below maxBytes. It reports whether that has raised it.
+func (p *pool) setLimit(bytes int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	before := p.extraBytes
+	p.extraBytes = max(0, bytes-p.maxBytes)
+	return p.extraBytes > before
+}
+
+// extraSlots returns the number of slots by which the limit exceeds maxBytes, rounded up.
+func (p *pool) extraSlots() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return int((p.extraBytes + p.size - 1) / p.size)
+}
 
 // take returns a slot for a new segment: a spare one, or else a new file. It leaves
 // keep slots free. If keep is 0, the new file may exceed maxBytes.
@@ -175,7 +195,7 @@ func (p *pool) isWaiting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
-	isShort := len(p.spare) == 0 || p.total > p.maxBytes
+	isShort := len(p.spare) == 0 || p.total > p.limit()
 	return hasPack || isShort && p.freed > p.durable
 }
 
@@ -190,7 +210,7 @@ func (p *pool) canTradeSlot() bool {
 func (p *pool) isExhausted() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.spare) == 0 && (p.total+p.size > p.maxBytes || !p.noSpace.IsZero())
+	return len(p.spare) == 0 && (p.total+p.size > p.limit() || !p.noSpace.IsZero())
 }
 
 // makeSpare makes slots spare when a snapshot without their segments is on flash.
@@ -204,12 +224,12 @@ func (p *pool) makeSpare(mark uint64) {
 	}
 }
 
-// room returns how many slots are free, will be free, or can be made below maxBytes. Slots
+// room returns how many slots are free, will be free, or can be made below the limit. Slots
 // made for facts beyond that are subtracted.
 func (p *pool) room() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n, more := len(p.spare)+len(p.pending), int(math.Floor(float64(p.maxBytes-p.total+p.freedBytes)/float64(p.size)))
+	n, more := len(p.spare)+len(p.pending), int(math.Floor(float64(p.limit()-p.total+p.freedBytes)/float64(p.size)))
 	if time.Since(p.noSpace) < noSpaceRetry {
 		more = min(more, int(p.freedBytes/p.size))
 	}
@@ -245,7 +265,7 @@ func (p *pool) usableSlots() int {
 
 // slotsOfFreedPacks returns how many more slots can be made when the freed packs are removed. The mutex is held.
 func (p *pool) slotsOfFreedPacks() int {
-	free := max(0, p.maxBytes-p.total)
+	free := max(0, p.limit()-p.total)
 	return int((free+p.freedBytes)/p.size - free/p.size)
 }
 
@@ -286,12 +306,15 @@ func (p *pool) usage() (total, spareBytes int64, spare int) {
 	return p.total, int64(len(p.spare)+len(p.pending)) * p.size, len(p.spare)
 }
 
-// refill makes spare slots, slowly: zeroing at full speed stalls cheap cards.
-func (p *pool) refill(ctx context.Context) {
+// refill makes slots until want are spare, slowly: zeroing at full speed stalls cheap cards.
+func (p *pool) refill(ctx context.Context, want int) {
 	p.makeMu.Lock()
 	defer p.makeMu.Unlock()
 	for ctx.Err() == nil {
-		if _, _, spare := p.usage(); spare >= SpareSegments && !p.needsMoreSlots() {
+		if _, _, spare := p.usage(); spare >= want && !p.needsMoreSlots() {
+			return
+		}
+		if p.isOverdrawn() || p.isStillTight() {
 			return
 		}
 		slot, err := p.make(ctx, zeroPaceSleep, false)
@@ -302,12 +325,25 @@ func (p *pool) refill(ctx context.Context) {
 	}
 }
 
+// isStillTight reports whether the file system was full, and has only a part of a slot free now. An attempt to make a slot would
+// take that space from the packs for a while.
+func (p *pool) isStillTight() bool {
+	free, _ := p.fs.Free(p.dir) // 0 after an error
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.isTight || free == 0 || free >= p.size {
+		return false
+	}
+	p.noSpace = time.Now()
+	return true
+}
+
 // make creates a file that reads as zeros, and syncs it and its name. If must is set, it may
 // exceed maxBytes. Callers hold makeMu.
 func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
 	p.removeFreedPacks()
 	p.mu.Lock()
-	full := !must && (p.total+p.size > p.maxBytes || time.Since(p.noSpace) < noSpaceRetry)
+	full := !must && (p.total+p.size > p.limit() || time.Since(p.noSpace) < noSpaceRetry)
 	slot := p.nextSlot
 	if !full {
 		p.nextSlot++
@@ -423,6 +459,13 @@ func (p *pool) isOverdrawn() bool {
 	return p.total > p.maxBytes
 }
 
+// exceedsLimit is like isOverdrawn, but allows for extraBytes.
+func (p *pool) exceedsLimit() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.total > p.limit()
+}
+
 // withdraw takes a spare slot that is to be deleted, if more than keep are spare. Call deleteWithdrawn or restore next.
 func (p *pool) withdraw(keep int) (slot uint32, ok bool) {
 	p.mu.Lock()
@@ -463,7 +506,7 @@ func (p *pool) packRoom() (room, beyondLimit int64) {
 	p.mu.Lock()
 	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.isTight
 	belowLimit := p.packLimit() - p.packBytes + p.freedBytes
-	beyondLimit = max(p.maxBytes-p.total+ofSlots, min(p.ceiling-p.total, 0)+p.size)
+	beyondLimit = max(p.limit()-p.total+ofSlots, min(max(p.ceiling, p.limit())-p.total, 0)+p.size)
 	p.mu.Unlock()
 	if isTight {
 		free, _ := p.fs.Free(p.dir) // 0 after an error
@@ -479,12 +522,12 @@ func (p *pool) packUsage() (files int, bytes int64) {
 	return p.packs, p.packBytes
 }
 
-// allocate takes n bytes for a pack that is being written, unless all files would then exceed maxBytes. With an overdraft
+// allocate takes n bytes for a pack that is being written, unless all files would then exceed the limit. With an overdraft
 // they may exceed the ceiling by that much.
 func (p *pool) allocate(n, overdraft int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.total+n > p.maxBytes && (overdraft == 0 || p.total+n > p.ceiling+overdraft) {
+	if p.total+n > p.limit() && (overdraft == 0 || p.total+n > max(p.ceiling, p.limit())+overdraft) {
 		return false
 	}
 	p.total, p.packBytes = p.total+n, p.packBytes+n

@@ -170,7 +170,8 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 				break
 			}
 			before := s.repacker.progress.Load()
-			err := s.runPass(ctx, pass, isUrgent)
+			room, _ := s.pool.packRoom()
+			err := s.runPass(ctx, pass, room, isUrgent)
 			s.noteRepackResult(ctx, err)
 			if progress := s.repacker.progress.Load() != before; progress || err != nil {
 				return progress
@@ -406,12 +407,12 @@ func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bo
 }
 
 // runPass repacks some segments. If records can't be read, it goes on with the other logs and returns a *sourceError.
-// Their segment stays in the journal, since a failed read does not prove a loss.
-func (s *Store) runPass(ctx context.Context, pass []segmentPlan, isUrgent bool) (err error) {
+// Their segment stays in the journal, since a failed read does not prove a loss. What the segments leave of room, in bytes, is
+// used to merge small packs.
+func (s *Store) runPass(ctx context.Context, pass []segmentPlan, room int64, isUrgent bool) (err error) {
 	var logs []*Log
 	var unreadable error
 	ranges, sizes := map[*Log][]agedRange{}, map[*Log]int64{}
-	room, _ := s.pool.packRoom()
 	for _, plan := range pass {
 		room -= plan.bytes
 		for _, part := range plan.parts {
@@ -488,17 +489,20 @@ func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 	seg.isAllPacked = isAll && len(seg.packedLogs) > 0
 }
 
-// trimJournal deletes the spare slots that exceed MaxBytes. It also deletes those that the journal has no use for after it
+// trimJournal deletes the spare slots that exceed the limit. It also deletes those that the journal has no use for after it
 // was larger than usual: an older version had filled the disk, or a replica has caught up. Slots that retention has freed
 // stay, since the journal will fill them again.
 func (s *Store) trimJournal(ctx context.Context) {
+	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
+		s.extendLimit()
+	}
 	for ctx.Err() == nil {
 		keep := math.MaxInt
 		switch {
-		case s.pool.isOverdrawn():
+		case s.pool.exceedsLimit():
 			keep = 1
 		case s.pool.hasRepacked.Load():
-			keep = s.pool.journalSlots()
+			keep = max(s.pool.journalSlots(), s.spareSlots())
 		}
 		if !s.deleteSlot(keep) {
 			return

@@ -313,7 +313,7 @@ func (c *testClock) config(fsys vfs.FS, slots int64) Config {
 func (s *Store) maintain() {
 	ctx := context.Background()
 	s.updateWitness()
-	s.pool.refill(ctx)
+	s.pool.refill(ctx, s.spareSlots())
 	for s.repack(ctx) {
 	}
 	s.retain()

@@ -39,13 +39,65 @@ const (
 
 // localSlots returns the size of the local reserve.
 func (s *Store) localSlots() int {
-	all := s.pool.usableSlots()
-	if all < minSlotsForReserve/2 || all < minSlotsForReserve && !s.hasLocalStream() {
+	// Other files that fill the file system must not turn the store into one that is too small for a reserve.
+	intended := int(s.pool.maxBytes / s.pool.size)
+	if s.isCrowded {
+		intended = max(intended, minSlotsForReserve)
+	}
+	if intended < minSlotsForReserve/2 || intended < minSlotsForReserve && !s.hasLocalStream() {
 		return 0
 	}
-	// Each lane needs a segment without a backlog. One more slot takes the next segment, and one the tables' packed files.
-	needed := max(s.usedLanes(), 1) + 2
-	return min(max(all/localShare, needed), all/reserveShare, maxLocalSlots)
+	usable := s.pool.usableSlots()
+	wanted := min(max(usable/localShare, s.minLocalSlots()), intended/reserveShare, maxLocalSlots)
+	return max(0, min(wanted, usable-s.workingSlots()))
+}
+
+// minLocalSlots returns the number of slots that local records need to go on forever. Each lane needs a segment without a
+// backlog. One more slot takes the next segment, and one the tables' packed files.
+func (s *Store) minLocalSlots() int { return max(s.usedLanes(), 1) + 2 }
+
+// workingSlots returns the number of slots without which no backlog can pass: the reserved ones, one for each lane, and the next one.
+func (s *Store) workingSlots() int { return s.reservedSlots() + max(s.usedLanes(), 1) + 1 }
+
+// spareSlots returns the number of slots that are made in advance. They include the smallest local reserve, since space that is
+// merely free can be taken by other files.
+func (s *Store) spareSlots() int {
+	if s.localSlots() == 0 {
+		return SpareSegments
+	}
+	return s.reservedSlots() + s.minLocalSlots() + 1
+}
+
+// extendLimit lets the files exceed MaxBytes as far as the backlog occupies the local reserve, as it does after the limit was
+// lowered. The backlog gets none of that room, so the extension shrinks with it. extendLimit reports whether there is more room
+// now. The first call may read many footers.
+func (s *Store) extendLimit() bool {
+	if s.localSlots() == 0 {
+		return s.pool.setLimit(0)
+	}
+	return s.pool.setLimit(s.pinnedBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes)
+}
+
+// pinnedBytes returns the size of the sealed segments and packs with a backlog that may not be dropped.
+func (s *Store) pinnedBytes() (bytes int64) {
+	for _, g := range s.Logs() {
+		for _, p := range g.packsIn(allOffsets) {
+			if !g.isLocal.Load() && s.needs(need{g, p.offsets.next}, mayDrop) {
+				bytes += p.diskBytes()
+			}
+		}
+	}
+	for lane := range uint8(len(s.lanes)) {
+		for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
+			if !s.isNeeded(seg) {
+				continue
+			}
+			if n := seg.need.Load(); n == nil || n.isBacklog() {
+				bytes += seg.size
+			}
+		}
+	}
+	return bytes
 }
 
 func (s *Store) hasLocalStream() bool {
@@ -81,7 +133,7 @@ func (l *lane) noteRoom(d demand, err error) {
 func (s *Store) findRecordRoom(l *lane, slots int, d demand) error {
 	keep := 0
 	if d == forBacklog {
-		keep = s.localSlots()
+		keep = s.localSlots() + s.pool.extraSlots()
 	}
 	now := s.cfg.Clock.Mono()
 	if s.pool.room() < s.reservedSlots()+slots+keep {
@@ -125,7 +177,9 @@ func (s *Store) repackReserve() bool {
 				continue
 			}
 			if plan, ok := s.planSegment(ctx, seg, true); ok && plan.bytes <= room {
-				s.noteRepackResult(ctx, s.runPass(ctx, []segmentPlan{plan}, true))
+				// Unless small packs are merged, one for each recycled segment would use up the reserve. The old and the
+				// new copy have to share the space of one slot.
+				s.noteRepackResult(ctx, s.runPass(ctx, []segmentPlan{plan}, min(room, s.cfg.SegmentBytes/4), true))
 				return s.repacker.progress.Load() != before
 			}
 		}

@@ -14,7 +14,19 @@ import (
 // reserveTest is a store with a backlog, a stream that stays on site, and a table.
 type reserveTest struct {
 	*backlog
-	hasRun bool
+	hasRun     bool
+	isFollower bool // of the local stream and the table
+}
+
+// append appends a local record. A follower gets it with its offset, and learns that the one before it is committed.
+func (r *reserveTest) append(g *Log, value string) error {
+	if !r.isFollower {
+		return appendValue(r.Store, g, r.t, value)
+	}
+	g.Replicate(nil)
+	g.SetHighWatermark(g.EndOffset())
+	_, err := r.Commit(verbatim(g, g.EndOffset(), 0, makeBatch(r.t, value)))
+	return err
 }
 
 func (r *reserveTest) local() *Log { return r.Log(metadata.PartitionID{Stream: "local"}) }
@@ -37,24 +49,24 @@ func (r *reserveTest) fill(value func(int) string) (accepted int) {
 		}
 		await.NoError(r.t, err)
 		if accepted%20 == 0 {
-			mustAppend(r.t, r.local(), "ON")
+			await.NoError(r.t, r.append(r.local(), "ON"))
 			r.tick()
 		}
 	}
 }
 
-// control writes local records until they have taken the size of the store twice. Devices keep trying to add to the backlog.
-func (r *reserveTest) control() {
+// control writes local records until they have taken a number of slots twice. Devices keep trying to add to the backlog.
+func (r *reserveTest) control(slots int64) {
 	r.t.Helper()
 	const valueBytes = 7000
-	for n := range 2 * int(r.slots) * SegmentBytesMin / valueBytes {
-		if err := appendValue(r.Store, r.local(), r.t, noise(valueBytes)); err != nil {
+	for n := range 2 * int(slots) * SegmentBytesMin / valueBytes {
+		if err := r.append(r.local(), noise(valueBytes)); err != nil {
 			r.t.Fatalf("local record %d: %v", n, err)
 		}
 		if n%5 != 0 {
 			continue
 		}
-		if err := appendValue(r.Store, r.table(), r.t, reading(n)); err != nil {
+		if err := r.append(r.table(), reading(n)); err != nil {
 			r.t.Fatalf("table record after %d local ones: %v", n, err)
 		}
 		r.table().Release(max(0, r.table().EndOffset()-20)) // its live values pin every segment of the reserve
@@ -84,7 +96,7 @@ func TestLocalReserve(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			r := &reserveTest{newBacklog(t, test.slots, nil), test.hasRun}
+			r := &reserveTest{backlog: newBacklog(t, test.slots, nil), hasRun: test.hasRun}
 			if limit := test.slots * SegmentBytesMin; test.isFileSystem {
 				r.slots, r.wrap = 10*test.slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
 				r.restart(func() {})
@@ -95,7 +107,7 @@ func TestLocalReserve(t *testing.T) {
 			await.NoError(t, errors.Join(r.PutStream(local), r.PutStream(testStream(metadata.TablePrefix+"sessions", 1))))
 			r.fill(test.value)
 			for range 3 {
-				r.control()
+				r.control(r.slots)
 				kept := r.local().EndOffset() - r.local().StartOffset()
 				if kept < SegmentBytesMin/8192/2 {
 					t.Errorf("subscribers can read only %d local records", kept)
@@ -112,6 +124,83 @@ func TestLocalReserve(t *testing.T) {
 			r.clock.advance(time.Minute)
 			if r.maintain(); backlog.Condition() != Ready || r.fill(dense) == 0 {
 				t.Error("the backlog takes no records after it was drained")
+			}
+		})
+	}
+}
+
+// Local streams and tables go on when the store loses room that it had counted on: another file fills the file system, or the
+// limit is lowered below the backlog.
+func TestLocalReserveAfterLossOfRoom(t *testing.T) {
+	const slots = 24
+	dense := func(int) string { return noise(9000) }
+	for _, test := range []struct {
+		name          string
+		before, after int64 // the limit in slots; 0: the default
+		isYoung       bool  // the backlog begins only after the loss
+		isDiskFull    bool
+		hadNoReserve  bool
+		isFollower    bool
+	}{
+		{name: "full file system", before: 16, after: 16, isDiskFull: true},
+		{name: "full file system, follower", before: 16, after: 16, isDiskFull: true, isFollower: true},
+		{name: "full file system, default limit", isDiskFull: true},
+		{name: "full file system, young store", before: 16, after: 16, isYoung: true, isDiskFull: true},
+		{name: "full file system, young store, default limit", isYoung: true, isDiskFull: true},
+		{name: "full file system, lower limit", before: 20, after: 12, isDiskFull: true},
+		{name: "lower limit", before: 20, after: 12},
+		{name: "slightly lower limit", before: 20, after: 18},
+		{name: "lower limit, follower", before: 20, after: 12, isFollower: true},
+		{name: "filled without a reserve", before: 12, after: 12, hadNoReserve: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			r := &reserveTest{backlog: newBacklog(t, test.before, nil), hasRun: true, isFollower: test.isFollower}
+			diskBytes := int64(slots * SegmentBytesMin)
+			r.wrap = func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &diskBytes} }
+			r.restart(func() {})
+			if test.hadNoReserve {
+				for appendValue(r.Store, r.Log(pid(1)), t, dense(0)) == nil {
+				}
+			}
+			local := testStream("local", 1)
+			local.SiteOnly = true
+			await.NoError(t, errors.Join(r.PutStream(local), r.PutStream(testStream(metadata.TablePrefix+"sessions", 1))))
+			if !test.isYoung {
+				r.fill(dense)
+			}
+			r.tick()
+			size := r.Stats().TotalBytes
+			if test.isDiskFull {
+				diskBytes = size
+			}
+			if r.slots = test.after; test.after != test.before {
+				r.restart(func() {})
+			}
+			r.fill(dense)
+			end := r.Log(pid(1)).EndOffset()
+			for range 2 {
+				r.control(16)
+				r.restart(func() {})
+				r.tick()
+			}
+			backlog := r.Log(pid(1))
+			if backlog.StartOffset() != 0 || backlog.EndOffset() > end+SegmentBytesMin/7000 {
+				t.Errorf("the backlog has the offsets %d to %d, want 0 to about %d", backlog.StartOffset(), backlog.EndOffset(), end)
+			}
+			if got, most := r.Stats().TotalBytes, size+int64(r.spareSlots())*SegmentBytesMin; got > most {
+				t.Errorf("the store has grown from %d to %d bytes, want at most %d", size, got, most)
+			}
+			backlog.Release(backlog.EndOffset())
+			for range 3 {
+				r.clock.advance(time.Minute)
+				r.maintain()
+			}
+			if r.fill(dense) == 0 {
+				t.Error("the backlog takes no records after it was drained")
+			}
+			if r.tick(); r.Stats().TotalBytes > r.Stats().MaxBytes {
+				t.Errorf("after the backlog was drained the stats are %+v, want the files within the limit", r.Stats())
 			}
 		})
 	}

@@ -92,7 +92,11 @@ func (s *Store) findRoom(l *lane, slots int, d demand) error {
 		case d == forLocal && s.repackReserve():
 		case s.repackForRoom():
 		case s.pool.room() >= slots: // another lane or Run has made room meanwhile
-		case s.closing.Load() || !s.freeOldest(lastLane, mayDrop):
+		case s.closing.Load():
+			return ErrFull
+		case s.freeOldest(lastLane, mayDrop):
+		case d == forLocal && s.extendLimit():
+		default:
 			return ErrFull
 		}
 	}

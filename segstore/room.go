@@ -12,10 +12,13 @@ type need struct {
 	next int64
 }
 
+// isBacklog reports whether the records are of a stream that drains.
+func (n need) isBacklog() bool { return n.log != nil && !n.log.isLocal.Load() }
+
 // Room returns about how many more bytes the backlog can take: those of free slots, and of segments and packs that may be
 // dropped, less the local reserve. It stops counting above atMost, or when ctx ends. The first call may read many footers.
 func (s *Store) Room(ctx context.Context, atMost int64) int64 {
-	free := int64(s.pool.room()-s.reservedSlots()-s.localSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
+	free := int64(s.pool.room()-s.reservedSlots()-s.localSlots()-s.pool.extraSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
 	return max(0, free+s.droppableBytes(ctx, atMost-free))
 }
 
@@ -60,6 +63,9 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	}
 	var found need
 	for ref, e := range x {
+		if found.isBacklog() { // pinnedBytes looks for this reason
+			break
+		}
 		if g := s.logByRef(ref); g != nil && !metadata.IsTable(g.Partition().Stream) {
 			if n := (need{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
 				found = n

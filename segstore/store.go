@@ -27,7 +27,7 @@ const (
 	SegmentBytesMin     = 64 << 10
 	SegmentBytesMax     = 64 << 20
 	PartitionsMax       = 4096 // of all streams: each has its small facts in every snapshot
-	SpareSegments       = 3    // zeroed in advance: for the next segment, and for facts and repacking if the file system fills up
+	SpareSegments       = 3    // at least, zeroed in advance: for the next segment, and for facts and repacking if the file system fills up
 	maxBytesShare       = 0.8
 )
 
@@ -80,6 +80,7 @@ type Store struct {
 	witnessMissing     bool        // Open found segments and no witness
 	lostLogs           []logEnd    // in the witness, but not in the journal: see claimLostLog
 	lostBytesMax       int64       // upper limit for the size of these logs
+	isCrowded          bool        // other files have taken so much space that the default limit is the size that Open found
 	loaded             bool        // State is complete
 	foundPacks         []foundPack // while the store is opened
 	hasUnreadablePacks bool        // a later start may be able to read them, so no cut may be forgotten
@@ -178,7 +179,7 @@ func (c *Config) setDefaults() error {
 func (c *Config) segmentDir() string { return filepath.Join(c.Dir, "segments") }
 
 // maxBytes returns the limit for the size of all segments. own is their present size. If no limit is
-// configured, it is a share of the free space and of own.
+// configured, it is a share of the free space and of own, but at least own: the local reserve is a part of that.
 func (s *Store) maxBytes(own int64) (int64, error) {
 	if s.cfg.MaxBytes > 0 {
 		return s.cfg.MaxBytes, nil
@@ -187,7 +188,9 @@ func (s *Store) maxBytes(own int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return int64(float64(free+own) * maxBytesShare), nil
+	share := int64(float64(free+own) * maxBytesShare)
+	s.isCrowded = share < own
+	return max(share, own), nil
 }
 
 // age returns how long the store has been open in total, in ms. Retention
@@ -257,7 +260,7 @@ func (s *Store) Run(ctx context.Context) error {
 	failing := false // the last search for losses ended with an error
 	for {
 		s.updateWitness() // first: refill takes seconds on slow cards
-		s.pool.refill(ctx)
+		s.pool.refill(ctx, s.spareSlots())
 		for _, l := range s.lanes {
 			l.repair()
 		}

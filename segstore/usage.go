@@ -58,8 +58,7 @@ func (s *Store) Usage() Usage {
 
 // capacity returns Usage.CapacityBytes.
 func (s *Store) capacity() int64 {
-	// The journal can't work with fewer slots than the reserved ones, one for each lane, and the next one.
-	journal := int64(s.reservedSlots()+max(s.usedLanes(), 1)+1) * s.cfg.SegmentBytes
+	journal := int64(s.workingSlots()) * s.cfg.SegmentBytes
 	limit := min(s.pool.packLimit(), s.pool.maxBytes-journal)
 	if free, err := s.fs.Free(s.cfg.segmentDir()); err == nil {
 		total, _, _ := s.pool.usage()
