@@ -216,6 +216,9 @@ func uplinkLine(u *drain.Uplink) string {
 }
 
 func bufferLine(s *status.Storage) string {
+	if s.BacklogBytes > s.CapacityBytes { // the capacity is a cautious estimate, and shrinks with the limit
+		return fmt.Sprintf("the backlog takes %s, all of its space; %s", human.Bytes(s.BacklogBytes), s.Forecast)
+	}
 	return fmt.Sprintf("the backlog takes %s of %s; %s", human.Bytes(s.BacklogBytes), human.Bytes(s.CapacityBytes), s.Forecast)
 }
 
