@@ -182,6 +182,9 @@ func TestLocalReserveAfterLossOfRoom(t *testing.T) {
 			for range 2 {
 				r.control(16)
 				r.restart(func() {})
+				if st := r.Stats(); test.after == 0 && st.MaxBytes < st.TotalBytes {
+					t.Errorf("the default limit is %d bytes, want at least the %d of the files", st.MaxBytes, st.TotalBytes)
+				}
 				r.tick()
 			}
 			backlog := r.Log(pid(1))
