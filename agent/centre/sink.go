@@ -124,7 +124,7 @@ func (o *Outbox) IsV311() bool {
 	return ok && sink.IsV311()
 }
 
-// Poster returns the way to the centre for reports, or nil if none are sent.
+// Poster returns the sender of reports to the upstream, or nil if none are sent.
 func (o *Outbox) Poster() drain.Poster {
 	if o.config.Uplink.OmitsReports {
 		return nil

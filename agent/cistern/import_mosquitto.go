@@ -59,8 +59,10 @@ func newImportMosquitto() *cobra.Command {
 			o.File = append(args, mosquitto.ConfigFile)[0]
 			o.Progress = func(text string) { _ = writeLine(c.ErrOrStderr(), "%s", text) }
 			switch {
-			case install && undo, o.LoseRetained && !install, undo && len(o.Accept) > 0:
-				return usageError("see `cistern import-mosquitto --help`", "these flags don't go together")
+			case undo && (install || len(o.Accept) > 0):
+				return usageError("see `cistern import-mosquitto --help`", "--undo can't be combined with --install or --accept")
+			case o.LoseRetained && !install:
+				return usageError("see `cistern import-mosquitto --help`", "--force needs --install")
 			case !install && !undo:
 				return printImport(c, o.File, o.Accept)
 			}

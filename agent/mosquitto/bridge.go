@@ -40,7 +40,8 @@ func (c *converter) convertBridge(s section) {
 	c.convertAddresses(b)
 	machine, _ := os.Hostname()
 	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), machine+"."+s[0].value) // Mosquitto's default, with which the broker continues the session
-	if !isProtected || len(b.urls) == 0 || len(b.rules) == 0 || !c.claimSession(b) {
+	isConvertible := isProtected && len(b.urls) > 0 && len(b.rules) > 0
+	if !isConvertible || !c.claimSession(b) {
 		for _, d := range s {
 			d.handled = true // a note has the reason why the bridge is left out
 		}

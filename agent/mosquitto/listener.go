@@ -304,11 +304,11 @@ func (c *converter) allowsAnonymous(l *listener, certificatesNameUsers bool) boo
 	if d = cmp.Or(c.use(l.section, "listener_allow_anonymous"), d); d != nil {
 		return d.isTrue()
 	}
-	hasPasswords := c.security(l).find("password_file") != nil
+	checksPasswords := c.security(l).find("password_file") != nil && !certificatesNameUsers
 	switch {
 	case l.isLocal:
 		return true
-	case l.isDefault && c.perListener() && hasPasswords && !certificatesNameUsers:
+	case l.isDefault && c.perListener() && checksPasswords:
 		c.differ(l.first, "with per_listener_settings, Mosquitto 2.0 lets anonymous clients into the default listener by mistake, and the gateway does not: add allow_anonymous to say what you want")
 	}
 	return false

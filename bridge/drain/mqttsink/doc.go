@@ -72,5 +72,5 @@
 // All flows share one connection ([conn]). Each flow has a [queue] and a [publisher], which publishes its records in order
 // and waits for the answers. At most Window messages and [WindowBytesMax] bytes are unacknowledged.
 //
-// Reports have a second connection, if the broker allows one. Orders from the centre have a third one: see [Sink.Resume].
+// Reports have a second connection, if the broker allows one. Commands from the upstream have a third one: see [Sink.Resume].
 package mqttsink

@@ -286,7 +286,9 @@ func Negotiate[C any](protocols []Protocol, connect func(Protocol) (C, error), d
 
 // mayBeUnsupported reports whether a broker that lacks p may fail with err. The bridge flag is not standard, so any response to it is possible.
 func mayBeUnsupported(p Protocol, err error) bool {
+	if retry.HungUp(err) || errors.Is(err, ErrUnsupported) {
+		return true
+	}
 	_, isRejection := errors.AsType[*Rejection](err)
-	isOdd := isRejection || errors.Is(err, ErrProtocol)
-	return retry.HungUp(err) || errors.Is(err, ErrUnsupported) || p == V311Bridge && isOdd
+	return p == V311Bridge && (isRejection || errors.Is(err, ErrProtocol))
 }
