@@ -27,11 +27,12 @@ const (
 type groupMember struct {
 	*kgo.Client
 
-	mu       sync.Mutex
-	assigned []int32
-	changes  int // of assigned
-	isCut    bool
-	conns    []net.Conn
+	mu         sync.Mutex
+	assigned   []int32
+	generation int32 // of the last assignment
+	changes    int   // revocations and assignments, empty ones included
+	isCut      bool
+	conns      []net.Conn
 }
 
 func joinGroup(t *testing.T, a *Agent, options ...kgo.Opt) *groupMember {
@@ -46,10 +47,11 @@ func joinGroup(t *testing.T, a *Agent, options ...kgo.Opt) *groupMember {
 	client, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(a.config.Kafka.Address), kgo.Dialer(m.dial),
 		kgo.ConsumerGroup("group"), kgo.ConsumeTopics("orders"), kgo.HeartbeatInterval(100 * time.Millisecond), kgo.SessionTimeout(6 * time.Second),
 		kgo.RetryTimeout(retryTimeout), kgo.OnPartitionsRevoked(lose), kgo.OnPartitionsLost(lose),
-		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, added map[string][]int32) {
+		kgo.OnPartitionsAssigned(func(_ context.Context, client *kgo.Client, added map[string][]int32) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			m.changes++
+			_, m.generation = client.GroupMetadata()
 			m.assigned = append(m.assigned, added["orders"]...)
 		})}, options...)...)
 	if err != nil {
@@ -90,14 +92,21 @@ func (m *groupMember) state() (assigned []int32, changes int) {
 	return slices.Clone(m.assigned), m.changes
 }
 
-// awaitShares waits until each partition has one owner among the members, and the members have equal shares.
+func (m *groupMember) lastGeneration() int32 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.generation
+}
+
+// awaitShares waits until each partition has one owner among the members, and the members have equal shares of one generation.
+// A cooperative member has its final share a generation earlier, and may be the last to finish the rebalance.
 func awaitShares(t *testing.T, event string, members ...*groupMember) {
 	t.Helper()
 	await.True(t, func() bool {
 		var all []int32
 		for _, m := range members {
 			assigned, _ := m.state()
-			if len(assigned) != groupPartitions/len(members) {
+			if len(assigned) != groupPartitions/len(members) || m.lastGeneration() != members[0].lastGeneration() {
 				return false
 			}
 			all = append(all, assigned...)
