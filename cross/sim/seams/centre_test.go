@@ -51,7 +51,7 @@ func (p *process) dialCentre(ctx context.Context, network, address string) (net.
 	p.uplinks = append(p.uplinks, nc)
 	p.mu.Unlock()
 	p.s.mu.Lock()
-	isUp := p.g.process == p && p.g.isUplinkUp
+	isUp := p.g.process == p && p.g.outages == 0
 	p.s.mu.Unlock()
 	if !isUp {
 		p.closeUplinks()

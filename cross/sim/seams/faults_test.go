@@ -233,21 +233,23 @@ func (s *site) cut(g *gateway, others ...*gateway) func() {
 	return func() { set(false) }
 }
 
+// cutUplinks begins an outage, and returns the function that ends it. An uplink stays down until all of its outages have ended:
+// the faults that change a topic rely on that.
 func (s *site) cutUplinks(gateways ...*gateway) func() {
-	set := func(isUp bool) {
+	add := func(outages int) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for _, g := range gateways {
-			g.isUplinkUp = isUp
+			g.outages += outages
 		}
 	}
-	set(false)
+	add(1)
 	for _, g := range gateways {
 		if p := g.running(); p != nil {
 			p.closeUplinks()
 		}
 	}
-	return func() { set(true) }
+	return func() { add(-1) }
 }
 
 func (g *gateway) breakFlash(rule vfstest.Rule) func() {

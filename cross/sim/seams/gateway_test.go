@@ -36,17 +36,17 @@ type gateway struct {
 	s    *site
 	name string
 
-	process    *process          // nil while it is down
-	card       *vfstest.PowerCut // of the running process, or for the next one
-	logs       int               // counts new cards
-	starts     uint64
-	lastImage  *metadata.Image
-	cut        map[*gateway]bool
-	isUplinkUp bool
+	process   *process          // nil while it is down
+	card      *vfstest.PowerCut // of the running process, or for the next one
+	logs      int               // counts new cards
+	starts    uint64
+	lastImage *metadata.Image
+	cut       map[*gateway]bool
+	outages   int // of the uplink, in progress
 }
 
 func newGateway(s *site, name string) *gateway {
-	return &gateway{s: s, name: name, card: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}, isUplinkUp: true}
+	return &gateway{s: s, name: name, card: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
 }
 
 // running returns the gateway's process, nil if it is down.
@@ -221,7 +221,7 @@ func (p *process) drainOf(n metadata.NodeID) (uplink string, isStopped bool) {
 	g := p.s.gatewayOf(m)
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
-	if g.process == nil || !g.isUplinkUp {
+	if g.process == nil || g.outages > 0 {
 		return drain.UplinkDown, false
 	}
 	return drain.UplinkUp, false
