@@ -154,8 +154,12 @@ mqtt://10.0.0.9:1883 HOST.first 3.1.1-bridge $SYS/broker/connection/HOST.first/s
 
 // A bridge that the gateway would protect less than Mosquitto does is left out.
 func TestBridgesFailClosed(t *testing.T) {
-	ca := certstest.New(t, "ca").File
+	root := certstest.New(t, "ca")
+	ca, intermediate := root.File, root.Intermediate("intermediate").File
+	leaf, _ := root.Issue("broker")
 	for lines, difference := range map[string]string{
+		"bridge_cafile " + intermediate:                             "bridge_cafile",
+		"bridge_cafile " + leaf:                                     "bridge_cafile",
 		"bridge_psk 1234\nbridge_identity me":                       "bridge_psk",
 		"bridge_cafile DIR/missing.pem":                             "bridge_cafile",
 		"bridge_cafile DIR/mosquitto.conf":                          "bridge_cafile",

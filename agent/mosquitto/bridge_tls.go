@@ -91,6 +91,11 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 	if len(files) == 0 {
 		return true
 	}
+	// OpenSSL only trusts chains that end at a root. The gateway trusts every certificate in ca_file.
+	if !trustsSystem && !slices.ContainsFunc(certificatesOf(files), certs.IsRoot) {
+		c.differ(files[0].from, "this bridge is left out, because Mosquitto can't connect without a root certificate either: add the one that has signed the broker's chain")
+		return false
+	}
 	if len(files) == 1 && !trustsSystem {
 		b.set("tls.ca_file", c.refer(files[0].namedFile, ""))
 		return true
