@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -137,6 +138,8 @@ func checkLocalControl(t *testing.T, from, to *Agent) {
 	pump.subscribe("pump/+")
 	await.NoError(t, pump.err)
 	sensor := dialMQTT(from.awaitMQTT(t), "", "sensor", true)
+	state := fmt.Sprintf("%x", noise(8))
+	sensor.publish("valve/set", []byte(state), true)
 	for n := range 50 { // more than the reserve takes
 		command := fmt.Sprintf("%d %x", n, noise(40_000))
 		sensor.publish("pump/set", []byte(command), false)
@@ -147,6 +150,10 @@ func checkLocalControl(t *testing.T, from, to *Agent) {
 			t.Fatalf("got %.10q, want command %d", p.Payload, n)
 		}
 	}
+	await.True(t, func() bool {
+		value, _ := to.tables.lastValues.Get("valve/set")
+		return bytes.HasSuffix(value, []byte(state))
+	}, "the table to have the retained message whose record was displaced")
 	for n := range 100 {
 		sensor.send((&packet.Publish{Topic: []byte("pump/level"), Payload: fmt.Append(nil, n), Retain: true}).AppendTo(nil, packet.V311))
 	}

@@ -49,6 +49,7 @@ func (a *Agent) openRetained() {
 		return leads
 	}
 	a.retained, a.caughtUp = retained.New(c), make(chan struct{})
+	a.store.BeforeFree(a.retained.Rescue)
 }
 
 // openTable opens a table of the site. c has only the settings of this table. The table's

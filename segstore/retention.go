@@ -423,9 +423,20 @@ func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32
 	return false
 }
 
+// BeforeFree makes retention call fn before it moves the start of any log to start. fn may read the log. It must not append
+// or wait for a commit, since a commit may be waiting for the room.
+func (s *Store) BeforeFree(fn func(log *Log, start int64)) {
+	s.reclaimMu.Lock()
+	defer s.reclaimMu.Unlock()
+	s.beforeFree = append(s.beforeFree, fn)
+}
+
 // dropBelow moves the log's start to an offset, and returns the number of undrained records below it. age is that of
-// the newest deleted record.
+// the newest deleted record. reclaimMu is held.
 func (l *Log) dropBelow(start, age int64) (dropped int64) {
+	for _, fn := range l.store.beforeFree {
+		fn(l, start)
+	}
 	if fn := l.beforeFree.Load(); fn != nil {
 		(*fn)(start)
 	}

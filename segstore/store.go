@@ -110,6 +110,8 @@ type Store struct {
 	reclaimMu   sync.Mutex   // held while segments and packs are freed
 	reclaimLast atomic.Int64 // Clock.Mono of the last search for room
 
+	beforeFree []func(*Log, int64) // see BeforeFree; reclaimMu guards it
+
 	reclaim  chan struct{} // wakes Run, which may find segments to free
 	closing  atomic.Bool
 	openRoom atomic.Int64 // bytes behind the last commit, in its segment

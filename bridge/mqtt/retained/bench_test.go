@@ -48,7 +48,7 @@ func BenchmarkCollect(b *testing.B) {
 			b.ResetTimer()
 			for left := b.N; left > 0; {
 				for next := log.StartOffset(); next < log.HighWatermark() && left > 0; {
-					_, end, err := x.collect(log.Partition(), log, next)
+					_, end, err := x.collect(log.Partition(), log, next, log.HighWatermark())
 					if err != nil {
 						b.Fatal(err)
 					}

@@ -39,7 +39,7 @@ func (i *Index) Export() (map[string][]byte, error) {
 	}
 	for _, log := range i.c.Store.Logs() {
 		for next := i.From(log.Partition()); !metadata.IsReserved(log.Partition().Stream) && next < log.HighWatermark(); {
-			found, after, err := i.collect(log.Partition(), log, next)
+			found, after, err := i.collect(log.Partition(), log, next, log.HighWatermark())
 			if err != nil {
 				return nil, err
 			}

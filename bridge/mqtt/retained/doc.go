@@ -19,8 +19,8 @@
 // only if it differs from the one in the table. So a topic costs at most one write in an interval,
 // and an unchanged topic costs none.
 //
-// When the backlog has nearly filled the disk, records of local streams are deleted soon, so the leader updates the table
-// much more often. Messages that the full disk rejects have no records. Their gateway writes them to the table itself:
+// If retention is about to delete records that the table does not cover yet, their messages move to recent first: see
+// [Index.Rescue]. Messages that a full disk rejects have no records. Their gateway writes them to the table itself:
 // see [Index.Keep].
 //
 // # Order

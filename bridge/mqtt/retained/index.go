@@ -70,7 +70,8 @@ type Index struct {
 	refused *metrics.Counter // messages that are not retained, since the table is full
 	missed  *metrics.Counter // messages that a new subscriber did not get; fanout.Config.Missed is the same counter
 
-	kept chan struct{} // gets a value after Keep
+	kept       chan struct{} // gets a value after Keep
+	hasRescued chan struct{} // gets a value after Rescue
 
 	mu     sync.Mutex
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
@@ -78,6 +79,8 @@ type Index struct {
 	bytes  int              // size of recent
 	limit  share.Limit      // of recent
 	warned time.Time        // when noteProblem has logged last
+
+	rescued map[metadata.PartitionID]rescuedRange
 
 	problem   string // the last message without room
 	problemAt time.Time
@@ -88,16 +91,14 @@ type Index struct {
 	// Only Run uses these.
 	led  map[metadata.PartitionID]*progress // of the partitions that this gateway leads
 	ends map[expiring]time.Time             // when these messages expire
-
-	isTight   bool  // see tightRoom
-	checkedAt int64 // bytes written to disk when isTight was set; -1 before that
 }
 
 // New returns an Index with the messages of the table.
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	return &Index{c: c, checkedAt: -1, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+	return &Index{c: c, kept: make(chan struct{}, 1), hasRescued: make(chan struct{}, 1), recent: map[string]value{},
+		rescued: map[metadata.PartitionID]rescuedRange{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
@@ -140,16 +141,19 @@ func (i *Index) positions() (all []byte) {
 }
 
 // Observe implements fanout.Retained.
-func (i *Index) Observe(m *message.Message) {
+func (i *Index) Observe(m *message.Message) { i.observe(m, recentInlineMax) }
+
+// observe adds a message to recent. Of a payload above inlineMax bytes, it keeps only the place of the record.
+func (i *Index) observe(m *message.Message, inlineMax int) {
 	kind := kindOf(m)
-	if len(m.Payload) > recentInlineMax {
+	if len(m.Payload) > inlineMax {
 		kind = inLog
 	}
 	v := encode(m, kind)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	old := i.recent[m.Topic]
-	if !v.isNewer(old) {
+	if !v.isNewer(old) && !old.isPlaceOf(v) {
 		return
 	}
 	if kind == whole && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no room for the payload

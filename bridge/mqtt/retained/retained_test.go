@@ -21,7 +21,6 @@ import (
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"
 	"cistern/segstore/table"
-	"cistern/segstore/vfs/vfstest"
 )
 
 // inSite runs a test with a site, in virtual time.
@@ -94,33 +93,6 @@ func TestOutdatedMessageIsCorrected(t *testing.T) {
 			}
 			s.isDown.Store(false)
 		}
-	})
-}
-
-// With little room, a burst pushes the records out of the log in no time. The table has their retained messages before that.
-func TestBurstWithLittleRoom(t *testing.T) {
-	inSite(t, func(t *testing.T, s *site) {
-		s.close()
-		s.disk = vfstest.NewPowerCut()
-		s.open(6 << 20)
-		c, _ := s.store.Stream("mqtt")
-		c.WhenFull = metadata.DropOldest
-		if err := s.store.PutStream(c); err != nil {
-			t.Fatal(err)
-		}
-		g := s.start("a")
-		defer g.stop()
-		s.publish(1, "lamp", "on")
-		time.Sleep(2 * updateInterval)
-		s.publish(0, "valve", "closed")
-		s.publish(1, "lamp", "")
-		picture := make([]byte, 200_000)
-		for random, log := rand.NewChaCha8([32]byte{}), s.store.Log(metadata.PartitionID{Stream: "mqtt"}); log.StartOffset() == 0; {
-			_, _ = random.Read(picture)
-			s.publish(2, "camera", string(picture), func(p *packet.Publish) { p.Retain = false })
-			synctest.Wait()
-		}
-		g.expect(t, map[string]string{"valve": "closed"})
 	})
 }
 

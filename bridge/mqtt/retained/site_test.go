@@ -43,6 +43,7 @@ type site struct {
 	writes   int               // changes of the table
 	messages int               // changes without those of positions
 	reads    int               // calls of Get
+	logged   strings.Builder
 }
 
 const partitions = 3
@@ -60,6 +61,20 @@ func (s *site) counts() (writes, messages, keys int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.writes, s.messages, len(s.values)
+}
+
+// Write adds a line of a gateway's log.
+func (s *site) Write(line []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.logged.Write(line)
+}
+
+// incidents returns the lines of all gateways' logs that would raise a warning.
+func (s *site) incidents() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.DeleteFunc(strings.Split(s.logged.String(), "\n"), func(line string) bool { return !strings.Contains(line, "incident=") })
 }
 
 func (s *site) lead(name string) { s.leader.Store(&name) }
@@ -134,10 +149,11 @@ type gateway struct {
 
 func (s *site) start(name string) *gateway {
 	g := &gateway{table: &fakeTable{s: s}}
-	quiet := slog.New(slog.DiscardHandler)
-	g.Index = New(Config{Table: g.table, Logs: s.log, Store: s.store, Logger: quiet, IsSplit: func(topic string) bool { return topic == "split" },
+	log := slog.New(slog.NewTextHandler(s, nil))
+	g.Index = New(Config{Table: g.table, Logs: s.log, Store: s.store, Logger: log, IsSplit: func(topic string) bool { return topic == "split" },
 		Leads: func(metadata.PartitionID) bool { return *s.leader.Load() == name }})
-	g.fanout = fanout.New(fanout.Config{Logs: s.log, Retained: g.Index, Memory: noLimit{}, Logger: quiet})
+	s.store.BeforeFree(g.Rescue)
+	g.fanout = fanout.New(fanout.Config{Logs: s.log, Retained: g.Index, Memory: noLimit{}, Logger: log})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = g.Run(ctx) })

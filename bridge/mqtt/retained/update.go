@@ -29,11 +29,6 @@ const (
 	updateInterval = 10 * time.Minute
 	checkInterval  = time.Second // between checks whether an update is due
 
-	// When the backlog leaves less than tightRoom, local streams recycle a few segments, and a burst can push a record out
-	// within a checkInterval. Then each commit causes a check, and the table is updated after tightUpdateBytes.
-	tightRoom        = 4 * updateBytes
-	tightUpdateBytes = 256 << 10
-
 	retentionShare = 4 // for streams with a short retention, the interval is at most this part of it
 
 	readBytes     = 256 << 10 // in one read of the log
@@ -71,8 +66,9 @@ func (i *Index) Run(ctx context.Context) error {
 	swept, pruned := time.Now(), time.Time{}
 	var positions []byte
 	for ctx.Err() == nil {
-		i.checkRoom()
-		i.updateAll(ctx)
+		for _, log := range i.c.Store.Logs() {
+			i.updateIfDue(ctx, log)
+		}
 		if now := i.positions(); !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval {
 			positions, pruned = now, time.Now()
 			i.prune()
@@ -81,51 +77,13 @@ func (i *Index) Run(ctx context.Context) error {
 			swept = time.Now()
 			i.sweep(ctx)
 		}
-		i.awaitNextCheck(ctx)
+		select {
+		case <-time.After(retry.UntilNext(checkInterval)):
+		case <-i.hasRescued:
+		case <-ctx.Done():
+		}
 	}
 	return nil
-}
-
-// checkRoom sets isTight.
-func (i *Index) checkRoom() {
-	if written := i.c.Store.Stats().BytesWritten; written != i.checkedAt {
-		u := i.c.Store.Usage()
-		i.checkedAt, i.isTight = written, i.c.Store.IsFull() || u.CapacityBytes-u.BacklogBytes < tightRoom
-	}
-}
-
-// dueBytes returns how many bytes all logs together may write between two updates.
-func (i *Index) dueBytes() int64 {
-	if i.isTight {
-		return tightUpdateBytes
-	}
-	return updateBytes
-}
-
-// awaitNextCheck waits for the next checkInterval. While room is tight, it updates the table meanwhile.
-func (i *Index) awaitNextCheck(ctx context.Context) {
-	next, committed := time.After(retry.UntilNext(checkInterval)), make(chan struct{}, 1)
-	if i.isTight {
-		for _, log := range i.c.Store.Logs() {
-			defer log.Notify(committed)()
-		}
-	}
-	for {
-		select {
-		case <-committed:
-			i.updateAll(ctx)
-		case <-next:
-			return
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-func (i *Index) updateAll(ctx context.Context) {
-	for _, log := range i.c.Store.Logs() {
-		i.updateIfDue(ctx, log)
-	}
 }
 
 // leads reports whether this gateway updates the table for a partition.
@@ -167,12 +125,19 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 		return false
 	}
 	position, isKnown := i.position(log.Partition())
+	rescued := i.rescuedOf(log)
+	if !isKnown && rescued.to > 0 {
+		position = rescued.from
+	}
 	if g.saved < 0 || isKnown && position != g.saved { // another gateway was the leader, or its update came late
 		g.next, g.saved = position, position
 		return position != log.HighWatermark()
 	}
 	if log.HighWatermark() <= g.next {
 		return false
+	}
+	if g.next < rescued.to { // these messages are only in memory
+		return true
 	}
 	written := i.c.Store.Stats().BytesWritten
 	if g.since.IsZero() {
@@ -182,7 +147,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	if c, ok := i.c.Store.Stream(log.Partition().Stream); ok && c.RetentionTime > 0 {
 		interval = min(interval, c.RetentionTime/retentionShare)
 	}
-	return now.Sub(g.since) >= interval || written-g.written >= i.dueBytes()
+	return now.Sub(g.since) >= interval || written-g.written >= updateBytes
 }
 
 // update reads a partition's log up to the high watermark, and writes the last retained message of
@@ -194,10 +159,11 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 		}
 	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
-		found, next, err := i.collect(log.Partition(), log, g.next)
+		found, next, err := i.collect(log.Partition(), log, g.next, log.HighWatermark())
 		if err != nil {
 			return err
 		}
+		i.addRescued(found, log, g.next, next)
 		if err := i.put(ctx, log.Partition(), g, found, next); err != nil {
 			return err
 		}
@@ -213,13 +179,13 @@ type collector struct {
 }
 
 // collect returns the last retained messages of a part of the log. next is the offset after this
-// part.
-func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from int64) (found map[string]value, next int64, err error) {
+// part. It may be below end, or a little beyond it.
+func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64) (found map[string]value, next int64, err error) {
 	c := collector{last: map[string]value{}}
 	var buf []byte
 	var records batch.RawReader
 	defer records.Forget(0)
-	for next = from; next < log.HighWatermark() && c.bytes < collectBytes; {
+	for next = from; next < min(end, log.HighWatermark()) && c.bytes < collectBytes; {
 		if buf, err = log.Read(next, buf[:0], readBytes); err != nil {
 			if next, err = i.skip(p, log, next, err); err != nil {
 				return nil, 0, err
@@ -254,7 +220,9 @@ func (i *Index) skip(p metadata.PartitionID, log fanout.Log, at int64, err error
 			return 0, err
 		}
 	}
-	i.warnLost(p, at, next, err)
+	if !i.isRescued(p, at, next) {
+		i.warnLost(p, at, next, err)
+	}
 	return next, nil
 }
 
@@ -292,7 +260,7 @@ func (c *collector) add(m *message.Message) {
 }
 
 // put writes messages to the table, and then the new position. To spare flash, a position without
-// messages is written only after dueBytes.
+// messages is written only after updateBytes.
 func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
@@ -303,11 +271,11 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 			return err
 		}
 	}
-	if hasMessages || written-g.savedAt >= i.dueBytes() {
+	if hasMessages || written-g.savedAt >= updateBytes {
 		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
-		if now, _ := i.position(p); now != next {
+		if now, isKnown := i.position(p); !isKnown || now != next {
 			return errUnreachable
 		}
 		g.saved, g.savedAt = next, written
