@@ -55,17 +55,25 @@ FEWER_COLLECTIONS = GOGC=800 GOMEMLIMIT=1GiB
 # at once (golang/go#78156). It finds a race by the missing synchronisation, so one is enough.
 RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 
-# Tests that repeat one step until a limit is reached. They are slow with the race detector: race-all has them.
-REPETITIVE = TestNeverTwoHolders|TestTooManyLargeMessages|TestGreedyPublisher|TestManyFacts|TestGreedyClientLeavesFlash|TestGreedyUserAtAnotherGateway|TestUnwrittenSessionsAreLimited|TestAccountsAreLimited|TestLargestGroupOfAHolder|TestMutants|TestPowerCutAtEveryOperationOfRepacking|TestRepackingModel|TestLostRegions|TestDamagedFiles|TestFreedRoomIsUsed|TestRandomChanges|TestDrainersRandomly|TestApplyDoesNotDependOnELR|TestPartitionsAtAfterElections|TestRefusedRecords|TestKeepingUpIsNoWarning|TestUpstreamRestoredAfterManyTenures
+# Tests that repeat one step until a limit is reached, or with a power cut at each operation. make test has them. They are left
+# out of the second and third run of the core, and race-all and test-arm have them again.
+REPETITIVE = TestNeverTwoHolders TestTooManyLargeMessages TestGreedyPublisher TestManyFacts TestGreedyClientLeavesFlash \
+	TestGreedyUserAtAnotherGateway TestUnwrittenSessionsAreLimited TestAccountsAreLimited TestLargestGroupOfAHolder TestMutants \
+	TestRepackingModel TestLostRegions TestDamagedFiles TestFreedRoomIsUsed TestRandomChanges TestDrainersRandomly \
+	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRefusedRecords TestKeepingUpIsNoWarning \
+	TestUpstreamRestoredAfterManyTenures TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfRoom
+# With the race detector these are slow too, but they matter on 32 bits.
+SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind
+skip = -skip '^($(subst $() ,|,$(strip $(1))))$$'
 
 race: ## the core under the race detector (needs a C compiler)
-	$(FEWER_COLLECTIONS) $(RACE) -skip '^($(REPETITIVE))$$' $(CORE)
+	$(FEWER_COLLECTIONS) $(RACE) $(call skip,$(REPETITIVE) $(SLOW_WITH_RACE)) $(CORE)
 
 race-all: ## all of it under the race detector
 	$(RACE) -timeout 30m ./...
 
 test-386: ## the core for 32 bits, which this processor runs by itself
-	$(FEWER_COLLECTIONS) GOARCH=386 $(GO) test -short $(CORE)
+	$(FEWER_COLLECTIONS) GOARCH=386 $(GO) test -short $(call skip,$(REPETITIVE)) $(CORE)
 
 # ARM1176 is the processor of the first Raspberry Pi and of the Zero. The emulator crashes
 # when Go interrupts its own threads.

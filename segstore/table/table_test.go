@@ -131,7 +131,11 @@ func content(t *Table) map[string]string {
 // TestModel compares a table with a map, over random changes and power cuts. Other records fill flash many times, so
 // that values have to be rewritten.
 func TestModel(t *testing.T) {
-	for seed := range uint64(4) {
+	seeds := uint64(4)
+	if testing.Short() {
+		seeds = 1
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 0))
