@@ -504,7 +504,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
-          description: "Correct the reason that is shown, such as a password or a TLS setting; the warning ends when the device connects, or after ten minutes. If its password is lost, make a new one, which locks out all that use the old one: `cistern user add USER`. `cistern status` has the details."
+          description: "Correct the password, certificate or TLS setting that the reason names; the warning ends when the device connects, or after ten minutes. `cistern user add USER` replaces a lost password. `cistern status` has the details."
       - alert: CisternAccessEnded
         expr: cistern_warning{code="ACCESS_ENDED"} == 1
         for: 15m
