@@ -68,14 +68,28 @@ func (s *Store) spareSlots() int {
 	return s.reservedSlots() + s.minLocalSlots() + 1
 }
 
-// extendLimit lets the files exceed MaxBytes as far as the backlog occupies the local reserve, as it does after the limit was
-// lowered. The backlog gets none of that room, so the extension shrinks with it. extendLimit reports whether there is more room
-// now. The first call may read many footers.
+// extendLimit lets the files exceed MaxBytes as far as the local reserve is occupied: by the backlog, as after the limit was
+// lowered, or by tables that have grown during an outage. The backlog gets none of that room, so the extension shrinks with it.
+// extendLimit reports whether there is more room now. The first call may read many footers.
 func (s *Store) extendLimit() bool {
 	if s.localSlots() == 0 {
 		return s.pool.setLimit(0)
 	}
-	return s.pool.setLimit(s.pinnedBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes)
+	return s.pool.setLimit(s.pinnedBytes() + s.tableBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes)
+}
+
+// tableBytes returns the size of the tables' logs. Each table limits its live values, and compacts its log to a few times their size.
+func (s *Store) tableBytes() (bytes int64) {
+	for _, g := range s.Logs() {
+		if !metadata.IsTable(g.Partition().Stream) {
+			continue
+		}
+		bytes += g.get(&g.bytes)
+		for _, p := range g.packsIn(allOffsets) {
+			bytes += p.diskBytes()
+		}
+	}
+	return bytes
 }
 
 // pinnedBytes returns the size of the sealed segments and packs with a backlog that may not be dropped.

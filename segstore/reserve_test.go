@@ -129,6 +129,47 @@ func TestLocalReserve(t *testing.T) {
 	}
 }
 
+// A table grows far beyond the local reserve during an outage. The store exceeds its limit by that much, until the values are deleted.
+func TestTableOutgrowsLocalReserve(t *testing.T) {
+	const slots, valueBytes = 16, 7000
+	for name, localPerValue := range map[string]int{"alone": 0, "between local records": 2} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := &reserveTest{backlog: newBacklog(t, slots, nil), hasRun: true}
+			local := testStream("local", 1)
+			local.SiteOnly = true
+			await.NoError(t, errors.Join(r.PutStream(local), r.PutStream(testStream(metadata.TablePrefix+"sessions", 1))))
+			r.fill(func(int) string { return noise(9000) })
+			values := slots * SegmentBytesMin / valueBytes
+			for n := range values {
+				err := r.append(r.table(), noise(valueBytes))
+				for range localPerValue {
+					err = errors.Join(err, r.append(r.local(), noise(valueBytes)))
+				}
+				if err != nil {
+					t.Fatalf("after %d of %d values: %v", n, values, err)
+				}
+				if n == values/2 {
+					r.restart(func() {})
+				}
+				r.tick()
+			}
+			if err := appendValue(r.Store, r.Log(pid(1)), t, noise(9000)); !errors.Is(err, ErrFull) {
+				t.Errorf("got %v for the backlog, want ErrFull", err)
+			}
+			if st, most := r.Stats(), int64(slots+slots*5/4)*SegmentBytesMin; st.TotalBytes > most { // small packed files are padded
+				t.Errorf("the files take %d bytes, want at most %d", st.TotalBytes, most)
+			}
+			r.control(4) // it replaces all values
+			r.clock.advance(time.Minute)
+			r.maintain()
+			if st, most := r.Stats(), int64(slots+1)*SegmentBytesMin; st.TotalBytes > most {
+				t.Errorf("after the table has shrunk the files take %d bytes, want at most %d", st.TotalBytes, most)
+			}
+		})
+	}
+}
+
 // Local streams and tables go on when the store loses room that it had counted on: another file fills the file system, or the
 // limit is lowered below the backlog.
 func TestLocalReserveAfterLossOfRoom(t *testing.T) {

@@ -1,6 +1,11 @@
 package retained
 
-import "cistern/gossip/metadata"
+import (
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/metadata"
+)
 
 // CatchUp reads the retained messages that were committed to a partition since its last call. Without it, Get and Match are only up to
 // date while the gateway has subscribers. It returns an error if the log can't be read now.
@@ -17,11 +22,17 @@ func (i *Index) CatchUp(p metadata.PartitionID) error {
 	}
 	for next = max(next, i.From(p), log.StartOffset()); next < end; {
 		var found map[string]value
-		if found, next, err = i.collect(p, log, next, end); err != nil {
+		if found, next, err = i.collect(p, log, next); err != nil {
 			return err
 		}
 		for topic, v := range found {
-			i.Observe(v.observed(topic))
+			m := v.message(topic)
+			if m == nil { // a deletion
+				h, _ := v.header()
+				_, holder, _ := v.sender()
+				m = &message.Message{Topic: topic, Holder: holder, Retain: true, Partition: p, Offset: h.offset, Time: time.UnixMilli(h.time)}
+			}
+			i.Observe(m)
 		}
 		i.caughtUp[p] = next
 	}

@@ -142,13 +142,6 @@ func (v value) isNewer(old value) bool {
 	return a.time >= b.time
 }
 
-// isPlaceOf reports whether v has only the place of the record of other.
-func (v value) isPlaceOf(other value) bool {
-	a, _ := v.header()
-	b, _ := other.header()
-	return a.kind == inLog && a.partition == b.partition && a.offset == b.offset
-}
-
 func (v value) isUnstored() bool { return len(v) > 0 && v[0]&unstored != 0 }
 
 // repeats reports whether v and old are equal for subscribers.
@@ -178,16 +171,6 @@ func (v value) message(topic string) *message.Message {
 	}
 	m.SetExpires()
 	return m
-}
-
-// observed returns the message of a value that is whole or a deletion, as a subscriber gets it from the log.
-func (v value) observed(topic string) *message.Message {
-	if m := v.message(topic); m != nil {
-		return m
-	}
-	h, _ := v.header()
-	_, holder, _ := v.sender()
-	return &message.Message{Topic: topic, Holder: holder, Retain: true, Partition: h.partition, Offset: h.offset, Time: time.UnixMilli(h.time)}
 }
 
 // kindOf returns whole, or deleted for a message without a payload.
