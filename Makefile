@@ -63,7 +63,7 @@ REPETITIVE = TestNeverTwoHolders TestTooManyLargeMessages TestGreedyPublisher Te
 	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRefusedRecords TestKeepingUpIsNoWarning \
 	TestUpstreamRestoredAfterManyTenures TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfRoom
 # With the race detector these are slow too, but they matter on 32 bits.
-SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind
+SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind TestManyRescuedMessages TestTableOutgrowsLocalReserve
 skip = -skip '^($(subst $() ,|,$(strip $(1))))$$'
 
 race: ## the core under the race detector (needs a C compiler)

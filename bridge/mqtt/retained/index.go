@@ -70,8 +70,8 @@ type Index struct {
 	refused *metrics.Counter // messages that are not retained, since the table is full
 	missed  *metrics.Counter // messages that a new subscriber did not get; fanout.Config.Missed is the same counter
 
-	kept       chan struct{} // gets a value after Keep
-	hasRescued chan struct{} // gets a value after Rescue
+	kept    chan struct{} // gets a value after Keep
+	rescued rescued
 
 	mu     sync.Mutex
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
@@ -79,8 +79,6 @@ type Index struct {
 	bytes  int              // size of recent
 	limit  share.Limit      // of recent
 	warned time.Time        // when noteProblem has logged last
-
-	rescued map[metadata.PartitionID]rescuedRange
 
 	problem   string // the last message without room
 	problemAt time.Time
@@ -97,8 +95,8 @@ type Index struct {
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	return &Index{c: c, kept: make(chan struct{}, 1), hasRescued: make(chan struct{}, 1), recent: map[string]value{},
-		rescued: map[metadata.PartitionID]rescuedRange{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+	return &Index{c: c, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, ranges: map[metadata.PartitionID]rescuedRange{}},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
@@ -141,19 +139,16 @@ func (i *Index) positions() (all []byte) {
 }
 
 // Observe implements fanout.Retained.
-func (i *Index) Observe(m *message.Message) { i.observe(m, recentInlineMax) }
-
-// observe adds a message to recent. Of a payload above inlineMax bytes, it keeps only the place of the record.
-func (i *Index) observe(m *message.Message, inlineMax int) {
+func (i *Index) Observe(m *message.Message) {
 	kind := kindOf(m)
-	if len(m.Payload) > inlineMax {
+	if len(m.Payload) > recentInlineMax {
 		kind = inLog
 	}
 	v := encode(m, kind)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	old := i.recent[m.Topic]
-	if !v.isNewer(old) && !old.isPlaceOf(v) {
+	if !v.isNewer(old) {
 		return
 	}
 	if kind == whole && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no room for the payload
@@ -217,8 +212,9 @@ func (i *Index) Problem() string {
 	return fmt.Sprintf("%s (not retained since the start: %d)", i.problem, i.refused.Get())
 }
 
-// prune removes the messages from recent that the table has.
+// prune removes the messages from memory that the table has.
 func (i *Index) prune() {
+	i.rescued.removeIf(i.isCovered)
 	i.removeRecentIf(func(_ string, v value) bool { return i.isCovered(v) })
 }
 
@@ -250,6 +246,9 @@ func (i *Index) latest(topic string) value {
 	i.mu.Lock()
 	recent := i.recent[topic]
 	i.mu.Unlock()
+	if rescued := i.rescued.get(topic); recent == nil || rescued != nil && !recent.isNewer(rescued) {
+		recent = rescued // of the same record, recent may have only the place
+	}
 	isCovered := i.isCovered(recent) // this has to be before Table.Get
 	stored, _ := i.c.Table.Get(topic)
 	if isCovered || !recent.isNewer(stored) {
@@ -291,7 +290,9 @@ func (i *Index) Match(filter string) (topics []string) {
 		}
 		return topics
 	}
-	topics = i.matchRecent(prefix, filter) // first: an update may move a topic from recent to the table meanwhile
+	topics = append(i.matchRecent(prefix, filter), i.rescued.match(filter)...) // first: an update may move a topic to the table meanwhile
+	slices.Sort(topics)
+	topics = slices.Compact(topics)
 	recent := topics
 	for topic := range i.c.Table.Range(prefix) {
 		if _, isRecent := slices.BinarySearch(recent, topic); !isRecent && !isPosition(topic) && packet.Match(filter, topic) {

@@ -22,7 +22,7 @@ func (i *Index) CatchUp(p metadata.PartitionID) error {
 	}
 	for next = max(next, i.From(p), log.StartOffset()); next < end; {
 		var found map[string]value
-		if found, next, err = i.collect(p, log, next); err != nil {
+		if found, next, err = i.collect(p, log, next, end); err != nil {
 			return err
 		}
 		for topic, v := range found {

@@ -1,7 +1,8 @@
 package retained
 
 import (
-	"math/rand/v2"
+	"crypto/rand"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -27,13 +28,18 @@ func inSmallSite(t *testing.T, test func(t *testing.T, s *site)) {
 	})
 }
 
+// noise returns a payload that repacking can't compress.
+func noise(size int) string {
+	b := make([]byte, size)
+	_, _ = rand.Read(b)
+	return string(b)
+}
+
 // displaceAll publishes pictures until the records of partition 0 are gone. No time passes, so no update is due meanwhile.
 func (s *site) displaceAll() {
 	log := s.store.Log(metadata.PartitionID{Stream: "mqtt"})
-	picture, random := make([]byte, 200_000), rand.NewChaCha8([32]byte{})
 	for log.StartOffset() < log.EndOffset() {
-		_, _ = random.Read(picture)
-		s.publish(2, "camera", string(picture), func(p *packet.Publish) { p.Retain = false })
+		s.publish(2, "camera", noise(200_000), func(p *packet.Publish) { p.Retain = false })
 	}
 	synctest.Wait()
 }
@@ -59,6 +65,11 @@ func TestBurstDisplacesRecords(t *testing.T) {
 			b.expect(t, want)
 			a.table.heal(func(int) int { return 0 })
 			time.Sleep(time.Minute)
+		},
+		"the table is back when the leader stops": func(_ *testing.T, s *site, a, _ *gateway) {
+			a.table.cut()
+			burst(s, a)
+			a.table.heal(func(int) int { return 0 })
 		},
 		"a follower takes over": func(_ *testing.T, s *site, a, _ *gateway) {
 			a.stop()
@@ -89,6 +100,31 @@ func TestBurstDisplacesRecords(t *testing.T) {
 			})
 		}
 	}
+}
+
+// While the table is unreachable, as many messages are rescued as it can hold. Those beyond that are reported.
+func TestManyRescuedMessages(t *testing.T) {
+	inSmallSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
+		defer g.stop()
+		g.table.cut()
+		const size = 60_000
+		publish := func(from, to int) {
+			for n := from; n < to; n++ {
+				s.publish(0, fmt.Sprint(n), noise(size))
+			}
+			s.displaceAll()
+		}
+		fitting := messagesBytesMax / (size + 200)
+		publish(0, fitting)
+		if got := len(g.retained("#")); got != fitting || g.Problem() != "" {
+			t.Errorf("%d of %d messages are retained, and the problem is %q", got, fitting, g.Problem())
+		}
+		publish(fitting, fitting+20)
+		if got := len(g.retained("#")); got+int(g.refused.Get()) != fitting+20 || g.Problem() == "" {
+			t.Errorf("of %d messages %d are retained and %d rejected, and the problem is %q", fitting+20, got, g.refused.Get(), g.Problem())
+		}
+	})
 }
 
 // Rescued messages are only in memory until the table has them. If they are lost with it, the next leader says so.

@@ -49,7 +49,7 @@ func (i *Index) writeUnstored(ctx context.Context) {
 		}
 		_ = retry.Sleep(ctx, wait)
 	}
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
 	defer cancel()
 	if err := i.putUnstored(last); err != nil {
 		i.c.Logger.Warn("mqtt: retained messages that were published while the disk was full are lost", "error", err)

@@ -31,12 +31,13 @@ const (
 
 	retentionShare = 4 // for streams with a short retention, the interval is at most this part of it
 
-	readBytes     = 256 << 10 // in one read of the log
-	collectBytes  = 1 << 20   // of retained messages that are written together
-	putTimeout    = 30 * time.Second
-	pauseMin      = 10 * time.Second // after an error
-	sweepInterval = time.Hour        // between deletions of expired messages
-	pruneInterval = time.Minute      // between calls of prune, if no position changes
+	readBytes        = 256 << 10 // in one read of the log
+	collectBytes     = 1 << 20   // of retained messages that are written together
+	putTimeout       = 30 * time.Second
+	lastWriteTimeout = 2 * time.Second  // for the messages that are only in memory when the gateway stops
+	pauseMin         = 10 * time.Second // after an error
+	sweepInterval    = time.Hour        // between deletions of expired messages
+	pruneInterval    = time.Minute      // between calls of prune, if no position changes
 )
 
 // errUnreachable is returned while changes wait on this gateway, since it can't reach the leader of
@@ -79,11 +80,25 @@ func (i *Index) Run(ctx context.Context) error {
 		}
 		select {
 		case <-time.After(retry.UntilNext(checkInterval)):
-		case <-i.hasRescued:
+		case <-i.rescued.added:
 		case <-ctx.Done():
 		}
 	}
+	i.saveRescued(ctx)
 	return nil
+}
+
+// saveRescued tries once more to write the rescued messages, when the gateway stops.
+func (i *Index) saveRescued(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
+	defer cancel()
+	for _, log := range i.c.Store.Logs() {
+		g := i.led[log.Partition()]
+		if g != nil && g.next < i.rescued.rangeOf(log).to {
+			g.retryAt = time.Time{}
+			i.updateIfDue(ctx, log)
+		}
+	}
 }
 
 // leads reports whether this gateway updates the table for a partition.
@@ -125,7 +140,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 		return false
 	}
 	position, isKnown := i.position(log.Partition())
-	rescued := i.rescuedOf(log)
+	rescued := i.rescued.rangeOf(log)
 	if !isKnown && rescued.to > 0 {
 		position = rescued.from
 	}
@@ -163,7 +178,7 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 		if err != nil {
 			return err
 		}
-		i.addRescued(found, log, g.next, next)
+		i.rescued.addTo(found, log.Partition(), g.next, next)
 		if err := i.put(ctx, log.Partition(), g, found, next); err != nil {
 			return err
 		}
@@ -220,7 +235,7 @@ func (i *Index) skip(p metadata.PartitionID, log fanout.Log, at int64, err error
 			return 0, err
 		}
 	}
-	if !i.isRescued(p, at, next) {
+	if !i.rescued.covers(p, at, next) {
 		i.warnLost(p, at, next, err)
 	}
 	return next, nil
