@@ -67,6 +67,10 @@ func newScenario(rng *rand.Rand) *scenario {
 			s.general = append(s.general, line)
 		}
 	}
+	// If queued QoS 0 messages help to fill its window when a session resumes, Mosquitto 2.0.11 loses as many QoS 1 messages.
+	if slices.Contains(s.general, "queue_qos0_messages true") {
+		s.general = append(s.general, "max_inflight_messages 1000")
+	}
 	if oneIn(rng, 2) {
 		s.bridge = newBridge(rng)
 	}

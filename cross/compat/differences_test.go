@@ -19,6 +19,37 @@ type comparison struct {
 	step               step
 	client             string
 	mosquitto, cistern []event
+	movedWills         []message // see movedWills
+}
+
+// movedWills returns the wills of the connections that were lost right before their client connected to another gateway.
+func movedWills(steps []step, gateways int) (wills []message) {
+	last := map[string]step{}
+	for i, s := range steps {
+		if s.action != join {
+			continue
+		}
+		former, isKnown := last[s.client]
+		last[s.client] = s
+		if !isKnown || former.login.will == nil || former.gateway%gateways == s.gateway%gateways {
+			continue
+		}
+		wasLost := func(earlier step) bool { return earlier.client == s.client && earlier.action == drop }
+		if slices.ContainsFunc(steps[max(0, i-3):i], wasLost) {
+			wills = append(wills, *former.login.will)
+		}
+	}
+	return wills
+}
+
+// indexes returns the indexes of the events that match.
+func indexes(events []event, matches func(event) bool) (all []int) {
+	for i, e := range events {
+		if matches(e) {
+			all = append(all, i)
+		}
+	}
+	return all
 }
 
 // each calls f for the events at the same index.
@@ -49,6 +80,17 @@ var differences = []struct {
 	row    string
 	remove func(*comparison)
 }{
+	{"will of a device that changes gateways", func(c *comparison) {
+		for _, will := range c.movedWills {
+			isWill := func(e event) bool {
+				return e.kind == packet.TypePublish && e.topic == will.topic && e.payload == will.payload
+			}
+			if copies := indexes(c.cistern, isWill); len(copies) == len(indexes(c.mosquitto, isWill))+1 {
+				last := copies[len(copies)-1]
+				c.cistern = slices.Delete(c.cistern, last, last+1)
+			}
+		}
+	}},
 	{"PUBACK without subscribers", func(c *comparison) {
 		c.each(func(m, _ *event) {
 			if m.kind == packet.TypePuback && m.result == packet.NoMatchingSubscribers.String() {
