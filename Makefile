@@ -63,7 +63,8 @@ REPETITIVE = TestNeverTwoHolders TestTooManyLargeMessages TestGreedyPublisher Te
 	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRefusedRecords TestKeepingUpIsNoWarning \
 	TestUpstreamRestoredAfterManyTenures TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfRoom
 # With the race detector these are slow too, but they matter on 32 bits.
-SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind TestManyRescuedMessages TestTableOutgrowsLocalReserve
+SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind TestManyRescuedMessages \
+	TestTableOutgrowsLocalReserve TestLargeTableIsCompacted
 skip = -skip '^($(subst $() ,|,$(strip $(1))))$$'
 
 race: ## the core under the race detector (needs a C compiler)

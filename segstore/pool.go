@@ -116,12 +116,12 @@ func (p *pool) pathOf(name fileName) string { return filepath.Join(p.dir, name.S
 // limit returns the most bytes that the files may take. The mutex is held.
 func (p *pool) limit() int64 { return p.maxBytes + p.extraBytes }
 
-// setLimit sets the limit, but not below maxBytes. It reports whether that has raised it.
-func (p *pool) setLimit(bytes int64) bool {
+// setLimit raises the limit to least, or lowers it to most, but never below least or maxBytes. It reports whether it has raised it.
+func (p *pool) setLimit(least, most int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	before := p.extraBytes
-	p.extraBytes = max(0, bytes-p.maxBytes)
+	before, current := p.extraBytes, max(p.limit(), p.ceiling) // the last process may have had a higher limit
+	p.extraBytes = max(0, max(least, min(current, most))-p.maxBytes)
 	return p.extraBytes > before
 }
 

@@ -495,6 +495,8 @@ func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 func (s *Store) trimJournal(ctx context.Context) {
 	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
 		s.extendLimit()
+		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) { // an idle store would keep its drained backlog beyond the limit
+		}
 	}
 	for ctx.Err() == nil {
 		keep := math.MaxInt

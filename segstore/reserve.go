@@ -73,23 +73,44 @@ func (s *Store) spareSlots() int {
 // extendLimit reports whether there is more room now. The first call may read many footers.
 func (s *Store) extendLimit() bool {
 	if s.localSlots() == 0 {
-		return s.pool.setLimit(0)
+		return s.pool.setLimit(0, 0)
 	}
-	return s.pool.setLimit(s.pinnedBytes() + s.tableBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes)
+	others := s.pinnedBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes
+	records, files := s.tableBytes()
+	// Only records raise the limit, so that the local records between them can't. But when a table is compacted, the limit has to
+	// cover its segments until they are repacked, which takes room.
+	return s.pool.setLimit(others+records, others+files)
 }
 
-// tableBytes returns the size of the tables' logs. Each table limits its live values, and compacts its log to a few times their size.
-func (s *Store) tableBytes() (bytes int64) {
+// tableBytes returns the size of the tables' logs, and that of the segments and packs with records that they still need. Each table
+// limits its live values, and compacts its log to a few times their size.
+func (s *Store) tableBytes() (records, files int64) {
+	segments := map[uint64]bool{}
 	for _, g := range s.Logs() {
 		if !metadata.IsTable(g.Partition().Stream) {
 			continue
 		}
-		bytes += g.get(&g.bytes)
+		released := g.Released()
 		for _, p := range g.packsIn(allOffsets) {
-			bytes += p.diskBytes()
+			if records += p.diskBytes(); p.offsets.next > released {
+				files += p.diskBytes()
+			}
+		}
+		g.mu.Lock()
+		records += g.bytes
+		for i, x := range g.extents {
+			if i+1 == len(g.extents) || g.extents[i+1].base > released {
+				segments[x.segment] = true
+			}
+		}
+		g.mu.Unlock()
+	}
+	for id := range segments {
+		if seg := s.segment(id); seg != nil && seg.sealed.Load() {
+			files += seg.size
 		}
 	}
-	return bytes
+	return records, files
 }
 
 // pinnedBytes returns the size of the sealed segments and packs with a backlog that may not be dropped.

@@ -160,13 +160,44 @@ func TestTableOutgrowsLocalReserve(t *testing.T) {
 			if st, most := r.Stats(), int64(slots+slots*5/4)*SegmentBytesMin; st.TotalBytes > most { // small packed files are padded
 				t.Errorf("the files take %d bytes, want at most %d", st.TotalBytes, most)
 			}
-			r.control(4) // it replaces all values
-			r.clock.advance(time.Minute)
-			r.maintain()
+			r.table().Release(r.table().EndOffset())
+			for range 3 {
+				r.clock.advance(time.Minute)
+				r.maintain()
+			}
 			if st, most := r.Stats(), int64(slots+1)*SegmentBytesMin; st.TotalBytes > most {
 				t.Errorf("after the table has shrunk the files take %d bytes, want at most %d", st.TotalBytes, most)
 			}
 		})
+	}
+}
+
+// A large table is compacted while its newest values share their segments with local records.
+func TestLargeTableIsCompacted(t *testing.T) {
+	const slots, valueBytes = 16, 7000
+	r := &reserveTest{backlog: newBacklog(t, slots, nil), hasRun: true}
+	local := testStream("local", 1)
+	local.SiteOnly = true
+	await.NoError(t, errors.Join(r.PutStream(local), r.PutStream(testStream(metadata.TablePrefix+"sessions", 1))))
+	r.fill(func(int) string { return noise(9000) })
+	for n := range 1500 {
+		g := r.local()
+		if isReplaced := n%150 < 60; isReplaced || n%3 == 0 {
+			g = r.table()
+		}
+		if err := r.append(g, noise(valueBytes)); err != nil {
+			t.Fatalf("record %d, of %s: %v", n, g.Partition(), err)
+		}
+		if n%150 == 149 {
+			r.table().Release(r.table().EndOffset() - 30)
+			for r.freeOldest(0, releasedBelow) {
+			}
+			r.reopenLanes()
+			r.trimJournal(t.Context()) // before the repacker's turn
+		}
+	}
+	if st, most := r.Stats(), int64(2*slots)*SegmentBytesMin; st.TotalBytes > most {
+		t.Errorf("the files take %d bytes, want at most %d", st.TotalBytes, most)
 	}
 }
 
@@ -239,6 +270,9 @@ func TestLocalReserveAfterLossOfRoom(t *testing.T) {
 			for range 3 {
 				r.clock.advance(time.Minute)
 				r.maintain()
+			}
+			if st := r.Stats(); st.TotalBytes > st.MaxBytes+SegmentBytesMin { // a freed pack is deleted with the next commit
+				t.Errorf("the backlog is drained and the store is idle, but its files take %d of %d bytes", st.TotalBytes, st.MaxBytes)
 			}
 			if r.fill(dense) == 0 {
 				t.Error("the backlog takes no records after it was drained")
