@@ -182,7 +182,7 @@ var (
 	DrainPaused = define("DRAIN_PAUSED", Warn, "the drain is paused",
 		"Records are waiting on flash. To send them: `cistern drain resume`.")
 	DevicesRefused = define(mqtt.DevicesRefused, Warn, "devices are refused",
-		"Correct the password, certificate or TLS setting that the reason names; the warning ends when the device connects, or after ten minutes. `cistern user add USER` replaces a lost password.")
+		"Correct the device's login or TLS settings; the warning ends when it connects, or after ten minutes. If its password is lost, a new one locks out all that use the old one: `cistern user add USER`.")
 	AccessEnded = define(mqtt.AccessEnded, Warn, "devices lost their login",
 		"Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users can't log in: no operator has signed them",

@@ -504,7 +504,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
-          description: "Correct the password, certificate or TLS setting that the reason names; the warning ends when the device connects, or after ten minutes. `cistern user add USER` replaces a lost password. `cistern status` has the details."
+          description: "Correct the device's login or TLS settings; the warning ends when it connects, or after ten minutes. If its password is lost, a new one locks out all that use the old one: `cistern user add USER`. `cistern status` has the details."
       - alert: CisternAccessEnded
         expr: cistern_warning{code="ACCESS_ENDED"} == 1
         for: 15m
