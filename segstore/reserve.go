@@ -110,7 +110,7 @@ func (s *Store) tableBytes() (records, files int64) {
 			files += seg.size
 		}
 	}
-	return records, files
+	return min(records, files), files // replaced values count as records until they are freed
 }
 
 // pinnedBytes returns the size of the sealed segments and packs with a backlog that may not be dropped.
