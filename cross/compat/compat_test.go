@@ -76,12 +76,12 @@ func compare(t *testing.T, seed uint64, gateways int) {
 	}
 	mosquitto, cistern := startRunner(t, original, s, files), startRunner(t, imported, s, files)
 	deliveries := 0
-	steps := slices.Concat(probes, script)
+	steps, repeatedWills := slices.Concat(probes, script), map[repeatedWill]bool{}
 	for i, step := range steps {
 		want := mosquitto.run(step, nil)
 		got := cistern.run(step, want)
 		for _, name := range slices.Sorted(maps.Keys(merged(want, got))) {
-			if !matches(&comparison{s, step, name, want[name], got[name], movedWills(steps[:i+1], gateways)}) {
+			if !matches(&comparison{s, step, name, want[name], got[name], movedWills(steps[:i+1], gateways), repeatedWills}) {
 				t.Fatalf("the script so far:\n%s\n%s got different events\nfrom Mosquitto:\n%s\nfrom Cistern:\n%s",
 					lines(script[:max(0, i+1-len(probes))], step), name, lines(want[name]), lines(got[name]))
 			}

@@ -19,7 +19,14 @@ type comparison struct {
 	step               step
 	client             string
 	mosquitto, cistern []event
-	movedWills         []message // see movedWills
+	movedWills         []message             // see movedWills
+	repeatedWills      map[repeatedWill]bool // of the whole script
+}
+
+// repeatedWill is a will of which a client has had a second copy.
+type repeatedWill struct {
+	client string
+	will   message
 }
 
 // movedWills returns the wills of the connections that were lost right before their client connected to another gateway.
@@ -85,7 +92,9 @@ var differences = []struct {
 			isWill := func(e event) bool {
 				return e.kind == packet.TypePublish && e.topic == will.topic && e.payload == will.payload
 			}
-			if copies := indexes(c.cistern, isWill); len(copies) == len(indexes(c.mosquitto, isWill))+1 {
+			copies, key := indexes(c.cistern, isWill), repeatedWill{c.client, will}
+			if len(copies) == len(indexes(c.mosquitto, isWill))+1 && !c.repeatedWills[key] {
+				c.repeatedWills[key] = true
 				last := copies[len(copies)-1]
 				c.cistern = slices.Delete(c.cistern, last, last+1)
 			}

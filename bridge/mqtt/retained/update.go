@@ -141,7 +141,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	}
 	position, isKnown := i.position(log.Partition())
 	rescued := i.rescued.rangeOf(log)
-	if !isKnown && rescued.to > 0 {
+	if !isKnown && rescued.to > 0 { // the log now starts behind messages that the table has never had
 		position = rescued.from
 	}
 	if g.saved < 0 || isKnown && position != g.saved { // another gateway was the leader, or its update came late
