@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
@@ -16,18 +15,15 @@ import (
 // the retained messages that it has.
 const catchUpTimeout = 5 * time.Second
 
-// runRetained runs the index of retained messages, and closes caughtUp when its table is up to date.
+// runRetained closes caughtUp when the table of retained messages is up to date, and then runs their index. With an older
+// table, the index would take records that retention has deleted since for lost ones.
 func (a *Agent) runRetained(ctx context.Context) error {
-	var waiter sync.WaitGroup
-	defer waiter.Wait()
-	waiter.Go(func() {
-		defer close(a.caughtUp)
-		if a.hasPeers() {
-			ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-			defer cancel()
-			_ = a.tables.lastValues.AwaitCaughtUp(ctx)
-		}
-	})
+	if a.hasPeers() {
+		catchUp, cancel := context.WithTimeout(ctx, catchUpTimeout)
+		_ = a.tables.lastValues.AwaitCaughtUp(catchUp)
+		cancel()
+	}
+	close(a.caughtUp)
 	return a.retained.Run(ctx)
 }
 

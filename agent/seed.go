@@ -144,7 +144,7 @@ func (a *Agent) saveRetained() (err error) {
 	if seed.Own != nil {
 		return nil // an earlier start has saved them, and may have set some logs aside
 	}
-	own := retained.New(retained.Config{Store: a.store, Logger: a.log,
+	own := retained.New(retained.Config{Store: a.store, RescueDir: a.rescueDir(), Logger: a.log,
 		Table: table.New(table.Config{Name: retainedTable, Store: a.store, Choose: retained.Choose}),
 		Logs: func(p metadata.PartitionID) (fanout.Log, error) {
 			if log := a.store.Log(p); log != nil {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"path/filepath"
 	"sync"
 
 	"cistern/agent/site"
@@ -39,11 +40,14 @@ func (a *Agent) openTables() (err error) {
 
 const retainedTable = "retained"
 
+// rescueDir returns the directory for retained.Config.RescueDir.
+func (a *Agent) rescueDir() string { return filepath.Join(a.config.Gateway.Data, "retained") }
+
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
 	a.tables.lastValues = a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})
 	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.mqtt.reportShortage, Metrics: a.metrics, Logger: a.log, Table: a.tables.lastValues}
-	c.IsSplit = a.config.Downlink.Allows
+	c.IsSplit, c.RescueDir = a.config.Downlink.Allows, a.rescueDir()
 	c.Leads = func(p metadata.PartitionID) bool {
 		_, leads := a.site.Replicas.Leads(p)
 		return leads

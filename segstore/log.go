@@ -89,6 +89,9 @@ func (l *Log) StartOffset() int64   { return l.get(&l.start) }
 func (l *Log) EndOffset() int64     { return l.get(&l.end) }
 func (l *Log) HighWatermark() int64 { return l.get(&l.hw) }
 
+// Number identifies the log in its store, also after a restart. A stream that is created again has logs with new numbers.
+func (l *Log) Number() uint32 { return l.ref }
+
 // TailOffset returns an offset near the log's end. The batches from there on have about this size, or less.
 func (l *Log) TailOffset(bytes int64) int64 {
 	l.mu.Lock()

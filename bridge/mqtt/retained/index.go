@@ -53,6 +53,9 @@ type Config struct {
 	Table Table
 	Logs  func(metadata.PartitionID) (fanout.Log, error) // of all partitions
 
+	// RescueDir is the directory for the messages of Rescue; if it is empty, they are only in memory. It needs Store.
+	RescueDir string
+
 	// Only Run uses these.
 	Store *segstore.Store                 // the logs on this gateway
 	Leads func(metadata.PartitionID) bool // reports whether this gateway leads a partition; nil if it leads all
@@ -91,15 +94,20 @@ type Index struct {
 	ends map[expiring]time.Time             // when these messages expire
 }
 
-// New returns an Index with the messages of the table.
+// New returns an Index with the messages of the table and of Config.RescueDir.
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	return &Index{c: c, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
-		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, ranges: map[metadata.PartitionID]rescuedRange{}},
+	i := &Index{c: c, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
+			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
+	if c.RescueDir != "" {
+		i.loadRescued()
+	}
+	return i
 }
 
 // positionKey returns the table's key for the position of a partition. It begins with a zero byte,
@@ -214,7 +222,7 @@ func (i *Index) Problem() string {
 
 // prune removes the messages from memory that the table has.
 func (i *Index) prune() {
-	i.rescued.removeIf(i.isCovered)
+	i.pruneRescued()
 	i.removeRecentIf(func(_ string, v value) bool { return i.isCovered(v) })
 }
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/segstore"
@@ -20,16 +21,26 @@ type rescued struct {
 	values map[string]value // by topic
 	bytes  int              // their size, as the table counts it; at most TableBytesMax
 	ranges map[metadata.PartitionID]rescuedRange
+
+	// What the files lack.
+	unsaved      map[string]value // a subset of values
+	isChanged    bool             // values or ranges
+	needsRewrite bool             // the files have obsolete values, or the last write has failed
+
+	saving sync.Mutex // is held by Rescue and while files are written, and guards the rest
+	files  rescueFiles
+	logged bool // the last write has failed, and that was logged
 }
 
 // rescuedRange is a range of deleted records that Rescue has read.
 type rescuedRange struct {
 	log      *segstore.Log // a stream that is created again has new logs
 	from, to int64
+	hasGap   bool // some of them could not be read
 }
 
-// Rescue copies the retained messages below start from a log to memory, unless the table has them. Pass it to
-// [segstore.Store.BeforeFree]: with a nearly full disk or a short retention, a burst can push records out of the log before the
+// Rescue copies the retained messages below start from a log to memory and to Config.RescueDir, unless the table has them. Pass it
+// to [segstore.Store.BeforeFree]: with a nearly full disk or a short retention, a burst can push records out of the log before the
 // next update. If this gateway leads the partition, Run then writes the messages to the table at once. Messages beyond
 // TableBytesMax are not retained: see [Index.Problem].
 func (i *Index) Rescue(log *segstore.Log, start int64) {
@@ -41,11 +52,17 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	if first >= start {
 		return
 	}
-	i.rescued.removeIf(i.isCovered)
+	i.rescued.saving.Lock() // no file may get these messages without their range
+	defer i.rescued.saving.Unlock()
+	i.pruneRescued()
 	r := i.rescued.rangeOf(log)
-	if r.to != first {
+	switch {
+	case r.to == 0:
 		r.from, r.to = first, first
+	case r.to < first:
+		r.to, r.hasGap = first, true
 	}
+	hasMessages := false
 	for r.to < start {
 		found, next, err := i.collect(p, log, r.to, start)
 		if err != nil || next == r.to { // the log is unreadable, or was truncated meanwhile
@@ -58,9 +75,116 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 				i.mu.Unlock()
 			}
 		}
+		hasMessages = hasMessages || len(found) > 0
 		r.to = min(next, start)
 	}
 	i.rescued.setRange(r)
+	if hasMessages { // a range alone only prevents a false warning, so Run saves those of all partitions together
+		i.saveRescuedLocked()
+	}
+}
+
+// pruneRescued removes the ranges and messages that the table covers, and those of logs that were orphaned or removed.
+func (i *Index) pruneRescued() {
+	r := &i.rescued
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	replaced := map[metadata.PartitionID]bool{}
+	for p, one := range r.ranges {
+		replaced[p] = i.c.Store.Log(p) != one.log
+		position, isKnown := i.position(p)
+		if replaced[p] || isKnown && position >= one.to {
+			delete(r.ranges, p)
+			r.isChanged, r.needsRewrite = true, true
+		}
+	}
+	for topic, v := range r.values {
+		if h, _ := v.header(); replaced[h.partition] || i.isCovered(v) {
+			r.bytes -= table.SizeOf(topic, v)
+			delete(r.values, topic)
+			delete(r.unsaved, topic)
+			r.isChanged, r.needsRewrite = true, true
+		}
+	}
+}
+
+// saveRescued brings the files up to date. After an error, it tries again with the next change.
+func (i *Index) saveRescued() {
+	i.rescued.saving.Lock()
+	defer i.rescued.saving.Unlock()
+	i.saveRescuedLocked()
+}
+
+func (i *Index) saveRescuedLocked() {
+	r := &i.rescued
+	f, isComplete := r.takeChanges()
+	if f == nil || r.files.dir == "" {
+		return
+	}
+	f.Store = i.c.Store.ID()
+	write := r.files.add
+	if isComplete {
+		write = r.files.replace
+	}
+	err := write(f)
+	if err == nil {
+		r.logged = false
+		return
+	}
+	r.mu.Lock()
+	r.needsRewrite = true
+	r.mu.Unlock()
+	if len(f.Values) > 0 && !r.logged {
+		r.logged = true
+		i.c.Logger.Warn("mqtt: retained messages are only in memory until the table has them: retention deletes their records, and no copy can be written",
+			incident.TaskFailed.Attr(), "error", err)
+	}
+}
+
+// takeChanges returns the next file, or nil if nothing has changed. If isComplete is true, it replaces the others. r.saving is held.
+func (r *rescued) takeChanges() (f *rescueFile, isComplete bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.isChanged {
+		return nil, false
+	}
+	f = &rescueFile{Values: r.unsaved}
+	// Replaced values stay in the files, so these are rewritten when they have twice the necessary size.
+	if isComplete = r.needsRewrite || r.files.bytes >= 2*r.bytes; isComplete {
+		f.Values = maps.Clone(r.values)
+	}
+	for p, one := range r.ranges {
+		f.Ranges = append(f.Ranges, savedRange{Partition: p, Log: one.log.Number(), From: one.from, To: one.to, HasGap: one.hasGap})
+	}
+	r.unsaved, r.isChanged, r.needsRewrite = map[string]value{}, false, false
+	return f, isComplete
+}
+
+// loadRescued reads the files of the last run. It changes none.
+func (i *Index) loadRescued() {
+	r := &i.rescued
+	err := r.files.read(func(f *rescueFile) {
+		if f.Store != i.c.Store.ID() {
+			return
+		}
+		clear(r.ranges)
+		for _, s := range f.Ranges {
+			// The gateway may have stopped before retention has deleted the records. Then they are rescued again.
+			if log := i.c.Store.Log(s.Partition); log != nil && log.Number() == s.Log {
+				r.ranges[s.Partition] = rescuedRange{log: log, from: s.From, to: min(s.To, log.StartOffset()), hasGap: s.HasGap}
+			}
+		}
+		for topic, v := range f.Values {
+			h, _ := v.header()
+			if one, ok := r.ranges[h.partition]; ok && h.offset < one.log.StartOffset() {
+				r.put(topic, v)
+			}
+		}
+	})
+	if err != nil {
+		i.c.Logger.Warn("mqtt: retained messages may be missing: their copies can't be read", incident.StateLost.Attr(), "error", err)
+	}
+	r.isChanged, r.needsRewrite = len(r.files.names) > 0, true
 }
 
 // put stores a value unless there is a newer one. It returns false if there is no room.
@@ -75,7 +199,7 @@ func (r *rescued) put(topic string, v value) bool {
 	if bytes > TableBytesMax {
 		return false
 	}
-	r.values[topic], r.bytes = v, bytes
+	r.values[topic], r.unsaved[topic], r.bytes = v, v, bytes
 	return true
 }
 
@@ -91,17 +215,6 @@ func (r *rescued) match(filter string) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.DeleteFunc(slices.Collect(maps.Keys(r.values)), func(topic string) bool { return !packet.Match(filter, topic) })
-}
-
-func (r *rescued) removeIf(isObsolete func(value) bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for topic, v := range r.values {
-		if isObsolete(v) {
-			r.bytes -= table.SizeOf(topic, v)
-			delete(r.values, topic)
-		}
-	}
 }
 
 // addTo adds the messages from a range of a partition to found, unless that has newer ones.
@@ -130,7 +243,7 @@ func (r *rescued) rangeOf(log *segstore.Log) rescuedRange {
 func (r *rescued) setRange(last rescuedRange) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ranges[last.log.Partition()] = last
+	r.ranges[last.log.Partition()], r.isChanged = last, true
 	retry.Wake(r.added)
 }
 
@@ -139,5 +252,12 @@ func (r *rescued) covers(p metadata.PartitionID, from, to int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	last := r.ranges[p]
-	return last.from <= from && to <= last.to
+	return !last.hasGap && last.from <= from && to <= last.to
+}
+
+// endsAfter reports whether Rescue has read records of a partition at or behind an offset.
+func (r *rescued) endsAfter(p metadata.PartitionID, offset int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return offset < r.ranges[p].to
 }

@@ -1,8 +1,13 @@
 package retained
 
 import (
+	"bytes"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -10,6 +15,8 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/ingest"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -17,7 +24,7 @@ import (
 func inSmallSite(t *testing.T, test func(t *testing.T, s *site)) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.close()
-		s.disk = vfstest.NewPowerCut()
+		s.disk, s.dir = vfstest.NewPowerCut(), t.TempDir()
 		s.open(4 << 20)
 		c, _ := s.store.Stream("mqtt")
 		c.WhenFull = metadata.DropOldest
@@ -71,6 +78,10 @@ func TestBurstDisplacesRecords(t *testing.T) {
 			burst(s, a)
 			a.table.heal(func(int) int { return 0 })
 		},
+		"both stop while the table is unreachable": func(_ *testing.T, s *site, a, _ *gateway) {
+			a.table.cut()
+			burst(s, a)
+		},
 		"a follower takes over": func(_ *testing.T, s *site, a, _ *gateway) {
 			a.stop()
 			burst(s, a)
@@ -93,6 +104,14 @@ func TestBurstDisplacesRecords(t *testing.T) {
 					restarted := s.start("b") // it has nothing in memory
 					defer restarted.stop()
 					restarted.expect(t, want)
+					s.lead("b")
+					time.Sleep(time.Minute)
+					if stored, _ := restarted.table.Get("valve"); !strings.HasSuffix(string(stored), "closed") {
+						t.Errorf("the table has %q, want the last value", stored)
+					}
+					if files := s.filesOf("b"); len(files) > 0 {
+						t.Errorf("the table has all messages, but there are still files: %v", files)
+					}
 					if lines := s.incidents(); len(lines) > 0 {
 						t.Errorf("nothing is lost, but the gateways report:\n%s", strings.Join(lines, "\n"))
 					}
@@ -127,20 +146,152 @@ func TestManyRescuedMessages(t *testing.T) {
 	})
 }
 
-// Rescued messages are only in memory until the table has them. If they are lost with it, the next leader says so.
-func TestLostRescueIsReported(t *testing.T) {
+// filesOf returns the paths of the files with a gateway's rescued messages.
+func (s *site) filesOf(name string) []string {
+	files, _ := filepath.Glob(filepath.Join(s.dir, name, "*"))
+	return files
+}
+
+// rescueValve rescues a new value of a topic while the table is unreachable.
+func (s *site) rescueValve(g *gateway) {
+	s.publish(0, "valve", "open")
+	time.Sleep(2 * updateInterval)
+	g.table.cut()
+	s.publish(0, "valve", "closed")
+	s.displaceAll()
+}
+
+// The files have a message before retention deletes its record, so a power cut at that moment loses nothing.
+func TestPowerCutDuringRescue(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
-		s.publish(0, "valve", "open")
-		time.Sleep(2 * updateInterval)
+		defer g.stop()
+		s.store.BeforeFree(func(log *segstore.Log, start int64) {
+			if log.Partition().Partition != 0 || start < log.EndOffset() {
+				return
+			}
+			g.rescued.saving.Lock()
+			defer g.rescued.saving.Unlock()
+			if err := os.CopyFS(filepath.Join(s.dir, "b"), os.DirFS(filepath.Join(s.dir, "a"))); err != nil {
+				t.Error(err)
+			}
+		})
+		s.rescueValve(g)
+		restarted := s.start("b")
+		defer restarted.stop()
+		restarted.expect(t, map[string]string{"valve": "closed"})
+	})
+}
+
+// The table stays unreachable while the same topics are rescued again and again.
+func TestRescueFilesStaySmall(t *testing.T) {
+	inSmallSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
+		g.table.cut()
+		want := map[string]string{}
+		for n := range 8 {
+			topic := fmt.Sprint(n % 2)
+			want[topic] = noise(30_000)
+			s.publish(0, topic, want[topic])
+			s.displaceAll()
+			size := int64(0)
+			for _, path := range s.filesOf("a") {
+				if info, err := os.Stat(path); err == nil {
+					size += info.Size()
+				}
+			}
+			if size > 160_000 {
+				t.Errorf("the files have %d bytes, want at most twice the 60,000 of both topics and one more message", size)
+			}
+		}
+		g.stop()
+		restarted := s.start("a")
+		defer restarted.stop()
+		if !maps.Equal(restarted.retained("#"), want) {
+			t.Error("the topics don't have their last values after a restart")
+		}
+	})
+}
+
+// A gateway that joins a site carries its rescued messages too.
+func TestRescuedMessagesAreExported(t *testing.T) {
+	inSmallSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
+		s.rescueValve(g)
+		g.stop()
+		carried, err := New(g.c).Export()
+		if got := carried["valve"]; err != nil || !strings.HasSuffix(string(got), "closed") {
+			t.Errorf("got %q, %v; want the last value", got, err)
+		}
+	})
+}
+
+// The files belong to a log. Another one with the same name does not inherit their messages.
+func TestRescuedMessagesOfOrphanedLog(t *testing.T) {
+	inSmallSite(t, func(t *testing.T, s *site) {
+		g := s.start("a")
 		g.table.cut()
 		s.publish(0, "valve", "closed")
 		s.displaceAll()
 		g.stop()
-		defer s.start("a").stop()
-		synctest.Wait()
-		if lines := s.incidents(); !strings.Contains(strings.Join(lines, "\n"), "retained messages may be missing") {
-			t.Errorf("the loss is not reported; the incidents are %q", lines)
+		c, _ := s.store.Stream("mqtt")
+		if _, err := s.store.SetAside("mqtt"); err != nil {
+			t.Fatal(err)
 		}
+		if err := s.store.PutStream(c); err != nil {
+			t.Fatal(err)
+		}
+		s.records.Close()
+		s.records = ingest.New(ingest.Config{Store: s.store})
+		s.publish(0, "plain", "x", func(p *packet.Publish) { p.Retain = false })
+		s.displaceAll()
+		restarted := s.start("a")
+		defer restarted.stop()
+		restarted.expect(t, map[string]string{})
 	})
+}
+
+// If a copy can't be written or read, and the table does not get its messages either, the gateway says so.
+func TestLostRescueIsReported(t *testing.T) {
+	for name, test := range map[string]struct {
+		before, after func(s *site) error
+		want          string
+	}{
+		"no directory": {
+			before: func(s *site) error { return os.WriteFile(filepath.Join(s.dir, "a"), nil, 0o600) },
+			after:  func(s *site) error { return os.Remove(filepath.Join(s.dir, "a")) },
+			want:   "only in memory",
+		},
+		"changed byte": {
+			before: func(*site) error { return nil },
+			after: func(s *site) error {
+				b, err := os.ReadFile(s.filesOf("a")[0])
+				return errors.Join(err, os.WriteFile(s.filesOf("a")[0], bytes.Replace(b, []byte("closed"), []byte("closet"), 1), 0o600))
+			},
+			want: "their copies can't be read",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSmallSite(t, func(t *testing.T, s *site) {
+				g := s.start("a")
+				if err := test.before(s); err != nil {
+					t.Error(err)
+				}
+				s.rescueValve(g)
+				g.stop()
+				if err := test.after(s); err != nil {
+					t.Fatal(err)
+				}
+				restarted := s.start("a")
+				defer restarted.stop()
+				restarted.expect(t, map[string]string{"valve": "open"})
+				lines := strings.Join(s.incidents(), "\n")
+				for _, want := range []string{test.want, "their records can't be read"} {
+					if !strings.Contains(lines, want) {
+						t.Errorf("no incident has %q:\n%s", want, lines)
+					}
+				}
+			})
+		})
+	}
 }

@@ -53,17 +53,18 @@ func (g *gateway) expect(t *testing.T, want map[string]string) {
 // interval, and none for unchanged topics.
 func TestFewWrites(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
-		for n := range 1200 { // 20 minutes
+		time.Sleep(checkInterval / 2) // a check at the same instant as the messages would see only some of them
+		for n := range 1200 {         // 20 minutes
 			s.publish(0, "changes", fmt.Sprint(n))
 			s.publish(1, "stays", "on")
 			s.publish(2, "plain", fmt.Sprint(n), func(p *packet.Publish) { p.Retain = false })
 			time.Sleep(time.Second)
 		}
 		before, messages, _ := s.counts()
-		if messages > 5 {
-			t.Errorf("%d messages were written in 20 minutes, want at most 5", messages)
+		if messages != 4 {
+			t.Errorf("%d messages were written in 20 minutes, want 4: one topic in each of three updates, and the other once", messages)
 		}
-		time.Sleep(24 * time.Hour)
+		time.Sleep(3 * sweepInterval)
 		if writes, _, _ := s.counts(); writes > before+3 {
 			t.Errorf("%d writes while no messages came, want at most 3", writes-before)
 		}

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -36,6 +37,7 @@ type site struct {
 	holder  share.Holder           // of the next messages
 	isUnset bool                   // the clock is not set, and shows 1970
 	isDown  atomic.Bool            // no partition can be read
+	dir     string                 // has the RescueDir of each gateway; "" for none
 
 	mu       sync.Mutex
 	values   map[string][]byte // the table
@@ -145,14 +147,24 @@ type gateway struct {
 	fanout *fanout.Fanout
 	table  *fakeTable
 	stop   func()
+
+	isStopped atomic.Bool
 }
 
 func (s *site) start(name string) *gateway {
 	g := &gateway{table: &fakeTable{s: s}}
 	log := slog.New(slog.NewTextHandler(s, nil))
-	g.Index = New(Config{Table: g.table, Logs: s.log, Store: s.store, Logger: log, IsSplit: func(topic string) bool { return topic == "split" },
-		Leads: func(metadata.PartitionID) bool { return *s.leader.Load() == name }})
-	s.store.BeforeFree(g.Rescue)
+	c := Config{Table: g.table, Logs: s.log, Store: s.store, Logger: log, IsSplit: func(topic string) bool { return topic == "split" },
+		Leads: func(metadata.PartitionID) bool { return *s.leader.Load() == name }}
+	if s.dir != "" {
+		c.RescueDir = filepath.Join(s.dir, name)
+	}
+	g.Index = New(c)
+	s.store.BeforeFree(func(log *segstore.Log, start int64) {
+		if !g.isStopped.Load() {
+			g.Rescue(log, start)
+		}
+	})
 	g.fanout = fanout.New(fanout.Config{Logs: s.log, Retained: g.Index, Memory: noLimit{}, Logger: log})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -161,7 +173,9 @@ func (s *site) start(name string) *gateway {
 		cancel()
 		running.Wait()
 		g.fanout.Wait()
+		g.isStopped.Store(true)
 	})
+	synctest.Wait() // otherwise the scheduler decides whether the first update has the test's first message
 	return g
 }
 

@@ -74,6 +74,7 @@ func (i *Index) Run(ctx context.Context) error {
 			positions, pruned = now, time.Now()
 			i.prune()
 		}
+		i.saveRescued()
 		if time.Since(swept) >= sweepInterval {
 			swept = time.Now()
 			i.sweep(ctx)
@@ -84,17 +85,19 @@ func (i *Index) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}
-	i.saveRescued(ctx)
+	i.putRescued(ctx)
+	i.pruneRescued()
+	i.saveRescued()
 	return nil
 }
 
-// saveRescued tries once more to write the rescued messages, when the gateway stops.
-func (i *Index) saveRescued(ctx context.Context) {
+// putRescued tries once more to write the rescued messages to the table, when the gateway stops: the next leader may not have them.
+func (i *Index) putRescued(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
 	defer cancel()
 	for _, log := range i.c.Store.Logs() {
 		g := i.led[log.Partition()]
-		if g != nil && g.next < i.rescued.rangeOf(log).to {
+		if g != nil && i.rescued.endsAfter(log.Partition(), g.saved) {
 			g.retryAt = time.Time{}
 			i.updateIfDue(ctx, log)
 		}
@@ -148,11 +151,12 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 		g.next, g.saved = position, position
 		return position != log.HighWatermark()
 	}
+	if g.saved < min(rescued.to, log.HighWatermark()) { // the gateways keep what they have rescued until the position is behind it
+		g.next = g.saved
+		return true
+	}
 	if log.HighWatermark() <= g.next {
 		return false
-	}
-	if g.next < rescued.to { // these messages are only in memory
-		return true
 	}
 	written := i.c.Store.Stats().BytesWritten
 	if g.since.IsZero() {
@@ -275,7 +279,7 @@ func (c *collector) add(m *message.Message) {
 }
 
 // put writes messages to the table, and then the new position. To spare flash, a position without
-// messages is written only after updateBytes.
+// messages is written only after updateBytes, or if retention has passed the old one.
 func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
@@ -286,7 +290,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 			return err
 		}
 	}
-	if hasMessages || written-g.savedAt >= updateBytes {
+	if hasMessages || written-g.savedAt >= updateBytes || i.rescued.endsAfter(p, g.saved) {
 		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
