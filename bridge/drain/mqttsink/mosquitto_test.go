@@ -60,10 +60,11 @@ func start(t testing.TB, cfg Config, logs ...*sinktest.Log) *sinktest.Gateway {
 // drainQuickly waits until logs are drained, and ends each back-off at once. Then it stops the gateway, and returns its last status.
 func drainQuickly(g *sinktest.Gateway, logs ...*sinktest.Log) drain.Status {
 	defer g.Stop()
-	return g.Until("all records are drained", func(drain.Status) bool {
+	g.Until("all records are drained", func(drain.Status) bool {
 		g.Drainer.RetryNow()
 		return !slices.ContainsFunc(logs, func(l *sinktest.Log) bool { return g.Cursor(l) != l.HighWatermark() })
 	})
+	return g.Drainer.Status() // that of Until is from before the cursors were read
 }
 
 // dialThrough returns a Dialer whose connections are wrapped.
