@@ -137,7 +137,8 @@ func TestSettingsThroughCentre(t *testing.T) {
 	s := &settingsSite{startSiteWith(t, 3, &Site{siteTOML: fmt.Sprintf("operators = [%q]", key.Public()),
 		toml: Stream(3, 1) + "[downlink]\ntopic = 'cistern.orders.{site}'\n"}), t}
 	a := s.Gateways[0]
-	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
+	// With min_insync = 1, the records of a device that moves could overtake its parked ones: see parked-order in docs/guarantees.md.
+	f := s.StartFleet(t.Context(), 6, interval, devicesStay, s.Gateways...)
 	awaitConfirmed(t, s.Site, 100)
 	await.True(t, func() bool {
 		return slices.ContainsFunc(s.Gateways, func(g *Gateway) bool {
