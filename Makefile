@@ -73,8 +73,9 @@ race: ## the core under the race detector (needs a C compiler)
 race-all: ## all of it under the race detector
 	$(RACE) -timeout 30m ./...
 
-test-386: ## the core for 32 bits, which this processor runs by itself
-	$(FEWER_COLLECTIONS) GOARCH=386 $(GO) test -short $(call skip,$(REPETITIVE)) $(CORE)
+# The packages that compute with offsets, sizes and lengths from the wire. test-arm runs all of the core on 32 bits.
+test-386: ## the store, the drain and the MQTT codec for 32 bits, which this processor runs by itself
+	$(FEWER_COLLECTIONS) GOARCH=386 $(GO) test -short $(call skip,$(REPETITIVE)) ./segstore/... ./bridge/drain ./bridge/mqtt/packet
 
 # ARM1176 is the processor of the first Raspberry Pi and of the Zero. The emulator crashes
 # when Go interrupts its own threads.

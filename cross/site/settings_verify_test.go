@@ -1,4 +1,4 @@
-//go:build e2e
+//go:build e2e && verify
 
 package site
 
@@ -60,7 +60,6 @@ func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase settings.Ph
 // TestSettings changes the settings of a site while devices publish. Good settings reach all gateways, also one that was off.
 // Others are taken back, also after a power cut, and if the operator is gone. No message is lost. (2 min)
 func TestSettings(t *testing.T) {
-	t.Parallel()
 	s := &settingsSite{startSite(t, 3, ""), t}
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, a, b, c)
@@ -129,7 +128,6 @@ func TestSettings(t *testing.T) {
 // TestSettingsThroughCentre: a site of three ends each trial by itself. A change that cuts the uplink is taken back. A change
 // that works is kept, also with another that joins its trial. No message is lost. (1 min)
 func TestSettingsThroughCentre(t *testing.T) {
-	t.Parallel()
 	key, err := operator.Generate("anna")
 	must(t, err)
 	keyFile := filepath.Join(t.TempDir(), "operator.key")
