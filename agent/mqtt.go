@@ -29,7 +29,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	}
 	c.Retain = a.retained.Keep
 	c.Connections = a.connectionStates()
-	c.MayBeFull = func() bool { return a.flashShares.IsLow() || a.site.IsAnyDiskLow() }
+	c.MayBeFull = func() bool { return a.store.IsFull() || a.flashShares.IsLow() || a.site.IsAnyDiskLow() }
 	c.IsFull = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.hasPeers() {

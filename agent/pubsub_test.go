@@ -107,7 +107,11 @@ func fillDisk(t *testing.T, gateways ...*Agent) {
 			case <-time.After(100 * time.Millisecond): // a follower may be full
 			}
 		}
-		return errors.Is(err, ingest.ErrFull) && !slices.ContainsFunc(gateways, func(a *Agent) bool { return !a.store.IsFull() })
+		hasRoom := func(a *Agent) bool {
+			a.flashShares.Measure() // as the messages of devices would
+			return !a.store.IsFull() || !a.flashShares.IsLow()
+		}
+		return errors.Is(err, ingest.ErrFull) && !slices.ContainsFunc(gateways, hasRoom)
 	}, "the disk to be full")
 }
 
@@ -194,6 +198,12 @@ func TestLocalControlWithFullDisksOnSite(t *testing.T) {
 	})
 	gateways[0].awaitMQTT(t)
 	gateways[1].awaitMQTT(t)
+	t.Cleanup(func() { // g1 can't be removed while g0 has no room to get back in sync
+		for _, g := range gateways {
+			backlog := g.store.Log(metadata.PartitionID{Stream: metadata.DefaultStream})
+			backlog.Release(backlog.EndOffset())
+		}
+	})
 	fillDisk(t, gateways[:]...)
 	checkLocalControl(t, gateways[0], gateways[1])
 }

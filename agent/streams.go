@@ -2,10 +2,13 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
 )
 
 // stream returns the site's configuration of a stream. Checks and exports open no site, and get that in the file.
@@ -30,7 +33,15 @@ func (a *Agent) siteStreams() []metadata.StreamConfig {
 }
 
 // findLog returns a partition's log for subscribers. It reads from another gateway if there is no replica here.
-func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) { return a.site.Logs.Open(p) }
+// segstore.ErrUnknownStream is final: a subscription never looks for that partition again.
+func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) {
+	log, err := a.site.Logs.Open(p)
+	// Routes know of a new stream before the replicas do.
+	if errors.Is(err, segstore.ErrUnknownStream) && a.site.Image().Partition(p) != nil {
+		err = fmt.Errorf("%s is not open yet: %w", p, replica.ErrUnreachable)
+	}
+	return log, err
+}
 
 // createStream creates a stream for a Kafka client.
 func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig) error {
