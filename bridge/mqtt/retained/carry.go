@@ -37,7 +37,7 @@ func (i *Index) Export() (map[string][]byte, error) {
 			all[topic] = v
 		}
 	}
-	i.pruneRescued()
+	i.tidyRescued()
 	for _, log := range i.c.Store.Logs() {
 		i.rescued.addTo(all, log.Partition(), 0, log.StartOffset())
 		for next := i.From(log.Partition()); !metadata.IsReserved(log.Partition().Stream) && next < log.HighWatermark(); {

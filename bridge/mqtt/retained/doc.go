@@ -19,9 +19,9 @@
 // only if it differs from the one in the table. So a topic costs at most one write in an interval,
 // and an unchanged topic costs none.
 //
-// If retention is about to delete records that the table does not cover yet, their messages are copied to memory and to files first: see
-// [Index.Rescue]. Messages that a full disk rejects have no records. Their gateway writes them to the table itself:
-// see [Index.Keep].
+// If retention is about to delete records that the table does not cover yet, their messages are copied to memory and to files
+// first: see [Index.Rescue], and gap.go for a new leader that lacks them. Messages that a full disk rejects have no records.
+// Their gateway writes them to the table itself: see [Index.Keep].
 //
 // # Order
 //

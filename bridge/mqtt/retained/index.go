@@ -222,7 +222,7 @@ func (i *Index) Problem() string {
 
 // prune removes the messages from memory that the table has.
 func (i *Index) prune() {
-	i.pruneRescued()
+	i.tidyRescued()
 	i.removeRecentIf(func(_ string, v value) bool { return i.isCovered(v) })
 }
 

@@ -27,9 +27,8 @@ type rescued struct {
 	isChanged    bool             // values or ranges
 	needsRewrite bool             // the files have obsolete values, or the last write has failed
 
-	saving sync.Mutex // is held by Rescue and while files are written, and guards the rest
+	saving sync.Mutex // is held while messages are added or removed, until the files have the change
 	files  rescueFiles
-	logged bool // the last write has failed, and that was logged
 }
 
 // rescuedRange is a range of deleted records that Rescue has read.
@@ -37,6 +36,8 @@ type rescuedRange struct {
 	log      *segstore.Log // a stream that is created again has new logs
 	from, to int64
 	hasGap   bool // some of them could not be read
+
+	checkedGap int64 // see fillGaps
 }
 
 // Rescue copies the retained messages below start from a log to memory and to Config.RescueDir, unless the table has them. Pass it
@@ -52,7 +53,7 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	if first >= start {
 		return
 	}
-	i.rescued.saving.Lock() // no file may get these messages without their range
+	i.rescued.saving.Lock()
 	defer i.rescued.saving.Unlock()
 	i.pruneRescued()
 	r := i.rescued.rangeOf(log)
@@ -62,7 +63,6 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	case r.to < first:
 		r.to, r.hasGap = first, true
 	}
-	hasMessages := false
 	for r.to < start {
 		found, next, err := i.collect(p, log, r.to, start)
 		if err != nil || next == r.to { // the log is unreadable, or was truncated meanwhile
@@ -75,31 +75,42 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 				i.mu.Unlock()
 			}
 		}
-		hasMessages = hasMessages || len(found) > 0
 		r.to = min(next, start)
 	}
 	i.rescued.setRange(r)
-	if hasMessages { // a range alone only prevents a false warning, so Run saves those of all partitions together
-		i.saveRescuedLocked()
-	}
+	i.saveRescued()
+}
+
+// tidyRescued removes what the table covers from memory and from the files.
+func (i *Index) tidyRescued() {
+	i.rescued.saving.Lock()
+	defer i.rescued.saving.Unlock()
+	i.pruneRescued()
+	i.saveRescued()
 }
 
 // pruneRescued removes the ranges and messages that the table covers, and those of logs that were orphaned or removed.
+// rescued.saving is held.
 func (i *Index) pruneRescued() {
 	r := &i.rescued
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	replaced := map[metadata.PartitionID]bool{}
+	keepFrom := map[metadata.PartitionID]int64{}
 	for p, one := range r.ranges {
-		replaced[p] = i.c.Store.Log(p) != one.log
-		position, isKnown := i.position(p)
-		if replaced[p] || isKnown && position >= one.to {
+		position, isKnown := i.position(p) // before the gap, which is written first
+		if !isKnown || one.mayFill(i.gapEnd(p)) {
+			position = -1
+		}
+		if position >= one.to || i.c.Store.Log(p) != one.log {
 			delete(r.ranges, p)
 			r.isChanged, r.needsRewrite = true, true
+			continue
 		}
+		keepFrom[p] = position
 	}
 	for topic, v := range r.values {
-		if h, _ := v.header(); replaced[h.partition] || i.isCovered(v) {
+		h, _ := v.header()
+		if from, ok := keepFrom[h.partition]; !ok || h.offset < from {
 			r.bytes -= table.SizeOf(topic, v)
 			delete(r.values, topic)
 			delete(r.unsaved, topic)
@@ -108,14 +119,11 @@ func (i *Index) pruneRescued() {
 	}
 }
 
-// saveRescued brings the files up to date. After an error, it tries again with the next change.
-func (i *Index) saveRescued() {
-	i.rescued.saving.Lock()
-	defer i.rescued.saving.Unlock()
-	i.saveRescuedLocked()
-}
+// inMemoryKey is an entry of the store's state. It has a value while there are rescued messages that no file has.
+const inMemoryKey = "retained/in-memory"
 
-func (i *Index) saveRescuedLocked() {
+// saveRescued brings the files up to date. After an error, it tries again with the next change. rescued.saving is held.
+func (i *Index) saveRescued() {
 	r := &i.rescued
 	f, isComplete := r.takeChanges()
 	if f == nil || r.files.dir == "" {
@@ -127,21 +135,21 @@ func (i *Index) saveRescuedLocked() {
 		write = r.files.replace
 	}
 	err := write(f)
-	if err == nil {
-		r.logged = false
-		return
-	}
 	r.mu.Lock()
-	r.needsRewrite = true
+	r.needsRewrite = err != nil
 	r.mu.Unlock()
-	if len(f.Values) > 0 && !r.logged {
-		r.logged = true
+	state := i.c.Store.State()
+	switch isInMemory, wasInMemory := err != nil && len(f.Values) > 0, len(state.Get(inMemoryKey)) > 0; {
+	case isInMemory && !wasInMemory:
+		state.Put(inMemoryKey, []byte{1})
 		i.c.Logger.Warn("mqtt: retained messages are only in memory until the table has them: retention deletes their records, and no copy can be written",
 			incident.TaskFailed.Attr(), "error", err)
+	case wasInMemory && !isInMemory:
+		state.Put(inMemoryKey, nil)
 	}
 }
 
-// takeChanges returns the next file, or nil if nothing has changed. If isComplete is true, it replaces the others. r.saving is held.
+// takeChanges returns the next file, or nil if nothing has changed. If isComplete is true, it replaces the others. saving is held.
 func (r *rescued) takeChanges() (f *rescueFile, isComplete bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -184,7 +192,10 @@ func (i *Index) loadRescued() {
 	if err != nil {
 		i.c.Logger.Warn("mqtt: retained messages may be missing: their copies can't be read", incident.StateLost.Attr(), "error", err)
 	}
-	r.isChanged, r.needsRewrite = len(r.files.names) > 0, true
+	if len(i.c.Store.State().Get(inMemoryKey)) > 0 {
+		i.c.Logger.Warn("mqtt: retained messages may be missing: they were only in memory when the gateway stopped", incident.StateLost.Attr())
+	}
+	r.isChanged, r.needsRewrite = true, true
 }
 
 // put stores a value unless there is a newer one. It returns false if there is no room.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"github.com/vmihailenco/msgpack/v5"
 
@@ -52,12 +53,15 @@ func (d *rescueFiles) read(fn func(*rescueFile)) error {
 		return nil
 	}
 	for _, e := range entries {
-		d.names = append(d.names, e.Name())
-		number, parseErr := strconv.ParseUint(e.Name(), 10, 64)
-		if parseErr != nil { // a power cut has left a temporary file
+		digits := strings.TrimSuffix(strings.TrimPrefix(e.Name(), "."), ".new")
+		number, parseErr := strconv.ParseUint(digits, 10, 64)
+		if parseErr != nil || e.IsDir() { // not ours
 			continue
 		}
-		d.last = max(d.last, number)
+		d.names, d.last = append(d.names, e.Name()), max(d.last, number)
+		if digits != e.Name() { // a power cut has left a temporary file of package atomicfile
+			continue
+		}
 		f, readErr := readRescueFile(filepath.Join(d.dir, e.Name()))
 		if err = errors.Join(err, readErr); readErr == nil {
 			fn(f)

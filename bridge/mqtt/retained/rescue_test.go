@@ -170,7 +170,7 @@ func TestPowerCutDuringRescue(t *testing.T) {
 			if log.Partition().Partition != 0 || start < log.EndOffset() {
 				return
 			}
-			g.rescued.saving.Lock()
+			g.rescued.saving.Lock() // Run may be writing
 			defer g.rescued.saving.Unlock()
 			if err := os.CopyFS(filepath.Join(s.dir, "b"), os.DirFS(filepath.Join(s.dir, "a"))); err != nil {
 				t.Error(err)
@@ -211,6 +211,42 @@ func TestRescueFilesStaySmall(t *testing.T) {
 			t.Error("the topics don't have their last values after a restart")
 		}
 	})
+}
+
+// A gateway that was away during the burst is elected, and skips the records. The former leader comes back with their messages.
+func TestFormerLeaderFillsGap(t *testing.T) {
+	for name, age := range map[string]time.Duration{"before the first update": 0, "later": 2 * updateInterval} {
+		t.Run(name, func(t *testing.T) {
+			inSmallSite(t, func(t *testing.T, s *site) {
+				a := s.start("a")
+				s.publish(0, "valve", "open")
+				s.publish(0, "repeated", "open")
+				s.publish(0, "lamp", "on")
+				time.Sleep(age)
+				a.table.cut()
+				for _, topic := range []string{"valve", "repeated", "replaced", "deleted"} {
+					s.publish(0, topic, "closed")
+				}
+				s.publish(0, "lamp", "")
+				s.displaceAll()
+				a.stop()
+
+				s.lead("b")
+				b := s.start("b")
+				defer b.stop()
+				s.publish(0, "repeated", "open")
+				s.publish(0, "replaced", "new")
+				s.publish(0, "deleted", "")
+				time.Sleep(2 * updateInterval)
+				defer s.start("a").stop()
+				time.Sleep(time.Minute)
+				b.expect(t, map[string]string{"valve": "closed", "repeated": "open", "replaced": "new"})
+				if files := s.filesOf("a"); len(files) > 0 {
+					t.Errorf("the table has all messages, but there are still files: %v", files)
+				}
+			})
+		})
+	}
 }
 
 // A gateway that joins a site carries its rescued messages too.
@@ -260,7 +296,7 @@ func TestLostRescueIsReported(t *testing.T) {
 		"no directory": {
 			before: func(s *site) error { return os.WriteFile(filepath.Join(s.dir, "a"), nil, 0o600) },
 			after:  func(s *site) error { return os.Remove(filepath.Join(s.dir, "a")) },
-			want:   "only in memory",
+			want:   "only in memory when the gateway stopped",
 		},
 		"changed byte": {
 			before: func(*site) error { return nil },

@@ -51,6 +51,7 @@ type progress struct {
 	savedAt int64     // bytes written to flash when it was saved
 	since   time.Time // when the first record from next on was noticed; zero if there are none
 	written int64     // bytes written to flash then
+	gapEnd  int64     // of skipped records, until the table has it; 0 if there are none: see gap.go
 
 	// After an error.
 	pause   retry.Backoff
@@ -74,7 +75,7 @@ func (i *Index) Run(ctx context.Context) error {
 			positions, pruned = now, time.Now()
 			i.prune()
 		}
-		i.saveRescued()
+		i.fillGaps(ctx)
 		if time.Since(swept) >= sweepInterval {
 			swept = time.Now()
 			i.sweep(ctx)
@@ -86,8 +87,7 @@ func (i *Index) Run(ctx context.Context) error {
 		}
 	}
 	i.putRescued(ctx)
-	i.pruneRescued()
-	i.saveRescued()
+	i.tidyRescued()
 	return nil
 }
 
@@ -178,6 +178,7 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 		}
 	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
+		g.gapEnd = max(g.gapEnd, i.findGap(log, g.next))
 		found, next, err := i.collect(log.Partition(), log, g.next, log.HighWatermark())
 		if err != nil {
 			return err
@@ -285,19 +286,26 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	defer cancel()
 	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needs(topic, v) })
 	written, hasMessages := i.c.Store.Stats().BytesWritten, len(found) > 0
+	hasGap := g.gapEnd > 0
+	if hasGap {
+		if err := i.putAll(ctx, []table.Change{gapChange(p, max(g.gapEnd, i.gapEnd(p)))}); err != nil {
+			return err
+		}
+	}
 	if hasMessages {
 		if err := i.putMessages(ctx, found, positionChange(p, g.next)); err != nil {
 			return err
 		}
 	}
-	if hasMessages || written-g.savedAt >= updateBytes || i.rescued.endsAfter(p, g.saved) {
+	isOvertaken := hasGap || i.rescued.endsAfter(p, g.saved)
+	if hasMessages || isOvertaken || written-g.savedAt >= updateBytes {
 		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
 		if now, isKnown := i.position(p); !isKnown || now != next {
 			return errUnreachable
 		}
-		g.saved, g.savedAt = next, written
+		g.saved, g.savedAt, g.gapEnd = next, written, 0
 	}
 	g.next = next
 	return nil
@@ -398,7 +406,7 @@ func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
 // so that every record of the log is newer.
 func (i *Index) restart(ctx context.Context, log *segstore.Log, g *progress) error {
 	start := log.StartOffset()
-	changes := []table.Change{positionChange(log.Partition(), start)}
+	changes := []table.Change{positionChange(log.Partition(), start), {Key: gapKey(log.Partition())}}
 	for topic, v := range i.c.Table.Range("") {
 		if isPosition(topic) {
 			continue
@@ -411,7 +419,7 @@ func (i *Index) restart(ctx context.Context, log *segstore.Log, g *progress) err
 	if err := i.putAll(ctx, changes); err != nil {
 		return err
 	}
-	g.next, g.saved = start, start
+	g.next, g.saved, g.gapEnd = start, start, 0
 	return nil
 }
 

@@ -1,0 +1,99 @@
+package retained
+
+import (
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/table"
+)
+
+// A replica that was away during a burst begins its log at the leader's start, without the leader's rescued messages. If it is
+// elected before the table has them, it has to skip their records. It writes the end of that gap to the table, ahead of its
+// position. The gateways that have rescued messages from the gap then write them, instead of taking them for covered.
+
+// gapKey returns the table's key for the end of a partition's last gap.
+func gapKey(p metadata.PartitionID) string { return positionKey(p) + "/gap" }
+
+func gapChange(p metadata.PartitionID, end int64) table.Change {
+	return table.Change{Key: gapKey(p), Value: binary.BigEndian.AppendUint64(nil, uint64(end))}
+}
+
+// gapEnd returns the offset below which a leader has skipped records of a partition, or 0.
+func (i *Index) gapEnd(p metadata.PartitionID) int64 {
+	if v, ok := i.c.Table.Get(gapKey(p)); ok && len(v) == 8 {
+		return int64(binary.BigEndian.Uint64(v))
+	}
+	return 0
+}
+
+// findGap returns the end of the records that an update from an offset has to skip, or 0 if there are none.
+func (i *Index) findGap(log *segstore.Log, from int64) int64 {
+	if _, isKnown := i.position(log.Partition()); !isKnown {
+		from = 0
+	}
+	if start := log.StartOffset(); from < start && !i.rescued.covers(log.Partition(), from, start) {
+		return start
+	}
+	return 0
+}
+
+// mayFill reports whether the range may have messages from a gap that fillGaps has not checked yet.
+func (r rescuedRange) mayFill(gapEnd int64) bool { return max(r.from, r.checkedGap) < gapEnd }
+
+// fillGaps writes the rescued messages that a leader has skipped.
+func (i *Index) fillGaps(ctx context.Context) {
+	for _, r := range i.rescued.allRanges() {
+		p := r.log.Partition()
+		position, _ := i.position(p)
+		end := i.gapEnd(p)
+		isDue := r.mayFill(end) && position >= end
+		if !isDue || r.log.HighWatermark() < position { // the replica here is catching up
+			continue
+		}
+		if err := i.fillGap(ctx, r, position); err == nil { // otherwise Run calls again
+			i.rescued.noteChecked(p, end)
+			i.tidyRescued()
+		}
+	}
+}
+
+// fillGap writes the messages of a range below position that the table lacks, unless a later record has replaced or deleted them.
+func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) error {
+	p, lacking := r.log.Partition(), map[string]value{}
+	i.rescued.addTo(lacking, p, r.from, position)
+	maps.DeleteFunc(lacking, func(topic string, v value) bool { return !i.needs(topic, v) })
+	for next := r.to; next < r.log.HighWatermark() && len(lacking) > 0; {
+		later, after, err := i.collect(p, r.log, next, r.log.HighWatermark())
+		if err != nil {
+			return err
+		}
+		maps.DeleteFunc(lacking, func(topic string, v value) bool { return later[topic] != nil && later[topic].isNewer(v) })
+		next = after
+	}
+	// Without all later records, a deleted message could come back. The leader has reported the loss.
+	if hasLaterRecords := !r.hasGap && r.log.StartOffset() <= r.to; !hasLaterRecords || len(lacking) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, putTimeout)
+	defer cancel()
+	return i.putMessages(ctx, lacking, positionChange(p, r.from)) // the leader reads newer records again: see Order in doc.go
+}
+
+func (r *rescued) allRanges() []rescuedRange {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Values(r.ranges))
+}
+
+func (r *rescued) noteChecked(p metadata.PartitionID, gapEnd int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if one, ok := r.ranges[p]; ok {
+		one.checkedGap = gapEnd
+		r.ranges[p] = one
+	}
+}
