@@ -252,7 +252,7 @@ func (l *Log) Condition() Condition {
 // FlushTime returns the typical duration of a commit of the log's lane, 0 if there was none lately.
 func (l *Log) FlushTime() time.Duration { return l.lane.flushes.Typical() }
 
-// Watch returns a channel that gets a value after the high watermark has moved, and a
+// Watch returns a channel that gets a value after the high watermark has moved or the log was truncated, and a
 // function that ends the watch. One value may stand for several moves.
 func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
@@ -318,6 +318,7 @@ func (l *Log) truncateTo(id uint64, offset int64) {
 	l.cutPacks(offset)
 	l.storeStart()
 	l.freeEmptyPacks()
+	l.watchers.Wake()
 }
 
 // truncateExtents removes the extents of truncated records. Records from offset on follow in segment id.

@@ -149,4 +149,5 @@ func (l *Log) restart(id uint64, offset int64) {
 	l.cutPacks(0)
 	l.storeStart()
 	l.freeEmptyPacks()
+	l.watchers.Wake()
 }

@@ -82,6 +82,21 @@ func (u *unread) read() error {
 	return nil
 }
 
+// IsCommitted reports whether all values of Get are committed. After a start, Get has every record on this gateway's disk, so
+// that it works without the site. A truncation may still remove the last ones.
+func (t *Table) IsCommitted() bool {
+	t.mu.Lock()
+	log, truncations, next := t.values.log, t.values.truncations, t.values.next
+	t.mu.Unlock()
+	if log == nil || t.c.Replicas == nil || t.siteLacksStream() {
+		return true
+	}
+	if replica, _ := t.c.Replicas.Readable(t.id); replica != log { // only a replica knows the high watermark
+		return false
+	}
+	return next <= log.HighWatermark() && truncations == log.Truncations()
+}
+
 // AwaitInSync waits while the table has a leader, and the replica here is not in sync with it, or until ctx ends.
 func (t *Table) AwaitInSync(ctx context.Context) {
 	if t.c.Replicas == nil {
@@ -116,10 +131,7 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 			end := log.EndOffset()
 			return t.await(ctx, func(v *values) bool { return v.next >= end })
 		}
-		self, incarnation := t.c.Replicas.Self()
-		image := t.c.Replicas.Image()
-		isRegistered := incarnation > 0 && image.Incarnation(self) == incarnation
-		if isRegistered && image.Partition(t.id) == nil {
+		if t.siteLacksStream() {
 			return nil
 		}
 		select {
@@ -128,4 +140,12 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// siteLacksStream reports whether this gateway has registered with its site, and that has not created the table yet.
+func (t *Table) siteLacksStream() bool {
+	self, incarnation := t.c.Replicas.Self()
+	image := t.c.Replicas.Image()
+	isRegistered := incarnation > 0 && image.Incarnation(self) == incarnation
+	return isRegistered && image.Partition(t.id) == nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -171,5 +172,44 @@ func TestNewest(t *testing.T) {
 				t.Errorf("got %q, want %q", got, value)
 			}
 		}
+	})
+}
+
+// A leader stops with a record that no follower has. After its start, Get has that value until the log is truncated.
+func TestUncommittedValueAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 3, table.Config{Name: "test"})
+		defer s.Close()
+		if err := put(t, s.Gateways[0].Table, "a", "committed"); err != nil {
+			t.Fatal(err)
+		}
+		leader := s.Gateways[s.Image().Partition(s.Partition()).Leader-1]
+		others := slices.DeleteFunc(slices.Clone(s.Gateways), func(g *tabletest.Gateway) bool { return g == leader })
+		s.Cut(leader)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := leader.Table.Put(ctx, "a", []byte("uncommitted")); err == nil {
+			t.Fatal("a leader without followers has committed a value")
+		}
+		s.Stop(leader)
+		s.Decide()
+		for _, g := range others {
+			s.Stop(g)
+		}
+		s.Start(leader)
+		expect := func(want string, wantCommitted bool) {
+			t.Helper()
+			synctest.Wait()
+			if got, _ := leader.Table.Get("a"); string(got) != want || leader.Table.IsCommitted() != wantCommitted {
+				t.Errorf("got %q and IsCommitted %t, want %q and %t", got, leader.Table.IsCommitted(), want, wantCommitted)
+			}
+		}
+		expect("uncommitted", false)
+		for _, g := range others {
+			s.Start(g)
+		}
+		s.Decide()
+		time.Sleep(time.Second) // less than the table's own interval
+		expect("committed", true)
 	})
 }

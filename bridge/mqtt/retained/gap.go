@@ -48,7 +48,7 @@ func (r rescuedRange) mayFill(gapEnd int64) bool { return max(r.from, r.checkedG
 func (i *Index) fillGaps(ctx context.Context) {
 	for _, r := range i.rescued.allRanges() {
 		p := r.log.Partition()
-		position, _ := i.position(p)
+		position := i.committedPosition(p)
 		end := i.gapEnd(p)
 		isDue := r.mayFill(end) && position >= end
 		if !isDue || r.log.HighWatermark() < position { // the replica here is catching up

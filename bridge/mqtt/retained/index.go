@@ -46,6 +46,7 @@ type Table interface {
 	Get(key string) (value []byte, ok bool)
 	Range(prefix string) iter.Seq2[string, []byte]
 	PutAll(ctx context.Context, changes []table.Change)
+	IsCommitted() bool
 }
 
 // Config of an Index.
@@ -136,6 +137,17 @@ func (i *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
 		}
 	}
 	return 0, false
+}
+
+// committedPosition returns the offset below which the table has the messages of a partition for good, or -1 if that is not known.
+func (i *Index) committedPosition(p metadata.PartitionID) int64 {
+	if !i.c.Table.IsCommitted() {
+		return -1
+	}
+	if offset, isKnown := i.position(p); isKnown {
+		return offset
+	}
+	return -1
 }
 
 // positions returns the positions of all partitions as bytes, to detect changes.

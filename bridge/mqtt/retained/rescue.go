@@ -49,7 +49,7 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	if metadata.IsReserved(p.Stream) {
 		return
 	}
-	first := max(i.From(p), log.StartOffset())
+	first := max(i.committedPosition(p), log.StartOffset())
 	if first >= start {
 		return
 	}
@@ -97,8 +97,8 @@ func (i *Index) pruneRescued() {
 	defer r.mu.Unlock()
 	keepFrom := map[metadata.PartitionID]int64{}
 	for p, one := range r.ranges {
-		position, isKnown := i.position(p) // before the gap, which is written first
-		if !isKnown || one.mayFill(i.gapEnd(p)) {
+		position := i.committedPosition(p) // before the gap, which is written first
+		if one.mayFill(i.gapEnd(p)) {
 			position = -1
 		}
 		if position >= one.to || i.c.Store.Log(p) != one.log {

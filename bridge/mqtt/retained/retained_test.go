@@ -523,3 +523,22 @@ func TestSeed(t *testing.T) {
 		})
 	}
 }
+
+// A new leader's table lacks the last update. A message that repeats the value there is written all the same.
+func TestNewLeaderWithOlderTable(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		a, b := s.start("a"), s.start("b")
+		defer a.stop()
+		defer b.stop()
+		s.publish(0, "valve", "open")
+		time.Sleep(2 * updateInterval)
+		b.table.show(s.snapshot(), true)
+		s.publish(0, "valve", "closed")
+		time.Sleep(2 * updateInterval)
+		s.publish(0, "valve", "open")
+		s.publish(0, "lamp", "on")
+		s.lead("b")
+		time.Sleep(2 * updateInterval)
+		a.expect(t, map[string]string{"valve": "open", "lamp": "on"})
+	})
+}

@@ -218,6 +218,9 @@ type fakeTable struct {
 	isCut  bool           // the gateway is disconnected
 	parked []table.Change // its changes since then
 
+	view          map[string][]byte // what Get returns in place of the table, until the next write; nil for the table
+	isUncommitted bool
+
 	afterRange func(prefix string) // is called when Range has read the table
 }
 
@@ -225,8 +228,32 @@ func (f *fakeTable) Get(key string) ([]byte, bool) {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
 	f.s.reads++
-	v, ok := f.s.values[key]
+	values := f.s.values
+	if f.view != nil {
+		values = f.view
+	}
+	v, ok := values[key]
 	return v, ok
+}
+
+func (f *fakeTable) IsCommitted() bool {
+	f.s.mu.Lock()
+	defer f.s.mu.Unlock()
+	return !f.isUncommitted
+}
+
+// show makes Get return other values than those of the table. nil ends that.
+func (f *fakeTable) show(view map[string][]byte, isCommitted bool) {
+	f.s.mu.Lock()
+	defer f.s.mu.Unlock()
+	f.view, f.isUncommitted = view, !isCommitted
+}
+
+// snapshot returns a copy of the table.
+func (s *site) snapshot() map[string][]byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return maps.Clone(s.values)
 }
 
 func (f *fakeTable) Range(prefix string) iter.Seq2[string, []byte] {
@@ -252,6 +279,7 @@ func (f *fakeTable) PutAll(_ context.Context, changes []table.Change) {
 		f.parked = append(f.parked, changes...)
 		return
 	}
+	f.view = nil
 	for i, c := range changes {
 		switch {
 		case len(c.Value) > 0 && f.s.max > 0 && len(f.s.values) >= f.s.max && f.s.values[c.Key] == nil:

@@ -71,7 +71,9 @@ func (i *Index) Run(ctx context.Context) error {
 		for _, log := range i.c.Store.Logs() {
 			i.updateIfDue(ctx, log)
 		}
-		if now := i.positions(); !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval {
+		now := i.positions()
+		isPruneDue := !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval
+		if isPruneDue && i.c.Table.IsCommitted() {
 			positions, pruned = now, time.Now()
 			i.prune()
 		}
@@ -139,7 +141,7 @@ func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 
 func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	now := time.Now()
-	if now.Before(g.retryAt) {
+	if now.Before(g.retryAt) || !i.c.Table.IsCommitted() { // an update would omit messages that a truncation removes
 		return false
 	}
 	position, isKnown := i.position(log.Partition())
@@ -284,7 +286,13 @@ func (c *collector) add(m *message.Message) {
 func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
-	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needs(topic, v) })
+	omitted := map[string]value{}
+	for topic, v := range found {
+		if !i.needs(topic, v) {
+			omitted[topic] = v
+			delete(found, topic)
+		}
+	}
 	written, hasMessages := i.c.Store.Stats().BytesWritten, len(found) > 0
 	hasGap := g.gapEnd > 0
 	if hasGap {
@@ -304,6 +312,11 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		}
 		if now, isKnown := i.position(p); !isKnown || now != next {
 			return errUnreachable
+		}
+		// The table here may have lacked the last update of the previous leader. Now it has all that came before this one.
+		maps.DeleteFunc(omitted, func(topic string, v value) bool { return !i.needs(topic, v) })
+		if len(omitted) > 0 {
+			return i.put(ctx, p, g, omitted, next)
 		}
 		g.saved, g.savedAt, g.gapEnd = next, written, 0
 	}
