@@ -542,3 +542,21 @@ func TestNewLeaderWithOlderTable(t *testing.T) {
 		a.expect(t, map[string]string{"valve": "open", "lamp": "on"})
 	})
 }
+
+// A new leader writes all messages of its log at once, also those that are committed a moment after its election.
+func TestNewLeaderUpdatesAtOnce(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.publish(0, "lamp", "on")
+		s.publish(0, "valve", "closed")
+		log := s.store.Log(metadata.PartitionID{Stream: "mqtt"})
+		log.Replicate(nil)
+		log.SetHighWatermark(1)
+		g := s.start("a")
+		defer g.stop()
+		log.SetHighWatermark(2)
+		time.Sleep(2 * checkInterval)
+		if _, messages, _ := s.counts(); messages != 2 {
+			t.Errorf("the table has %d messages, want 2", messages)
+		}
+	})
+}

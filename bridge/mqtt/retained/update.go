@@ -53,6 +53,10 @@ type progress struct {
 	written int64     // bytes written to flash then
 	gapEnd  int64     // of skipped records, until the table has it; 0 if there are none: see gap.go
 
+	// The log's end when this gateway became its leader. The records below it don't wait for the interval: a replica that has
+	// begun at the previous leader's start lacks some of them.
+	inherited int64
+
 	// After an error.
 	pause   retry.Backoff
 	retryAt time.Time // time of the next attempt
@@ -120,7 +124,7 @@ func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	}
 	g := i.led[p]
 	if g == nil {
-		g = &progress{saved: -1, pause: retry.Backoff{Min: pauseMin, Max: updateInterval}}
+		g = &progress{saved: -1, inherited: log.EndOffset(), pause: retry.Backoff{Min: pauseMin, Max: updateInterval}}
 		i.led[p] = g
 	}
 	if !i.isDue(log, g) || ctx.Err() != nil {
@@ -159,6 +163,9 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	}
 	if log.HighWatermark() <= g.next {
 		return false
+	}
+	if g.next < g.inherited { // a new leader's high watermark may reach them only now
+		return true
 	}
 	written := i.c.Store.Stats().BytesWritten
 	if g.since.IsZero() {
