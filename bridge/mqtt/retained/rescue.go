@@ -49,7 +49,7 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	if metadata.IsReserved(p.Stream) {
 		return
 	}
-	first := max(i.committedPosition(p), log.StartOffset())
+	first := max(i.coveredForSure(log), log.StartOffset())
 	if first >= start {
 		return
 	}
@@ -79,6 +79,15 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	}
 	i.rescued.setRange(r)
 	i.saveRescued()
+}
+
+// coveredForSure returns the offset below which a log needs no rescue. After a start, the table's last update may not be committed.
+// That update is about the newest records, so the days of records that may have expired meanwhile are not read.
+func (i *Index) coveredForSure(log *segstore.Log) int64 {
+	if i.c.Table.IsCommitted() {
+		return i.From(log.Partition())
+	}
+	return min(i.From(log.Partition()), log.TailOffset(TableBytesMax))
 }
 
 // tidyRescued removes what the table covers from memory and from the files.
