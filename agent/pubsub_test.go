@@ -179,7 +179,10 @@ func TestLocalControlWithFullDisk(t *testing.T) {
 	a.awaitMQTT(t)
 	fillDisk(t, a)
 	checkLocalControl(t, a, a)
-	await.True(t, func() bool { return a.hasWarning(status.DiskFullRefusing) }, "the warning")
+	await.True(t, func() bool {
+		fillDisk(t, a) // repacking may have made a little room
+		return a.hasWarning(status.DiskFullRefusing)
+	}, "the warning")
 	end()
 
 	a = New(a.config, "test", testLog(t))
