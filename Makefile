@@ -62,7 +62,7 @@ REPETITIVE = TestNeverTwoHolders TestTooManyLargeMessages TestGreedyPublisher Te
 	TestRepackingModel TestLostRegions TestDamagedFiles TestFreedRoomIsUsed TestRandomChanges TestDrainersRandomly \
 	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRefusedRecords TestKeepingUpIsNoWarning \
 	TestUpstreamRestoredAfterManyTenures TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfRoom
-# With the race detector these are slow too, but they matter on 32 bits.
+# With the race detector these are slow too. make test and race-all have them.
 SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind TestManyRescuedMessages \
 	TestTableOutgrowsLocalReserve TestLargeTableIsCompacted
 skip = -skip '^($(subst $() ,|,$(strip $(1))))$$'

@@ -36,14 +36,14 @@ func movedWills(steps []step, gateways int) (wills []message) {
 		if s.action != join {
 			continue
 		}
-		former, isKnown := last[s.client]
+		previous, isKnown := last[s.client]
 		last[s.client] = s
-		if !isKnown || former.login.will == nil || former.gateway%gateways == s.gateway%gateways {
+		if !isKnown || previous.login.will == nil || previous.gateway%gateways == s.gateway%gateways {
 			continue
 		}
 		wasLost := func(earlier step) bool { return earlier.client == s.client && earlier.action == drop }
 		if slices.ContainsFunc(steps[max(0, i-3):i], wasLost) {
-			wills = append(wills, *former.login.will)
+			wills = append(wills, *previous.login.will)
 		}
 	}
 	return wills

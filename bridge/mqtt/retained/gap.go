@@ -5,7 +5,9 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
+	"time"
 
+	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/table"
@@ -14,6 +16,8 @@ import (
 // A replica that was away during a burst begins its log at the leader's start, without the leader's rescued messages. If it is
 // elected before the table has them, it has to skip their records. It writes the end of that gap to the table, ahead of its
 // position. The gateways that have rescued messages from the gap then write them, instead of taking them for covered.
+
+const fillPause = time.Minute // after an error of fillGap
 
 // gapKey returns the table's key for the end of a partition's last gap.
 func gapKey(p metadata.PartitionID) string { return positionKey(p) + "/gap" }
@@ -44,8 +48,11 @@ func (i *Index) findGap(log *segstore.Log, from int64) int64 {
 // mayFill reports whether the range may have messages from a gap that fillGaps has not checked yet.
 func (r rescuedRange) mayFill(gapEnd int64) bool { return max(r.from, r.checkedGap) < gapEnd }
 
-// fillGaps writes the rescued messages that a leader has skipped.
+// fillGaps writes the rescued messages that a leader has skipped. After an error it pauses, since each attempt reads the log.
 func (i *Index) fillGaps(ctx context.Context) {
+	if time.Now().Before(i.fillRetryAt) {
+		return
+	}
 	for _, r := range i.rescued.allRanges() {
 		p := r.log.Partition()
 		position := i.committedPosition(p)
@@ -54,9 +61,14 @@ func (i *Index) fillGaps(ctx context.Context) {
 		if !isDue || r.log.HighWatermark() < position { // the replica here is catching up
 			continue
 		}
-		if err := i.fillGap(ctx, r, position); err == nil { // otherwise Run calls again
+		switch err := i.fillGap(ctx, r, position); {
+		case err == nil:
 			i.rescued.noteChecked(p, end)
 			i.tidyRescued()
+		case ctx.Err() == nil:
+			i.fillRetryAt = time.Now().Add(fillPause)
+			i.c.Logger.Warn("mqtt: retained messages that a leader has skipped can't be restored yet", incident.TaskFailed.Attr(),
+				"partition", p.String(), "error", err)
 		}
 	}
 }

@@ -93,6 +93,8 @@ type Index struct {
 	// Only Run uses these.
 	led  map[metadata.PartitionID]*progress // of the partitions that this gateway leads
 	ends map[expiring]time.Time             // when these messages expire
+
+	fillRetryAt time.Time // see fillGaps
 }
 
 // New returns an Index with the messages of the table and of Config.RescueDir.

@@ -213,8 +213,8 @@ func TestRescueFilesStaySmall(t *testing.T) {
 	})
 }
 
-// A gateway that was away during the burst is elected, and skips the records. The former leader comes back with their messages.
-func TestFormerLeaderFillsGap(t *testing.T) {
+// A gateway that was away during the burst is elected, and skips the records. The previous leader comes back with their messages.
+func TestPreviousLeaderFillsGap(t *testing.T) {
 	for name, age := range map[string]time.Duration{"before the first update": 0, "later": 2 * updateInterval} {
 		t.Run(name, func(t *testing.T) {
 			inSmallSite(t, func(t *testing.T, s *site) {
@@ -238,8 +238,12 @@ func TestFormerLeaderFillsGap(t *testing.T) {
 				s.publish(0, "replaced", "new")
 				s.publish(0, "deleted", "")
 				time.Sleep(2 * updateInterval)
+				s.failures = 1
 				defer s.start("a").stop()
-				time.Sleep(time.Minute)
+				if lines := strings.Join(s.incidents(), "\n"); !strings.Contains(lines, "can't be restored yet") {
+					t.Errorf("the failed write is not reported:\n%s", lines)
+				}
+				time.Sleep(2 * fillPause)
 				b.expect(t, map[string]string{"valve": "closed", "repeated": "open", "replaced": "new"})
 				if files := s.filesOf("a"); len(files) > 0 {
 					t.Errorf("the table has all messages, but there are still files: %v", files)

@@ -29,15 +29,16 @@ import (
 
 // site has one journal and one table, which all its gateways use, as if replication took no time.
 type site struct {
-	t       *testing.T
-	disk    *vfstest.PowerCut
-	store   *segstore.Store
-	records *ingest.Accumulator
-	leader  atomic.Pointer[string] // of all partitions
-	holder  share.Holder           // of the next messages
-	isUnset bool                   // the clock is not set, and shows 1970
-	isDown  atomic.Bool            // no partition can be read
-	dir     string                 // has the RescueDir of each gateway; "" for none
+	t        *testing.T
+	disk     *vfstest.PowerCut
+	store    *segstore.Store
+	records  *ingest.Accumulator
+	leader   atomic.Pointer[string] // of all partitions
+	holder   share.Holder           // of the next messages
+	isUnset  bool                   // the clock is not set, and shows 1970
+	isDown   atomic.Bool            // no partition can be read
+	failures int                    // the first writes of a gateway that starts fail
+	dir      string                 // has the RescueDir of each gateway; "" for none
 
 	mu       sync.Mutex
 	values   map[string][]byte // the table
@@ -152,7 +153,7 @@ type gateway struct {
 }
 
 func (s *site) start(name string) *gateway {
-	g := &gateway{table: &fakeTable{s: s}}
+	g := &gateway{table: &fakeTable{s: s, failures: s.failures}}
 	log := slog.New(slog.NewTextHandler(s, nil))
 	c := Config{Table: g.table, Logs: s.log, Store: s.store, Logger: log, IsSplit: func(topic string) bool { return topic == "split" },
 		Leads: func(metadata.PartitionID) bool { return *s.leader.Load() == name }}
@@ -220,6 +221,7 @@ type fakeTable struct {
 
 	view          map[string][]byte // what Get returns in place of the table, until the next write; nil for the table
 	isUncommitted bool
+	failures      int // of the next writes
 
 	afterRange func(prefix string) // is called when Range has read the table
 }
@@ -275,6 +277,13 @@ func (f *fakeTable) Range(prefix string) iter.Seq2[string, []byte] {
 func (f *fakeTable) PutAll(_ context.Context, changes []table.Change) {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
+	if f.failures > 0 {
+		f.failures--
+		for i := range changes {
+			changes[i].Err = errors.New("the table has no leader")
+		}
+		return
+	}
 	if f.isCut {
 		f.parked = append(f.parked, changes...)
 		return
