@@ -18,8 +18,8 @@ import (
 	"cistern/gossip/porttest"
 )
 
-// On a site, a device takes its client id back at another gateway, the operator frees the id, and a removed user is
-// disconnected at another gateway.
+// On a site, two users have the same client id, the operator frees the id, and a removed user is disconnected
+// at another gateway.
 func TestAccessOnSite(t *testing.T) {
 	t.Parallel()
 	var addresses [2]string
@@ -54,17 +54,25 @@ func TestAccessOnSite(t *testing.T) {
 		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: %s", why)
 	}
 	device := connect(0, "adam")
-	device.Publish("a", 1, false, "x").Wait()
-	await.True(t, func() bool { _, ok := b.sessions.Publisher("plc"); return ok }, "the publisher at the other gateway")
+	await.True(t, func() bool { o, _ := b.sessions.IDOwner("plc"); return o.User == "adam" }, "the id's owner at the other gateway")
 	squatter := connect(1, "eve")
-	await.True(t, func() bool { _, ok := a.tables.sessions.Get("plc"); return ok }, "the session at the other gateway")
+	await.True(t, func() bool { _, ok := a.tables.sessions.Get(session.Key("plc", "eve")); return ok }, "the session at the other gateway")
+	device.Disconnect(0)
 	device = connect(0, "adam")
-	awaitEnd(squatter, "the id was taken back")
+	for _, c := range []paho.Client{device, squatter} {
+		if token := c.Publish("a", 1, false, "x"); token.Wait() && token.Error() != nil {
+			t.Fatalf("a message while two users have the id: %v", token.Error())
+		}
+	}
+	if all := b.Status().MQTT.Problems; len(all) != 1 || all[0].Kind != mqtt.ClientIDShared || all[0].User != "eve" {
+		t.Errorf("got the problems %+v, want one for eve's use of the id", all)
+	}
 
 	if err := a.forgetDevice(ctx, status.DeviceOrder{Client: "plc"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "the id was freed")
+	awaitEnd(squatter, "the id was freed at another gateway")
 	if err := a.forgetDevice(ctx, status.DeviceOrder{Client: "plc"}); !errors.Is(err, session.ErrUnknownClient) {
 		t.Errorf("the second time: got %v, want ErrUnknownClient", err)
 	}

@@ -87,7 +87,7 @@ func (a *Agent) startRelay(parts *supervisor) {
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Report: a.mqtt.reportShortage, Logger: a.log,
-		Publishers: a.tables.publishers, Expiry: a.config.MQTT.SessionExpiry,
+		IDOwners: a.tables.idOwners, Expiry: a.config.MQTT.SessionExpiry,
 		Publish: func(client string, o session.Owner, w *session.Will, done func(error)) {
 			(*server).PublishWill(client, o, w, done)
 		},

@@ -17,7 +17,7 @@ import (
 type tables struct {
 	sessions       *table.Table
 	parkedSessions *table.Table // see session.Config.Parked; nil on a site of one
-	publishers     *table.Table // of client ids, see session.Registry
+	idOwners       *table.Table // see session.Registry; data directories have it under its first name, "publishers"
 	lastValues     *table.Table // of retained messages
 	shares         shares
 	all            []*table.Table // also those of other parts; they run as one part
@@ -26,7 +26,7 @@ type tables struct {
 // openTables opens the tables of the MQTT server, and the site's users.
 func (a *Agent) openTables() (err error) {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
-	a.tables.publishers = a.openTable(table.Config{Name: "publishers", BytesMax: session.PublishersBytes})
+	a.tables.idOwners = a.openTable(table.Config{Name: "publishers", BytesMax: session.IDOwnersBytes})
 	if a.hasPeers() {
 		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
 		if err := a.site.OpenUsers(a.openTable); err != nil {

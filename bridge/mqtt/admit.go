@@ -41,15 +41,13 @@ func (s *Server) admit(nc net.Conn, l *listener) bool {
 
 // admitClient counts c for its holder, after the login. It returns an error if c has to give way.
 func (s *Server) admitClient(c *conn) error {
-	s.mu.Lock()
-	replacesOther := s.clients[c.client] != nil
-	s.mu.Unlock()
 	user := ""
 	if c.certified || s.config.Auth != nil { // without users, a client may send any name
 		user = c.verifiedUser()
 	}
 	c.holder = share.HolderOf(user, addressOf(c.net.RemoteAddr()))
 	c.isClient.Store(true)
+	replacesOther := slices.ContainsFunc(c.connectedKeys(), c.mayUseSession)
 	switch {
 	case c.slot.LogIn(c.holder.User, replacesOther):
 		return nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -38,6 +39,9 @@ func (c *client) isClosed() bool {
 
 // anyUser is an Authenticator that accepts every password.
 type anyUser struct{ fakeUsers }
+
+// Has is true for the names that tests use for users, and never for client ids.
+func (anyUser) Has(user string) bool { return slices.Contains([]string{"adam", "eve", "nobody"}, user) }
 
 func (anyUser) Authenticate(context.Context, netip.Addr, string, []byte) error { return nil }
 
@@ -161,7 +165,7 @@ func TestEndDuringLogin(t *testing.T) {
 		defer close(done)
 		c.end(packet.QuotaExceeded, "there are too many")
 	}()
-	if _, err := c.identify(context.Background(), &packet.Connect{Version: packet.V5, HasUserName: true, UserName: []byte("press"), ClientID: []byte("7")}); err != nil {
+	if err := c.identify(context.Background(), &packet.Connect{Version: packet.V5, HasUserName: true, UserName: []byte("press"), ClientID: []byte("7")}); err != nil {
 		t.Error(err)
 	}
 	<-done

@@ -39,41 +39,41 @@ type conn struct {
 	isPlain  bool            // net is the TCP connection itself, without TLS or WebSocket
 
 	// Set by the serving goroutine during the login, and constant after it.
-	version      packet.Version
-	isBridge     bool            // a Mosquitto bridge with MQTT 3.1 or 3.1.1
-	certified    bool            // user is from the certificate
-	unverified   bool            // user is only what the client claims, see listener.ignoresPasswords
-	isNew        bool            // the client asked for a new session
-	notice       string          // the topic on which a Mosquitto bridge reports its state, else ""
-	client       string          // set with mu held, since endLocked logs it
-	user         string          // the same; as the client sent it, or from its certificate
-	holder       share.Holder    // set before isClient
-	rights       Rights          // nil if the client may use every topic
-	keepAlive    time.Duration   // 1.5 times the keep alive; 0 without one
-	router       *Router         // nil before the CONNACK
-	clientLimits clientLimits    // set with mu held
-	ctx          context.Context // ends with the connection; replaced once with mu held, see renewContext
-	cancel       context.CancelFunc
+	version       packet.Version
+	isBridge      bool            // a Mosquitto bridge with MQTT 3.1 or 3.1.1
+	certified     bool            // user is from the certificate
+	unverified    bool            // user is only what the client claims, see listener.ignoresPasswords
+	isNew         bool            // the client asked for a new session
+	hasAssignedID bool            // the server has made up the client id, so it is used only once
+	notice        string          // the topic on which a Mosquitto bridge reports its state, else ""
+	client        string          // set with mu held, since endLocked logs it
+	user          string          // the same; as the client sent it, or from its certificate
+	sessionKey    string          // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
+	holder        share.Holder    // set before isClient
+	rights        Rights          // nil if the client may use every topic
+	keepAlive     time.Duration   // 1.5 times the keep alive; 0 without one
+	router        *Router         // nil before the CONNACK
+	clientLimits  clientLimits    // set with mu held
+	ctx           context.Context // ends with the connection; replaced once with mu held, see renewContext
+	cancel        context.CancelFunc
 
 	// Only the serving goroutine uses these fields. Devices reads the atomic fields of activity.
-	in                *packet.Reader
-	clock             readClock
-	activity          activity
-	scratch           *scratch // nil while no packet is handled
-	routed            destinations
-	postponed         []postponement  // see postpone; changed with mu held, since resendTimer reads it
-	reader            *fanout.Reader  // nil without subscriptions
-	unsaved           map[string]bool // filters of subscriptions that could not be saved with the session
-	found             *session.State  // the session from earlier connections while it is restored, or nil
-	takenFrom         *session.Owner  // of the connection from which c took its client id back, see mayEndSession
-	replacedAddress   string          // of the connection from which c took over the client id
-	nextPublisherNote time.Duration   // since Server.began, see notePublisher
-	aliases           []string        // MQTT 5 topic aliases; index alias-1
-	aliasBytes        int             // size of aliases, reserved from Server.memory
-	expiry            uint32          // see session.Client; an MQTT 5 client may change it with its DISCONNECT
-	reliableCount     uint32          // of its messages at QoS 1 and 2, which a later one at QoS 0 must not overtake
-	noLocal           bool            // a subscription has No Local, so records need the client id
-	hasNoRoom         bool            // the store had no room for the session that the client asked for
+	in              *packet.Reader
+	clock           readClock
+	activity        activity
+	scratch         *scratch // nil while no packet is handled
+	routed          destinations
+	postponed       []postponement  // see postpone; changed with mu held, since resendTimer reads it
+	reader          *fanout.Reader  // nil without subscriptions
+	unsaved         map[string]bool // filters of subscriptions that could not be saved with the session
+	found           *session.State  // the session from earlier connections while it is restored, or nil
+	replacedAddress string          // of the connection from which c took over the client id
+	aliases         []string        // MQTT 5 topic aliases; index alias-1
+	aliasBytes      int             // size of aliases, reserved from Server.memory
+	expiry          uint32          // see session.Client; an MQTT 5 client may change it with its DISCONNECT
+	reliableCount   uint32          // of its messages at QoS 1 and 2, which a later one at QoS 0 must not overtake
+	noLocal         bool            // a subscription has No Local, so records need the client id
+	hasNoRoom       bool            // the store had no room for the session that the client asked for
 
 	// mu guards the fields up to deliveries. Acks enter the output in the order of their PUBLISHes. At most one goroutine,
 	// the writer, writes the output, and output.writing is set until it is done.

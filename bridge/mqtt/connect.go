@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
 	"time"
 
@@ -24,7 +23,7 @@ const userNameMax = 1024
 // loginTime limits the time from a CONNECT to its answer. Most devices wait for less.
 const loginTime = time.Minute
 
-// connect reads and answers the CONNECT. After a success, c is the only connection with its client id. connect returns the
+// connect reads and answers the CONNECT. After a success, c is the only connection with its session key. connect returns the
 // session to restore, or nil if the session is new.
 func (c *conn) connect() (*session.State, error) {
 	p, err := c.readConnect()
@@ -35,7 +34,7 @@ func (c *conn) connect() (*session.State, error) {
 	c.slot.BeginLogin()
 	ctx, cancel := context.WithTimeout(c.ctx, loginTime)
 	defer cancel()
-	assigned, err := c.identify(ctx, p)
+	err = c.identify(ctx, p)
 	if err == nil {
 		err = c.s.admitClient(c)
 	}
@@ -43,22 +42,13 @@ func (c *conn) connect() (*session.State, error) {
 		c.refuse(err)
 		return nil, err
 	}
-	if err := c.s.claimID(ctx, c); err != nil {
-		c.refuse(sessionRefusal(err, ""))
-		return nil, err
-	}
-	if err := c.checkLogin(); err != nil { // watchLogins may have run while c waited for its client id
-		c.s.releaseID(c)
-		c.refuse(&packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()})
-		return nil, err
-	}
-	s, err := c.openSession(ctx, p)
+	c.registerID() // before its session exists, which could make it the owner of an id that is not registered
+	s, err := c.takeSession(ctx, p)
 	if err != nil {
-		c.s.releaseID(c)
-		c.refuse(sessionRefusal(err, "its session can't be found: "))
+		c.refuse(err)
 		return nil, err
 	}
-	c.connected(p, assigned, s != nil)
+	c.connected(p, s != nil)
 	return s, nil
 }
 
@@ -96,44 +86,43 @@ func (c *conn) readConnect() (*packet.Connect, error) {
 }
 
 // identify checks the user of the client. It assigns a client id if the CONNECT has none.
-func (c *conn) identify(ctx context.Context, p *packet.Connect) (assigned bool, err error) {
+func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 	if p.Properties.Has(packet.AuthenticationMethod) {
-		return false, &packet.Error{Reason: packet.BadAuthenticationMethod, Detail: "enhanced authentication is not supported"}
+		return &packet.Error{Reason: packet.BadAuthenticationMethod, Detail: "enhanced authentication is not supported"}
 	}
 	switch {
 	case len(p.ClientID) > clientIDMax:
-		return false, &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "the client id is too long"}
+		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "the client id is too long"}
 	case len(p.UserName) > userNameMax:
-		return false, &packet.Error{Reason: packet.BadUserNameOrPassword, Detail: "the user name is too long"}
+		return &packet.Error{Reason: packet.BadUserNameOrPassword, Detail: "the user name is too long"}
 	case len(p.ClientID) == 0 && p.Version != packet.V5 && !p.CleanStart:
-		return false, &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "an empty client id needs a clean session"}
+		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "an empty client id needs a clean session"}
 	}
 	c.setNames(string(p.ClientID), string(p.UserName))
 	if err := c.listener.config.checkClientID(c.client); err != nil {
-		return false, err
+		return err
 	}
 	if limit := c.s.limits.PayloadBytes; limit > 0 && len(p.Will.Payload) > limit {
-		return false, &packet.Error{Reason: packet.QuotaExceeded, Detail: fmt.Sprintf("its will is larger than max_payload_bytes = %d", limit)}
+		return &packet.Error{Reason: packet.QuotaExceeded, Detail: fmt.Sprintf("its will is larger than max_payload_bytes = %d", limit)}
 	}
 	if err := c.authenticate(ctx, p); err != nil {
-		return false, err
+		return err
 	}
 	if err := c.login.Check(c.s.config.Accounts); err != nil {
-		return false, &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
+		return &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
 	if c.listener.config.UserAsClientID {
 		if c.user == "" {
-			return false, &packet.Error{Reason: packet.NotAuthorized, Detail: "no user name, and this listener needs one as client id (user_as_client_id)"}
+			return &packet.Error{Reason: packet.NotAuthorized, Detail: "no user name, and this listener needs one as client id (user_as_client_id)"}
 		}
 		c.setNames(c.user, c.user)
 	}
 	if c.client == "" {
 		c.setNames(AssignedIDPrefix+strings.ToLower(rand.Text()), c.user)
-		assigned = true
-		c.nextPublisherNote = math.MaxInt64 // the id is used only once
+		c.hasAssignedID = true
 	}
 	c.rights = c.s.rightsOf(c.owner(), c.client)
-	return assigned, nil
+	return nil
 }
 
 // AssignedIDPrefix begins the client ids that the server assigns to clients that send an empty one.
@@ -195,7 +184,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 }
 
 // connected sends a successful CONNACK, and prepares c for packets.
-func (c *conn) connected(p *packet.Connect, assigned, isPresent bool) {
+func (c *conn) connected(p *packet.Connect, isPresent bool) {
 	c.in.SetSizeMax(c.s.limits.PacketBytes)
 	c.router, c.isNew = c.s.config.Router(), p.CleanStart
 	keepAlive := c.keepAliveOf(p)
@@ -208,7 +197,7 @@ func (c *conn) connected(p *packet.Connect, assigned, isPresent bool) {
 
 	ack := packet.Connack{SessionPresent: isPresent}
 	if c.version == packet.V5 {
-		c.addLimits(&ack.Properties, assigned)
+		c.addLimits(&ack.Properties)
 		if seconds := uint32(keepAlive / time.Second); seconds != uint32(p.KeepAlive) {
 			ack.Properties.SetNumber(packet.ServerKeepAlive, seconds)
 		}
@@ -235,7 +224,7 @@ func (c *conn) keepAliveOf(p *packet.Connect) time.Duration {
 
 // addLimits adds the limits of the server to the CONNACK of an MQTT 5 client. Properties with default values are omitted, like
 // those for QoS 2, wildcards and retained messages.
-func (c *conn) addLimits(props *packet.Properties, assigned bool) {
+func (c *conn) addLimits(props *packet.Properties) {
 	limits := &c.s.limits
 	props.SetNumber(packet.ReceiveMaximum, uint32(limits.ReceiveMaximum))
 	props.SetNumber(packet.MaximumPacketSize, uint32(limits.PacketBytes))
@@ -244,7 +233,7 @@ func (c *conn) addLimits(props *packet.Properties, assigned bool) {
 	if c.expiry == 0 {
 		props.SetNumber(packet.TopicAliasMaximum, topicAliasesMax)
 	}
-	if assigned {
+	if c.hasAssignedID {
 		props.SetField(packet.AssignedClientID, []byte(c.client))
 	}
 }

@@ -73,7 +73,7 @@ type fakeUsers struct{ busy bool }
 
 func (u fakeUsers) Problem() error { return nil }
 
-func (u fakeUsers) Has(string) bool { return true }
+func (u fakeUsers) Has(user string) bool { return user == "eve" }
 
 func (u fakeUsers) Authenticate(_ context.Context, _ netip.Addr, user string, password []byte) error {
 	switch {

@@ -2,9 +2,7 @@ package mqtt
 
 import (
 	"iter"
-	"maps"
 	"math"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -86,10 +84,7 @@ func (a *activity) qos() (all []int) {
 // gateway of the site. They are in no order. A client that connects meanwhile may be returned twice.
 func (s *Server) Devices() iter.Seq[Device] {
 	return func(yield func(Device) bool) {
-		s.mu.Lock()
-		connected := slices.Collect(maps.Values(s.clients))
-		s.mu.Unlock()
-		now := time.Now()
+		connected, now := s.connectedClients(), time.Now()
 		for _, c := range connected {
 			if !yield(c.device(now)) {
 				return

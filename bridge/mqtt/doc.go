@@ -21,8 +21,8 @@
 // # Access
 //
 // A listener can use TLS and WebSocket: see listener.open. The user of a client comes from its password or its
-// certificate. [Access] decides which topics the user may publish to and receive. While a user has a session, no other
-// user can connect with its client id, except the last publisher of that id: see owner.go. A connection ends when
+// certificate. [Access] decides which topics the user may publish to and receive. Client ids are scoped by user, so no
+// user can end, read or block the session of another: see clientid.go. A connection ends when
 // its user, password or certificate is no longer valid: see [Login].
 //
 // # Problems

@@ -250,7 +250,7 @@ func (c *conn) registerUnsettled() *unsettledConn {
 	u := &unsettledConn{c, make(chan struct{})}
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	c.s.unsettled[c.client] = append(c.s.unsettled[c.client], u)
+	c.s.unsettled[c.sessionKey] = append(c.s.unsettled[c.sessionKey], u)
 	return u
 }
 
@@ -263,9 +263,9 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 	close(u.settled)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unsettled[c.client] = slices.DeleteFunc(s.unsettled[c.client], func(x *unsettledConn) bool { return x == u })
-	if len(s.unsettled[c.client]) == 0 {
-		delete(s.unsettled, c.client)
+	s.unsettled[c.sessionKey] = slices.DeleteFunc(s.unsettled[c.sessionKey], func(x *unsettledConn) bool { return x == u })
+	if len(s.unsettled[c.sessionKey]) == 0 {
+		delete(s.unsettled, c.sessionKey)
 	}
 }
 
@@ -294,7 +294,7 @@ func (c *conn) closeSession(err error) {
 		c.releaseDeliveries()
 	}
 	c.mu.Unlock()
-	c.s.sessions.Close(c.client, end)
+	c.s.sessions.Close(c.sessionKey, end)
 }
 
 // lingerMax limits the time in which the input of a closing connection is read, in multiples of Limits.LingerTime. Before the

@@ -291,7 +291,7 @@ func (c *conn) restoreIncoming(s *session.State) {
 // awaitUnsettled waits for the results of records from the client's earlier connections to this gateway.
 func (c *conn) awaitUnsettled(ctx context.Context) {
 	c.s.mu.Lock()
-	open := slices.Clone(c.s.unsettled[c.client])
+	open := slices.Clone(c.s.unsettled[c.sessionKey])
 	c.s.mu.Unlock()
 	for _, o := range open {
 		_ = retry.Await(ctx, o.settled)
@@ -304,7 +304,7 @@ func (c *conn) recoverIDs(s *session.State) {
 	defer cancel()
 	c.awaitUnsettled(ctx)
 	// A gateway that can save the session is in touch with its site, and finds all records.
-	if err := c.s.sessions.Save(ctx, c.client, func() *session.State { return s }); err != nil && !session.HasNoRoom(err) {
+	if err := c.s.sessions.Save(ctx, c.sessionKey, func() *session.State { return s }); err != nil && !session.HasNoRoom(err) {
 		c.end(packet.ServerBusy, "its QoS 2 messages can't be searched now: "+err.Error())
 		return
 	}

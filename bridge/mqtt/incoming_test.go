@@ -46,14 +46,16 @@ func (s *gatewaySessions) Append(ctx context.Context, p metadata.PartitionID, r 
 
 var errFailed = errors.New("this gateway has failed")
 
+func (*gatewaySessions) Keys(context.Context, string) ([]session.KeyUse, error) { return nil, nil }
+
 func (s *gatewaySessions) Open(_ context.Context, c *session.Client) (*session.State, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	state, known := s.states[c.ID]
-	wasOpen := s.isOpen[c.ID]
-	s.isOpen[c.ID] = true
+	state, known := s.states[c.Key]
+	wasOpen := s.isOpen[c.Key]
+	s.isOpen[c.Key] = true
 	if !known || c.CleanStart {
-		s.states[c.ID] = &session.State{}
+		s.states[c.Key] = &session.State{}
 		return nil, nil
 	}
 	state = copyState(state)

@@ -73,6 +73,9 @@ func (m *lastingMemory) claim(c *conn, size int64) share.Claim {
 	}}
 }
 
+// SessionKey implements fanout.Client. Any goroutine may call it after the login.
+func (c *conn) SessionKey() string { return c.sessionKey }
+
 // Memory implements fanout.Client. Any goroutine may call it.
 func (c *conn) Memory() packet.Budget { return (*lastingBudget)(c) }
 

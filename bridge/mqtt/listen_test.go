@@ -100,9 +100,7 @@ func TestACLOfAListener(t *testing.T) {
 				published = append(published, topic)
 			}
 		}
-		g.mu.Lock()
-		owner := g.clients["c"].owner()
-		g.mu.Unlock()
+		owner := g.connectedClients()[0].owner()
 		for _, topic := range topics {
 			done := make(chan error, 1)
 			g.PublishWill("c", owner, &session.Will{Message: packet.Publish{Topic: []byte(topic)}}, func(err error) { done <- err })
@@ -139,8 +137,13 @@ func TestUnverifiedNameGetsNoSessionOfTheUser(t *testing.T) {
 			if isAway {
 				owner.leave(packet.Disconnect{})
 			}
-			impostor := g.on(1).dial(packet.V5)
-			impostor.expectConnack(packet.ClientIdentifierNotValid, id, withLogin("adam", ""), keepSession)
+			impostor, isPresent := g.on(1).resume(packet.V5, id, withLogin("adam", ""))
+			if isPresent {
+				t.Errorf("%s, away %v: the impostor has the user's session", id, isAway)
+			}
+			if !isAway {
+				owner.ping()
+			}
 			impostor.nc.Close()
 			again, isPresent := g.resume(packet.V5, id, withLogin("adam", ""))
 			if !isPresent {

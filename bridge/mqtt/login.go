@@ -3,8 +3,6 @@ package mqtt
 import (
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"time"
 
 	"cistern/bridge/certs"
@@ -78,10 +76,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 			continue
 		}
 		checked = revision
-		s.mu.Lock()
-		connected := slices.Collect(maps.Values(s.clients))
-		s.mu.Unlock()
-		for _, c := range connected {
+		for _, c := range s.connectedClients() {
 			if c.checkLogin() == nil {
 				c.checkRights()
 			}

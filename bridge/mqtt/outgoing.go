@@ -81,7 +81,7 @@ func (c *conn) sendHeld(h *held) {
 // does not delay its deliveries: the gateway's status names it. sendHeld calls it.
 func (c *conn) saveDeliveries() {
 	for {
-		err := c.s.sessions.Save(c.ctx, c.client, c.state)
+		err := c.s.sessions.Save(c.ctx, c.sessionKey, c.state)
 		if err == nil || session.HasNoRoom(err) || retry.Sleep(c.ctx, time.Second) != nil {
 			return
 		}

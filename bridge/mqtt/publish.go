@@ -189,7 +189,6 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	if c.rights != nil && !c.rights.MayPublish(d.topic) {
 		return errDenied
 	}
-	c.notePublisher()
 	client := ""
 	if c.noLocal {
 		client = c.client
@@ -244,5 +243,5 @@ func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *l
 	if p.QoS == 0 {
 		return c.s.newLiveCopy(d, r, nil)
 	}
-	return c.s.newLiveCopy(d, r, &repeatable{c.client, p.PacketID})
+	return c.s.newLiveCopy(d, r, &repeatable{c.client, c.verifiedUser(), p.PacketID})
 }

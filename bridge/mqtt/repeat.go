@@ -27,7 +27,7 @@ type brokenPublishes struct {
 
 // brokenPublish identifies a PUBLISH.
 type brokenPublish struct {
-	client  string
+	session string // conn.sessionKey
 	flags   byte
 	length  int
 	content uint32 // checksum without the packet id, which may change in the repetition; 0 if unknown
@@ -39,11 +39,11 @@ type repeats struct {
 }
 
 // isRepeat adds a PUBLISH, and reports whether it is a repetition.
-func (b *brokenPublishes) isRepeat(client string, h packet.Header, content uint32) bool {
+func (b *brokenPublishes) isRepeat(sessionKey string, h packet.Header, content uint32) bool {
 	if h.Flags&packet.FlagDup != 0 {
 		return true
 	}
-	key := brokenPublish{client: client, flags: h.Flags, length: h.Length, content: content}
+	key := brokenPublish{session: sessionKey, flags: h.Flags, length: h.Length, content: content}
 	now := time.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -85,7 +85,7 @@ func (c *conn) isTolerated(err error, p *packet.Publish, h packet.Header, body [
 	if p.QoS > 0 {
 		rest = rest[2:]
 	}
-	return h.Cut || c.s.broken.isRepeat(c.client, h, contentOf(p.Topic, rest))
+	return h.Cut || c.s.broken.isRepeat(c.sessionKey, h, contentOf(p.Topic, rest))
 }
 
 // isCut reports whether a too large packet is read to its end and then refused. Otherwise the connection is closed. That
@@ -95,5 +95,5 @@ func (c *conn) isCut(h packet.Header, err error) bool {
 	if c.version == 0 || h.Type != packet.TypePublish || !errors.As(err, &wrong) || wrong.Reason != packet.PacketTooLarge {
 		return false
 	}
-	return c.version != packet.V5 || c.s.broken.isRepeat(c.client, h, 0)
+	return c.version != packet.V5 || c.s.broken.isRepeat(c.sessionKey, h, 0)
 }

@@ -46,9 +46,9 @@ type Server struct {
 	mu         sync.Mutex
 	listeners  []*listener
 	conns      map[*conn]struct{}
-	clients    map[string]*conn            // by client id
+	clients    map[string]*conn            // by session key
 	clientsMax int                         // the most that were connected at once
-	unsettled  map[string][]*unsettledConn // by client id
+	unsettled  map[string][]*unsettledConn // by session key
 	packets    share.Limit                 // memory for packets from clients
 	nextSearch time.Time                   // makeRoom does nothing before this time
 	stopping   atomic.Bool                 // no new connections, no new messages; set with mu held
@@ -128,6 +128,7 @@ func (s *Server) Run(ctx context.Context) error {
 		accepting.Go(func() { s.sysTopics.watchConnection(ctx, topic, state) })
 	}
 	accepting.Go(func() { s.watchLogins(ctx) })
+	accepting.Go(func() { s.renewIDs(ctx) })
 	<-ctx.Done()
 	s.stop()
 	accepting.Wait()

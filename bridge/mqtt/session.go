@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -20,29 +19,29 @@ import (
 // openSession returns the client's session, or nil if it has none.
 func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.State, error) {
 	client := &session.Client{
-		ID: c.client, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
-		MayEndSession: c.mayEndSession, OnlyResumes: c.hasNoRights(), TookOver: c.keepsIDUntil.Load() != 0,
+		Key: c.sessionKey, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
+		OnlyResumes: c.hasNoRights(), TookOver: c.keepsIDUntil.Load() != 0,
 		TakenOver: func() { c.end(packet.SessionTakenOver, "the client has connected to another gateway") },
 		GiveWay:   func() { c.GiveWay("sessions") },
 		IsIdle:    c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
-	if p.HasWill && err == nil {
+	if err != nil {
+		return nil, err
+	}
+	if p.HasWill {
 		c.isNeededOnSite.Store(true)
-		c.s.forgetWill(c.client)
+		c.s.forgetWill(c.client, c.verifiedUser())
 	}
 	c.expiry = client.Expiry
 	c.hasNoRoom = c.expiry != expiryOf(p)
 	if client.TookOver {
 		c.keepID()
 	}
-	if from := cmp.Or(c.takenFrom, client.TakenFrom); from != nil && err == nil {
-		c.reportTakenBack(*from)
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.needsSession = c.hasNoRoom && client.OnlyResumes
-	return s, err
+	return s, nil
 }
 
 // isSessionIdle implements session.Client.IsIdle. The session store calls it.
@@ -285,7 +284,7 @@ func (c *conn) saveSubscriptions() error {
 func (c *conn) saveWithin(timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
-	return c.s.sessions.Save(ctx, c.client, c.state)
+	return c.s.sessions.Save(ctx, c.sessionKey, c.state)
 }
 
 // LivePositions returns offsets. Subscribers that are not behind have received all records below them.
@@ -312,7 +311,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 			err = s.config.Appender.Append(noWait, d.partition, r, willStored(done), 0)
 		}
 		if s.noteError(err) {
-			s.publishUnstored(s.newLiveCopy(d, r, &repeatable{client: client}))
+			s.publishUnstored(s.newLiveCopy(d, r, &repeatable{client: client, user: o.User}))
 		}
 	}
 	switch {

@@ -15,24 +15,25 @@ import (
 	"cistern/gossip/sys"
 )
 
-// claimID makes c the connection of its client id. If another connection has the id, claimID ends it first, and waits
-// until it accepts no more messages. So the messages of a client never come from two connections at once.
-func (s *Server) claimID(ctx context.Context, c *conn) error {
+// claimID makes c the connection of a session key. If another connection has the key, claimID ends it first, and waits
+// until it accepts no more messages. So the messages of a client never come from two connections at once. The error is a
+// *session.OwnerError if c may not end that connection.
+func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 	for {
 		s.mu.Lock()
-		old := s.clients[c.client]
+		c.sessionKey = key
+		old := s.clients[c.sessionKey]
 		if old == nil {
-			s.clients[c.client] = c
+			s.clients[c.sessionKey] = c
+			c.released = nil // an earlier attempt may have released another key
 			s.clientsMax = max(s.clientsMax, len(s.clients))
 			s.mu.Unlock()
 			return nil
 		}
+		use := old.keyUse()
 		s.mu.Unlock()
-		if owner := old.owner(); !c.mayUseSession(owner) {
-			if !c.mayEndSession(owner) {
-				return &session.OwnerError{Owner: owner}
-			}
-			c.takenFrom = &owner
+		if !c.mayUseSession(use) {
+			return &session.OwnerError{Owner: use.Owner}
 		}
 		c.takeOver(ctx, old)
 		if err := retry.Await(ctx, old.idReleased()); err != nil {
@@ -70,11 +71,11 @@ func (c *conn) keepID() {
 	c.keepsIDUntil.Store(int64(time.Since(c.s.began) + c.s.limits.TakeoverPause))
 }
 
-// releaseID frees the client id of c for another connection. c accepts no more messages.
+// releaseID frees the session key of c for another connection. c accepts no more messages.
 func (s *Server) releaseID(c *conn) {
 	s.mu.Lock()
-	if s.clients[c.client] == c {
-		delete(s.clients, c.client)
+	if s.clients[c.sessionKey] == c {
+		delete(s.clients, c.sessionKey)
 	}
 	if c.released != nil && c.released != closedChannel {
 		close(c.released)

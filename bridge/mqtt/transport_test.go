@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -173,7 +174,8 @@ func TestCertificateUser(t *testing.T) {
 		})
 		c := g.dial(packet.V5).secure(tc.config.Clone())
 		c.expectConnack(tc.want, "anything")
-		if tc.want == packet.Success && (g.clients["press-7"] == nil || g.clients["press-7"].user != "press-7") {
+		isPress := func(d Device) bool { return d.Client == "press-7" && d.User == "press-7" }
+		if tc.want == packet.Success && !slices.ContainsFunc(slices.Collect(g.Devices()), isPress) {
 			t.Error("client id or user is not press-7")
 		}
 		c.nc.Close()

@@ -149,8 +149,8 @@ func (s *Server) DeliverUnstored(u message.Unstored) { s.fanout.PublishUnstored(
 
 // repeatable identifies a message that its sender repeats until it is stored. Wills have the packet id 0.
 type repeatable struct {
-	client   string
-	packetID uint16
+	client, user string
+	packetID     uint16
 }
 
 // shownMessages remembers the unstored messages that subscribers have got, so that a device that repeats a command every few
@@ -183,11 +183,11 @@ func (s *shownMessages) add(sent repeatable, m *message.Message) (isRepeated boo
 }
 
 // forgetWill is called when a client connects with a will, which is a new message even if it equals the last one.
-func (s *Server) forgetWill(client string) {
+func (s *Server) forgetWill(client, user string) {
 	u := &s.unstored
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	key := maphash.Comparable(shownSeed, repeatable{client: client})
+	key := maphash.Comparable(shownSeed, repeatable{client: client, user: user})
 	delete(u.shown.current, key)
 	delete(u.shown.previous, key)
 }

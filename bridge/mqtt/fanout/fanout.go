@@ -66,6 +66,8 @@ type Subscriber interface {
 type Client interface {
 	Subscriber
 	Holder() share.Holder
+	// SessionKey identifies the session. Clients of different users may have the same client id.
+	SessionKey() string
 	// Memory returns the budget for the client's subscriptions.
 	Memory() packet.Budget
 	// GiveWay ends the connection, since its holder has the most of a thing. It does not block.

@@ -14,12 +14,13 @@ import (
 // Reader has the subscriptions of one session, and its position in each partition that they may
 // match. Its methods are for one goroutine, except Resume.
 type Reader struct {
-	f      *Fanout
-	s      Subscriber
-	client string        // for No Local
-	memory packet.Budget // for the subscriptions
-	holder share.Holder
-	shapes shapes
+	f          *Fanout
+	s          Subscriber
+	client     string        // for No Local
+	sessionKey string        // for the members of shared subscriptions
+	memory     packet.Budget // for the subscriptions
+	holder     share.Holder
+	shapes     shapes
 
 	refreshed map[metadata.PartitionID]bool // for the current request: see refresh
 
@@ -84,9 +85,9 @@ func bytesOf(filter string) int {
 // Join adds a session. saved is nil for a new session. For a session that was away, saved has its
 // positions, and the caller has to call Restore for each of its subscriptions, and then Restored.
 func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionID]int64) *Reader {
-	r := &Reader{f: f, s: s, client: client, saved: saved, memory: f.c.Memory}
+	r := &Reader{f: f, s: s, client: client, sessionKey: client, saved: saved, memory: f.c.Memory}
 	if c, ok := s.(Client); ok {
-		r.memory, r.holder = c.Memory(), c.Holder()
+		r.memory, r.holder, r.sessionKey = c.Memory(), c.Holder(), c.SessionKey()
 	}
 	if saved != nil {
 		r.holds = 1

@@ -28,7 +28,7 @@ type Share struct {
 	// Guarded by positionsMu. While it is locked, only Fanout.resumeMu may be locked.
 	positionsMu sync.Mutex
 	positions   map[metadata.PartitionID]*sharePosition
-	away        map[string]int64 // by client id: when the session of a member that is away ends, by Config.Seconds
+	away        map[string]int64 // by session key: when the session of a member that is away ends, by Config.Seconds
 
 	// Changed with Fanout.mu held, and in change.
 	creator     creator
@@ -243,7 +243,7 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	r.shapes.add(sub.Filter, 1)
 	s.change(func() {
 		s.members = append(s.members, member)
-		delete(s.away, r.client)
+		delete(s.away, r.sessionKey)
 		if s.hasGivenWay {
 			s.creator, s.hasGivenWay = by, false
 		}
@@ -270,7 +270,7 @@ func (s *Share) leave(sub *subscription) {
 		s.members = slices.DeleteFunc(s.members, func(m *subscription) bool { return m == sub })
 		delete(s.flushes, sub.reader.s)
 		if until := sub.reader.until; until != 0 && !s.hasGivenWay {
-			s.away[sub.reader.client] = until
+			s.away[sub.reader.sessionKey] = until
 		}
 	})
 	s.f.signalShares()

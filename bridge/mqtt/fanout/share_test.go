@@ -504,6 +504,7 @@ type member struct {
 
 func (m *member) Holder() share.Holder  { return share.Holder{User: m.user} }
 func (m *member) Memory() packet.Budget { return uncounted{} }
+func (m *member) SessionKey() string    { return m.user }
 func (m *member) GiveWay(string)        {}
 
 // The shared subscriptions of clients that are away count after a restart, too. They give way to those of another user.

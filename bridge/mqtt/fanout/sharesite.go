@@ -242,7 +242,7 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 	return len(clients) > 0, isSaved
 }
 
-// clients returns the clients that are members here.
+// clients returns the session keys of the clients that are members here.
 func (s *Share) clients() (all []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -252,7 +252,7 @@ func (s *Share) clients() (all []string) {
 // clientsLocked is clients for callers that hold mu.
 func (s *Share) clientsLocked() (all []string) {
 	for _, m := range s.members {
-		all = append(all, m.reader.client)
+		all = append(all, m.reader.sessionKey)
 	}
 	slices.Sort(all)
 	return all

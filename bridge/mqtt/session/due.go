@@ -40,7 +40,7 @@ func (d *Durable) awayClient(id string) (a Away, ok bool) {
 	if e == nil || cl != nil && cl.conn != nil || d.isElsewhere(e) || d.sessionOf(e) == nil {
 		return a, false
 	}
-	a = Away{Client: id, User: e.User, For: -1}
+	a = Away{Client: ClientID(id), User: e.User, For: -1}
 	ended := e.EndedAt
 	if p := d.processes[e.Process]; e.Connected && p != nil { // its gateway has died
 		ended = p.diedAt
@@ -49,6 +49,46 @@ func (d *Durable) awayClient(id string) (a Away, ok bool) {
 		a.For = time.Duration(d.clock.now()-min(ended, d.clock.now())) * time.Millisecond
 	}
 	return a, true
+}
+
+// Stored returns the sessions of the site that outlast their connections, connected or not, once this gateway's table has
+// caught up with the site. The error is that of ctx. The positions are those that were written last.
+func (d *Durable) Stored(ctx context.Context) (iter.Seq[Stored], error) {
+	if err := d.c.Table.AwaitCaughtUp(ctx); err != nil {
+		return nil, err
+	}
+	d.loadProcesses() // for the positions of idle clients; Run may not have seen the last changes yet
+	return func(yield func(Stored) bool) {
+		for _, key := range d.allKeys() {
+			if s, ok := d.storedSession(key); ok && !yield(s) {
+				return
+			}
+		}
+	}, nil
+}
+
+// allKeys returns the keys of the table, and those of clients whose entries are not written yet, sorted.
+func (d *Durable) allKeys() []string {
+	d.mu.Lock()
+	keys := slices.Collect(maps.Keys(d.clients))
+	d.mu.Unlock()
+	for key := range d.c.Table.Range("") {
+		keys = append(keys, key)
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// storedSession returns a session of Stored. ok is false if the key has none.
+func (d *Durable) storedSession(key string) (s Stored, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	e := d.find(key)
+	state := decodeState(d.sessionOf(e))
+	if state == nil {
+		return s, false
+	}
+	return Stored{Client: ClientID(key), Owner: e.Owner, State: state}, true
 }
 
 const (
@@ -142,7 +182,7 @@ func (d *Durable) handleAway(cl *client) {
 		d.published(cl, &old, nil)
 		return
 	}
-	d.c.Publish(cl.id, old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine, since it locks mu
+	d.c.Publish(ClientID(cl.id), old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine, since it locks mu
 }
 
 // published is called when the will of an entry is stored, or can't be stored now. Until it has
@@ -185,7 +225,7 @@ func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
 	stored := make(chan struct{})
 	var try func()
 	try = func() {
-		d.c.Publish(id, e.Owner, will, func(err error) {
+		d.c.Publish(ClientID(id), e.Owner, will, func(err error) {
 			if err == nil {
 				close(stored)
 				go d.dropOldWill(id, will) // in a goroutine, since it locks mu
@@ -214,7 +254,7 @@ func (d *Durable) isOldWill(id string, w *Will) bool {
 	}
 	d.lostWills++
 	if n := d.lostWills; n&(n-1) == 0 { // 1, 2, 4 and so on: there may be many
-		d.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", incident.StateLost.Attr(), "client", id, "lost", n)
+		d.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", incident.StateLost.Attr(), "client", ClientID(id), "lost", n)
 	}
 	return false
 }

@@ -28,8 +28,8 @@ type Config struct {
 	// sessions that are stored already.
 	Expiry time.Duration
 
-	// Publishers has the last publisher of each client id, see Registry. It may be nil.
-	Publishers *table.Table
+	// IDOwners has the owner of each client id, see Registry. It may be nil.
+	IDOwners *table.Table
 
 	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil on a site of one.
 	// MayPark reports whether an entry counts as saved there, since the site also confirms messages that only one
@@ -61,24 +61,26 @@ type Durable struct {
 
 	mu        sync.Mutex
 	clock     clock
-	clients   map[string]*client  // by client id
+	clients   map[string]*client  // by session key
 	processes map[uint32]*process // by Durable.process
 	dirty     []*client           // their entries have to be written; the oldest change is the first
 	failed    []*client           // their entries could not be written, and follow at the next tick
 	stalledAt time.Time           // when writing began to fail, or to take long; zero while it works
 	failure   error               // the first error since stalledAt, or nil
-	due       map[string]uint64   // by client id: when the will has to be published, or the session ends; only of clients that are away
+	due       map[string]uint64   // by session key: when the will has to be published, or the session ends; only of clients that are away
 	nextDue   uint64              // the earliest time in due, or before
-	oldWills  map[string]*Will    // by client id: wills that publishOld could not store yet; at most unwrittenMax
+	oldWills  map[string]*Will    // by session key: wills that publishOld could not store yet; at most unwrittenMax
 	lostWills int
 	expired   int // sessions that have expired
 	refused   refused
 	limit     share.Limit // of Config.Table
 
-	// publishersMu guards newPublishers, which are not in Config.Publishers yet. It is locked after mu.
-	publishersMu  sync.Mutex
-	newPublishers map[string]publisher // by client id; at most unwrittenMax
-	publisherWork chan struct{}        // has a value when there are new ones
+	keys keyIndex // of Config.Table and clients; changed with mu held
+
+	// ownersMu guards newOwners, which are not in Config.IDOwners yet. Only the lock of that table is taken under it.
+	ownersMu  sync.Mutex
+	newOwners map[string]idOwner // by client id; at most unwrittenMax
+	ownerWork chan struct{}      // has a value when there are new ones
 
 	// The entry of this process, see process.
 	started          uint64
@@ -89,7 +91,7 @@ type Durable struct {
 
 // client is a client that is connected here, or was a moment ago.
 type client struct {
-	id      string
+	id      string  // the session key
 	conn    *Client // nil if it is not connected here
 	entry   entry
 	changes int           // number of the last change of entry
@@ -126,8 +128,13 @@ func New(c Config) *Durable {
 	}
 	s := &Durable{c: c, parkWork: make(chan struct{}, 1), process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
-	s.newPublishers, s.publisherWork = map[string]publisher{}, make(chan struct{}, 1)
+	s.newOwners, s.ownerWork = map[string]idOwner{}, make(chan struct{}, 1)
 	s.limit = newLimit("sessions", TableBytes, c.Report)
+	if c.Table != nil {
+		for key := range c.Table.Range("") {
+			s.keys.set(key, true)
+		}
+	}
 	if c.Parked != nil {
 		s.loadParked()
 	}
@@ -146,9 +153,9 @@ func (d *Durable) Run(ctx context.Context) error {
 	others.Go(func() { d.park(following) })
 	running.Go(func() { d.write(ctx) })
 	running.Go(func() { d.savePositions(ctx) })
-	if d.c.Publishers != nil {
-		others.Go(func() { d.keepPublishers(ctx) })
-		others.Go(func() { d.followPublishers(ctx) })
+	if d.c.IDOwners != nil {
+		others.Go(func() { d.keepOwners(ctx) })
+		others.Go(func() { d.followOwners(ctx) })
 	}
 	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
@@ -205,7 +212,7 @@ func (d *Durable) release(cl *client) {
 	if !isKnown && isPlanned && cl.entry.Will != nil {
 		return // the table has no room for the client's will, which is not published yet
 	}
-	delete(d.clients, cl.id)
+	d.dropClient(cl.id)
 	if isKnown && !isPlanned {
 		d.plan(cl.id, e) // if the client's new gateway has died, findDead did not plan it
 	}
@@ -225,6 +232,7 @@ func (d *Durable) handleChange(key string) {
 func (d *Durable) compare(id string) (ends *Client) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	d.indexKey(id)
 	e, ok := d.stored(id)
 	cl := d.clients[id]
 	if cl != nil && cl.conn != nil {
@@ -242,7 +250,7 @@ func (d *Durable) compare(id string) (ends *Client) {
 		d.handOver(cl, e, cl.entry.State)
 		return nil
 	}
-	delete(d.clients, id)
+	d.dropClient(id)
 	d.plan(id, e)
 	return nil
 }
@@ -312,6 +320,7 @@ func (d *Durable) setEntry(id string, e *entry) *client {
 	if cl == nil {
 		cl = &client{id: id}
 		d.clients[id] = cl
+		d.keys.set(id, true)
 	}
 	cl.entry = *e
 	return cl

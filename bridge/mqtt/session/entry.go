@@ -62,9 +62,9 @@ func (e *entry) isEmpty() bool {
 
 // First bytes of the values in the table.
 const (
-	formatEntry     = 1
-	formatProcess   = 2
-	formatPublisher = 3 // in Config.Publishers
+	formatEntry   = 1
+	formatProcess = 2
+	formatIDOwner = 3 // in Config.IDOwners
 )
 
 // encode returns the value of an entry. The value of an empty entry is only its version: see

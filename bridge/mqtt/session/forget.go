@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/retry"
 )
 
-// ErrUnknownClient is the error of Forget for a client id without a session, a will and a publisher.
+// ErrUnknownClient is the error of Forget for a client id without a session, a will and an owner.
 var ErrUnknownClient = errors.New("no such client id")
 
 // Forget implements Registry.
@@ -17,31 +17,36 @@ func (d *Durable) Forget(ctx context.Context, id string) error {
 	if err := retry.Await(ctx, d.ready); err != nil {
 		return err
 	}
-	_, hasPublisher := d.findPublisher(id)
-	d.publishersMu.Lock()
-	delete(d.newPublishers, id)
-	d.publishersMu.Unlock()
-	d.mu.Lock()
-	cl, number, err := d.endSession(id)
-	d.mu.Unlock()
+	d.ownersMu.Lock()
+	_, hasOwner := d.findOwner(id)
+	delete(d.newOwners, id)
+	d.ownersMu.Unlock()
+	isKnown := hasOwner
+	for _, key := range d.keys.of(id) {
+		d.mu.Lock()
+		cl, number, err := d.endSession(key)
+		d.mu.Unlock()
+		if cl != nil {
+			isKnown, err = true, d.await(ctx, cl, number)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	switch {
-	case err != nil:
-	case cl != nil:
-		err = d.await(ctx, cl, number)
-	case !hasPublisher:
-		err = fmt.Errorf("%w: %q", ErrUnknownClient, id)
+	case !isKnown:
+		return fmt.Errorf("%w: %q", ErrUnknownClient, id)
+	case hasOwner:
+		return d.c.IDOwners.Delete(ctx, id)
 	}
-	if err == nil && hasPublisher {
-		err = d.c.Publishers.Delete(ctx, id)
-	}
-	return err
+	return nil
 }
 
 // endSession ends the session of a client and drops its will. It returns the client and the number of the change, or nil if
 // there is nothing to end. Another gateway ends its connection when it reads the entry. mu is held.
 func (d *Durable) endSession(id string) (cl *client, number int, err error) {
 	if cl = d.clients[id]; cl != nil && cl.conn != nil {
-		return nil, 0, fmt.Errorf("client %q has connected again meanwhile: switch it off or remove its user, and try again", id)
+		return nil, 0, fmt.Errorf("client %q has connected again meanwhile: switch it off or remove its user, and try again", ClientID(id))
 	}
 	old := d.find(id)
 	if old == nil || !old.Connected && old.State == nil && old.Will == nil {

@@ -38,7 +38,7 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 			time.Sleep(time.Second)
 			former.heal()
 			if tc.saves {
-				errOld, errNext := former.Save(t.Context(), old.ID, old.session), s.stores[1].Save(t.Context(), next.ID, next.session)
+				errOld, errNext := former.Save(t.Context(), old.Key, old.session), s.stores[1].Save(t.Context(), next.Key, next.session)
 				if !errors.Is(errOld, errElsewhere) || errNext != nil {
 					t.Errorf("Save returns %v and %v, want errElsewhere at the former gateway only", errOld, errNext)
 				}
@@ -143,7 +143,7 @@ func TestFullTable(t *testing.T) {
 		st.start()
 		wantSession(t, first.connect(st), 1)
 		first.setReceived(2)
-		if err := st.Save(t.Context(), first.ID, first.session); err != nil {
+		if err := st.Save(t.Context(), first.Key, first.session); err != nil {
 			t.Error(err)
 		}
 	})

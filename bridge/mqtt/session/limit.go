@@ -48,7 +48,7 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 			}
 		}
 	}
-	wanted := share.Claim{Holder: cl.entry.Holder(), Name: cl.id, Size: int64(growth), Rank: rankWanted}
+	wanted := share.Claim{Holder: cl.entry.Holder(), Name: ClientID(cl.id), Size: int64(growth), Rank: rankWanted}
 	if _, bytesMax := d.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !d.limit.Admit(wanted, claims) {
 		return errShare
 	}
@@ -68,7 +68,7 @@ func (d *Durable) claim(id string, value []byte, used *int) (share.Claim, bool) 
 	if !e.Connected && !e.Resumed {
 		rank += rankAbandoned
 	}
-	return share.Claim{Holder: e.Holder(), Name: id, Size: int64(size), Rank: rank, End: func() {
+	return share.Claim{Holder: e.Holder(), Name: ClientID(id), Size: int64(size), Rank: rank, End: func() {
 		*used -= size
 		d.giveWay(id, e.Connected)
 	}}, true
@@ -89,18 +89,18 @@ func (d *Durable) giveWay(id string, isConnected bool) {
 	}
 }
 
-// trimPublishers deletes publishers of the holder with the most, if their table is nearly full. Regular
-// publishers give way last.
-func (d *Durable) trimPublishers() (changes []table.Change) {
-	used, bytesMax := d.c.Publishers.Usage()
+// trimOwners deletes client ids of the holder with the most, if Config.IDOwners is nearly full. Those in regular
+// use give way last.
+func (d *Durable) trimOwners() (changes []table.Change) {
+	used, bytesMax := d.c.IDOwners.Usage()
 	limit := newLimit("client ids", bytesMax, d.c.Report)
 	limit.Max = int64(newPart * float64(bytesMax))
 	if int64(used) <= limit.Max {
 		return nil
 	}
 	limit.Trim(func(yield func(share.Claim) bool) {
-		for id, value := range d.c.Publishers.Range("") {
-			p, _ := decodePublisher(value)
+		for id, value := range d.c.IDOwners.Range("") {
+			p, _ := decodeIDOwner(value)
 			c := share.Claim{Holder: p.Holder(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
 				End: func() { changes = append(changes, table.Change{Key: id}) }}
 			if !p.IsRegular {

@@ -11,18 +11,32 @@ import (
 type Memory struct {
 	Publish Publish // publishes wills; if nil, they are dropped
 
-	mu  sync.Mutex
-	all map[string]*memorySession // by client id
+	mu   sync.Mutex
+	all  map[string]*memorySession // by session key
+	keys keyIndex                  // of all
 }
 
 // memorySession is a session in memory.
 type memorySession struct {
 	client Client
+	isAway bool // the connection has ended
 	ended  bool // the session has ended, but not the delay of the will
 	taken  bool // see End.TakenOver
 	state  *State
 	expiry *time.Timer // ends the session; nil while the client is connected, and with Forever
 	will   *time.Timer // publishes the will; nil while the client is connected, and without a will
+}
+
+// Keys implements Store.
+func (m *Memory) Keys(_ context.Context, id string) (uses []KeyUse, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, key := range m.keys.of(id) {
+		if r := m.all[key]; r != nil {
+			uses = append(uses, KeyUse{Key: key, Owner: r.client.Owner, IsConnected: !r.isAway})
+		}
+	}
+	return uses, nil
 }
 
 // Open implements Store.
@@ -32,16 +46,17 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 	if m.all == nil {
 		m.all = map[string]*memorySession{}
 	}
-	old := m.all[c.ID]
+	old := m.all[c.Key]
 	if old != nil {
-		if err := c.checkOwner(old.client.Owner); err != nil {
+		if err := c.checkOwner(old.client.Owner, !old.isAway); err != nil {
 			return nil, err
 		}
 	}
 	if c.OnlyResumes && (old == nil || old.ended || c.CleanStart) {
 		c.Expiry = 0
 	}
-	m.all[c.ID] = &memorySession{client: *c}
+	m.all[c.Key] = &memorySession{client: *c}
+	m.keys.set(c.Key, true)
 	if old == nil {
 		return nil, nil
 	}
@@ -81,6 +96,7 @@ func (m *Memory) Close(id string, e End) {
 	if r == nil {
 		return
 	}
+	r.isAway = true
 	r.state, r.ended, r.taken = e.State, e.State == nil || e.Expiry == 0, e.TakenOver
 	expiry := time.Duration(e.Expiry) * time.Second
 	if w := r.client.Will; w != nil && e.Will {
@@ -98,6 +114,7 @@ func (m *Memory) Close(id string, e End) {
 	switch {
 	case r.ended && r.will == nil:
 		delete(m.all, id)
+		m.keys.set(id, false)
 	case e.Expiry != Forever:
 		r.expiry = time.AfterFunc(expiry, func() { m.forget(id, r) })
 	}
@@ -105,7 +122,7 @@ func (m *Memory) Close(id string, e End) {
 
 func (m *Memory) publish(c *Client) {
 	if m.Publish != nil {
-		m.Publish(c.ID, c.Owner, c.Will, func(error) {})
+		m.Publish(ClientID(c.Key), c.Owner, c.Will, func(error) {})
 	}
 }
 
@@ -114,6 +131,7 @@ func (m *Memory) forget(id string, r *memorySession) {
 	defer m.mu.Unlock()
 	if m.all[id] == r {
 		delete(m.all, id)
+		m.keys.set(id, false)
 	}
 }
 

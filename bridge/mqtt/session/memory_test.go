@@ -8,13 +8,13 @@ import (
 // A goroutine of a connection may call Save after the connection has ended.
 func TestMemoryIgnoresLateSave(t *testing.T) {
 	var m Memory
-	c, last := &Client{ID: "a", Expiry: Forever}, &State{Number: 2}
+	c, last := &Client{Key: "a", Expiry: Forever}, &State{Number: 2}
 	m.Open(t.Context(), c)
-	m.Close(c.ID, End{Expiry: Forever, State: last})
+	m.Close(c.Key, End{Expiry: Forever, State: last})
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	m.Save(t.Context(), c.ID, func() *State { return nil })
-	m.Save(ended, c.ID, func() *State { return &State{Number: 1} })
+	m.Save(t.Context(), c.Key, func() *State { return nil })
+	m.Save(ended, c.Key, func() *State { return &State{Number: 1} })
 	if got, err := m.Open(t.Context(), c); got != last || err != nil {
 		t.Errorf("Open returns %+v, %v, want %+v", got, err, last)
 	}

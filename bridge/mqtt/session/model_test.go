@@ -98,12 +98,12 @@ func (m *model) step() {
 		m.wanted = append(m.wanted, d.will)
 		d.at, d.saved = nil, d.count
 	default:
-		m.t.Logf("%s: %s changes its session", time.Now().Format("05.000"), d.ID)
+		m.t.Logf("%s: %s changes its session", time.Now().Format("05.000"), d.Key)
 		d.count++
 		d.setReceived(d.count)
 		if kind < 17 {
-			if err := d.at.Save(m.t.Context(), d.ID, d.session); err != nil {
-				m.t.Errorf("%s: %v", d.ID, err)
+			if err := d.at.Save(m.t.Context(), d.Key, d.session); err != nil {
+				m.t.Errorf("%s: %v", d.Key, err)
 			}
 			d.saved = d.count
 		}
@@ -113,10 +113,10 @@ func (m *model) step() {
 // connect connects a device, and compares the session that it finds.
 func (m *model) connect(d *modelDevice, st *store) {
 	wasAt, will := d.at, d.will
-	m.t.Logf("%s: %s connects to %s, was connected %v, %d of %d changes are saved", time.Now().Format("05.000"), d.ID, st.gateway.Name, wasAt != nil, d.saved, d.count)
+	m.t.Logf("%s: %s connects to %s, was connected %v, %d of %d changes are saved", time.Now().Format("05.000"), d.Key, st.gateway.Name, wasAt != nil, d.saved, d.count)
 	d.CleanStart = m.rng.IntN(8) == 0
 	m.wills++
-	d.will = fmt.Sprintf("%s/%d", d.ID, m.wills)
+	d.will = fmt.Sprintf("%s/%d", d.Key, m.wills)
 	d.withWill(d.will, 0)
 	if wasAt == st { // the server ends the former connection first
 		d.leave(End{Will: true, TakenOver: true})
@@ -126,14 +126,14 @@ func (m *model) connect(d *modelDevice, st *store) {
 	}
 	found := d.connect(st)
 	if (found != nil) != (d.exists && !d.CleanStart) {
-		m.t.Fatalf("%s at %s: got session %+v, want one: %v", d.ID, st.gateway.Name, found, d.exists && !d.CleanStart)
+		m.t.Fatalf("%s at %s: got session %+v, want one: %v", d.Key, st.gateway.Name, found, d.exists && !d.CleanStart)
 	}
 	change := uint16(0)
 	if found != nil && len(found.Received) > 0 {
 		change = found.Received[0].PacketID
 	}
 	if found != nil && (change < d.saved || change > d.count) {
-		m.t.Fatalf("%s at %s: got the session after change %d, want %d to %d", d.ID, st.gateway.Name, change, d.saved, d.count)
+		m.t.Fatalf("%s at %s: got the session after change %d, want %d to %d", d.Key, st.gateway.Name, change, d.saved, d.count)
 	}
 	if found == nil {
 		change = 0

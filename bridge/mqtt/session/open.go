@@ -28,20 +28,20 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	}
 	newest := d.newest(ctx, c)
 	d.mu.Lock()
-	old := d.find(c.ID)
+	old := d.find(c.Key)
 	if newest != nil && (old == nil || old.isOlder(newest.version)) {
-		old = d.orOwn(c.ID, newest)
+		old = d.orOwn(c.Key, newest)
 	}
 	state := d.sessionOf(old)
-	if old != nil && (state != nil || old.Connected) {
-		if err := c.checkOwner(old.Owner); err != nil {
+	if d.isInUse(old) {
+		if err := c.checkOwner(old.Owner, d.isConnected(old)); err != nil {
 			d.mu.Unlock()
 			return nil, err
 		}
 	}
 	if d.publishesWill(c, old, state) {
 		d.mu.Unlock()
-		d.publishOld(ctx, c.ID, old)
+		d.publishOld(ctx, c.Key, old)
 		d.mu.Lock()
 	}
 	if c.CleanStart {
@@ -54,7 +54,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		d.mu.Unlock()
 		return nil, nil // without a session and a will, there is no entry
 	}
-	isUnsaved := d.hasUnsavedSubscriptions(c.ID)
+	isUnsaved := d.hasUnsavedSubscriptions(c.Key)
 	cl := d.connect(c, old, state)
 	if d.isElsewhere(old) {
 		cl.entry.step = stepClaim
@@ -87,7 +87,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 func (d *Durable) awaitTakeover(ctx context.Context, c *Client) error {
 	for range TakeoverPause / catchUpPause {
 		d.mu.Lock()
-		e := d.find(c.ID)
+		e := d.find(c.Key)
 		isKept := d.isElsewhere(e) && e.TookOver && d.clock.now() < e.opened+ms(TakeoverPause)
 		d.mu.Unlock()
 		if !isKept {
@@ -109,7 +109,7 @@ func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 	ctx, cancel := context.WithTimeout(ctx, flashWait)
 	defer cancel()
 	d.c.Table.AwaitInSync(ctx)
-	e, _ := decodeEntry(d.c.Table.Newest(c.ID))
+	e, _ := decodeEntry(d.c.Table.Newest(c.Key))
 	return e
 }
 
@@ -146,7 +146,7 @@ func (d *Durable) publishesWill(c *Client, old *entry, state []byte) bool {
 	if old == nil || old.Will == nil {
 		return false
 	}
-	cl := d.clients[c.ID]
+	cl := d.clients[c.Key]
 	if cl != nil && cl.isPublishing() {
 		return false
 	}
@@ -177,7 +177,7 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 	if old != nil {
 		e.opened = max(e.opened, old.opened+1)
 	}
-	if cl := d.clients[c.ID]; cl != nil {
+	if cl := d.clients[c.Key]; cl != nil {
 		e.opened = max(e.opened, cl.entry.opened+1)
 	}
 	if c.Will != nil {
@@ -189,10 +189,10 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 			e.State = encodeState(&State{})
 		}
 	}
-	cl := d.setEntry(c.ID, &e)
+	cl := d.setEntry(c.Key, &e)
 	cl.conn, cl.successor, cl.isTaken = c, nil, false
 	cl.wasAway = cl.wasAway || old != nil && old.Process != d.process
-	delete(d.due, c.ID)
+	delete(d.due, c.Key)
 	return cl
 }
 
@@ -319,7 +319,7 @@ func (d *Durable) Close(id string, end End) {
 		return
 	}
 	if cl.successor != nil && !cl.isAdoptedBy(cl.successor) { // the table has a newer session
-		delete(d.clients, id)
+		d.dropClient(id)
 		d.plan(id, cl.successor)
 		d.mu.Unlock()
 		return

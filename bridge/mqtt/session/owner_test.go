@@ -12,7 +12,7 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// A client with the same id, but of another user, is refused at all gateways, while the owner is
+// Open rejects another user with the same session key at all gateways, while the owner is
 // connected, and while it is away.
 func TestOtherUserIsRefused(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
@@ -22,7 +22,7 @@ func TestOtherUserIsRefused(t *testing.T) {
 		d.connect(s.stores[0])
 		try := func(st *store, clean bool) error {
 			time.Sleep(time.Second)
-			_, err := st.Open(t.Context(), &Client{ID: "valve", Owner: Owner{User: "eve"}, CleanStart: clean, Expiry: 3600, TakenOver: func() {}, MayUseSession: func(o Owner) bool { return o.User == "eve" }})
+			_, err := st.Open(t.Context(), &Client{Key: "valve", Owner: Owner{User: "eve"}, CleanStart: clean, Expiry: 3600, TakenOver: func() {}, MayUseSession: func(u KeyUse) bool { return u.User == "eve" }})
 			return err
 		}
 		for _, state := range []string{"connected", "away"} {
@@ -116,43 +116,56 @@ func TestForget(t *testing.T) {
 	})
 }
 
-// All gateways know the last publisher of a client id. A regular one stays, costs few writes, and is deleted in the end.
-func TestPublishers(t *testing.T) {
+// runOwners returns stores that have only the table of id owners, one for each gateway of a new site.
+func runOwners(t *testing.T, gateways int) (*tabletest.Site, []*Durable) {
+	s := tabletest.New(t, gateways, table.Config{Name: "publishers"})
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	var stores []*Durable
+	for _, g := range s.Gateways {
+		d := New(Config{IDOwners: g.Table})
+		running.Go(func() { d.keepOwners(ctx) })
+		running.Go(func() { d.followOwners(ctx) })
+		stores = append(stores, d)
+	}
+	t.Cleanup(func() {
+		cancel()
+		running.Wait()
+		s.Close()
+	})
+	return s, stores
+}
+
+// All gateways know the first user of a client id. It stays the owner while it uses the id, costs few writes, and expires in the end.
+func TestIDOwners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := tabletest.New(t, 2, table.Config{Name: "publishers"})
-		defer s.Close()
-		ctx, cancel := context.WithCancel(t.Context())
-		var running sync.WaitGroup
-		defer running.Wait()
-		defer cancel()
-		a, b := New(Config{Publishers: s.Gateways[0].Table}), New(Config{Publishers: s.Gateways[1].Table})
-		running.Go(func() { a.keepPublishers(ctx) })
-		running.Go(func() { b.followPublishers(ctx) })
+		s, stores := runOwners(t, 2)
+		a, b := stores[0], stores[1]
 		for _, step := range []struct {
-			after      time.Duration
-			user, want string // user is "" for no message
-			replaces   bool
-			writes     int64 // in all
+			after                time.Duration
+			user, replaces, want string // user is "" for no claim
+			writes               int64  // in all
 		}{
-			{0, "eve", "eve", false, 1},
-			{0, "adam", "adam", false, 2},
-			{time.Minute, "adam", "adam", false, 2},
-			{regularAfter, "adam", "adam", false, 3},
-			{0, "eve", "adam", false, 3},
-			{casualKept, "adam", "adam", false, 3},
-			{renewAfter, "adam", "adam", false, 4},
-			{0, "eve", "eve", true, 5},
-			{casualKept, "", "", false, 6},
+			{0, "adam", "", "adam", 1},
+			{0, "eve", "", "adam", 1},
+			{0, "eve", "bob", "adam", 1},
+			{time.Minute, "adam", "", "adam", 1},
+			{regularAfter, "adam", "", "adam", 2},
+			{casualKept, "adam", "", "adam", 2},
+			{renewAfter, "adam", "", "adam", 3},
+			{regularKept - time.Hour, "eve", "", "adam", 3},
+			{0, "eve", "adam", "eve", 4},
+			{casualKept, "", "", "", 5},
 		} {
 			a.observe(a.observe(0) + ms(step.after))
 			b.observe(a.observe(0))
-			a.expirePublishers(ctx)
-			b.expirePublishers(ctx)
+			a.expireOwners(t.Context())
+			b.expireOwners(t.Context())
 			if step.user != "" {
-				a.Published("valve", Owner{User: step.user}, step.replaces)
+				a.ClaimID("valve", Owner{User: step.user}, step.replaces)
 			}
 			time.Sleep(time.Second)
-			got, _ := b.Publisher("valve")
+			got, _ := b.IDOwner("valve")
 			if writes := s.Gateways[0].Store.Log(s.Partition()).EndOffset(); got.User != step.want || writes != step.writes {
 				t.Errorf("%+v: got %q after %d writes", step, got.User, writes)
 			}

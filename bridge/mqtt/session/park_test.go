@@ -63,7 +63,7 @@ func TestUnsavedSessionIsNamed(t *testing.T) {
 		d.state.Subscriptions = append(d.state.Subscriptions, subscription("valve/set"))
 		ctx, cancel := context.WithTimeout(t.Context(), 2*failureMin)
 		defer cancel()
-		if err := st.Save(ctx, d.ID, d.session); err == nil || !strings.Contains(st.Problem(), "valve") {
+		if err := st.Save(ctx, d.Key, d.session); err == nil || !strings.Contains(st.Problem(), "valve") {
 			t.Errorf("got the error %v and the problem %q, want an error and the client id", err, st.Problem())
 		}
 		d.leave(End{})

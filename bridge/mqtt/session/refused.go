@@ -28,9 +28,9 @@ func HasNoRoom(err error) bool {
 	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge)
 }
 
-func (r *refused) note(client string, err error) {
+func (r *refused) note(key string, err error) {
 	if HasNoRoom(err) {
-		*r = refused{client, err, time.Now()}
+		*r = refused{ClientID(key), err, time.Now()}
 	}
 }
 
@@ -49,7 +49,7 @@ func (d *Durable) Problem() string {
 	var unsaved []string
 	for id, cl := range d.clients {
 		if cl.kept() < cl.changes && cl.entry.State != nil {
-			unsaved = append(unsaved, id)
+			unsaved = append(unsaved, ClientID(id))
 		}
 	}
 	if len(unsaved) == 0 {

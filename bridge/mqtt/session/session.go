@@ -109,18 +109,12 @@ func (o Owner) Holder() share.Holder {
 
 // Client has the part of a CONNECT that is about the session.
 type Client struct {
-	ID string
+	Key string // see the function Key
 	Owner
 
-	// MayUseSession reports whether the client may use or replace a session that belongs to the
-	// given user. If not, Open changes nothing, and returns an OwnerError. If MayUseSession is nil,
-	// the client may have all sessions.
-	MayUseSession func(Owner) bool
-
-	// MayEndSession is asked if MayUseSession refuses. If it agrees, Open ends that session, and
-	// sets TakenFrom. It may be nil.
-	MayEndSession func(Owner) bool
-	TakenFrom     *Owner
+	// MayUseSession reports whether the client may continue or replace what is stored under its key. If not, Open changes
+	// nothing, and returns an *OwnerError. If MayUseSession is nil, the client may have all sessions.
+	MayUseSession func(KeyUse) bool
 
 	// OnlyResumes means that the client gets no new session: Open then sets Expiry to 0.
 	OnlyResumes bool
@@ -150,23 +144,19 @@ type Client struct {
 	State func() *State
 }
 
-// checkOwner returns an OwnerError if the client may neither use nor end the session of o.
-func (c *Client) checkOwner(o Owner) error {
-	if c.MayUseSession == nil || c.MayUseSession(o) {
+// checkOwner returns an *OwnerError if the client may not use the session of o.
+func (c *Client) checkOwner(o Owner, isConnected bool) error {
+	if c.MayUseSession == nil || c.MayUseSession(KeyUse{Key: c.Key, Owner: o, IsConnected: isConnected}) {
 		return nil
 	}
-	if c.MayEndSession == nil || !c.MayEndSession(o) {
-		return &OwnerError{o}
-	}
-	c.CleanStart, c.TakenFrom = true, &o
-	return nil
+	return &OwnerError{o}
 }
 
-// OwnerError is the error of Open if the session belongs to another user.
+// OwnerError is the error of Open if another user has the session key. The client needs another key.
 type OwnerError struct{ Owner }
 
 func (e *OwnerError) Error() string {
-	return fmt.Sprintf("its client id belongs to the user %q", e.User)
+	return fmt.Sprintf("the user %q has just taken the session", e.User)
 }
 
 // End describes the end of a connection.
@@ -184,11 +174,14 @@ type End struct {
 
 // Publish stores the will of a client as a record. It does not block. done is called when the
 // record is on flash, or with an error. After an error, Publish has to be called again. The records
-// of one caller keep their order.
+// of one caller keep their order. client is the client id, not the session key.
 type Publish func(client string, o Owner, w *Will, done func(error))
 
 // Store keeps the sessions of a site.
 type Store interface {
+	// Keys returns the session keys that are in use for a client id, beginning with the plain id. The error is that of ctx.
+	Keys(ctx context.Context, id string) ([]KeyUse, error)
+
 	// Open is called when a client connects. It returns the client's session, or nil if the client
 	// has none, or wants a new one. If the client is connected to another gateway, that connection
 	// is ended first. When Open returns, a session with an Expiry is on flash, so the client finds
@@ -199,11 +192,11 @@ type Store interface {
 	// Save replaces the session of a connected client. It returns when the session is on flash.
 	// After a crash of this gateway, the client continues with it. Save calls state once. Several
 	// goroutines may call Save: an older state never replaces a newer one.
-	Save(ctx context.Context, id string, state func() *State) error
+	Save(ctx context.Context, key string, state func() *State) error
 
 	// Close is called when a connection has ended. It does not wait for flash. The next Open
 	// returns the session in e.
-	Close(id string, e End)
+	Close(key string, e End)
 
 	// Seconds returns the time of the site's clock, which all gateways share. It does not change
 	// when a system clock is set.
@@ -212,14 +205,15 @@ type Store interface {
 
 // Registry is a Store that knows to whom client ids belong, also those without a session.
 type Registry interface {
-	// Published makes o the publisher of a client id. It does not block. A publisher of an hour or more
-	// stays, unless replaces is true.
-	Published(id string, o Owner, replaces bool)
-	// Publisher returns the last publisher of a client id. It may be called from
-	// Client.MayEndSession.
-	Publisher(id string) (Owner, bool)
-	// Forget ends the session of a client id at all gateways, drops its will, and forgets its publisher.
-	// It returns when that is on flash. The client must not be connected to this gateway.
+	// ClaimID makes o, a verified user, the owner of a client id, or renews its ownership. It has no effect if the id has
+	// another owner than o and the user replaces. It does not wait for the disk, and writes about once a week for an id
+	// that stays in use.
+	ClaimID(id string, o Owner, replaces string)
+	// IDOwner returns the owner of a client id. If none is registered, that is a verified user that has a session with the id.
+	// It does not block, and may be called with any lock held.
+	IDOwner(id string) (Owner, bool)
+	// Forget ends the sessions of all users with a client id at all gateways, drops their wills, and forgets the id's owner.
+	// It returns when that is on flash. No client with the id may be connected to this gateway.
 	Forget(ctx context.Context, id string) error
 }
 
@@ -232,6 +226,13 @@ type Lister interface {
 type Away struct {
 	Client, User string
 	For          time.Duration // time since the end of the last connection; negative if it is not known
+}
+
+// Stored is a session that outlasts its connections: see Durable.Stored.
+type Stored struct {
+	Client string // the client id
+	Owner  Owner
+	State  *State
 }
 
 // Counter is a Store that counts the sessions of clients that are away, and the sessions that have

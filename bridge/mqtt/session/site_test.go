@@ -171,7 +171,7 @@ type connection struct {
 }
 
 func (s *site) device(id string, expiry uint32) *device {
-	return &device{t: s.t, Client: Client{ID: id, Expiry: expiry}, state: &State{}}
+	return &device{t: s.t, Client: Client{Key: id, Expiry: expiry}, state: &State{}}
 }
 
 // withWill gives the device a will.
@@ -192,7 +192,7 @@ func (d *device) connect(st *store) *State {
 	c.State = conn.session
 	found, err := st.Open(context.Background(), &c)
 	if err != nil {
-		d.t.Fatalf("%s at %s: %v", d.ID, st.gateway.Name, err)
+		d.t.Fatalf("%s at %s: %v", d.Key, st.gateway.Name, err)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -231,7 +231,7 @@ func (c *connection) session() *State {
 func (c *connection) end(e End) {
 	if c.ended.CompareAndSwap(false, true) {
 		e.Expiry, e.State = c.expiry, c.session()
-		c.at.Close(c.device.ID, e)
+		c.at.Close(c.device.Key, e)
 	}
 }
 
@@ -260,8 +260,8 @@ func (d *device) subscribe(filter string) {
 	d.state.Subscriptions = append(slices.Clone(d.state.Subscriptions), subscription(filter))
 	d.state.Positions = map[metadata.PartitionID]int64{partition: d.conn.at.live.Load()}
 	d.mu.Unlock()
-	if err := d.conn.at.Save(context.Background(), d.ID, d.session); err != nil {
-		d.t.Fatalf("%s: %v", d.ID, err)
+	if err := d.conn.at.Save(context.Background(), d.Key, d.session); err != nil {
+		d.t.Fatalf("%s: %v", d.Key, err)
 	}
 }
 

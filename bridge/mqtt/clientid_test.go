@@ -1,0 +1,283 @@
+package mqtt
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
+)
+
+// userList is an Authenticator that accepts its users with any password.
+type userList struct{ sync.Map }
+
+func (u *userList) Has(user string) bool {
+	_, ok := u.Load(user)
+	return ok
+}
+
+func (*userList) Problem() error { return nil }
+
+func (u *userList) Authenticate(_ context.Context, _ netip.Addr, user string, _ []byte) error {
+	if !u.Has(user) {
+		return ErrBadCredentials
+	}
+	return nil
+}
+
+// withUsers gives the gateway the users, with any password, the access rules of the type rules, and a registry.
+func withUsers(users *userList, names ...string) func(*setup) {
+	for _, name := range names {
+		users.Store(name, true)
+	}
+	return func(c *setup) { c.Auth, c.Access, c.Sessions = users, rules{}, &registry{} }
+}
+
+// registry is a Store in memory that has the owners of client ids.
+type registry struct {
+	session.Memory
+	owners sync.Map
+	claims atomic.Int64
+}
+
+func (r *registry) Forget(context.Context, string) error { return nil }
+
+func (r *registry) ClaimID(id string, o session.Owner, replaces string) {
+	r.claims.Add(1)
+	if old, ok := r.IDOwner(id); !ok || old.User == replaces {
+		r.owners.Store(id, o)
+	}
+}
+
+func (r *registry) IDOwner(id string) (session.Owner, bool) {
+	v, _ := r.owners.Load(id)
+	o, ok := v.(session.Owner)
+	return o, ok
+}
+
+func TestChooseKey(t *testing.T) {
+	users := &userList{}
+	withUsers(users, "adam", "eve", "nobody")
+	var (
+		adam, eve, nobody, gone = session.Owner{User: "adam"}, session.Owner{User: "eve"}, session.Owner{User: "nobody"}, session.Owner{User: "gone"}
+		press                   = session.Owner{User: "press", Certified: true}
+		anonymous               = session.Owner{}
+		elsewhere               = session.Owner{Address: "192.0.2.9"}
+	)
+	key := func(user string) string { return session.Key("plc", user) }
+	away := func(key string, o session.Owner) session.KeyUse { return session.KeyUse{Key: key, Owner: o} }
+	online := func(key string, o session.Owner) session.KeyUse {
+		return session.KeyUse{Key: key, Owner: o, IsConnected: true}
+	}
+	type uses = []session.KeyUse
+	for name, tc := range map[string]struct {
+		client          session.Owner
+		uses            uses
+		want            string
+		noUsers, isSite bool
+	}{
+		"a new user":                        {client: adam, want: key("adam")},
+		"a new anonymous client":            {client: anonymous, want: "plc"},
+		"session from an earlier version":   {client: adam, uses: uses{away("plc", adam)}, want: "plc"},
+		"that of another user":              {client: eve, uses: uses{away("plc", adam)}, want: key("eve")},
+		"anonymous beside a user":           {client: anonymous, uses: uses{away("plc", adam)}, want: key("")},
+		"anonymous keeps its key":           {client: anonymous, uses: uses{away(key(""), anonymous)}, want: key("")},
+		"own session before adoption":       {client: adam, uses: uses{away("plc", anonymous), away(key("adam"), adam)}, want: key("adam")},
+		"adopts an anonymous session":       {client: adam, uses: uses{away("plc", elsewhere)}, want: "plc"},
+		"replaces its anonymous connection": {client: adam, uses: uses{online("plc", anonymous)}, want: "plc"},
+		"but not that of another address":   {client: adam, uses: uses{online("plc", elsewhere)}, want: key("adam")},
+		"adopts from a removed user":        {client: adam, uses: uses{away(key("gone"), gone)}, want: key("gone")},
+		"keeps an adopted session":          {client: adam, uses: uses{away("plc", anonymous), away(key("gone"), adam)}, want: key("gone")},
+		"user of another gateway's file":    {client: adam, uses: uses{away(key("gone"), gone)}, want: key("adam"), isSite: true},
+		"its key was adopted":               {client: adam, uses: uses{away(key("adam"), eve)}, want: session.Key(key("adam"), "")},
+		"the first use of a key counts":     {client: adam, uses: uses{online("plc", eve), away("plc", anonymous)}, want: key("adam")},
+		"no adoption without rights":        {client: nobody, uses: uses{away("plc", anonymous)}, want: key("nobody")},
+		"a certificate needs no account":    {client: eve, uses: uses{away("plc", press)}, want: key("eve")},
+		"certificate, no users":             {client: press, uses: uses{away("plc", press)}, want: "plc", noUsers: true},
+		"anonymous beside a certificate":    {client: anonymous, uses: uses{away("plc", press)}, want: key(""), noUsers: true},
+		"names prove nothing without users": {client: anonymous, uses: uses{online("plc", eve)}, want: "plc", noUsers: true},
+	} {
+		pipe, _ := net.Pipe()
+		c := &conn{s: &Server{}, net: pipe, client: "plc", holder: tc.client.Holder(), rights: userRights{tc.client.User}}
+		if !tc.noUsers {
+			c.s.config.Auth = users
+		}
+		if tc.isSite {
+			c.s.config.WasAway = func(time.Time) bool { return false }
+		}
+		if got := c.chooseKey(tc.uses); got != tc.want {
+			t.Errorf("%s: got the key %q, want %q", name, got, tc.want)
+		}
+	}
+}
+
+// A device keeps its session when it gets its first user, or when its user is replaced. Nobody else gets the session.
+func TestWhoContinuesASession(t *testing.T) {
+	for _, tc := range []struct {
+		owner, next, client string
+		continues           bool
+	}{
+		{"adam", "adam", "press-7", true},
+		{"adam", "eve", "press-7", false},
+		{"adam", "", "press-7", false},
+		{"adam", "eve", "eve", false},
+		{"gone", "eve", "press-7", true},
+		{"", "eve", "press-7", true},
+	} {
+		for _, isAway := range []bool{true, false} {
+			users := &userList{}
+			g := start(t, withUsers(users, "adam", "eve", "gone"), func(c *setup) { c.Listeners[0].Anonymous = true })
+			owner, _ := g.resume(packet.V5, tc.client, withLogin(tc.owner, ""))
+			if isAway {
+				owner.leave(packet.Disconnect{})
+			}
+			users.Delete("gone")
+			next, isPresent := g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
+			if isPresent != tc.continues {
+				t.Errorf("%+v, disconnected %v: got session present %v", tc, isAway, isPresent)
+			}
+			if isReported := len(g.Problems()) > 0; isReported == tc.continues {
+				t.Errorf("%+v, disconnected %v: got the problems %+v", tc, isAway, g.Problems())
+			}
+			if !tc.continues && !isAway {
+				owner.ping()
+			}
+			next.leave(packet.Disconnect{})
+			next, isPresent = g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
+			if !isPresent {
+				t.Errorf("%+v, disconnected %v: the second user has lost its session", tc, isAway)
+			}
+			owner.nc.Close()
+			next.nc.Close()
+			g.stop()
+		}
+	}
+}
+
+// Whatever another user does with the id of a device, and whoever came first, the device keeps its connection, its session and
+// its will, and the other user gets nothing of them.
+func TestTwoUsersWithOneClientID(t *testing.T) {
+	for _, id := range []string{"valve", "eve", "adam"} {
+		for _, isFirst := range []bool{true, false} {
+			t.Run(fmt.Sprintf("id %s, squatter first %v", id, isFirst), func(t *testing.T) {
+				sessions := &registry{}
+				runInBubble(t, func(g *gateway) {
+					sessions.Publish = g.PublishWill
+					squat := func() {
+						g.connect(packet.V311, id, asUser("eve")).cut()
+						c, isPresent := g.resume(packet.V311, id, asUser("eve"))
+						c.subscribeAll(1, "eve/set")
+						if c.expectMessages(); isPresent {
+							t.Error("eve has a session after a clean start")
+						}
+						c.cut()
+					}
+					if isFirst {
+						squat()
+					}
+					panel := g.connect(packet.V311, "panel", asUser("adam"))
+					panel.subscribeAll(1, "adam/state")
+					device, isPresent := g.resume(packet.V311, id, asUser("adam"), withWill("adam/state", "offline", 1, false))
+					if isPresent {
+						t.Error("the device has the session of eve")
+					}
+					device.subscribeAll(1, "adam/set")
+					squat()
+					device.ping()
+					panel.expectMessages()
+					device.cut()
+					panel.expectMessages("adam/state offline")
+					panel.publishAcked("adam/set", 1, withPayload([]byte("open")))
+					squat()
+					device, _ = g.resume(packet.V311, id, asUser("adam"))
+					device.expectMessages("adam/set open")
+					namesBoth := func(p Problem) bool {
+						return p.Kind == ClientIDShared && p.Client == id && strings.Contains(p.Reason, `"adam"`) && strings.Contains(p.Reason, `"eve"`)
+					}
+					if !slices.ContainsFunc(g.Problems(), namesBoth) {
+						t.Errorf("got the problems %+v, want one that names both users", g.Problems())
+					}
+				}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
+			})
+		}
+	}
+}
+
+// adoptedSessions is a Store in which another user adopts the session between Keys and Open.
+type adoptedSessions struct{ session.Memory }
+
+func (*adoptedSessions) Keys(_ context.Context, id string) ([]session.KeyUse, error) {
+	return []session.KeyUse{{Key: id}}, nil
+}
+
+func TestLosingAnAdoptionGivesANewSession(t *testing.T) {
+	sessions := &adoptedSessions{}
+	runInBubble(t, func(g *gateway) {
+		first, _ := g.resume(packet.V5, "plc", asUser("adam"))
+		first.leave(packet.Disconnect{})
+		second, isPresent := g.resume(packet.V5, "plc", asUser("eve"))
+		if isPresent {
+			t.Error("eve has the session of adam")
+		}
+		g.resume(packet.V5, "plc", asUser("eve"))
+		second.expectEnd(packet.SessionTakenOver)
+	}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
+}
+
+func TestOwnsID(t *testing.T) {
+	users := &userList{}
+	runInBubble(t, func(g *gateway) {
+		use := func(id string, names ...string) {
+			for _, name := range names {
+				g.connect(packet.V311, id, asUser(name)).cut()
+			}
+		}
+		want := func(why, id, topic string, owners ...string) {
+			t.Helper()
+			var got []string
+			for _, user := range []string{"", "adam", "eve"} {
+				if g.ownsID(session.Owner{User: user}, id, topic) {
+					got = append(got, user)
+				}
+			}
+			if !slices.Equal(got, owners) {
+				t.Errorf("%s: the id %q counts for %q on %s, want %q", why, id, got, topic, owners)
+			}
+		}
+		want("never used", "valve", "all/set", "", "adam", "eve")
+		use("valve", "nobody", "adam", "eve")
+		want("the first user with a right", "valve", "all/set", "adam")
+		want("the owner may not receive the topic", "valve", "eve/set", "", "adam", "eve")
+		use("eve", "adam")
+		want("the user with that name has never connected", "eve", "all/set", "eve")
+		want("that user may not receive the topic", "eve", "adam/set", "adam", "eve")
+		use("pump", "gone", "eve")
+		users.Delete("gone")
+		want("the owner was removed", "pump", "all/set", "", "adam", "eve")
+		use("pump", "adam", "eve")
+		want("the next user after that", "pump", "all/set", "adam")
+	}, withUsers(users, "adam", "eve", "gone", "nobody"))
+}
+
+// Connections may stay open for months without a message. An assigned id is never registered.
+func TestOpenConnectionsKeepTheirIDs(t *testing.T) {
+	sessions := &registry{}
+	runInBubble(t, func(g *gateway) {
+		g.connect(packet.V5, "", asUser("adam"), withKeepAlive(0))
+		g.connect(packet.V311, "valve", asUser("adam"), withKeepAlive(0))
+		g.connect(packet.V311, "valve", asUser("eve"), withKeepAlive(0))
+		time.Sleep(4*registerInterval + time.Second)
+		if got := sessions.claims.Load(); got != 5 {
+			t.Errorf("got %d claims, want one at the CONNECT and 4 renewals", got)
+		}
+		g.expectProblem(Problem{Kind: ClientIDShared, Client: "valve", User: "eve"})
+	}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
+}

@@ -1,0 +1,237 @@
+package session
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/gossip/retry"
+	"cistern/segstore/table"
+)
+
+// idOwner is the owner of a client id, as stored in Config.IDOwners.
+type idOwner struct {
+	Owner
+	At uint64 `msgpack:"t"` // when the value was written, by the clock of the site
+
+	// IsRegular means that the user still or again used the id after regularAfter. Many clients use an id only once, so the
+	// other values expire sooner, and are evicted first.
+	IsRegular bool `msgpack:"r,omitempty"`
+
+	replaces string // the user from whom the id is taken; only in Durable.newOwners
+}
+
+// mayReplace reports whether a claim that is not written yet still holds against the value in the table.
+func (o *idOwner) mayReplace(stored idOwner) bool {
+	return stored.User == o.User || stored.User == o.replaces
+}
+
+// IDOwnersBytes is the size of Config.IDOwners. It is enough for 12,000 client ids.
+const IDOwnersBytes = 2 << 20
+
+const (
+	regularAfter = time.Hour
+	renewAfter   = 7 * 24 * time.Hour  // the value of a regular owner is written again
+	regularKept  = 30 * 24 * time.Hour // from the last write until the value is deleted
+	casualKept   = 2 * 24 * time.Hour  // the same for other owners
+
+	// Pauses between writes. They grow while new client ids keep coming, since each write is a commit.
+	minOwnersPause = 50 * time.Millisecond
+	maxOwnersPause = 2 * time.Second
+)
+
+func decodeIDOwner(b []byte) (o idOwner, ok bool) {
+	ok = len(b) > 0 && b[0] == formatIDOwner && msgpack.Unmarshal(b[1:], &o) == nil
+	return o, ok
+}
+
+// storedOwner returns the owner of a client id in the table.
+func (d *Durable) storedOwner(id string) (o idOwner, ok bool) {
+	if d.c.IDOwners == nil {
+		return o, false
+	}
+	value, _ := d.c.IDOwners.Get(id)
+	return decodeIDOwner(value)
+}
+
+// findOwner returns the registered owner of a client id, which may not be written yet. ownersMu is held.
+func (d *Durable) findOwner(id string) (idOwner, bool) {
+	stored, isStored := d.storedOwner(id)
+	if o, ok := d.newOwners[id]; ok && (!isStored || o.mayReplace(stored)) {
+		return o, true
+	}
+	return stored, isStored
+}
+
+// sessionOwners returns the verified users that have a session with a client id in the table. It does not lock mu.
+func (d *Durable) sessionOwners(id string) (all []Owner) {
+	if d.c.Table == nil {
+		return nil
+	}
+	for _, key := range d.keys.of(id) {
+		if e, ok := d.stored(key); ok && e.State != nil && e.Holder().User != "" {
+			all = append(all, e.Owner)
+		}
+	}
+	return all
+}
+
+// IDOwner implements Registry.
+func (d *Durable) IDOwner(id string) (Owner, bool) {
+	d.ownersMu.Lock()
+	o, ok := d.findOwner(id)
+	d.ownersMu.Unlock()
+	if ok {
+		return o.Owner, true
+	}
+	if all := d.sessionOwners(id); len(all) > 0 {
+		return all[0], true
+	}
+	return Owner{}, false
+}
+
+// ClaimID implements Registry.
+func (d *Durable) ClaimID(id string, o Owner, replaces string) {
+	if d.c.IDOwners == nil {
+		return
+	}
+	stored, _ := d.storedOwner(id)
+	claim := idOwner{Owner: o, At: d.observe(stored.At), replaces: replaces}
+	d.ownersMu.Lock()
+	defer d.ownersMu.Unlock()
+	old, ok := d.findOwner(id)
+	if ok && !claim.mayReplace(old) || len(d.newOwners) >= unwrittenMax {
+		return
+	}
+	if ok && old.User == o.User {
+		interval := regularAfter
+		if old.IsRegular {
+			interval = renewAfter
+		}
+		if claim.At < old.At+ms(interval) {
+			return
+		}
+		claim.IsRegular, claim.replaces = true, old.replaces
+	}
+	d.newOwners[id] = claim
+	retry.Wake(d.ownerWork)
+}
+
+// keepOwners writes new owners and deletes expired ones, until ctx ends.
+func (d *Durable) keepOwners(ctx context.Context) {
+	pause := retry.Backoff{Min: minOwnersPause, Max: maxOwnersPause}
+	expiry := time.NewTicker(time.Hour)
+	defer expiry.Stop()
+	for ctx.Err() == nil {
+		if d.writeOwners(ctx) {
+			_ = pause.Sleep(ctx)
+			continue
+		}
+		pause.Reset()
+		select {
+		case <-ctx.Done():
+		case <-d.ownerWork:
+		case <-expiry.C:
+			d.expireOwners(ctx)
+		}
+	}
+	last, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	d.writeOwners(last)
+}
+
+// writeOwners writes the new owners, and reports whether there were any. Those without room are dropped. After other
+// errors they stay in memory.
+func (d *Durable) writeOwners(ctx context.Context) bool {
+	d.ownersMu.Lock()
+	isIdle := len(d.newOwners) == 0
+	d.ownersMu.Unlock()
+	if isIdle {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	defer cancel()
+	// A gateway that has just started, or was cut off, may not know that an id has an owner.
+	if d.c.IDOwners.AwaitCaughtUp(ctx) != nil {
+		return true
+	}
+	changes, written := d.takeClaims()
+	if len(changes) == 0 {
+		return false
+	}
+	d.c.IDOwners.PutAll(ctx, changes)
+	if surplus := d.trimOwners(); surplus != nil {
+		d.c.IDOwners.PutAll(ctx, surplus) // after an error, the next call finds them again
+	}
+	d.ownersMu.Lock()
+	defer d.ownersMu.Unlock()
+	for i, c := range changes {
+		if (c.Err == nil || HasNoRoom(c.Err)) && d.newOwners[c.Key] == written[i] {
+			delete(d.newOwners, c.Key)
+		}
+	}
+	return true
+}
+
+// takeClaims returns the new owners, and the changes that write them. It drops those whose id another user has claimed first.
+func (d *Durable) takeClaims() (changes []table.Change, claims []idOwner) {
+	d.ownersMu.Lock()
+	defer d.ownersMu.Unlock()
+	for id, o := range d.newOwners {
+		if stored, ok := d.storedOwner(id); ok && !o.mayReplace(stored) {
+			delete(d.newOwners, id)
+			continue
+		}
+		changes = append(changes, table.Change{Key: id, Value: append([]byte{formatIDOwner}, encode(&o)...)})
+		claims = append(claims, o)
+	}
+	return changes, claims
+}
+
+// followOwners sets the clock by the times of the owners, until ctx ends. A site without sessions has no other times
+// on flash.
+func (d *Durable) followOwners(ctx context.Context) {
+	for id := range d.c.IDOwners.Changes(ctx) {
+		o, _ := d.storedOwner(id)
+		d.observe(o.At)
+	}
+}
+
+// observe calls clock.observe, and returns the time.
+func (d *Durable) observe(t uint64) (now uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.clock.observe(t)
+	return d.clock.now()
+}
+
+// expireOwners deletes the owners that have not used their ids for long. Only the leader of the table does it.
+func (d *Durable) expireOwners(ctx context.Context) {
+	if !d.c.IDOwners.Leads() {
+		return
+	}
+	now := d.observe(0)
+	var changes []table.Change
+	for id, value := range d.c.IDOwners.Range("") {
+		if o, _ := decodeIDOwner(value); d.hasExpired(id, o, now) {
+			changes = append(changes, table.Change{Key: id})
+		}
+	}
+	if len(changes) > 0 {
+		ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+		defer cancel()
+		d.c.IDOwners.PutAll(ctx, changes) // after an error, the next call finds them again
+	}
+}
+
+// hasExpired reports whether a user has lost a client id by not using it. It keeps the id as long as it has a session.
+func (d *Durable) hasExpired(id string, o idOwner, now uint64) bool {
+	kept := casualKept
+	if o.IsRegular {
+		kept = regularKept
+	}
+	hasUser := func(session Owner) bool { return session.User == o.User }
+	return now >= o.At+ms(kept) && !slices.ContainsFunc(d.sessionOwners(id), hasUser)
+}

@@ -1,0 +1,101 @@
+package session
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+
+	"cistern/gossip/retry"
+)
+
+// keySeparator ends the client id in a session key. Client ids have no zero byte (MQTT 5, section 1.5.4).
+const keySeparator = "\x00"
+
+// Key returns the session key that scopes a client id by a user, which may be "". A plain client id is also a valid key.
+// A key is internal: show ClientID(key) instead.
+func Key(client, user string) string { return client + keySeparator + user }
+
+// ClientID returns the client id in a session key.
+func ClientID(key string) string {
+	id, _, _ := strings.Cut(key, keySeparator)
+	return id
+}
+
+// KeyUse says who uses a session key: for a session, a connection, or a will that is not published yet.
+type KeyUse struct {
+	Key string
+	Owner
+	IsConnected bool
+}
+
+// keyIndex finds the session keys of a client id. The zero value is empty.
+type keyIndex struct {
+	mu   sync.Mutex          // no other lock is taken under it
+	byID map[string][]string // sorted, without the plain id
+}
+
+// set adds or removes a key.
+func (x *keyIndex) set(key string, exists bool) {
+	id := ClientID(key)
+	if id == key || id == "" { // a plain id, or the key of a process
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	keys := x.byID[id]
+	switch i, isKnown := slices.BinarySearch(keys, key); {
+	case exists == isKnown:
+	case exists:
+		if x.byID == nil {
+			x.byID = map[string][]string{}
+		}
+		x.byID[id] = slices.Insert(keys, i, key)
+	case len(keys) == 1:
+		delete(x.byID, id)
+	default:
+		x.byID[id] = slices.Delete(keys, i, i+1)
+	}
+}
+
+// of returns the keys that a client id may have, beginning with the plain id.
+func (x *keyIndex) of(id string) []string {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return append([]string{id}, x.byID[id]...)
+}
+
+// Keys implements Store.
+func (d *Durable) Keys(ctx context.Context, id string) (uses []KeyUse, err error) {
+	if err := retry.Await(ctx, d.ready); err != nil {
+		return nil, err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, key := range d.keys.of(id) {
+		if e := d.find(key); d.isInUse(e) {
+			uses = append(uses, KeyUse{Key: key, Owner: e.Owner, IsConnected: d.isConnected(e)})
+		}
+	}
+	return uses, nil
+}
+
+// isInUse reports whether an entry, which may be nil, has something that its owner could lose. mu is held.
+func (d *Durable) isInUse(e *entry) bool {
+	return e != nil && (e.Connected || e.Will != nil || d.sessionOf(e) != nil)
+}
+
+// isConnected reports whether the client of an entry is connected to a gateway that is alive. mu is held.
+func (d *Durable) isConnected(e *entry) bool { return e.Connected && !d.isDead(e.Process) }
+
+// indexKey adds a key to the index if the table or this gateway has an entry for it, and otherwise removes it. mu is held.
+func (d *Durable) indexKey(key string) {
+	_, isStored := d.c.Table.Get(key)
+	d.keys.set(key, isStored || d.clients[key] != nil)
+}
+
+// dropClient removes a client from the memory of this gateway. mu is held.
+func (d *Durable) dropClient(key string) {
+	delete(d.clients, key)
+	d.indexKey(key)
+}
