@@ -25,6 +25,7 @@ func (a *Agent) openKafka() error {
 	}
 	offsets := a.openTable(table.Config{Name: broker.OffsetsTable})
 	groups := group.Config{Table: offsets, Report: a.mqtt.Report, Logger: a.log}
+	groups.MayReadMore = func(user, other string) bool { return a.kafka.Server.MayReadMore(user, other) }
 	if a.users != nil {
 		groups.Users = a.users
 	}

@@ -45,6 +45,9 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
 	p.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
 	check, image := batchCheck{version: req.Version, rights: c.rights(), user: c.Holder.User, site: s.cfg.Site}, s.cfg.Image()
+	if check.rights != nil {
+		check.routes = s.cfg.Routes()
+	}
 	var batches []*replica.Append
 	for i := range req.Topics {
 		in, out := &req.Topics[i], &p.resp.Topics[i]

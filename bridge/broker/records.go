@@ -5,12 +5,15 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -30,12 +33,16 @@ type publisher interface {
 // batchCheck checks the batches of one Produce request.
 type batchCheck struct {
 	version int16
-	rights  publisher // nil: it may publish to every topic
-	user    string    // "" without one
-	site    string    // Config.Site
+	rights  publisher    // nil: it may publish to every topic
+	routes  []mqtt.Route // nil without rights
+	user    string       // "" without one
+	site    string       // Config.Site
 
-	allowed string // the last topic that rights have allowed
+	allowed string      // the last topic that rights have allowed
+	routed  routedTopic // the last one that checkStream has allowed
 }
+
+type routedTopic struct{ stream, topic string }
 
 func refuse(code *kerr.Error, format string, args ...any) error {
 	return &kafka.Refusal{Err: code, Message: fmt.Sprintf(format, args...)}
@@ -138,14 +145,34 @@ func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 			continue
 		}
 		hasTopic = true
-		if err := c.checkTopic(stream, h.Value); err != nil {
+		if err := cmp.Or(c.checkTopic(stream, h.Value), c.checkStream(stream, h.Value)); err != nil {
 			return err
 		}
 	}
-	if hasTopic && len(r.Key) == 0 {
+	switch {
+	case !hasTopic:
+		return cmp.Or(c.checkTopic(stream, r.Key), c.checkStream(stream, r.Key))
+	case len(r.Key) > 0:
+		return c.checkTopic(stream, r.Key)
+	}
+	return nil
+}
+
+// checkStream returns an error unless the client may write a record with a topic into a stream: the routes send the topic there,
+// or the client may publish to the name of the stream. Otherwise the right to one topic would let it fill any stream, such as
+// one with a higher priority or another destination.
+func (c *batchCheck) checkStream(stream string, topic []byte) error {
+	if c.rights == nil || stream == c.routed.stream && string(topic) == c.routed.topic {
 		return nil
 	}
-	return c.checkTopic(stream, r.Key)
+	name := string(topic)
+	i := slices.IndexFunc(c.routes, func(r mqtt.Route) bool { return packet.Match(r.Filter, name) })
+	isRouted := i >= 0 && c.routes[i].Stream == stream
+	if !isRouted && !c.rights.MayPublish(stream) {
+		return refuse(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream of its route, or allow the user `topic write %s` in acl_file", name, stream, stream)
+	}
+	c.routed = routedTopic{stream, name}
+	return nil
 }
 
 // checkTopic returns an error unless the client may publish to a topic. An empty one counts as the name of the stream.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"cistern/bridge/mqtt"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -69,6 +70,7 @@ func TestInvalidBatches(t *testing.T) {
 		return makeBatch(t, metadata.CodecNone, numbered, record("k", "1"), record("k", "2"), record("k", "3"))
 	}
 	one := func(r *batch.Record) []byte { return makeBatch(t, metadata.CodecNone, batch.NoProducer, r) }
+	routes := []mqtt.Route{{Filter: "press/camera", Stream: "pictures"}, {Filter: "press/#", Stream: "orders"}, {Filter: "t", Stream: "orders"}, {Filter: "#", Stream: "mqtt"}}
 	for _, c := range []struct {
 		name    string
 		version int16 // of the request; 0: 9
@@ -121,9 +123,14 @@ func TestInvalidBatches(t *testing.T) {
 		{"no key, allowed header", 0, topicRights("press/"), one(record("", "1", "mqtt.topic", "press/7")), nil},
 		{"no key", 0, topicRights("press/"), one(&batch.Record{}), kerr.TopicAuthorizationFailed},
 		{"no key, allowed stream", 0, topicRights("orders"), one(&batch.Record{}), nil},
+		{"topic of another stream", 0, topicRights("press/"), one(record("press/camera", "1")), kerr.TopicAuthorizationFailed},
+		{"topic of the default stream", 0, topicRights("cam/"), one(record("cam/1", "1")), kerr.TopicAuthorizationFailed},
+		{"header with the topic of another stream", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "press/camera")), kerr.TopicAuthorizationFailed},
+		{"the header decides the stream", 0, topicRights("press/"), one(record("press/camera", "1", "mqtt.topic", "press/7")), nil},
+		{"any topic, with the right to the stream's name", 0, topicRights("o"), one(record("oven/7", "1")), nil},
 		{"one of two keys", 0, topicRights("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, record("press/7", "1"), record("oven", "1")), kerr.TopicAuthorizationFailed},
 	} {
-		check := batchCheck{version: c.version, rights: c.rights, site: "plant"}
+		check := batchCheck{version: c.version, rights: c.rights, routes: routes, site: "plant"}
 		if c.version == 0 {
 			check.version = 9
 		}

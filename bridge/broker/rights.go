@@ -14,6 +14,7 @@ import (
 
 // The access rules are about MQTT topics, and a stream has the records of many. A client may read a stream if it may
 // receive each topic that a route sends there. Topics that an earlier route sends to another stream don't count.
+// A client may write a topic into the stream of its route, and into each stream to whose name it may publish.
 // A client may create streams if it may publish to every topic.
 //
 // Metadata also describes streams that the client may not read, if it names them: producers need that.
@@ -85,6 +86,21 @@ func mayReceiveRouted(rights mqtt.Rights, routes []mqtt.Route, stream string) bo
 		}
 	}
 	return isRouted || rights.MayReceiveAll("#") // without a route, all records come from Kafka clients
+}
+
+// MayReadMore reports whether a user may read a stream that another user may not. "" stands for clients without a user.
+// It implements group.Config.MayReadMore.
+func (s *Server) MayReadMore(user, other string) bool {
+	if s.cfg.Access == nil {
+		return false
+	}
+	own, others, routes := s.cfg.Access.Rights(user, ""), s.cfg.Access.Rights(other, ""), s.cfg.Routes()
+	for name := range s.cfg.Image().Streams {
+		if !metadata.IsReserved(name) && mayReceiveRouted(own, routes, name) && !mayReceiveRouted(others, routes, name) {
+			return true
+		}
+	}
+	return false
 }
 
 // filterCommit removes the partitions from a commit of offsets that do not exist or that the client may not read. It returns

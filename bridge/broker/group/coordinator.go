@@ -40,22 +40,27 @@ type Config struct {
 	Users  Users // nil without users
 	Logger *slog.Logger
 
+	// MayReadMore reports whether a user may read a stream that another user may not. It must not block, and is nil if all users
+	// may read everything.
+	MayReadMore func(user, other string) bool
+
 	Report func(mqtt.Problem) // to the operator; must not block, and may be nil
 }
 
 // Coordinator answers the requests of consumer groups, if this gateway leads the table.
 type Coordinator struct {
-	table   Table
-	users   Users
-	report  func(mqtt.Problem)
-	log     *slog.Logger
-	limiter *admission.LogLimiter // of warnings that clients can cause
+	table       Table
+	users       Users
+	mayReadMore func(user, other string) bool
+	report      func(mqtt.Problem)
+	log         *slog.Logger
+	limiter     *admission.LogLimiter // of warnings that clients can cause
 
 	mu     sync.Mutex
-	epoch  int32 // of the table's leader, in which groups are valid; notLeading if this gateway does not coordinate
-	groups map[string]*group
-	next   time.Time     // when Run checks the groups
-	wake   chan struct{} // wakes Run
+	epoch  int32             // of the table's leader, in which groups are valid; notLeading if this gateway does not coordinate
+	groups map[string]*group // by key, see keyOf
+	next   time.Time         // when Run checks the groups
+	wake   chan struct{}     // wakes Run
 
 	made   int64 // number of groups so far
 	limits limits
@@ -77,7 +82,11 @@ func New(cfg Config) *Coordinator {
 	if cfg.Report == nil {
 		cfg.Report = func(mqtt.Problem) {}
 	}
-	return &Coordinator{table: cfg.Table, users: cfg.Users, report: cfg.Report, limits: newLimits(func(s share.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
+	if cfg.MayReadMore == nil {
+		cfg.MayReadMore = func(string, string) bool { return false }
+	}
+	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
+		report: cfg.Report, limits: newLimits(func(s share.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
 		log: cfg.Logger, limiter: admission.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }

@@ -15,13 +15,14 @@ func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.
 	resp := Refusal(r, 0).(*kmsg.DescribeGroupsResponse)
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
-		g := c.groups[x.Group]
+		key := c.keyOf(from, x.Group, from.MaySeeAll)
+		g := c.groups[key]
 		switch {
-		case !c.authorize(from, x.Group, from.MaySeeAll):
+		case !c.authorize(from, key, from.MaySeeAll):
 			x.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		case g != nil && len(g.members) > 0:
 			g.describe(x)
-		case g != nil || c.hasOffsets(x.Group):
+		case g != nil || c.hasOffsets(key):
 			x.State, x.ProtocolType = string(empty), consumerProtocol
 		default:
 			x.State = string(dead)
@@ -58,8 +59,12 @@ func (g *group) describe(x *kmsg.DescribeGroupsResponseGroup) {
 
 func (c *Coordinator) list(from Client, r *kmsg.ListGroupsRequest) kmsg.Response {
 	resp := r.ResponseKind().(*kmsg.ListGroupsResponse)
-	add := func(name, protocolType string, s state) {
-		if len(r.StatesFilter) > 0 && !slices.Contains(r.StatesFilter, string(s)) || !c.mayUse(from, name, from.MaySeeAll) {
+	add := func(key, protocolType string, s state) {
+		name := nameOf(key)
+		if len(r.StatesFilter) > 0 && !slices.Contains(r.StatesFilter, string(s)) {
+			return
+		}
+		if !c.mayUse(from, key, from.MaySeeAll) || c.keyOf(from, name, from.MaySeeAll) != key {
 			return
 		}
 		resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: name, ProtocolType: protocolType, GroupState: string(s)})
@@ -89,16 +94,17 @@ func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, ans
 	var changes []table.Change
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
-		if !c.authorize(from, x.Group, from.MayChangeAll) {
+		name := c.keyOf(from, x.Group, from.MayChangeAll)
+		if !c.authorize(from, name, from.MayChangeAll) {
 			x.ErrorCode = kerr.GroupAuthorizationFailed.Code
 			continue
 		}
-		if g := c.groups[x.Group]; g != nil && len(g.members) > 0 {
+		if g := c.groups[name]; g != nil && len(g.members) > 0 {
 			x.ErrorCode = kerr.NonEmptyGroup.Code
 			continue
 		}
 		before := len(changes)
-		for key := range c.table.Range(groupOffsets(x.Group)) {
+		for key := range c.table.Range(groupOffsets(name)) {
 			changes = append(changes, table.Change{Key: key})
 		}
 		if len(changes) == before {

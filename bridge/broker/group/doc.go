@@ -16,7 +16,8 @@
 // # Owners and limits
 //
 // A group belongs to the user who made it (owner.go). The owner's row is written with the group's other rows, and deleted with
-// the last of them.
+// the last of them. A user that may read more than the owner gets a separate group with the same name. So in the table and in
+// memory, <group> is a key, which may be the name, a zero byte and a user: see keyOf.
 //
 // Each group counts for its owner at the limits that all share: groups, memory, waiting writes, and the table. The
 // coordinator is the table's only writer, and makes room itself (room.go): it deletes whole groups, the oldest first.

@@ -206,7 +206,7 @@ func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	if g.state == preparingRebalance {
 		return
 	}
-	c.log.Debug("consumer group begins a rebalance", "group", g.name, "generation", g.generation, "reason", reason)
+	c.log.Debug("consumer group begins a rebalance", "group", nameOf(g.name), "generation", g.generation, "reason", reason)
 	for _, m := range g.members {
 		if m.syncWait != nil {
 			c.answerWaiting(m, kerr.RebalanceInProgress.Code)
@@ -252,7 +252,7 @@ func (c *Coordinator) advance(g *group) {
 	now := time.Now()
 	for _, m := range slices.Clone(g.members) {
 		if m.isExpired(now) {
-			c.log.Info("member of a consumer group sent no heartbeat within its session timeout", "group", g.name, "member", m.id, "timeout", m.session)
+			c.log.Info("member of a consumer group sent no heartbeat within its session timeout", "group", nameOf(g.name), "member", m.id, "timeout", m.session)
 			c.remove(g, m, kerr.UnknownMemberID.Code, "session timeout")
 		}
 	}
@@ -308,7 +308,7 @@ func (g *group) allJoined() bool {
 func (c *Coordinator) removeUnsynced(g *group) {
 	unsynced := slices.DeleteFunc(slices.Clone(g.members), func(m *member) bool { return m.syncWait != nil || m.isStatic() })
 	for _, m := range unsynced {
-		c.log.Info("member of a consumer group sent no SyncGroup in time", "group", g.name, "member", m.id)
+		c.log.Info("member of a consumer group sent no SyncGroup in time", "group", nameOf(g.name), "member", m.id)
 		c.remove(g, m, kerr.UnknownMemberID.Code, "SyncGroup timeout")
 	}
 	c.prepareRebalance(g, "SyncGroup timeout")
@@ -319,7 +319,7 @@ func (c *Coordinator) removeUnsynced(g *group) {
 func (c *Coordinator) completeJoin(g *group) {
 	for _, m := range slices.Clone(g.members) {
 		if m.joinWait == nil && !m.isStatic() {
-			c.log.Info("member of a consumer group did not join the rebalance in time", "group", g.name, "member", m.id)
+			c.log.Info("member of a consumer group did not join the rebalance in time", "group", nameOf(g.name), "member", m.id)
 			c.remove(g, m, kerr.UnknownMemberID.Code, "")
 		}
 	}
@@ -383,9 +383,9 @@ func (c *Coordinator) admit(l *share.Limit, name string, o owner, more int, size
 	if more <= 0 || int64(used+more) <= l.Max {
 		return true
 	}
-	return l.Admit(share.Claim{Holder: o.Holder, Name: name, Size: int64(more), Rank: math.MaxInt64}, func(yield func(share.Claim) bool) {
+	return l.Admit(share.Claim{Holder: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(share.Claim) bool) {
 		for _, g := range c.groups {
-			if !yield(share.Claim{Holder: g.owner.Holder, Name: g.name, Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
+			if !yield(share.Claim{Holder: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
 				return
 			}
 		}

@@ -56,7 +56,7 @@ func run(t *testing.T, gateways int, c table.Config, test func(t *testing.T, s *
 // start starts the coordinator of a running gateway.
 func (s *testSite) start(i int) {
 	ctx, cancel := context.WithCancel(context.Background())
-	c, done := New(Config{Table: s.Gateways[i].Table, Users: &s.users, Logger: testLog.With("gateway", i+1)}), make(chan error)
+	c, done := New(Config{Table: s.Gateways[i].Table, Users: &s.users, MayReadMore: onlyCameraReadsLess, Logger: testLog.With("gateway", i+1)}), make(chan error)
 	go func() { done <- c.Run(ctx) }()
 	s.mu.Lock()
 	s.coordinators[i] = c

@@ -39,7 +39,7 @@ func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group
 	session := milliseconds(r.SessionTimeoutMillis)
 	g := c.groups[r.Group]
 	switch {
-	case r.Group == "" || len(r.Group) > NameBytesMax || r.InstanceID != nil && len(*r.InstanceID) > NameBytesMax:
+	case r.Group == "" || len(nameOf(r.Group)) > NameBytesMax || r.InstanceID != nil && len(*r.InstanceID) > NameBytesMax:
 		return nil, kerr.InvalidGroupID.Code
 	case session < SessionTimeoutMin || session > SessionTimeoutMax:
 		return nil, kerr.InvalidSessionTimeout.Code
@@ -268,7 +268,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 			continue
 		}
 		if len(a.MemberAssignment) > AssignmentBytesMax || !hasRoom {
-			c.limiter.Warn("the assignment of a consumer group's member is too large", "group", g.name, "bytes", len(a.MemberAssignment))
+			c.limiter.Warn("the assignment of a consumer group's member is too large", "group", nameOf(g.name), "bytes", len(a.MemberAssignment))
 			c.remove(g, g.member(g.leader), kerr.InvalidRequest.Code, "assignment too large")
 			return
 		}

@@ -106,7 +106,7 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer fu
 func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 	g := c.groups[r.Group]
 	switch {
-	case r.Group == "" || len(r.Group) > NameBytesMax:
+	case r.Group == "" || len(nameOf(r.Group)) > NameBytesMax:
 		return kerr.InvalidGroupID.Code
 	case g == nil || len(g.members) == 0:
 		if r.Generation >= 0 {

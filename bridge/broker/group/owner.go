@@ -2,6 +2,7 @@ package group
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/vmihailenco/msgpack/v5"
@@ -80,6 +81,11 @@ func (c *Coordinator) claim(from Client, name string) owner {
 	if from.Holder.User != "" && from.Holder.User == o.Holder.User || !c.isVacant(name, o) {
 		return o
 	}
+	if plain := nameOf(name); plain != name && o == (owner{}) {
+		c.report(mqtt.Problem{Kind: mqtt.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+			"the consumer group %.64q belongs to the user %.64q, so this user got a separate group with that name: give one of them another group.id",
+			plain, c.ownerOf(plain).Holder.User)})
+	}
 	return owner{Holder: from.Holder, IsListed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
 }
 
@@ -92,33 +98,67 @@ func (c *Coordinator) mayUse(from Client, name string, hasRight bool) bool {
 	return o.Holder.User == "" || o.Holder.User == from.Holder.User || c.isVacant(name, o)
 }
 
+// scopeSeparator joins a group's name and a user in the key of a separate group.
+const scopeSeparator = "\x00"
+
+// nameOf returns the name by which clients know the group with a key.
+func nameOf(key string) string {
+	name, _, _ := strings.Cut(key, scopeSeparator)
+	return name
+}
+
+// keyOf returns the key of the group that a client means by a name. Usually that is the name itself. hasRight is as in mayUse.
+//
+// If the name belongs to a user that may not read all that the client may, the client gets a separate group under a key with its
+// own user. Otherwise a device with the right to one stream could take the names of the site's applications before their first
+// start. Other users are still rejected: they are probably consumers that are meant to share the work, and in separate groups each
+// would process every record.
+func (c *Coordinator) keyOf(from Client, name string, hasRight bool) string {
+	if strings.Contains(name, scopeSeparator) {
+		return "" // no group has this key, and it is invalid for a new one
+	}
+	separate := name + scopeSeparator + from.Holder.User
+	if c.groups[separate] != nil || c.storedOwner(separate) != (owner{}) {
+		return separate
+	}
+	if !c.mayUse(from, name, hasRight) && c.mayReadMore(from.Holder.User, c.ownerOf(name).Holder.User) {
+		return separate
+	}
+	return name
+}
+
 // authorize is mayUse, and reports a refusal to the operator.
 func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
 	if c.mayUse(from, name, hasRight) {
 		return true
 	}
 	c.report(mqtt.Problem{Kind: mqtt.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
-		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", name, c.ownerOf(name).Holder.User)})
+		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", nameOf(name), c.ownerOf(name).Holder.User)})
 	return false
 }
 
-// authorizeRequest is authorize for a request that names one group. The handlers of other requests check each group.
+// authorizeRequest is authorize for a request that names one group. It replaces the name in the request by the group's key.
+// The handlers of other requests do both for each group.
 func (c *Coordinator) authorizeRequest(from Client, req kmsg.Request) bool {
+	authorize := func(name *string, hasRight bool) bool {
+		*name = c.keyOf(from, *name, hasRight)
+		return c.authorize(from, *name, hasRight)
+	}
 	switch r := req.(type) {
 	case *kmsg.JoinGroupRequest:
-		return c.authorize(from, r.Group, false)
+		return authorize(&r.Group, false)
 	case *kmsg.SyncGroupRequest:
-		return c.authorize(from, r.Group, false)
+		return authorize(&r.Group, false)
 	case *kmsg.HeartbeatRequest:
-		return c.authorize(from, r.Group, false)
+		return authorize(&r.Group, false)
 	case *kmsg.LeaveGroupRequest:
-		return c.authorize(from, r.Group, from.MayChangeAll)
+		return authorize(&r.Group, from.MayChangeAll)
 	case *kmsg.OffsetCommitRequest:
-		return c.authorize(from, r.Group, from.MayChangeAll)
+		return authorize(&r.Group, from.MayChangeAll)
 	case *kmsg.OffsetDeleteRequest:
-		return c.authorize(from, r.Group, from.MayChangeAll)
+		return authorize(&r.Group, from.MayChangeAll)
 	case *kmsg.OffsetFetchRequest:
-		return c.authorize(from, r.Group, from.MaySeeAll)
+		return authorize(&r.Group, from.MaySeeAll)
 	}
 	return true
 }

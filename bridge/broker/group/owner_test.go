@@ -121,6 +121,48 @@ func TestOwner(t *testing.T) {
 	})
 }
 
+// onlyCameraReadsLess is Config.MayReadMore: all users may read everything, except "camera".
+func onlyCameraReadsLess(user, other string) bool { return other == "camera" && user != other }
+
+// A user with one stream takes a name first. The application still gets a group with it, which the other user can't touch, and which
+// it keeps when the name is free again.
+func TestNameTakenBeforeFirstUse(t *testing.T) {
+	for name, take := range map[string]func(*consumer) int16{
+		"by a commit": func(m *consumer) int16 { return m.store(1) },
+		"by a member": func(m *consumer) int16 { return m.join() | m.sync() | m.store(1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
+				c, longest := s.coordinator(), strings.Repeat("g", NameBytesMax)
+				camera, m := as(t, c, "camera", longest), as(t, c, "historian", longest)
+				want(t, take(camera), nil, "the first user")
+				m.wantOffset(-1)
+				joinAll(t, m)
+				want(t, m.store(7), nil, "commit")
+				want(t, as(t, c, "camera", longest+scopeSeparator+"historian").store(9), kerr.InvalidGroupID, "commit for the key")
+				camera.wantOffset(1)
+				for _, user := range []*consumer{camera, m} {
+					if all := user.call(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups; len(all) != 1 || all[0].Group != longest {
+						t.Errorf("%v lists %+v, want one group with the plain name", user.from.Holder, all)
+					}
+				}
+				if g := m.call(&kmsg.DescribeGroupsRequest{Groups: []string{longest}}).(*kmsg.DescribeGroupsResponse).Groups[0]; g.Group != longest || len(g.Members) != 1 {
+					t.Errorf("got the description %+v, want the plain name and one member", g)
+				}
+				camera.leave()
+				want(t, camera.deleteGroup(), nil, "deletion by the first user")
+				want(t, m.heartbeat(), nil, "heartbeat")
+				want(t, m.leave(), nil, "leave")
+				m.wantOffset(7)
+				want(t, m.deleteGroup(), nil, "deletion")
+				for key := range c.table.Range("") {
+					t.Errorf("the table still has %q", key)
+				}
+			})
+		})
+	}
+}
+
 // The ownership ends with the last offset, or with the user. It begins when a user uses a group without an owner.
 func TestOwnerChanges(t *testing.T) {
 	for name, before := range map[string]func(*testSite, *consumer) int16{

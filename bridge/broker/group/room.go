@@ -42,8 +42,8 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer share.Ho
 		if g.isActive {
 			rank += math.MinInt64 / 2
 		}
-		claims = append(claims, share.Claim{Holder: most, Name: g.name, Size: g.size, Rank: rank, End: func() {
-			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", g.name, "holder", most)
+		claims = append(claims, share.Claim{Holder: most, Name: nameOf(g.name), Size: g.size, Rank: rank, End: func() {
+			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", nameOf(g.name), "holder", most)
 			deletions = append(deletions, g.keys...)
 		}})
 	}

@@ -285,7 +285,7 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 		x.Value = value
 	} else {
 		c.limiter.Warn("consumer group is too large for the table: its members will rebalance if another gateway becomes the coordinator",
-			"group", g.name, "members", len(g.members), "bytes", len(value), "error", err)
+			"group", nameOf(g.name), "members", len(g.members), "bytes", len(value), "error", err)
 	}
 	g.stored = true
 	c.enqueue(g.owner, []table.Change{x, g.owner.change(g.name)}, func(code int16) {
