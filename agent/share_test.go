@@ -86,9 +86,43 @@ func TestOneDeviceNeverHarmsTheOthers(t *testing.T) {
 			})
 		}
 	}
+	t.Run("client ids", testSquatter)
 }
 
 const fairDevices = 50
+
+// testSquatter has another user connect with the ids of the devices: before half of them were ever seen, and after the others.
+func testSquatter(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, "")
+	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
+	end := run(t, a)
+	address := a.awaitMQTT(t)
+	squat := func(isClean bool) func(address, id string) error {
+		return func(address, id string) error {
+			c := dialMQTT(address, "greedy", id, isClean)
+			c.subscribe("junk")
+			return c.leave()
+		}
+	}
+	eachDevice(t, 0, fairDevices/2, address, squat(false))
+	eachDevice(t, 0, fairDevices, address, announce)
+	eachDevice(t, 0, fairDevices, address, sendOrder)
+	eachDevice(t, 0, fairDevices, address, squat(true))
+	eachDevice(t, 0, fairDevices, address, squat(false))
+	if d := a.Status(); !has(d, status.ClientIDShared) {
+		t.Errorf("got the warnings %+v, want %s", d.Health, status.ClientIDShared)
+	}
+	for _, d := range a.reporter.Devices("").Devices {
+		if strings.Contains(d.Client, "\x00") {
+			t.Errorf("the list of devices has the session key %q", d.Client)
+		}
+	}
+	end()
+	a = New(a.config, "test", a.log)
+	run(t, a)
+	eachDevice(t, 0, fairDevices, a.awaitMQTT(t), comeBack)
+}
 
 func testGreed(t *testing.T, greed greed, user string) {
 	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\n[internal]\nsegment_bytes = '2MiB'\n[mqtt]\nconnections_max = 200\n")

@@ -115,9 +115,10 @@ func refusal(d *status.Device) string {
 	return "refused " + human.Plural(d.RefusedCount, "time") + ": " + printable(d.Refused)
 }
 
-const devicesForgetHelp = `Forget ends the session of a client id at all gateways of the site. The device
-does not get the messages that it has missed, and its will is not published. If
-it is connected, it is disconnected. After that any user can have the id.
+const devicesForgetHelp = `Forget ends the sessions of all users with a client id, at all gateways of the
+site. The device does not get the messages that it has missed, and its will is
+not published. If it is connected, it is disconnected. The next user that
+connects with the id becomes its owner.
 
     $ cistern devices forget press-7
 

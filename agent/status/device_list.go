@@ -43,8 +43,7 @@ func ListDevices(all iter.Seq[mqtt.Device], problems []mqtt.Problem, filter stri
 	filter = strings.ToLower(filter)
 	for d := range all {
 		one := Device{Device: d}
-		// With another address, a second device uses the client id.
-		if r := refused[d.Client]; r != nil && (!d.Connected || r.Address == "" || r.Address == d.Address) {
+		if r := refused[d.Client]; r != nil && !isOtherDevice(&r.Device, &d) {
 			one.Refused, one.RefusedCount = r.Refused, r.RefusedCount
 			delete(refused, d.Client)
 		}
@@ -55,6 +54,13 @@ func ListDevices(all iter.Seq[mqtt.Device], problems []mqtt.Problem, filter stri
 	}
 	list.sort()
 	return list
+}
+
+// isOtherDevice reports whether a problem is that of a second device with the client id of d: d is connected, and the problem has
+// another address or user.
+func isOtherDevice(problem, d *mqtt.Device) bool {
+	differs := func(known, value string) bool { return known != "" && known != value }
+	return d.Connected && (differs(problem.Address, d.Address) || differs(problem.User, d.User))
 }
 
 // refusedDevices returns the devices with problems, by client id.

@@ -194,7 +194,7 @@ var (
 	ShareUsedUp = define(mqtt.ShareUsedUp, Warn, "a device takes more than its share",
 		"Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure.")
 	ClientIDShared = define(mqtt.ClientIDShared, Warn, "two devices have the same client id",
-		"Give each device a client id of its own: only one connection can have it. If a device has changed its user, run `cistern devices forget ID`.")
+		"Give each device a client id of its own, or they disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`.")
 	SessionsNotKept = define("SESSIONS_NOT_KEPT", Warn, "sessions of devices are not kept",
 		"These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start.")
 	RetainedNotKept = define("RETAINED_NOT_KEPT", Warn, "there is no room for retained messages",

@@ -25,6 +25,18 @@ func (c *conn) Fits(m *message.Message, delivery fanout.Delivery) bool {
 	return p.Size(c.version) <= c.clientLimits.packetBytes
 }
 
+// MayReceiveAll reports whether the client may receive every topic that matches a filter. The fan-out calls it.
+func (c *conn) MayReceiveAll(filter string) bool {
+	return c.rights == nil || c.rights.MayReceiveAll(filter)
+}
+
+// ReportBlockedShare reports that the client gets nothing more from a shared subscription for now. The fan-out calls it. The
+// problem counts only when it is repeated, since the member may be just moving to another gateway.
+func (c *conn) ReportBlockedShare(name string) {
+	c.report(Problem{Kind: SubscriptionsRefused, Topic: name, isUncertain: true, Reason: "it may not receive the next message of a shared subscription, " +
+		"which waits for a member that is away: give clients with different permissions different group names"})
+}
+
 // keepShared stores a delivery of a shared subscription until the client acknowledges it. id is 0 if there will be no
 // acknowledgement.
 func (d *deliveries) keepShared(q queued, id uint16) {

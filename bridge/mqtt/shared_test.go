@@ -3,6 +3,7 @@ package mqtt
 import (
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"cistern/bridge/mqtt/packet"
 )
@@ -42,6 +43,31 @@ func TestSharedSubscription(t *testing.T) {
 		}
 		second.ping()
 	})
+}
+
+// The messages for a worker that is away wait for it, although another member is connected that may not read them.
+func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
+	runInBubble(t, func(g *gateway) {
+		const filter = "$share/workers/#"
+		worker, _ := g.resume(packet.V311, "worker", asUser("adam"))
+		worker.subscribeAll(1, filter)
+		worker.cut()
+		g.connect(packet.V311, "camera", asUser("eve")).subscribeAll(1, filter)
+		g.connect(packet.V311, "panel", asUser("adam")).publishAcked("adam/job", 1, withPayload([]byte("1")))
+		time.Sleep(time.Minute)
+		g.expectProblem(Problem{Kind: SubscriptionsRefused, Client: "camera", Topic: filter})
+		worker, _ = g.resume(packet.V311, "worker", asUser("adam"))
+		worker.expectMessages("adam/job 1")
+	}, func(c *setup) { c.Access = adamMayAll{} })
+}
+
+type adamMayAll struct{ rules }
+
+func (adamMayAll) Rights(user, _ string) Rights {
+	if user == "adam" {
+		return nil
+	}
+	return userRights{user}
 }
 
 func TestSharedFilters(t *testing.T) {

@@ -546,7 +546,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: two devices have the same client id"
-          description: "Give each device a client id of its own: only one connection can have it. If a device has changed its user, run `cistern devices forget ID`. `cistern status` has the details."
+          description: "Give each device a client id of its own, or they disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`. `cistern status` has the details."
       - alert: CisternSessionsNotKept
         expr: cistern_warning{code="SESSIONS_NOT_KEPT"} == 1
         for: 15m

@@ -43,7 +43,8 @@
 // A [Share] is a subscriber with readers of its own, one for each partition that this gateway
 // serves. It delivers each message to one of the members that are connected here. The gateways
 // agree in the table [Site] on the partitions that each of them serves, and continue from each
-// other's positions.
+// other's positions. Members that may receive only some of the topics can't make the others miss messages:
+// see sharerights.go.
 //
 // # Locks
 //

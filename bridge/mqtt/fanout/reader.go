@@ -44,6 +44,7 @@ type subscription struct {
 	scopes []scope
 	absent []absentPartition
 	share  *Share // nil if it is not shared; a shared one has no scopes
+	member string // its name in share: see Reader.memberName
 
 	wantsRetained bool // it gets the retained messages of absent partitions again when these are found
 }

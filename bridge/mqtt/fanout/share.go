@@ -28,7 +28,9 @@ type Share struct {
 	// Guarded by positionsMu. While it is locked, only Fanout.resumeMu may be locked.
 	positionsMu sync.Mutex
 	positions   map[metadata.PartitionID]*sharePosition
-	away        map[string]int64 // by session key: when the session of a member that is away ends, by Config.Seconds
+	away        map[string]int64 // by subscription.member: when the session of a member that is away ends, by Config.Seconds
+
+	hasUnrestrictedElsewhere bool // see sharerights.go
 
 	// Changed with Fanout.mu held, and in change.
 	creator     creator
@@ -95,6 +97,11 @@ func (s *Share) Deliver(m *message.Message, _ Delivery) (taken bool) {
 	}
 	if fits || len(s.members) == 0 {
 		s.setState(m, before)
+		return false
+	}
+	if s.waitsForUnrestricted() {
+		s.setState(m, before)
+		s.members[0].reader.s.(restrictable).ReportBlockedShare(s.name) // all members here are restricted
 		return false
 	}
 	s.Done(m)
@@ -237,13 +244,13 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 		}
 	}
 	s.positionsMu.Unlock()
-	member := &subscription{Subscription: sub, reader: r, share: s}
+	member := &subscription{Subscription: sub, reader: r, share: s, member: r.memberName(s.filter)}
 	old := r.find(sub.Filter)
 	r.subscriptions = append(r.subscriptions, member)
 	r.shapes.add(sub.Filter, 1)
 	s.change(func() {
 		s.members = append(s.members, member)
-		delete(s.away, r.sessionKey)
+		s.deleteAway(member.member)
 		if s.hasGivenWay {
 			s.creator, s.hasGivenWay = by, false
 		}
@@ -270,7 +277,7 @@ func (s *Share) leave(sub *subscription) {
 		s.members = slices.DeleteFunc(s.members, func(m *subscription) bool { return m == sub })
 		delete(s.flushes, sub.reader.s)
 		if until := sub.reader.until; until != 0 && !s.hasGivenWay {
-			s.away[sub.reader.sessionKey] = until
+			s.away[sub.member] = until
 		}
 	})
 	s.f.signalShares()

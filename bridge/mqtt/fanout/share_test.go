@@ -532,3 +532,60 @@ func TestSharesFromBeforeARestart(t *testing.T) {
 		}
 	})
 }
+
+// camera is a member that may receive none of the messages.
+type camera struct {
+	inbox
+	reports atomic.Int64
+}
+
+func (*camera) Fits(*message.Message, Delivery) bool { return false }
+func (*camera) MayReceiveAll(string) bool            { return false }
+func (c *camera) ReportBlockedShare(string)          { c.reports.Add(1) }
+
+// A member that may not receive the messages takes none from a worker, wherever the two are connected, and also while the worker is
+// away. Without a worker, the messages don't wait.
+func TestRestrictedMemberDestroysNothing(t *testing.T) {
+	for _, at := range [][2]int{{0, 0}, {0, 1}, {1, 0}} {
+		synctest.Test(t, func(t *testing.T) {
+			m := newShareModel(t, 0)
+			m.gateways = []*testGateway{m.start(0), m.start(1)}
+			workerAt, cameraAt := m.gateways[at[0]], m.gateways[at[1]]
+			c := &camera{}
+			r := cameraAt.f.Join(c, "camera", nil)
+			if err := r.Subscribe(packet.Subscription{Filter: "$share/group/a/+", Options: 1}, modelPartitionIDs); err != nil {
+				t.Fatal(err)
+			}
+			send := func() {
+				time.Sleep(time.Second)
+				for _, log := range m.logs {
+					m.sent++
+					log.commit(&batch.Record{Key: []byte("a/x"), Value: []byte(strconv.Itoa(m.sent))})
+				}
+				for range 3 {
+					time.Sleep(time.Second)
+					m.acknowledgeAll()
+				}
+			}
+			send()
+			m.join(workerAt)
+			send()
+			workerAt.workers[0].leave(3600)
+			send()
+			if c.reports.Load() == 0 {
+				t.Errorf("gateways %v: the waiting subscription is not reported", at)
+			}
+			m.join(workerAt)
+			send()
+			if want := map[string]int{"3": 1, "4": 1, "5": 1, "6": 1, "7": 1, "8": 1}; !maps.Equal(m.acked, want) {
+				t.Errorf("gateways %v: the worker got %v, want %v", at, m.acked, want)
+			}
+			r.Leave()
+			workerAt.workers[0].leave(0)
+			for _, g := range m.gateways {
+				close(g.stop)
+				g.f.Wait()
+			}
+		})
+	}
+}

@@ -217,6 +217,7 @@ func (f *Fanout) endSharing() bool {
 func (s *Share) update() (hasMembers, isSaved bool) {
 	clients := s.clients()
 	others := s.others()
+	s.noteUnrestricted(others)
 	s.positionsMu.Lock()
 	positions := maps.Clone(s.positions)
 	s.positionsMu.Unlock()
@@ -226,7 +227,7 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 			p.backAt = 0
 			s.positionsMu.Unlock()
 		}
-		mustServe := len(clients) > 0 && s.isAnnounced() && s.mustServe(id, others)
+		mustServe := len(clients) > 0 && s.isAnnounced() && s.mustServe(id, clients, others)
 		if p.reader != nil && !mustServe {
 			s.stop(id, p)
 		}
@@ -242,7 +243,7 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 	return len(clients) > 0, isSaved
 }
 
-// clients returns the session keys of the clients that are members here.
+// clients returns the names of the members here.
 func (s *Share) clients() (all []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -252,7 +253,7 @@ func (s *Share) clients() (all []string) {
 // clientsLocked is clients for callers that hold mu.
 func (s *Share) clientsLocked() (all []string) {
 	for _, m := range s.members {
-		all = append(all, m.reader.sessionKey)
+		all = append(all, m.member)
 	}
 	slices.Sort(all)
 	return all
@@ -313,8 +314,9 @@ func (s *Share) isAnnounced() bool {
 }
 
 // mustServe reports whether this gateway has to serve a partition. It uses rendezvous hashing: all
-// gateways get the same result, and few partitions move when a gateway comes or goes.
-func (s *Share) mustServe(id metadata.PartitionID, others map[string]*shareEntry) bool {
+// gateways get the same result, and few partitions move when a gateway comes or goes. Gateways with
+// unrestricted members come first.
+func (s *Share) mustServe(id metadata.PartitionID, clients []string, others map[string]*shareEntry) bool {
 	if s.f.c.Site == nil {
 		return true
 	}
@@ -324,8 +326,12 @@ func (s *Share) mustServe(id metadata.PartitionID, others map[string]*shareEntry
 		return h.Sum64()
 	}
 	self, _ := s.f.c.Site.Gateways()
+	isPreferred := slices.ContainsFunc(clients, isUnrestricted)
 	for gateway, e := range others {
-		if len(e.Clients) > 0 && rank(gateway) > rank(self) {
+		isOtherPreferred := slices.ContainsFunc(e.Clients, isUnrestricted)
+		switch {
+		case len(e.Clients) == 0, isPreferred && !isOtherPreferred:
+		case isOtherPreferred && !isPreferred, rank(gateway) > rank(self):
 			return false
 		}
 	}
@@ -445,7 +451,7 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 		e.Clients = firstClients(s.clientsLocked())
 		for _, other := range others {
 			for _, client := range other.Clients {
-				delete(s.away, client)
+				s.deleteAway(client)
 			}
 		}
 		maps.DeleteFunc(s.away, func(_ string, until int64) bool { return until < now })
@@ -461,8 +467,11 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 	return e
 }
 
-// compareAway sorts clients that are away: the session that ends last comes first.
+// compareAway sorts clients that are away: unrestricted ones come first, and then the session that ends last.
 func (s *Share) compareAway(a, b string) int {
+	if isUnrestricted(a) != isUnrestricted(b) {
+		return cmp.Compare(a, b)
+	}
 	return cmp.Or(cmp.Compare(s.away[b], s.away[a]), cmp.Compare(a, b))
 }
 

@@ -8,6 +8,11 @@
 //
 // Wills are stored here too, since a gateway that dies can't publish those of its clients.
 //
+// # Client ids
+//
+// Entries are found by a session key, which scopes the client id by a user: see [Key]. The caller chooses the key, and an
+// entry keeps it. A second table has one owner for each client id: see [Registry].
+//
 // # A client that moves
 //
 // [Durable] writes one entry for each client that has a session or a will. Only a new session has

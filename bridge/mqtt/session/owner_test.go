@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -168,6 +169,100 @@ func TestIDOwners(t *testing.T) {
 			got, _ := b.IDOwner("valve")
 			if writes := s.Gateways[0].Store.Log(s.Partition()).EndOffset(); got.User != step.want || writes != step.writes {
 				t.Errorf("%+v: got %q after %d writes", step, got.User, writes)
+			}
+		}
+	})
+}
+
+// A gateway that is cut off does not know that an id has got an owner. Its own claim does not replace that owner later.
+func TestLateClaimLoses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stores := runOwners(t, 3)
+		stores[0].ClaimID("first", Owner{User: "adam"}, "") // creates the table
+		time.Sleep(time.Second)
+		late := slices.IndexFunc(s.Gateways, func(g *tabletest.Gateway) bool { return !g.Table.Leads() })
+		s.Stop(s.Gateways[late])
+		s.Decide()
+		stores[(late+1)%3].ClaimID("valve", Owner{User: "adam"}, "")
+		time.Sleep(time.Second)
+		s.Start(s.Gateways[late])
+		s.Cut(s.Gateways[late])
+		d := New(Config{IDOwners: s.Gateways[late].Table})
+		d.ClaimID("valve", Owner{User: "eve"}, "")
+		var writing sync.WaitGroup
+		writing.Go(func() {
+			for d.writeOwners(t.Context()) {
+			}
+		})
+		time.Sleep(time.Second)
+		s.Heal(s.Gateways[late])
+		s.Decide()
+		writing.Wait()
+		for _, d := range []*Durable{d, stores[(late+1)%3]} {
+			if o, _ := d.IDOwner("valve"); o.User != "adam" {
+				t.Errorf("got the owner %q, want adam", o.User)
+			}
+		}
+	})
+}
+
+// Two users connect with one client id at the same moment, at two gateways, one of which is cut off. Both keep their sessions, and
+// nothing that leaves the package has a session key.
+func TestOneClientIDAtTwoGateways(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.mayPark.Store(true)
+		s.device("first", 0).withWill("", 0).connect(s.stores[0]) // creates the table
+		time.Sleep(time.Second)
+		s.stores[1].cut()
+		var devices []*device
+		for i, user := range []string{"adam", "eve"} {
+			d := s.device(Key("valve", user), 3600)
+			d.User = user
+			d.connect(s.stores[i])
+			d.subscribe(user + "/set")
+			devices = append(devices, d)
+		}
+		s.stores[1].heal()
+		time.Sleep(time.Minute)
+		if devices[0].conn.hasEnded() || devices[1].conn.hasEnded() {
+			t.Error("a connection has ended")
+		}
+		devices[1].leave(End{})
+		time.Sleep(time.Second)
+
+		st := s.stores[2]
+		stored, err := st.Stored(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for x := range stored {
+			got = append(got, x.Client+" "+x.Owner.User+" "+x.State.Subscriptions[0].Filter)
+		}
+		if want := []string{"valve adam adam/set", "valve eve eve/set"}; !slices.Equal(got, want) {
+			t.Errorf("got the sessions %q, want %q", got, want)
+		}
+		want := []KeyUse{{devices[0].Key, devices[0].Owner, true}, {devices[1].Key, devices[1].Owner, false}}
+		if uses, _ := st.Keys(t.Context(), "valve"); !slices.Equal(uses, want) {
+			t.Errorf("got the keys %+v, want %+v", uses, want)
+		}
+		if away := slices.Collect(st.Away()); len(away) != 1 || away[0].Client != "valve" {
+			t.Errorf("got %+v, want one client that is away, with the plain id", away)
+		}
+		if o, _ := st.IDOwner("valve"); o.User != "adam" {
+			t.Errorf("without a registered owner: got %q, want a user with a session", o.User)
+		}
+		if st.hasExpired("valve", idOwner{Owner: Owner{User: "eve"}}, never) {
+			t.Error("an owner with a session expires")
+		}
+
+		if err := st.Forget(t.Context(), "valve"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(keepEnded + time.Minute)
+		for i, st := range s.stores {
+			if keys := st.keys.of("valve"); len(keys) > 1 {
+				t.Errorf("after Forget, gateway %d still has the keys %q", i+1, keys)
 			}
 		}
 	})

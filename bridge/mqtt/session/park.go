@@ -59,6 +59,7 @@ func (d *Durable) park(ctx context.Context) {
 // takeUnparked returns the changes that are due in Config.Parked: first the entries of the clients, with the numbers of
 // their changes, then the deletions of entries that the site has now.
 func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, changes []table.Change) {
+	isCommitted := d.c.Table.IsCommitted()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if mayPark && !d.stalledAt.IsZero() {
@@ -70,7 +71,11 @@ func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, 
 		}
 	}
 	for id := range d.c.Parked.Range("") {
-		if cl := d.clients[id]; cl == nil || cl.written == cl.changes || cl.written >= cl.parked && d.stalledAt.IsZero() {
+		isObsolete := isCommitted // the table has replaced the entry
+		if cl := d.clients[id]; cl != nil {
+			isObsolete = cl.written == cl.changes || cl.written >= cl.parked && d.stalledAt.IsZero()
+		}
+		if isObsolete {
 			changes = append(changes, table.Change{Key: id})
 		}
 	}
@@ -88,13 +93,15 @@ func (d *Durable) hasSession(cl *client) bool {
 
 // loadParked continues with the entries that an earlier process has parked.
 func (d *Durable) loadParked() {
+	isCommitted := d.c.Table.IsCommitted()
 	for id, value := range d.c.Parked.Range("") {
 		e, ok := decodeEntry(value)
 		if !ok { // the session has ended
 			e = &entry{}
 			e.version, _, _ = splitVersion(value)
 		}
-		if stored, ok := d.stored(id); ok && !stored.isOlder(e.version) {
+		// A former leader also has the entry in its replica of the table, which may be truncated when the site is back.
+		if stored, ok := d.stored(id); ok && !stored.isOlder(e.version) && isCommitted {
 			continue
 		}
 		d.clock.observe(max(e.opened, e.EndedAt))

@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -50,6 +51,31 @@ func TestParkedSessions(t *testing.T) {
 		if found := ended.connect(s.stores[1]); found != nil {
 			t.Errorf("a session that has ended is back: %+v", found)
 		}
+	})
+}
+
+// The leader of the table is cut off. It appends a session to its own replica, parks it, and restarts. The replica is truncated when
+// the site is back, so only the parked entry can keep the session.
+func TestParkedSessionSurvivesTruncation(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.mayPark.Store(true)
+		s.device("first", Forever).connect(s.stores[0]) // creates the table
+		time.Sleep(time.Second)
+		i := slices.IndexFunc(s.stores, func(st *store) bool { return st.gateway.Table.Leads() })
+		st, other := s.stores[i], s.stores[(i+1)%len(s.stores)]
+		d := s.device("valve", Forever)
+		d.connect(st)
+		st.cut()
+		d.subscribe("valve/set")
+		st.crash()
+		s.device("second", Forever).connect(other)
+		s.Start(st.gateway)
+		s.Cut(st.gateway)
+		st.start()
+		time.Sleep(10 * time.Second)
+		st.heal()
+		time.Sleep(time.Minute)
+		wantSession(t, d.connect(other))
 	})
 }
 
