@@ -114,8 +114,8 @@ func testSquatter(t *testing.T) {
 		t.Errorf("got the warnings %+v, want %s", d.Health, status.ClientIDShared)
 	}
 	for _, d := range a.reporter.Devices("").Devices {
-		if strings.Contains(d.Client, "\x00") {
-			t.Errorf("the list of devices has the session key %q", d.Client)
+		if strings.Contains(d.Client, "\x00") || d.Refused != "" {
+			t.Errorf("got the device %+v, want a plain client id and no rejection", d)
 		}
 	}
 	end()

@@ -43,7 +43,8 @@ func ListDevices(all iter.Seq[mqtt.Device], problems []mqtt.Problem, filter stri
 	filter = strings.ToLower(filter)
 	for d := range all {
 		one := Device{Device: d}
-		if r := refused[d.Client]; r != nil && !isOtherDevice(&r.Device, &d) {
+		// With another address, a second device uses the client id.
+		if r := refused[d.Client]; r != nil && (!d.Connected || r.Address == "" || r.Address == d.Address) {
 			one.Refused, one.RefusedCount = r.Refused, r.RefusedCount
 			delete(refused, d.Client)
 		}
@@ -56,13 +57,6 @@ func ListDevices(all iter.Seq[mqtt.Device], problems []mqtt.Problem, filter stri
 	return list
 }
 
-// isOtherDevice reports whether a problem is that of a second device with the client id of d: d is connected, and the problem has
-// another address or user.
-func isOtherDevice(problem, d *mqtt.Device) bool {
-	differs := func(known, value string) bool { return known != "" && known != value }
-	return d.Connected && (differs(problem.Address, d.Address) || differs(problem.User, d.User))
-}
-
 // refusedDevices returns the devices with problems, by client id.
 func refusedDevices(problems []mqtt.Problem) map[string]*Device {
 	all := map[string]*Device{}
@@ -71,6 +65,9 @@ func refusedDevices(problems []mqtt.Problem) map[string]*Device {
 		case mqtt.DevicesRefused, mqtt.AccessEnded, mqtt.DevicesLimited, mqtt.ShareUsedUp, mqtt.ClientIDShared, mqtt.MessagesRefused, mqtt.SubscriptionsRefused, mqtt.BridgeLoop:
 		default:
 			continue
+		}
+		if p.Kind == mqtt.ClientIDShared && p.User+p.Address != "" {
+			continue // a second user has the id, and neither is rejected
 		}
 		key := p.Client
 		if key == "" {

@@ -241,11 +241,11 @@ func (c *conn) reportSecondUser(owner, second string) {
 	if second != "" {
 		other = fmt.Sprintf("user %q", displayName(second))
 	}
-	fix := "give one of them another id, or run `cistern devices forget` if the device has changed its user"
+	reason := fmt.Sprintf("the id belongs to user %q, and %s uses it too", displayName(owner), other)
 	if owner == c.client {
-		fix = "give that one another id"
+		reason += "; an id always belongs to the user with that name"
 	}
-	c.report(Problem{Kind: ClientIDShared, Reason: fmt.Sprintf("the id belongs to user %q, and %s uses it too: %s", displayName(owner), other, fix)})
+	c.report(Problem{Kind: ClientIDShared, Reason: reason})
 }
 
 // registerInterval is the time between calls of registerID for open connections, so that neither the owner of an id nor the
@@ -287,6 +287,7 @@ func (s *Server) Forget(ctx context.Context, client string) error {
 		}
 	}
 	err := s.registry.Forget(ctx, client)
+	s.problems.remove(ClientIDShared, client)
 	if len(conns) > 0 && errors.Is(err, session.ErrUnknownClient) {
 		return nil
 	}

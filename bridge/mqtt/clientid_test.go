@@ -279,5 +279,8 @@ func TestOpenConnectionsKeepTheirIDs(t *testing.T) {
 			t.Errorf("got %d claims, want one at the CONNECT and 4 renewals", got)
 		}
 		g.expectProblem(Problem{Kind: ClientIDShared, Client: "valve", User: "eve"})
+		if err := g.Forget(context.Background(), "valve"); err != nil || len(g.Problems()) > 0 {
+			t.Errorf("after Forget: got the error %v and the problems %+v, want none", err, g.Problems())
+		}
 	}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
 }

@@ -144,6 +144,14 @@ func (p *problemTable) connected(client, user, address string) {
 	})
 }
 
+// remove removes the problems of a kind for a client id.
+func (p *problemTable) remove(kind, client string) {
+	client = displayName(client)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.all, func(k problemKey, _ *Problem) bool { return k.kind == kind && k.client == client })
+}
+
 // list returns copies of the problems. The most frequent one comes first.
 func (p *problemTable) list() []Problem {
 	p.mu.Lock()
