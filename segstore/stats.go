@@ -62,6 +62,14 @@ func (s *Store) WritesFail() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isLatched.Load() || l.flushes.Fails() })
 }
 
+// PendingFlush returns for how long the oldest running flush has not ended, or 0 if none runs. It never waits.
+func (s *Store) PendingFlush() (longest time.Duration) {
+	for _, l := range s.lanes {
+		longest = max(longest, l.flushes.Pending())
+	}
+	return longest
+}
+
 // IsFull reports whether a lane has no space for the backlog. Unlike Stats, it never waits.
 func (s *Store) IsFull() bool { return s.FullLanes() != 0 }
 

@@ -68,6 +68,16 @@ func (m *Meter) Stalls() bool {
 	return !m.stalled.IsZero() && time.Since(m.stalled) < stallMemory
 }
 
+// Pending returns how long flushes have been running without one of them ending, or 0 if none runs.
+func (m *Meter) Pending() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.running == 0 {
+		return 0
+	}
+	return time.Since(m.last)
+}
+
 // Fails reports whether the last flush has failed, within the last two minutes.
 func (m *Meter) Fails() bool {
 	m.mu.Lock()

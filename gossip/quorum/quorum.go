@@ -282,6 +282,9 @@ func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Typical() }
 // flushtime.Meter.Stalls.
 func (q *Quorum) FlushStalls() bool { return q.store.flushes.Stalls() }
 
+// PendingFlush returns for how long a running write to raft.db has not ended, or 0 if none runs.
+func (q *Quorum) PendingFlush() time.Duration { return q.store.flushes.Pending() }
+
 // stuckFlush is the FlushTime from which a disk counts as hanging.
 const stuckFlush = 20 * time.Second
 
