@@ -146,6 +146,11 @@ type Config struct {
 	WasAway     func(since time.Time) bool
 	IsAvailable func(metadata.PartitionID) bool
 
+	// VirtualIP is the address that moves between the gateways of the site, or zero. TrackVirtual is called when a client has
+	// logged in through it, and when that connection has closed. port is the listener's. TrackVirtual must not block.
+	VirtualIP    netip.Addr
+	TrackVirtual func(client netip.AddrPort, port uint16, isOpen bool)
+
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 
 	Limits Limits

@@ -45,6 +45,7 @@ type conn struct {
 	unverified    bool            // user is only what the client claims, see listener.ignoresPasswords
 	isNew         bool            // the client asked for a new session
 	hasAssignedID bool            // the server has made up the client id, so it is used only once
+	isVirtual     bool            // the client has logged in through Config.VirtualIP, see virtual.go
 	notice        string          // the topic on which a Mosquitto bridge reports its state, else ""
 	client        string          // set with mu held, since endLocked logs it
 	user          string          // the same; as the client sent it, or from its certificate

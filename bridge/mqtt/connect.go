@@ -189,6 +189,7 @@ func (c *conn) connected(p *packet.Connect, isPresent bool) {
 	c.router, c.isNew = c.s.config.Router(), p.CleanStart
 	keepAlive := c.keepAliveOf(p)
 	c.keepAlive = keepAlive * 3 / 2
+	c.trackIfVirtual()
 	c.clock.handshakeEnd = time.Time{}
 	c.clock.packetSince = time.Time{}
 	c.s.count.connects.Inc()
@@ -198,7 +199,7 @@ func (c *conn) connected(p *packet.Connect, isPresent bool) {
 	ack := packet.Connack{SessionPresent: isPresent}
 	if c.version == packet.V5 {
 		c.addLimits(&ack.Properties)
-		if seconds := uint32(keepAlive / time.Second); seconds != uint32(p.KeepAlive) {
+		if seconds := uint32(c.requestedKeepAlive(keepAlive) / time.Second); seconds != uint32(p.KeepAlive) {
 			ack.Properties.SetNumber(packet.ServerKeepAlive, seconds)
 		}
 		if c.hasNoRoom {

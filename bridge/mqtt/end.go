@@ -378,6 +378,7 @@ func (s *Server) forget(c *conn) {
 	defer s.mu.Unlock()
 	if _, ok := s.conns[c]; ok {
 		delete(s.conns, c)
+		c.untrack()
 		s.connected.Done()
 	}
 }

@@ -194,8 +194,18 @@ func (t *tcpConn) SetWriteDeadline(end time.Time) error {
 
 func (t *tcpConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(t.remote) }
 
-// LocalAddr returns an empty address. The server does not need it.
-func (t *tcpConn) LocalAddr() net.Addr { return &net.TCPAddr{} }
+// LocalAddr asks the kernel, since the address is rarely needed. After Close it returns an empty address.
+func (t *tcpConn) LocalAddr() net.Addr {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	switch local, _ := unix.Getsockname(t.fd); a := local.(type) {
+	case *unix.SockaddrInet4:
+		return &net.TCPAddr{IP: a.Addr[:], Port: a.Port}
+	case *unix.SockaddrInet6:
+		return &net.TCPAddr{IP: a.Addr[:], Port: a.Port}
+	}
+	return &net.TCPAddr{}
+}
 
 // SyscallConn implements syscall.Conn. Only Control is supported.
 func (t *tcpConn) SyscallConn() (syscall.RawConn, error) { return (*rawTCP)(t), nil }

@@ -1,0 +1,45 @@
+package mqtt
+
+import (
+	"net"
+	"net/netip"
+	"time"
+)
+
+// virtualKeepAlive is the Server Keep Alive (MQTT 5, section 3.2.2.3.14) for clients of the virtual IP. When the address moves,
+// the new holder resets their connections. If a firewall drops that reset, an idle client notices the move only by its next ping.
+const virtualKeepAlive = 15 * time.Second
+
+// requestedKeepAlive returns the keep-alive that an MQTT 5 client is told to use. enforced is the one by which the server
+// disconnects it, or 0. That one stays longer, since some libraries ignore Server Keep Alive.
+func (c *conn) requestedKeepAlive(enforced time.Duration) time.Duration {
+	isConfigured := c.s.limits.KeepAlive > 0
+	if !c.isVirtual || isConfigured {
+		return enforced
+	}
+	if enforced == 0 {
+		return virtualKeepAlive
+	}
+	return min(enforced, virtualKeepAlive)
+}
+
+// trackIfVirtual is called after the login, so that unauthenticated clients cause no traffic between gateways.
+func (c *conn) trackIfVirtual() {
+	virtual := c.s.config.VirtualIP
+	if c.isVirtual = virtual.IsValid() && addressOf(c.net.LocalAddr()) == virtual; c.isVirtual {
+		c.track(true)
+	}
+}
+
+// untrack is called once, when the connection is closed.
+func (c *conn) untrack() {
+	if c.isVirtual {
+		c.track(false)
+	}
+}
+
+func (c *conn) track(isOpen bool) {
+	remote, listener := c.net.RemoteAddr().(*net.TCPAddr), c.listener.Addr().(*net.TCPAddr) // only TCP has the virtual IP
+	client := netip.AddrPortFrom(addressOf(remote).WithZone(""), uint16(remote.Port))
+	c.s.config.TrackVirtual(client, uint16(listener.Port), isOpen)
+}
