@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/floating"
 	"cistern/gossip/metadata"
 	"cistern/gossip/share"
 	"cistern/segstore/ingest"
@@ -35,6 +37,10 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	if a.hasPeers() {
 		c.WasAway, c.IsAvailable = a.site.WasAway, a.site.IsAvailable
 		c.Relay = a.relay.Send
+		c.VirtualIP = a.config.Site.Floating().Addr()
+		c.TrackVirtual = func(client netip.AddrPort, port uint16, isOpen bool) {
+			a.site.Floating.Track(floating.Connection{Client: client, Port: port}, isOpen)
+		}
 	}
 	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
 		c.Auth = a.users
@@ -124,6 +130,14 @@ func (a *Agent) disconnectDevices() {
 	if server := a.mqtt.Load(); server != nil {
 		server.DisconnectClients()
 	}
+}
+
+// listenerFault implements site.Config.ListenerFault.
+func (a *Agent) listenerFault() string {
+	if slices.ContainsFunc(a.health.Active(), func(w status.ActiveWarning) bool { return w.Code == status.CertificateUnusable }) {
+		return "this gateway's certificate for devices can't be used"
+	}
+	return ""
 }
 
 // mqttAddresses returns the MQTT addresses for the log.

@@ -62,6 +62,8 @@ func (a *Agent) openSite() (err error) {
 			a.noteKafkaListener(before, image)
 		},
 		OnEvacuated: a.disconnectDevices, IsDiskLow: a.flashShares.IsLow,
+		RejectsForSpace: func() bool { return a.flashShares.IsLow() && a.flashShares.IsFull() },
+		ListenerFault:   a.listenerFault,
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}
 		},

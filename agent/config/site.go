@@ -66,9 +66,13 @@ func (s *Site) Floating() netip.Prefix {
 	return p
 }
 
-// ListensOnAll reports whether an MQTT listener is on all addresses of this machine, and so on the floating one.
+// ListensOnAll reports whether an MQTT listener is on all addresses of this machine that have the IP version of the virtual IP.
 func (c *Config) ListensOnAll() bool {
-	return slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool { return isWildcard(hostOf(l.Address)) })
+	otherVersion := "tcp6"
+	if c.Site.Floating().Addr().Is6() {
+		otherVersion = "tcp4"
+	}
+	return slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool { return isWildcard(hostOf(l.Address)) && l.Network() != otherVersion })
 }
 
 // hostOf returns the host of an address, which may have a port.

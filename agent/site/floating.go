@@ -4,13 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"cistern/agent/config"
 	"cistern/gossip"
 	"cistern/gossip/floating"
+	"cistern/gossip/metadata"
 )
 
-var errNoListener = errors.New(`no MQTT listener is on all addresses: write address = ":1883" in [[mqtt.listener]]`)
+var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: write address = ":1883" in [[mqtt.listener]]`)
 
 // FloatingWarnings returns the faults of address in [site] that a configuration has on this machine.
 func FloatingWarnings(c *config.Config) (warnings []string) {
@@ -52,19 +54,103 @@ func (s *Site) Voters() (site string, names []string) {
 
 // CheckServing implements floating.Site. The agent runs Floating only together with the MQTT server.
 func (s *Site) CheckServing() error {
-	switch m, isMember := s.Quorum.Image().Member(s.name); {
+	switch m, isMember := s.Image().Member(s.name); {
 	case !s.config.ListensOnAll():
 		return errNoListener
-	case !isMember || m.Fenced || s.raft.Removed():
-		return errors.New("this gateway is not registered with the site")
+	case !isMember || s.raft.Removed() || s.removal.isRemoved():
+		return errors.New("this gateway is not a member of the site")
 	case m.Evacuated:
 		return errors.New("this gateway is evacuated")
-	case slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == s.name && m.Meta.FlashLatched }):
-		return errors.New("this gateway's card has failed")
-	case s.isLeftBehind():
-		return errors.New("this gateway can't write the site's metadata")
 	}
 	return nil
+}
+
+// Fitness implements floating.Site.
+func (s *Site) Fitness() (floating.Fitness, string) {
+	leader, _ := s.Quorum.Leader()
+	f := fitnessFacts{name: s.name, image: s.Quorum.Image(), raftLeader: leader, present: s.presentMembers(),
+		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
+		diskFull: s.store.IsFull() || s.cfg.RejectsForSpace(), listenerFault: s.cfg.ListenerFault()}
+	if reached := s.reached.Load(); reached != nil {
+		f.reached = *reached
+	}
+	return f.fitness()
+}
+
+// hangingFlush is the time after which a flush counts as hanging. An SD card's garbage collection may take a few seconds.
+const hangingFlush = 5 * time.Second
+
+// fitnessFacts is what decides whether a gateway can acknowledge messages. It has states rather than the outcome of recent
+// messages, since a gateway without the virtual IP may have no devices.
+type fitnessFacts struct {
+	name       string
+	image      *metadata.Image
+	raftLeader string          // "" if it knows none
+	present    []gossip.Member // with this gateway
+	reached    []string        // gateways whose site port has answered its last probe
+
+	diskFails, diskFull bool
+	pendingFlush        time.Duration
+	listenerFault       string
+}
+
+func (f *fitnessFacts) fitness() (floating.Fitness, string) {
+	unreached := f.unreachedLeader()
+	switch m, isMember := f.image.Member(f.name); {
+	case !isMember || m.Fenced:
+		return floating.Unfit, "this gateway is not registered with the site"
+	case f.diskFails:
+		return floating.Unfit, "this gateway's disk fails"
+	case f.pendingFlush >= hangingFlush:
+		return floating.Unfit, "this gateway's disk hangs"
+	case f.raftLeader == "": // so it won't learn of new partition leaders
+		return floating.Isolated, "this gateway is out of touch with the quorum"
+	case unreached != "" && slices.ContainsFunc(f.present, f.isSelfCutOff):
+		return floating.Isolated, "this gateway can't connect to most others"
+	case f.diskFull && slices.ContainsFunc(f.present, f.isOtherWithRoom):
+		return floating.Impaired, "this gateway's disk is full"
+	case f.listenerFault != "":
+		return floating.Impaired, f.listenerFault
+	case unreached != "":
+		return floating.Impaired, "this gateway can't connect to " + unreached
+	}
+	return floating.Fit, ""
+}
+
+// isSelfCutOff reports whether m is this gateway, and can't connect to a majority of the site.
+func (f *fitnessFacts) isSelfCutOff(m gossip.Member) bool {
+	return m.Name == f.name && 2*len(m.Meta.Unreached.List()) > len(f.present)
+}
+
+// isOtherWithRoom reports whether m is another gateway whose disk is far from full. During a long outage of the uplink all disks fill
+// at about the same time, and the address must not follow the last free bytes.
+func (f *fitnessFacts) isOtherWithRoom(m gossip.Member) bool {
+	return m.Name != f.name && !m.Meta.DiskLow && m.Meta.FullLanes == 0
+}
+
+// unreachedLeader returns another gateway that leads a partition and to which this one can't connect, or "".
+//
+// A leader at either end of a link that any gateway reports as broken counts as unreached until it has answered a probe from here.
+// Otherwise the first gateway to notice a dead leader would look worse than those that have not tried yet.
+func (f *fitnessFacts) unreachedLeader() string {
+	var doubted []string
+	for _, m := range f.present {
+		if unreached := m.Meta.Unreached.List(); len(unreached) > 0 {
+			doubted = append(append(doubted, m.Name), unreached...)
+		}
+	}
+	if len(doubted) == 0 {
+		return ""
+	}
+	leads, _ := countReplicas(f.image)
+	for _, name := range doubted {
+		m, isMember := f.image.Member(name)
+		isOtherLeader := isMember && name != f.name && leads[m.ID] > 0
+		if isOtherLeader && !slices.Contains(f.reached, name) {
+			return name
+		}
+	}
+	return ""
 }
 
 // floatingStatus returns the state of the floating address, or nil if this gateway knows of none.

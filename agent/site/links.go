@@ -32,6 +32,7 @@ func (s *Site) reportLinks(ctx context.Context) error {
 		}
 		probes.Wait()
 		var unreached, losesLarge gossip.Names
+		var reached []string
 		present := s.presentMembers()
 		for i, m := range doubtful {
 			if ctx.Err() != nil || !slices.ContainsFunc(present, func(o gossip.Member) bool { return o.Name == m.Name }) {
@@ -39,11 +40,14 @@ func (s *Site) reportLinks(ctx context.Context) error {
 			}
 			if links[i].IsBroken {
 				unreached = unreached.With(m.Name)
+			} else {
+				reached = append(reached, m.Name)
 			}
 			if links[i].LosesLarge {
 				losesLarge = losesLarge.With(m.Name)
 			}
 		}
+		s.reached.Store(&reached)
 		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreached, m.LosesLarge = unreached, losesLarge }); err != nil {
 			s.log.Warn("links that don't work can't be reported to the site", "unreached", unreached, "error", err)
 		}

@@ -43,6 +43,10 @@ type Config struct {
 	Revision    func() int64 // of the site's settings in effect; 0 without any
 	IsDiskLow   func() bool  // the backlog may soon have no room here; may be nil
 	IsChanging  func() bool  // the settings of streams may differ from the site's for a while
+
+	// For Fitness. They must not wait for the disk.
+	RejectsForSpace func() bool   // the quotas reject the records of all devices here, since the disk is nearly full
+	ListenerFault   func() string // why devices can't connect to an MQTT listener, or ""
 }
 
 // DrainState is the state of this gateway's drain, which the other gateways get by gossip: see gossip.Meta.
@@ -105,6 +109,7 @@ type Site struct {
 	replicaError atomic.Value // string: why a replica can't be stored here; "" if all are
 	isAnyDiskLow atomic.Bool
 	fullDisks    atomic.Pointer[fullDisks]
+	reached      atomic.Pointer[[]string] // gateways that have answered in the last round of reportLinks
 }
 
 // registration identifies the logs and the process of this gateway in its site; see metadata.Register.

@@ -55,6 +55,7 @@ const vacantAfter = 5 * time.Second
 func warnOfAddress(h *Health, a *floating.Status) {
 	a = cmp.Or(a, &floating.Status{})
 	h.Update(AddressVacant, a.VacantSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
+	h.Update(AddressConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Holder)
 	h.Update(AddressUnusable, a.Unusable != "", "%s", a.Unusable)
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/floating"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
@@ -259,4 +260,18 @@ func TestLinkWarnings(t *testing.T) {
 	check(map[Code]string{LinkBroken: "from a to b (b:7611): large packets vanish", LargePacketsLost: "from b to a (a:7611)"})
 	a.Unreached, a.LosesLarge, b.LosesLarge, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
 	check(map[Code]string{UDPBlocked: "between a and b", LinkSlow: "the round trip from a to b takes 1.0 s"})
+}
+
+func TestAddressConflictNamesTheMachine(t *testing.T) {
+	var h Health
+	a := &floating.Status{Address: "10.0.0.10", Holder: "a", Conflict: "02:00:00:00:00:01"}
+	warnOfAddress(&h, a)
+	const want = "02:00:00:00:00:01 answers for 10.0.0.10, which a holds"
+	if got := h.Active(); len(got) != 1 || got[0].Code != AddressConflict || got[0].Detail != want {
+		t.Errorf("got %+v, want %s with %q", got, AddressConflict, want)
+	}
+	a.Conflict = ""
+	if warnOfAddress(&h, a); len(h.Active()) > 0 {
+		t.Errorf("got %+v after the conflict, want no warning", h.Active())
+	}
 }

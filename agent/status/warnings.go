@@ -91,6 +91,8 @@ var (
 		"Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower.")
 	AddressVacant = define("ADDRESS_VACANT", Warn, "no gateway holds the site's address",
 		"Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it.")
+	AddressConflict = define("ADDRESS_CONFLICT", Warn, "another machine uses the site's virtual IP",
+		"Find the machine with this hardware address, and turn it off or give it another IP address. Until then devices may send their messages to it instead of the site.")
 	AddressUnusable = define("ADDRESS_UNUSABLE", Warn, "a gateway can't hold the site's address",
 		"Correct the reason that is named. Until then only the other gateways can hold it: see docs/devices.md.")
 	LinkSlow = define("LINK_SLOW", Warn, "gateways are too far apart for one site",
@@ -284,7 +286,7 @@ var (
 	// OutOfReachCodes: confirmed messages may be only on gateways that are away.
 	OutOfReachCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaStarved}
 	// IntakeCodes: some devices can't deliver or receive their messages.
-	IntakeCodes = append([]Code{SourceDown, MessagesMissed, AddressVacant}, deviceCodes...)
+	IntakeCodes = append([]Code{SourceDown, MessagesMissed, AddressVacant, AddressConflict}, deviceCodes...)
 	// UplinkCodes: records are held up on their way to the centre.
 	UplinkCodes = []Code{DrainStopped, Quarantined, RecordsStranded, UplinkDown, FallingBehind, BudgetSpent, ScheduleClosed, DrainPaused}
 )

@@ -56,7 +56,7 @@ func awaitAddressWarning(t *testing.T, code status.Code, text string, among ...*
 // The address leaves a gateway that hangs, and then one that is cut off from the others but not from the devices. No probe
 // passes the cut. Two gateways never have the address.
 func TestAddressIsNeverTwice(t *testing.T) {
-	for name, prefix := range map[string]netip.Prefix{"IPv4": floating4, "IPv6": netip.MustParsePrefix("fd77::100/64")} {
+	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
 			prepareFloating(t, s, prefix)

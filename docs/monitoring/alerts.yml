@@ -183,6 +183,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: no gateway holds the site's address"
           description: "Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it. `cistern status` has the details."
+      - alert: CisternAddressConflict
+        expr: cistern_warning{code="ADDRESS_CONFLICT"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: another machine uses the site's virtual IP"
+          description: "Find the machine with this hardware address, and turn it off or give it another IP address. Until then devices may send their messages to it instead of the site. `cistern status` has the details."
       - alert: CisternAddressUnusable
         expr: cistern_warning{code="ADDRESS_UNUSABLE"} == 1
         for: 15m

@@ -1,5 +1,6 @@
 // Package floating has the floating address of a site: one IP address for devices, which one living gateway holds.
-// Begin with [Address.Run]. lease.go has the protocol, kernel_linux.go the interface.
+// Begin with [Address.Run]. lease.go has the protocol, kernel_linux.go the interface. handover.go, conflict.go and clients.go each add one
+// exchange to the protocol, as described below. None of them affects the rule that at most one gateway holds the address.
 //
 // # The lease
 //
@@ -18,6 +19,24 @@
 //
 // A gateway with the promises first asks the network for the address, and waits 0.1 s. It does not take an address
 // that answers: a foreign machine has it, or the kernel of a former holder is late.
+//
+// # Handover to a gateway that can acknowledge
+//
+// Each renewal has the holder's [Fitness]. A gateway that is fitter, and could take the address, answers with an offer. After 3 s of offers the
+// holder releases the address, and names the fittest one, which gets a head start of 1 s. Without offers it keeps the address however unfit
+// it is, since local subscribers and QoS 0 may still work. An [Unfit] gateway asks for a vacant address 1 s later than the others.
+//
+// # A second machine with the address
+//
+// Every 5 s the network is asked for the address: by the holder with IPv4, and by the other gateways with IPv6. Two sightings of another machine,
+// at least 4 s apart and under the same holder, are a conflict. The renewals take it to all gateways. It ends 17 s after the last sighting.
+// The holder keeps the address, and does not announce it more often: two machines that fight over it would break all connections.
+//
+// # Clients of the previous holder
+//
+// Connections don't move, and an idle client would not notice that its peer is gone. So the other gateways keep a copy of the addresses and
+// ports of the holder's clients: see [Address.Track]. Each renewal has the version of that table, and a gateway that is behind fetches the changes. The next
+// holder provokes a packet from each client, which its kernel answers with a reset, like the "tickle ACK" of Samba's CTDB.
 //
 // # Decisions and their costs
 //
@@ -39,5 +58,12 @@
 // The address is added as /32 or /128, without a route. So the kernel does not choose it as a source, and its removal removes
 // no other address. Cost: the gateway needs an address of its own in that network.
 //
-// Connections don't move. The new holder answers a device's next packet with a reset, and the device connects again.
+// Fitness is a state that each gateway knows without traffic, not a measurement of acknowledgments. A measurement exists only at the holder, so
+// the address would circle while the whole site is slow. Cost: a fault that no state shows, such as a firewall on the MQTT port, moves nothing.
+//
+// The search for a second machine reads the kernel's neighbor table, since reading ARP packets takes CAP_NET_RAW. Cost: one broadcast in 5 s with IPv4, and one
+// multicast from each other gateway with IPv6. IPv6 needs a second gateway on the same link, and a machine that sets the Override flag, as hosts do.
+//
+// The resets begin with a SYN from an ordinary socket, since a forged ACK takes CAP_NET_RAW. Cost: a stateful firewall or NAT before a client may drop it.
+// The copy also lacks connections of the last 0.4 s before a crash. Such clients notice the move with their next packet.
 package floating

@@ -17,8 +17,10 @@ type Site interface {
 	Voters() (site string, names []string)
 	// Alive returns the names of the gateways that are in touch.
 	Alive() []string
-	// CheckServing returns the reason why devices should not connect to this gateway now, or nil.
+	// CheckServing returns the reason why this gateway must not hold the address, even if no other one can. Otherwise it returns nil.
 	CheckServing() error
+	// Fitness returns how well this gateway can acknowledge messages now, and its fault unless it is Fit.
+	Fitness() (f Fitness, fault string)
 }
 
 // Transport carries authenticated messages between gateways. It may lose, repeat and reorder them. gossip.Membership is one.
@@ -39,7 +41,7 @@ type Config struct {
 // Address is a gateway's part in the floating address of its site. Each gateway runs one, also without a Config.Prefix.
 type Address struct {
 	config Config
-	lease  lease // only Run uses it
+	lease  lease // only Run uses it, except for its clientTable
 
 	mu         sync.Mutex
 	status     Status
@@ -53,6 +55,7 @@ type Status struct {
 	Holder        string  `json:"holder"`                   // "": this gateway knows none
 	VacantSeconds float64 `json:"vacant_seconds,omitempty"` // since this gateway has last known a holder, or since its start
 	Failure       string  `json:"failure,omitempty"`        // why this gateway has not got the vacant address
+	Conflict      string  `json:"conflict,omitempty"`       // hardware address of a second machine that answers for the address
 	Unusable      string  `json:"unusable,omitempty"`       // why this gateway could not hold it, with the cure; set by the agent
 }
 
@@ -65,7 +68,7 @@ func New(c Config) *Address {
 		c.Transport.Send(to, b)
 	}
 	if c.Prefix.IsValid() {
-		a.lease.address, a.lease.network = c.Prefix.Addr().String(), &kernel{prefix: c.Prefix}
+		a.lease.address, a.lease.network = c.Prefix.Addr().String(), &kernel{prefix: c.Prefix, log: c.Logger}
 	}
 	return a
 }
@@ -81,6 +84,7 @@ func (a *Address) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			l.giveUp("it stops", 0)
+			l.endSearch()
 			a.publish()
 			return nil
 		case b := <-a.config.Transport.Messages():
@@ -97,6 +101,10 @@ func (a *Address) Run(ctx context.Context) error {
 	}
 }
 
+// Track notes that a client's connection to the virtual IP has opened or closed. If the address moves, the next holder resets
+// the open ones. Track never waits for the network.
+func (a *Address) Track(c Connection, isOpen bool) { a.lease.clients.set(c, isOpen) }
+
 // publish copies the state for Status.
 func (a *Address) publish() {
 	l := &a.lease
@@ -104,7 +112,7 @@ func (a *Address) publish() {
 	defer a.mu.Unlock()
 	a.status, a.holderEnd, a.lastHeldAt = Status{Failure: l.failure}, l.promiseEnd, l.lastHeldAt
 	if l.promise.Address != "" {
-		a.status.Address, a.status.Holder = l.promise.Address, l.promise.From
+		a.status.Address, a.status.Holder, a.status.Conflict = l.promise.Address, l.promise.From, l.promise.Conflict
 	}
 }
 
@@ -113,7 +121,7 @@ func (a *Address) Status() *Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.status.Holder != "" && time.Now().Before(a.holderEnd) {
-		return &Status{Address: a.status.Address, Holder: a.status.Holder}
+		return &Status{Address: a.status.Address, Holder: a.status.Holder, Conflict: a.status.Conflict}
 	}
 	if !a.config.Prefix.IsValid() {
 		return nil

@@ -1,8 +1,10 @@
 package floating
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -22,6 +24,10 @@ type kernel struct {
 	foundName string
 	held      int // index of the interface that has the address; 0: none has
 	renewals  int // since the address was added
+
+	log       *slog.Logger
+	watch     *neighborWatch     // between listen and answers
+	endResets context.CancelFunc // nil before the first reset
 }
 
 // CheckInterface returns an error with the cure if no interface of this machine can have the address. It needs no rights.
@@ -139,6 +145,38 @@ func (k *kernel) owner() (string, error) {
 	return hardware.String(), nil
 }
 
+// hearsWhileHolding implements network. The neighbor table keeps only the first answer to an ARP request, so the holder asks: it does
+// not answer itself. With IPv6 the kernel drops advertisements for its own addresses. But each one replaces the previous one in the
+// table, so another gateway hears both machines.
+func (k *kernel) hearsWhileHolding() bool { return k.prefix.Addr().Is4() }
+
+func (k *kernel) listen() (err error) {
+	k.answers() // ends a previous probe
+	k.forgetNeighbour()
+	if k.watch, err = watchNeighbor(k.found, k.prefix.Addr()); err != nil {
+		return err
+	}
+	if err = k.probe(); err != nil {
+		k.answers()
+	}
+	return err
+}
+
+func (k *kernel) answers() []string {
+	if k.watch == nil {
+		return nil
+	}
+	heard := k.watch.end()
+	k.watch = nil
+	k.forgetNeighbour() // otherwise the kernel repeats the probe
+	return heard
+}
+
+func (k *kernel) isOwn(hardware string) bool {
+	all, _ := net.Interfaces() // after an error, check fails too
+	return slices.ContainsFunc(all, func(i net.Interface) bool { return i.HardwareAddr.String() == hardware })
+}
+
 // alone returns the address as a network of its own. So it is neither primary nor secondary to another address.
 func (k *kernel) alone() netip.Prefix {
 	return netip.PrefixFrom(k.prefix.Addr(), k.prefix.Addr().BitLen())
@@ -188,6 +226,9 @@ func (k *kernel) announce() error {
 func (k *kernel) drop() error {
 	if k.held == 0 {
 		return nil
+	}
+	if k.endResets != nil {
+		k.endResets()
 	}
 	err := changeAddress(unix.RTM_DELADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0)
 	k.held = 0

@@ -4,6 +4,7 @@ package floating
 
 import (
 	"errors"
+	"log/slog"
 	"net/netip"
 )
 
@@ -11,6 +12,7 @@ import (
 type kernel struct {
 	network // never used, since check fails
 	prefix  netip.Prefix
+	log     *slog.Logger
 }
 
 func (*kernel) check() error { return CheckInterface(netip.Prefix{}) }

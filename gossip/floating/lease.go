@@ -4,6 +4,7 @@ import (
 	"hash/fnv"
 	"log/slog"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -27,21 +28,32 @@ const (
 type kind uint8
 
 const (
-	request kind = iota + 1 // to all gateways
-	grant                   // the answer of a voter; a refusal is not sent
-	release                 // to all gateways: the sender does not have the address, and has ended its rounds up to this one
+	request  kind = iota + 1 // to all gateways
+	grant                    // the answer of a voter; a refusal is not sent
+	release                  // to all gateways: the sender does not have the address, and has ended its rounds up to this one
+	offer                    // to the holder: the sender is fitter, and can take the address; see handover.go
+	sighting                 // to the holder: another machine has answered for the address; see conflict.go
+	fetch                    // to the holder: a request for its connections; see clients.go
+	clients                  // the answer to a fetch
 )
 
 // message is sent as msgpack. Fields are added and never renamed.
 type message struct {
 	Kind    kind   `msgpack:"k"`
 	From    string `msgpack:"f"`
-	Process uint64 `msgpack:"p"` // random ID of the process that asks
+	Process uint64 `msgpack:"p"` // random ID of the process that asks for the address, or holds it
 	Round   uint64 `msgpack:"r"`
 
 	// Only in a request.
 	Voters  uint64 `msgpack:"v,omitempty"` // see hashOf
 	Address string `msgpack:"a,omitempty"` // the sender holds this address; "": it holds none
+
+	Fitness   Fitness  `msgpack:"h,omitempty"` // in a renewal and an offer: of the sender
+	Successor string   `msgpack:"s,omitempty"` // in a release: the gateway that gets a head start
+	Conflict  string   `msgpack:"c,omitempty"` // in a renewal: see Status.Conflict
+	Answers   []string `msgpack:"m,omitempty"` // in a sighting: hardware addresses
+	Version   uint64   `msgpack:"n,omitempty"` // in a renewal and a release: of the holder's clientTable; in a fetch: of the sender's copy
+	Page      *page    `msgpack:"g,omitempty"` // in clients
 }
 
 // network is the interface of this machine that may have the address.
@@ -54,6 +66,17 @@ type network interface {
 	// hold adds and announces the address, or renews it. The kernel removes it between lifetime and lifetimeMax later.
 	hold() error
 	drop() error
+
+	// listen sends a probe. answers ends it, and returns the hardware addresses of all machines that were heard.
+	listen() error
+	answers() []string
+	// hearsWhileHolding reports whether it is the holder that can hear a second machine, rather than the other gateways.
+	hearsWhileHolding() bool
+	// isOwn reports whether this machine has a hardware address.
+	isOwn(hardware string) bool
+
+	// reset makes the clients of the previous holder connect again. It works in the background, at most until drop.
+	reset([]Connection)
 }
 
 // lease is one gateway's part in the protocol: it promises the address to others, and asks for it. It has no goroutine, timer
@@ -84,6 +107,11 @@ type lease struct {
 	heldUntil   time.Time // zero unless this gateway holds the address
 	probedSince time.Time // zero unless it has the promises, and waits for its probe
 	failure     string    // of this gateway's last attempt; "" since a gateway has held the address
+
+	handover handover
+	conflict conflict
+	clients  clientTable // of this gateway
+	copied   clientCopy  // of the last other holder
 }
 
 // hashOf identifies a site with its voters.
@@ -113,10 +141,32 @@ func (l *lease) receive(m message) {
 	case release:
 		if m.Process == l.promise.Process && m.Round >= l.promise.Round && now.Before(l.promiseEnd) {
 			l.promiseEnd = now
+			if m.Successor != "" && m.Successor != l.name {
+				l.handover.askAfter = now.Add(headStart)
+			}
+			if m.Process == l.copied.process { // clients of an evacuated gateway may have come back since its last renewal
+				l.followClients(m)
+			}
 		}
 	case grant:
 		if m.Process == l.process && m.Round == l.round && slices.Contains(l.voters, m.From) && !slices.Contains(l.granted, m.From) {
 			l.granted = append(l.granted, m.From)
+		}
+	case clients:
+		if m.Process == l.copied.process && m.Page != nil && l.copied.apply(m.Page) {
+			l.fetchClients(m.From)
+		}
+	case fetch: // also after a release
+		if m.Process == l.process {
+			l.send(m.From, message{Kind: clients, From: l.name, Process: l.process, Page: l.clients.pageAfter(m.Version)})
+		}
+	case offer:
+		if m.Process == l.process && l.holds() {
+			l.handover.noteOffer(m, now)
+		}
+	case sighting:
+		if m.Process == l.process && l.holds() {
+			l.noteSighting(m.Answers, now)
 		}
 	}
 }
@@ -128,12 +178,21 @@ func (l *lease) consider(m message, now time.Time) {
 	if m.Voters != l.votersHash || !isSame && now.Before(l.promiseEnd) || !isRenewal && now.Before(l.quietUntil) || isSame && m.Round < l.promise.Round {
 		return
 	}
+	if !isSame {
+		l.endSearch()
+	}
 	l.promise, l.promiseEnd = m, now.Add(promiseTime)
 	if isRenewal {
 		l.lastHeldAt, l.failure = now, ""
 	}
 	if slices.Contains(l.voters, l.name) {
 		l.deliver(m.From, message{Kind: grant, From: l.name, Process: m.Process, Round: m.Round})
+	}
+	if isRenewal && m.Process != l.process && m.Address == l.address {
+		l.handover.notUntil, l.handover.hasWaited = time.Time{}, false
+		l.offerIfFitter(m, now)
+		l.followClients(m)
+		l.search(m.From, m.Process, now)
 	}
 }
 
@@ -190,7 +249,7 @@ func (l *lease) nextRequest() time.Time {
 		}
 	}
 	delay := time.Duration(rank) * rankDelay
-	return slices.MaxFunc([]time.Time{l.sendAt, l.promiseEnd.Add(delay), l.quietUntil.Add(delay)}, time.Time.Compare)
+	return slices.MaxFunc([]time.Time{l.sendAt, l.promiseEnd.Add(delay), l.quietUntil.Add(delay), l.handover.askAfter.Add(delay)}, time.Time.Compare)
 }
 
 // ask begins a round, or repeats its request.
@@ -201,12 +260,19 @@ func (l *lease) ask(now time.Time) {
 			l.giveUp(err.Error(), renewInterval)
 			return
 		}
+		if l.holds() && l.handOverIfDue(now) {
+			return
+		}
+		if !l.holds() && l.probedSince.IsZero() && l.waitsForFitter(now) {
+			return
+		}
 		l.round++
 		l.roundBegan, l.granted, to = now, nil, l.everybody()
 	}
 	m := message{Kind: request, From: l.name, Process: l.process, Round: l.round, Voters: l.votersHash}
 	if l.holds() {
-		m.Address = l.address
+		m.Address, m.Fitness = l.address, l.handover.fitness
+		m.Conflict, m.Version = l.conflict.confirmed(now), l.clients.currentVersion()
 	}
 	l.sendAt = now.Add(resendInterval)
 	for _, name := range to {
@@ -250,13 +316,27 @@ func (l *lease) useRound() {
 	case isNew:
 		l.log.Info("this gateway holds the site's address", "address", l.address)
 		l.sendAt = now // the next request names the holder
+		l.resetPreviousClients()
+	default:
+		l.search(l.name, l.process, now)
 	}
+}
+
+// resetPreviousClients is called when this gateway has taken the address. If it was also the previous holder, it has no copy, and
+// its clients keep their connections.
+func (l *lease) resetPreviousClients() {
+	family, _ := netip.ParseAddr(l.address) // New has formatted it
+	if all := l.copied.connections(family); len(all) > 0 {
+		l.network.reset(all)
+	}
+	l.copied = clientCopy{}
 }
 
 // isFree reports whether the last probe has got no answer. Otherwise it sends a probe, or gives up.
 func (l *lease) isFree() bool {
 	now, owner, err := l.now(), "", error(nil)
 	if l.probedSince.IsZero() {
+		l.endSearch() // it would delete the answer to this probe
 		l.probedSince = now
 	} else if owner, err = l.network.owner(); owner == "" && err == nil {
 		return true
@@ -276,11 +356,15 @@ func (l *lease) isFree() bool {
 }
 
 // giveUp removes the address, and then frees the promises. This gateway asks again after pause.
-func (l *lease) giveUp(reason string, pause time.Duration) {
+func (l *lease) giveUp(reason string, pause time.Duration) { l.giveUpTo("", reason, pause) }
+
+// giveUpTo is giveUp with a head start for the gateway successor, unless that is "".
+func (l *lease) giveUpTo(successor, reason string, pause time.Duration) {
 	held := l.holds()
 	l.heldUntil, l.roundBegan, l.probedSince, l.failure = time.Time{}, time.Time{}, time.Time{}, reason
 	l.sendAt = l.now().Add(pause)
 	if held {
+		l.endSearch()
 		defer l.log.Info("this gateway gives up the site's address", "address", l.address, "reason", reason) // last: the log may block
 		if err := l.network.drop(); err != nil {
 			l.failure, l.sendAt, l.released = err.Error(), l.now().Add(restTime), l.round // the promises outlast the address
@@ -288,8 +372,12 @@ func (l *lease) giveUp(reason string, pause time.Duration) {
 	}
 	if l.released < l.round {
 		l.released = l.round
+		m := message{Kind: release, From: l.name, Process: l.process, Round: l.round, Successor: successor}
+		if held {
+			m.Version = l.clients.currentVersion()
+		}
 		for _, name := range l.everybody() {
-			l.deliver(name, message{Kind: release, From: l.name, Process: l.process, Round: l.round})
+			l.deliver(name, m)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 // firstHolder is the time in which a site that has started gets a holder.
 const firstHolder = 3 * time.Second
 
-// Cuts, pauses, crashes, late and repeated messages, changes of the voters, and clocks that differ by 3 %. No probe is answered.
+// Cuts, pauses, crashes, late and repeated messages, changes of the voters, handovers, and clocks that differ by 3 %. No probe is answered.
 func TestNeverTwoHolders(t *testing.T) {
 	moves := 0
 	for seed := range uint64(400) {
@@ -19,6 +19,7 @@ func TestNeverTwoHolders(t *testing.T) {
 		for _, n := range c.nodes {
 			n.rate = []float64{0.985, 1.015}[c.random.IntN(2)]
 		}
+		c.isIPv6 = seed/12%2 == 1
 		c.loss = []float64{0, 0.05, 0.3}[c.random.IntN(3)]
 		c.delay = func() time.Duration {
 			return c.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, roundTime, 3 * time.Second}[c.random.IntN(4)])
@@ -28,6 +29,9 @@ func TestNeverTwoHolders(t *testing.T) {
 			c.run(c.upTo([]time.Duration{resendInterval, 2 * time.Second}[c.random.IntN(2)]))
 		}
 		c.endFaults()
+		for _, n := range c.nodes {
+			n.fitness = Fit
+		}
 		c.loss, c.delay = 0, func() time.Duration { return time.Millisecond }
 		c.run(2 * restTime)
 		c.awaitHolder(nil, 0)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"net"
 	"net/netip"
+	"slices"
 	"syscall"
 	"time"
 
@@ -76,6 +77,11 @@ func list[Header any](operation int, family uint8, visit func(Header, map[uint16
 	if err != nil {
 		return err
 	}
+	return parse(b, family, visit)
+}
+
+// parse calls visit for each netlink message in b that has this family.
+func parse[Header any](b []byte, family uint8, visit func(Header, map[uint16][]byte)) error {
 	messages, err := syscall.ParseNetlinkMessage(b)
 	for _, m := range messages {
 		var header Header
@@ -116,9 +122,64 @@ func listAddresses(like netip.Addr) (all []ownAddress, err error) {
 // findNeighbour returns the hardware address of a neighbour, or nil if it has not answered.
 func findNeighbour(index int, a netip.Addr) (hardware net.HardwareAddr, err error) {
 	err = list(unix.RTM_GETNEIGH, familyOf(a), func(h unix.NdMsg, attributes map[uint16][]byte) {
-		if to, _ := netip.AddrFromSlice(attributes[unix.NDA_DST]); to == a && int(h.Ifindex) == index && h.State != unix.NUD_NOARP {
+		if isNeighbor(h, attributes, index, a) {
 			hardware = attributes[unix.NDA_LLADDR]
 		}
 	})
 	return hardware, err
+}
+
+// isNeighbor reports whether an entry of the neighbor table is that of the address a on an interface.
+func isNeighbor(h unix.NdMsg, attributes map[uint16][]byte, index int, a netip.Addr) bool {
+	to, _ := netip.AddrFromSlice(attributes[unix.NDA_DST])
+	return to == a && int(h.Ifindex) == index && h.State != unix.NUD_NOARP
+}
+
+// neighborWatch collects the hardware addresses that one entry of the neighbor table has over time.
+type neighborWatch struct {
+	fd      int // gets the kernel's notifications
+	index   int
+	address netip.Addr
+}
+
+// Limits of a neighborWatch, whatever the network sends.
+const (
+	maxNotifications = 4096
+	maxAnswers       = 8
+)
+
+// watchNeighbor starts a watch. The caller must end it.
+func watchNeighbor(index int, a netip.Addr) (*neighborWatch, error) {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: unix.RTMGRP_NEIGH}); err != nil {
+		unix.Close(fd)
+		return nil, err
+	}
+	return &neighborWatch{fd, index, a}, nil
+}
+
+// end returns the distinct hardware addresses since the start of the watch.
+func (w *neighborWatch) end() (all []string) {
+	defer unix.Close(w.fd)
+	b := make([]byte, 4<<10)
+	for range maxNotifications {
+		n, err := unix.Read(w.fd, b)
+		if err == unix.ENOBUFS { // the kernel has dropped later notifications; the first ones follow
+			continue
+		}
+		if err != nil {
+			break
+		}
+		_ = parse(b[:n], familyOf(w.address), func(h unix.NdMsg, attributes map[uint16][]byte) { // the kernel's messages are well-formed
+			hardware := net.HardwareAddr(attributes[unix.NDA_LLADDR]).String()
+			isNew := hardware != "" && !slices.Contains(all, hardware)
+			if isNew && isNeighbor(h, attributes, w.index, w.address) {
+				all = append(all, hardware)
+			}
+		})
+	}
+	return all[:min(len(all), maxAnswers)]
 }

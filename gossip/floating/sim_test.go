@@ -19,14 +19,16 @@ type cluster struct {
 	nodes  []*node
 	events []event // by time
 
-	delay      func() time.Duration // of a message
-	loss       float64              // share of the messages that are lost; as many are repeated
-	cuts       map[[2]*node]bool    // from, to
-	keepMax    time.Duration        // the longest time for which a kernel keeps the address
-	isProbed   bool                 // probes get answers; otherwise only the promises keep two holders apart
-	hasForeign bool                 // another machine has the address
-	sent       int                  // messages
-	moves      int                  // times that a kernel has got the address
+	delay         func() time.Duration // of a message
+	loss          float64              // share of the messages that are lost; as many are repeated
+	cuts          map[[2]*node]bool    // from, to
+	keepMax       time.Duration        // the longest time for which a kernel keeps the address
+	isProbed      bool                 // probes get answers; otherwise only the promises keep two holders apart
+	hasForeign    bool                 // another machine has the address
+	hasHadForeign bool                 // so a conflict may be reported
+	isIPv6        bool                 // only gateways without the address hear a second machine
+	sent          int                  // messages
+	moves         int                  // times that a kernel has got the address
 }
 
 type event struct {
@@ -48,6 +50,9 @@ type node struct {
 	checkErr    error
 	holdErr     error
 	dropErr     error
+	fitness     Fitness
+	heard       []string // answers to its last call of listen
+	resets      []Connection
 }
 
 // newCluster returns a site whose gateways run. The first ones are the voters.
@@ -167,6 +172,9 @@ func (n *node) step() {
 func (n *node) send(name string, m message) {
 	to := n.nodes[slices.Index(n.Alive(), name)]
 	n.sent++
+	if m.Conflict != "" && !n.hasHadForeign {
+		n.t.Fatalf("seed %d: at %s, %s reports a conflict with %s, but there is no other machine", n.seed, n.now, n.name, m.Conflict)
+	}
 	for !n.cuts[[2]*node{n, to}] && n.random.Float64() >= n.loss {
 		n.after(n.delay(), func() { to.whenRunning(func() { to.lease.receive(m); to.step() }) })
 		if n.random.Float64() >= n.loss {
@@ -180,6 +188,28 @@ func (n *node) CheckServing() error        { return nil }
 func (n *node) check() error               { return n.checkErr }
 func (n *node) probe() error               { return nil }
 
+func (n *node) Fitness() (Fitness, string) { return n.fitness, "its disk hangs" }
+func (n *node) hearsWhileHolding() bool    { return !n.isIPv6 }
+func (n *node) isOwn(hardware string) bool { return hardware == n.name }
+func (n *node) answers() []string          { return n.heard }
+func (n *node) reset(all []Connection)     { n.resets = append(n.resets, all...) }
+
+const foreignHardware = "02:00:00:00:00:01"
+
+// listen hears all other machines with the address. The hardware address of a gateway is its name.
+func (n *node) listen() error {
+	n.heard = nil
+	for _, other := range n.nodes {
+		if other != n && other.hasUntil > n.now {
+			n.heard = append(n.heard, other.name)
+		}
+	}
+	if n.hasForeign && n.random.Float64() >= n.loss {
+		n.heard = append(n.heard, foreignHardware)
+	}
+	return nil
+}
+
 func (n *node) Alive() (names []string) {
 	for _, other := range n.nodes {
 		names = append(names, other.name)
@@ -189,7 +219,7 @@ func (n *node) Alive() (names []string) {
 
 func (n *node) owner() (string, error) {
 	if h := n.holder(); n.hasForeign || n.isProbed && h != nil && h != n {
-		return "02:00:00:00:00:01", nil
+		return foreignHardware, nil
 	}
 	return "", nil
 }
@@ -223,7 +253,7 @@ func (c *cluster) addFault() {
 	if h := c.holder(); h != nil && c.random.IntN(2) == 0 {
 		n = h
 	}
-	switch c.random.IntN(12) {
+	switch c.random.IntN(14) {
 	case 0:
 		n.start() // after a crash
 	case 1:
@@ -243,6 +273,8 @@ func (c *cluster) addFault() {
 		n.holdErr = errKernel
 	case 8:
 		c.changeVoters(n)
+	case 9, 10:
+		n.fitness = Fitness(c.random.IntN(int(Unfit) + 1))
 	default:
 		c.endFaults()
 	}
