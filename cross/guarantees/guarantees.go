@@ -74,3 +74,9 @@ var (
 	BelowMinInsync          = define("below-min-insync")
 	RepairWaits             = define("repair-waits")
 )
+
+// Exceptions to "devices that use the virtual IP reach a gateway that can acknowledge".
+var (
+	AddressConflict    = define("address-conflict")
+	AddressUnreachable = define("address-unreachable")
+)
