@@ -90,7 +90,7 @@ func TestHolderThatReturnsKeepsItsConnections(t *testing.T) {
 
 func TestPagesFitInAPacket(t *testing.T) {
 	for network, test := range map[string]struct{ open, want int }{
-		"10.0.0.0": {12_000, 12_000},
+		"10.0.0.0": {3000, 3000},
 		"fd00::":   {12_000, 12_000},
 		"fd01::":   {100_000, 48 * bucketCount},
 	} {

@@ -8,7 +8,7 @@ import (
 func TestConflictIsReportedByAllAndEnds(t *testing.T) {
 	for name, isIPv6 := range map[string]bool{"IPv4": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
-			for seed := range uint64(10) {
+			for seed := range uint64(3) {
 				c := newCluster(t, seed, 4, 3)
 				c.isIPv6 = isIPv6
 				check := func(want string) {

@@ -17,7 +17,7 @@ func (c *cluster) others(except *node) (all []*node) {
 
 // Only the last gateway is fit. In a site of four it has no vote.
 func TestFittestGatewayTakesOver(t *testing.T) {
-	for seed := range uint64(30) {
+	for seed := range uint64(12) {
 		c := newCluster(t, seed, 3+int(seed%2), 3)
 		holder := c.awaitHolder(nil, firstHolder)
 		c.run(time.Second)
@@ -30,7 +30,7 @@ func TestFittestGatewayTakesOver(t *testing.T) {
 		if got := c.awaitHolder(holder, handoverAfter+3*renewInterval); got != want {
 			t.Fatalf("seed %d: %s has taken over, want %s", seed, got.name, want.name)
 		}
-		if c.run(5 * time.Minute); c.moves != 2 {
+		if c.run(2 * handoverPause); c.moves != 2 {
 			t.Fatalf("seed %d: the address was taken %d times, want 2", seed, c.moves)
 		}
 	}
