@@ -21,6 +21,8 @@ type Liveness struct {
 	Disk Disk
 	// Unreached has the names of members to whose site port this one can't connect, although they are alive.
 	Unreached []string
+	// LeadsQuorum is set for the raft leader, to which partition leaders send their ISR changes.
+	LeadsQuorum bool
 
 	Uplink    Uplink        // as announced by the member
 	UplinkFor time.Duration // how long Uplink has had this value

@@ -7,7 +7,8 @@ import (
 )
 
 // isCutOff reports whether a gateway can't work as the leader of a partition although it is alive, because others can't
-// connect to it. Then it lacks followers for min_insync, or most gateways can't send it records.
+// connect to it. Then it lacks followers for min_insync, or most gateways can't send it records. Or it can't connect to the raft
+// leader, and so waits for ever to remove the missing follower from the ISR.
 func (d *decider) isCutOff(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) bool {
 	name := d.img.Members[n].Name
 	var up, failing, replicas int
@@ -22,7 +23,8 @@ func (d *decider) isCutOff(id metadata.PartitionID, p *metadata.PartitionState, 
 		}
 		up++
 	}
-	return failing > 0 && (replicas < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) || 2*failing > up)
+	canPropose := !slices.ContainsFunc(d.live[name].Unreached, func(other string) bool { return d.live[other].LeadsQuorum })
+	return failing > 0 && (!canPropose || replicas < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) || 2*failing > up)
 }
 
 // handicap ranks a gateway as the leader of a partition; 0 is best. A card that stalls delays records, a gateway that is cut off

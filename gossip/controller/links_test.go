@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Gateway a leads. Leaders move away from a gateway that others can't connect to, if that helps, and then stay.
+// Gateway a leads the partition, and c the quorum. Leaders move away from a gateway that others can't connect to, if that helps, and then stay.
 func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 	type links = map[string][]string // the gateways that each one can't connect to
 	a, both := []string{"a"}, []string{"b", "c"}
@@ -23,6 +23,7 @@ func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 		"only to the leader":         {[]metadata.NodeID{1, 2, 3}, 2, links{"b": a, "c": a}, nil, 2},
 		"only from the leader":       {[]metadata.NodeID{1, 2, 3}, 2, links{"a": both}, nil, 1},
 		"one follower is left":       {[]metadata.NodeID{1, 2, 3}, 2, links{"a": {"b"}, "b": a}, nil, 1},
+		"no link to the raft leader": {[]metadata.NodeID{1, 2, 3}, 2, links{"a": {"c"}, "c": a}, nil, 2},
 		"all links":                  {[]metadata.NodeID{1, 2, 3}, 2, links{"a": both, "b": {"a", "c"}, "c": {"a", "b"}}, nil, 1},
 		"only c reaches all":         {[]metadata.NodeID{1, 2, 3}, 3, links{"a": {"b"}, "b": a}, nil, 3},
 		"the others have slow cards": {[]metadata.NodeID{1, 2, 3}, 2, links{"b": a, "c": a}, []metadata.NodeID{2, 3}, 2},
@@ -37,7 +38,7 @@ func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 			s.slow = test.slow
 			live := s.alive(time.Hour)
 			for i := range live {
-				live[i].Unreached = test.unreached[live[i].Name]
+				live[i].Unreached, live[i].LeadsQuorum = test.unreached[live[i].Name], live[i].Name == "c"
 			}
 			elections := 0
 			for range 5 {

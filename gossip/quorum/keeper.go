@@ -205,7 +205,7 @@ func (k *Keeper) liveness(img *metadata.Image, members []gossip.Member) []contro
 			continue
 		}
 		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreached: g.Meta.Unreached.List()}
-		l.Disk = diskOf(g)
+		l.Disk, l.LeadsQuorum = diskOf(g), m.Name == k.Quorum.c.Name
 		if last, ok := k.unreached[m.Name]; ok && l.Alive { // a link that comes and goes must not take leaders with it
 			l.For = min(l.For, now.Sub(last))
 		}
