@@ -26,20 +26,21 @@ type Log struct {
 	name  atomic.Pointer[metadata.PartitionID] // changed under mu: see SetAside
 	ref   uint32                               // number of the log in this store
 
-	mu       sync.Mutex
-	start    int64
-	end      int64
-	hw       int64
-	epoch    int32 // stamped on batches that are appended here
-	epochs   epochCache
-	released int64 // retention may free the records below this offset: see Release
-	cursor   int64 // see SetCursor; -1: not set
-	bytes    int64 // size of the log's batches in the segments, without those that were repacked
-	extents  []extent
-	packs    packSet
-	growth   growth
-	flight   []inFlight     // the batches that are being written, if the log is replicated
-	watchers retry.Watchers // of the high watermark
+	mu         sync.Mutex
+	start      int64
+	end        int64
+	hw         int64
+	epoch      int32 // stamped on batches that are appended here
+	epochs     epochCache
+	released   int64 // retention may free the records below this offset: see Release
+	pinnedFrom int64 // see Pin
+	cursor     int64 // see SetCursor; -1: not set
+	bytes      int64 // size of the log's batches in the segments, without those that were repacked
+	extents    []extent
+	packs      packSet
+	growth     growth
+	flight     []inFlight     // the batches that are being written, if the log is replicated
+	watchers   retry.Watchers // of the high watermark
 
 	dropped     int64  // number of records that were dropped before they were drained, since the log exists
 	droppedAt   int64  // age of the store when the last record was dropped
@@ -56,6 +57,7 @@ type Log struct {
 
 	removed    atomic.Bool // its stream was removed; old segments may have batches of it
 	siteOnly   atomic.Bool // see Released
+	isPinned   atomic.Bool // see Pin
 	isLocal    atomic.Bool // its stream does not drain: see demand
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
@@ -139,7 +141,7 @@ func (l *Log) DeletedBefore() (t time.Time, ok bool) {
 }
 
 // Released returns the offset below which retention may free the records. If the
-// log's records never go to the centre, that is the high watermark.
+// log's records never go to the centre, that is the high watermark, or the offset of Pin.
 func (l *Log) Released() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -148,11 +150,27 @@ func (l *Log) Released() int64 {
 
 // releasedEnd is like Released. The mutex is held.
 func (l *Log) releasedEnd() int64 {
-	if l.siteOnly.Load() {
-		return max(l.released, l.hw)
+	switch {
+	case !l.siteOnly.Load():
+		return l.released
+	case l.isPinned.Load():
+		return max(l.start, min(l.pinnedFrom, l.hw))
 	}
-	return l.released
+	return max(l.released, l.hw)
 }
+
+// Pin keeps the records from an offset on in a log that does not drain, both beyond its retention and when the disk is full. It
+// replaces the previous offset. The caller must bound the size of these records, since the store exceeds its limit for them
+// as it does for tables. A pin is not stored, and ends when the log is orphaned or removed.
+func (l *Log) Pin(from int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.pinnedFrom = from
+	l.isPinned.Store(true)
+}
+
+// isLiveState reports whether the log has a bounded amount of records that can be neither drained nor dropped.
+func (l *Log) isLiveState() bool { return l.isPinned.Load() || metadata.IsTable(l.Partition().Stream) }
 
 func (l *Log) get(v *int64) int64 {
 	l.mu.Lock()

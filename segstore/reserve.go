@@ -83,11 +83,11 @@ func (s *Store) extendLimit() bool {
 }
 
 // tableBytes returns the size of the tables' logs, and that of the segments and packs with records that they still need. Each table
-// limits its live values, and compacts its log to a few times their size.
+// limits its live values, and compacts its log to a few times their size. Pinned logs count as tables: see Log.Pin.
 func (s *Store) tableBytes() (records, files int64) {
 	segments := map[uint64]bool{}
 	for _, g := range s.Logs() {
-		if !metadata.IsTable(g.Partition().Stream) {
+		if !g.isLiveState() {
 			continue
 		}
 		released := g.Released()

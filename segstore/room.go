@@ -2,8 +2,6 @@ package segstore
 
 import (
 	"context"
-
-	"cistern/gossip/metadata"
 )
 
 // need is a log's records in a segment, up to an offset.
@@ -47,7 +45,7 @@ func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) 
 }
 
 // isNeeded reports whether a sealed segment has records that may not be dropped. It keeps the reason, so that it reads the
-// footer again only when that has ended. Tables don't count, since their few records are repacked when room is needed.
+// footer again only when that has ended. Tables and pinned logs don't count, since their few records are repacked when room is needed.
 func (s *Store) isNeeded(seg *segmentInfo) bool {
 	if n := seg.need.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
 		return n.log != nil
@@ -66,7 +64,7 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 		if found.isBacklog() { // pinnedBytes looks for this reason
 			break
 		}
-		if g := s.logByRef(ref); g != nil && !metadata.IsTable(g.Partition().Stream) {
+		if g := s.logByRef(ref); g != nil && !g.isLiveState() {
 			if n := (need{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
 				found = n
 			}

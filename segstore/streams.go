@@ -131,6 +131,9 @@ func (s *Store) bindStream(rec *streamRecord) {
 		g := s.logOf(ref, rec.lane())
 		g.removed.Store(rec.Removed > 0)
 		g.siteOnly.Store(isSiteOnly(&rec.Config))
+		if rec.Removed > 0 || metadata.IsForeign(rec.Config.Name) {
+			g.isPinned.Store(false)
+		}
 		g.isLocal.Store(!rec.Config.Drains())
 		if id := (metadata.PartitionID{Stream: rec.Config.Name, Partition: int32(p)}); rec.Removed == 0 {
 			g.name.Store(&id)
