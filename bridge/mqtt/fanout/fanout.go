@@ -80,6 +80,7 @@ type Delivery struct {
 	QoS      byte     // not above that of the message
 	Retain   bool     // the retain flag
 	Retained bool     // a retained message for a new subscription
+	IsExact  bool     // the filter of a subscription is the topic itself, without wildcards
 	IDs      []uint32 // identifiers of the subscriptions that match
 	Share    *Share   // nil if the subscription is not shared; otherwise its Done or Return has to be called
 }
@@ -88,6 +89,7 @@ type Delivery struct {
 func (d *Delivery) add(sub *subscription, m *message.Message) {
 	d.QoS = max(d.QoS, min(m.QoS, sub.Options.QoS()))
 	d.Retain = d.Retain || m.Retain && sub.Options.RetainAsPublished()
+	d.IsExact = d.IsExact || sub.topicFilter() == m.Topic
 	if sub.ID != 0 {
 		d.IDs = append(d.IDs, sub.ID)
 	}

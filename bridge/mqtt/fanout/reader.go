@@ -49,6 +49,14 @@ type subscription struct {
 	wantsRetained bool // it gets the retained messages of absent partitions again when these are found
 }
 
+// topicFilter returns the filter without the prefix of a shared subscription.
+func (s *subscription) topicFilter() string {
+	if s.share != nil {
+		return s.share.filter
+	}
+	return s.Filter
+}
+
 // scope is a partition that a subscription reads. It matches only records from the offset from on.
 type scope struct {
 	*partitionReader

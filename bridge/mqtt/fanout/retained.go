@@ -181,7 +181,7 @@ func (r *Reader) deliverRetained() {
 	taken := false
 	for x, ok := r.nextRetained(); ok; x, ok = r.nextRetained() {
 		if m := r.f.c.Retained.Get(x.topics[0]); m != nil && x.choice.has(m) {
-			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true}
+			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true, IsExact: x.sub.Filter == m.Topic}
 			if x.sub.ID != 0 {
 				delivery.IDs = []uint32{x.sub.ID}
 			}

@@ -43,6 +43,9 @@ type Share struct {
 	announcedAt time.Time // when the first entry with connected members was saved
 }
 
+// Name returns the subscription's filter, as $share/GROUP/FILTER.
+func (s *Share) Name() string { return s.name }
+
 // sharePosition is a shared subscription's position in one partition.
 type sharePosition struct {
 	reader    *Reader             // nil if this gateway does not serve the partition
